@@ -5,8 +5,8 @@ There are two real Rucio servers on PostgreSQL, each with one worker. The client
 with its replicas at one of them. It registers the replicas, the dataset and its content at the
 other one, a thousand files in a call.
 
-    python -m benchmarks.bridge_client SERVER_FROM SERVER_TO    # only the client, in an environment
-                                                                # of its own
+    python -m benchmarks.bridge_client SERVER_FROM SERVER_TO DATASET    # only the client, in an
+                                                                        # environment of its own
 """
 
 from __future__ import annotations
@@ -16,37 +16,39 @@ import json
 import os
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 from benchmarks import bridge_floors, instances
-from benchmarks.instances import BATCH, DATASET, SCOPE, count, fill, make_seed
+from benchmarks.instances import BATCH, DATASET, SCOPE, File, count, fill, make_seed
 from benchmarks.memory import in_own_process
 
 START_S_MAX = 120
 
 
-def copied_per_s(directory: Path, n: int, like: Any = None) -> float:
-    """Returns how many files the client copies in a second; if `like` is given, between two copies
-    of its database."""
-    with ExitStack() as stack:
-        if like is None:
-            atlas, cms = (stack.enter_context(instances.on_postgres(name)) for name in ("atlas", "cms"))
-            make_seed(atlas)
-            cms.add_scope(SCOPE)
-        else:
-            atlas, cms = (stack.enter_context(instances.copied(like)) for _ in range(2))
-            cms.name = "cms"
+def copied_per_s(directory: Path, n: int) -> float:
+    """Returns how many files a second the client copies between two empty instances."""
+    with instances.on_postgres("atlas") as atlas, instances.on_postgres("cms") as cms:
+        make_seed(atlas)
+        cms.add_scope(SCOPE)
         for instance in (atlas, cms):
             bridge_floors.remove_triggers(instance)
-        fill(atlas, instances.files(n))
+        return copied_between(directory, atlas, cms, instances.files(n))
+
+
+def copied_between(directory: Path, atlas: Any, cms: Any, files: Sequence[File], dataset: str = DATASET) -> float:
+    """Makes a dataset at atlas, and returns how many of its files a second the client copies to
+    cms."""
+    fill(atlas, files, dataset)
+    with ExitStack() as stack:
         urls = [stack.enter_context(_server(directory / instance.name, instance)) for instance in (atlas, cms)]
-        found = in_own_process("benchmarks.bridge_client", *urls, environment=_client_environment(directory / "cms"))
-        assert count(cms) == n
-    return n / float(found["s"])
+        environment = _client_environment(directory / "cms")
+        found = in_own_process("benchmarks.bridge_client", *urls, dataset, environment=environment)
+    assert count(cms, dataset) == len(files)
+    return len(files) / float(found["s"])
 
 
 @contextmanager
@@ -93,7 +95,7 @@ def _client_environment(home: Path) -> dict[str, str]:
     }
 
 
-def main(here: str, there: str) -> None:
+def main(here: str, there: str, dataset: str) -> None:
     from rucio.client import Client
 
     source, target = (Client(rucio_host=server, auth_host=server) for server in (here, there))
@@ -102,13 +104,13 @@ def main(here: str, there: str) -> None:
     began = time.perf_counter()
     listed = [
         {field: file[field] for field in ("scope", "name", "bytes", "adler32")}
-        for file in source.list_replicas([{"scope": SCOPE, "name": DATASET}])
+        for file in source.list_replicas([{"scope": SCOPE, "name": dataset}])
     ]
-    target.add_dataset(SCOPE, DATASET)
+    target.add_dataset(SCOPE, dataset)
     for start in range(0, len(listed), BATCH):
         target.add_replicas("DISK", listed[start : start + BATCH])
-        target.add_files_to_dataset(SCOPE, DATASET, listed[start : start + BATCH])
-    target.close(SCOPE, DATASET)
+        target.add_files_to_dataset(SCOPE, dataset, listed[start : start + BATCH])
+    target.close(SCOPE, dataset)
     print(json.dumps({"files": len(listed), "s": time.perf_counter() - began}))
 
 

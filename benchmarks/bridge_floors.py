@@ -20,15 +20,16 @@ Rows = Mapping[str, Any]
 """The rows of each table: tuples on SQLite, and the bytes of COPY on PostgreSQL."""
 
 INSERT_SELECT, COPY, EXECUTEMANY = "INSERT … SELECT", "COPY", "executemany"
+_NAMES = {"dids": ["name"], "contents": ["name", "child_name"], "replicas": ["name"]}
 WAYS = {"sqlite": (EXECUTEMANY, INSERT_SELECT), "postgresql": (COPY, INSERT_SELECT)}
 
 
-def exported(instance: Any) -> Rows:
-    """Returns the rows that the bridge wrote for the dataset."""
+def exported(instance: Any, dataset: str = DATASET) -> Rows:
+    """Returns the rows that the bridge wrote for a dataset."""
     found: dict[str, Any] = {}
     with closing(instance.engine.raw_connection()) as connection, closing(connection.cursor()) as cursor:
         for table in TABLES:
-            query = f"SELECT * FROM {table} WHERE {_of_dataset(table)}"
+            query = f"SELECT * FROM {table} WHERE {_of_dataset(table, dataset)}"
             if instance.engine.dialect.name == "sqlite":
                 found[table] = cursor.execute(query).fetchall()
                 continue
@@ -37,8 +38,8 @@ def exported(instance: Any) -> Rows:
     return found
 
 
-def _of_dataset(table: str) -> str:
-    of_contents = f"name = '{DATASET}'"
+def _of_dataset(table: str, dataset: str) -> str:
+    of_contents = f"name = '{dataset}'"
     if table == "contents":
         return of_contents
     return f"{of_contents} OR name IN (SELECT child_name FROM contents WHERE {of_contents})"
@@ -53,13 +54,16 @@ def remove_triggers(instance: Any) -> None:
         triggers.remove(connection)
 
 
-def write(instance: Any, rows: Rows, way: str) -> Spent:
-    """Writes the rows into the tables in the way `way`, and returns the time."""
+def write(instance: Any, rows: Rows, way: str, renamed: bool = False) -> Spent:
+    """Writes the rows into the tables in the way `way`, and returns the time. With `renamed` and
+    INSERT … SELECT they get new names, so they can be there already."""
     fill = _copy if instance.engine.dialect.name == "postgresql" else _executemany
     with closing(instance.engine.raw_connection()) as connection, closing(connection.cursor()) as cursor:
         for table in TABLES if way == INSERT_SELECT else ():
             cursor.execute(f"CREATE TEMPORARY TABLE staged_{table} AS SELECT * FROM {table} LIMIT 0")
             fill(cursor, f"staged_{table}", rows[table])
+            for name in _NAMES[table] if renamed else ():
+                cursor.execute(f"UPDATE staged_{table} SET {name} = {name} || '.again'")
             cursor.execute(f"ANALYZE staged_{table}")
         connection.commit()
         settle_disk(instance)

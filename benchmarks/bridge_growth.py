@@ -2,9 +2,10 @@
 the namespace, and draws docs/developer/files_per_second.svg.
 
 The same dataset is also written without nsync (bridge_floors) and copied by Rucio's own client
-(bridge_client), each beside as many files. All of them work on new copies of the same databases.
+(bridge_client). All of them work in the same two databases, so that nobody has to copy databases of
+ten million files. What is written without nsync stays there, and nsync does not know of it.
 
-    python -m benchmarks.bridge_growth [--most 1000000]
+    python -m benchmarks.bridge_growth [--most 1000000]    # ten million need 60 GB of disk
 """
 
 from __future__ import annotations
@@ -14,20 +15,21 @@ import json
 import random
 import tempfile
 from collections.abc import Iterator, Mapping
-from contextlib import ExitStack
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
 from benchmarks import bridge_floors as floors
 from benchmarks import instances, names
 from benchmarks.bridge import introduce
-from benchmarks.bridge_client import copied_per_s
-from benchmarks.instances import SCOPE, copied, count, fill, settle_disk, timed
+from benchmarks.bridge_client import copied_between
+from benchmarks.instances import SCOPE, count, fill, settle_disk, timed
 from benchmarks.rows import DOCUMENT, RESULTS, say
 
 FILES, CLIENT_FILES, OLD_FILES = 10_000, 2000, 100_000
-"""How many files the measured dataset has, the one that the client copies, and at most each of the
-datasets that were there before."""
+"""How many files the measured datasets have, the one that the client copies, and at most each of
+the datasets that were there before."""
 SIZES = (10_000, 100_000, 1_000_000, 10_000_000)
 ROUNDS = 3
 STORED = RESULTS.with_name("growth.json")
@@ -38,7 +40,7 @@ FLOOR, NSYNC, CLIENT = "the rows alone, INSERT … SELECT", "nsync", "Rucio's cl
 
 def measure(directory: Path, most: int) -> Iterator[tuple[int, Mapping[str, float]]]:
     """Yields the files a second of each way, by the size of the namespace."""
-    source = names.atlas(random.Random(2), most + FILES)
+    source = names.atlas(random.Random(2), most + len(SIZES) * (ROUNDS * FILES + CLIENT_FILES))
     with ExitStack() as opened:
         atlas = opened.enter_context(instances.on_postgres("atlas", [SCOPE]))
         cms = opened.enter_context(instances.on_postgres("cms"))
@@ -47,34 +49,63 @@ def measure(directory: Path, most: int) -> Iterator[tuple[int, Mapping[str, floa
         for size in SIZES:
             if size > most:
                 return
-            while there < size:
-                n = min(OLD_FILES, size - there)
-                fill(atlas, instances.as_files(source, n), f"old{there}")
-                atlas.work()
-                cms.fetch(atlas)
-                cms.work()
-                assert count(cms, f"old{there}") == n
-                there += n
-                say(f"{there:,} files")
-            yield size, _at_this_size(directory, atlas, cms)
+            _fill_up(atlas, cms, source, there, size)
+            found = _at_this_size(atlas, cms, source, size)
+            with _without_triggers(atlas), _without_triggers(cms):
+                copied = instances.as_files(source, CLIENT_FILES)
+                found[CLIENT] = copied_between(directory, atlas, cms, copied, f"client{size}")
+            yield size, found
+            there = size + ROUNDS * FILES
 
 
-def _at_this_size(directory: Path, atlas: Any, cms: Any) -> Mapping[str, float]:
+def _fill_up(atlas: Any, cms: Any, source: Iterator[names.File], there: int, size: int) -> None:
+    """Lets atlas publish datasets until the namespace has `size` files. cms receives each of them
+    while atlas makes the next one."""
+
+    def receive(dataset: str, n: int) -> None:
+        cms.fetch(atlas)
+        cms.work()
+        assert count(cms, dataset) == n
+        say(f"{dataset} is there")
+
+    with ThreadPoolExecutor(1) as other:
+        received = other.submit(int)
+        while there < size:
+            n = min(OLD_FILES, size - there)
+            fill(atlas, instances.as_files(source, n), f"old{there}")
+            received.result()
+            atlas.work()
+            received = other.submit(receive, f"old{there}", n)
+            there += n
+        received.result()
+
+
+def _at_this_size(atlas: Any, cms: Any, source: Iterator[names.File], size: int) -> dict[str, float]:
     spent: dict[str, list[float]] = {NSYNC: [], FLOOR: []}
-    for _ in range(ROUNDS):
-        with copied(atlas) as source, copied(cms) as target:
-            fill(source, instances.files(FILES))
-            settle_disk(source)
-            published = timed(source, source.work)
-            received = timed(target, lambda: (target.fetch(source), target.work()))
-            assert count(target) == FILES
-            spent[NSYNC].append(published.wall_s + received.wall_s)
-            rows = floors.exported(target)
-        with copied(cms) as floor:
-            floors.remove_triggers(floor)
-            spent[FLOOR].append(floors.write(floor, rows, floors.INSERT_SELECT).wall_s)
-    found = {way: FILES / min(seconds) for way, seconds in spent.items()}
-    return {**found, CLIENT: copied_per_s(directory, CLIENT_FILES, like=atlas)}
+    for turn in range(ROUNDS):
+        dataset = f"new{size}.{turn}"
+        fill(atlas, instances.as_files(source, FILES), dataset)
+        settle_disk(atlas)
+        published = timed(atlas, atlas.work)
+        received = timed(cms, lambda: (cms.fetch(atlas), cms.work()))
+        assert count(cms, dataset) == FILES
+        spent[NSYNC].append(published.wall_s + received.wall_s)
+        rows = floors.exported(cms, dataset)
+        with _without_triggers(cms):
+            spent[FLOOR].append(floors.write(cms, rows, floors.INSERT_SELECT, renamed=True).wall_s)
+    return {way: FILES / min(seconds) for way, seconds in spent.items()}
+
+
+@contextmanager
+def _without_triggers(instance: Any) -> Iterator[None]:
+    """Lets nsync not notice what is written meanwhile."""
+    found = instance.query("SELECT DISTINCT tgrelid::regclass::text FROM pg_trigger WHERE tgname LIKE 'nsync%'")
+    assert found
+    for change in "DISABLE", "ENABLE":
+        for (table,) in found:
+            instance.edit(f"ALTER TABLE {table} {change} TRIGGER USER")
+        if change == "DISABLE":
+            yield
 
 
 def draw(found: Mapping[int, Mapping[str, float]]) -> None:

@@ -166,17 +166,6 @@ def open_existing(place: str, name: str) -> Any:
     return made
 
 
-@contextmanager
-def copied(instance: Any) -> Iterator[Any]:
-    """Opens a copy of an instance on PostgreSQL. No other thread may use that instance
-    meanwhile."""
-    instance.engine.dispose()
-    with server().database(template=instance.engine.url.database) as url:
-        made = open_existing(str(url), instance.name)
-        yield made
-        made.close()
-
-
 def keep(instance: Any) -> Any:
     """Closes an instance, and returns its database, which can then be copied as `like`."""
     if instance.engine.dialect.name == "sqlite":
