@@ -27,6 +27,7 @@ from typing import Any, NamedTuple
 
 from benchmarks import names
 from benchmarks.rows import Spent
+from nsync.store.sql.bulk_insert import bulk_insert
 
 FILES_MAX, FILES_MIN = 100_000, 1000
 SCOPE, SEED, DATASET = "atlas", "seed", "dataset"
@@ -238,10 +239,7 @@ def fill(instance: Any, made: Sequence[File], dataset: str = DATASET) -> None:
             "CREATE TEMPORARY TABLE fresh"
             " (name varchar(250), bytes bigint, adler32 varchar(8), guid varchar(32), events bigint)"
         )
-        mark = "?" if connection.dialect.name == "sqlite" else "%s"
-        connection.exec_driver_sql(
-            f"INSERT INTO fresh VALUES ({', '.join([mark] * len(File._fields))})", [tuple(file) for file in made]
-        )
+        bulk_insert(connection, "fresh", File._fields, made)
         for table, column, changed in (
             ("dids", "name", own),
             ("contents", "child_name", edge),

@@ -106,4 +106,4 @@ def test_any_history_on_both_kinds_keeps_the_promises(prepared_mixed: Prepared, 
 
 
 def assert_busy(done: Counter[str]) -> None:
-    assert done.total() >= 5, f"Rucio refused nearly everything: {done}"
+    assert sum(done.values()) >= 5, f"Rucio refused nearly everything: {done}"

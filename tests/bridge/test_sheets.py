@@ -10,8 +10,9 @@ from pathlib import Path
 import pytest
 from rucio.common.types import InternalScope
 from rucio.core import did as core_did
-from rucio.core.rse import add_rse, add_rse_attribute
+from rucio.core.rse import add_rse, add_rse_attribute, get_rse_id
 from rucio.db.sqla.constants import OpenDataDIDState
+from rucio.rse.translation import RSEDeterministicTranslation
 
 from nsync.core.namespace.keys import Attribute, Did
 from nsync.core.namespace.ops import Assert, Retract, encode_op, is_sheet
@@ -169,6 +170,17 @@ def test_an_audit_of_packed_files_finds_only_what_has_changed(
     assert packed(atlas) < before[0] and cms.rows() == atlas.rows()
 
 
+def test_a_first_publication_in_parts_leaves_nothing_out(either: list[Instance]) -> None:
+    atlas, cms, _ = either
+    release(atlas, NAMES[:10], "atlas.private")
+    atlas.edit("UPDATE dids SET hidden = true WHERE name IN ('f02', 'f03')")  # no sheet can hold these
+    atlas.bridge.publisher._audit_rows = 4
+    atlas.bridge.share(["atlas", "atlas.shared", "atlas.private"])
+    settle([atlas, cms])
+    assert cms.names("atlas.private") == {"data", *NAMES[:10]}
+    assert packed(cms) == 8 and cms.rows() == atlas.rows()
+
+
 def edit_unseen(instance: Instance, *statements: str) -> None:
     """Changes rows while there are no triggers, and lets an audit find that."""
     with writing(instance.engine) as connection:
@@ -199,6 +211,40 @@ def test_files_at_several_places_and_in_an_archive(federation: list[Instance], m
     assert sheets(cms) and cms.rows() == atlas.rows()
     assert len(cms.query("SELECT 1 FROM archive_contents")) == 3 and len(cms.query("SELECT 1 FROM replicas")) == 6
     assert {path for (path,) in cms.query("SELECT path FROM replicas") if path.startswith("t/")} == {"t/x", "t/y"}
+
+
+@pytest.mark.parametrize("public", [NAMES[:9:2], NAMES[:9:8]], ids=["few between", "many between"])
+def test_private_files_between_the_names_of_public_ones_stay_private(either: list[Instance], public: list[str]) -> None:
+    _, cms, belle2 = either
+    belle2.add_files("belle2.private", sorted(set(NAMES[:9]) - set(public)))
+    release(belle2, public, "belle2.private")
+    belle2.add_open_data("belle2.private", "data")
+    belle2.set_open_data("belle2.private", "data", state=OpenDataDIDState.PUBLIC)
+    settle([cms, belle2])
+    assert cms.names("belle2.private") == {"data", *public}
+    assert packed(cms) == len(public) and cms.rows() == belle2.rows()
+
+
+@pytest.mark.parametrize("algorithm", ["of the RSE", "of rucio.cfg", "of the policy package", "registered as hash"])
+def test_paths_in_a_sheet_follow_the_algorithm(
+    algorithm: str, federation: list[Instance], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def plain(scope: str, name: str, *_: object) -> str:
+        return f"{scope}/{name}"
+
+    atlas, cms, _ = federation
+    if algorithm == "of the RSE":
+        with atlas.session() as session:
+            add_rse_attribute(get_rse_id("DISK", session=session), "lfn2pfn_algorithm", "identity", session=session)
+    elif algorithm == "of rucio.cfg":
+        monkeypatch.setattr(RSEDeterministicTranslation, "_DEFAULT_LFN2PFN", "identity")
+    elif algorithm == "of the policy package":
+        monkeypatch.setitem(RSEDeterministicTranslation._default_algorithms, "def_lfn2pfn", plain)
+    else:
+        monkeypatch.setitem(RSEDeterministicTranslation._ALGORITHMS["lfn2pfn"], "hash", plain)
+    atlas.add_files("atlas", ["x", "y"])
+    settle([atlas, cms])
+    assert packed(cms) == 2 and sorted(cms.query("SELECT path FROM replicas")) == [("atlas/x",), ("atlas/y",)]
 
 
 def test_what_a_changeset_says_beside_a_sheet_counts(federation: list[Instance]) -> None:

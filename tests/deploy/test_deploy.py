@@ -1,7 +1,7 @@
 """Checks the files in deploy/ and .github/ with the programs that will read them. None is started.
 
 Each program is used where it is installed. docker-compose, helm and promtool come from conda-forge
-or Debian (.ci/run).
+or Debian, and hadolint from PyPI (.ci/run).
 """
 
 from __future__ import annotations

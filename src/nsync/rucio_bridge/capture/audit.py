@@ -14,9 +14,8 @@ So it finds changes and deletions that were not reported. When other RSEs are le
 audit names the replicas of shared DIDs at these RSEs.
 
 An audit only names rows. What agrees with the catalogue makes no op, so a needless audit only costs
-reading. Each part is one INSERT … SELECT of at most ROWS_MAX rows (or `--bulk`), in the order of an
-index. The column `place` of the mark says where the next part begins, so an audit survives a
-restart.
+reading. Each part names at most ROWS_MAX rows (or `--bulk`), in the order of an index. The column
+`place` of the mark says where the next part begins, so an audit survives a restart.
 
 On PostgreSQL, a transaction may have changed rows before its triggers knew the reason for the mark.
 Others see these changes only after its commit. So an audit begins when all transactions have ended
@@ -36,6 +35,7 @@ from nsync.core.namespace.keys import Attribute, Did, Fact, Scope, scope_of
 from nsync.rucio_bridge.capture.captured_tables import (
     CAPTURED,
     CLOSURE,
+    RANGE,
     ROW_IS_THERE,
     outbox_row,
     rse_ids,
@@ -246,6 +246,7 @@ class _Audit:
         self.instance = instance
         self.may_write_in = may_write_in
         self.mark = mark
+        self._shared = set(self.connection.execute(select(schema.shared_scope.c.scope)).scalars())
 
     def run(self, progress: _Progress, now_ms: int, rows_max: int) -> None:
         """Puts the part after `progress` into the outbox."""
@@ -280,10 +281,9 @@ class _Audit:
     def _scopes(self) -> Sequence[str]:
         """Returns the shared scopes, and those of which the catalogue shows something and in which
         this instance may write."""
-        shared = set(self.connection.execute(select(schema.shared_scope.c.scope)).scalars())
         shown = self.connection.execute(select(schema.entry.c.scope).where(schema.entry.c.scope.is_not(None)))
         return sorted(
-            shared | {scope for scope in shown.scalars() if self.may_write_in(scope) and swapped(scope) == scope}
+            self._shared | {scope for scope in shown.scalars() if self.may_write_in(scope) and swapped(scope) == scope}
         )
 
     def _rows(self, unit: Unit, after: Sequence[str], room: int) -> tuple[int, Optional[Sequence[str]]]:
@@ -291,7 +291,6 @@ class _Audit:
         there may be more."""
         table, scope = unit
         one, order = _BY_TABLE[table], _ORDER.get(table, "name")
-        columns = order.split(", ")
         where = one.shared.format(row="r", schema="")
         values: dict[str, Any] = {f"after{i}": value for i, value in enumerate(after)}
         if scope is not None:
@@ -300,16 +299,16 @@ class _Audit:
             where += f" AND r.rse_id IN ({', '.join(map(repr, json.loads(self.mark.rses)))})"
         if after:
             where += f" AND ({order}) > ({', '.join(f':after{i}' for i in range(len(after)))})"
-        last = self.connection.execute(
-            text(f"SELECT {order} FROM {table} r WHERE {where} ORDER BY {order} LIMIT 1 OFFSET :skipped"),
-            {**values, "skipped": room - 1},
-        ).first()
-        if last is not None:
-            where += f" AND ({order}) <= ({', '.join(f':last{i}' for i in range(len(columns)))})"
-            values.update({f"last{i}": value for i, value in enumerate(last)})
-        if table in ("contents", "archive_contents"):
-            where += f" AND {_IS_ALONE}"
-        done = self.connection.execute(text(one.insert_names(where)), values)
+        rows = f"FROM {table} r WHERE {where} ORDER BY {order}"
+        last = self.connection.execute(text(f"SELECT {order} {rows} LIMIT 1 OFFSET {room - 1}"), values).first()
+        if table == "dids" and last is not None and scope in self._shared:
+            between = {"b": after[0] if after else "", "c": last.name}
+            self.connection.execute(insert(schema.outbox).values(kind=RANGE, a=scope, **between))
+            return room, [last.name]
+        # With `last` as a condition, PostgreSQL would read a dataset to its end for each part.
+        part = f"(SELECT {', '.join(one.names)} {rows} LIMIT {room})"
+        wanted = _IS_ALONE if table in ("contents", "archive_contents") else "1 = 1"
+        done = self.connection.execute(text(one.insert_names(wanted, part)), values)
         return done.rowcount, None if last is None else list(map(str, last))
 
     # ---- what the catalogue shows
@@ -348,6 +347,7 @@ class _Audit:
 
 _IS_ALONE = """
     (r.child_scope <> r.scope OR
+     NOT EXISTS (SELECT 1 FROM nsync_shared_scope s WHERE s.scope = r.scope) AND
      (SELECT k.type FROM nsync_did k WHERE k.scope = r.scope AND k.name = r.child_name) IS NULL)
     """
 """The condition for a row that is not read together with its child."""

@@ -20,7 +20,7 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replica, Scope
 
 DID, ATTACHMENT, REPLICA, RSE, SCOPE, CONSTITUENT = "did", "attachment", "replica", "rse", "scope", "constituent"
-CLOSURE = "closure"
+CLOSURE, RANGE = "closure", "range"
 """The kinds of outbox rows, with what their columns a, b, c and d name:
 
   did          scope, name
@@ -30,6 +30,7 @@ CLOSURE = "closure"
   rse          RSE id
   scope        scope
   closure      scope, name: a DID with all that is in it
+  range        scope, two names: all DIDs after the first name, up to the second one
 
 A change of a DID's metadata or open data is captured as the DID. After a change of an RSE,
 `lent_rses` finds out which RSEs are lent.
@@ -53,14 +54,14 @@ class CapturedTable(NamedTuple):
     def events(self) -> tuple[str, ...]:
         return ("INSERT", "DELETE", "UPDATE") if self.columns else ("INSERT", "DELETE")
 
-    def insert_names(self, where: str) -> str:
+    def insert_names(self, where: str, rows: str = "") -> str:
         """Returns the INSERT that puts the names of all rows `r` for which `where` holds into the
-        outbox."""
+        outbox. They are those of the table, or of the subquery `rows`."""
         names = ", ".join(
             f"replace(CAST(r.{n} AS VARCHAR(36)), '-', '')" if n in _UUIDS else f"r.{n}" for n in self.names
         )
         into = f"INSERT INTO nsync_outbox (kind, {', '.join('abcd'[: len(self.names)])})"
-        return f"{into} SELECT '{self.kind}', {names} FROM {self.table} r WHERE {where}"
+        return f"{into} SELECT '{self.kind}', {names} FROM {rows or self.table} r WHERE {where}"
 
 
 _LINK = "c.scope = o.a AND c.name = o.b AND c.child_scope = o.c AND c.child_name = o.d"

@@ -15,10 +15,12 @@ done, and `publish` leaves them out.
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Optional
 
 from sqlalchemy import Column, Integer, MetaData, String, Table, delete, func, select, text
+from sqlalchemy.orm import Session
 
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import fields
@@ -26,15 +28,14 @@ from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, key_of
 from nsync.core.namespace.ops import Assert, Statement
 from nsync.core.namespace.sheets import FILES_MAX, Holder, Location, Sheet, encode_sheet, hashed_path, make_sheet
 from nsync.errors import RejectedSegment
-from nsync.rucio_bridge.capture.captured_tables import DID, REPLICA, ROW_IS_THERE
+from nsync.rucio_bridge.capture.captured_tables import DID, RANGE, REPLICA, ROW_IS_THERE
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables.archives import ARCHIVES
 from nsync.rucio_bridge.tables.lookup import external, internal
 from nsync.rucio_bridge.tables.metadata import COLUMNS, CONTENTS, DID_META, DIDS, FLAGS, shared_values
 from nsync.rucio_bridge.tables.opendata import OPEN
-from nsync.rucio_bridge.tables.rows import REPLICAS, RSE_ID, ruled_paths
+from nsync.rucio_bridge.tables.rows import REPLICAS, RSE_ID, has_hashed_paths, ruled_paths
 from nsync.rucio_bridge.tables.scope_names import swapped
-from nsync.store import schema
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.transactions import chunks, is_among, using_indexes, without
 
@@ -71,18 +72,28 @@ class NewFiles:
 
     def take_captured(self, until: int) -> Iterable[Sequence[Optional[str]]]:
         """Publishes the new files in shared scopes that the outbox names up to `until`. Compares
-        the packed ones with their sheets, in all scopes. Returns what else the outbox names.
+        the packed ones with their sheets, in all scopes. Returns what else the outbox names."""
+        scopes = self.session.execute(text(_SCOPES), {"until": until, "least": FILES_MIN}).all()
+        for local, after, last in scopes:
+            scope, values = external(local), {"until": until, "after": after or "", "last": last or ""}
+            self._take(scope, _CAPTURED, {**values, "takes_new": scope in self._shared_scopes})
+        if self._parts:
+            self._index()
+        left = list(self._left(until))
+        others = (
+            f"{_IN_RANGE} EXCEPT SELECT name FROM nsync_in_sheet WHERE scope = :scope" if self._parts else _IN_RANGE
+        )
+        for _, local, after, last, _ in [row for row in left if row[0] == RANGE]:
+            names = self.session.execute(text(others), {"scope": local, "after": after, "last": last}).scalars()
+            left += [(DID, local, name, None, None) for name in names]
+        return left
+
+    def _left(self, until: int) -> Sequence[Any]:
+        """Returns the rows of the outbox that are not about files in sheets.
 
         On PostgreSQL a row with a smaller id may come later, so there each row is deleted when it
         is read.
         """
-        columns = schema.outbox.c
-        scopes = select(columns.a).where(columns.kind == "did", columns.id <= until).group_by(columns.a)
-        for local in self.session.execute(scopes.having(func.count() >= FILES_MIN)).scalars().all():
-            scope = external(local)
-            self._take(scope, _CAPTURED, {"until": until, "takes_new": scope in self._shared_scopes})
-        if self._parts:
-            self._index()
         names, is_left = "kind, a, b, c, d", f"NOT EXISTS ({_IS_DONE})" if self._parts else "1 = 1"
         if self.session.connection().dialect.name != "postgresql":
             sql = f"SELECT DISTINCT {names} FROM nsync_outbox o WHERE id <= {until} AND {is_left}"
@@ -126,23 +137,27 @@ class NewFiles:
     # ---- one part of a scope
 
     @collector_paused()
-    def _look_at(self, scope: str, part: int) -> None:
+    def _look_at(self, scope: str, number: int) -> None:
         """Publishes the new files of one part in sheets, and compares the packed ones with theirs.
         Removes all others from the temporary table."""
-        known = {name: at for name, at in self.session.execute(text(_NAMES), {"part": part}).all()}
+        part = _Part(self.session, scope, number)
+        known = part.known
         names, columns = self._read_files(part)
         holders, places = self._read_holders(part), self._read_places(part, dict(zip(names, columns.get("bytes", ()))))
-        partial = [column for column in columns.values() if None in column]
-        alike: dict[Any, list[int]] = {}
-        for index, name in enumerate(names):
-            missing = tuple(column[index] is None for column in partial) if partial else ()
-            like = holders.get(name, ()), places.get(name, ()), missing, known[name] is None
-            alike.setdefault(like, []).append(index)
+        likes = zip(
+            [holders.get(name, ()) for name in names],
+            [places.get(name, ()) for name in names],
+            [known[name] is None for name in names],
+            *([value is None for value in column] for column in columns.values() if None in column),
+        )
+        alike: dict[Any, list[int]] = defaultdict(list)
+        for index, like in enumerate(likes):
+            alike[like].append(index)
         done: set[str] = set()
-        for (held, at, _, is_new), indexes in alike.items():
+        for (held, at, is_new, *_), indexes in alike.items():
             for some in chunks(sorted(indexes, key=names.__getitem__), FILES_MAX) if held is not None else ():
-                its_names = tuple(names[index] for index in some)
-                its_columns = {field: tuple(column[index] for index in some) for field, column in columns.items()}
+                its_names = [names[index] for index in some]
+                its_columns = {field: [column[index] for index in some] for field, column in columns.items()}
                 sheet = make_sheet(scope, held, self._places(scope, its_names, at), its_names, its_columns)
                 if not is_new:
                     done.update(self._unchanged(sheet, known))
@@ -150,7 +165,7 @@ class NewFiles:
                     done.update(its_names)
         for others in chunks([name for name in known if name not in done]):
             named = is_among(self.session.connection(), _DONE_FILES.c.name, others)
-            self.session.execute(delete(_DONE_FILES).where(_DONE_FILES.c.part == part, named))
+            self.session.execute(delete(_DONE_FILES).where(_DONE_FILES.c.part == number, named))
 
     def _add(self, sheet: Sheet) -> bool:
         """Adds the bytes of a sheet, if this instance may state what is in it, and peers accept
@@ -182,10 +197,11 @@ class NewFiles:
 
     # ---- the rows of one part
 
-    def _read_files(self, part: int) -> tuple[Sequence[str], dict[str, Sequence[Any]]]:
+    def _read_files(self, part: _Part) -> tuple[Sequence[str], dict[str, Sequence[Any]]]:
         """Returns the names of the files that a sheet can hold, and the fields that any of them
         has."""
-        rows = self.session.execute(text(_FILES), {"part": part}).all()
+        plain = part.known.keys() - {name for table in (OPEN, DID_META) for (name,) in part.read(table)}
+        rows = [row for row in part.read(DIDS, *_VALUES, where=_IS_PLAIN) if row[0] in plain]
         names, *columns = zip(*rows) if rows else ((),)
         found = {}
         for field, column in zip((*fields.FILE_IDENTITY, *COLUMNS), columns):
@@ -195,19 +211,19 @@ class NewFiles:
                     found[field] = values
         return names, found
 
-    def _read_holders(self, part: int) -> dict[str, Optional[tuple[Holder, ...]]]:
+    def _read_holders(self, part: _Part) -> dict[str, Optional[tuple[Holder, ...]]]:
         """Returns the shared collections and archives that hold each file; None if it is not known
         yet whether one of them is shared."""
         found: dict[str, Optional[tuple[Holder, ...]]] = {}
-        known: dict[tuple[int, str, str], Optional[tuple[Holder, ...]]] = {}
-        for name, *link in self.session.execute(text(_HOLDERS), {"part": part}).all():
-            at = tuple(link)
-            if at not in known:
-                holder = Holder(at[0], external(at[1]), at[2])
-                shared = self._is_shared(Did(*holder[1:]))
-                known[at] = None if shared is None else (holder,) if shared else ()
-            before, held = found.get(name, ()), known[at]
-            found[name] = None if before is None or held is None else tuple(sorted(before + held)) if before else held
+        content: dict[tuple[int, str, str], list[str]] = defaultdict(list)
+        for kind, table in ((fields.ATTACHMENT, CONTENTS), (fields.CONSTITUENT, ARCHIVES)):
+            for name, in_scope, in_name in part.read(table, "c.scope", "c.name"):
+                content[kind, in_scope, in_name].append(name)
+        for holder, names in sorted((Holder(at[0], external(at[1]), at[2]), names) for at, names in content.items()):
+            shared, held = self._is_shared(Did(*holder[1:])), (holder,)
+            for name in names if shared is not False else ():
+                before = found.get(name, ())
+                found[name] = before + held if shared and before is not None else None
         return found
 
     def _is_shared(self, did: Did) -> Optional[bool]:
@@ -220,14 +236,15 @@ class NewFiles:
             self._sharing[did] = None if is_open else shared
         return self._sharing[did]
 
-    def _read_places(self, part: int, sizes: Mapping[str, int]) -> dict[str, tuple[str, ...]]:
+    def _read_places(self, part: _Part, sizes: Mapping[str, int]) -> dict[str, tuple[str, ...]]:
         """Returns the ids of the lent RSEs where each file is with the right size. Keeps the paths
         that do not follow from the names."""
         found: dict[str, tuple[str, ...]] = {}
         lent = {id: rse for id, rse in self.rows.rses(self.rows.lent()).items() if id in self.rows.lent()}
         at = {id: (id,) for id in lent}
         self._paths = {id: {} for id, rse in lent.items() if not rse.deterministic}
-        for name, id, path, size, state in self.session.execute(text(_PLACES), {"part": part}).all():
+        # The state is compared here, so that PostgreSQL does not choose the index on it.
+        for name, id, path, size, state in part.read(REPLICAS, RSE_ID, "c.path", "c.bytes", "c.state"):
             if state == "A" and id in at and size == sizes.get(name) and (path or id not in self._paths):
                 found[name] = tuple(sorted(found[name] + at[id])) if name in found else at[id]
                 if id in self._paths:
@@ -239,10 +256,42 @@ class NewFiles:
         found = []
         for rse_id in rse_ids:
             local, known = self.rows.rses([rse_id])[rse_id], self._paths.get(rse_id)
-            paths = ruled_paths(local, scope, names) if known is None else [known[name] for name in names]
-            follow = all(map(str.__eq__, paths, (hashed_path(scope, name) for name in names)))
-            found.append(Location(local.fact.instance, local.fact.rse, None if follow else tuple(paths)))
+            paths = None
+            if not has_hashed_paths(local):
+                paths = tuple(ruled_paths(local, scope, names) if known is None else (known[name] for name in names))
+                if all(path == hashed_path(scope, name) for name, path in zip(names, paths)):
+                    paths = None
+            found.append(Location(local.fact.instance, local.fact.rse, paths))
         return sorted(found, key=lambda place: place[:2])
+
+
+class _Part:
+    """Reads the rows of the files in one part of the temporary table.
+
+    The files of an audit follow each other in Rucio's indexes, and so do those of most datasets.
+    Then all rows from the first name to the last one are read, which takes a third of the time.
+    """
+
+    def __init__(self, session: Session, scope: str, number: int) -> None:
+        self._connection = session.connection()
+        self._values = {"part": number, "scope": internal(scope)}
+        self.known: dict[str, Any] = dict(self._all(_NAMES))
+        """The column `known` of each file."""
+        ((first, last),) = self._all(_ENDS)
+        self._values.update(first=first, last=last, most=2 * len(self.known))
+        self._source = _ONE_BY_ONE if self._all(_TOO_MANY) else _BETWEEN
+
+    def read(self, table: Table, *columns: str, where: str = "1 = 1") -> Sequence[Any]:
+        """Returns the name of the file and `columns` for each row `c` that the files have in
+        `table`. Rows of other files may be among them."""
+        file = "c.child_" if "child_name" in table.c else "c."
+        source = self._source.format(table=table.name, file=file)
+        return self._all(f"SELECT {', '.join((f'{file}name', *columns))} FROM {source} AND {where}")
+
+    def _all(self, query: str) -> Sequence[Any]:
+        """Returns rows as the driver makes them. Those of SQLAlchemy are slower to take apart."""
+        with self._connection.execute(text(query), self._values) as result:
+            return result.cursor.fetchall()
 
 
 _DONE_FILES = Table(
@@ -268,38 +317,31 @@ _ADD = f"""
     FROM (SELECT f.name, {_KNOWN} AS known, row_number() OVER (ORDER BY f.name) AS number FROM ({{}}) f) g
     WHERE known <> '' OR (known IS NULL AND :takes_new)
     """
+_SCOPES = f"""
+    SELECT a, min(CASE kind WHEN '{RANGE}' THEN b END), max(c) FROM nsync_outbox
+    WHERE kind IN ('{DID}', '{RANGE}') AND id <= :until
+    GROUP BY a HAVING count(*) >= :least OR count(c) > 0
+    """
+"""The scopes of which the outbox names many DIDs, each with the ends of its range if it has one."""
+_IN_RANGE = f"SELECT name FROM {DIDS.name} WHERE scope = :scope AND name > :after AND name <= :last"
 _CAPTURED = _ADD.format(
-    "SELECT DISTINCT b AS name FROM nsync_outbox WHERE kind = 'did' AND a = :scope AND id <= :until"
+    f"{_IN_RANGE} UNION SELECT b FROM nsync_outbox WHERE kind = '{DID}' AND a = :scope AND id <= :until"
 )
 _IN = f"FROM {CONTENTS.name} WHERE scope = :in_scope AND name = :in_name AND child_type = 'F'"
 _SCOPES_BELOW = f"SELECT child_scope {_IN} GROUP BY child_scope HAVING count(*) >= :least"
 _HAS = "SELECT 1 FROM nsync_in_sheet n WHERE n.scope = :scope AND n.name = child_name LIMIT 1"
 _BELOW = _ADD.format(f"SELECT child_name AS name {_IN} AND child_scope = :scope AND ({_HAS}) IS NULL")
 
-_OF_PART = "FROM nsync_in_sheet n JOIN {} c ON c.{}scope = n.scope AND c.{}name = n.name WHERE n.part = :part"
-_VALUES = ", ".join(
+_NAMES = "SELECT name, known FROM nsync_in_sheet WHERE part = :part"
+_ENDS = "SELECT min(name), max(name) FROM nsync_in_sheet WHERE part = :part"
+_ONE_BY_ONE = "nsync_in_sheet n JOIN {table} c ON {file}scope = n.scope AND {file}name = n.name WHERE n.part = :part"
+_BETWEEN = "{table} c WHERE {file}scope = :scope AND {file}name BETWEEN :first AND :last"
+_TOO_MANY = f"SELECT 1 FROM {_BETWEEN.format(table=DIDS.name, file='c.')} LIMIT 1 OFFSET :most"
+_VALUES = [
     "replace(CAST(c.guid AS VARCHAR(36)), '-', '')" if name == "guid" else f"c.{name}"
     for name in (*fields.FILE_IDENTITY, *COLUMNS)
-)
-_IS_PLAIN = " AND ".join(
-    (
-        "c.did_type = 'F'",
-        *(f"c.{flag} IS NOT TRUE" for flag in FLAGS),
-        *(
-            f"NOT EXISTS (SELECT 1 FROM {table.name} o WHERE o.scope = c.scope AND o.name = c.name)"
-            for table in (OPEN, DID_META)
-        ),
-    )
-)
-_FILES = f"SELECT n.name, {_VALUES} {_OF_PART.format(DIDS.name, '', '')} AND {_IS_PLAIN}"
-_HOLDERS = " UNION ALL ".join(
-    f"SELECT n.name, {kind}, c.scope, c.name {_OF_PART.format(table.name, 'child_', 'child_')}"
-    for kind, table in ((fields.ATTACHMENT, CONTENTS), (fields.CONSTITUENT, ARCHIVES))
-)
-_PLACES = f"SELECT n.name, {RSE_ID}, c.path, c.bytes, c.state {_OF_PART.format(REPLICAS.name, '', '')}"
-"""The state is compared in Python, so that PostgreSQL does not choose the index on it."""
-_NAMES = "SELECT name, known FROM nsync_in_sheet WHERE part = :part"
-
+]
+_IS_PLAIN = " AND ".join(("c.did_type = 'F'", *(f"c.{flag} IS NOT TRUE" for flag in FLAGS)))
 
 _IS_DONE = f"""
     SELECT 1 FROM nsync_in_sheet n

@@ -365,6 +365,19 @@ def ruled_paths(rse: LocalRse, scope: str, names: Sequence[str]) -> list[str]:
     return [str(path(local, name)).lstrip("/") for name in names]
 
 
+def has_hashed_paths(rse: LocalRse) -> bool:
+    """Tells whether Rucio's own algorithm `hash` makes the paths at an RSE, and no policy package
+    has replaced it. Then Rucio need not be asked for each file (`sheets.hashed_path`)."""
+    rules = _translation(rse.name, tuple(sorted(rse.attributes.items())))
+    chosen = rse.attributes.get("lfn2pfn_algorithm", "default")
+    return bool(
+        rse.deterministic
+        and (rules._DEFAULT_LFN2PFN if chosen == "default" else chosen) == "hash"
+        and rules._get_default_algorithm("lfn2pfn", rules.vo) is None
+        and rules._get_one_algorithm("lfn2pfn", "hash").__module__ == RSEDeterministicTranslation.__module__
+    )
+
+
 @lru_cache(maxsize=1000)
 def _translation(rse: str, attributes: tuple[tuple[str, Any], ...]) -> RSEDeterministicTranslation:
     """Returns the algorithm that makes paths at an RSE. It is kept, since making one reads Rucio's

@@ -75,7 +75,7 @@ class DidNames:
         which there was a statement before: they are not packed."""
         if self.connection.dialect.name == "postgresql":
             values = {"scope": scope, "names": "\n".join(names), "branch": branch, "before": first - 1}
-            added = self.connection.execute(_PACK, values).rowcount
+            added = self.connection.execute(_PACK, {**values, "first": names[0], "last": names[-1]}).rowcount
         else:
             rows = [(scope, name, fields.FILE, branch, seq) for seq, name in enumerate(names, first)]
             added = bulk_insert(self.connection, schema.did.name, _COLUMNS, rows, skip_known=True)
@@ -118,12 +118,15 @@ class DidNames:
 
 
 _COLUMNS = ("scope", "name", "type", "branch", "seq")
+_IN_SCOPE = "FROM nsync_did k WHERE k.scope = CAST(:scope AS VARCHAR)"
 _PACK = text(
     f"""
     INSERT INTO nsync_did ({", ".join(_COLUMNS)})
     SELECT CAST(:scope AS VARCHAR), f.name, '{fields.FILE}', :branch, :before + f.number
     FROM unnest(string_to_array(:names, chr(10))) WITH ORDINALITY f (name, number)
-    WHERE (SELECT 1 FROM nsync_did k WHERE k.scope = CAST(:scope AS VARCHAR) AND k.name = f.name LIMIT 1) IS NULL
+    WHERE (SELECT min(k.name) {_IN_SCOPE} AND k.name BETWEEN :first AND :last) IS NULL
+    OR (SELECT 1 {_IN_SCOPE} AND k.name = f.name LIMIT 1) IS NULL
     """  # noqa: S608 - constants
 )
-"""Nobody else writes this table at the same time. ON CONFLICT would take twice as long."""
+"""Nobody else writes this table at the same time. ON CONFLICT would take twice as long. Most often
+no known name lies between the first and the last one, and then none is looked up."""

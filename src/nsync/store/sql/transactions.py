@@ -82,13 +82,14 @@ _LOCK = "LOCK TABLE {table} IN SHARE ROW EXCLUSIVE MODE"
 wait."""
 _SETTINGS = (
     "SET LOCAL lock_timeout = {wait_ms}; SET LOCAL idle_in_transaction_session_timeout = '{idle_s}s'; "
-    "SET LOCAL jit = off; SET LOCAL plan_cache_mode = force_custom_plan"
+    "SET LOCAL jit = off; SET LOCAL plan_cache_mode = force_custom_plan; SET LOCAL work_mem = '32MB'"
 )
 """The settings of a writing transaction on PostgreSQL.
 
 JIT is off: for a table that was just filled, PostgreSQL expects a long query, and compiles 0.4 s
 for a query of 2 ms. Plans are made for the given keys: a generic plan for 400 keys compares each
-row with each key, and publishing 5000 files took 25 s instead of 5.
+row with each key, and publishing 5000 files took 25 s instead of 5. With the usual 4 MB of memory,
+the names of 50 000 files would be sorted on disk.
 """
 _IF_THERE = "DO $$ BEGIN IF to_regclass('{table}') IS NOT NULL THEN {lock}; END IF; END $$"
 LOCK_KEY = "hashtextextended('nsync writes in ' || current_schema(), 0)"
