@@ -62,11 +62,15 @@ class CollectionWriter:
     def recount(self) -> None:
         """Computes the sizes of closed collections again, and lets Rucio's judge evaluate the rules
         where content changed."""
+        if self.stage.used.isdisjoint((RESIZED.name, REEVALUATED.name)):
+            return
         for table in (RESIZED, REEVALUATED, SIZES):
             self.stage.gathered(table)
         now = {"now": utc_now()}
         with using_indexes(self.session.connection()):
+            self.stage.count(RESIZED)
             self.session.execute(_COUNT)
+            self.stage.count(SIZES)
             self.session.execute(_RESIZE, now)
             self.session.execute(_RESIZE_LOCKS, now)
         self._queue_rule_evaluation()
@@ -121,13 +125,13 @@ _COUNT = text(
         JOIN {CONTENTS.name} c ON c.child_scope = up.scope AND c.child_name = up.name
     ),
     closed AS (
-        SELECT up.scope, up.name, d.did_type
+        SELECT up.scope, up.name, (
+            SELECT d.did_type FROM {DIDS.name} d WHERE d.scope = up.scope AND d.name = up.name AND d.is_open = FALSE
+        ) AS did_type
         FROM up
-        JOIN {DIDS.name} d ON d.scope = up.scope AND d.name = up.name
-        WHERE d.is_open = FALSE AND d.did_type <> 'F'
     ),
     below (at_scope, at_name, scope, name, is_dataset) AS (
-        SELECT scope, name, scope, name, did_type = 'D' FROM closed
+        SELECT scope, name, scope, name, did_type = 'D' FROM closed WHERE did_type <> 'F'
         UNION
         SELECT b.at_scope, b.at_name, c.child_scope, c.child_name, c.child_type = 'D'
         FROM below b
@@ -142,8 +146,8 @@ _COUNT = text(
     """
 )
 """Counts the content of closed collections. `up`: the collections that changed, and all above them.
-`closed`: the closed ones among them. `below`: each of these with the containers and datasets in
-it."""
+`closed`: the types of the closed ones; for a join, PostgreSQL would search all DIDs. `below`: each
+of these with the containers and datasets in it."""
 _SIZES_DIFFER = "coalesce(t.length, -1) <> z.length OR coalesce(t.bytes, -1) <> z.bytes"
 _RESIZE = text(
     f"""

@@ -131,7 +131,7 @@ class Inserts:
             return Attachment(Did(external(found[0]), found[1]), Did(external(found[2]), found[3]))
         if new:
             self.written["attachments"] += new
-            self.stage.gather(REEVALUATED, select(s.scope, s.name, literal(DIDReEvaluation.ATTACH.value)).distinct())
+            self.stage.gather(REEVALUATED, select(s.scope, s.name, literal(DIDReEvaluation.ATTACH.value)))
         return None
 
     # ---- replicas

@@ -65,16 +65,17 @@ class Removal:
         self.stage.put(EDGES, [(internal(e[1]), e[2], internal(e[3]), e[4]) for e in edges])
         values = {name: CONTENTS.c[name] for name in _REMEMBERED}
         types = {name: as_column_value(HISTORY.c[name], CONTENTS.c[name]) for name in ("did_type", "child_type")}
-        dated = {"did_created_at": DIDS.c.created_at, "deleted_at": literal(utc_now(), HISTORY.c.deleted_at.type)}
+        # For a join, PostgreSQL may begin with all DIDs.
+        created = select(DIDS.c.created_at).where(same_key(DIDS, EDGES, "scope", "name")).scalar_subquery()
+        dated = {"did_created_at": created, "deleted_at": literal(utc_now(), HISTORY.c.deleted_at.type)}
         everything = {**values, **types, **dated}
         gone = select(*everything.values()).select_from(EDGES).join(CONTENTS, same_key(CONTENTS, EDGES, *_EDGE))
-        gone = gone.join(DIDS, same_key(DIDS, EDGES, "scope", "name"))
         detached = literal(DIDReEvaluation.DETACH.value)
         with using_indexes(self.session.connection()):
             if not count_known(self.session, CONTENTS, EDGES, *_EDGE):
                 return
             self.session.execute(insert(HISTORY).from_select(list(everything), gone))
-            self.stage.gather(REEVALUATED, gone.with_only_columns(EDGES.c.scope, EDGES.c.name, detached).distinct())
+            self.stage.gather(REEVALUATED, gone.with_only_columns(EDGES.c.scope, EDGES.c.name, detached))
             self.removed["attachments"] += delete_staged(self.session, CONTENTS, EDGES, _EDGE)
 
     def replicas(self, replicas: Collection[Replica]) -> dict[Replica, str]:

@@ -80,13 +80,15 @@ class Stage:
 
     def __init__(self, session: Session) -> None:
         self.session = session
-        self._made: set[str] = set()
+        self.used: set[str] = set()
+        """The names of the tables that this transaction has used."""
 
     def put(self, table: Table, rows: Sequence[tuple[Any, ...]], columns: Sequence[str] = ()) -> Table:
         """Replaces the content of `table` by `rows`. Returns the table."""
         if self._is_used(table):
             self._empty(table)
         bulk_insert(self.session.connection(), table.name, columns or [column.name for column in table.columns], rows)
+        self.count(table)
         return table
 
     def gather(self, table: Table, rows: Any) -> None:
@@ -100,12 +102,18 @@ class Stage:
         self._is_used(table)
         return table
 
+    def count(self, table: Table) -> None:
+        """Tells PostgreSQL how many rows `table` has. It would assume hundreds, and for so many it
+        may rather read all rows of Rucio's table."""
+        if self.session.connection().dialect.name == "postgresql":
+            self.session.connection().exec_driver_sql(f"ANALYZE {table.name} (name)")
+
     def _is_used(self, table: Table) -> bool:
         """Tells whether this transaction has used `table` before, and makes it ready. A table, and
         perhaps its rows, stay with their connection."""
-        if table.name in self._made:
+        if table.name in self.used:
             return True
-        self._made.add(table.name)
+        self.used.add(table.name)
         self.session.execute(CreateTable(table, if_not_exists=True))
         self.session.execute(delete(table))
         return False

@@ -1,0 +1,67 @@
+"""Tests that a small change costs little beside many rows: PostgreSQL reads no table, and no scope,
+from end to end. It chooses other plans when it has statistics, so both are tried."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+from sqlalchemy import event
+
+from tests.support.bulk_rows import load_files
+from tests.support.federations import Prepared
+from tests.support.instances import Instance, cycle, settle
+
+FILES = 10_000
+READ = "SELECT sum(pg_stat_get_xact_tuples_returned(one)) FROM unnest(CAST(%s AS oid[])) one"
+"""How many rows this session has read from some tables and indexes."""
+LARGE = """
+    SELECT unnest(ARRAY[indrelid, indexrelid]) FROM pg_index
+    WHERE indrelid::regclass::text IN ('dids', 'contents', 'replicas', 'nsync_did') GROUP BY 1
+    """
+
+
+@contextmanager
+def noting_long_reads(instance: Instance, found: set[str]) -> Iterator[None]:
+    """Adds each statement to `found` that reads half as many rows as there are files."""
+    large = [oid for (oid,) in instance.query(LARGE)]
+
+    def execute(cursor: Any, statement: str, values: Any, _: object) -> bool:
+        if "FROM" not in statement and "WHERE" not in statement:
+            return False  # SQLAlchemy runs it
+        (before,) = cursor.connection.execute(READ, [large]).fetchone()
+        cursor.execute(statement, values)
+        (after,) = cursor.connection.execute(READ, [large]).fetchone()
+        if after - before > FILES / 2:
+            found.add(" ".join(statement.split()))
+        return True
+
+    event.listen(instance.engine, "do_execute", execute)
+    yield
+    event.remove(instance.engine, "do_execute", execute)
+
+
+@pytest.mark.postgres
+def test_small_changes_read_few_rows(prepared_postgresql: Prepared, tmp_path: Path) -> None:
+    found: set[str] = set()
+    with prepared_postgresql.copied(tmp_path) as (atlas, cms, _):
+        load_files(atlas, "atlas", FILES)
+        for number in range(FILES // 1000):
+            atlas.add_did("atlas", f"old{number}")
+        atlas.edit(
+            "INSERT INTO contents (scope, name, child_scope, child_name, did_type, child_type, created_at, updated_at)"
+            " SELECT scope, 'old' || substr(name, 6)::int / 1000, scope, name, 'D', 'F', created_at, updated_at"
+            " FROM dids WHERE did_type = 'F'"
+        )
+        settle([atlas, cms])
+        for number in range(2):
+            for _ in cycle(atlas, "atlas", number):
+                with noting_long_reads(atlas, found), noting_long_reads(cms, found):
+                    settle([atlas, cms])
+            for one in (atlas, cms):
+                one.edit("ANALYZE dids, contents, replicas, nsync_did")
+        assert {"public0", "public1"} < cms.names("atlas")
+    assert not found, "\n\n".join(sorted(found))
