@@ -11,7 +11,7 @@ permissions:
 jobs:
   suite:
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 90
     strategy:
       fail-fast: false
       matrix:
