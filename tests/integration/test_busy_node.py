@@ -13,7 +13,7 @@ import pytest
 from sqlalchemy import create_engine
 
 from nsync.rucio_bridge.tables.snapshot import shared_rows
-from nsync.testbed import control, layout
+from nsync.testbed import control, layout, site
 from nsync.testbed.layout import Layout, RucioInstance
 from tests.integration.test_sqlite_locking import add_scope, hammer
 
@@ -30,6 +30,8 @@ def bed(tmp_path: Path) -> Iterator[Layout]:
         "--dir",
         str(tmp_path),
         "--detach",
+        "--db",
+        "sqlite",
         "--instances",
         "2",
         "--share",
@@ -57,7 +59,7 @@ def rows(instance: RucioInstance) -> dict[str, frozenset[tuple[object, ...]]]:
 def test_stock_clients_lose_no_call_beside_busy_nodes(bed: Layout) -> None:
     for instance in bed.instances:
         add_scope(instance)
-    calls, failures = hammer(bed.instances, seconds=10, until="end")
+    calls, failures = hammer(bed.instances, seconds=10, until="end", rse=site.lent_rse)
     assert failures == []
     assert calls > 40
     atlas, cms = bed.instances

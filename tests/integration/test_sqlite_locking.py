@@ -13,7 +13,7 @@ import json
 import subprocess
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -40,7 +40,7 @@ while time.monotonic() < end and not (until_failure and failures):
     files = [{"scope": scope, "name": f"{dataset}.{n}", "bytes": 1, "adler32": "00000001"} for n in range(3)]
     for call in (
         lambda: client.add_dataset(scope, dataset),
-        lambda: client.add_replicas("DISK", files),
+        lambda: client.add_replicas(sys.argv[5], files),
         lambda: client.attach_dids(scope, dataset, files),
         lambda: client.close(scope, dataset),
     ):
@@ -103,12 +103,17 @@ def add_scope(instance: RucioInstance) -> None:
     subprocess.run([sys.executable, "-c", program], check=True, timeout=START_S, env=client_environment(instance))
 
 
-def hammer(instances: Sequence[RucioInstance], seconds: float, until: str) -> tuple[int, list[str]]:
+def hammer(
+    instances: Sequence[RucioInstance],
+    seconds: float,
+    until: str,
+    rse: Callable[[RucioInstance], str] = lambda _: "DISK",
+) -> tuple[int, list[str]]:
     """Runs two stock clients at each instance, all at the same time. Returns how many calls they
     made, and the texts of the errors."""
     clients = [
         subprocess.Popen(
-            [sys.executable, "-c", CLIENT, instance.name, name, str(seconds), until],
+            [sys.executable, "-c", CLIENT, instance.name, name, str(seconds), until, rse(instance)],
             stdout=subprocess.PIPE,
             text=True,
             env=client_environment(instance),

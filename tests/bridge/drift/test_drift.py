@@ -136,7 +136,8 @@ EDITS = (
     _edit(f"UPDATE dids_opendata_doi SET doi = '10.5072/CMS.X' {AT} 'd1'", finds={("atlas:d1", "doi")}),
     _edit(f"UPDATE dids_opendata_record SET record_id = 8 {AT} 'd1'", finds={("atlas:d1", "record")}),
     _edit(
-        "DELETE FROM archive_contents WHERE name = 'zip'", finds={("atlas:inside in archive atlas:zip", "missing row")}
+        "DELETE FROM archive_contents WHERE child_name = 'inside'",
+        finds={("atlas:inside in archive atlas:zip", "missing row")},
     ),
     _edit(
         insert_constituent("'atlas', 'alone', 'atlas', 'zip', 10, 1"),

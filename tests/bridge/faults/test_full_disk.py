@@ -20,6 +20,7 @@ import pytest
 from sqlalchemy import make_url
 from sqlalchemy.exc import DBAPIError
 
+from nsync.rucio_bridge.capture import new_files
 from tests.bridge.faults.test_crash_points import transactions_done, work
 from tests.support.faults import disk_full
 from tests.support.killed_processes import (
@@ -33,7 +34,7 @@ from tests.support.killed_processes import (
 )
 from tests.support.postgres import Server
 
-FILES = 300
+FILES = 200
 ROOM = "256m"
 FULL = "database or disk is full|No space left on device"
 
@@ -116,9 +117,12 @@ def receive(instance: KillableInstance, frames: list[bytes]) -> None:
 
 
 @pytest.mark.long
-def test_a_large_changeset_without_room(ground: DatabaseCopier, small: FullDisk) -> None:
+def test_a_large_changeset_without_room(
+    ground: DatabaseCopier, small: FullDisk, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The disk is full when the changeset is published, when one is received, and when it is
-    applied."""
+    applied. It has a sheet, and single files: a sheet alone would fit into pages that are there."""
+    monkeypatch.setattr(new_files, "FILES_MIN", FILES)
     survivor, twin, without_room = small
     atlas = ground.instance("atlas")
     atlas.join(["atlas"])
@@ -127,6 +131,7 @@ def test_a_large_changeset_without_room(ground: DatabaseCopier, small: FullDisk)
         if instance is atlas:
             instance.add_scope("atlas")
         instance.publish_dataset(instance.name, "large", files=FILES)
+        instance.publish_dataset(instance.name, "smaller", files=FILES - 1)
     atlas.work()
     frames = atlas.frames()
     jobs: list[tuple[Job, list[list[bytes]]]] = [(work, []), (receive, [frames]), (work, [])]
@@ -139,4 +144,4 @@ def test_a_large_changeset_without_room(ground: DatabaseCopier, small: FullDisk)
         job(survivor, *arguments)
         assert not (found := difference(everything(survivor), everything(twin))), found
     assert survivor.log() == twin.log()
-    assert len(survivor.query("SELECT name FROM dids WHERE scope = 'atlas'")) == FILES + 1
+    assert len(survivor.query("SELECT name FROM dids WHERE scope = 'atlas'")) == 2 * FILES + 1

@@ -101,11 +101,11 @@ def test_an_audit_that_is_killed_again_and_again_publishes_all_of_it_once(
 @pytest.mark.timeout(600)
 def test_memory_does_not_grow_with_what_is_published_at_first(template_database: Path, tmp_path: Path) -> None:
     peaks = []
-    for count in (1_000, 4_000):
+    for count in (2_000, 40_000):
         atlas = loaded(template_database, tmp_path, count)
         ended = work(atlas, 500)
         assert ended.returncode == 0, ended.stderr[-2000:]
-        assert atlas.query("SELECT count(*) FROM nsync_entry WHERE kind = 6") == [(count,)]
+        assert atlas.query("SELECT count(*) FROM nsync_did WHERE type = 'F'") == [(count,)]
         peaks.append(int(ended.stdout) / 1024)
         atlas.close()
     assert peaks[1] < peaks[0] + 10, f"MiB: {peaks}"
