@@ -23,7 +23,6 @@ from sqlalchemy import Engine
 
 from nsync.store.sql.transactions import create_tables, open_store
 from tests.support import memcached, postgres
-from tests.support.new_rucio import initdb
 
 pytest_plugins = ["tests.support.amount"]
 
@@ -49,7 +48,7 @@ def _write_config() -> None:
 
 
 try:
-    import rucio  # noqa: F401
+    import rucio.common  # noqa: F401 - nsync itself installs a file below `rucio`
 
     HAS_RUCIO = True
     _write_config()
@@ -57,8 +56,8 @@ except ImportError:
     HAS_RUCIO = False
 
 
-_NO_RUCIO = ("unit", "property", "conformance", "simulation")
-"""The folders with tests that need no Rucio. The modules in all other folders import Rucio when
+_NO_RUCIO = ("property", "conformance", "simulation")
+"""The folders with tests that need no Rucio. Modules in all other folders import Rucio when
 they are collected, so a mark at a test would come too late."""
 
 collect_ignore = (
@@ -81,6 +80,8 @@ def pytest_sessionfinish() -> None:
 def template_database() -> Iterator[Path]:
     """Provides a Rucio database on SQLite with the account root, an RSE called DISK, and nsync's
     tables and triggers."""
+    from tests.support.new_rucio import initdb
+
     home = Path(os.environ["RUCIO_HOME"])
     environment = {**os.environ, "RUCIO_CONFIG": str(_SQLITE_CONFIG)}
     subprocess.run(initdb(home / "rse"), check=True, env=environment)

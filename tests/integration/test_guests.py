@@ -73,8 +73,14 @@ def log_in(home: RucioInstance, host: RucioInstance, directory: Path) -> dict[st
     return dict(line.split("=", 1) for line in done.stdout.splitlines() if "=" in line)
 
 
+@pytest.fixture(scope="module", params=[pytest.param("atlas", marks=pytest.mark.long), "cms"])
+def visited(request: pytest.FixtureRequest) -> str:
+    """Provides the name of the host. Each gets a new testbed, since the last test ends a server."""
+    return str(request.param)
+
+
 @pytest.fixture(scope="module")
-def bed(tmp_path_factory: pytest.TempPathFactory, postgres_server: Server) -> Iterator[Layout]:
+def bed(visited: str, tmp_path_factory: pytest.TempPathFactory, postgres_server: Server) -> Iterator[Layout]:
     directory = tmp_path_factory.mktemp("guests")
     shares = {name: (f"{name}.common",) for name in ("atlas", "cms")}
     planned = layout.plan(directory, 2, storage="https").sharing(shares)
@@ -98,9 +104,9 @@ def fill(instance: RucioInstance) -> None:
         rucio(instance, "upload", "--rse", lent_rse(instance), "--scope", scope, f"{scope}:data", str(path))
 
 
-@pytest.fixture(scope="module", params=[pytest.param("atlas", marks=pytest.mark.long), "cms"])
-def alice(request: pytest.FixtureRequest, bed: Layout, tmp_path_factory: pytest.TempPathFactory) -> Guest:
-    host = bed.instance(request.param)
+@pytest.fixture(scope="module")
+def alice(visited: str, bed: Layout, tmp_path_factory: pytest.TempPathFactory) -> Guest:
+    host = bed.instance(visited)
     (home,) = (one for one in bed.instances if one != host)
     directory = tmp_path_factory.mktemp("alice")
     await_arrival(home, f"{host.name}.common:data")
@@ -272,9 +278,9 @@ def test_one_question_reaches_every_instance(alice: Guest) -> None:
     assert shared in here & there and private not in here | there
     operate(alice.host, "grant", "add", alice.home.name, f"{alice.host.name}.private", "read")
     assert query(alice, "data", "--instance", "all") == {
-        f"{alice.home.name}.common:data": [alice.home.name, alice.host.name],
+        f"{alice.home.name}.common:data": ["atlas", "cms"],
         private: [alice.host.name],
-        shared: [alice.home.name, alice.host.name],
+        shared: ["atlas", "cms"],
     }
     assert f"{alice.scope}:common.txt" in query(alice, shared, "--show", "files", "--instance", alice.host.name)
 

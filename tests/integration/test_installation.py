@@ -11,7 +11,7 @@ import os
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from typing import Optional
@@ -23,17 +23,14 @@ RUCIO = ("rucio==41.5.1", "rucio-clients==41.5.1")
 VERSIONS = ("3.9", "3.12")
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]  # other Pythons run whole suites
 
-UNITS = ("tests/unit", "tests/conformance", "--ignore=tests/unit/test_fuzz.py", "--ignore=tests/unit/test_costs.py")
-PURE = {"3.9": (*UNITS, "tests/property/test_store.py"), "3.12": (*UNITS, "--ignore=tests/unit/test_charter_cli.py")}
-"""The tests for each version of Python. 3.9 is the oldest version in Rucio's images, so random
-histories are tested there too. Tests of costs are left out, because costs are the same on all
-versions."""
+PURE = ("tests/conformance", "tests/property/test_store.py", "tests/unit/test_namespace.py")
+"""The tests of the library alone. The workflows run the whole suite on each version of Python."""
 
 
 def clean() -> dict[str, str]:
     """Returns the environment without variables that lead another interpreter to the packages of
-    this one, or to the files of this Rucio."""
-    return {k: v for k, v in os.environ.items() if not k.startswith(("PYTHON", "VIRTUAL_ENV", "RUCIO", "COV_"))}
+    this one, to the files of this Rucio, or to the long run."""
+    return {k: v for k, v in os.environ.items() if not k.startswith(("PYTHON", "VIRTUAL_ENV", "RUCIO", "NSYNC_LONG"))}
 
 
 def run(*command: object, cwd: Path = ROOT, timeout: int = 560) -> str:
@@ -87,17 +84,15 @@ def beside_rucio(directory: Path) -> None:
     ).strip() not in ("", "None")
 
 
-def without_rucio(interpreter: str, directory: Path, tests: Sequence[str]) -> None:
-    """Installs the package without Rucio, and runs all tests that need no Rucio."""
+def without_rucio(interpreter: str, directory: Path) -> None:
+    """Installs the package without Rucio, and runs tests that need no Rucio."""
     python = fresh(interpreter, directory / "venv", str(ROOT), "pytest", "hypothesis", "pytest-timeout")
     shutil.copytree(ROOT / "tests", directory / "tests", ignore=shutil.ignore_patterns("__pycache__"))
     shutil.copy(ROOT / "pyproject.toml", directory)
     assert run(python, "-c", "import nsync; print(nsync.__file__)", cwd=directory).startswith(str(directory)), (
         "the installed package must be imported, and not the source"
     )
-    assert " passed" in run(
-        "env", "--unset", "NSYNC_LONG", python, "-m", "pytest", "-q", "-m", "not postgres", *tests, cwd=directory
-    )
+    assert " passed" in run(python, "-m", "pytest", "-q", "-m", "not postgres", *PURE, cwd=directory)
     assert "rucio is not installed here" in run(python, "-m", "pytest", "--collect-only", cwd=directory), (
         "pytest must say that the other tests are left out"
     )
@@ -111,9 +106,7 @@ def environments(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str,
         for version in VERSIONS:
             found = interpreter(version)
             if found is not None:
-                jobs[version] = pool.submit(
-                    without_rucio, found, tmp_path_factory.mktemp(f"python{version}"), PURE[version]
-                )
+                jobs[version] = pool.submit(without_rucio, found, tmp_path_factory.mktemp(f"python{version}"))
         yield jobs
 
 

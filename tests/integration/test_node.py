@@ -17,6 +17,7 @@ import pytest
 from rucio.db.sqla.constants import OpenDataDIDState
 
 from nsync.core.namespace.ops import ACKNOWLEDGE
+from nsync.rucio_bridge.capture import new_files
 from nsync.signing import SigningKey
 from nsync.store import migrations
 from nsync.store.logs.append import WAITING_SEGMENTS_MAX
@@ -114,11 +115,14 @@ def test_run_once_takes_a_backlog_of_any_length(bed: Federation) -> None:
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, pytest.param(signal.SIGINT, marks=pytest.mark.long)])
-def test_a_signal_amid_work_stops_it_in_order(number: signal.Signals, bed: Federation) -> None:
+def test_a_signal_amid_work_stops_it_in_order(
+    number: signal.Signals, bed: Federation, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The node ends its transaction, does not wait for a peer that is silent, and leaves the
     database unlocked."""
     atlas, cms = bed.site("atlas", ["atlas"]), bed.site("cms")
     atlas.add_scope("atlas")
+    monkeypatch.setattr(new_files, "FILES_MIN", FILES + 1)  # a sheet is written too fast to be met
     publish_large(atlas)
     frames = frames_of(atlas)
     with closing(socket.socket()) as silent:

@@ -105,7 +105,9 @@ def test_env_is_all_that_a_shell_needs(bed: Layout, options: tuple[str, ...], co
 
 def test_the_next_step_can_be_typed_as_it_is_printed(told: tuple[Layout, str]) -> None:
     step = told[1].splitlines()[-1].split(": ", 1)[1]
-    done = subprocess.run(["sh", "-c", step], capture_output=True, text=True, timeout=60, env={"PATH": "/usr/bin:/bin"})
+    done = subprocess.run(
+        ["sh", "-c", step], capture_output=True, text=True, timeout=60, env={"PATH": os.environ["PATH"]}
+    )
     assert "account    : root" in done.stdout, done.stderr
 
 

@@ -17,7 +17,8 @@ def check(policy_package: Optional[str] = None) -> None:
         raise ConfigError(
             "the testbed needs Linux: nodes dial from loopback addresses of their own; run it in a container or a VM"
         )
-    missing = [name for name in _PACKAGES if find_spec(name) is None]
+    # nsync installs a file below `rucio`, so this folder can be there without the package.
+    missing = [name for name in _PACKAGES if (found := find_spec(name)) is None or found.origin is None]
     if missing:
         raise ConfigError(
             f"the testbed needs {', '.join(missing)}; run: {sys.executable} -m pip install 'rucio-nsync[testbed]'"
