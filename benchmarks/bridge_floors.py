@@ -60,6 +60,7 @@ def write(instance: Any, rows: Rows, way: str, renamed: bool = False) -> Spent:
     fill = _copy if instance.engine.dialect.name == "postgresql" else _executemany
     with closing(instance.engine.raw_connection()) as connection, closing(connection.cursor()) as cursor:
         for table in TABLES if way == INSERT_SELECT else ():
+            cursor.execute(f"DROP TABLE IF EXISTS staged_{table}")
             cursor.execute(f"CREATE TEMPORARY TABLE staged_{table} AS SELECT * FROM {table} LIMIT 0")
             fill(cursor, f"staged_{table}", rows[table])
             for name in _NAMES[table] if renamed else ():

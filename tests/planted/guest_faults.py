@@ -15,6 +15,7 @@ READS = f"{REQUESTS}::test_no_answer_tells_anything_private"
 QUERY = "bridge.web.test_query::test_the_answer_is_the_obvious_one"
 PAGES = "unit.test_query_replies::test_pages_become_the_sorted_union"
 NO_GRANT = f"{REQUESTS}::test_nothing_changes_without_a_grant"
+OWNER = f"{REQUESTS}::test_an_attachment_names_no_other_account_and_no_rse"
 GRANT = f"{REQUESTS}::test_a_grant_changes_only_its_scope"
 
 
@@ -53,7 +54,7 @@ GUEST_FAULTS = [
     Fault("a guest attaches private files", function(writes._check_children, lambda *_: None), GRANT),
     Fault("a grant shows private DIDs to everybody", method(Rights, "queries", property(_every_query)), QUERY),
     Fault("pages are merged beyond their ends", wrapped(replies, "merge_pages", _without_ends), PAGES),
-    Fault("a guest acts as somebody else", function(writes._check_owner, lambda *_: None), GRANT),
+    Fault("a guest acts as somebody else", function(writes._check_owner, lambda *_: None), OWNER),
     Fault(
         "a token is valid at every instance",
         wrapped(tokens.jwt, "decode", _without("audience")),

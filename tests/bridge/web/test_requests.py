@@ -284,6 +284,14 @@ def test_a_grant_changes_only_its_scope(world: World, request: Request) -> None:
         assert not any(secret in row for secret in (PRIVATE, "carol") for row in new - gone), (table, new)
 
 
+def test_an_attachment_names_no_other_account_and_no_rse(world: World) -> None:
+    """The fields of a request are a closed list, but not those of the attachments in it."""
+    for more in ({"account": "carol"}, {"rse": "VAULT"}):
+        body = [{**did((SHARED, "hers")), "dids": [did((SHARED, "open.f1"))], **more}]
+        answer = ask(world.client, guest_token("cms", "atlas"), "POST", "/dids/attachments", body)
+        assert answer.status_code == 403 and "act as their own account" in answer.text
+
+
 def rows(atlas: Instance) -> dict[str, list[tuple[object, ...]]]:
     return {table: found for table, found in everything(atlas).items() if table not in UNCHANGED}
 
