@@ -53,10 +53,10 @@ def lend(at: Instance, is_lent: bool) -> None:
             core_rse.del_rse_attribute(rse_id, "OpenData", session=session)
 
 
-def restart(at: Instance, expression: str) -> None:
+def restart(at: Instance, expression: str, bulk: int = 1000) -> None:
     """Starts the bridge again with another RSE expression."""
     me = at.bridge.me
-    at.bridge = Bridge(at.engine, CHARTER, me, KEYS[me.name].sign, verify, expression)
+    at.bridge = Bridge(at.engine, CHARTER, me, KEYS[me.name].sign, verify, expression, bulk=bulk)
     at.bridge.share(["atlas", "atlas.shared"])
 
 
@@ -94,6 +94,18 @@ def test_an_rse_whose_name_is_not_allowed_is_not_lent_until_it_is_renamed(
     with atlas.session() as session:
         assert misnamed(selected(session, EXPRESSION)) is None
     assert in_catalogue(atlas) == in_rucio(cms) == {*FILES}
+
+
+def test_a_part_of_an_audit_does_not_end_between_the_replicas_of_a_file(instances: list[Instance]) -> None:
+    atlas, _, _ = instances
+    restart(atlas, "nothing=True")
+    atlas.add_scope("atlas")
+    atlas.add_files("atlas", FILES)
+    add_rse(atlas, OpenData=True)
+    atlas.work()
+    restart(atlas, EXPRESSION, bulk=3)
+    atlas.work()
+    assert sum(isinstance(fact, Replica) for fact in atlas.catalogue()) == 2 * len(FILES)
 
 
 def test_an_rse_that_is_younger_than_rucios_cached_answer(either: list[Instance]) -> None:

@@ -305,10 +305,14 @@ class _Audit:
             between = {"b": after[0] if after else "", "c": last.name}
             self.connection.execute(insert(schema.outbox).values(kind=RANGE, a=scope, **between))
             return room, [last.name]
-        # With `last` as a condition, PostgreSQL would read a dataset to its end for each part.
-        part = f"(SELECT {', '.join(one.names)} {rows} LIMIT {room})"
-        wanted = _IS_ALONE if table in ("contents", "archive_contents") else "1 = 1"
-        done = self.connection.execute(text(one.insert_names(wanted, part)), values)
+        if table in ("contents", "archive_contents"):
+            # With `last` as a condition, PostgreSQL would read a dataset to its end for each part.
+            statement = one.insert_names(_IS_ALONE, f"(SELECT {', '.join(one.names)} {rows} LIMIT {room})")
+        else:
+            ends = {f"last{i}": value for i, value in enumerate(last or ())}
+            values.update(ends)
+            statement = one.insert_names(f"{where} AND ({order}) <= (:{', :'.join(ends)})" if ends else where)
+        done = self.connection.execute(text(statement), values)
         return done.rowcount, None if last is None else list(map(str, last))
 
     # ---- what the catalogue shows
