@@ -22,6 +22,7 @@ from nsync.core.namespace.keys import Replica, Rse
 from nsync.core.namespace.ops import Assert, Retract, decode_op
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.capture.lent_rses import misnamed, selected
+from nsync.rucio_bridge.tables.rows import Rows
 from nsync.signing import verify
 from tests.support.federation import CHARTER, KEYS
 from tests.support.instances import EXPRESSION, ROOT, Instance, settle
@@ -106,6 +107,16 @@ def test_a_part_of_an_audit_does_not_end_between_the_replicas_of_a_file(instance
     restart(atlas, EXPRESSION, bulk=3)
     atlas.work()
     assert sum(isinstance(fact, Replica) for fact in atlas.catalogue()) == 2 * len(FILES)
+
+
+def test_a_drain_reads_only_the_rses_that_it_needs(federation: list[Instance], monkeypatch: pytest.MonkeyPatch) -> None:
+    atlas, _, _ = federation
+    add_rse(atlas)
+    atlas.work()
+    read, local_rse = set[str](), Rows._local_rse
+    monkeypatch.setattr(Rows, "_local_rse", lambda self, row, more: read.add(row.rse) or local_rse(self, row, more))
+    atlas.publish_dataset("atlas", "d1")
+    assert atlas.work() and read == {"DISK"}
 
 
 def test_an_rse_that_is_younger_than_rucios_cached_answer(either: list[Instance]) -> None:
