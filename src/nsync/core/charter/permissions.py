@@ -21,7 +21,8 @@ from typing import Any, NamedTuple, Optional, Protocol
 
 from nsync.core.charter.charter import Charter, Instance, Organisation
 from nsync.core.charter.verbs import REMOVE, WRITING_VERBS, closes, name_for_prefix, needs_acknowledgement, verbs_for
-from nsync.core.namespace.keys import Key, Replica, Rse, fact_of, scope_of
+from nsync.core.namespace.fields import ATTRIBUTE, REPLICA, RSE
+from nsync.core.namespace.keys import Key, scope_of
 from nsync.core.namespace.ops import Grant, Revoke
 from nsync.crdt import Dot, Past, Slot
 from nsync.crdt.clock import Stamp
@@ -257,9 +258,8 @@ class Rulings:
 def owner_of(key: Key) -> Optional[str]:
     """Returns the only instance that can make statements about `key`, if it is about an RSE or
     replica (R3.1); else None."""
-    fact = fact_of(key)
-    rse = fact.rse if isinstance(fact, Replica) else fact if isinstance(fact, Rse) else None
-    return rse.instance if rse is not None else None
+    tag = key[2] if key[0] == ATTRIBUTE else key[0]
+    return key[-2] if tag in (RSE, REPLICA) else None  # both end with the instance and its RSE
 
 
 def _covers(grant: Grant, instance: Instance, scope: str, name: Optional[str], verbs: Sequence[str]) -> bool:

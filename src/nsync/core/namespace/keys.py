@@ -43,6 +43,10 @@ Wire = tuple[Any, ...]
 """A key or a statement as plain tuples, as the codec returns it."""
 
 
+_new = tuple.__new__
+"""Makes a key from its wire form, in half the time that the call of its class takes."""
+
+
 class _Key(Wire):
     __slots__ = ()
 
@@ -64,7 +68,7 @@ class Scope(_Key):
     scope: str = _part(1)
 
     def __new__(cls, scope: str) -> Scope:
-        return tuple.__new__(cls, (fields.SCOPE, scope))
+        return _new(cls, (fields.SCOPE, scope))
 
     def __str__(self) -> str:
         return f"scope {self.scope}"
@@ -78,7 +82,7 @@ class Did(_Key):
     name: str = _part(2)
 
     def __new__(cls, scope: str, name: str) -> Did:
-        return tuple.__new__(cls, (fields.DID, scope, name))
+        return _new(cls, (fields.DID, scope, name))
 
     def __str__(self) -> str:
         return f"{self.scope}:{self.name}"
@@ -90,15 +94,15 @@ class Attachment(_Key):
     __slots__ = ()
 
     def __new__(cls, parent: Did, child: Did) -> Attachment:
-        return tuple.__new__(cls, (fields.ATTACHMENT, *parent[1:], *child[1:]))
+        return _new(cls, (fields.ATTACHMENT, *parent[1:], *child[1:]))
 
     @property
     def parent(self) -> Did:
-        return Did(self[1], self[2])
+        return _new(Did, (fields.DID, self[1], self[2]))
 
     @property
     def child(self) -> Did:
-        return Did(self[3], self[4])
+        return _new(Did, (fields.DID, self[3], self[4]))
 
     def __str__(self) -> str:
         return f"{self.child} in {self.parent}"
@@ -111,15 +115,15 @@ class Constituent(_Key):
     __slots__ = ()
 
     def __new__(cls, archive: Did, child: Did) -> Constituent:
-        return tuple.__new__(cls, (fields.CONSTITUENT, *archive[1:], *child[1:]))
+        return _new(cls, (fields.CONSTITUENT, *archive[1:], *child[1:]))
 
     @property
     def archive(self) -> Did:
-        return Did(self[1], self[2])
+        return _new(Did, (fields.DID, self[1], self[2]))
 
     @property
     def child(self) -> Did:
-        return Did(self[3], self[4])
+        return _new(Did, (fields.DID, self[3], self[4]))
 
     def __str__(self) -> str:
         return f"{self.child} in archive {self.archive}"
@@ -133,7 +137,7 @@ class Rse(_Key):
     rse: str = _part(2)
 
     def __new__(cls, instance: str, rse: str) -> Rse:
-        return tuple.__new__(cls, (fields.RSE, instance, rse))
+        return _new(cls, (fields.RSE, instance, rse))
 
     def __str__(self) -> str:
         return f"RSE {self.rse} of {self.instance}"
@@ -146,15 +150,15 @@ class Replica(_Key):
     __slots__ = ()
 
     def __new__(cls, did: Did, rse: Rse) -> Replica:
-        return tuple.__new__(cls, (fields.REPLICA, *did[1:], *rse[1:]))
+        return _new(cls, (fields.REPLICA, *did[1:], *rse[1:]))
 
     @property
     def did(self) -> Did:
-        return Did(self[1], self[2])
+        return _new(Did, (fields.DID, self[1], self[2]))
 
     @property
     def rse(self) -> Rse:
-        return Rse(self[3], self[4])
+        return _new(Rse, (fields.RSE, self[3], self[4]))
 
     def __str__(self) -> str:
         return f"replica of {self.did} at {self.rse}"
@@ -170,7 +174,7 @@ class Attribute(_Key):
     field: str = _part(1)
 
     def __new__(cls, fact: Fact, field: str) -> Attribute:
-        return tuple.__new__(cls, (fields.ATTRIBUTE, field, *fact))
+        return _new(cls, (fields.ATTRIBUTE, field, *fact))
 
     @property
     def fact(self) -> Fact:
@@ -228,12 +232,12 @@ def ends_of(key: Key) -> tuple[Union[Did, Rse], ...]:
 def anchor_of(key: Wire) -> Union[Did, Rse, Scope]:
     """Returns the DID, RSE or scope under which statements about `key` are indexed: for attachments
     and constituents the child, for replicas the file."""
-    fact = key[2:] if key[0] == fields.ATTRIBUTE else key
-    if fact[0] in (fields.ATTACHMENT, fields.CONSTITUENT):
-        return Did(fact[3], fact[4])
-    if fact[0] == fields.REPLICA:
-        return Did(fact[1], fact[2])
-    return key_of(fact)  # type: ignore[return-value]
+    tag = key[0]
+    if tag == fields.ATTACHMENT or tag == fields.CONSTITUENT:
+        return _new(Did, (fields.DID, key[3], key[4]))
+    if tag == fields.REPLICA:
+        return _new(Did, (fields.DID, key[1], key[2]))
+    return anchor_of(key[2:]) if tag == fields.ATTRIBUTE else _new(_KINDS[tag], key)
 
 
 def to_wire(key: Key) -> Wire:
@@ -250,7 +254,7 @@ def from_wire(wire: Any) -> Key:
 
 def key_of(wire: Wire) -> Key:
     """Returns the key of a wire form that is already checked."""
-    return tuple.__new__(_KINDS[wire[0]], wire)
+    return _new(_KINDS[wire[0]], wire)
 
 
 def key_bytes(key: Wire) -> bytes:

@@ -37,7 +37,7 @@ from nsync.rucio_bridge.tables.opendata import OPEN
 from nsync.rucio_bridge.tables.rows import REPLICAS, RSE_ID, has_hashed_paths, ruled_paths
 from nsync.rucio_bridge.tables.scope_names import swapped
 from nsync.store.sql.gc_pause import collector_paused
-from nsync.store.sql.transactions import chunks, is_among, using_indexes, without
+from nsync.store.sql.transactions import chunks, is_among, plain_rows, using_indexes, without
 
 FILES_MIN = 32
 """How many files a sheet has at least. For fewer of them, single facts cost less."""
@@ -289,9 +289,7 @@ class _Part:
         return self._all(f"SELECT {', '.join((f'{file}name', *columns))} FROM {source} AND {where}")
 
     def _all(self, query: str) -> Sequence[Any]:
-        """Returns rows as the driver makes them. Those of SQLAlchemy are slower to take apart."""
-        with self._connection.execute(text(query), self._values) as result:
-            return result.cursor.fetchall()
+        return plain_rows(self._connection.execute(text(query), self._values))
 
 
 _DONE_FILES = Table(

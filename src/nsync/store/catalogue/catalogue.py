@@ -342,16 +342,12 @@ class Catalogue:
     @collector_paused()
     def _write(self, derived: Derived) -> list[ChangedFact]:
         """Stores what was derived. Returns the facts whose entries changed."""
-        before = self._before(derived)
-        moved = {anchor_of(fact) for fact, entry in derived.entries.items() if entry != before.get(fact, entry)}
-        self.packed.unpack(self.statements.packed_ops(moved))
-        return self.tables.update(derived, before)
-
-    def _before(self, derived: Derived) -> dict[Fact, Entry]:
-        """Returns the entries that these facts and those beside them have had so far."""
-        before = self.entries(derived.entries.keys() - derived.before.keys())
+        known = self.names.without_new(derived.entries)
+        before = self.entries([fact for fact in known if fact not in derived.before])
         before.update((fact, entry) for fact, entry in derived.before.items() if entry is not None)
-        return before
+        moved = {anchor_of(fact) for fact in known if fact in before and derived.entries[fact] != before[fact]}
+        self.packed.unpack(self.statements.packed_ops(moved))
+        return self.tables.update(derived, before, self.conflicts(known))
 
     # ---- sheets
 

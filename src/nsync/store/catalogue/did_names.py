@@ -8,18 +8,18 @@ the file is unpacked, and is like any other one.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
-from typing import Optional
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from typing import Any, Optional
 
 from sqlalchemy import ColumnElement, Connection, delete, func, select, text, update
 
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Did
+from nsync.core.namespace.keys import Did, Fact, anchor_of
 from nsync.store import schema
 from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.long_keys import name_column
-from nsync.store.sql.transactions import chunks, is_among
+from nsync.store.sql.transactions import chunks, is_among, plain_rows
 
 _DID = schema.did.c
 
@@ -34,19 +34,39 @@ class DidNames:
         self.connection = connection
         self._positions: dict[Did, Optional[LogPosition]] = {}
         """Where packed files have their ops, and None for other DIDs, as far as was asked."""
+        self._new: set[Did] = set()
+        """Those of these DIDs that have no row."""
 
-    def packed(self, dids: Collection[Did]) -> dict[Did, LogPosition]:
-        """Returns those of `dids` that are packed, each with the position of its op."""
+    def packed(self, anchors: Iterable[Any]) -> dict[Did, LogPosition]:
+        """Returns the packed files among `anchors`, each with the position of its op."""
+        return {did: position for did in self._read(anchors) if (position := self._positions[did]) is not None}
+
+    def without_new(self, facts: Collection[Fact]) -> list[Fact]:
+        """Leaves out the facts of DIDs of which nothing was derived so far. They have neither
+        entries nor conflicts, so nobody needs to look for these."""
+        anchors = list(map(anchor_of, facts))
+        self._read(anchors)
+        return [fact for fact, anchor in zip(facts, anchors) if anchor not in self._new]
+
+    def _read(self, anchors: Iterable[Any]) -> list[Did]:
+        """Reads the rows of the DIDs among `anchors`, and returns these DIDs."""
         if len(self._positions) > POSITIONS_KEPT:
-            self._positions.clear()
-        held = self._positions
-        unknown = [did for did in dids if did not in held]
-        held.update(dict.fromkeys(unknown))
-        for scope, condition in self._among(unknown):
-            query = select(_DID.name, _DID.branch, _DID.seq).where(condition, _DID.branch.is_not(None))
-            for name, branch, seq in self.connection.execute(query):
-                held[Did(scope, name)] = LogPosition(branch, seq)
-        return {did: position for did in dids if (position := held[did]) is not None}
+            self._forget()
+        dids = [one for one in set(anchors) if one[0] == fields.DID]
+        unread = [did for did in dids if did not in self._positions]
+        self._positions.update(dict.fromkeys(unread))
+        self._new.update(did for did in unread if name_column(did[2]) is not None)
+        for scope, condition in self._among(unread):
+            query = select(_DID.name, _DID.branch, _DID.seq).where(condition)
+            for name, branch, seq in plain_rows(self.connection.execute(query)):
+                did = Did(scope, name)
+                self._new.discard(did)
+                self._positions[did] = None if branch is None else LogPosition(branch, seq)
+        return dids
+
+    def _forget(self) -> None:
+        self._positions.clear()
+        self._new.clear()
 
     def next_packed(self, scope: str, after: str, most: int) -> Sequence[Did]:
         """Returns the next packed files of `scope` after a name."""
@@ -79,7 +99,7 @@ class DidNames:
         else:
             rows = [(scope, name, fields.FILE, branch, seq) for seq, name in enumerate(names, first)]
             added = bulk_insert(self.connection, schema.did.name, _COLUMNS, rows, skip_known=True)
-        self._positions.clear()
+        self._forget()
         if added == len(names):
             return []
         dids = [Did(scope, name) for name in names]
@@ -95,7 +115,9 @@ class DidNames:
     def put(self, types: Mapping[Did, Optional[str]], named: Collection[Did]) -> None:
         """Records the types of DIDs that are shown now, or None for those that are not any more.
         Adds the rows of `named`, which statements name too."""
-        rows = [(did[1], did[2], types.get(did)) for did in {*types, *named} if name_column(did[2]) is not None]
+        dids = {*types, *named}
+        self._new -= dids
+        rows = [(did[1], did[2], types.get(did)) for did in dids if name_column(did[2]) is not None]
         if bulk_insert(self.connection, schema.did.name, _COLUMNS[:3], rows, skip_known=True) == len(rows):
             return
         for type_ in set(types.values()):

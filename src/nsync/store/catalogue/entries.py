@@ -3,7 +3,7 @@ report."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from operator import itemgetter
 from typing import Any, Optional
 
@@ -91,57 +91,57 @@ class CatalogueTables:
             self.connection.execute(delete(table))
         self.names.clear()
 
-    def update(self, derived: Derived, before: Mapping[Fact, Entry]) -> list[ChangedFact]:
-        """Writes what was derived in place of the entries `before`. Returns the facts whose entries
-        changed, in the order of their keys."""
+    def update(
+        self, derived: Derived, before: Mapping[Fact, Entry], conflicts: Mapping[Fact, list[Conflict]]
+    ) -> list[ChangedFact]:
+        """Writes what was derived in place of the entries `before` and their `conflicts`. Returns
+        the facts whose entries changed, in the order of their keys."""
         differ = [
             (fact, *long_keys.key_columns(fact)) for fact, entry in derived.entries.items() if entry != before.get(fact)
         ]
         differ.sort(key=_key)
-        fresh, moved, gone = {}, [], []
-        for fact, key, _ in differ:
+        fresh, moved, gone = [], [], []
+        for fact, key, whole in differ:
             shown = derived.entries[fact]
             if shown is None:
                 gone.append(key)
             elif fact in before:
                 moved.append({"at": key, "now": codec.pack(shown)})
             else:
-                fresh[fact] = shown
-        self.add(fresh)
+                fresh.append((key, whole, fact, shown))
+        self._insert(fresh)
         if moved:
             self.connection.execute(text("UPDATE nsync_entry SET entry = :now WHERE key = :at"), moved)
         for chunk in chunks(gone):
             self.connection.execute(delete(schema.entry).where(is_among(self.connection, _ENTRY.key, chunk)))
         self._write_names(derived, before)
-        self._write_conflicts(derived)
+        self._write_conflicts(derived, conflicts)
         return [(fact[0], key, whole) for fact, key, whole in differ]
 
     def add(self, entries: Mapping[Fact, Entry]) -> None:
         """Adds the entries of facts that have none yet."""
+        self._insert(sorted(((*long_keys.key_columns(fact), fact, one) for fact, one in entries.items()), key=_first))
+
+    def _insert(self, entries: Iterable[tuple[bytes, Optional[bytes], Fact, Entry]]) -> None:
         rows = [
-            (*long_keys.key_columns(fact), fact[0], fact[1] if fact[0] == fields.SCOPE else None, codec.pack(entry))
-            for fact, entry in entries.items()
+            (key, whole, fact[0], fact[1] if fact[0] == fields.SCOPE else None, codec.pack(entry))
+            for key, whole, fact, entry in entries
         ]
-        rows.sort(key=_first)
         bulk_insert(self.connection, schema.entry.name, ("key", "whole", "kind", "scope", "entry"), rows)
 
     def _write_names(self, derived: Derived, before: Mapping[Fact, Entry]) -> None:
         """Records which DIDs are shown, and which others these facts name."""
         types: dict[Did, Optional[str]] = {}
-        named: set[Did] = set()
+        named: set[Any] = set()
         for fact, entry in derived.entries.items():
-            if isinstance(fact, Did):
-                if entry != before.get(fact):
-                    types[fact] = entry.identity.type if isinstance(entry, DidEntry) else None
-                elif entry is None:
-                    named.add(fact)
-            else:
-                named.update(end for end in ends_of(fact) if isinstance(end, Did) and end not in before)
-        self.names.put(types, named)
+            if isinstance(fact, Did) and entry != before.get(fact):
+                types[fact] = entry.identity.type if isinstance(entry, DidEntry) else None
+            elif entry is None:  # the ends of a shown link are shown, and so have their rows
+                named.update((fact, *ends_of(fact)))
+        self.names.put(types, [one for one in named if isinstance(one, Did) and one not in before])
 
-    def _write_conflicts(self, derived: Derived) -> None:
+    def _write_conflicts(self, derived: Derived, held: Mapping[Fact, list[Conflict]]) -> None:
         """Replaces the conflicts of every derived fact, if they differ."""
-        held = self.conflicts(derived.conflicts.keys())
         moved = {
             fact
             for fact, found in derived.conflicts.items()

@@ -16,8 +16,8 @@ from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.sql.gc_pause import collector_paused
 
-PART_OPS = 1 << 13
-"""How many ops are derived together. A larger changeset is split only after eight times as many."""
+PART_OPS = 1 << 11
+"""After how many ops a part ends, with its last segment. Larger parts take longer for each op."""
 READ_SEGMENTS = 1024
 """How many segments are read from the database at once."""
 
@@ -57,9 +57,7 @@ def _derive(state: Catalogue, part: Sequence[_SegmentOps]) -> int:
 def _parts(state: Catalogue) -> Iterator[list[_SegmentOps]]:
     """Reads the applied segments in the order in which they came."""
     applied = (schema.branch.c.id == _SEGMENT.branch) & (_SEGMENT.last <= schema.branch.c.applied)
-    query = select(_SEGMENT.arrival, _SEGMENT.commits, _SEGMENT.branch, _SEGMENT.first, _SEGMENT.last).join(
-        schema.branch, applied
-    )
+    query = select(_SEGMENT.arrival, _SEGMENT.branch, _SEGMENT.first, _SEGMENT.last).join(schema.branch, applied)
     part: list[_SegmentOps] = []
     ops = arrival = 0
     while rows := state.connection.execute(
@@ -68,7 +66,7 @@ def _parts(state: Catalogue) -> Iterator[list[_SegmentOps]]:
         for row in rows:
             part.append(_SegmentOps(row.branch, row.first, row.last))
             ops += row.last - row.first + 1
-            if ops >= (PART_OPS if row.commits else 8 * PART_OPS):
+            if ops >= PART_OPS:
                 yield part
                 part, ops = [], 0
         arrival = rows[-1].arrival

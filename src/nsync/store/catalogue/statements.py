@@ -9,27 +9,28 @@ has made many of them void.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from itertools import chain
 from typing import Any, NamedTuple, Optional
 
-from sqlalchemy import Row, func, select
+from sqlalchemy import func, select
 
 from nsync.core.catalogue.opendata import UniqueName, claimed_name
 from nsync.core.catalogue.state import DidStatements, other_end
 from nsync.core.charter.charter import Instance
-from nsync.core.charter.permissions import Ruling, Rulings
+from nsync.core.charter.permissions import EFFECTIVE, Ruling, Rulings
 from nsync.core.log.branches import OPEN, LogPosition
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did, Key, anchor_of, key_of
 from nsync.core.namespace.ops import STATEMENTS_KIND, is_sheet, stored_op
 from nsync.core.namespace.sheets import SHEET_KIND, Sheet, read_sheet
-from nsync.crdt import Slot, earliest_per_instance, latest_per_instance
+from nsync.crdt import Dot, Slot, earliest_per_instance, latest_per_instance
 from nsync.crdt.clock import Stamp
 from nsync.store import schema
 from nsync.store.catalogue.did_names import DidNames
 from nsync.store.catalogue.index import ITSELF, LINK, OTHER_END, IndexKey, NameHashes, name_node
 from nsync.store.logs.branches import Branches
-from nsync.store.sql.transactions import chunks, is_among
+from nsync.store.sql.transactions import chunks, is_among, plain_rows
 
 _ABOUT, _OP = schema.about.c, schema.op.c
 
@@ -64,13 +65,6 @@ class LocatedStatement(NamedTuple):
     slot: Slot
 
 
-class _Range(NamedTuple):
-    """Holds the newest and the oldest op of one branch in one place of the index."""
-
-    newest: LogPosition
-    oldest: LogPosition
-
-
 class Statements:
     """Reads the statements about keys, by the rulings of one transaction."""
 
@@ -94,77 +88,71 @@ class Statements:
     def slots(self, wanted: Collection[Key]) -> dict[Key, list[Slot]]:
         """Returns the effective slots of each key that has any. If the same instance has answered
         one on another branch, it is left out."""
-        places = {self.hashes.about(key): key for key in wanted}
-        ranges = self._ranges("a.node = t.x AND a.key = t.y", list(places), map(anchor_of, wanted))
-        return self._newest_slots({places[place]: by_branch for place, by_branch in ranges.items() if place in places})
+        wanted = set(wanted)
+        ends = self._ends(_AT_PLACE, list(map(self.hashes.about, wanted)), map(anchor_of, wanted))
+        return self._newest_slots(ends, wanted.__contains__)[0]
 
     def about(self, dids: Collection[Did]) -> dict[Did, DidStatements]:
         """Returns all that counts about each DID, and about what is indexed under it."""
-        wanted = set(dids)
-        nodes = [IndexKey(self.hashes.node(did, kind), 0) for did in wanted for kind in (ITSELF, LINK)]
-        ranges = self._ranges("a.node = t.x", nodes, wanted)
-        newest = {one.newest for by_branch in ranges.values() for one in by_branch.values()}
-        self.load(
-            newest.union(
-                one.oldest for place, by_branch in ranges.items() if place.key == 0 for one in by_branch.values()
-            )
-        )
-        keyed: dict[Key, Mapping[int, _Range]] = {}
-        for position in newest:
-            for key in self._op(position).values:
-                by_branch = ranges.get(self.hashes.about(key))
-                if by_branch is not None and anchor_of(key) in wanted:
-                    keyed[key_of(key)] = by_branch
-        found: dict[Did, dict[Key, Sequence[Slot]]] = {did: {} for did in wanted}
-        for key, slots in self._newest_slots(keyed).items():
-            found[anchor_of(key)][key] = slots  # type: ignore[index]
+        found: dict[Any, dict[Key, Sequence[Slot]]] = {did: {} for did in dids}
+        nodes = [(node | ITSELF, node | LINK) for node in map(self.hashes.node, found)]
+        ends = self._ends("a.node IN (t.x, t.y)", nodes, found)
+        newest, oldest = self._newest_slots(ends, lambda key: anchor_of(key) in found)
+        for key, slots in newest.items():
+            found[anchor_of(key)][key] = slots
         return {
-            did: DidStatements(slots, self._claims(did, keyed.get(did, {}), slots.get(did, ())))
+            did: DidStatements(slots, self._claims(did, oldest.get(did, {}), slots.get(did, ())))
             for did, slots in found.items()
         }
 
-    def _claims(self, did: Did, by_branch: Mapping[int, _Range], slots: Sequence[Slot]) -> Sequence[Slot]:
-        """Returns the first claims that count. If there is only one statement, it is the claim."""
-        if len(by_branch) == 1 and all(one.oldest == one.newest for one in by_branch.values()):
-            return [slot for slot in slots if not slot.retract]
-        first = [self._first(did, one.oldest, newest=False) for one in by_branch.values()]
+    def _claims(self, did: Did, oldest: Mapping[int, int], slots: Sequence[Slot]) -> Sequence[Slot]:
+        """Returns the first claims that count. `oldest` has the seq of the first statement on each
+        branch. If that is the only one that counts, it is the claim."""
+        if len(slots) == 1 and oldest == {slots[0].dot.branch: slots[0].dot.seq}:
+            return () if slots[0].retract else slots
+        first = [self._first(did, LogPosition(*one), newest=False) for one in sorted(oldest.items())]
         claims = [slot for slot in first if slot is not None]
         return earliest_per_instance(claims, self._branches, self._same) if len(claims) > 1 else claims
 
-    def _ranges(
-        self, match: str, places: Sequence[IndexKey], anchors: Iterable[Any]
-    ) -> dict[IndexKey, dict[int, _Range]]:
-        """Returns the newest and the oldest op of each branch for each place in the index.
-        `anchors` has the DIDs that these places are about: packed files are not in the index."""
-        found: dict[IndexKey, dict[int, _Range]] = {}
-        columns = "a.node, a.key, a.branch, max(a.seq) AS newest, min(a.seq) AS oldest"
-        for row in self._listed(columns, match, places, "GROUP BY a.node, a.key, a.branch"):
-            found_range = _Range(LogPosition(row.branch, row.newest), LogPosition(row.branch, row.oldest))
-            found.setdefault(IndexKey(row.node, row.key), {})[row.branch] = found_range
-        for position, op in self.packed_ops(anchors).values():
-            for key in op.values:
-                by_branch = found.setdefault(self.hashes.about(key), {})
-                held = by_branch.get(position.branch, _Range(position, position))
-                by_branch[position.branch] = _Range(max(held.newest, position), min(held.oldest, position))
-        return found
+    def _ends(self, match: str, places: Sequence[tuple[int, int]], anchors: Iterable[Any]) -> set[LogPosition]:
+        """Returns the newest op of each branch in these places of the index. For a fact itself,
+        the oldest one too. `anchors` has the DIDs that the places are about: packed files are not
+        in the index."""
+        columns = "DISTINCT a.branch, max(a.seq), CASE a.key WHEN 0 THEN min(a.seq) ELSE max(a.seq) END"
+        rows = self._listed(columns, match, places, "GROUP BY a.node, a.key, a.branch")
+        found = {LogPosition(branch, seq) for branch, newest, oldest in rows for seq in {newest, oldest}}
+        return found.union(self._names.packed(anchors).values())
 
     def packed_ops(self, anchors: Iterable[Any]) -> dict[Did, tuple[LogPosition, DecodedOp]]:
         """Returns the op of each packed file among `anchors`."""
-        positions = self._names.packed({one for one in anchors if one[0] == fields.DID})
+        positions = self._names.packed(anchors)
         found = dict(self.ops(positions.values()))
         return {did: (position, found[position]) for did, position in positions.items()}
 
-    def _newest_slots(self, keyed: Mapping[Key, Mapping[int, _Range]]) -> dict[Key, list[Slot]]:
-        """Returns the newest statement that counts, for each key and branch."""
-        self.load({one.newest for by_branch in keyed.values() for one in by_branch.values()})
+    def _newest_slots(
+        self, ends: Collection[LogPosition], is_wanted: Callable[[Any], bool]
+    ) -> tuple[dict[Key, list[Slot]], dict[Key, dict[int, int]]]:
+        """Reads the ops `ends` backwards. Returns for each wanted key the newest statement that
+        counts on each branch, and the least seq at which the key was met on each branch."""
         found: dict[Key, list[Slot]] = {}
-        for key, by_branch in keyed.items():
-            slots = [self._first(key, by_branch[branch].newest, newest=True) for branch in sorted(by_branch)]
-            if counting := [slot for slot in slots if slot is not None]:
-                found[key] = (
-                    latest_per_instance(counting, self._branches, self._same) if len(counting) > 1 else counting
-                )
-        return found
+        met: dict[Key, dict[int, int]] = {}
+        branches, ruling = self._branches, self._rulings.ruling
+        for position, op in self.ops(ends, backwards=True):
+            branch, seq = position
+            counts, dot, segment = branches.counts(position), branches.dot(position), branches.segment_at(position)
+            for key in map(key_of, filter(is_wanted, op.values)):
+                seqs = met.setdefault(key, {})
+                if branch not in seqs:
+                    slot: Optional[Slot] = (newest := _slot(key, op, dot, segment))
+                    if not counts or ruling(key, newest).standing != EFFECTIVE:
+                        slot = self._first(key, position, newest=True)
+                    if slot is not None:
+                        found.setdefault(key, []).insert(0, slot)
+                seqs[branch] = seq
+        for key, slots in found.items():
+            if len(slots) > 1:
+                found[key] = latest_per_instance(slots, branches, self._same)
+        return found, met
 
     def _same(self, one: Slot, other: Slot) -> bool:
         """Tells whether one instance made both statements."""
@@ -196,7 +184,7 @@ class Statements:
             _ABOUT.node == place.node, _ABOUT.key == place.key, _ABOUT.branch == position.branch
         )
         ordered = query.order_by(_ABOUT.seq.desc() if newest else _ABOUT.seq)
-        packed = {one.seq for one, _ in self.packed_ops([anchor_of(key)]).values() if one.branch == position.branch}
+        packed = {one.seq for one in self._names.packed([anchor_of(key)]).values() if one.branch == position.branch}
         while True:
             size = min(size * 4, 4096)
             page = ordered.where(_ABOUT.seq < last if newest else _ABOUT.seq > last).limit(size)
@@ -218,27 +206,18 @@ class Statements:
         `instance`, whether it counts or not. Other branches of its log do not count here: they were
         signed elsewhere."""
         own = {self._branches.own_branch(key.author) for key in instance.keys}
-        places = {self.hashes.about(key): key for key in wanted}
+        wanted = set(wanted)
+        ends = self._ends(_AT_PLACE, list(map(self.hashes.about, wanted)), map(anchor_of, wanted))
         found: dict[Key, Slot] = {}
-        ranges = self._ranges("a.node = t.x AND a.key = t.y", list(places), map(anchor_of, wanted))
-        for place, by_branch in ranges.items():
-            key, positions = places.get(place), [one.newest for branch, one in by_branch.items() if branch in own]
-            self.load(positions)
-            slots = [
-                self.slot_of(key, position, self._op(position))
-                for position in positions
-                if key in self._op(position).values
-            ]
-            if key is not None and slots:
-                found[key] = max(slots, key=lambda slot: slot.order)
+        for position, op in self.ops(one for one in ends if one.branch in own):
+            for key in map(key_of, wanted.intersection(op.values)):
+                slot = self.slot_of(key, position, op)
+                found[key] = max(slot, found.get(key, slot), key=lambda one: one.order)
         return found
 
     def slot_of(self, key: Any, position: LogPosition, op: DecodedOp) -> Slot:
         """Returns the statement about `key` in `op`, which is at `position`."""
-        value = op.values[key]
-        retract = value is RETRACT
-        typed = None if retract else fields.typed(key, value)
-        return Slot(self._branches.dot(position), op.stamp, retract, typed, self._branches.segment_at(position))
+        return _slot(key, op, self._branches.dot(position), self._branches.segment_at(position))
 
     # ---- other questions to the index
 
@@ -252,16 +231,11 @@ class Statements:
         after `until` (branch → seq), if it is given.
         """
         wanted = set(nodes)
-        places = [IndexKey(self.hashes.node(node, OTHER_END), 0) for node in wanted]
-        parts = (
-            [""] if until is None else [f" AND a.branch = {branch} AND a.seq <= {seq}" for branch, seq in until.items()]
-        )
-        rows = {
-            (row.branch, row.seq, row.key)
-            for part in parts
-            for row in self._listed("a.branch, a.seq, a.key", f"a.node = t.x{part}", places)
-            if (row.branch, row.seq, row.key) not in besides
-        }
+        places = [(self.hashes.node(node, OTHER_END), 0) for node in wanted]
+        match = "a.node = t.x"
+        if until is not None:
+            match += f" AND a.seq <= CASE a.branch {' '.join(f'WHEN {id} THEN {seq}' for id, seq in until.items())} END"
+        rows = set(self._listed("a.branch, a.seq, a.key", match, places)).difference(besides)
         return {fact for fact in self._links_in(rows) if other_end(fact) in wanted}
 
     def unseen_attachments(self, parent: Did, seen: Mapping[int, int]) -> set[Any]:
@@ -303,11 +277,7 @@ class Statements:
     def history(self, key: Key) -> list[tuple[LocatedStatement, Optional[Ruling]]]:
         """Returns every applied statement about `key`, the oldest first, with its ruling. The
         ruling is None for a statement after the end of a closed key."""
-        positions = [
-            LogPosition(row.branch, row.seq)
-            for row in self._listed("a.branch, a.seq", "a.node = t.x AND a.key = t.y", [self.hashes.about(key)])
-        ]
-        positions += [position for position, _ in self.packed_ops([anchor_of(key)]).values()]
+        positions = [*self.at([self.hashes.about(key)]), *self._names.packed([anchor_of(key)]).values()]
         found = [
             LocatedStatement(position, self.slot_of(key, position, op))
             for position, op in self.ops(positions)
@@ -320,29 +290,31 @@ class Statements:
 
     def at(self, places: Collection[IndexKey]) -> set[LogPosition]:
         """Returns the positions of the ops that are listed in `places`."""
-        return {
-            LogPosition(row.branch, row.seq)
-            for row in self._listed("a.branch, a.seq", "a.node = t.x AND a.key = t.y", list(places))
-        }
+        return {LogPosition(*row) for row in self._listed("a.branch, a.seq", _AT_PLACE, places)}
 
     def _ops_at(self, places: Collection[IndexKey]) -> Iterator[DecodedOp]:
         return (op for _, op in self.ops(self.at(places)))
 
-    def _listed(self, columns: str, match: str, places: Sequence[IndexKey], end: str = "") -> Iterator[Row[Any]]:
+    def _listed(self, columns: str, match: str, places: Iterable[tuple[int, int]], end: str = "") -> Iterator[Any]:
         """Reads the index rows of `places`, which is joined as a table t(x, y). One statement reads
-        a whole batch, and its text holds nothing but integers.
+        a whole batch. The places are bound, since to parse them takes longer than to find them.
 
         PostgreSQL has no statistics for a table that was just filled, and would read all of it for
         the join: with 10⁶ rows, 400 places took 1 s instead of 6 ms. A LATERAL subquery that it
         cannot flatten makes it look up each place.
         """
         found = f"nsync_about a WHERE {match}"
-        if self._connection.dialect.name == "postgresql":
+        is_postgresql = self._connection.dialect.name == "postgresql"
+        if is_postgresql:
             found = f"LATERAL (SELECT a.* FROM {found} OFFSET 0) a"
         for chunk in chunks(sorted(set(places))):
-            values = ", ".join(f"({node}, {key})" for node, key in chunk)
-            query = f"WITH t(x, y) AS (VALUES {values}) SELECT {columns} FROM t CROSS JOIN {found} {end}"
-            yield from self._connection.exec_driver_sql(query)
+            if is_postgresql:
+                table = "SELECT * FROM unnest(CAST(%s AS bigint[]), CAST(%s AS bigint[]))"
+                values: Any = ("{" + ",".join(map(str, column)) + "}" for column in zip(*chunk))
+            else:
+                table, values = "VALUES " + ", ".join(["(?, ?)"] * len(chunk)), chain.from_iterable(chunk)
+            query = f"WITH t(x, y) AS ({table}) SELECT {columns} FROM t CROSS JOIN {found} {end}"
+            yield from plain_rows(self._connection.exec_driver_sql(query, tuple(values)))
 
     # ---- ops
 
@@ -384,9 +356,9 @@ class Statements:
             self._keep(position, op)
         return found
 
-    def ops(self, positions: Iterable[LogPosition]) -> Iterator[tuple[LogPosition, DecodedOp]]:
-        """Reads any number of ops, and returns them decoded."""
-        for chunk in chunks(sorted(set(positions))):
+    def ops(self, positions: Iterable[LogPosition], backwards: bool = False) -> Iterator[tuple[LogPosition, DecodedOp]]:
+        """Reads any number of ops in the order of their positions, and returns them decoded."""
+        for chunk in chunks(sorted(set(positions), reverse=backwards)):
             self._make_room(len(chunk))
             found = self._load(chunk)
             yield from [(position, found[position]) for position in chunk]
@@ -400,7 +372,7 @@ class Statements:
             for chunk in chunks(seqs):
                 at = _OP.branch == branch, is_among(self._connection, _OP.seq, chunk)
                 query = select(_OP.seq, _OP.stamp_ms, _OP.stamp_logical, _OP.raw).where(*at)
-                for seq, ms, logical, raw in self._connection.execute(query):
+                for seq, ms, logical, raw in plain_rows(self._connection.execute(query)):
                     if not is_sheet(raw):
                         seqs.remove(seq)
                         yield LogPosition(branch, seq), read_op(Stamp(ms, logical), stored_op(raw), len(raw))
@@ -445,6 +417,13 @@ class StoredSheet(NamedTuple):
 
 
 _EDGES = (fields.ATTACHMENT, fields.CONSTITUENT, fields.REPLICA)
+_AT_PLACE = "a.node = t.x AND a.key = t.y"
+
+
+def _slot(key: Any, op: DecodedOp, dot: Dot, segment: bytes) -> Slot:
+    value = op.values[key]
+    retract = value is RETRACT
+    return Slot(dot, op.stamp, retract, None if retract else fields.typed(key, value), segment)
 
 
 def read_op(stamp: Stamp, wire: Sequence[Any], size: int) -> DecodedOp:

@@ -144,7 +144,7 @@ class Branches:
         the same number. Then the hash may decide between the two (R3.5). Otherwise returns an empty
         value."""
         others = self.of(self.by_id[position.branch].author)
-        if not any(other.id != position.branch and other.first <= position.seq <= other.last for other in others):
+        if len(others) == 1 or sum(one.first <= position.seq <= one.last for one in others) == 1:
             return b""
         query = select(_SEGMENT.hash).where(_SEGMENT.branch == position.branch, _SEGMENT.first <= position.seq)
         return bytes(self._connection.execute(query.order_by(_SEGMENT.first.desc()).limit(1)).scalar_one())

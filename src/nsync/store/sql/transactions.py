@@ -38,6 +38,7 @@ from sqlalchemy import (
     URL,
     ColumnElement,
     Connection,
+    CursorResult,
     Engine,
     LargeBinary,
     String,
@@ -376,6 +377,12 @@ def is_among(connection: Connection, column: ColumnElement[Any], values: Sequenc
 _BYTES = text("(ARRAY(SELECT decode(x, 'hex') FROM unnest(string_to_array(:values, ',')) x))")
 _TEXTS = text("(string_to_array(:values, chr(10)))")
 _NUMBERS = text("(CAST(string_to_array(:values, ',') AS bigint[]))")
+
+
+def plain_rows(result: CursorResult[Any]) -> Sequence[Any]:
+    """Returns all rows as the driver makes them. Those of SQLAlchemy are slower to take apart."""
+    with result:
+        return result.cursor.fetchall()
 
 
 def chunks(items: Collection[T], size: int = CHUNK) -> Iterator[Sequence[T]]:
