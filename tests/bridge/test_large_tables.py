@@ -9,11 +9,15 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from rucio.common.types import InternalScope
+from rucio.core.did import attach_dids
 from sqlalchemy import event
 
+from nsync.rucio_bridge.capture import audit
+from nsync.store.sql.transactions import writing
 from tests.support.bulk_rows import load_files
 from tests.support.federations import Prepared
-from tests.support.instances import Instance, cycle, settle
+from tests.support.instances import ROOT, Instance, cycle, settle
 
 FILES = 10_000
 READ = "SELECT sum(pg_stat_get_xact_tuples_returned(one)) FROM unnest(CAST(%s AS oid[])) one"
@@ -56,12 +60,33 @@ def test_small_changes_read_few_rows(prepared_postgresql: Prepared, tmp_path: Pa
             " SELECT scope, 'old' || substr(name, 6)::int / 1000, scope, name, 'D', 'F', created_at, updated_at"
             " FROM dids WHERE did_type = 'F'"
         )
+        atlas.add_files("atlas", ["0.zip", "1.zip"])
         settle([atlas, cms])
         for number in range(2):
+            with atlas.session() as session:
+                inside = {"scope": InternalScope("atlas"), "name": f"in{number}", "bytes": 1, "adler32": "00000001"}
+                attach_dids(InternalScope("atlas"), f"{number}.zip", [inside], ROOT, session=session)
             for _ in cycle(atlas, "atlas", number):
                 with noting_long_reads(atlas, found), noting_long_reads(cms, found):
                     settle([atlas, cms])
             for one in (atlas, cms):
                 one.edit("ANALYZE dids, contents, replicas, nsync_did")
-        assert {"public0", "public1"} < cms.names("atlas")
+        assert {"public0", "public1", "in1"} < cms.names("atlas")
+    assert not found, "\n\n".join(sorted(found))
+
+
+@pytest.mark.postgres
+def test_each_part_of_an_audit_passes_few_private_rows(prepared_postgresql: Prepared, tmp_path: Path) -> None:
+    found: set[str] = set()
+    with prepared_postgresql.copied(tmp_path) as (atlas, cms, _):
+        load_files(atlas, "atlas.private", FILES)
+        atlas.publish_dataset("atlas.private", "public")
+        settle([atlas, cms])
+        atlas.edit("UPDATE dids SET datatype = 'RAW' WHERE name = 'public.f0'", unheard=True)
+        atlas.bridge.publisher._audit_rows = FILES // 5
+        with writing(atlas.engine) as connection:
+            audit.request(connection, "an operator asks")
+        with noting_long_reads(atlas, found):
+            settle([atlas, cms])
+        assert cms.query("SELECT name FROM dids WHERE datatype = 'RAW' OR name LIKE 'bulk%'") == [("public.f0",)]
     assert not found, "\n\n".join(sorted(found))

@@ -8,6 +8,8 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
+from hypothesis import example, given
+from hypothesis import strategies as st
 from rucio.common.types import InternalScope
 from rucio.core import did as core_did
 from rucio.core.rse import add_rse, add_rse_attribute, get_rse_id
@@ -19,6 +21,7 @@ from nsync.core.namespace.ops import Assert, Retract, encode_op, is_sheet
 from nsync.core.namespace.sheets import encode_sheet, make_sheet
 from nsync.rucio_bridge.capture import new_files, triggers
 from nsync.rucio_bridge.capture.publish import Capture
+from nsync.rucio_bridge.host.naming_rules import accepts_names, name_problem
 from nsync.store.sql.transactions import writing
 from tests.support.federations import Prepared
 from tests.support.instances import ROOT, Instance, cycle, settle
@@ -259,6 +262,12 @@ def test_what_a_changeset_says_beside_a_sheet_counts(federation: list[Instance])
 
 
 # ---- what does not fit
+
+
+@given(st.lists(st.text("a./#;", min_size=1, max_size=4) | st.just("a" * 251), min_size=1, max_size=3))
+@example(["a", "a/.."])
+def test_names_are_accepted_together_as_one_by_one(names: list[str]) -> None:
+    assert accepts_names(names) is not any(name_problem("name", name) for name in names)
 
 
 def test_a_name_that_this_rucio_does_not_allow_is_parked_with_its_changeset(

@@ -31,7 +31,7 @@ from nsync.core.namespace.sheets import (
     Location,
     Sheet,
     encode_sheet,
-    hashed_path,
+    hashed_paths,
     make_sheet,
     read_sheet,
 )
@@ -62,7 +62,7 @@ def test_a_sheet_says_everything_about_each_file() -> None:
         Assert(Attachment(Did("atlas", "d1"), file), True),
         Assert(Constituent(Did("atlas", "a1.zip"), file), True),
         Assert(Replica(file, Rse("belle2", "TAPE")), "x/f0001"),
-        Assert(Replica(file, Rse("cms", "DISK")), hashed_path("atlas", "f0001")),
+        Assert(Replica(file, Rse("cms", "DISK")), hashed_paths("atlas", ["f0001"])[0]),
         Assert(Attribute(file, "events"), 7),
         Assert(Attribute(file, "project"), "q"),
     )
@@ -152,11 +152,11 @@ def test_a_sheet_has_limits() -> None:
 
 
 def test_paths_are_those_of_rucio() -> None:
-    assert hashed_path("data18", "f1") == "data18/7f/1f/f1"
+    assert hashed_paths("data18", ["f1"]) == ["data18/7f/1f/f1"]
     translation = pytest.importorskip("rucio.rse.translation").RSEDeterministicTranslation
     for scope in ("data18", "mc.x", "user.jdoe", "group.phys-higgs", "größe"):
         expected = translation._RSEDeterministicTranslation__hash(scope, "ü.root", "RSE", {}, {})
-        assert hashed_path(scope, "ü.root") == expected
+        assert hashed_paths(scope, ["ü.root"]) == [expected]
 
 
 def changeset(ops: list[bytes]) -> list[Segment]:

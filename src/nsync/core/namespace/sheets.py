@@ -11,7 +11,7 @@ way to write ops, and no rule of the catalogue knows sheets.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
 from hashlib import md5
 from typing import Any, NamedTuple, Optional
@@ -58,7 +58,7 @@ class Location(NamedTuple):
     instance: str
     rse: str
     paths: Optional[Sequence[str]]
-    """The path of each file; None if all paths follow from the names (`hashed_path`)."""
+    """The path of each file; None if all paths follow from the names (`hashed_paths`)."""
 
 
 class Sheet(NamedTuple):
@@ -83,7 +83,7 @@ class Sheet(NamedTuple):
         }
         for holder in self.holders:
             stated[(*holder, scope, name)] = True
-        hashed = hashed_path(scope, name)
+        (hashed,) = hashed_paths(scope, [name])
         for place in self.places:
             path = hashed if place.paths is None else place.paths[index]
             stated[fields.REPLICA, scope, name, place.instance, place.rse] = path
@@ -123,11 +123,21 @@ def make_sheet(
     return Sheet(scope, tuple(holders), tuple(places), stated, tuple(names), varying)
 
 
-def hashed_path(scope: str, name: str) -> str:
-    """Returns the path of a file by the algorithm that Rucio uses unless an RSE has another one."""
-    digest = md5(f"{scope}:{name}".encode(), usedforsecurity=False).hexdigest()
+def hashed_paths(scope: str, names: Iterable[str]) -> list[str]:
+    """Returns the paths of files by the algorithm that Rucio uses unless an RSE has another one."""
     folder = scope.replace(".", "/") if scope.startswith(("user", "group")) else scope
-    return f"{folder}/{digest[:2]}/{digest[2:4]}/{name}"
+    return [
+        f"{folder}/{md5(f'{scope}:{name}'.encode(), usedforsecurity=False).digest()[:2].hex('/')}/{name}"
+        for name in names
+    ]
+
+
+def extremes(column: Sequence[Any]) -> tuple[Any, Any]:
+    """Returns the least and the greatest number of a column, or its shortest and longest string."""
+    if not isinstance(column[0], (str, bytes)):
+        return min(column), max(column)
+    lengths = list(map(len, column))
+    return column[lengths.index(min(set(lengths)))], column[lengths.index(max(set(lengths)))]
 
 
 def encode_sheet(sheet: Sheet) -> bytes:
@@ -155,8 +165,8 @@ def encode_sheet(sheet: Sheet) -> bytes:
 
 def read_sheet(op: Wire) -> Sheet:
     """Returns the sheet that the array `op` holds. `check_sheet` has accepted it before."""
-    _, _, scope, holders, places, same, varying, _ = op
-    names, *columns = _columns_of(op)
+    _, _, scope, holders, places, same, varying, body = op
+    names, *columns = _read_columns(body)
     paths = iter(columns[len(varying) :])
     return Sheet(
         scope,
@@ -168,17 +178,17 @@ def read_sheet(op: Wire) -> Sheet:
     )
 
 
-def _columns_of(op: Wire) -> Any:
-    """Returns the columns of a sheet: the names, the values of each varying field, and the paths at
-    each place that has its own. Raises RejectedSegment."""
-    _, count, _, _, places, _, varying, body = op
-    return _columns(body, count, 1 + len(varying) + sum(not follows for _, _, follows in places))
-
-
 @lru_cache(maxsize=2)
-def _columns(body: bytes, count: int, width: int) -> Any:
-    """Decodes a body with so many columns. The last ones are kept, since a sheet is checked,
-    applied and written one after the other."""
+def _read_columns(body: bytes) -> Any:
+    """Returns the columns of a sheet: the names, the values of each varying field, and the paths at
+    each place that has its own. The last ones are kept, since one change reads them many times."""
+    import zstandard
+
+    return codec.load(zstandard.decompress(body))
+
+
+def _checked_columns(body: bytes, count: int, width: int) -> Any:
+    """Returns the columns of a body that nobody has checked yet. Raises RejectedSegment."""
     import zstandard
 
     most = count * COLUMN_BYTES_MAX
@@ -220,7 +230,7 @@ def check_sheet(op: Wire) -> None:
     once = known and list(varying) == sorted(set(varying).difference(stated))
     require(once, varying, "a sorted array of fields that all files can have, each stated once")
     require(SIZE in (*stated, *varying), varying, "the fields of files: they have a size")
-    names, *columns = _columns_of(op)
+    names, *columns = _checked_columns(body, op[1], 1 + len(varying) + sum(not follows for *_, follows in places))
     _check_texts(names, "name", NAME_CHARS_MAX)
     require(all(map(str.__lt__, names, names[1:])), names[:2], "sorted names")
     require(not any(of == scope and name in names for _, of, name in holders), holders, "holders of other files")
@@ -248,9 +258,7 @@ def _check_values(field: str, column: Sequence[Any]) -> None:
     check, (kind, *others) = _CHECKS.get(field), set(map(type, column))
     if check is None or others:
         raise RejectedSegment(f"{fields.show(field)} is no field that all files of a sheet can have")
-    by = {int: None, bytes: len}
-    extremes = (min(column, key=by[kind]), max(column, key=by[kind])) if kind in by else column[:1]
-    for value in set(column) if kind is str else extremes:
+    for value in set(column) if kind is str else extremes(column) if kind in (int, bytes) else column[:1]:
         check(value)
 
 

@@ -14,8 +14,9 @@ So it finds changes and deletions that were not reported. When other RSEs are le
 audit names the replicas of shared DIDs at these RSEs.
 
 An audit only names rows. What agrees with the catalogue makes no op, so a needless audit only costs
-reading. Each part names at most ROWS_MAX rows (or `--bulk`), in the order of an index. The column
-`place` of the mark says where the next part begins, so an audit survives a restart.
+reading. Each part passes at most ROWS_MAX rows of a table (or `--bulk`), shared or not, in the order
+of an index. The column `place` of the mark says where the next part begins, so an audit survives a
+restart.
 
 On PostgreSQL, a transaction may have changed rows before its triggers knew the reason for the mark.
 Others see these changes only after its commit. So an audit begins when all transactions have ended
@@ -291,12 +292,12 @@ class _Audit:
         there may be more."""
         table, scope = unit
         one, order = _BY_TABLE[table], _ORDER.get(table, "name")
-        where = one.shared.format(row="r", schema="")
-        values: dict[str, Any] = {f"after{i}": value for i, value in enumerate(after)}
-        if scope is not None:
-            where, values["scope"] = f"r.scope = :scope AND {where}", scope
+        wanted, where = one.shared.format(row="r", schema=""), "1 = 1" if scope is None else "r.scope = :scope"
+        values: dict[str, Any] = {"scope": scope, **{f"after{i}": value for i, value in enumerate(after)}}
         if self.mark.rses is not None:
-            where += f" AND r.rse_id IN ({', '.join(map(repr, json.loads(self.mark.rses)))})"
+            # As text, so that PostgreSQL does not read all replicas of these RSEs for each part.
+            ids = ", ".join(map(repr, json.loads(self.mark.rses))).replace("-", "")
+            wanted += f" AND replace(CAST(r.rse_id AS VARCHAR(36)), '-', '') IN ({ids})"
         if after:
             where += f" AND ({order}) > ({', '.join(f':after{i}' for i in range(len(after)))})"
         rows = f"FROM {table} r WHERE {where} ORDER BY {order}"
@@ -307,11 +308,14 @@ class _Audit:
             return room, [last.name]
         if table in ("contents", "archive_contents"):
             # With `last` as a condition, PostgreSQL would read a dataset to its end for each part.
-            statement = one.insert_names(_IS_ALONE, f"(SELECT {', '.join(one.names)} {rows} LIMIT {room})")
+            statement = one.insert_names(
+                f"{wanted} AND {_IS_ALONE}", f"(SELECT {', '.join(one.names)} {rows} LIMIT {room})"
+            )
         else:
             ends = {f"last{i}": value for i, value in enumerate(last or ())}
             values.update(ends)
-            statement = one.insert_names(f"{where} AND ({order}) <= (:{', :'.join(ends)})" if ends else where)
+            where += f" AND ({order}) <= (:{', :'.join(ends)})" if ends else ""
+            statement = one.insert_names(f"{where} AND {wanted}")
         done = self.connection.execute(text(statement), values)
         return done.rowcount, None if last is None else list(map(str, last))
 

@@ -26,7 +26,7 @@ from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, key_of
 from nsync.core.namespace.ops import Assert, Statement
-from nsync.core.namespace.sheets import FILES_MAX, Holder, Location, Sheet, encode_sheet, hashed_path, make_sheet
+from nsync.core.namespace.sheets import FILES_MAX, Holder, Location, Sheet, encode_sheet, hashed_paths, make_sheet
 from nsync.errors import RejectedSegment
 from nsync.rucio_bridge.capture.captured_tables import DID, RANGE, REPLICA, ROW_IS_THERE
 from nsync.rucio_bridge.database import RucioTransaction
@@ -259,7 +259,7 @@ class NewFiles:
             paths = None
             if not has_hashed_paths(local):
                 paths = tuple(ruled_paths(local, scope, names) if known is None else (known[name] for name in names))
-                if all(path == hashed_path(scope, name) for name, path in zip(names, paths)):
+                if list(paths) == hashed_paths(scope, names):
                     paths = None
             found.append(Location(local.fact.instance, local.fact.rse, paths))
         return sorted(found, key=lambda place: place[:2])

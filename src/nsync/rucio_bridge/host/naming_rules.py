@@ -4,7 +4,9 @@ once."""
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from functools import cache
+from itertools import filterfalse
 from typing import Any, Optional
 
 from jsonschema.validators import validator_for
@@ -30,6 +32,15 @@ def name_problem(what: str, value: str) -> Optional[str]:
     if not (_allows(what, value) or (_HARMLESS[what].search(value) and _allows(f"r_{what}", value))):
         return f"{what} {value!r} is not allowed by this Rucio's schema (R_{what.upper()} of its policy package)"
     return None
+
+
+def accepts_names(names: Sequence[str]) -> bool:
+    """Tells whether `name_problem` finds none in all these names of DIDs. It is asked only about
+    those that are doubtful."""
+    pattern = _pattern("name")
+    if pattern is not None and max(map(len, names)) <= _width("name") and "/." not in "/".join(("", *names)):
+        names = list(filterfalse(pattern.search, names))
+    return not any(name_problem("name", name) for name in names)
 
 
 def _allows(what: str, value: str) -> bool:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import Any, Optional
+from typing import Any, Optional, Union
 
 from rucio.common.types import InternalAccount
 from rucio.core.rse_counter import increase
@@ -34,7 +34,7 @@ from sqlalchemy.orm import Session, aliased
 
 from nsync.core.catalogue.entries import DidEntry, ReplicaEntry
 from nsync.core.namespace import keys
-from nsync.core.namespace.keys import Attachment, Did, Replica
+from nsync.core.namespace.keys import Attachment, Constituent, Did, Replica
 from nsync.rucio_bridge import returned
 from nsync.rucio_bridge.materialise.staging import (
     EDGES,
@@ -47,6 +47,7 @@ from nsync.rucio_bridge.materialise.staging import (
     drop_known,
     same_key,
 )
+from nsync.rucio_bridge.tables import archives
 from nsync.rucio_bridge.tables.lookup import external, internal, utc_now
 from nsync.rucio_bridge.tables.metadata import COLUMNS, FLAGS, columns_of
 from nsync.rucio_bridge.tables.rows import CONTENTS, DIDS, REPLICAS, LocalRse
@@ -111,7 +112,7 @@ class Inserts:
         """
         if not edges:
             return None
-        new = self._new(EDGES, CONTENTS, _EDGE, [(internal(e[1]), e[2], internal(e[3]), e[4]) for e in edges])
+        new = self._new(EDGES, CONTENTS, _EDGE, _edge_rows(edges))
         parent, child = aliased(DIDS, name="p"), aliased(DIDS, name="d")
         s, now = EDGES.c, _now()
         is_file = child.c.did_type == keys.FILE
@@ -133,6 +134,13 @@ class Inserts:
             self.written["attachments"] += new
             self.stage.gather(REEVALUATED, select(s.scope, s.name, literal(DIDReEvaluation.ATTACH.value)))
         return None
+
+    def constituents(self, new: Collection[Constituent]) -> None:
+        """Adds constituents whose ends are all here."""
+        if new:
+            self.stage.put(EDGES, _edge_rows(new))
+            with using_indexes(self.session.connection()):
+                archives.add(self.session, EDGES.name)
 
     # ---- replicas
 
@@ -250,6 +258,10 @@ def _did_row(did: Did, entry: DidEntry, account: str, used: Sequence[str]) -> tu
         return row
     values = columns_of(entry)
     return (*row, *(values[name] for name in used))
+
+
+def _edge_rows(edges: Collection[Union[Attachment, Constituent]]) -> list[tuple[Any, ...]]:
+    return [(internal(e[1]), e[2], internal(e[3]), e[4]) for e in edges]
 
 
 def _now() -> Any:

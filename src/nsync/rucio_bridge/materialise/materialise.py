@@ -202,11 +202,13 @@ class Materialise:
 
     def _write_sheets(self) -> None:
         """Writes the new files that came in sheets."""
+        datasets: set[Did] = set()
         for files in self.catalogue.changes.sheets if not self._reasons and not self.is_captured else ():
             sheet, origin = self.catalogue.packed.read_sheet(files)
             if not self.sheet_rows.add(sheet, origin):
                 raise _Refused
-            self.collections.changed({Did(*holder[1:]) for holder in sheet.holders if holder.kind == fields.ATTACHMENT})
+            datasets.update(Did(*holder[1:]) for holder in sheet.holders if holder.kind == fields.ATTACHMENT)
+        self.collections.changed(datasets)
 
     def _take_sheets_apart(self) -> bool:
         """Lets the next try write the files of sheets fact by fact, so that each fact that does not
@@ -291,7 +293,7 @@ class Materialise:
         here = self.rows.read_dids({end for one in added for end in (one.archive, one.child)})
         self._refuse_missing(next((one for one in added if one.archive not in here or one.child not in here), None))
         if not self._reasons:
-            archives.add(self.session, added)
+            self.inserts.constituents(added)
 
     def _replicas(self, wanted: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]) -> None:
         self._keep(self.removal.replicas(_of(Replica, gone)), gone)

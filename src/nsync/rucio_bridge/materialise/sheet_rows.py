@@ -17,14 +17,13 @@ from sqlalchemy import ColumnElement, DateTime, false, insert, literal, null, se
 from nsync.core.catalogue.entries import Entry, stated_entries
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Constituent, Did, Fact, Rse
-from nsync.core.namespace.sheets import Holder, Location, Sheet, hashed_path
+from nsync.core.namespace.sheets import Holder, Location, Sheet, extremes, hashed_paths
 from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.host.naming_rules import name_problem
+from nsync.rucio_bridge.host.naming_rules import accepts_names
 from nsync.rucio_bridge.materialise.checks import EntryChecks, is_path_below
 from nsync.rucio_bridge.materialise.inserts import Inserts
 from nsync.rucio_bridge.materialise.prerequisites import Prerequisites
 from nsync.rucio_bridge.materialise.staging import FILES, REEVALUATED, as_column_value
-from nsync.rucio_bridge.tables import archives
 from nsync.rucio_bridge.tables.lookup import internal, utc_now
 from nsync.rucio_bridge.tables.metadata import COLUMNS, FLAGS
 from nsync.rucio_bridge.tables.rows import CONTENTS, DIDS, REPLICAS
@@ -74,7 +73,7 @@ class SheetRows:
             self.checks.in_private_scopes([*samples, *holders])
             or self.checks.reasons(fields.DID, samples, {})
             or self.checks.hides_any()
-            or any(name_problem("name", name) for name in sheet.names)
+            or not accepts_names(sheet.names)
             or any(did not in held or held[did].identity.type != wanted[h.kind] for did, h in holders.items())
             or any(rse.instance == self.instance or self.rows.rse_of(rse) is None for rse in rses)
             or not all(is_path_below(path) for place in sheet.places for path in place.paths or ())
@@ -83,10 +82,9 @@ class SheetRows:
     def _stage(self, sheet: Sheet, paths: Optional[Sequence[str]]) -> None:
         """Stages the files with their values, and with their paths at one place."""
         if paths is None:
-            paths = [hashed_path(sheet.scope, name) for name in sheet.names]
+            paths = hashed_paths(sheet.scope, sheet.names)
         columns = {
-            field: [value.hex() for value in column] if field in _HEX else column
-            for field, column in sheet.columns.items()
+            field: map(bytes.hex, column) if field in _HEX else column for field, column in sheet.columns.items()
         }
         rows = list(zip(sheet.names, paths, *columns.values()))
         self.inserts.stage.put(FILES, rows, ("name", "path", *columns))
@@ -121,7 +119,7 @@ class SheetRows:
         """Puts all files into a dataset or an archive."""
         if holder.kind == fields.CONSTITUENT:
             archive = Did(holder.scope, holder.name)
-            archives.add(self.session, [Constituent(archive, Did(sheet.scope, name)) for name in sheet.names])
+            self.inserts.constituents([Constituent(archive, Did(sheet.scope, name)) for name in sheet.names])
             return
         parent = (literal(internal(holder.scope)), literal(holder.name))
         values = {
@@ -165,10 +163,7 @@ class SheetRows:
 def _samples(sheet: Sheet, origin: str) -> dict[Fact, Entry]:
     """Returns the entries of files whose values are the greatest or least. What fits for these fits
     for all."""
-    indexes = {0}
-    for column in sheet.columns.values():
-        by = len if isinstance(column[0], (str, bytes)) else None
-        indexes |= {column.index(min(column, key=by)), column.index(max(column, key=by))}
+    indexes = {0, *(column.index(value) for column in sheet.columns.values() for value in extremes(column))}
     found: dict[Fact, Entry] = {}
     for index in indexes:
         entries = stated_entries(sheet.statements(index), origin)

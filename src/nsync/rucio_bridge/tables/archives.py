@@ -18,16 +18,14 @@ ARCHIVES = models.ConstituentAssociation.__table__
 HISTORY = models.ConstituentAssociationHistory.__table__
 
 
-def add(session: Session, constituents: Collection[Constituent]) -> None:
-    """Adds constituents as Rucio does: with the child's size, checksums, GUID and events. Marks the
-    child, the archive, and the archive's datasets."""
-    rows = [_row(one) for one in constituents]
-    if rows:
-        session.execute(_ADD, rows)
-        session.execute(_MARK_CHILD, rows)
-        archives = list({(row["scope"], row["name"]): row for row in rows}.values())
-        session.execute(_MARK_ARCHIVE, archives)
-        session.execute(_MARK_DATASETS, archives)
+def add(session: Session, stage: str) -> None:
+    """Adds the constituents that the table `stage` names, as Rucio does: with the child's size,
+    checksums, GUID and events. Marks the child, the archive, and the archive's datasets."""
+    session.execute(text(_ADD.format(stage=stage)).bindparams(_NOW), {"now": utc_now()})
+    children = f"(scope, name) IN (SELECT child_scope, child_name FROM {stage})"
+    session.execute(text(f"UPDATE {DIDS.name} SET constituent = TRUE WHERE constituent IS NOT TRUE AND {children}"))
+    for archive in session.execute(text(f"SELECT DISTINCT scope, name FROM {stage}")).mappings().all():
+        session.execute(_MARK_ARCHIVE, [archive, *session.execute(_DATASETS, archive).mappings()])
 
 
 def remove(session: Session, constituents: Collection[Constituent]) -> None:
@@ -52,35 +50,18 @@ def _row(one: Constituent) -> dict[str, Any]:
 _NOW = bindparam("now", type_=DateTime)
 _COLUMNS = "child_scope, child_name, scope, name, bytes, adler32, md5, guid, length, created_at, updated_at"
 _ONE = "scope = :scope AND name = :name AND child_scope = :child_scope AND child_name = :child_name"
-_ADD = text(
-    f"""
+_ADD = f"""
     INSERT INTO {ARCHIVES.name} ({_COLUMNS})
-    SELECT scope, name, :scope, :name, bytes, adler32, md5, guid, events, :now, :now
-    FROM {DIDS.name}
-    WHERE scope = :child_scope AND name = :child_name
+    SELECT d.scope, d.name, s.scope, s.name, d.bytes, d.adler32, d.md5, d.guid, d.events, :now, :now
+    FROM {{stage}} s CROSS JOIN {DIDS.name} d
+    WHERE d.scope = s.child_scope AND d.name = s.child_name
     """
-).bindparams(_NOW)
-_MARK_CHILD = text(
-    f"""
-    UPDATE {DIDS.name}
-    SET constituent = TRUE
-    WHERE scope = :child_scope AND name = :child_name AND constituent IS NOT TRUE
-    """
-)
+_DATASETS = text(f"SELECT scope, name FROM {CONTENTS.name} WHERE child_scope = :scope AND child_name = :name")
 _MARK_ARCHIVE = text(
     f"""
     UPDATE {DIDS.name}
     SET is_archive = TRUE
     WHERE scope = :scope AND name = :name AND is_archive IS NOT TRUE
-    """
-)
-_MARK_DATASETS = text(
-    f"""
-    UPDATE {DIDS.name}
-    SET is_archive = TRUE
-    WHERE is_archive IS NOT TRUE AND (scope, name) IN (
-        SELECT c.scope, c.name FROM {CONTENTS.name} c WHERE c.child_scope = :scope AND c.child_name = :name
-    )
     """
 )
 _REMEMBER = text(

@@ -367,7 +367,7 @@ def ruled_paths(rse: LocalRse, scope: str, names: Sequence[str]) -> list[str]:
 
 def has_hashed_paths(rse: LocalRse) -> bool:
     """Tells whether Rucio's own algorithm `hash` makes the paths at an RSE, and no policy package
-    has replaced it. Then Rucio need not be asked for each file (`sheets.hashed_path`)."""
+    has replaced it. Then Rucio need not be asked for each file (`sheets.hashed_paths`)."""
     rules = _translation(rse.name, tuple(sorted(rse.attributes.items())))
     chosen = rse.attributes.get("lfn2pfn_algorithm", "default")
     return bool(

@@ -236,6 +236,8 @@ class Catalogue:
                 index_rows.add_ends(first, sheet)
                 self._sheets.append(SheetFiles(branch, first, len(sheet.names), packed))
                 self.pending_statements += len(packed)
+                last = LogPosition(branch, first + packed[-1])
+                self.statements.remember(last, stored.op(last.seq))  # for `_shows_all`
         for index in alone:
             yield LogPosition(branch, first + index), stored.op(first + index)
 

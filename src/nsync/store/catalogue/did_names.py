@@ -19,7 +19,7 @@ from nsync.core.namespace.keys import Did, Fact, anchor_of
 from nsync.store import schema
 from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.long_keys import name_column
-from nsync.store.sql.transactions import chunks, is_among, plain_rows
+from nsync.store.sql.transactions import chunks, plain_rows
 
 _DID = schema.did.c
 
@@ -129,16 +129,29 @@ class DidNames:
         """Deletes the rows of all that is not packed."""
         self.connection.execute(delete(schema.did).where(_DID.branch.is_(None)))
 
-    def _among(self, dids: Collection[Did]) -> Iterator[tuple[str, ColumnElement[bool]]]:
+    def _among(self, dids: Collection[Did]) -> Iterator[tuple[str, Any]]:
         """Yields conditions for the rows of `dids`, each with the scope that it is about."""
         by_scope: dict[str, list[str]] = {}
         for did in dids:
             by_scope.setdefault(did[1], []).append(did[2])
         for scope, names in by_scope.items():
             for some in chunks(names):
-                yield scope, (_DID.scope == scope) & is_among(self.connection, _DID.name, some)
+                if self.connection.dialect.name == "postgresql":
+                    yield scope, _AMONG.bindparams(of=scope, names="\n".join(some))
+                else:
+                    yield scope, (_DID.scope == scope) & _DID.name.in_(some)
 
 
+_AMONG = text(
+    """
+    ctid = ANY(ARRAY(
+        SELECT (SELECT k.ctid FROM nsync_did k WHERE k.scope = :of AND k.name = f.name)
+        FROM unnest(string_to_array(:names, chr(10))) f (name)
+    ))
+    """
+)
+"""Looks up each name. For a list of names, PostgreSQL would read a whole scope that its statistics
+do not know yet."""
 _COLUMNS = ("scope", "name", "type", "branch", "seq")
 _IN_SCOPE = "FROM nsync_did k WHERE k.scope = CAST(:scope AS VARCHAR)"
 _PACK = text(
