@@ -8,6 +8,7 @@ compared by the clock, because it waits for its servers.
 
 from __future__ import annotations
 
+import statistics
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from pathlib import Path
@@ -30,7 +31,7 @@ NAMES_SQLITE = (
 NAMES_CLIENT = ("end_to_end_vs_client_copy_pg",)
 NAMES_SIZE = ("bytes_on_disk_per_file", "wire_bytes_per_file")
 NAMES_UPDATE = ("late_update_vs_before",)
-ROUNDS = 3
+ROUNDS = 5
 CLIENT_FILES_MAX, CORE_FILES_MAX, UPDATED_FILES_MAX = 5000, 5000, 10_000
 UPDATES = 15
 RANDOM_BYTES = 4 + 16
@@ -67,17 +68,15 @@ def measure_client(directory: Path, entries: int) -> Iterator[Row]:
     from benchmarks.bridge_client import copied_per_s
 
     n, m = instances.files_of(entries), max(instances.FILES_MIN, min(entries // 50, CLIENT_FILES_MAX))
-    turns = []
-    with stored_dataset(n, _postgres) as (published, ready):
-        for turn in range(2):  # before the client, and after it
-            with instances.on_postgres("cms", (), ready) as cms:
-                turns.append(apply(cms, n))
-            if turn == 0:
-                theirs = copied_per_s(directory, m)
-    ours = n / (median(turns).wall_s + published.wall_s)
+    turns, copies = [], []
+    for turn in range(ROUNDS):
+        with stored_dataset(n, _postgres) as (published, ready), _postgres("cms", (), ready) as cms:
+            turns.append(n / (published.wall_s + apply(cms, n).wall_s))
+        copies.append(copied_per_s(directory / str(turn), m))
+    ours, theirs = statistics.median(turns), statistics.median(copies)
     what = f"times its rate by the clock: {ours:,.0f} of {n:,} files a second, from the outbox to visible at another"
     beside = f"the stock client between two servers, 1000 of {m:,} files a call: {theirs:,.0f} a second"
-    yield Row(NAMES_CLIENT[0], ours / theirs, what, beside)
+    yield _paired(NAMES_CLIENT[0], turns, copies, what, beside)
 
 
 def measure_size(directory: Path, entries: int) -> Iterator[Row]:
@@ -145,31 +144,41 @@ def _nsync_bytes(instance: Any) -> int:
 
 
 def _against_floors(names: Sequence[str], n: int, opened: Opener) -> Iterator[Row]:
-    """Applies `n` files with the bridge, and writes the same rows without it, in turn. Each time
-    this happens in a new copy of the same database."""
-    with stored_dataset(n, opened) as (published, ready):
-        turns: list[Spent] = []
-        bare: dict[str, list[Spent]] = {}
-        for _ in range(ROUNDS):
+    """Publishes and applies `n` files with the bridge, and writes the same rows without it, in
+    turn. Each time this happens in new copies of the same databases."""
+    whole: list[Spent] = []
+    received: list[float] = []
+    bare: dict[str, list[float]] = {}
+    for _ in range(ROUNDS):
+        with stored_dataset(n, opened) as (published, ready):
             with opened("cms", (), ready) as cms:
-                turns.append(apply(cms, n))
+                applied = apply(cms, n)
                 rows = floors.exported(cms)
+            whole.append(Spent(*map(sum, zip(published, applied))))
+            received.append(applied.cpu_s)
             for way in floors.WAYS[cms.engine.dialect.name]:
                 with opened("cms", (), ready) as floor:
                     floors.remove_triggers(floor)
-                    bare.setdefault(way, []).append(floors.write(floor, rows, way))
+                    bare.setdefault(way, []).append(floors.write(floor, rows, way).cpu_s)
                     assert count(floor) == n
-    received = median(turns).cpu_s
-    floor_s, way = min((median(spent).cpu_s, way) for way, spent in bare.items())
+    floor_s, way = min((statistics.median(spent), way) for way, spent in bare.items())
     beside = f"{way} of the rows: {n / floor_s:,.0f} files a CPU second"
-    whole = published.cpu_s + received
     what = (
         f"of its rate in CPU seconds; {n:,} files of three rows, from the outbox through two logs to visible at another"
     )
-    yield Row(names[0], floor_s / whole, what, beside)
-    yield Row(names[1], floor_s / received, "of its rate in CPU seconds; log, catalogue, rows and COMMIT there", beside)
-    what = f"files a CPU second, both sides together; {n / (published.wall_s + median(turns).wall_s):,.0f} by the clock"
-    yield Row(names[2], n / whole, what)
+    yield _paired(names[0], bare[way], [one.cpu_s for one in whole], what, beside)
+    what = "of its rate in CPU seconds; log, catalogue, rows and COMMIT there"
+    yield _paired(names[1], bare[way], received, what, beside)
+    what = f"files a CPU second, both sides together; {n / median(whole).wall_s:,.0f} by the clock"
+    yield Row(names[2], n / median(whole).cpu_s, what)
+
+
+def _paired(name: str, above: Sequence[float], below: Sequence[float], what: str, beside: str) -> Row:
+    """Returns the median of the ratios of all rounds, and tells how far apart they are. The speed of
+    a shared machine changes from minute to minute."""
+    ratios = sorted(one / other for one, other in zip(above, below))
+    spread = f"{ratios[0]:.3g} to {ratios[-1]:.3g} in {len(ratios)} rounds"
+    return Row(name, statistics.median(ratios), f"{what}; {spread}", beside)
 
 
 def introduce(atlas: Any, cms: Any) -> None:
