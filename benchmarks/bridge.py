@@ -174,8 +174,8 @@ def _against_floors(names: Sequence[str], n: int, opened: Opener) -> Iterator[Ro
 
 
 def _paired(name: str, above: Sequence[float], below: Sequence[float], what: str, beside: str) -> Row:
-    """Returns the median of the ratios of all rounds, and tells how far apart they are. The speed of
-    a shared machine changes from minute to minute."""
+    """Returns the median of the ratios of all rounds, and tells how far apart they are. The speed
+    of a shared machine changes from minute to minute."""
     ratios = sorted(one / other for one, other in zip(above, below))
     spread = f"{ratios[0]:.3g} to {ratios[-1]:.3g} in {len(ratios)} rounds"
     return Row(name, statistics.median(ratios), f"{what}; {spread}", beside)

@@ -85,6 +85,20 @@ def test_an_attachment_that_the_close_had_not_seen_is_hidden_and_listed(federati
     assert atlas.rows() == cms.rows() == belle2.rows()
 
 
+def test_a_file_that_is_added_to_a_closed_dataset_with_new_metadata_shows(federation: list[Instance]) -> None:
+    atlas = federation[0]
+    add_dataset(atlas, "d1", ["f1"])
+    atlas.set_open(SHARED, "d1", False)
+    settle(federation)
+    atlas.set_open(SHARED, "d1", True)
+    atlas.add_files(SHARED, ["f2"])
+    atlas.attach(SHARED, "d1", [(SHARED, "f2")])
+    atlas.edit("UPDATE dids SET version = '2' WHERE name = 'd1'")
+    atlas.set_open(SHARED, "d1", False)
+    settle(federation)
+    assert contents_everywhere(federation, "d1") == [{"f1", "f2"}] * 3
+
+
 def test_what_the_home_attaches_and_closes_again_shows(federation: list[Instance]) -> None:
     test_an_attachment_that_the_close_had_not_seen_is_hidden_and_listed(federation)
     atlas, cms, belle2 = federation

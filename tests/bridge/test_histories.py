@@ -16,6 +16,8 @@ import pytest
 
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.capture import new_files
+from nsync.store.catalogue import catalogue
+from nsync.store.sql import fact_set
 from tests.support.amount import times
 from tests.support.federations import Prepared
 from tests.support.histories import FIRST_STEPS, METADATA, act, everybody_hears, run_history, run_seed
@@ -90,7 +92,11 @@ def test_a_guid_leaves_the_events_of_closed_collections(prepared_sqlite: Prepare
 
 @pytest.fixture
 def sheets(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Publishes each new file in a sheet if the seed is odd, and alone if it is even."""
+    """Publishes each new file in a sheet if the seed is odd, and alone if it is even. For two
+    seeds of three, all else is compared and derived in tiny parts."""
+    if seed % 3:
+        monkeypatch.setattr(fact_set, "PART_FACTS", seed % 3 * 3)
+        monkeypatch.setattr(catalogue, "PART_OPS", seed % 3)
     monkeypatch.setattr(new_files, "FILES_MIN", 1 if seed % 2 else 1_000_000)
 
 

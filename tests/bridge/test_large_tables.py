@@ -13,7 +13,7 @@ from rucio.common.types import InternalScope
 from rucio.core.did import attach_dids
 from sqlalchemy import event
 
-from nsync.rucio_bridge.capture import audit
+from nsync.rucio_bridge.capture import audit, new_files
 from nsync.store.sql.transactions import writing
 from tests.support.bulk_rows import load_files
 from tests.support.federations import Prepared
@@ -24,7 +24,8 @@ READ = "SELECT sum(pg_stat_get_xact_tuples_returned(one)) FROM unnest(CAST(%s AS
 """How many rows this session has read from some tables and indexes."""
 LARGE = """
     SELECT unnest(ARRAY[indrelid, indexrelid]) FROM pg_index
-    WHERE indrelid::regclass::text IN ('dids', 'contents', 'replicas', 'nsync_did') GROUP BY 1
+    WHERE indrelid::regclass::text IN ('dids', 'contents', 'replicas', 'nsync_did', 'nsync_about')
+    GROUP BY 1
     """
 
 
@@ -89,4 +90,20 @@ def test_each_part_of_an_audit_passes_few_private_rows(prepared_postgresql: Prep
         with noting_long_reads(atlas, found):
             settle([atlas, cms])
         assert cms.query("SELECT name FROM dids WHERE datatype = 'RAW' OR name LIKE 'bulk%'") == [("public.f0",)]
+    assert not found, "\n\n".join(sorted(found))
+
+
+@pytest.mark.postgres
+def test_statistics_of_a_small_log_do_not_make_it_read_again_and_again(
+    prepared_postgresql: Prepared, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After some sheets, nearly all rows of the index are about the same RSE."""
+    found: set[str] = set()
+    monkeypatch.setattr(new_files, "FILES_MAX", 20)
+    with prepared_postgresql.copied(tmp_path) as (atlas, _, _):
+        load_files(atlas, "atlas", 1000)
+        atlas.work()
+        atlas.edit("ANALYZE nsync_about, nsync_op", "UPDATE dids SET datatype = 'RAW'")
+        with noting_long_reads(atlas, found):
+            assert atlas.work() == 1
     assert not found, "\n\n".join(sorted(found))

@@ -115,10 +115,12 @@ def _nothing_waits(original: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _oldest_slot(original: Callable[..., Any]) -> Callable[..., Any]:
-    def first(self: Statements, key: Any, mark: Any, newest: bool) -> Any:
-        return next(self._others(key, mark._replace(seq=1), newest=False), None)
+    def slots(self: Statements, ends: Any, is_wanted: Any) -> Any:
+        oldest = [end._replace(seq=seq) for end in ends for seq in range(1, end.seq + 1)]
+        self.ops = lambda positions, backwards=False: Statements.ops(self, positions)  # type: ignore[method-assign]
+        return original(self, oldest, is_wanted)
 
-    return first
+    return slots
 
 
 def _echo_stays(self: RowWriter, tx: Any, batch: str, now_ms: int, is_captured: bool = False) -> bool:
@@ -259,7 +261,7 @@ FAULTS = (
     ),
     Fault(
         "a slot has the oldest effective statement, not the last one",
-        wrapped(Statements, "_first", _oldest_slot),
+        wrapped(Statements, "_newest_slots", _oldest_slot),
         f"{CONCURRENCY}::test_what_was_detached_can_be_attached_again",
     ),
     # ---- charter

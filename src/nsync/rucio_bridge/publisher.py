@@ -4,7 +4,7 @@ is applied here."""
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Optional
 
 from nsync.core.log.segment import Sign, split_into_changesets
@@ -85,7 +85,7 @@ class Publisher:
         if not self.may_sign():
             raise ConfigError(f"nothing is signed: {self._silent}")
         part = next_withdrawal(tx, after)
-        for ops in split_into_changesets(part.ops) if part.ops else ():
+        for ops in split_into_changesets(part.ops):
             self._publish(tx, ops, now_ms, is_captured=True)
         return len(part.ops), part.until
 
@@ -97,7 +97,7 @@ class Publisher:
         return [self._publish(tx, [ACKNOWLEDGE], now_ms)]
 
     def _publish(
-        self, tx: RucioTransaction, ops: Sequence[bytes], now_ms: int, is_captured: bool = False, catalogue: bool = True
+        self, tx: RucioTransaction, ops: Iterable[bytes], now_ms: int, is_captured: bool = False, catalogue: bool = True
     ) -> Applied:
         applied = tx.publish(ops, tx.me.author, self._sign, now_ms, catalogue)
         failpoint("publish-logged")
@@ -120,7 +120,7 @@ class Publisher:
         failpoint("publish-drained")
         if drained is None:
             return []
-        parts = split_into_changesets(drained.ops) if drained.ops else ()
+        parts = split_into_changesets(drained.ops)
         published = [self._publish(tx, ops, now_ms, is_captured=True, catalogue=catalogue) for ops in parts]
         capture.forget(drained.until)
         if published and self.poll is None and tx.connection.dialect.name == "postgresql":

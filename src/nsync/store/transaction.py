@@ -9,8 +9,9 @@ transaction writes Rucio's rows. An own changeset takes the same way, in one tra
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
+from itertools import chain
 from typing import NamedTuple, Optional
 
 from sqlalchemy import Connection, select, update
@@ -330,7 +331,7 @@ class Transaction:
     # ---- publishing
 
     def publish(
-        self, ops: Sequence[bytes], author: AuthorId, sign: Sign, now_ms: int, catalogue: bool = True
+        self, ops: Iterable[bytes], author: AuthorId, sign: Sign, now_ms: int, catalogue: bool = True
     ) -> Applied:
         """Signs `ops` as a changeset that has seen everything applied here. Stores and applies it
         the same way as a changeset of others.
@@ -345,7 +346,7 @@ class Transaction:
         me = charter.by_author(author)
         assert me is not None, "whoever signs is an instance of the charter"
         segments = build_changeset(
-            [*ops, *requested_closes(self.catalogue, me)],
+            chain(ops, requested_closes(self.catalogue, me)),
             federation=charter.federation,
             author=author,
             tip=tip,

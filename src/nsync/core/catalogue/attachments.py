@@ -196,16 +196,13 @@ class _Attachments:
             (edge, edge.child) for parent, its in by_parent.items() if self._may_hold_containers(parent) for edge in its
         ]
         self.update.load_entries(child for _, child in pairs)
-        return {edge for edge, child in pairs if self._may_be_container(child)}
+        return {edge for edge, child in pairs if self.update.may_be_container(child)}
 
     def _may_hold_containers(self, did: Did) -> bool:
         return any(
             entry is not None and CONTAINER in entry.content
             for entry in (self.update.did_entry(did), self.update.did_entry_before(did))
         )
-
-    def _may_be_container(self, did: Did) -> bool:
-        return _is_container(self.update.did_entry(did)) or _is_container(self.update.did_entry_before(did))
 
     def _below(self, dids: Collection[Did]) -> set[Attachment]:
         return self._between_containers(self._attachments_in([did for did in dids if self._may_hold_containers(did)]))

@@ -45,7 +45,7 @@ from nsync.core.namespace.keys import (
 VERSION = 2
 """The version of the rules. A catalogue that was derived by other rules must be derived again."""
 
-CHANGED_KEYS_MAX = 1 << 15
+CHANGED_KEYS_MAX = 1 << 14
 """How many keys are derived together. A revocation may touch everything that a grantee ever
 stated."""
 
@@ -58,7 +58,7 @@ _CLOSING = (fields.CLOSED, fields.OPENDATA)
 
 def derive(state: State, reader: SlotReader, changed_keys: Collection[Key]) -> Derived:
     """Returns the entries and conflicts of every fact that statements about the `changed_keys` keys
-    can have changed."""
+    can have changed, except for the links to `Derived.ends`."""
     return _Derivation(CatalogueUpdate(state, reader)).run(set(changed_keys))
 
 
@@ -103,11 +103,15 @@ class _Derivation:
         self._rses(facts.rses)
         ends_changed = self._changed_ends(changed_keys)
         late = self._late_attachments(changed_keys, ends_changed)
-        links = _Facts(self._links_to(ends_changed).union(late, facts.attachments, facts.constituents, facts.replicas))
-        derive_attachments(self.update, links.attachments, {end for end in ends_changed if isinstance(end, Did)})
+        dids = [end for end in ends_changed if isinstance(end, Did)]
+        self.update.load_entries(dids)
+        containers = set(filter(self.update.may_be_container, dids))
+        inside = self.state.links_to(containers) if containers else ()
+        links = _Facts(self._links_of(dids).union(inside, late, facts.attachments, facts.constituents, facts.replicas))
+        derive_attachments(self.update, links.attachments, containers)
         self._constituents(links.constituents)
         self._replicas(links.replicas)
-        return self.update.derived()
+        return self.update.derived(ends_changed - containers)
 
     # ---- what the change concerns
 
@@ -151,13 +155,10 @@ class _Derivation:
             if isinstance(fact, Scope) and _marks(entry) != _marks(self.update.entry_before(fact))
         ]
 
-    def _links_to(self, ends: Collection[LinkEnd]) -> set[Link]:
-        dids = [end for end in ends if isinstance(end, Did)]
+    def _links_of(self, dids: Collection[Did]) -> set[Link]:
+        """Returns the replicas of `dids`, and their places in other DIDs."""
         self.update.load_statements(dids)
-        found = set(self.state.links_to(ends)) if ends else set()
-        for did in dids:
-            found.update(key for key in self.update.statements[did].slots if key[0] in _LINKS)  # type: ignore[misc]
-        return found
+        return {key for did in dids for key in self.update.statements[did].slots if key[0] in _LINKS}  # type: ignore[misc]
 
     # ---- scopes and RSEs
 

@@ -8,7 +8,7 @@ from typing import NamedTuple, Optional, Protocol, Union
 from nsync.core.catalogue.entries import Conflict, DidEntry, Entry
 from nsync.core.catalogue.opendata import UniqueName
 from nsync.core.catalogue.readings import SlotReader
-from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Key, Replica, Rse
+from nsync.core.namespace.keys import CONTAINER, Attachment, Constituent, Did, Fact, Key, Replica, Rse
 from nsync.crdt import Slot
 
 LinkEnd = Union[Did, Rse]
@@ -89,6 +89,9 @@ class Derived(NamedTuple):
     conflicts: Mapping[Fact, Sequence[Conflict]]
     before: Mapping[Fact, Optional[Entry]]
     """What was shown before, as far as `derive` had to read it."""
+    ends: Collection[LinkEnd]
+    """The datasets, archives and RSEs whose other links (`State.links_to`) must be derived next.
+    These can be millions, and none depends on another, so the caller can do it in parts."""
 
 
 class CatalogueUpdate:
@@ -140,9 +143,14 @@ class CatalogueUpdate:
         assert entry is None or isinstance(entry, DidEntry)
         return entry
 
-    def derived(self) -> Derived:
+    def derived(self, ends: Collection[LinkEnd]) -> Derived:
         """Returns all that was derived."""
-        return Derived(self.entries, self.conflicts, self._before)
+        return Derived(self.entries, self.conflicts, self._before, ends)
+
+    def may_be_container(self, did: Did) -> bool:
+        """Tells whether a DID is a container, or has been one so far."""
+        both = self.did_entry(did), self.did_entry_before(did)
+        return any(entry is not None and entry.identity.type == CONTAINER for entry in both)
 
     def put(self, fact: Fact, entry: Optional[Entry], conflicts: list[Conflict]) -> None:
         self.entries[fact] = entry

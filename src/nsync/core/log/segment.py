@@ -10,7 +10,8 @@ canonical msgpack `(header, signature, ops)`, with every part as a byte string.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain, islice
 from typing import Any, Callable, NamedTuple
 
 from nsync.core.charter.charter import ID_BYTES, AuthorId, FederationId, Verify
@@ -174,7 +175,7 @@ Sign = Callable[[str, bytes], bytes]
 
 
 def build_changeset(
-    ops: Sequence[bytes],
+    ops: Iterable[bytes],
     *,
     federation: FederationId,
     author: AuthorId,
@@ -189,10 +190,8 @@ def build_changeset(
     Only the first segment carries `deps`, since the others have it in their past. Each stamp is one
     logical step after the one before.
     """
-    runs = list(_runs(ops))
-    assert tip.open_segments == 0 and 0 < len(runs) <= CHANGESET_SEGMENTS_MAX, "a changeset has 1 to 256 segments"
-    for index, run in enumerate(runs):
-        last = index == len(runs) - 1
+    for index, (run, last) in enumerate(_runs(ops)):
+        assert tip.open_segments == 0 and index < CHANGESET_SEGMENTS_MAX, "a changeset has 1 to 256 segments"
         header = Header(
             FORMAT,
             federation,
@@ -212,24 +211,26 @@ def build_changeset(
         stamp = next_stamp(0, [stamp])
 
 
-def split_into_changesets(ops: Sequence[bytes]) -> Iterator[Sequence[bytes]]:
-    """Splits `ops` into as few changesets as the limits allow. One is enough, except for a first
-    publication of a million DIDs."""
-    runs = list(_runs(ops))
-    for start in range(0, len(runs), CHANGESET_SEGMENTS_MAX):
-        yield [op for run in runs[start : start + CHANGESET_SEGMENTS_MAX] for op in run]
+def split_into_changesets(ops: Iterable[bytes]) -> Iterator[Iterable[bytes]]:
+    """Splits `ops` into as few changesets as the limits allow. One is enough for up to a million
+    new files. Read each one to its end before the next."""
+    runs = (run for run, _ in _runs(ops) if run)
+    for first in runs:
+        yield chain(first, chain.from_iterable(islice(runs, CHANGESET_SEGMENTS_MAX - 1)))
 
 
-def _runs(ops: Sequence[bytes]) -> Iterator[Sequence[bytes]]:
-    """Splits `ops` into runs that each fit a segment."""
-    start = size = total = 0
-    for index, op in enumerate(ops):
+def _runs(ops: Iterable[bytes]) -> Iterator[tuple[Sequence[bytes], bool]]:
+    """Splits `ops` into runs that each fit a segment, and tells of each whether it is the last."""
+    run: list[bytes] = []
+    size = total = 0
+    for op in ops:
         count = count_ops(op)
-        if index > start and (total + count > OPS_MAX or size + len(op) > OPS_BYTES_MAX):
-            yield ops[start:index]
-            start, size, total = index, 0, 0
+        if run and (total + count > OPS_MAX or size + len(op) > OPS_BYTES_MAX):
+            yield run, False
+            run, size, total = [], 0, 0
+        run.append(op)
         size, total = size + len(op), total + count
-    yield ops[start:]
+    yield run, True
 
 
 def _is_int(value: Any, low: int, high: int) -> bool:

@@ -152,6 +152,8 @@ class MemoryState:
                 self.catalogue.pop(fact, None)
         conflicts = {**self.conflicts, **derived.conflicts}
         self.conflicts = {fact: found for fact, found in conflicts.items() if found}
+        if derived.ends:
+            self.derive(set(self.links_to(derived.ends)))
 
     def slots(self, wanted: Collection[Key]) -> Mapping[Key, Sequence[Slot]]:
         slots = self.history.slots_by_key

@@ -14,9 +14,9 @@ So it finds changes and deletions that were not reported. When other RSEs are le
 audit names the replicas of shared DIDs at these RSEs.
 
 An audit only names rows. What agrees with the catalogue makes no op, so a needless audit only costs
-reading. Each part passes at most ROWS_MAX rows of a table (or `--bulk`), shared or not, in the order
-of an index. The column `place` of the mark says where the next part begins, so an audit survives a
-restart.
+reading. Each part passes at most ROWS_MAX rows of a table (or `--bulk`), shared or not, in the
+order of an index. The column `place` of the mark says where the next part begins, so an audit
+survives a restart.
 
 On PostgreSQL, a transaction may have changed rows before its triggers knew the reason for the mark.
 Others see these changes only after its commit. So an audit begins when all transactions have ended

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Any, Optional
 
 from sqlalchemy import Column, Integer, MetaData, String, Table, delete, func, select, text
@@ -70,44 +70,41 @@ class NewFiles:
         links = (one.key for one in self.samples if isinstance(one.key, (Attachment, Constituent)))
         return {Did(*link[1:3]) for link in links}
 
-    def take_captured(self, until: int) -> Iterable[Sequence[Optional[str]]]:
+    def take_captured(self, until: int) -> Iterator[Sequence[Any]]:
         """Publishes the new files in shared scopes that the outbox names up to `until`. Compares
-        the packed ones with their sheets, in all scopes. Returns what else the outbox names."""
+        the packed ones with their sheets, in all scopes. Returns what else the outbox names, in
+        parts."""
         scopes = self.session.execute(text(_SCOPES), {"until": until, "least": FILES_MIN}).all()
         for local, after, last in scopes:
             scope, values = external(local), {"until": until, "after": after or "", "last": last or ""}
             self._take(scope, _CAPTURED, {**values, "takes_new": scope in self._shared_scopes})
         if self._parts:
             self._index()
-        left = list(self._left(until))
-        others = (
-            f"{_IN_RANGE} EXCEPT SELECT name FROM nsync_in_sheet WHERE scope = :scope" if self._parts else _IN_RANGE
-        )
-        for _, local, after, last, _ in [row for row in left if row[0] == RANGE]:
-            names = self.session.execute(text(others), {"scope": local, "after": after, "last": last}).scalars()
-            left += [(DID, local, name, None, None) for name in names]
-        return left
+        return self._left(until)
 
-    def _left(self, until: int) -> Sequence[Any]:
-        """Returns the rows of the outbox that are not about files in sheets.
-
-        On PostgreSQL a row with a smaller id may come later, so there each row is deleted when it
-        is read.
-        """
-        names, is_left = "kind, a, b, c, d", f"NOT EXISTS ({_IS_DONE})" if self._parts else "1 = 1"
-        if self.session.connection().dialect.name != "postgresql":
-            sql = f"SELECT DISTINCT {names} FROM nsync_outbox o WHERE id <= {until} AND {is_left}"
-            return self.session.execute(text(sql)).all()
+    def _left(self, until: int) -> Iterator[Sequence[Any]]:
+        """Yields the rows of the outbox that are not about files in sheets, and a row for each
+        other DID in their ranges."""
+        rows, in_range = f"SELECT kind, a, b, c, d FROM nsync_outbox o WHERE id <= {until}", _IN_RANGE
+        if self._parts:
+            rows += f" AND NOT EXISTS ({_IS_DONE})"
+            in_range += " EXCEPT SELECT name FROM nsync_in_sheet WHERE scope = :scope"
         with without(self.session.connection(), "nestloop", "mergejoin"):  # the files are hashed
-            sql = f"WITH o AS (DELETE FROM nsync_outbox RETURNING {names}) SELECT DISTINCT * FROM o WHERE {is_left}"
-            return self.session.execute(text(sql)).all()
+            found = self.session.connection().execute(text(rows).execution_options(stream_results=True))
+        with found:
+            for part in found.partitions(PART_FILES):
+                yield part
+                for _, local, after, last, _ in (row for row in part if row[0] == RANGE):
+                    names = self.session.execute(text(in_range), {"scope": local, "after": after, "last": last})
+                    yield [(DID, local, name, None, None) for name in names.scalars()]
 
     def take_below(self, dids: Collection[Did], through: Callable[[set[Did]], set[Did]]) -> None:
         """Publishes the new files below `dids`, whatever their scopes are. It follows the
         collections that `through` returns."""
-        self._opening = self.rows.collections_below(dids, through)
+        opening = self.rows.collections_below(dids, through)
+        self._opening |= opening
         self._sharing.clear()
-        for did in sorted(self._opening):
+        for did in sorted(opening):
             at = {"in_scope": internal(did.scope), "in_name": did.name, "takes_new": True}
             for local in self.session.execute(text(_SCOPES_BELOW), {**at, "least": FILES_MIN}).scalars().all():
                 self._take(external(local), _BELOW, at)

@@ -6,14 +6,17 @@ make. So what the bridge wrote itself, or what changed and changed back, makes n
 
 A drain makes one changeset of what was committed at one moment
 (`store.sql.transactions.repeatable_read`). So it never publishes a part of a transaction of Rucio.
+However large this is, the rows are read and compared part by part (`FactSet`).
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from itertools import chain
 from typing import Any, NamedTuple, Optional
 
+import zstandard
 from sqlalchemy import delete, func, select
 from sqlalchemy.orm import Session
 
@@ -21,7 +24,7 @@ from nsync.core.catalogue.entries import DidEntry, Entry, ReplicaEntry, RseEntry
 from nsync.core.catalogue.opendata import UNIQUE_FIELDS
 from nsync.core.catalogue.readings import SlotReader, close_key, open_data_key
 from nsync.core.charter.permissions import Ruling
-from nsync.core.namespace import fields, keys
+from nsync.core.namespace import codec, fields, keys
 from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, Key, Replica, Rse, Scope, ends_of
 from nsync.core.namespace.ops import STATEMENTS_MAX, Assert, Retract, Statement, encode_op
 from nsync.crdt import Slot
@@ -34,6 +37,8 @@ from nsync.rucio_bridge.tables import metadata
 from nsync.rucio_bridge.tables.lookup import external
 from nsync.rucio_bridge.tables.scope_names import swapped
 from nsync.store import schema
+from nsync.store.sql.fact_set import FactSet
+from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.transactions import chunks
 
 LOG = logging.getLogger(__name__)
@@ -42,7 +47,7 @@ LOG = logging.getLogger(__name__)
 class Drained(NamedTuple):
     """Holds the ops that a drain made, and the last row of the outbox that they cover."""
 
-    ops: list[bytes]
+    ops: Iterable[bytes]
     until: int
 
 
@@ -55,7 +60,6 @@ class Capture:
         self._scopes = set(tx.session.execute(select(schema.shared_scope.c.scope)).scalars())
         self._new_files: Optional[NewFiles] = None
         """The new files that are published together, while the outbox is drained."""
-        self._opened: set[Did] = set()
         self.opened_unseen: set[Did] = set()
         """What became PUBLIC in scopes that are not shared. No trigger has reported what others
         changed there in the meantime (`audit.request_for_dids`)."""
@@ -67,21 +71,25 @@ class Capture:
         if until is None:
             return None
         new_files = self._new_files = NewFiles(self.tx, self._scopes)
-        captured = new_files.take_captured(until)
-        again = self.facts((DID, *row[1:]) for row in captured if row[0] == CLOSURE)
-        # In one order, so that equal changes make equal ops.
-        facts = sorted(self.shared(self.facts(captured) | again | new_files.holders, again), key=keys.key_bytes)
-        rows, shown = self.rows.read(facts), self.catalogue.entries(facts)
-        statements = [s for fact in facts for s in _differences(fact, rows.get(fact), shown.get(fact), self.me.name)]
-        statements = [*self._taken_back(facts, rows, shown), *self._closed_again(rows), *statements]
-        statements = self.new_statements(list({s.key: s for s in statements}.values()))
-        statements += self._context([*statements, *new_files.samples], rows)
-        return Drained(list(ops_of(statements, new_files.ops)), until)
+        captured, again = FactSet(), set[Fact]()
+        for rows in new_files.take_captured(until):
+            again |= self.facts((DID, *row[1:]) for row in rows if row[0] == CLOSURE)
+            captured.update(self.facts(rows))
+        captured.update(again | new_files.holders)
+        # The ops about files wait compressed. All other statements come before or after them.
+        compressed, others = [], dict[Key, Statement]()
+        for facts in self.shared(captured, again).parts():
+            of_files, rest = self._statements(facts)
+            compressed.append(zstandard.compress(codec.pack(tuple(ops_of(of_files)))))
+            others.update((s.key, s) for s in rest)
+        others.update((s.key, s) for s in self._context(new_files.samples))
+        single = (op for part in compressed for op in codec.load(zstandard.decompress(part)))
+        return Drained(ops_of(others.values(), chain(single, new_files.ops)), until)
 
     def forget(self, until: int) -> None:
-        """Deletes the rows of the outbox up to `until`: they are published."""
-        if self.session.connection().dialect.name != "postgresql":
-            self.session.execute(delete(schema.outbox).where(schema.outbox.c.id <= until))
+        """Deletes the rows of the outbox up to `until`: they are published. Rows that others have
+        committed since this transaction began stay, whatever their ids are."""
+        self.session.execute(delete(schema.outbox).where(schema.outbox.c.id <= until))
 
     # ---- which facts
 
@@ -107,44 +115,49 @@ class Capture:
         # A scope that has another name here is never published.
         return {fact for fact in facts if isinstance(fact, Rse) or swapped(fact[1]) == fact[1]}
 
-    def shared(self, facts: set[Fact], again: Collection[Fact] = ()) -> set[Fact]:
+    def shared(self, facts: FactSet, again: Collection[Fact] = ()) -> FactSet:
         """Returns those of `facts` that are shared, with all that is shared because of them (R7.2).
 
         Each DID comes with its replicas and with its place in other DIDs, and those in `again` also
         with all that is in them. Everything else stays private.
         """
-        scopes = self._scopes
-        named = {fact for fact in facts if isinstance(fact, Did)} | {
-            end for fact in facts for end in ends_of(fact) if isinstance(end, Did)
-        }
-        closure = self._public_closure(facts, named, {fact for fact in again if isinstance(fact, Did)})
-        if any(did.scope not in scopes for did in closure):
-            self.opened_unseen = self._opened
-        shown = self._shown(named | closure)
-        shared = {did for did in named | closure if did.scope in scopes} | shown | closure
-        captured = {fact for fact in facts if isinstance(fact, Did)}
-        hanging = self.rows.links_to(closure) | self.rows.links_of(captured - closure)
-        hanging |= self.catalogue.packed.entries_of(captured).keys()
-        others = {end for fact in hanging for end in ends_of(fact) if isinstance(end, Did)} - shared
-        shared |= {did for did in others if did.scope in scopes} | self._shown(others)
-        known_rses = self.catalogue.entries([fact for fact in facts if isinstance(fact, Rse)])
-        return {fact for fact in facts | hanging | shared if self._is_shared(fact, scopes, shared, known_rses)}
+        closure, opened = self._public_closure(facts, again)
+        for part in closure.parts():
+            facts.update(part)
+            if any(did.scope not in self._scopes for did in part):
+                self.opened_unseen = opened
+        return FactSet(fact for part in facts.parts() for fact in self._shared_of(set(part), closure))
 
-    def _public_closure(self, facts: set[Fact], named: set[Did], again: set[Did]) -> set[Did]:
-        """Returns those of `named` that became PUBLIC or came into something PUBLIC, and those of
-        `again` that are PUBLIC, each with everything below it."""
-        shown = self.catalogue.entries(named)
-        public = {did for did in named if _is_public(shown.get(did))}
-        self._opened = {did for did, row in self.rows.read_dids(named).items() if _is_public(row)} - public
-        self._warn_of_ungranted(self._opened)
-        edges = [(Did(*fact[1:3]), Did(*fact[3:5])) for fact in facts if isinstance(fact, (Attachment, Constituent))]
-        fresh = [(parent, child) for parent, child in edges if child not in shown]
-        parents = {parent for parent, _ in fresh}
-        within = self._attachable(parents & public | self._inside_public(parents & shown.keys()))
-        start = self._opened | again & public | {child for parent, child in fresh if parent in within}
+    @collector_paused()
+    def _shared_of(self, facts: set[Fact], closure: FactSet) -> set[Fact]:
+        dids = {fact for fact in facts if isinstance(fact, Did)}
+        facts = facts.union(self.rows.links_of(dids), self.catalogue.packed.entries_of(dids))
+        named = _named_dids(facts)
+        private = {did for did in named if did.scope not in self._scopes}
+        shared = named - private | self._shown(private) | closure.among(private)
+        known_rses = self.catalogue.entries([fact for fact in facts if isinstance(fact, Rse)])
+        return {fact for fact in facts | shared if self._is_shared(fact, shared, known_rses)}
+
+    def _public_closure(self, facts: FactSet, again: Collection[Fact]) -> tuple[FactSet, set[Did]]:
+        """Returns the DIDs in `facts` that became PUBLIC or came into something PUBLIC, and those
+        of `again` that are PUBLIC, each with everything below it. Also returns the first ones."""
+        start, opened = FactSet(), set[Did]()
+        for part in facts.parts():
+            named = _named_dids(part)
+            shown = self.catalogue.entries(named)
+            public = {did for did in named if _is_public(shown.get(did))}
+            opened |= {did for did, row in self.rows.read_dids(named).items() if _is_public(row)} - public
+            edges = [(Did(*fact[1:3]), fact.child) for fact in part if isinstance(fact, (Attachment, Constituent))]
+            fresh = [(parent, child) for parent, child in edges if child not in shown]
+            parents = {parent for parent, _ in fresh}
+            within = self._attachable(parents & public | self._inside_public(parents & shown.keys()))
+            start.update(public.intersection(again) | {child for parent, child in fresh if parent in within})
+        start.update(opened)
+        self._warn_of_ungranted(opened)
         if self._new_files is not None:
-            self._new_files.take_below(start, self._attachable)
-        return start | self.rows.below(start, self._attachable)
+            for part in start.parts():
+                self._new_files.take_below(part, self._attachable)
+        return self.rows.with_content(start, self._attachable), opened
 
     def _inside_public(self, dids: set[Did]) -> set[Did]:
         """Returns those of `dids` that lie in something PUBLIC, at any depth."""
@@ -179,9 +192,9 @@ class Capture:
     def _shown(self, dids: set[Did]) -> set[Did]:
         return {did for did in self.catalogue.entries(dids) if isinstance(did, Did)}
 
-    def _is_shared(self, fact: Fact, scopes: set[str], shared: set[Did], known_rses: Mapping[Fact, Entry]) -> bool:
+    def _is_shared(self, fact: Fact, shared: set[Did], known_rses: Mapping[Fact, Entry]) -> bool:
         if isinstance(fact, Scope):
-            return fact.scope in scopes
+            return fact.scope in self._scopes
         if isinstance(fact, Did):
             return fact in shared
         if isinstance(fact, (Attachment, Constituent)):
@@ -189,6 +202,21 @@ class Capture:
         return fact in known_rses if isinstance(fact, Rse) else fact.did in shared and fact.rse.instance == self.me.name
 
     # ---- which statements
+
+    @collector_paused()
+    def _statements(self, facts: Sequence[Fact]) -> tuple[list[Statement], list[Statement]]:
+        """Returns what must be stated because of `facts`: about files, and about all else."""
+        rows, shown = self.rows.read(facts), self.catalogue.entries(facts)
+        found = [s for fact in facts for s in _differences(fact, rows.get(fact), shown.get(fact), self.me.name)]
+        found = [*self._taken_back(facts, rows, shown), *self._closed_again(rows), *found]
+        found = self.new_statements(list({s.key: s for s in found}.values()))
+        files = {
+            (2, did) for did, entry in {**shown, **rows}.items() if isinstance(entry, DidEntry) and entry.closed is None
+        }
+        of_files, others = list[Statement](), list[Statement]()
+        for statement in (*found, *self._context(found)):
+            (of_files if _group_of(statement.key) in files else others).append(statement)
+        return of_files, others
 
     def new_statements(self, statements: Sequence[Statement]) -> list[Statement]:
         """Returns the statements that this instance may make and has not made yet. It does not
@@ -294,20 +322,17 @@ class Capture:
         }
         return {key: slot for key, slot in waits.items() if all(order < slot.order for order in stated.get(key, ()))}
 
-    def _context(self, statements: Sequence[Statement], rows: Mapping[Fact, Entry]) -> list[Statement]:
+    def _context(self, statements: Sequence[Statement]) -> list[Statement]:
         """Returns what must be stated together with `statements`: the scopes and RSEs that they
         need first, a close after an attachment to something closed, and a close when something open
         becomes PUBLIC (R6.5)."""
         asserted = [s.key for s in statements if isinstance(s, Assert)]
         scopes = {Scope(key.scope) for key in asserted if isinstance(key, Did)}
         rses = {key.rse for key in asserted if isinstance(key, Replica)}
-        closed = {key.parent for key in asserted if isinstance(key, Attachment)} - {
-            key.fact for key in asserted if isinstance(key, Attribute)
-        }
-        parents = self.rows.read(closed)
+        parents = self.rows.read_dids({key.parent for key in asserted if isinstance(key, Attachment)})
         needed: set[Fact] = {*scopes, *rses}
         known = self.catalogue.entries(needed)
-        fresh = [fact for fact in needed if fact not in known and fact not in asserted]
+        fresh = [fact for fact in needed if fact not in known]
         definitions = self.rows.read([fact for fact in fresh if isinstance(fact, Rse)])
         found: list[Statement] = [Assert(fact, True) for fact in fresh]
         for fact, entry in definitions.items():
@@ -318,15 +343,17 @@ class Capture:
                 ]
         public = self.rows.read_dids([key.fact for key in asserted if key[:2] == (fields.ATTRIBUTE, keys.OPENDATA)])  # type: ignore[union-attr,misc]
         open_ = {did for did, row in public.items() if row.closed is False}
-        closed_again = {
-            did for did, row in parents.items() if isinstance(did, Did) and isinstance(row, DidEntry) and row.closed
-        }
+        closed_again = {did for did, row in parents.items() if row.closed}
         found += [Assert(close_key(did), True) for did in sorted(closed_again | open_)]
         return self.catalogue.allowed_statements(self.me, found)
 
 
 def _did(scope: Optional[str], name: Optional[str]) -> Did:
     return Did(external(str(scope)), str(name))
+
+
+def _named_dids(facts: Iterable[Fact]) -> set[Did]:
+    return {one for fact in facts for one in (fact, *ends_of(fact)) if isinstance(one, Did)}
 
 
 def _stated_values(entry: Optional[Entry]) -> dict[str, Any]:
@@ -414,17 +441,16 @@ def statement_about(did: Did, field: str, value: Any) -> Statement:
     return Assert(key, bool(value) if value is None else value)
 
 
-def ops_of(statements: Sequence[Statement], sheets: Sequence[bytes] = ()) -> Iterable[bytes]:
-    """Yields an op for each group of statements, and `sheets`, in the order that the rules need: a
-    close comes after the attachments that it accepts."""
+def ops_of(statements: Iterable[Statement], of_files: Iterable[bytes] = ()) -> Iterable[bytes]:
+    """Yields an op for each group of statements, and `of_files`, in the order that the rules need:
+    a close comes after the attachments that it accepts."""
     groups: dict[tuple[int, Key], list[Statement]] = {}
     for statement in statements:
         groups.setdefault(_group_of(statement.key), []).append(statement)
-    rest = list(sheets)
+    rest = iter(of_files)
     for group in sorted(groups, key=lambda group: (group[0], keys.key_bytes(group[1]))):
         if group[0] >= _PHASES[keys.CLOSED]:
             yield from rest
-            rest.clear()
         for stated in chunks(groups[group], STATEMENTS_MAX):
             try:
                 yield encode_op(stated)

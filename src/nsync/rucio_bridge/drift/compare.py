@@ -45,6 +45,7 @@ from nsync.rucio_bridge.tables import metadata
 from nsync.rucio_bridge.tables.lookup import look_up, names_of
 from nsync.rucio_bridge.tables.rows import REPLICAS, matches, shared_attributes
 from nsync.store import schema
+from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.gc_pause import collector_paused
 
 PART_FACTS = 5000
@@ -168,7 +169,7 @@ class Comparison:
         unshown = set(facts) - self.catalogue.entries(facts).keys()
         rows = {fact: row for fact, row in self.rows.read(unshown).items() if not self._was_never_available(fact, row)}
         if rows:
-            shared = self.capture.shared(set(rows))
+            shared = self.capture.shared(FactSet(rows)).among(rows)
             yield from self._classified({fact: (None, row) for fact, row in rows.items()}, shared)
 
     def _kept(self, scope: Optional[str]) -> Iterator[Difference]:

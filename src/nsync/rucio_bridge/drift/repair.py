@@ -32,6 +32,7 @@ from nsync.rucio_bridge.tables.lookup import look_up, names_of
 from nsync.rucio_bridge.tables.opendata import OPEN
 from nsync.rucio_bridge.tables.rows import CONTENTS, DIDS, REPLICAS, RSE_ID, Rows, matches
 from nsync.store.catalogue.catalogue import Catalogue
+from nsync.store.sql.fact_set import FactSet
 
 LOG = logging.getLogger(__name__)
 
@@ -111,7 +112,8 @@ class Repair:
         edges = {fact: fact.child for fact in extra if isinstance(fact, (Attachment, Constituent))}
         known = rows.read_dids(set(edges.values()))
         below = {
-            did: {did} if row.identity.type == FILE else {did, *rows.below({did}, set)} for did, row in known.items()
+            did: {did} if row.identity.type == FILE else set().union(*rows.with_content(FactSet([did]), set).parts())
+            for did, row in known.items()
         }
         inside: set[Did] = set().union(*below.values())
         for table, how in ((_LOCKS, "locks"), (_DATASET_LOCKS, "locks"), (_RULES, "rules")):

@@ -24,8 +24,9 @@ def add(session: Session, stage: str) -> None:
     session.execute(text(_ADD.format(stage=stage)).bindparams(_NOW), {"now": utc_now()})
     children = f"(scope, name) IN (SELECT child_scope, child_name FROM {stage})"
     session.execute(text(f"UPDATE {DIDS.name} SET constituent = TRUE WHERE constituent IS NOT TRUE AND {children}"))
-    for archive in session.execute(text(f"SELECT DISTINCT scope, name FROM {stage}")).mappings().all():
-        session.execute(_MARK_ARCHIVE, [archive, *session.execute(_DATASETS, archive).mappings()])
+    for archive in session.execute(text(f"SELECT DISTINCT scope, name FROM {stage}")).all():
+        datasets = session.execute(_DATASETS, archive._asdict())
+        session.execute(_MARK_ARCHIVE, [did._asdict() for did in (archive, *datasets)])
 
 
 def remove(session: Session, constituents: Collection[Constituent]) -> None:

@@ -37,17 +37,24 @@ Names = tuple[str, ...]
 
 
 def look_up(
-    session: Session, columns: str, source: str, on: Sequence[str], wanted: Collection[Names], **values: Any
+    session: Session,
+    columns: str,
+    source: str,
+    on: Sequence[str],
+    wanted: Collection[Names],
+    many: bool = False,
+    **values: Any,
 ) -> Iterator[Row[Any]]:
     """Yields `columns` of the rows of `source` whose columns `on` have one of the `wanted` values.
-    `values` are the parameters of `source`."""
+    `values` are the parameters of `source`. `many`: the rows may not fit into memory at once."""
     if not wanted:
         return
     is_postgresql = session.connection().dialect.name == "postgresql"
     query = text((_postgresql if is_postgresql else _sqlite)(columns, source, tuple(on)))
+    query = query.execution_options(stream_results=many)
     for chunk in chunks(wanted, KEYS_MAX):
-        found = session.execute(query, {"wanted": json.dumps(chunk, ensure_ascii=False), **values})
-        yield from chain.from_iterable(found.partitions(ROWS))  # row by row takes twice as long
+        with session.execute(query, {"wanted": json.dumps(chunk, ensure_ascii=False), **values}) as found:
+            yield from chain.from_iterable(found.partitions(ROWS))  # row by row takes twice as long
 
 
 @lru_cache

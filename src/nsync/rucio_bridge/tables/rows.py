@@ -38,6 +38,7 @@ from nsync.rucio_bridge.tables.opendata import OPEN as OPEN
 from nsync.rucio_bridge.tables.rse_names import ORIGIN, SHARED_NAME, rse_name, shared_rse
 from nsync.rucio_bridge.tables.scope_names import swapped
 from nsync.store import schema
+from nsync.store.sql.fact_set import FactSet
 
 SHARED_ATTRIBUTES = ("OpenData",)
 """The attributes of RSEs that are shared. The others control the local Rucio: they are neither
@@ -255,19 +256,19 @@ class Rows:
 
     # ---- finding
 
-    def below(self, dids: Collection[Did], through: Callable[[set[Did]], set[Did]]) -> set[Did]:
-        """Returns everything that lies in `dids`, at any depth, also in archives. It only follows
-        the collections that `through` returns."""
-        found: set[Did] = set()
-        frontier = set(dids)
-        while frontier := through(frontier):
-            wanted = list(map(names_of, frontier))
-            level: set[Did] = set()
-            for table in (CONTENTS, ARCHIVES):
-                rows = self._look_up(", ".join(_CHILD), self._held(table), _PARENT, wanted)
-                level.update(Did(external(scope), name) for scope, name in rows)
-            frontier = level - found
-            found |= level
+    def with_content(self, dids: FactSet, through: Callable[[set[Did]], set[Did]]) -> FactSet:
+        """Returns `dids` with everything that lies in them, at any depth, also in archives. It only
+        follows the collections that `through` returns."""
+        found = FactSet()
+        while dids:
+            level, dids = dids, FactSet()
+            for part in level.parts():
+                fresh = set(part) - found.among(part)
+                found.update(fresh)
+                wanted = list(map(names_of, through(fresh)))
+                for table in (CONTENTS, ARCHIVES):
+                    rows = self._look_up(", ".join(_CHILD), self._held(table), _PARENT, wanted, many=True)
+                    dids.update(Did(external(scope), name) for scope, name in rows)
         return found
 
     def collections_below(self, dids: Collection[Did], through: Callable[[set[Did]], set[Did]]) -> set[Did]:

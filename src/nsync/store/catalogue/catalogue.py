@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
+from itertools import islice
 from typing import Any, Optional
 
 from sqlalchemy import Connection, select
@@ -336,10 +337,14 @@ class Catalogue:
         self.pending_statements = 0
 
     def _derive_changed(self) -> Iterator[list[ChangedFact]]:
-        batches = list(key_batches(set(map(key_of, self.changed_keys))))
-        self.changed_keys = set()
-        for keys in batches:
-            yield self._write(derive(self, SlotReader(self.rulings), keys))
+        keys, self.changed_keys = set(map(key_of, self.changed_keys)), set()
+        for batch in list(key_batches(list(keys))):
+            derived = derive(self, SlotReader(self.rulings), batch)
+            yield self._write(derived)
+            keys.difference_update(batch)
+            links = (one for one in self.links_to(derived.ends) if one not in derived.entries and one not in keys)
+            while part := set(islice(links, PART_OPS)):
+                yield self._write(derive(self, SlotReader(self.rulings), part))
 
     @collector_paused()
     def _write(self, derived: Derived) -> list[ChangedFact]:

@@ -10,7 +10,7 @@ has made many of them void.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from itertools import chain
+from itertools import chain, islice
 from typing import Any, NamedTuple, Optional
 
 from sqlalchemy import func, select
@@ -30,7 +30,7 @@ from nsync.store import schema
 from nsync.store.catalogue.did_names import DidNames
 from nsync.store.catalogue.index import ITSELF, LINK, OTHER_END, IndexKey, NameHashes, name_node
 from nsync.store.logs.branches import Branches
-from nsync.store.sql.transactions import chunks, is_among, plain_rows
+from nsync.store.sql.transactions import chunks, plain_rows, without
 
 _ABOUT, _OP = schema.about.c, schema.op.c
 
@@ -223,9 +223,9 @@ class Statements:
 
     def links_to(
         self, nodes: Collection[Any], besides: Collection[tuple[int, int, int]], until: Optional[Mapping[int, int]]
-    ) -> set[Any]:
-        """Returns every attachment, constituent and replica that has any statement, and one of
-        `nodes` as its other end.
+    ) -> Iterator[Any]:
+        """Yields every attachment, constituent and replica that has any statement, and one of
+        `nodes` as its other end. One with several statements may come several times.
 
         The sheets `besides` (branch, first seq, number of files - 1) are left out. So are all ops
         after `until` (branch → seq), if it is given.
@@ -235,8 +235,8 @@ class Statements:
         match = "a.node = t.x"
         if until is not None:
             match += f" AND a.seq <= CASE a.branch {' '.join(f'WHEN {id} THEN {seq}' for id, seq in until.items())} END"
-        rows = set(self._listed("a.branch, a.seq, a.key", match, places)).difference(besides)
-        return {fact for fact in self._links_in(rows) if other_end(fact) in wanted}
+        rows = (row for row in self._listed("a.branch, a.seq, a.key", match, places) if row not in besides)
+        return (fact for fact in self._links_in(rows) if other_end(fact) in wanted)
 
     def unseen_attachments(self, parent: Did, seen: Mapping[int, int]) -> set[Any]:
         """Returns every attachment to `parent` with a statement that is not in `seen` (branch →
@@ -251,9 +251,10 @@ class Statements:
     def _links_in(self, rows: Iterable[tuple[int, int, int]]) -> Iterator[Any]:
         """Yields the attachments, constituents and replicas in the ops that rows of the index name.
         Under an other end, a row stands for all ops of a sheet: `key` says how many follow."""
-        positions = {LogPosition(branch, seq + more) for branch, seq, count in rows for more in range(count + 1)}
-        for _, op in self.ops(positions):
-            yield from (key_of(key) for key in op.values if key[0] in _EDGES)
+        positions = (LogPosition(branch, seq + more) for branch, seq, count in rows for more in range(count + 1))
+        while some := list(islice(positions, OPS_KEPT)):
+            for _, op in self.ops(some):
+                yield from (key_of(key) for key in op.values if key[0] in _EDGES)
 
     def claimants(self, names: Iterable[UniqueName]) -> set[Did]:
         """Returns every DID that claims one of `names` by an effective statement."""
@@ -295,15 +296,22 @@ class Statements:
     def _ops_at(self, places: Collection[IndexKey]) -> Iterator[DecodedOp]:
         return (op for _, op in self.ops(self.at(places)))
 
-    def _listed(self, columns: str, match: str, places: Iterable[tuple[int, int]], end: str = "") -> Iterator[Any]:
-        """Reads the index rows of `places`, which is joined as a table t(x, y). One statement reads
-        a whole batch. The places are bound, since to parse them takes longer than to find them.
+    def _listed(self, columns: str, match: str, places: Collection[tuple[int, int]], end: str = "") -> list[Any]:
+        """Reads the index rows `a` of `places`. PostgreSQL's statistics may be from a time when all
+        rows had the same few nodes, and then it would read the whole index for each place."""
+        if not places:
+            return []
+        with without(self._connection, "seqscan"):
+            return list(self._joined(columns, f"nsync_about a WHERE {match}", places, end))
+
+    def _joined(self, columns: str, found: str, places: Iterable[tuple[int, int]], end: str = "") -> Iterator[Any]:
+        """Reads the rows `found` for each of `places`, which is joined as a table t(x, y). The
+        places are bound, since to parse them takes longer than to find them.
 
         PostgreSQL has no statistics for a table that was just filled, and would read all of it for
         the join: with 10⁶ rows, 400 places took 1 s instead of 6 ms. A LATERAL subquery that it
         cannot flatten makes it look up each place.
         """
-        found = f"nsync_about a WHERE {match}"
         is_postgresql = self._connection.dialect.name == "postgresql"
         if is_postgresql:
             found = f"LATERAL (SELECT a.* FROM {found} OFFSET 0) a"
@@ -365,19 +373,15 @@ class Statements:
 
     def _fetch(self, positions: Collection[LogPosition]) -> Iterator[tuple[LogPosition, DecodedOp]]:
         """Reads the stored ops at `positions`."""
-        by_branch: dict[int, set[int]] = {}
-        for position in positions:
-            by_branch.setdefault(position.branch, set()).add(position.seq)
-        for branch, seqs in by_branch.items():
-            for chunk in chunks(seqs):
-                at = _OP.branch == branch, is_among(self._connection, _OP.seq, chunk)
-                query = select(_OP.seq, _OP.stamp_ms, _OP.stamp_logical, _OP.raw).where(*at)
-                for seq, ms, logical, raw in plain_rows(self._connection.execute(query)):
-                    if not is_sheet(raw):
-                        seqs.remove(seq)
-                        yield LogPosition(branch, seq), read_op(Stamp(ms, logical), stored_op(raw), len(raw))
-            for seq in sorted(seqs):
-                yield LogPosition(branch, seq), self.sheet_with(LogPosition(branch, seq)).op(seq)
+        in_sheets = set(positions)
+        columns, at = "a.branch, a.seq, a.stamp_ms, a.stamp_logical, a.raw", "a.branch = t.x AND a.seq = t.y"
+        for branch, seq, ms, logical, raw in self._joined(columns, f"nsync_op a WHERE {at}", positions):
+            if not is_sheet(raw):
+                position = LogPosition(branch, seq)
+                in_sheets.remove(position)
+                yield position, read_op(Stamp(ms, logical), stored_op(raw), len(raw))
+        for position in sorted(in_sheets):
+            yield position, self.sheet_with(position).op(position.seq)
 
     def remember_sheet(self, branch: int, first: int, stamp: Stamp, sheet: Sheet) -> StoredSheet:
         """Keeps a sheet that is already decoded, in place of the last one."""

@@ -150,6 +150,7 @@ class SegmentWriter:
         """Stores one segment of this instance's own log, and returns its branch. Raises
         RejectedSegment by the same rules as for others."""
         branch = self._own[segment.header.author] = self._append(segment, is_own=True).id
+        self._write_rows()  # a changeset can have 256 MiB
         return branch
 
     def flush(self) -> None:
