@@ -31,7 +31,7 @@ NAMES_PUBLISH = (
     "first_publish_rss_mib",
     "idle_cycle_ms",
 )
-NAMES_RECEIVE = ("rss_mib_1m_file_changeset",)
+NAMES_RECEIVE = ("rss_mib_1m_file_changeset", "rss_mib_1m_replica_changeset")
 
 ROWS_A_FILE = 3
 ROWS_MAX, ROWS_MIN = 1_000_000, 3000
@@ -107,23 +107,39 @@ def _publish(place: str) -> dict[str, float]:
 
 
 def measure_receive(directory: Path, entries: int) -> Iterator[Row]:
+    """Sends new files, which go in sheets, and then a second replica of each, which does not."""
     n = max(RECEIVED_MIN, min(entries // 10, RECEIVED_MAX))
-    stream = directory / "stream"
     with instances.on_postgres("atlas", [SCOPE]) as atlas, instances.on_postgres("cms") as cms:
+        from rucio.core.rse import add_rse, add_rse_attribute
+
         make_seed(atlas)
+        with atlas.session() as session:
+            second = add_rse("SECOND", session=session)
+            add_rse_attribute(second, "OpenData", True, session=session)
         atlas.work()
         fill(atlas, instances.files(n))
-        settle_disk(atlas)
-        published = in_own_process("benchmarks.bridge_scale", "send", _place(atlas), stream)
-        received = in_own_process("benchmarks.bridge_scale", "receive", _place(cms), stream)
+        row = _sent(NAMES_RECEIVE[0], atlas, cms, directory / "stream", n, "files")
         assert count(cms) == n, f"{count(cms)} files are there"
+        yield row
+        columns = "scope, name, bytes, adler32, state, lock_cnt, created_at, updated_at"
+        atlas.edit(f"INSERT INTO replicas (rse_id, {columns}) SELECT '{second}', {columns} FROM replicas")
+        row = _sent(NAMES_RECEIVE[1], atlas, cms, directory / "stream", n, "replicas of known files")
+        assert count(cms) == 2 * n, f"{count(cms)} replicas are there"
+        yield row
+
+
+def _sent(name: str, atlas: Any, cms: Any, stream: Path, n: int, things: str) -> Row:
+    """Publishes and receives one changeset, each in a process of its own."""
+    settle_disk(atlas)
+    published = in_own_process("benchmarks.bridge_scale", "send", _place(atlas), stream)
+    received = in_own_process("benchmarks.bridge_scale", "receive", _place(cms), stream)
     sides = {"published": published, "received": received}
     worst = max(sides, key=lambda side: sides[side]["rss"])
     parts = (
         f"{side} with {found['rss'] / MIB:.0f}, {n / found['s']:,.0f} files a second" for side, found in sides.items()
     )
-    what = f"MiB at most, of the process that {worst} one changeset of {n:,} files on PostgreSQL: {'; '.join(parts)}"
-    yield Row(NAMES_RECEIVE[0], sides[worst]["rss"] / MIB, what)
+    what = f"MiB at most, of the process that {worst} one changeset of {n:,} {things} on PostgreSQL: {'; '.join(parts)}"
+    return Row(name, sides[worst]["rss"] / MIB, what)
 
 
 def _send(place: str, path: str) -> dict[str, float]:

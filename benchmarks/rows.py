@@ -70,6 +70,7 @@ GOALS: Mapping[str, Goal] = {
     "late_update_vs_before": Goal(most=1.1),
     "capture_trigger_share_pg": Goal(most=0.05),
     "rss_mib_1m_file_changeset": Goal(most=512),
+    "rss_mib_1m_replica_changeset": Goal(most=512),
     "idle_cycle_ms": Goal(most=20),
     "guests_cost_own_users_ms": Goal(most=0.2),
     "upload_vs_rucio": Goal(least=5),
