@@ -7,6 +7,7 @@ from collections.abc import Callable
 from statistics import median_low
 from typing import Any
 
+from nsync.core.catalogue.state import CatalogueUpdate
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.core.charter.permissions import Rulings
 from nsync.core.log import admission, branches, segment
@@ -235,6 +236,16 @@ LOG_FAULTS = (
         "the statements about packed files are not found",
         method(Statements, "packed_ops", lambda self, anchors: {}),
         f"{PACKED}[one gets a field later]",
+    ),
+    Fault(
+        "every file is taken for new, so nobody looks for the entries of its links",
+        method(DidNames, "without_new", lambda self, facts: []),
+        f"{PACKED}[their RSE goes]",
+    ),
+    Fault(
+        "the links to what comes or goes are not derived afterwards",
+        wrapped(CatalogueUpdate, "derived", lambda derived: lambda self, ends: derived(self, ())),
+        f"{PACKED}[their RSE goes]",
     ),
     # ---- admission and delivery
     Fault(

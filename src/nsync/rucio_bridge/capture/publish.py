@@ -78,7 +78,7 @@ class Capture:
         captured.update(again | new_files.holders)
         # The ops about files wait compressed. All other statements come before or after them.
         compressed, others = [], dict[Key, Statement]()
-        for facts in self.shared(captured, again).parts():
+        for facts in self.shared(captured, again).parts(self.session):
             of_files, rest = self._statements(facts)
             compressed.append(zstandard.compress(codec.pack(tuple(ops_of(of_files)))))
             others.update((s.key, s) for s in rest)
@@ -122,11 +122,11 @@ class Capture:
         with all that is in them. Everything else stays private.
         """
         closure, opened = self._public_closure(facts, again)
-        for part in closure.parts():
+        for part in closure.parts(self.session):
             facts.update(part)
             if any(did.scope not in self._scopes for did in part):
                 self.opened_unseen = opened
-        return FactSet(fact for part in facts.parts() for fact in self._shared_of(set(part), closure))
+        return FactSet(fact for part in facts.parts(self.session) for fact in self._shared_of(set(part), closure))
 
     @collector_paused()
     def _shared_of(self, facts: set[Fact], closure: FactSet) -> set[Fact]:
@@ -142,7 +142,7 @@ class Capture:
         """Returns the DIDs in `facts` that became PUBLIC or came into something PUBLIC, and those
         of `again` that are PUBLIC, each with everything below it. Also returns the first ones."""
         start, opened = FactSet(), set[Did]()
-        for part in facts.parts():
+        for part in facts.parts(self.session):
             named = _named_dids(part)
             shown = self.catalogue.entries(named)
             public = {did for did in named if _is_public(shown.get(did))}
@@ -155,7 +155,7 @@ class Capture:
         start.update(opened)
         self._warn_of_ungranted(opened)
         if self._new_files is not None:
-            for part in start.parts():
+            for part in start.parts(self.session):
                 self._new_files.take_below(part, self._attachable)
         return self.rows.with_content(start, self._attachable), opened
 

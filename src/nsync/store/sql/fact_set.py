@@ -13,6 +13,9 @@ from itertools import groupby
 from operator import itemgetter
 from typing import Any, TypeVar
 
+from sqlalchemy import select
+from sqlalchemy.orm import Session
+
 from nsync.core.namespace import codec
 from nsync.core.namespace.keys import Fact, anchor_of, key_bytes, key_of
 from nsync.errors import ConfigError
@@ -54,15 +57,17 @@ class FactSet:
         query = "SELECT 1 FROM facts WHERE anchor = ? AND fact = ?"
         return {fact for fact in facts if self and self._database.execute(query, _row(fact)).fetchone()}
 
-    def parts(self) -> Iterator[list[Any]]:
+    def parts(self, session: Session) -> Iterator[list[Any]]:
         """Yields all facts in parts. A DID is in one part with its replicas, and with its places in
-        other DIDs."""
+        other DIDs. `session` is kept alive meanwhile: PostgreSQL ends a writer that is silent for
+        long."""
         part: list[Any] = []
         for _, rows in groupby(self._database.execute("SELECT * FROM facts ORDER BY anchor, fact"), itemgetter(0)):
             part += [key_of(codec.load(fact)) for _, fact in rows]
             if len(part) >= PART_FACTS:
                 yield part
                 part = []
+                session.execute(select(1))
         if part:
             yield part
 
