@@ -5,14 +5,16 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
+from itertools import product
 from typing import Any, Union
 
 import pytest
 
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import DATASET, FILE, Attachment, Attribute, Constituent, Did, Identity, Rse, Scope
+from nsync.core.namespace.keys import DATASET, FILE, Attachment, Attribute, Constituent, Did, Identity, Key, Rse, Scope
 from nsync.core.namespace.ops import Assert, Retract, Statement, decode_ops, encode_op
 from nsync.core.namespace.sheets import Holder, Location, encode_sheet, make_sheet
+from nsync.store.catalogue import catalogue
 from nsync.store.reports.provenance import did_history, statement_reports
 from nsync.store.transaction import Transaction
 from tests.property.stories import UNOWNED, play
@@ -114,11 +116,11 @@ ALONE = {name: (steps,) for name, steps in STORIES.items()}
 @pytest.mark.parametrize("steps", STORIES.values(), ids=STORIES)
 def test_new_files_of_a_sheet_are_shown_by_the_rules(steps: Sequence[Step]) -> None:
     """The SQL store ends with what the reference says, whether it derives the catalogue with each
-    changeset or at the end."""
+    changeset or at the end. Files stay packed only if their RSE is there, so both are tried."""
     for seed in range(times(1, 10)):
-        for way in (check, check_rebuilt):
+        for way, story in product((check, check_rebuilt), (steps, [says("atlas", [Assert(RSE, True)]), *steps])):
             with disposed(memory_engine()) as engine:
-                way(engine, steps, random.Random(seed))
+                way(engine, story, random.Random(seed))
 
 
 def test_files_are_packed_until_something_else_is_shown_of_them() -> None:
@@ -144,3 +146,13 @@ def test_the_log_of_a_did_tells_nothing_of_sheets(newest: int) -> None:
                 histories = [did_history(state, did, newest) for did in (D1, F1, F3)]
                 told.append([(statement_reports(state, one), one.cut) for one in histories])
     assert told[0] == told[1] and all(reports for reports, _ in told[0])
+
+
+def test_files_may_be_derived_before_the_closed_dataset_that_goes_with_them(monkeypatch: pytest.MonkeyPatch) -> None:
+    def attachments_first(keys: Sequence[Key]) -> list[list[Key]]:
+        return [[key for key in keys if isinstance(key, Attachment) is first] for first in (True, False)]
+
+    monkeypatch.setattr(catalogue, "key_batches", attachments_first)
+    erased = says("atlas", [Retract(D1), Retract(CLOSED.key), Retract(ATTACHED.key)])
+    with disposed(memory_engine()) as engine:
+        check(engine, [*STORIES["with their dataset and RSE"], erased], random.Random(0))

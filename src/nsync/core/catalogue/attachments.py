@@ -40,7 +40,7 @@ def closed_collections(update: CatalogueUpdate, parents: Iterable[Did]) -> dict[
         found[parent] = collections.closed_collection(
             update.reader, parent, slots.get(close_key(parent), ()), slots.get(open_data_key(parent), ())
         )
-    return found
+    return {parent: one for parent, one in found.items() if one is not None}
 
 
 class _Attachments:

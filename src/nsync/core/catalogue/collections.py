@@ -73,13 +73,14 @@ class ClosedCollection(NamedTuple):
 
 def closed_collection(
     reader: SlotReader, did: Did, closing: Sequence[Slot], states: Sequence[Slot]
-) -> ClosedCollection:
+) -> Optional[ClosedCollection]:
     """Returns what holds for a closed collection, by the statements about open/closed (`closing`)
-    and about its open-data state (`states`)."""
-    closes = [slot for slot in reader.maximal(closing) if slot.value is True]
+    and about its open-data state (`states`). None if nothing closes it any more: in a large change,
+    its own entry may be derived after its attachments."""
+    closes = [slot for slot in reader.maximal(closing) if slot.value is True] or reader.maximal(states)
     home = reader.home(did.scope)
     home_statements = [slot for slot in closing if not slot.retract and reader.organisation(slot.dot.author) == home]
-    return ClosedCollection(max(closes or reader.maximal(states), key=lambda slot: slot.order), home_statements)
+    return ClosedCollection(max(closes, key=lambda slot: slot.order), home_statements) if closes else None
 
 
 def attached_too_late(
