@@ -169,7 +169,7 @@ def test_each_file_of_a_sheet_has_its_own_number() -> None:
     (segment,) = changeset(ops)
     assert (segment.header.n, segment.header.last) == (303, 303)
     assert decode_frame(segment.frame) == segment
-    assert list(numbered(segment.ops, segment.header.first)) == list(zip([1, 2, 302, 303], ops))
+    assert list(numbered(segment.ops, segment.header.first, segment.header.n)) == list(zip([1, 2, 302, 303], ops))
 
 
 def test_a_segment_has_no_more_numbers_than_ops_are_allowed() -> None:

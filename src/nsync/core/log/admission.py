@@ -34,7 +34,7 @@ def check_segment(segment: Segment, charter: Charter, verify: Verify) -> None:
     if instance is None or key is None:
         raise RejectedSegment(f"{segment}: no manifest that is known here names its author")
     check_signature(segment, key.key, verify)
-    for seq, op in numbered(segment.ops, header.first):
+    for seq, op in numbered(segment.ops, header.first, header.n):
         try:
             checked_op(op)
         except RejectedSegment as error:

@@ -13,7 +13,7 @@ A sheet is written in the place of many ops, one for each file in it (namespace.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import chain
+from itertools import accumulate, chain
 from typing import Any, NamedTuple, Optional, Union
 
 from nsync.core.namespace import codec, fields
@@ -125,12 +125,10 @@ def count_ops(raw: bytes) -> int:
     return int.from_bytes(raw[2:3] if length is None else raw[3 : 3 + length], "big")
 
 
-def numbered(ops: Iterable[bytes], first: int) -> Iterator[tuple[int, bytes]]:
-    """Yields the ops of a segment that begins at `first`, each with its number. A sheet comes with
-    the number of its first file."""
-    for raw in ops:
-        yield first, raw
-        first += count_ops(raw)
+def numbered(ops: Sequence[bytes], first: int, count: int) -> Iterator[tuple[int, bytes]]:
+    """Returns the ops of a segment that takes `count` numbers from `first` on, each with its
+    number. A sheet comes with the number of its first file."""
+    return enumerate(ops, first) if count == len(ops) else zip(accumulate(map(count_ops, ops), initial=first), ops)
 
 
 def decode_ops(raw: bytes) -> Sequence[tuple[OpContent, ...]]:

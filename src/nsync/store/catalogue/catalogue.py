@@ -188,7 +188,7 @@ class Catalogue:
         decided: list[tuple[str, int, int]] = []
         grants, revocations = [], []
         instance = self.charter.name_of(branch.author)
-        for seq, raw in numbered(ops, header.first):
+        for seq, raw in numbered(ops, header.first, header.n):
             wire = stored_op(raw)
             if wire[0] == STATEMENTS_KIND:
                 op = read_op(header.stamp, wire, len(raw))

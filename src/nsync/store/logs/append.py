@@ -75,7 +75,7 @@ def rows_of(branch: int, segment: Segment) -> tuple[RowValues, list[RowValues]]:
         segment.header_bytes,
         segment.signature,
     )
-    return row, [(branch, seq, *header.stamp, raw) for seq, raw in numbered(segment.ops, header.first)]
+    return row, [(branch, seq, *header.stamp, raw) for seq, raw in numbered(segment.ops, header.first, header.n)]
 
 
 def tip_at(connection: Connection, branches: Mapping[int, Branch], end: LogPosition) -> Tip:

@@ -122,7 +122,7 @@ def _end(connection: Connection, branches: Branches, branch: BranchRow) -> Optio
 def ops_of(connection: Connection, branch: int, first: int, last: int) -> tuple[bytes, ...]:
     """Returns the stored ops of a part of a branch."""
     query = select(_OP.raw).where(_OP.branch == branch, _OP.seq >= first, _OP.seq <= last)
-    return tuple(connection.execute(query.order_by(_OP.seq)).scalars())
+    return tuple(connection.execute(query.order_by(_OP.seq)).scalars().all())
 
 
 def signed_ops(connection: Connection, branch: int, header: Header) -> tuple[bytes, ...]:
