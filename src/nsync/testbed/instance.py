@@ -129,7 +129,7 @@ def _server_sections(instance: RucioInstance) -> Sections:
             "plugins": NSYNC_PLUGIN if instance.database_url.startswith("sqlite") else f"{JSON_PLUGIN},{NSYNC_PLUGIN}"
         },
         "opendata": {"rse_expression": "OpenData=True"},
-        "api": {"endpoints_add": "nsync"},
+        "api": {"endpoints_add": "archives,nsync"},
         "nsync": {
             "instance": instance.name,
             "key": str(files(instance).key),
