@@ -443,6 +443,23 @@ def test_a_grantees_close_takes_effect_once_the_home_acknowledged_it(federation:
     assert [is_open(instance, "d1") for instance in federation] == [False] * 3
 
 
+def test_a_grantees_close_finds_room_beside_a_full_changeset(
+    federation: list[Instance], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    atlas, cms, _ = federation
+    add_dataset(cms, "d1", ["f1"])
+    settle(federation)
+    cms.set_open(SHARED, "d1", False)
+    cms.work()
+    atlas.fetch(cms)
+    with monkeypatch.context() as patch:
+        patch.setattr("nsync.core.log.segment.OPS_BYTES_MAX", 1)
+        patch.setattr("nsync.core.log.segment.CHANGESET_SEGMENTS_MAX", 1)
+        atlas.work()
+    settle(federation)
+    assert [is_open(instance, "d1") for instance in federation] == [False] * 3
+
+
 def test_a_grantees_publication_takes_effect_once_the_home_acknowledged_it(federation: list[Instance]) -> None:
     _atlas, cms, belle2 = federation
     cms.publish_dataset(SHARED, "d1")

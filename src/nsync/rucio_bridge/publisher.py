@@ -7,7 +7,7 @@ import logging
 from collections.abc import Iterable, Sequence
 from typing import Optional
 
-from nsync.core.log.segment import Sign, split_into_changesets
+from nsync.core.log.segment import Sign
 from nsync.core.namespace.ops import ACKNOWLEDGE
 from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
@@ -75,7 +75,7 @@ class Publisher:
         this instance may not sign."""
         if not self.may_sign():
             raise ConfigError(f"nothing is signed: {self._silent}")
-        return self._publish(tx, ops, now_ms)
+        return self._publish(tx, ops, now_ms)[0]
 
     def withdraw(
         self, tx: RucioTransaction, after: tuple[str, str], now_ms: int
@@ -85,8 +85,7 @@ class Publisher:
         if not self.may_sign():
             raise ConfigError(f"nothing is signed: {self._silent}")
         part = next_withdrawal(tx, after)
-        for ops in split_into_changesets(part.ops):
-            self._publish(tx, ops, now_ms, is_captured=True)
+        self._publish(tx, part.ops, now_ms, is_captured=True)
         return len(part.ops), part.until
 
     def acknowledge(self, tx: RucioTransaction, now_ms: int) -> list[Applied]:
@@ -94,15 +93,17 @@ class Publisher:
         effect (R5.6). The new segment has their segments in its past."""
         if not owes_acknowledgement(tx.catalogue, tx.me) or not self.may_sign():
             return []
-        return [self._publish(tx, [ACKNOWLEDGE], now_ms)]
+        return self._publish(tx, [ACKNOWLEDGE], now_ms)
 
     def _publish(
         self, tx: RucioTransaction, ops: Iterable[bytes], now_ms: int, is_captured: bool = False, catalogue: bool = True
-    ) -> Applied:
-        applied = tx.publish(ops, tx.me.author, self._sign, now_ms, catalogue)
-        failpoint("publish-logged")
-        self._writer.write(tx, tx.name_of(applied), now_ms, is_captured)
-        return applied
+    ) -> list[Applied]:
+        published = []
+        for applied in tx.publish_all(ops, tx.me.author, self._sign, now_ms, catalogue):
+            failpoint("publish-logged")
+            self._writer.write(tx, tx.name_of(applied), now_ms, is_captured)
+            published.append(applied)
+        return published
 
     # ---- what users did
 
@@ -120,8 +121,7 @@ class Publisher:
         failpoint("publish-drained")
         if drained is None:
             return []
-        parts = split_into_changesets(drained.ops)
-        published = [self._publish(tx, ops, now_ms, is_captured=True, catalogue=catalogue) for ops in parts]
+        published = self._publish(tx, drained.ops, now_ms, is_captured=True, catalogue=catalogue)
         capture.forget(drained.until)
         if published and self.poll is None and tx.connection.dialect.name == "postgresql":
             audit.request_for_dids(tx.connection, capture.opened_unseen)

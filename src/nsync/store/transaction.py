@@ -31,6 +31,7 @@ from nsync.core.log.segment import (
     build_changeset,
     decode_header,
     segment_name,
+    split_into_changesets,
 )
 from nsync.crdt.clock import AHEAD_MS_MAX, Stamp, next_stamp
 from nsync.errors import RejectedSegment
@@ -333,6 +334,25 @@ class Transaction:
     def publish(
         self, ops: Iterable[bytes], author: AuthorId, sign: Sign, now_ms: int, catalogue: bool = True
     ) -> Applied:
+        """Publishes `ops` as one changeset. Raises ValueError, after which nothing may be
+        committed."""
+        published = list(self.publish_all(ops, author, sign, now_ms, catalogue))
+        if len(published) != 1:
+            raise ValueError(f"these ops make {len(published)} changesets; publish from one to a million at once")
+        return published[0]
+
+    def publish_all(
+        self, ops: Iterable[bytes], author: AuthorId, sign: Sign, now_ms: int, catalogue: bool = True
+    ) -> Iterator[Applied]:
+        """Publishes `ops`, if there are any, with the closes that grantees have asked for. This is
+        one changeset unless it is very large. Yields each one when it is applied."""
+        me, rest = self.charter.by_author(author), iter(ops)
+        assert me is not None, "whoever signs is an instance of the charter"
+        if (first := next(rest, None)) is not None:
+            for part in split_into_changesets(chain([first], rest, requested_closes(self.catalogue, me))):
+                yield self._publish(part, author, sign, now_ms, catalogue)
+
+    def _publish(self, ops: Iterable[bytes], author: AuthorId, sign: Sign, now_ms: int, catalogue: bool) -> Applied:
         """Signs `ops` as a changeset that has seen everything applied here. Stores and applies it
         the same way as a changeset of others.
 
@@ -342,12 +362,9 @@ class Transaction:
         own = self.branches.by_id[held] if held is not None else None
         tip = Tip(own.last, own.hash, Stamp(own.stamp_ms, own.stamp_logical), 0) if own is not None else EMPTY
         end = LogPosition(own.id, own.last) if own is not None else None
-        charter = self.charter
-        me = charter.by_author(author)
-        assert me is not None, "whoever signs is an instance of the charter"
         segments = build_changeset(
-            chain(ops, requested_closes(self.catalogue, me)),
-            federation=charter.federation,
+            ops,
+            federation=self.charter.federation,
             author=author,
             tip=tip,
             stamp=self._choose_stamp(author, tip, now_ms),
