@@ -3,7 +3,7 @@ today.
 
 There are two real Rucio servers on PostgreSQL, each with one worker. The client lists the dataset
 with its replicas at one of them. It registers the replicas, the dataset and its content at the
-other one, a thousand files in a call.
+other one, a thousand files in a call. Like nsync, it copies the GUID and the events of each file.
 
     python -m benchmarks.bridge_client SERVER_FROM SERVER_TO DATASET    # only the client, in an
                                                                         # environment of its own
@@ -102,14 +102,18 @@ def main(here: str, there: str, dataset: str) -> None:
     for client in (source, target):
         client.list_scopes()  # so both servers are ready before the clock starts
     began = time.perf_counter()
+    meta = {
+        file["name"]: {"guid": file["guid"], "events": file["events"]} for file in source.list_files(SCOPE, dataset)
+    }
     listed = [
         {field: file[field] for field in ("scope", "name", "bytes", "adler32")}
         for file in source.list_replicas([{"scope": SCOPE, "name": dataset}])
     ]
     target.add_dataset(SCOPE, dataset)
     for start in range(0, len(listed), BATCH):
-        target.add_replicas("DISK", listed[start : start + BATCH])
-        target.add_files_to_dataset(SCOPE, dataset, listed[start : start + BATCH])
+        some = listed[start : start + BATCH]
+        target.add_replicas("DISK", [{**file, "meta": meta[file["name"]]} for file in some])
+        target.add_files_to_dataset(SCOPE, dataset, some)
     target.close(SCOPE, dataset)
     print(json.dumps({"files": len(listed), "s": time.perf_counter() - began}))
 
