@@ -22,6 +22,9 @@ from nsync.core.namespace.sheets import encode_sheet, make_sheet
 from nsync.rucio_bridge.capture import new_files, triggers
 from nsync.rucio_bridge.capture.publish import Capture
 from nsync.rucio_bridge.host.naming_rules import accepts_names, name_problem
+from nsync.rucio_bridge.materialise import sheet_rows
+from nsync.rucio_bridge.materialise.materialise import Materialise
+from nsync.rucio_bridge.tables.metadata import checksum, shared_values
 from nsync.store.sql.transactions import writing
 from tests.support.federations import Prepared
 from tests.support.instances import ROOT, Instance, cycle, settle
@@ -111,6 +114,48 @@ def test_every_row_of_rucio_is_the_same_with_sheets_and_without(
     for with_sheets, without in zip(*found):
         for table, rows in without.items():
             assert with_sheets[table] == rows, table
+
+
+@pytest.mark.parametrize("together", [2, 100])
+def test_sheets_that_are_written_together_keep_what_each_says(
+    together: int, either: list[Instance], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A field can differ within a sheet, differ between sheets, or be missing in one. The archive
+    comes after its files."""
+    atlas, cms, _ = either
+    monkeypatch.setattr(sheet_rows, "PART_SHEETS", together)
+    atlas.add_files("atlas", ["a1", "a2", "b1", "b2", "c1", "c2", "y.zip", "z.zip"])
+    atlas.add_files("atlas.shared", ["s1", "s2"], size=7, adler32="000000ff")
+    atlas.edit(
+        "UPDATE dids SET datatype = 'AOD', events = 5, transient = true WHERE name IN ('a1', 'a2')",
+        f"UPDATE dids SET datatype = 'RAW', events = 1, guid = '{1:032x}' WHERE name = 'b1'",
+        f"UPDATE dids SET datatype = 'RAW', events = 2, guid = '{2:032x}' WHERE name = 'b2'",
+    )
+    for dataset, letters in (("A", "a"), ("AB", "ab"), ("C", "c")):
+        atlas.add_did("atlas", dataset)
+        atlas.attach("atlas", dataset, [("atlas", letter + digit) for letter in letters for digit in "12"])
+        atlas.set_open("atlas", dataset, False)
+    inside = [
+        {"scope": InternalScope("atlas"), "name": name, "bytes": 10, "adler32": "00000001"} for name in ("a1", "a2")
+    ]
+    with atlas.session() as session:
+        core_did.attach_dids(InternalScope("atlas"), "z.zip", inside, ROOT, session=session)
+    monkeypatch.setattr(Materialise, "_take_sheets_apart", lambda _: pytest.fail("all these files fit"))
+    settle([atlas, cms])
+    assert (sheets(cms), packed(cms)) == (5, 10) and cms.rows() == atlas.rows()
+    for query in (
+        "SELECT name, bytes, length, datatype, events, guid, transient FROM dids",
+        "SELECT name, child_name, bytes, adler32, events, guid FROM contents",
+        "SELECT sum(files), sum(bytes) FROM updated_rse_counters",
+    ):
+        assert set(cms.query(query)) == set(atlas.query(query))
+
+
+@given(
+    st.lists(st.none() | st.text("0aF g", max_size=9) | st.binary(min_size=3, max_size=4).map(bytes.hex), min_size=1)
+)
+def test_checksums_are_read_together_as_one_by_one(column: list[str | None]) -> None:
+    assert shared_values("adler32", column) == [checksum(text, 4) for text in column]
 
 
 # ---- what goes into a sheet

@@ -201,6 +201,11 @@ CONCURRENCY, CONFLICTS, SHEETS, SHARE, HISTORIES, DRIFTS, INVARIANTS = (
 )
 COLLECTIONS, OPEN_DATA, DIDS = (f"unit.{name}" for name in ("test_collections", "test_opendata", "test_dids"))
 
+
+def _stages_like_the_first(original: Callable[..., Any]) -> Callable[..., Any]:
+    return lambda self, sheets, place: original(self, [one._replace(same=sheets[0].same) for one in sheets], place)
+
+
 FAULTS = (
     # ---- sheets
     Fault(
@@ -222,6 +227,11 @@ FAULTS = (
         "nobody looks whether the files of a sheet fit this Rucio",
         method(SheetRows, "_fits", lambda self, sheet, samples: True),
         f"{SHEETS}::test_a_name_that_this_rucio_does_not_allow_is_parked_with_its_changeset",
+    ),
+    Fault(
+        "sheets that are written together all get the values of the first one",
+        wrapped(SheetRows, "_stage", _stages_like_the_first),
+        f"{SHEETS}::test_sheets_that_are_written_together_keep_what_each_says",
     ),
     # ---- readings
     Fault(

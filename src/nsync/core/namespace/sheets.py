@@ -117,10 +117,15 @@ def make_sheet(
 ) -> Sheet:
     """Returns a sheet. Of `columns`, a field that has only one value is `same`, and one without
     values is left out."""
-    same = {field: column[0] for field, column in columns.items() if len(set(column)) == 1}
+    same = {field: column[0] for field, column in columns.items() if _is_uniform(column)}
     varying = {field: tuple(column) for field, column in columns.items() if field not in same}
     stated = {field: value for field, value in same.items() if value is not None}
     return Sheet(scope, tuple(holders), tuple(places), stated, tuple(names), varying)
+
+
+def _is_uniform(column: Sequence[Any]) -> bool:
+    """Tells whether a column has one value for all files."""
+    return bool(column) and column[0] == column[-1] and column.count(column[0]) == len(column)
 
 
 def hashed_paths(scope: str, names: Iterable[str]) -> list[str]:
@@ -136,8 +141,9 @@ def extremes(column: Sequence[Any]) -> tuple[Any, Any]:
     """Returns the least and the greatest number of a column, or its shortest and longest string."""
     if not isinstance(column[0], (str, bytes)):
         return min(column), max(column)
-    lengths = list(map(len, column))
-    return column[lengths.index(min(set(lengths)))], column[lengths.index(max(set(lengths)))]
+    lengths = set(map(len, column))
+    least, most = min(lengths), max(lengths)
+    return next(one for one in column if len(one) == least), next(one for one in column if len(one) == most)
 
 
 def encode_sheet(sheet: Sheet) -> bytes:
@@ -264,7 +270,7 @@ def _check_values(field: str, column: Sequence[Any]) -> None:
 
 def _check_texts(column: Sequence[Any], what: str, chars_max: int) -> None:
     kinds = set(map(type, column))
-    plain = kinds == {str} and min(map(len, column)) > 0 and max(map(len, column)) <= chars_max
+    plain = kinds == {str} and all(0 < length <= chars_max for length in set(map(len, column)))
     if not plain or not "".join(column).isprintable():
         for value in column:
             check_text(value, what, chars_max)

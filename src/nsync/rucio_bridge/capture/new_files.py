@@ -197,15 +197,14 @@ class NewFiles:
     def _read_files(self, part: _Part) -> tuple[Sequence[str], dict[str, Sequence[Any]]]:
         """Returns the names of the files that a sheet can hold, and the fields that any of them
         has."""
-        plain = part.known.keys() - {name for table in (OPEN, DID_META) for (name,) in part.read(table)}
-        rows = [row for row in part.read(DIDS, *_VALUES, where=_IS_PLAIN) if row[0] in plain]
+        rows = [row for row in part.read(DIDS, *_VALUES, where=_IS_PLAIN) if row[0] in part.known]
+        if special := {name for table in (OPEN, DID_META) for (name,) in part.read(table)}:
+            rows = [row for row in rows if row[0] not in special]
         names, *columns = zip(*rows) if rows else ((),)
         found = {}
         for field, column in zip((*fields.FILE_IDENTITY, *COLUMNS), columns):
-            if column.count(None) < len(column):
-                values = shared_values(field, column)
-                if values.count(None) < len(values):
-                    found[field] = values
+            if _has_values(column) and _has_values(values := shared_values(field, column)):
+                found[field] = values
         return names, found
 
     def _read_holders(self, part: _Part) -> dict[str, Optional[tuple[Holder, ...]]]:
@@ -260,6 +259,10 @@ class NewFiles:
                     paths = None
             found.append(Location(local.fact.instance, local.fact.rse, paths))
         return sorted(found, key=lambda place: place[:2])
+
+
+def _has_values(column: Sequence[Any]) -> bool:
+    return column[0] is not None or column.count(None) < len(column)
 
 
 class _Part:

@@ -119,7 +119,8 @@ class Capture:
         """Returns those of `facts` that are shared, with all that is shared because of them (R7.2).
 
         Each DID comes with its replicas and with its place in other DIDs, and those in `again` also
-        with all that is in them. Everything else stays private.
+        with all that is in them. Everything else stays private. What is in something PUBLIC is
+        added to `facts` on the way.
         """
         closure, opened = self._public_closure(facts, again)
         for part in closure.parts(self.session):
@@ -211,7 +212,9 @@ class Capture:
         found = [*self._taken_back(facts, rows, shown), *self._closed_again(rows), *found]
         found = self.new_statements(list({s.key: s for s in found}.values()))
         files = {
-            (2, did) for did, entry in {**shown, **rows}.items() if isinstance(entry, DidEntry) and entry.closed is None
+            _group_of(did)
+            for did, entry in {**shown, **rows}.items()
+            if isinstance(entry, DidEntry) and entry.closed is None
         }
         of_files, others = list[Statement](), list[Statement]()
         for statement in (*found, *self._context(found)):

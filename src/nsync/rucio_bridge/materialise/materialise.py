@@ -202,13 +202,9 @@ class Materialise:
 
     def _write_sheets(self) -> None:
         """Writes the new files that came in sheets."""
-        datasets: set[Did] = set()
-        for files in self.catalogue.changes.sheets if not self._reasons and not self.is_captured else ():
-            sheet, origin = self.catalogue.packed.read_sheet(files)
-            if not self.sheet_rows.add(sheet, origin):
-                raise _Refused
-            datasets.update(Did(*holder[1:]) for holder in sheet.holders if holder.kind == fields.ATTACHMENT)
-        self.collections.changed(datasets)
+        if not self._reasons and not self.is_captured and not self.sheet_rows.add(self.catalogue.changes.sheets):
+            raise _Refused
+        self.collections.changed(self.sheet_rows.datasets)
 
     def _take_sheets_apart(self) -> bool:
         """Lets the next try write the files of sheets fact by fact, so that each fact that does not

@@ -1,110 +1,144 @@
-"""Adds the rows of new files that came in a sheet: the columns of the sheet are staged, and one
-statement for each table writes them.
+"""Adds the rows of new files that came in sheets: the columns of several sheets are staged, and one
+statement for each table writes them. So many small datasets cost little more than a large one.
 
-This is only for files that fit without exception. For all others, the sheet is taken apart, and its
+This is only for files that fit without exception. Otherwise the sheets are taken apart, and their
 facts are written one by one (`materialise`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Any, Optional
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import repeat
+from typing import Any
 
 from rucio.core.rse_counter import increase
 from rucio.db.sqla.constants import DIDAvailability, DIDReEvaluation, DIDType, ReplicaState
-from sqlalchemy import ColumnElement, DateTime, false, insert, literal, null, select, true
+from sqlalchemy import ColumnElement, DateTime, false, func, insert, literal, null, select, true
 
 from nsync.core.catalogue.entries import Entry, stated_entries
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Constituent, Did, Fact, Rse
-from nsync.core.namespace.sheets import Holder, Location, Sheet, extremes, hashed_paths
+from nsync.core.namespace.sheets import Sheet, extremes, hashed_paths
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.host.naming_rules import accepts_names
 from nsync.rucio_bridge.materialise.checks import EntryChecks, is_path_below
 from nsync.rucio_bridge.materialise.inserts import Inserts
 from nsync.rucio_bridge.materialise.prerequisites import Prerequisites
-from nsync.rucio_bridge.materialise.staging import FILES, REEVALUATED, as_column_value
+from nsync.rucio_bridge.materialise.staging import DATASETS, FILES, REEVALUATED, as_column_value
 from nsync.rucio_bridge.tables.lookup import internal, utc_now
 from nsync.rucio_bridge.tables.metadata import COLUMNS, FLAGS
 from nsync.rucio_bridge.tables.rows import CONTENTS, DIDS, REPLICAS
-from nsync.store.sql.transactions import using_indexes
+from nsync.store.catalogue.changes import SheetFiles
+from nsync.store.sql.gc_pause import collector_paused
+from nsync.store.sql.transactions import without
 
-_HEX = ("adler32", "md5", "guid")
+PART_FILES, PART_SHEETS = 1 << 14, 256
+"""How many files, or how many sheets, are enough to be written together."""
+
+_CHECKSUMS = ("adler32", "md5")
+_HEX = (*_CHECKSUMS, "guid")
 """The fields whose bytes Rucio has as text."""
+_FIELDS = (*fields.FILE_IDENTITY, *COLUMNS)
 _OF_FILES = ("bytes", "adler32", "md5", "guid", "events")
 _OF_REPLICAS = ("bytes", "adler32", "md5")
+
+_Values = Mapping[str, ColumnElement[Any]]
+"""The SQL for the value of each field of a staged file."""
 
 
 class SheetRows:
     """Adds rows within one transaction."""
 
     def __init__(self, tx: RucioTransaction, inserts: Inserts, checks: EntryChecks, needed: Prerequisites) -> None:
-        self.session, self.rows, self.instance = tx.session, tx.rows, tx.me.name
+        self.session, self.rows, self.instance, self.packed = tx.session, tx.rows, tx.me.name, tx.catalogue.packed
         self.inserts, self.checks, self.prerequisites = inserts, checks, needed
+        self.datasets: set[Did] = set()
+        """The datasets that got files."""
+        self._in_archives: list[SheetFiles] = []
 
-    def add(self, sheet: Sheet, origin: str) -> bool:
-        """Adds the rows of all files of `sheet`, which `origin` published. Returns False if one of
-        them may not fit, and adds nothing then."""
-        samples = _samples(sheet, origin)
-        if not self._fits(sheet, samples):
+    def add(self, new: Iterable[SheetFiles]) -> bool:
+        """Adds the rows of all these files. Returns False if one of them may not fit. The caller
+        must then undo what was added."""
+        return all(map(self._add_part, _parts(new))) and all(map(self._add_constituents, self._in_archives))
+
+    @collector_paused()
+    def _add_part(self, part: Sequence[SheetFiles]) -> bool:
+        alike: dict[tuple[Any, ...], list[Sheet]] = defaultdict(list)
+        for files in part:
+            sheet, origin = self.packed.read_sheet(files)
+            if _holders(sheet, fields.CONSTITUENT):
+                self._in_archives.append(files)
+            alike[(origin, sheet.scope, *(place[:2] for place in sheet.places))].append(sheet)
+        return all(self._add(sheets, origin) for (origin, *_), sheets in alike.items())
+
+    def _add(self, sheets: Sequence[Sheet], origin: str) -> bool:
+        """Adds sheets that `origin` published, with the same scope and the same RSEs."""
+        samples = {did: entry for sheet in sheets for did, entry in _samples(sheet, origin).items()}
+        if not self._fits(sheets, samples):
             return False
         self.prerequisites.create(samples, {})
-        owner = self.prerequisites.owner(sheet.scope, origin)
-        staged = sheet.places[0].paths if sheet.places else None
-        self._stage(sheet, staged)
-        with using_indexes(self.session.connection()):
-            self._insert_dids(sheet, str(owner.internal))
-            for holder in sheet.holders:
-                self._attach(sheet, holder)
-            for place in sheet.places:
-                if place.paths is not staged:
-                    staged = place.paths
-                    self._stage(sheet, staged)
-                self._insert_replicas(sheet, place)
+        owner = self.prerequisites.owner(sheets[0].scope, origin)
+        values = self._stage(sheets, 0)
+        # Foreign keys are checked by their indexes, with plans that PostgreSQL keeps.
+        with without(self.session.connection(), "seqscan", "bitmapscan", plans="auto"):
+            self._insert_dids(sheets, values, str(owner.internal))
+            self._attach(sheets, values)
+            for place in range(len(sheets[0].places)):
+                if place and any(one.places[place].paths != one.places[place - 1].paths for one in sheets):
+                    self._stage(sheets, place)
+                self._insert_replicas(sheets, values, place)
         return True
 
-    def _fits(self, sheet: Sheet, samples: Mapping[Fact, Entry]) -> bool:
+    def _add_constituents(self, files: SheetFiles) -> bool:
+        """Puts files into their archives. This comes last, since these may be in any sheet."""
+        sheet, _ = self.packed.read_sheet(files)
+        if not self._has_holders([sheet], fields.CONSTITUENT, fields.FILE):
+            return False
+        for archive in _holders(sheet, fields.CONSTITUENT):
+            self.inserts.constituents([Constituent(archive, Did(sheet.scope, name)) for name in sheet.names])
+        return True
+
+    def _fits(self, sheets: Sequence[Sheet], samples: Mapping[Fact, Entry]) -> bool:
         """Tells whether all rows can be added, as far as that can be told before."""
-        holders = {Did(holder.scope, holder.name): holder for holder in sheet.holders}
-        held = self.rows.read_dids(holders)
-        wanted = {fields.ATTACHMENT: fields.DATASET, fields.CONSTITUENT: fields.FILE}
-        rses = [Rse(place.instance, place.rse) for place in sheet.places]
+        holders = [Did(*holder[1:]) for sheet in sheets for holder in sheet.holders]
+        rses = [Rse(*place[:2]) for place in sheets[0].places]
         return not (
             self.checks.in_private_scopes([*samples, *holders])
             or self.checks.reasons(fields.DID, samples, {})
             or self.checks.hides_any()
-            or not accepts_names(sheet.names)
-            or any(did not in held or held[did].identity.type != wanted[h.kind] for did, h in holders.items())
+            or not self._has_holders(sheets, fields.ATTACHMENT, fields.DATASET)
+            or not all(accepts_names(sheet.names) for sheet in sheets)
             or any(rse.instance == self.instance or self.rows.rse_of(rse) is None for rse in rses)
-            or not all(is_path_below(path) for place in sheet.places for path in place.paths or ())
+            or not all(is_path_below(path) for sheet in sheets for place in sheet.places for path in place.paths or ())
         )
 
-    def _stage(self, sheet: Sheet, paths: Optional[Sequence[str]]) -> None:
-        """Stages the files with their values, and with their paths at one place."""
-        if paths is None:
-            paths = hashed_paths(sheet.scope, sheet.names)
-        columns = {
-            field: map(bytes.hex, column) if field in _HEX else column for field, column in sheet.columns.items()
-        }
-        rows = list(zip(sheet.names, paths, *columns.values()))
-        self.inserts.stage.put(FILES, rows, ("name", "path", *columns))
+    def _has_holders(self, sheets: Sequence[Sheet], kind: int, type_: str) -> bool:
+        """Tells whether all holders of one kind are here, as DIDs of this type."""
+        holders = {did for sheet in sheets for did in _holders(sheet, kind)}
+        return sum(row.identity.type == type_ for row in self.rows.read_dids(holders).values()) == len(holders)
 
-    def _value(self, sheet: Sheet, field: str) -> ColumnElement[Any]:
-        """Returns the SQL for the value of a field of each file."""
-        if field in sheet.columns:
-            return FILES.c[field]
-        value = sheet.same.get(field)
-        if value is None:
-            return null()
-        return literal(value.hex() if field in _HEX else value, FILES.c[field].type)
+    def _stage(self, sheets: Sequence[Sheet], place: int) -> _Values:
+        """Stages the files with the values in which they differ, and with their paths at one
+        place."""
+        same = sheets[0].same
+        varying = [f for f in _FIELDS if any(f in one.columns or one.same.get(f) != same.get(f) for one in sheets)]
+        as_text = _HEX if self.session.connection().dialect.name == "sqlite" else _CHECKSUMS
+        rows: list[tuple[Any, ...]] = []
+        for number, sheet in enumerate(sheets):
+            paths = (sheet.places[place].paths if sheet.places else None) or hashed_paths(sheet.scope, sheet.names)
+            rows += zip(repeat(number), sheet.names, paths, *(_column(sheet, f, f in as_text) for f in varying))
+        self.inserts.stage.put(FILES, rows, ("sheet", "name", "path", *varying))
+        constants = {field: literal(value.hex() if field in _HEX else value) for field, value in same.items()}
+        found = {field: FILES.c[field] if field in varying else constants.get(field, null()) for field in _FIELDS}
+        return {field: as_column_value(DIDS.c[field], value) for field, value in found.items()}
 
-    def _insert_dids(self, sheet: Sheet, owner: str) -> None:
-        stated = (*fields.FILE_IDENTITY, *COLUMNS)
+    def _insert_dids(self, sheets: Sequence[Sheet], stated: _Values, owner: str) -> None:
         values: dict[str, Any] = {
-            **{field: as_column_value(DIDS.c[field], self._value(sheet, field)) for field in stated},
+            **stated,
             **dict.fromkeys((*FLAGS, "suppressed"), false()),
-            "transient": literal(bool(sheet.same.get("transient"))),
-            "scope": literal(internal(sheet.scope)),
+            "transient": func.coalesce(stated["transient"], false()),
+            "scope": literal(internal(sheets[0].scope)),
             "name": FILES.c.name,
             "account": literal(owner),
             "did_type": literal(DIDType.FILE, DIDS.c.did_type.type),
@@ -112,52 +146,72 @@ class SheetRows:
             "purge_replicas": true(),
             **dict.fromkeys(("is_open", "is_new"), null()),
         }
-        self._insert(DIDS, values)
-        self.inserts.written["dids"] += len(sheet.names)
+        self.inserts.written["dids"] += self._insert(DIDS, values)
 
-    def _attach(self, sheet: Sheet, holder: Holder) -> None:
-        """Puts all files into a dataset or an archive."""
-        if holder.kind == fields.CONSTITUENT:
-            archive = Did(holder.scope, holder.name)
-            self.inserts.constituents([Constituent(archive, Did(sheet.scope, name)) for name in sheet.names])
+    def _attach(self, sheets: Sequence[Sheet], stated: _Values) -> None:
+        """Puts all files into the datasets of their sheets."""
+        held = [(number, did) for number, sheet in enumerate(sheets) for did in _holders(sheet, fields.ATTACHMENT)]
+        if not held:
             return
-        parent = (literal(internal(holder.scope)), literal(holder.name))
+        self.datasets.update(did for _, did in held)
+        parent = self.inserts.stage.put(DATASETS, [(number, internal(did.scope), did.name) for number, did in held]).c
         values = {
-            **{field: as_column_value(CONTENTS.c[field], self._value(sheet, field)) for field in _OF_FILES},
-            **dict(zip(("scope", "name"), parent)),
-            "child_scope": literal(internal(sheet.scope)),
+            **{field: stated[field] for field in _OF_FILES},
+            "scope": parent.scope,
+            "name": parent.name,
+            "child_scope": literal(internal(sheets[0].scope)),
             "child_name": FILES.c.name,
             "did_type": literal(DIDType.DATASET, CONTENTS.c.did_type.type),
             "child_type": literal(DIDType.FILE, CONTENTS.c.child_type.type),
             "rule_evaluation": true(),
         }
-        self._insert(CONTENTS, values)
-        self.inserts.written["attachments"] += len(sheet.names)
-        self.inserts.stage.gather(REEVALUATED, select(*parent, literal(DIDReEvaluation.ATTACH.value)))
+        self.inserts.written["attachments"] += self._insert(CONTENTS, values, parent.sheet == FILES.c.sheet)
+        self.inserts.stage.gather(REEVALUATED, select(parent.scope, parent.name, literal(DIDReEvaluation.ATTACH.value)))
 
-    def _insert_replicas(self, sheet: Sheet, place: Location) -> None:
-        local = self.rows.rse_of(Rse(place.instance, place.rse))
-        assert local is not None, "it was there when the sheet was found to fit"
+    def _insert_replicas(self, sheets: Sequence[Sheet], stated: _Values, place: int) -> None:
+        local = self.rows.rse_of(Rse(*sheets[0].places[place][:2]))
+        assert local is not None, "it was there when the sheets were found to fit"
         values = {
-            **{field: as_column_value(REPLICAS.c[field], self._value(sheet, field)) for field in _OF_REPLICAS},
+            **{field: stated[field] for field in _OF_REPLICAS},
             "rse_id": as_column_value(REPLICAS.c.rse_id, literal(local.id)),
-            "scope": literal(internal(sheet.scope)),
+            "scope": literal(internal(sheets[0].scope)),
             "name": FILES.c.name,
             "path": null() if local.deterministic else FILES.c.path,
             "state": literal(ReplicaState.AVAILABLE, REPLICAS.c.state.type),
             "lock_cnt": literal(0),
             "tombstone": null(),
         }
-        self._insert(REPLICAS, values)
-        sizes = sheet.columns.get("bytes")
-        total = sum(sizes) if sizes is not None else sheet.same["bytes"] * len(sheet.names)
-        increase(local.id, len(sheet.names), total, session=self.session)
-        self.inserts.written["replicas"] += len(sheet.names)
+        count = self._insert(REPLICAS, values)
+        increase(local.id, count, sum(sum(_column(sheet, "bytes")) for sheet in sheets), session=self.session)
+        self.inserts.written["replicas"] += count
 
-    def _insert(self, table: Any, values: dict[str, Any]) -> None:
+    def _insert(self, table: Any, values: dict[str, Any], *conditions: ColumnElement[bool]) -> int:
         now = literal(utc_now(), DateTime())
         values = {**values, "created_at": now, "updated_at": now}
-        self.session.execute(insert(table).from_select(list(values), select(*values.values()).select_from(FILES)))
+        statement = insert(table).from_select(list(values), select(*values.values()).where(*conditions))
+        return self.session.connection().execute(statement.execution_options(preserve_rowcount=True)).rowcount
+
+
+def _parts(new: Iterable[SheetFiles]) -> Iterator[Sequence[SheetFiles]]:
+    part, count = [], 0
+    for files in new:
+        part.append(files)
+        count += files.size
+        if count >= PART_FILES or len(part) >= PART_SHEETS:
+            yield part
+            part, count = [], 0
+    if part:
+        yield part
+
+
+def _holders(sheet: Sheet, kind: int) -> list[Did]:
+    return [Did(holder.scope, holder.name) for holder in sheet.holders if holder.kind == kind]
+
+
+def _column(sheet: Sheet, field: str, as_hex: bool = False) -> Iterable[Any]:
+    """Returns the value of a field for each file."""
+    column: Sequence[Any] = sheet.columns.get(field) or [sheet.same.get(field)] * len(sheet.names)
+    return map(bytes.hex, column) if as_hex and column[0] is not None else column
 
 
 def _samples(sheet: Sheet, origin: str) -> dict[Fact, Entry]:

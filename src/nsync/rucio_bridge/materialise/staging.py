@@ -21,6 +21,7 @@ from sqlalchemy import (
     MetaData,
     String,
     Table,
+    Uuid,
     and_,
     cast,
     delete,
@@ -62,8 +63,15 @@ NEW_DIDS = _staged(
     *_number("bytes"),
     *map(_metadata, (*FLAGS, *COLUMNS)),
 )
-FILES = _staged("files", *_text("name", "path", "adler32", "md5"), *_number("bytes"), *map(_metadata, COLUMNS))
-"""The new files of one sheet."""
+FILES = _staged(
+    "sheet_files",
+    *_number("sheet", "bytes"),
+    *_text("name", "path", "adler32", "md5"),
+    *(Column(name, Uuid) if name == "guid" else _metadata(name) for name in COLUMNS),
+)
+"""The new files of some sheets, each with the number of its sheet."""
+DATASETS = _staged("sheet_datasets", *_number("sheet"), *_text("scope", "name"))
+"""The datasets that hold the files of these sheets."""
 NAMES = _staged("names", *_text("scope", "name"))
 EDGES = _staged("edges", *_text("scope", "name", "child_scope", "child_name"))
 PLACES = _staged("places", *_text("scope", "name", "rse_id", "path", "state"))

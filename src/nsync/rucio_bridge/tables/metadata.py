@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Callable, Optional
 from uuid import UUID
 
@@ -79,6 +80,10 @@ def shared_values(field: str, column: Sequence[Any]) -> Sequence[Any]:
     if field == "guid":
         return [None if value is None else bytes.fromhex(value) for value in column]
     if field in _CHECKSUMS:
+        with suppress(TypeError, ValueError):  # nearly always, all are there and have all digits
+            raw = list(map(bytes.fromhex, column))
+            if set(map(len, raw)) == {_CHECKSUMS[field]}:
+                return raw
         return [checksum(value, _CHECKSUMS[field]) for value in column]
     return [value or None for value in column] if "" in column else column
 

@@ -61,6 +61,8 @@ derived."""
 
 PART_OPS = 4096
 """How many ops are read at once."""
+PART_SHEETS = 64
+"""About how many sheets the rules decide at once."""
 
 CountedLogs = Mapping[bytes, Mapping[int, int]]
 """How far each branch of each log counts, by author (`Branches.counted_until`)."""
@@ -327,13 +329,15 @@ class Catalogue:
         batches. The files of sheets come to `changes` by themselves."""
         yield from self._derive_changed()
         sheets, self._sheets = self._sheets, []
-        for sheet in sheets:
-            if self._shows_all(sheet):
-                self.changes.sheets.append(sheet)
-            else:
-                self.single_files.append(sheet)
-                self.changed_keys.update(key for op in self.packed.ops_of(sheet) for key in op.values)
-                yield from self._derive_changed()
+        for some in chunks(sheets, PART_SHEETS):
+            all_shown = self._shows_all(some)
+            for sheet in some:
+                if all_shown or self._shows_all([sheet]):
+                    self.changes.sheets.append(sheet)
+                else:
+                    self.single_files.append(sheet)
+                    self.changed_keys.update(key for op in self.packed.ops_of(sheet) for key in op.values)
+                    yield from self._derive_changed()
         self.pending_statements = 0
 
     def _derive_changed(self) -> Iterator[list[ChangedFact]]:
@@ -358,17 +362,18 @@ class Catalogue:
 
     # ---- sheets
 
-    def _shows_all(self, sheet: SheetFiles) -> bool:
-        """Tells whether the catalogue shows all that a sheet states about these files.
+    def _shows_all(self, sheets: Sequence[SheetFiles]) -> bool:
+        """Tells whether the catalogue shows all that sheets state about these files.
 
-        Their ops differ only in values that no rule compares. So the rules decide about the last
-        one. If it is shown as stated, the others are too, unless something else is stated about
-        them, and that has been derived already.
+        The ops of a sheet differ only in values that no rule compares. So the rules decide about
+        the last one. If it is shown as stated, the others are too, unless something else is stated
+        about them, and that has been derived already.
         """
-        position = LogPosition(sheet.branch, sheet.first + sheet.indexes[-1])
-        ((_, op),) = self.statements.ops([position])
-        derived = derive(self, SlotReader(self.rulings), set(map(key_of, op.values)))
-        stated = stated_entries(op.values, self.packed.origin(position))
+        keys, stated = set[Key](), dict[Fact, Entry]()
+        for position, op in self.statements.ops(LogPosition(one.branch, one.first + one.indexes[-1]) for one in sheets):
+            keys.update(map(key_of, op.values))
+            stated.update(stated_entries(op.values, self.packed.origin(position)))
+        derived = derive(self, SlotReader(self.rulings), keys)
         return all(derived.entries[fact] == entry and not derived.conflicts[fact] for fact, entry in stated.items())
 
     def list_facts(self, sheets: Iterable[SheetFiles]) -> None:

@@ -24,6 +24,9 @@ FEW_ROWS = 300
 """Up to this number of rows, PostgreSQL is faster with one statement for each row than with a
 temporary table, which takes 4 ms to create."""
 
+_UUID = 2950
+"""The number of PostgreSQL's type uuid."""
+
 
 def bulk_insert(
     connection: Connection, table: str, columns: Sequence[str], rows: Sequence[RowValues], *, skip_known: bool = False
@@ -89,7 +92,7 @@ def _copy(
     connection: Connection, table: str, columns: Sequence[str], rows: Sequence[RowValues], types_of: str = ""
 ) -> int:
     """Inserts rows by COPY in binary form, with the column types of the table. Without them psycopg
-    would choose the smallest integer type that holds a value.
+    would choose the smallest integer type that holds a value. A UUID is given as its 16 bytes.
 
     They are read once for each connection, from the table `types_of` if `table` is its copy.
     """
@@ -98,7 +101,7 @@ def _copy(
     types = connection.info.get(query)
     if types is None:
         found = connection.exec_driver_sql(query).cursor.description
-        types = connection.info[query] = [column[1] for column in found]
+        types = connection.info[query] = ["bytea" if column[1] == _UUID else column[1] for column in found]
     statement = f"COPY {table} ({names}) FROM STDIN (FORMAT BINARY)"
     driver: Any = connection.dialect.dbapi
     cursor: Any = connection.connection.cursor()
