@@ -3,8 +3,10 @@ fact (rucio_bridge.capture.new_files, rucio_bridge.materialise.sheet_rows)."""
 
 from __future__ import annotations
 
+import random
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -13,7 +15,7 @@ from hypothesis import strategies as st
 from rucio.common.types import InternalScope
 from rucio.core import did as core_did
 from rucio.core.rse import add_rse, add_rse_attribute, get_rse_id
-from rucio.db.sqla.constants import OpenDataDIDState
+from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 from rucio.rse.translation import RSEDeterministicTranslation
 
 from nsync.core.namespace.keys import Attribute, Did
@@ -26,6 +28,7 @@ from nsync.rucio_bridge.materialise import sheet_rows
 from nsync.rucio_bridge.materialise.materialise import Materialise
 from nsync.rucio_bridge.tables.metadata import checksum, shared_values
 from nsync.store.sql.transactions import writing
+from tests.support.amount import times
 from tests.support.federations import Prepared
 from tests.support.instances import ROOT, Instance, cycle, settle
 
@@ -116,15 +119,74 @@ def test_every_row_of_rucio_is_the_same_with_sheets_and_without(
             assert with_sheets[table] == rows, table
 
 
+def put_into_archive(at: Instance, scope: str, name: str, files: Sequence[tuple[str, str]]) -> None:
+    inside = [{"scope": InternalScope(of), "name": file, "bytes": 10, "adler32": "00000001"} for of, file in files]
+    with at.session() as session:
+        core_did.attach_dids(InternalScope(scope), name, inside, ROOT, session=session)
+
+
+def make_public(at: Instance, scope: str, name: str) -> None:
+    at.add_open_data(scope, name)
+    at.set_open_data(scope, name, state=OpenDataDIDState.PUBLIC)
+
+
+def grow_tree(at: Instance, rng: random.Random) -> Iterator[None]:
+    """Makes a container of datasets, archives and files in a shared and a private scope, and some
+    of it PUBLIC. Yields after each step, whose order is random."""
+
+    def dids(*names: str) -> list[tuple[str, str]]:
+        return [(rng.choice(("atlas", "atlas.private", "atlas.private")), name) for name in names]
+
+    files, archives, datasets = dids(*NAMES[:6]), dids("a.zip", "b.zip", "z.zip"), dids("d1", "d2", "d3")
+    (container,) = dids("all")
+    for scope, name in (*files, *archives):
+        at.add_files(scope, [name])
+    for did in datasets:
+        at.add_did(*did)
+    at.add_did(*container, DIDType.CONTAINER)
+
+    def publish(did: tuple[str, str], content: Sequence[tuple[str, str]]) -> None:
+        at.attach(*did, content)
+        at.set_open(*did, False)
+        make_public(at, *did)
+
+    steps = [
+        *(partial(put_into_archive, at, *did, rng.sample(files + archives[:i], 2)) for i, did in enumerate(archives)),
+        *(partial(at.attach, *did, rng.sample(files + archives, 3)) for did in datasets[1:]),
+        partial(publish, datasets[0], rng.sample(files + archives, 2)),
+        partial(publish, container, rng.sample(datasets, 2)),
+        *([partial(edit_unseen, at)] if rng.random() < 0.3 else []),  # an audit would hide many faults
+    ]
+    yield from (step() for step in rng.sample(steps, len(steps)))
+
+
+@pytest.mark.parametrize("seed", range(times(2, 100)))
+def test_sheets_do_not_change_what_is_shared(
+    seed: int, prepared_sqlite: Prepared, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    found = []
+    for least in (1, 1 << 30):
+        monkeypatch.setattr(new_files, "FILES_MIN", least)
+        (tmp_path / str(least)).mkdir()
+        with prepared_sqlite.copied(tmp_path / str(least)) as (atlas, cms, _):
+            rng = random.Random(seed)
+            for _ in grow_tree(atlas, rng):
+                if rng.random() < 0.2:
+                    atlas.work()
+            settle([atlas, cms])
+            flags = cms.query("SELECT name, is_archive, constituent FROM dids ORDER BY name")
+            found.append((cms.rows(), flags, cms.parked()))
+    assert found[0] == found[1]
+
+
 @pytest.mark.parametrize("together", [2, 100])
 def test_sheets_that_are_written_together_keep_what_each_says(
     together: int, either: list[Instance], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A field can differ within a sheet, differ between sheets, or be missing in one. The archive
-    comes after its files."""
+    """A field can differ within a sheet, differ between sheets, or be missing in one."""
     atlas, cms, _ = either
     monkeypatch.setattr(sheet_rows, "PART_SHEETS", together)
-    atlas.add_files("atlas", ["a1", "a2", "b1", "b2", "c1", "c2", "y.zip", "z.zip"])
+    atlas.add_files("atlas", ["a1", "a2", "b1", "b2", "c1", "c2", "z.zip"])
     atlas.add_files("atlas.shared", ["s1", "s2"], size=7, adler32="000000ff")
     atlas.edit(
         "UPDATE dids SET datatype = 'AOD', events = 5, transient = true WHERE name IN ('a1', 'a2')",
@@ -135,16 +197,14 @@ def test_sheets_that_are_written_together_keep_what_each_says(
         atlas.add_did("atlas", dataset)
         atlas.attach("atlas", dataset, [("atlas", letter + digit) for letter in letters for digit in "12"])
         atlas.set_open("atlas", dataset, False)
-    inside = [
-        {"scope": InternalScope("atlas"), "name": name, "bytes": 10, "adler32": "00000001"} for name in ("a1", "a2")
-    ]
-    with atlas.session() as session:
-        core_did.attach_dids(InternalScope("atlas"), "z.zip", inside, ROOT, session=session)
+    put_into_archive(atlas, "atlas", "z.zip", [("atlas", "a1"), ("atlas", "a2")])
+    atlas.add_did("atlas", "Z")
+    atlas.attach("atlas", "Z", [("atlas", "z.zip")])
     monkeypatch.setattr(Materialise, "_take_sheets_apart", lambda _: pytest.fail("all these files fit"))
     settle([atlas, cms])
-    assert (sheets(cms), packed(cms)) == (5, 10) and cms.rows() == atlas.rows()
+    assert (sheets(cms), packed(cms)) == (4, 8) and cms.rows() == atlas.rows()
     for query in (
-        "SELECT name, bytes, length, datatype, events, guid, transient FROM dids",
+        "SELECT name, bytes, length, datatype, events, guid, transient, is_archive FROM dids",
         "SELECT name, child_name, bytes, adler32, events, guid FROM contents",
         "SELECT sum(files), sum(bytes) FROM updated_rse_counters",
     ):
@@ -171,8 +231,7 @@ def test_a_dataset_that_becomes_public_takes_its_files_along(
     belle2.attach("belle2.private", "diary", [("belle2.private", NAMES[0])])
     settle(federation)
     assert not sheets(belle2), "it is private"
-    belle2.add_open_data("belle2.private", "data")
-    belle2.set_open_data("belle2.private", "data", state=OpenDataDIDState.PUBLIC)
+    make_public(belle2, "belle2.private", "data")
     settle(federation)
     assert packed(cms) == packed(belle2) == len(NAMES) and cms.rows() == belle2.rows()
     assert cms.query("SELECT name FROM dids WHERE scope = 'belle2.private' AND did_type <> 'F'") == [("data",)]
@@ -192,6 +251,15 @@ def test_a_dataset_that_becomes_public_takes_its_files_along(
     )
     settle(federation)
     assert cms.query("SELECT child_name FROM contents WHERE child_name = 'late'") == [("late",)]
+
+
+def test_an_archive_among_public_files_takes_its_files_along(either: list[Instance]) -> None:
+    _, cms, belle2 = either
+    release(belle2, ["a.zip", "b.zip", "c.zip"], "belle2.private")
+    put_into_archive(belle2, "belle2.private", "b.zip", [("belle2.private", "log")])
+    make_public(belle2, "belle2.private", "data")
+    settle([cms, belle2])
+    assert packed(cms) and cms.query("SELECT name, child_name FROM archive_contents") == [("b.zip", "log")]
 
 
 def test_an_audit_of_packed_files_finds_only_what_has_changed(
@@ -245,9 +313,7 @@ def test_files_at_several_places_and_in_an_archive(federation: list[Instance], m
         tape = add_rse("TAPE", deterministic=False, session=session)
         add_rse_attribute(tape, "OpenData", True, session=session)
     atlas.add_files("atlas", ["a.zip", "x", "y", "z"])
-    inside = [{"scope": InternalScope("atlas"), "name": name, "bytes": 10, "adler32": "00000001"} for name in "xyz"]
-    with atlas.session() as session:
-        core_did.attach_dids(InternalScope("atlas"), "a.zip", inside, ROOT, session=session)
+    put_into_archive(atlas, "atlas", "a.zip", [("atlas", name) for name in "xyz"])
     with atlas.engine.begin() as connection:
         columns = "scope, name, bytes, adler32, state, lock_cnt, created_at, updated_at"
         connection.exec_driver_sql(
@@ -266,8 +332,7 @@ def test_private_files_between_the_names_of_public_ones_stay_private(either: lis
     _, cms, belle2 = either
     belle2.add_files("belle2.private", sorted(set(NAMES[:9]) - set(public)))
     release(belle2, public, "belle2.private")
-    belle2.add_open_data("belle2.private", "data")
-    belle2.set_open_data("belle2.private", "data", state=OpenDataDIDState.PUBLIC)
+    make_public(belle2, "belle2.private", "data")
     settle([cms, belle2])
     assert cms.names("belle2.private") == {"data", *public}
     assert packed(cms) == len(public) and cms.rows() == belle2.rows()

@@ -202,6 +202,10 @@ CONCURRENCY, CONFLICTS, SHEETS, SHARE, HISTORIES, DRIFTS, INVARIANTS = (
 COLLECTIONS, OPEN_DATA, DIDS = (f"unit.{name}" for name in ("test_collections", "test_opendata", "test_dids"))
 
 
+def _sees_no_archive(original: Callable[..., Any]) -> Callable[..., Any]:
+    return lambda self, *what, **how: [] if what == (new_files.ARCHIVES,) else original(self, *what, **how)
+
+
 def _stages_like_the_first(original: Callable[..., Any]) -> Callable[..., Any]:
     return lambda self, sheets, place: original(self, [one._replace(same=sheets[0].same) for one in sheets], place)
 
@@ -232,6 +236,11 @@ FAULTS = (
         "sheets that are written together all get the values of the first one",
         wrapped(SheetRows, "_stage", _stages_like_the_first),
         f"{SHEETS}::test_sheets_that_are_written_together_keep_what_each_says",
+    ),
+    Fault(
+        "an archive goes into a sheet, and nobody looks into it",
+        wrapped(new_files._Part, "read", _sees_no_archive),
+        f"{SHEETS}::test_sheets_do_not_change_what_is_shared",
     ),
     # ---- readings
     Fault(

@@ -3,7 +3,7 @@ object (R7.1).
 
 A file is new if no statement has ever named it. It goes into a sheet if all that is shared of it
 fits there, and if enough files are like it: in the same collections, at the same RSEs, with the
-same fields. All other files are published fact by fact (`publish`).
+same fields. All other files, and archives, are published fact by fact (`publish`).
 
 An audit names files that were published long ago. If they are packed, their rows are compared with
 their sheets, in the same way and as fast. If they agree, there is nothing to publish.
@@ -198,7 +198,8 @@ class NewFiles:
         """Returns the names of the files that a sheet can hold, and the fields that any of them
         has."""
         rows = [row for row in part.read(DIDS, *_VALUES, where=_IS_PLAIN) if row[0] in part.known]
-        if special := {name for table in (OPEN, DID_META) for (name,) in part.read(table)}:
+        # `publish` must see archives, since what is in them may be shared with them.
+        if special := {name for table in (OPEN, DID_META, ARCHIVES) for (name,) in part.read(table)}:
             rows = [row for row in rows if row[0] not in special]
         names, *columns = zip(*rows) if rows else ((),)
         found = {}
@@ -213,7 +214,7 @@ class NewFiles:
         found: dict[str, Optional[tuple[Holder, ...]]] = {}
         content: dict[tuple[int, str, str], list[str]] = defaultdict(list)
         for kind, table in ((fields.ATTACHMENT, CONTENTS), (fields.CONSTITUENT, ARCHIVES)):
-            for name, in_scope, in_name in part.read(table, "c.scope", "c.name"):
+            for name, in_scope, in_name in part.read(table, "c.scope", "c.name", file="c.child_"):
                 content[kind, in_scope, in_name].append(name)
         for holder, names in sorted((Holder(at[0], external(at[1]), at[2]), names) for at, names in content.items()):
             shared, held = self._is_shared(Did(*holder[1:])), (holder,)
@@ -281,12 +282,13 @@ class _Part:
         self._values.update(first=first, last=last, most=2 * len(self.known))
         self._source = _ONE_BY_ONE if self._all(_TOO_MANY) else _BETWEEN
 
-    def read(self, table: Table, *columns: str, where: str = "1 = 1") -> Sequence[Any]:
+    def read(self, table: Table, *columns: str, where: str = "1 = 1", file: str = "c.") -> Sequence[Any]:
         """Returns the name of the file and `columns` for each row `c` that the files have in
-        `table`. Rows of other files may be among them."""
-        file = "c.child_" if "child_name" in table.c else "c."
+        `table`; without `columns`, each name once. Rows of other files may be among them. `file`
+        is how the columns begin that name the file."""
         source = self._source.format(table=table.name, file=file)
-        return self._all(f"SELECT {', '.join((f'{file}name', *columns))} FROM {source} AND {where}")
+        selected = ", ".join((f"{file}name", *columns)) if columns else f"DISTINCT {file}name"
+        return self._all(f"SELECT {selected} FROM {source} AND {where}")
 
     def _all(self, query: str) -> Sequence[Any]:
         return plain_rows(self._connection.execute(text(query), self._values))

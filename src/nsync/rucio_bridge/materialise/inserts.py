@@ -132,6 +132,8 @@ class Inserts:
             return Attachment(Did(external(found[0]), found[1]), Did(external(found[2]), found[3]))
         if new:
             self.written["attachments"] += new
+            with using_indexes(self.session.connection()):
+                archives.mark_datasets(self.session, EDGES.name)
             self.stage.gather(REEVALUATED, select(s.scope, s.name, literal(DIDReEvaluation.ATTACH.value)))
         return None
 

@@ -55,20 +55,16 @@ class SheetRows:
         self.inserts, self.checks, self.prerequisites = inserts, checks, needed
         self.datasets: set[Did] = set()
         """The datasets that got files."""
-        self._in_archives: list[SheetFiles] = []
 
     def add(self, new: Iterable[SheetFiles]) -> bool:
         """Adds the rows of all these files. Returns False if one of them may not fit. The caller
         must then undo what was added."""
-        return all(map(self._add_part, _parts(new))) and all(map(self._add_constituents, self._in_archives))
+        return all(map(self._add_part, _parts(new)))
 
     @collector_paused()
     def _add_part(self, part: Sequence[SheetFiles]) -> bool:
         alike: dict[tuple[Any, ...], list[Sheet]] = defaultdict(list)
-        for files in part:
-            sheet, origin = self.packed.read_sheet(files)
-            if _holders(sheet, fields.CONSTITUENT):
-                self._in_archives.append(files)
+        for sheet, origin in map(self.packed.read_sheet, part):
             alike[(origin, sheet.scope, *(place[:2] for place in sheet.places))].append(sheet)
         return all(self._add(sheets, origin) for (origin, *_), sheets in alike.items())
 
@@ -88,35 +84,26 @@ class SheetRows:
                 if place and any(one.places[place].paths != one.places[place - 1].paths for one in sheets):
                     self._stage(sheets, place)
                 self._insert_replicas(sheets, values, place)
-        return True
-
-    def _add_constituents(self, files: SheetFiles) -> bool:
-        """Puts files into their archives. This comes last, since these may be in any sheet."""
-        sheet, _ = self.packed.read_sheet(files)
-        if not self._has_holders([sheet], fields.CONSTITUENT, fields.FILE):
-            return False
-        for archive in _holders(sheet, fields.CONSTITUENT):
-            self.inserts.constituents([Constituent(archive, Did(sheet.scope, name)) for name in sheet.names])
+        for sheet in sheets:
+            for archive in _holders(sheet, fields.CONSTITUENT):
+                self.inserts.constituents([Constituent(archive, Did(sheet.scope, name)) for name in sheet.names])
         return True
 
     def _fits(self, sheets: Sequence[Sheet], samples: Mapping[Fact, Entry]) -> bool:
         """Tells whether all rows can be added, as far as that can be told before."""
-        holders = [Did(*holder[1:]) for sheet in sheets for holder in sheet.holders]
+        types = {fields.ATTACHMENT: fields.DATASET, fields.CONSTITUENT: fields.FILE}
+        wanted = {(Did(*holder[1:]), types[holder.kind]) for sheet in sheets for holder in sheet.holders}
+        holders = {did for did, _ in wanted}
         rses = [Rse(*place[:2]) for place in sheets[0].places]
         return not (
             self.checks.in_private_scopes([*samples, *holders])
             or self.checks.reasons(fields.DID, samples, {})
             or self.checks.hides_any()
-            or not self._has_holders(sheets, fields.ATTACHMENT, fields.DATASET)
+            or wanted != {(did, row.identity.type) for did, row in self.rows.read_dids(holders).items()}
             or not all(accepts_names(sheet.names) for sheet in sheets)
             or any(rse.instance == self.instance or self.rows.rse_of(rse) is None for rse in rses)
             or not all(is_path_below(path) for sheet in sheets for place in sheet.places for path in place.paths or ())
         )
-
-    def _has_holders(self, sheets: Sequence[Sheet], kind: int, type_: str) -> bool:
-        """Tells whether all holders of one kind are here, as DIDs of this type."""
-        holders = {did for sheet in sheets for did in _holders(sheet, kind)}
-        return sum(row.identity.type == type_ for row in self.rows.read_dids(holders).values()) == len(holders)
 
     def _stage(self, sheets: Sequence[Sheet], place: int) -> _Values:
         """Stages the files with the values in which they differ, and with their paths at one

@@ -29,6 +29,12 @@ def add(session: Session, stage: str) -> None:
         session.execute(_MARK_ARCHIVE, [did._asdict() for did in (archive, *datasets)])
 
 
+def mark_datasets(session: Session, stage: str) -> None:
+    """Marks the datasets that get an archive by the attachments in the table `stage`."""
+    if datasets := session.execute(text(_GET_ARCHIVES.format(stage=stage))).all():
+        session.execute(_MARK_ARCHIVE, [did._asdict() for did in datasets])
+
+
 def remove(session: Session, constituents: Collection[Constituent]) -> None:
     """Moves constituents to Rucio's history. The marks stay, as in Rucio."""
     rows = [_row(one) for one in constituents]
@@ -58,6 +64,13 @@ _ADD = f"""
     WHERE d.scope = s.child_scope AND d.name = s.child_name
     """
 _DATASETS = text(f"SELECT scope, name FROM {CONTENTS.name} WHERE child_scope = :scope AND child_name = :name")
+_GET_ARCHIVES = f"""
+    SELECT DISTINCT s.scope, s.name FROM {{stage}} s
+    WHERE (
+        SELECT d.is_archive AND d.did_type = 'F' FROM {DIDS.name} d
+        WHERE d.scope = s.child_scope AND d.name = s.child_name
+    )
+    """
 _MARK_ARCHIVE = text(
     f"""
     UPDATE {DIDS.name}

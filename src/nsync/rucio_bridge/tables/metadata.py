@@ -76,7 +76,7 @@ def _shared(name: str, value: Any) -> Any:
 def shared_values(field: str, column: Sequence[Any]) -> Sequence[Any]:
     """Returns the values that a column of files stands for; None where there is no value."""
     if field == "transient":
-        return [value or None for value in column]
+        return [bool(value) or None for value in column]
     if field == "guid":
         return [None if value is None else bytes.fromhex(value) for value in column]
     if field in _CHECKSUMS:
