@@ -33,6 +33,8 @@ from tests.support.federations import Prepared
 from tests.support.instances import ROOT, Instance, cycle, settle
 
 NAMES = [f"f{number:02}" for number in range(40)]
+ALONE = {"2": (2,)}
+"""The arguments of one case, for the planted faults."""
 
 
 def use_sheets(patch: pytest.MonkeyPatch) -> None:
@@ -160,7 +162,7 @@ def grow_tree(at: Instance, rng: random.Random) -> Iterator[None]:
     yield from (step() for step in rng.sample(steps, len(steps)))
 
 
-@pytest.mark.parametrize("seed", range(times(2, 100)))
+@pytest.mark.parametrize("seed", range(times(3, 100)))
 def test_sheets_do_not_change_what_is_shared(
     seed: int, prepared_sqlite: Prepared, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

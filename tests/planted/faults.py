@@ -235,12 +235,12 @@ FAULTS = (
     Fault(
         "sheets that are written together all get the values of the first one",
         wrapped(SheetRows, "_stage", _stages_like_the_first),
-        f"{SHEETS}::test_sheets_that_are_written_together_keep_what_each_says",
+        f"{SHEETS}::test_sheets_that_are_written_together_keep_what_each_says[2]",
     ),
     Fault(
         "an archive goes into a sheet, and nobody looks into it",
         wrapped(new_files._Part, "read", _sees_no_archive),
-        f"{SHEETS}::test_sheets_do_not_change_what_is_shared",
+        f"{SHEETS}::test_sheets_do_not_change_what_is_shared[2]",
     ),
     # ---- readings
     Fault(
