@@ -11,9 +11,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import chain, islice
+from operator import itemgetter
 from typing import Any, NamedTuple, Optional
 
-from sqlalchemy import func, select
+from sqlalchemy import bindparam, func, select
 
 from nsync.core.catalogue.opendata import UniqueName, claimed_name
 from nsync.core.catalogue.state import DidStatements, other_end
@@ -33,6 +34,8 @@ from nsync.store.logs.branches import Branches
 from nsync.store.sql.transactions import chunks, plain_rows, without
 
 _ABOUT, _OP = schema.about.c, schema.op.c
+_OPS_OF_BRANCH = select(_OP.seq, _OP.stamp_ms, _OP.stamp_logical, _OP.raw).where(_OP.branch == bindparam("branch"))
+_SHEET_WITH = _OPS_OF_BRANCH.where(_OP.seq <= bindparam("seq")).order_by(_OP.seq.desc()).limit(1)
 
 OPS_KEPT = 1 << 15
 """How many decoded ops one transaction keeps. One op often has statements about several keys that
@@ -125,9 +128,12 @@ class Statements:
 
     def packed_ops(self, anchors: Iterable[Any]) -> dict[Did, tuple[LogPosition, DecodedOp]]:
         """Returns the op of each packed file among `anchors`."""
-        positions = self._names.packed(anchors)
-        found = dict(self.ops(positions.values()))
-        return {did: (position, found[position]) for did, position in positions.items()}
+        found = {}
+        for did, position in sorted(self._names.packed(anchors).items(), key=itemgetter(1)):
+            if position not in self._ops:
+                self.remember(position, self.sheet_with(position).op(position.seq))
+            found[did] = (position, self._ops[position])
+        return found
 
     def _newest_slots(
         self, ends: Collection[LogPosition], is_wanted: Callable[[Any], bool]
@@ -391,18 +397,15 @@ class Statements:
     def sheets_in(self, branch: int, first: int, last: int) -> Iterator[StoredSheet]:
         """Reads the sheets in a part of a branch."""
         is_one = func.substr(_OP.raw, 2, 1) == bytes([SHEET_KIND])
-        query = select(_OP.seq, _OP.stamp_ms, _OP.stamp_logical, _OP.raw).where(_OP.branch == branch, is_one)
-        for seq, ms, logical, raw in self._connection.execute(query.where(_OP.seq.between(first, last))):
+        query = _OPS_OF_BRANCH.where(is_one, _OP.seq.between(first, last))
+        for seq, ms, logical, raw in self._connection.execute(query, {"branch": branch}):
             yield self.remember_sheet(branch, seq, Stamp(ms, logical), read_sheet(stored_op(raw)))
 
     def sheet_with(self, position: LogPosition) -> StoredSheet:
         """Returns the sheet that has the op at `position`."""
         held, (branch, seq) = self._sheet, position
         if held is None or held.branch != branch or not 0 <= seq - held.first < len(held.sheet.names):
-            query = select(_OP.seq, _OP.stamp_ms, _OP.stamp_logical, _OP.raw).where(
-                _OP.branch == branch, _OP.seq <= seq
-            )
-            first, ms, logical, raw = self._connection.execute(query.order_by(_OP.seq.desc()).limit(1)).one()
+            first, ms, logical, raw = self._connection.execute(_SHEET_WITH, position._asdict()).one()
             held = self.remember_sheet(branch, first, Stamp(ms, logical), read_sheet(stored_op(raw)))
         return held
 
