@@ -33,7 +33,7 @@ NAMES_SIZE = ("bytes_on_disk_per_file", "wire_bytes_per_file")
 NAMES_UPDATE = ("late_update_vs_before",)
 ROUNDS = 5
 CLIENT_FILES_MAX, CORE_FILES_MAX, UPDATED_FILES_MAX = 5000, 5000, 10_000
-UPDATES = 15
+FILES_PER_UPDATE = 200
 RANDOM_BYTES = 4 + 16
 """How many bytes of a file are random, its checksum and its GUID. No compression makes them
 fewer."""
@@ -102,12 +102,13 @@ def measure_size(directory: Path, entries: int) -> Iterator[Row]:
 
 def measure_update(directory: Path, entries: int) -> Iterator[Row]:
     """Changes one file after the other. In one federation they came in sheets, and in the other one
-    by one."""
+    by one. Neither side has the sheet in its memory."""
     instances.home()  # Rucio reads its configuration during its import
+    from nsync.core.namespace.sheets import _read_columns
     from nsync.rucio_bridge.capture import new_files
 
     n = min(instances.files_of(entries), UPDATED_FILES_MAX)
-    spent: dict[int, list[Spent]] = {}
+    spent: dict[int, list[float]] = {}
     with ExitStack() as opened:
         pairs = {}
         for least in (new_files.FILES_MIN, n + 1):
@@ -116,15 +117,18 @@ def measure_update(directory: Path, entries: int) -> Iterator[Row]:
                 introduce(*pairs[least])
                 fill(pairs[least][0], instances.files(n))
                 _exchange(*pairs[least])
-        for file in instances.files(n)[:: n // UPDATES]:
+        for file in instances.files(n)[::FILES_PER_UPDATE]:
             for least, (atlas, cms) in pairs.items():
                 atlas.edit(f"UPDATE dids SET datatype = 'RAW' WHERE name = '{file.name}'")
+                _read_columns.cache_clear()
                 published = timed(atlas, atlas.work)
+                _read_columns.cache_clear()
                 received = timed(cms, lambda: (cms.fetch(atlas), cms.work()))  # noqa: B023
-                spent.setdefault(least, []).append(Spent(*map(sum, zip(published, received))))
-    packed, single = (median(its).cpu_s * 1000 for its in spent.values())
+                spent.setdefault(least, []).append(published.cpu_s + received.cpu_s)
+    packed, single = (statistics.median(its) * 1000 for its in spent.values())
     what = f"times the CPU seconds of a change at both sides: {packed:.1f} ms, one of {n:,} files that came in sheets"
-    yield Row(NAMES_UPDATE[0], packed / single, what, f"the same if they came one by one: {single:.1f} ms")
+    beside = f"the same if they came one by one: {single:.1f} ms"
+    yield _paired(NAMES_UPDATE[0], spent[new_files.FILES_MIN], spent[n + 1], what, beside)
 
 
 _FEDERATION = (("atlas", (SCOPE,)), ("cms", ()))

@@ -189,13 +189,13 @@ def timed(instance: Any, work: Callable[[], object]) -> Spent:
 
 def _serving_cpu_s(instance: Any) -> dict[int, float]:
     """Returns the CPU seconds of each server process for this database. They keep running, because
-    connections are kept."""
+    connections are kept. The file `stat` would count them only in steps of 10 ms."""
     found = {}
     if instance.engine.dialect.name == "postgresql":
+        assert Path("/proc/self/schedstat").exists(), "this kernel does not tell the CPU time of the database"
         for (pid,) in instance.query("SELECT pid FROM pg_stat_activity WHERE datname = current_database()"):
             with suppress(FileNotFoundError):
-                fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-                found[pid] = (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+                found[pid] = int(Path(f"/proc/{pid}/schedstat").read_text().split()[0]) / 1e9
     return found
 
 
