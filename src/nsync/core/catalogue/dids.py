@@ -42,8 +42,9 @@ _NOT_SHOWN = _DidReading(None, [], {})
 
 def derive_dids(update: CatalogueUpdate, dids: set[Did]) -> None:
     """Derives the entries of `dids`, and of the DIDs that gain or lose a unique name by this."""
+    names = _load_names(update, dids)
     update.load_entries(dids)
-    names = {name for did in dids for name in _shown_names(update.did_entry_before(did))} | _load_names(update, dids)
+    names.update(name for did in dids for name in _shown_names(update.did_entry_before(did)))
     rivals = _claimants(update, names, dids)
     update.load_entries(rivals)
     others = _claimants(

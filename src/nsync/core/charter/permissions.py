@@ -17,6 +17,7 @@ on a clock.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from functools import lru_cache
 from typing import Any, NamedTuple, Optional, Protocol
 
 from nsync.core.charter.charter import Charter, Instance, Organisation
@@ -114,7 +115,7 @@ class Rulings:
         if home is None:
             return Ruling(VOID, f"the charter delegates scope {scope} to nobody")
         if home.name == instance.organisation:
-            return Ruling(EFFECTIVE, f"{home.name} is the home of scope {scope}")
+            return _by_home(home.name, scope)
         granted = self._granted(key, slot, scope, home, verbs_for(key, slot.retract, slot.value))
         if not granted.effective:
             return granted
@@ -135,7 +136,7 @@ class Rulings:
         if home is None:
             return Ruling(VOID, f"the charter delegates scope {scope} to nobody")
         if home.name == instance.organisation:
-            return Ruling(EFFECTIVE, f"{home.name} is the home of scope {scope}")
+            return _by_home(home.name, scope)
         return self.granted(instance, scope, name, verb, home)
 
     def granted(self, instance: Instance, scope: str, name: Optional[str], verb: str, home: Organisation) -> Ruling:
@@ -269,3 +270,9 @@ def _covers(grant: Grant, instance: Instance, scope: str, name: Optional[str], v
         and (grant.prefix == "" or (name is not None and name.startswith(grant.prefix)))
         and any(verb in grant.verbs for verb in verbs)
     )
+
+
+@lru_cache(maxsize=256)
+def _by_home(home: str, scope: str) -> Ruling:
+    """Returns the ruling on a statement of the home. Nearly all statements get this one."""
+    return Ruling(EFFECTIVE, f"{home} is the home of scope {scope}")

@@ -133,6 +133,7 @@ class Catalogue:
         return self.statements.about(dids)
 
     def entries(self, facts: Collection[Fact]) -> dict[Fact, Entry]:
+        facts = self.names.without_new(facts)
         found = self.tables.entries(facts)
         others = [fact for fact in facts if fact not in found]
         return {**found, **self.packed.entries(others)} if others else found

@@ -39,21 +39,21 @@ class DidNames:
 
     def packed(self, anchors: Iterable[Any]) -> dict[Did, LogPosition]:
         """Returns the packed files among `anchors`, each with the position of its op."""
-        return {did: position for did in self._read(anchors) if (position := self._positions[did]) is not None}
+        dids = [one for one in set(anchors) if one[0] == fields.DID]
+        self._read(dids)
+        return {did: position for did in dids if (position := self._positions[did]) is not None}
 
     def without_new(self, facts: Collection[Fact]) -> list[Fact]:
-        """Leaves out the facts of DIDs of which nothing was derived so far. They have neither
+        """Leaves out the facts of DIDs for which `packed` has found no row. They have neither
         entries nor conflicts, so nobody needs to look for these."""
-        anchors = list(map(anchor_of, facts))
-        self._read(anchors)
-        return [fact for fact, anchor in zip(facts, anchors) if anchor not in self._new]
+        return [fact for fact in facts if anchor_of(fact) not in self._new] if self._new else list(facts)
 
-    def _read(self, anchors: Iterable[Any]) -> list[Did]:
-        """Reads the rows of the DIDs among `anchors`, and returns these DIDs."""
-        if len(self._positions) > POSITIONS_KEPT:
-            self._forget()
-        dids = [one for one in set(anchors) if one[0] == fields.DID]
+    def _read(self, dids: list[Did]) -> None:
+        """Reads the rows of `dids`. Older answers are forgotten first if there is no room."""
         unread = [did for did in dids if did not in self._positions]
+        if unread and len(self._positions) + len(unread) > POSITIONS_KEPT:
+            self._forget()
+            unread = dids
         self._positions.update(dict.fromkeys(unread))
         self._new.update(did for did in unread if name_column(did[2]) is not None)
         for scope, condition in self._among(unread):
@@ -62,7 +62,6 @@ class DidNames:
                 did = Did(scope, name)
                 self._new.discard(did)
                 self._positions[did] = None if branch is None else LogPosition(branch, seq)
-        return dids
 
     def _forget(self) -> None:
         self._positions.clear()
