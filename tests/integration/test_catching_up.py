@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import socket
 import threading
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
@@ -56,8 +57,8 @@ SEGMENT_BYTES = 20_000
 class Wire:
     """Forwards connections to a peer. A test can cut them or slow them down."""
 
-    def __init__(self, to: int, port: int) -> None:
-        self.port, self._to = port, to
+    def __init__(self, to: int, listener: socket.socket) -> None:
+        self.port, self._listener, self._to = listener.getsockname()[1], listener, to
         self.cut_after: Optional[int] = None
         """After how many bytes from the peer a connection ends."""
         self.bytes_per_s: Optional[int] = None
@@ -66,7 +67,7 @@ class Wire:
 
     @asynccontextmanager
     async def up(self) -> AsyncIterator[None]:
-        server = await asyncio.start_server(self._pass, "127.0.0.1", self.port)
+        server = await asyncio.start_server(self._pass, sock=self._listener)
         try:
             yield
         finally:
@@ -109,10 +110,11 @@ async def nodes_behind_wires(
     names: str, **options: float
 ) -> AsyncIterator[tuple[list[Node[MemoryLog]], dict[str, Wire]]]:
     """Yields nodes. The first one is not started, and reaches the others through wires. The others
-    only answer."""
+    only answer. The wires hold their ports first, so that nothing else can get them."""
+    listeners = [socket.create_server(("127.0.0.1", 0)) for _ in names[1:]]
     charter, keys = members(names)
     nodes = [Node(charter, me, key, MemoryLog(), 3600) for me, key in zip(charter.instances, keys)]
-    wires = {node.me.name: Wire(node.port, port) for node, port in zip(nodes[1:], free_ports(len(names) - 1))}
+    wires = {node.me.name: Wire(node.port, listener) for node, listener in zip(nodes[1:], listeners)}
     through = (
         replace(i, url=f"http://127.0.0.1:{wires[i.name].port}") if i.name in wires else i for i in charter.instances
     )
