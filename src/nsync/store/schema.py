@@ -316,6 +316,52 @@ HIDDEN = "hidden: "
 """Begins the name of the batch of a DID that the operator hides here. No changeset has such a
 name."""
 
+unwritten = Table(
+    "nsync_unwritten",
+    metadata,
+    Column("id", SERIAL, primary_key=True),
+    Column("key", LargeBinary, nullable=False),
+    Column("whole", LargeBinary),
+    Column("field", Text, nullable=False),
+    Column("reason", Text),
+    Index("nsync_unwritten_key", "key"),
+)
+"""The fields of DIDs whose shared value has changed, and is not in their rows yet. Without a
+`reason`, the field waits because its DID is parked (rucio_bridge.materialise.unwritten)."""
+
+withheld = Table(
+    "nsync_withheld",
+    metadata,
+    Column("id", SERIAL, primary_key=True),
+    Column("key", LargeBinary, nullable=False),
+    Column("whole", LargeBinary),
+    Column("field", Text, nullable=False),
+    Column("code", String(32), nullable=False),
+    Column("reason", Text, nullable=False),
+    Index("nsync_withheld_key", "key"),
+    Index("nsync_withheld_code", "code"),
+)
+"""The facts and fields that this Rucio holds for shared data, and that cannot be shared
+(store.reports.withheld)."""
+
+comparison = Table(
+    "nsync_comparison",
+    metadata,
+    Column("scope", _by_bytes(255), primary_key=True),
+    Column("name", _by_bytes(1024), primary_key=True),
+    Column("due", BigInteger, nullable=False),
+    Column("state", String(16), nullable=False),
+    Column("cause", String(32), nullable=False),
+    Column("text", Text, nullable=False),
+    Column("fix", Text, nullable=False),
+    Column("files", BigInteger, nullable=False),
+    Column("compared_ms", BigInteger, nullable=False),
+    Index("nsync_comparison_due", "compared_ms", **_where("due > 0")),
+    sqlite_with_rowid=False,
+)
+"""The public collections, each with the result of its last comparison with what its home holds.
+`due` counts the changes since then (store.reports.comparisons)."""
+
 peer = Table(
     "nsync_peer",
     metadata,
@@ -334,6 +380,8 @@ peer = Table(
     Column("reason", Text, nullable=False),
     Column("unreached", Text, nullable=False),
     Column("reset_ms", BigInteger),
+    Column("version", String(64)),
+    Column("compared", LargeBinary),
     sqlite_with_rowid=False,
 )
 """What the node last recorded about each peer (core.log.heads.PeerRecord). `reset_ms` is set if an
