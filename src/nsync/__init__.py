@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from nsync.namespace import Namespace, attach, container, dataset, detach, file, grant
     from nsync.signing import SigningKey
 
-__version__ = "0.2.0"
+__version__ = "0.3.0.dev0"
 
 _NAMES_IN = {
     "nsync.core.catalogue.entries": ("Conflict", "DidEntry"),
