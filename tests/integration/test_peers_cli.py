@@ -15,7 +15,8 @@ from urllib.request import ProxyHandler, build_opener
 
 import pytest
 
-from nsync.core.log.heads import PeerRecord
+from nsync import __version__
+from nsync.core.log.heads import PeerRecord, PeerWord
 from nsync.store.reports.peer_table import PeerTable
 from tests.support.nodes import Federation, Site, applied, ask, nsync, wait_until
 from tests.support.played import Behaviour, played
@@ -73,6 +74,7 @@ def test_the_table_of_peers_beside_a_running_node(bed: Federation) -> None:
     assert abs(found["atlas"]["contact_ms"] - time.time() * 1000) < 60_000
     assert atlas.author.hex() in {head["author"] for head in found["atlas"]["heads"]}
     assert f":{bed.ports['belle2']}" in found["belle2"]["reason"] and found["belle2"]["contact_ms"] is None
+    assert (found["atlas"]["version"], found["belle2"]["version"]) == (__version__, None)
 
     shown = nsync(cms, "peer", "show", "belle2")
     assert (
@@ -166,6 +168,7 @@ def test_what_peers_wrote_is_shown_as_it_is(bed: Federation) -> None:
     reason, now_ms = "[/b] http://[fe80::1]:8440 [red]:bomb:", int(time.time() * 1000)
     answered = {"contact_ms": now_ms - 90_000, "round_trip_ms": 12_345, "offset_ms": -45_000}
     down = PeerRecord("cms", **answered, bytes_in=1_000_000_000, bytes_out=1_000_000, failures=5, reason=reason)
+    down = down._replace(version="", compared=PeerWord(bytes(16), 0, 0, 1, (("cms:d1", "parked"),)))
     PeerTable(atlas.engine).save([down])
     with atlas.engine.begin() as connection:
         connection.exec_driver_sql("UPDATE nsync_branch SET refused = '[/i] [red]'")
@@ -175,6 +178,8 @@ def test_what_peers_wrote_is_shown_as_it_is(bed: Federation) -> None:
     assert f"  {reason}" in lines, listed.stdout
     (row,) = [line for line in lines if "12345 ms" in line]
     assert len(row) <= 80 and row.split()[0] == "cms" and "45000 ms behind" in row and "976.6 KiB" in row, "one line"
+    assert row.split()[-1] == peers(atlas)["cms"]["version"] == "0.2.0"
+    assert peers(atlas)["cms"]["compared"]["examples"] == [{"did": "cms:d1", "cause": "parked"}]
     assert "cms: its clock is 45000 ms behind: compare both with the correct time" in lines
     assert {"[/i]", "[red]"} <= set(status.stdout.split()), status.stdout
 

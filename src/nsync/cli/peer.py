@@ -35,6 +35,9 @@ if TYPE_CHECKING:
 
 EXIT_UNREACHABLE = 5
 
+UNTOLD_RELEASE = "0.2.0"
+"""The release of a peer that answers and tells none."""
+
 
 class LocalInstance(NamedTuple):
     """Holds the configuration and the database of this instance."""
@@ -80,15 +83,15 @@ def peer() -> None:
 def list_(json_: bool) -> None:
     """List all peers, and how the exchange with each one works.
 
-    Shows the last answer, the round trip, the clock, the bytes, and the reason if a peer fails. The
-    node recorded this at most 30 s ago, and at once if a peer began to fail. Exit codes: 0 all
-    work, 1 failed, 5 a peer fails or was never asked.
+    Shows the last answer, the round trip, the clock, the bytes, the release of nsync, and the
+    reason if a peer fails. The node recorded this at most 30 s ago, and at once if a peer began to
+    fail. Exit codes: 0 all work, 1 failed, 5 a peer fails or was never asked.
     """
     found, now_ms = local_instance().records(), wall_ms()
     if json_:
         as_json([_json(record) for record in found.values()])
     else:
-        table = Table(*COLUMNS, box=SIMPLE)
+        table = Table(*COLUMNS, box=SIMPLE, padding=(0, 1, 0, 0), show_edge=False, pad_edge=False)
         for record in found.values():
             add_row(table, *peer_row(record, now_ms), style="red" if record.failures else None)
         Console().print(table)
@@ -123,6 +126,8 @@ def show(name: str, json_: bool) -> None:
             f" {_clock(record)}"
         )
         click.echo(f"{_bytes(record.bytes_in)} came from it, {_bytes(record.bytes_out)} went to it")
+        if record.version is not None:
+            click.echo(f"it runs nsync {release(record)}")
         if record.failures:
             click.echo(
                 f"fails since {_ago(record.since_ms, now_ms)}, {record.failures} times in a row: {record.reason}"
@@ -212,7 +217,18 @@ def _json(record: PeerRecord) -> Mapping[str, Any]:
         if record.heads is None
         else [{"author": h.author.hex(), "seq": h.seq, "hash": h.hash.hex()} for h in record.heads]
     )
-    return {**record._asdict(), "heads": heads}
+    word = record.compared
+    compared = word and {
+        **word._asdict(),
+        "applied": word.applied.hex(),
+        "examples": [{"did": did, "cause": cause} for did, cause in word.examples],
+    }
+    return {**record._asdict(), "heads": heads, "version": release(record) or None, "compared": compared}
+
+
+def release(record: PeerRecord) -> str:
+    """Returns the release of nsync that a peer runs; empty if it is not known."""
+    return "" if record.version is None else record.version or UNTOLD_RELEASE
 
 
 def _problems(records: Iterable[PeerRecord], now_ms: int) -> Iterator[str]:
@@ -226,7 +242,7 @@ def _problems(records: Iterable[PeerRecord], now_ms: int) -> Iterator[str]:
             yield f"{record.name}: its clock is {_clock(record)}"
 
 
-COLUMNS = ("peer", "last answer", "round trip", "clock", "in", "out")
+COLUMNS = ("peer", "last answer", "round trip", "clock", "in", "out", "release")
 
 
 def peer_row(record: PeerRecord, now_ms: int) -> tuple[str, ...]:
@@ -238,6 +254,7 @@ def peer_row(record: PeerRecord, now_ms: int) -> tuple[str, ...]:
         _clock(record).partition(":")[0],
         _bytes(record.bytes_in),
         _bytes(record.bytes_out),
+        release(record),
     )
 
 

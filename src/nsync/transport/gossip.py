@@ -34,7 +34,7 @@ from typing import Callable, NamedTuple, Optional
 from aiohttp import web
 
 from nsync.core.charter.charter import Charter, Instance
-from nsync.core.log.heads import Head, PeerRecord
+from nsync.core.log.heads import Head, PeerRecord, PeerWord
 from nsync.errors import NsyncError
 from nsync.transport.clocks import monotonic_ms, wait_for_event, wall_ms
 from nsync.transport.exchange import Exchange, Peer
@@ -155,6 +155,8 @@ class Gossip:
         self._applied = asyncio.Event()
         self.all_met = asyncio.Event()
         """Is set when every peer was asked once since `run`, with or without an answer."""
+        self.word: Optional[PeerWord] = None
+        """What this instance says of its comparisons in each answer to hello. The node sets it."""
         log.add_listener(self.received)
 
     async def run(self) -> None:
@@ -247,6 +249,7 @@ class Gossip:
             meters=self.meters,
             on_called=self.called,
             why_unreached=self._why_unreached,
+            word=lambda: self.word,
         )
 
     async def _answer_tell(self, _: web.Request, caller: Instance, body: bytes) -> web.StreamResponse:

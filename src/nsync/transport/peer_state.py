@@ -34,7 +34,7 @@ from dataclasses import dataclass, replace
 from statistics import median_high, median_low
 from typing import Optional
 
-from nsync.core.log.heads import Head, PeerRecord
+from nsync.core.log.heads import Head, PeerRecord, PeerWord
 
 BACKOFF_MS_MIN = 100
 """The shortest pause: a peer that refuses connections must not be asked in a loop."""
@@ -127,6 +127,10 @@ class Meter:
         self.unreached = ""
         """Why the peer cannot reach this instance, as it said in its last answer; empty if it
         can."""
+        self.version: Optional[str] = None
+        """The release that the peer told in its last answer to hello (PeerRecord.version)."""
+        self.compared: Optional[PeerWord] = None
+        """What the peer said of its comparisons in that answer."""
         self._heads_ms = 0
         self._clock_ms = 0
         self._ahead_ms: deque[int] = deque(maxlen=SAMPLES)
@@ -178,6 +182,8 @@ class Meter:
             next_try_ms=wall(state.next_try_ms) if state.failures else None,
             reason=state.reason,
             unreached=self.unreached,
+            version=self.version,
+            compared=self.compared,
         )
 
     def restore(self, record: PeerRecord, now_ms: int, wall_ms: int) -> PeerState:
@@ -189,6 +195,7 @@ class Meter:
 
         self.bytes_in, self.bytes_out = record.bytes_in, record.bytes_out
         self.round_trip_ms, self.heads, self.unreached = record.round_trip_ms, record.heads, record.unreached
+        self.version, self.compared = record.version, record.compared
         self._heads_ms = steady(record.heads_ms) or 0
         pause_ms = max(0, min((record.next_try_ms or 0) - wall_ms, BACKOFF_MS_MAX))
         return PeerState(

@@ -2,10 +2,10 @@
 and carries out the resets that an operator asked for there.
 
 The table is written when a peer begins to fail, fails for another reason, works again, reports its
-heads for the first time, or can no longer reach this instance; otherwise every WRITE_S. Up to
-FEW_PEERS are also written when their heads change, so that the commands soon know who has
-everything. `nsync peer reset` takes effect within LOOK_S_MAX, or within the gossip's interval if
-that is shorter.
+heads for the first time, tells another release, says something else of its comparisons, or can no
+longer reach this instance; otherwise every WRITE_S. Up to FEW_PEERS are also written when their
+heads change, so that the commands soon know who has everything. `nsync peer reset` takes effect
+within LOOK_S_MAX, or within the gossip's interval if that is shorter.
 """
 
 from __future__ import annotations
@@ -100,6 +100,8 @@ class PeerTableWriter:
                 record.name,
                 record.reason,
                 bool(record.unreached),
+                record.version,
+                record.compared,
                 record.heads if len(records) <= FEW_PEERS else record.heads is None,
             )
             for record in records

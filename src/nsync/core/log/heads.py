@@ -3,18 +3,23 @@ forward its segments."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import hashlib
+from collections.abc import Iterable, Sequence
 from enum import IntEnum
 from typing import NamedTuple, Optional
 
-from nsync.core.charter.charter import Place
+from nsync.core.charter.charter import ID_BYTES, Place
 from nsync.core.log.segment import NO_HASH
+from nsync.core.namespace import codec
 
 BEGINNING = Place(0, NO_HASH)
 """The place before the first op, which every log has."""
 
 REFUSALS_LOGGED_MAX = 8
 """How many refusals of one batch go to the log. A peer can cause any number of them."""
+
+EXAMPLES_MAX = 3
+"""How many incomplete collections a peer names. They must fit into an HTTP header."""
 
 
 class RefusalCode(IntEnum):
@@ -87,6 +92,23 @@ class Receipt(NamedTuple):
         return any(refusal.code == RefusalCode.NO_ROOM for refusal in self.refusals)
 
 
+class PeerWord(NamedTuple):
+    """Holds what an instance says of its comparisons of public collections. It is said in the
+    exchange, and is in no log."""
+
+    applied: bytes
+    """The `heads_digest` of the heads that it has applied, 16 bytes."""
+    pending: int
+    """How many public collections it has still to compare."""
+    uncompared: int
+    """How many it cannot compare, because their home states nothing."""
+    incomplete: int
+    """How many differ from what their home states."""
+    examples: tuple[tuple[str, str], ...]
+    """At most EXAMPLES_MAX of the incomplete ones: the text of the DID, and the code of the
+    cause."""
+
+
 class PeerRecord(NamedTuple):
     """Holds what one instance knows about a peer, as it is stored and shown. Times are wall times
     in ms since 1970."""
@@ -115,6 +137,16 @@ class PeerRecord(NamedTuple):
     """Why the last attempt failed; empty for a healthy peer."""
     unreached: str = ""
     """Why the peer cannot reach this instance, as it said in its last answer; empty if it can."""
+    version: Optional[str] = None
+    """The release of nsync that the peer told in its last answer. It is empty if it told none,
+    which means 0.2.0; None if it never answered."""
+    compared: Optional[PeerWord] = None
+    """What the peer said of its comparisons in its last answer; None if it said nothing."""
+
+
+def heads_digest(heads: Iterable[Head]) -> bytes:
+    """Returns a digest of 16 bytes that is the same for the same heads in any order."""
+    return hashlib.blake2b(codec.pack(sorted(heads)), digest_size=ID_BYTES, person=b"nsync heads").digest()
 
 
 def refusal_lines(refusals: Sequence[Refusal], sender: str) -> tuple[str, ...]:

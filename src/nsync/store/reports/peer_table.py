@@ -12,7 +12,7 @@ from typing import Optional
 
 from sqlalchemy import Connection, Engine, delete, insert, select, update
 
-from nsync.core.log.heads import Head, PeerRecord
+from nsync.core.log.heads import Head, PeerRecord, PeerWord
 from nsync.core.namespace import codec
 from nsync.store import schema
 from nsync.store.sql.transactions import writing
@@ -51,14 +51,15 @@ class PeerTable:
 def load(connection: Connection) -> list[PeerRecord]:
     """Returns the stored records, ordered by name."""
     query = select(*(_PEER[field] for field in PeerRecord._fields)).order_by(_PEER.name)
-    return [PeerRecord(*row)._replace(heads=_heads(row.heads)) for row in connection.execute(query)]
+    rows = connection.execute(query)
+    return [PeerRecord(*row)._replace(heads=_heads(row.heads), compared=_word(row.compared)) for row in rows]
 
 
 def save(connection: Connection, records: Iterable[PeerRecord]) -> None:
     """Replaces all stored records by these. What an operator asked for is kept."""
     asked = {row.name: row.reset_ms for row in connection.execute(select(_PEER.name, _PEER.reset_ms))}
     connection.execute(delete(schema.peer))
-    rows = [{**record._asdict(), "heads": _packed(record), "reset_ms": asked.get(record.name)} for record in records]
+    rows = [{**_row(record), "reset_ms": asked.get(record.name)} for record in records]
     if rows:
         connection.execute(insert(schema.peer), rows)
 
@@ -83,8 +84,16 @@ def done(connection: Connection, names: Collection[str]) -> None:
     connection.execute(update(schema.peer).where(_PEER.name.in_(names)).values(reset_ms=None))
 
 
-def _packed(record: PeerRecord) -> Optional[bytes]:
-    return codec.pack(tuple(tuple(head) for head in record.heads)) if record.heads is not None else None
+def _row(record: PeerRecord) -> dict[str, object]:
+    return {**record._asdict(), "heads": _packed(record.heads), "compared": _packed(record.compared)}
+
+
+def _packed(value: Optional[tuple[object, ...]]) -> Optional[bytes]:
+    return None if value is None else codec.pack(value)
+
+
+def _word(raw: Optional[bytes]) -> Optional[PeerWord]:
+    return None if raw is None else PeerWord(*codec.load(raw))
 
 
 def _heads(raw: object) -> Optional[tuple[Head, ...]]:

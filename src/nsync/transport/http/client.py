@@ -24,6 +24,7 @@ from typing import Callable, Optional, TypeVar, Union
 
 import aiohttp
 
+from nsync import __version__
 from nsync.core.charter.charter import Charter, Instance
 from nsync.core.log.heads import Head, Receipt
 from nsync.errors import ConfigError, NotAuthorised, NsyncError, ProtocolError, TransportError
@@ -31,7 +32,7 @@ from nsync.transport.clocks import monotonic_ms, wall_ms
 from nsync.transport.http.tls import client_context, why_not_called
 from nsync.transport.peer_state import CLOCK_HEADER, Meter
 from nsync.transport.ports import OnBatch
-from nsync.transport.protocol import messages
+from nsync.transport.protocol import headers, messages
 from nsync.transport.protocol.author_numbers import Roster
 from nsync.transport.protocol.request_signature import NONCE_BYTES, Signer, authorization
 from nsync.transport.protocol.sync_plan import Have
@@ -72,6 +73,7 @@ def open_session(source_address: Optional[str] = None) -> aiohttp.ClientSession:
             keepalive_timeout=KEEPALIVE_S,
             local_addr=None if source_address is None else (source_address, 0),
         ),
+        headers={headers.VERSION_HEADER: __version__},
         cookie_jar=aiohttp.DummyCookieJar(),
         auto_decompress=False,
         trust_env=False,
@@ -156,9 +158,13 @@ class PeerClient:
         """Compares the heads here, which have `digest`, with the peer's. Unless they are the same,
         returns the peer's heads, or the changes since they had the digest `since`."""
         hello = messages.encode_hello(digest, self._roster.digest, since)
-        return await self._ask(
-            "hello", hello, messages.HEADS_BYTES_MAX, partial(messages.decode_hello_reply, roster=self._roster)
-        )
+        async with self._post("hello", hello, REQUEST_S_MAX) as response:
+            answer = await _read(response, messages.HEADS_BYTES_MAX)
+            reply = await offload(len(answer), partial(messages.decode_hello_reply, answer, self._roster))
+        # Only now: the error page of a web proxy has no headers either, and is no answer of 0.2.0.
+        self._meter.version = headers.decode_version(response.headers.get(headers.VERSION_HEADER, ""))
+        self._meter.compared = headers.decode_word(response.headers.get(headers.COMPARED_HEADER, ""))
+        return reply
 
     async def exchange_documents(self, digests: Collection[bytes], texts: Sequence[str]) -> messages.Documents:
         """Sends the digests of all documents that are known here and the texts of some that the

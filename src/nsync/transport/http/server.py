@@ -23,12 +23,13 @@ from aiohttp import web
 
 from nsync import __version__
 from nsync.core.charter.charter import Charter, Instance
+from nsync.core.log.heads import PeerWord
 from nsync.errors import ConfigError
 from nsync.transport.clocks import wall_ms
 from nsync.transport.http.request_checks import RequestChecks
 from nsync.transport.peer_state import CLOCK_HEADER, Meter
 from nsync.transport.ports import AsyncLog
-from nsync.transport.protocol import messages, sync_plan
+from nsync.transport.protocol import headers, messages, sync_plan
 from nsync.transport.protocol.author_numbers import Roster
 from nsync.transport.threads import OFFLOAD_BYTES_MIN, offload
 
@@ -61,10 +62,12 @@ class Server:
         meters: Optional[Mapping[str, Meter]] = None,
         on_called: Callable[[str], None] = lambda name: None,
         why_unreached: Callable[[str], str] = lambda name: "",
+        word: Callable[[], Optional[PeerWord]] = lambda: None,
     ) -> None:
         """Prepares the server. `verbs` are more kinds of requests than hello, pull and push.
         `meters` count the bytes of each peer. `on_called` gets the name of each member that makes a
-        request. `why_unreached` says why a member does not answer this instance, if so."""
+        request. `why_unreached` says why a member does not answer this instance, if so. `word`
+        gives what this instance says of its comparisons."""
         self._log = log
         self._roster = Roster(charter)
         self._hellos = sync_plan.HelloResponder()
@@ -73,6 +76,7 @@ class Server:
         self._meters = meters or {}
         self._on_called = on_called
         self._why_unreached = why_unreached
+        self._word = word
         self._verbs = (
             Verb("hello", messages.HELLO_BYTES_MAX, self._hello),
             Verb("pull", messages.HAVE_BYTES_MAX, self._pull, streams=True),
@@ -83,7 +87,7 @@ class Server:
     def app(self) -> web.Application:
         """Returns a new application, to be served by `Listener`. Other routes may be added."""
         app = web.Application()
-        app.on_response_prepare.append(self._add_clock_header)
+        app.on_response_prepare.append(self._add_headers)
         app.router.add_get("/ping", self._ping, allow_head=False)
         for verb in self._verbs:
             app.router.add_post(messages.PATH + verb.name, partial(self._serve, verb))
@@ -91,8 +95,9 @@ class Server:
         app.router.add_post(messages.PATH + "join", self._join)
         return app
 
-    async def _add_clock_header(self, _: web.Request, response: web.StreamResponse) -> None:
+    async def _add_headers(self, _: web.Request, response: web.StreamResponse) -> None:
         response.headers[CLOCK_HEADER] = str(self._now_ms())
+        response.headers[headers.VERSION_HEADER] = __version__
 
     async def _ping(self, _: web.Request) -> web.StreamResponse:
         return web.json_response({"version": __version__})
@@ -115,11 +120,13 @@ class Server:
         hello = messages.decode_hello(body)
         reply = self._hellos.answer(caller.name, hello, await self._log.heads())
         unreached = messages.printable(self._why_unreached(caller.name))
+        word = self._word()
         return web.Response(
             body=messages.encode_hello_reply(reply, self._roster if hello.roster == self._roster.digest else None),
             headers={
                 messages.DOCUMENTS_HEADER: (await self._log.documents_digest()).hex(),
                 **({messages.UNREACHED_HEADER: unreached} if unreached else {}),
+                **({headers.COMPARED_HEADER: headers.encode_word(word)} if word is not None else {}),
             },
         )
 

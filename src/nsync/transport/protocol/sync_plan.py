@@ -15,14 +15,11 @@ verified by the log.
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Optional
 
-import msgpack
-
-from nsync.core.charter.charter import ID_BYTES, Place
-from nsync.core.log.heads import Head, StoredSegment
+from nsync.core.charter.charter import Place
+from nsync.core.log.heads import Head, StoredSegment, heads_digest
 from nsync.transport.protocol import messages
 
 Have = Mapping[bytes, Sequence[Place]]
@@ -30,9 +27,8 @@ Have = Mapping[bytes, Sequence[Place]]
 newest first. No places mean that it has nothing of the log."""
 
 
-def digest(heads: Iterable[Head]) -> bytes:
-    """Returns a digest of 16 bytes that is the same for the same heads in any order."""
-    return hashlib.blake2b(msgpack.packb(sorted(heads)), digest_size=ID_BYTES, person=b"nsync heads").digest()
+digest = heads_digest
+"""Returns the digest of heads that a hello holds."""
 
 
 def changed_heads(before: Iterable[Head], now: Iterable[Head]) -> Optional[list[Head]]:

@@ -1,0 +1,89 @@
+"""Writes and reads the HTTP headers in which a node speaks of itself.
+
+    Nsync-Version: 0.3.0
+    Nsync-Compared: {"applied":"…","pending":0,"uncompared":0,"incomplete":1,"examples":[["…","…"]]}
+
+They are no part of a message, so a node that does not know them ignores them. A header that cannot
+be read counts as absent: it never fails an exchange. What is read is safe to print.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import Any, Optional
+
+from nsync.core.log.heads import EXAMPLES_MAX, PeerWord
+
+VERSION_HEADER = "Nsync-Version"
+"""The header of every answer and request that tells the release of nsync. 0.2.0 sends none."""
+COMPARED_HEADER = "Nsync-Compared"
+"""The header of an answer to hello that tells what the peer has applied and compared."""
+
+WORD_BYTES_MAX = 2048
+"""The size of the value of COMPARED_HEADER. Web proxies often allow 4 KiB for all headers."""
+COUNT_MAX = (1 << 63) - 1
+"""The greatest number of collections that a peer may report."""
+
+_VERSION = re.compile(r"[0-9][0-9A-Za-z.+!_-]{0,63}")
+_DIGEST = re.compile(r"[0-9a-f]{32}")
+_CAUSE = re.compile(r"[0-9A-Za-z._-]{1,64}")
+_COUNTS = ("pending", "uncompared", "incomplete")
+
+
+def decode_version(text: str) -> str:
+    """Returns the release in a header; empty if it names none."""
+    return text if _VERSION.fullmatch(text) else ""
+
+
+def encode_word(word: PeerWord) -> str:
+    """Returns the header for `word`, in printable ASCII. An example that does not fit is left out;
+    the numbers still count it."""
+    examples: list[tuple[str, str]] = []
+    for example in word.examples[:EXAMPLES_MAX]:
+        if _is_example(list(example)) and len(_json(word, [*examples, example])) <= WORD_BYTES_MAX:
+            examples.append(example)
+    return _json(word, examples)
+
+
+def decode_word(text: str) -> Optional[PeerWord]:
+    """Returns the word in a header; None if it is malformed. The keys of a newer peer are
+    ignored."""
+    if len(text) > WORD_BYTES_MAX or not text.isascii():
+        return None
+    try:
+        found = json.loads(text)
+    except (ValueError, RecursionError):
+        return None
+    if not _is_word(found):
+        return None
+    examples = tuple((_printable(did), cause) for did, cause in found["examples"])
+    pending, uncompared, incomplete = (found[name] for name in _COUNTS)
+    return PeerWord(bytes.fromhex(found["applied"]), pending, uncompared, incomplete, examples)
+
+
+def _json(word: PeerWord, examples: list[tuple[str, str]]) -> str:
+    return json.dumps({**word._asdict(), "applied": word.applied.hex(), "examples": examples}, separators=(",", ":"))
+
+
+def _is_word(found: Any) -> bool:
+    return (
+        isinstance(found, dict)
+        and _matches(_DIGEST, found.get("applied"))
+        and all(type(found.get(name)) is int and 0 <= found[name] <= COUNT_MAX for name in _COUNTS)
+        and isinstance(found.get("examples"), list)
+        and len(found["examples"]) <= EXAMPLES_MAX
+        and all(map(_is_example, found["examples"]))
+    )
+
+
+def _is_example(found: Any) -> bool:
+    return isinstance(found, list) and len(found) == 2 and isinstance(found[0], str) and _matches(_CAUSE, found[1])
+
+
+def _matches(pattern: re.Pattern[str], found: Any) -> bool:
+    return isinstance(found, str) and pattern.fullmatch(found) is not None
+
+
+def _printable(did: str) -> str:
+    return "".join(c if c.isprintable() else "?" for c in did)
