@@ -97,7 +97,8 @@ class Server:
 
     async def _add_headers(self, _: web.Request, response: web.StreamResponse) -> None:
         response.headers[CLOCK_HEADER] = str(self._now_ms())
-        response.headers[headers.VERSION_HEADER] = __version__
+        if response.status != 401:  # a refusal tells a stranger nothing
+            response.headers[headers.VERSION_HEADER] = __version__
 
     async def _ping(self, _: web.Request) -> web.StreamResponse:
         return web.json_response({"version": __version__})
