@@ -43,7 +43,7 @@ from nsync.store import schema
 from nsync.store.catalogue.changes import Changes, SheetFiles
 from nsync.store.catalogue.did_names import DidNames
 from nsync.store.catalogue.entries import CatalogueTables, ChangedFact
-from nsync.store.catalogue.index import INDEX_COLUMNS, IndexRows, name_hashes
+from nsync.store.catalogue.index import INDEX_COLUMNS, NO_HASHES, IndexRows, create_name_hashes, name_hashes
 from nsync.store.catalogue.packed_files import PackedFiles
 from nsync.store.catalogue.statements import DecodedOp, Statements, StoredSheet, read_op
 from nsync.store.logs.branches import Branches, BranchRow
@@ -187,6 +187,8 @@ class Catalogue:
     def index_segment(self, branch: BranchRow, header: Header, ops: Sequence[bytes], catalogue: bool) -> None:
         """Indexes the ops of a segment. With `catalogue`, also adds the keys whose entries may
         change."""
+        if self.statements.hashes is NO_HASHES:
+            self.statements.hashes = create_name_hashes(self.connection)
         index_rows = IndexRows(self.statements.hashes, branch.id)
         decided: list[tuple[str, int, int]] = []
         grants, revocations = [], []

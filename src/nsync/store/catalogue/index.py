@@ -147,14 +147,22 @@ def name_node(name: UniqueName) -> bytes:
     return f"{name[0]}:{name[1]}".encode()
 
 
+NO_HASHES = NameHashes(bytes(16))
+"""Stands for the hashes of a database whose index is empty. Any secret finds nothing there."""
+
+
 def name_hashes(connection: Connection) -> NameHashes:
-    """Returns the hashes of this database. The first call creates the secret, and needs a
-    transaction that may write."""
+    """Returns the hashes of this database, or NO_HASHES. Writes nothing."""
     secret = named_values.read(connection, "index")
-    if secret is None:
-        secret = secrets.token_bytes(16)
-        named_values.write(connection, "index", secret)
-    return _cached_hashes(secret)
+    return NO_HASHES if secret is None else _cached_hashes(secret)
+
+
+def create_name_hashes(connection: Connection) -> NameHashes:
+    """Creates the secret of the hashes, unless there is one. Call it before the first row of the
+    index is written."""
+    if name_hashes(connection) is NO_HASHES:
+        named_values.write(connection, "index", secrets.token_bytes(16))
+    return name_hashes(connection)
 
 
 @lru_cache(maxsize=DATABASES_KEPT)
