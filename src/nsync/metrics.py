@@ -6,7 +6,11 @@ metrics, which are served at the same address (rucio_bridge.host.database_metric
 
 from __future__ import annotations
 
-from prometheus_client import Counter, Gauge, start_http_server
+from collections.abc import Iterator, Mapping
+
+from prometheus_client import REGISTRY, Counter, Gauge, start_http_server
+from prometheus_client.core import GaugeMetricFamily
+from prometheus_client.registry import Collector
 
 from nsync.errors import ConfigError
 
@@ -39,6 +43,33 @@ for _limit in LIMITS:
 PEER_FAILURES = Gauge(
     "nsync_peer_failures", "Exchanges with a peer that failed in a row; 0 if the last one worked", ["peer"]
 )
+
+
+class FoundByChecks(Collector):
+    """Serves how many things each check has found, by its code. All values are replaced at once, so
+    no request sees a part of them."""
+
+    def __init__(self) -> None:
+        self.problems: Mapping[str, int] = {}
+        self.notes: Mapping[str, int] = {}
+
+    def clear(self) -> None:
+        """Forgets all values. An old 0 would say that all is well."""
+        self.problems = self.notes = {}
+
+    def collect(self) -> Iterator[GaugeMetricFamily]:
+        for name, what, counts in (
+            ("nsync_problems", "Things that need attention, as in 'nsync status'", self.problems),
+            ("nsync_notes", "Things that 'nsync status' notes, and that need no attention", self.notes),
+        ):
+            family = GaugeMetricFamily(name, what, labels=["code"])
+            for code, count in counts.items():
+                family.add_metric([code], count)
+            yield family
+
+
+FOUND = FoundByChecks()
+REGISTRY.register(FOUND)
 
 _SERVED: set[tuple[str, int]] = set()
 

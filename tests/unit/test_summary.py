@@ -7,7 +7,10 @@ import itertools
 
 import pytest
 
-from nsync.store.reports.summary import PROBLEMS, InstanceSummary, PeerSummary, Problem, age, sentence
+from nsync.node.checks.sentence import sentence
+from nsync.node.checks.subject import Subject
+from nsync.node.checks.table import CHECKS, Cost
+from nsync.node.summary import InstanceSummary, PeerSummary, Problem, age
 
 ATLAS, CMS = PeerSummary("atlas"), PeerSummary("cms")
 SILENT = PeerSummary("cms", answers=False, failing_s=39, reason="cms is down")
@@ -16,6 +19,16 @@ NEVER_ASKED = PeerSummary("cms", answers=False, has_all=False)
 FETCHES = PeerSummary("cms", has_all=False)
 CANNOT_CALL = PeerSummary("cms", unreached="atlas (https://atlas) could not be reached")
 TWO = (ATLAS, CMS)
+OF_THE_EXCHANGE = ("node-down", "peer-silent", "peer-fails", "unreached")
+"""The checks that look only at the node and its peers."""
+
+
+def checked(here: InstanceSummary) -> InstanceSummary:
+    """Adds the problems that follow from the node and the peers."""
+    subject = Subject(None, 0)  # type: ignore[arg-type]
+    subject.summary = here
+    found = [*here.problems, *(one for code in OF_THE_EXCHANGE for one in CHECKS[code].run(subject))]
+    return here._replace(problems=tuple(sorted(found, key=lambda one: list(CHECKS).index(one.code))))
 
 
 def problem(code: str, count: int = 1) -> Problem:
@@ -112,15 +125,16 @@ def running(
     ],
 )
 def test_the_sentence_and_the_exit_code(here: InstanceSummary, code: int, text: str) -> None:
-    assert (sentence(here), here.exit_code) == (text, code)
+    assert (sentence(checked(here)), checked(here).exit_code) == (text, code)
 
 
 def test_each_problem_is_in_the_sentence_the_list_and_the_exit_code() -> None:
-    for code, runs, peers in itertools.product(PROBLEMS, (True, False), (TWO, (SILENT,))):
-        if code in ("node-down", "peer-silent", "peer-fails", "unreached"):
-            continue  # these follow from the node and the peers
-        here = InstanceSummary(runs, 1, peers, 3, 0, (problem(code),))
-        assert PROBLEMS[code][0] in sentence(here) and "nothing to do" not in sentence(here)
+    codes = [code for code, check in CHECKS.items() if check.cost <= Cost.QUICK and not check.is_note]
+    for code, runs, peers in itertools.product(codes, (True, False), (TWO, (SILENT,))):
+        if code in (*OF_THE_EXCHANGE, "outdated-tables"):  # without tables there is no sentence
+            continue
+        here = checked(InstanceSummary(runs, 1, peers, 3, 0, (problem(code),)))
+        assert CHECKS[code].one in sentence(here) and "nothing to do" not in sentence(here)
         assert here.exit_code == 4 and code in [one.code for one in here.problems]
 
 

@@ -243,7 +243,7 @@ def _with_rows(session: Session, facts: Iterator[ParkedFact]) -> Iterator[dict[s
     from nsync.node import config
     from nsync.rucio_bridge.tables.rows import Rows
 
-    settings = config.read()
+    settings = config.read_public()
     rows, catalogue = Rows(session, settings.me.name), Transaction(session.connection(), settings.charter).catalogue
     while part := list(islice(facts, PART_FACTS)):
         wanted = [one.fact for one in part]

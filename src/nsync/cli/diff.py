@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Optional
 
 import click
 
-from nsync.cli.output import as_json, fail, settings_in_force
+from nsync.cli.output import as_json, fail, public_settings, settings_in_force
 from nsync.core.catalogue.readings import shown
 from nsync.transport.clocks import wall_ms
 
 if TYPE_CHECKING:
-    from nsync.node.config import Settings
+    from nsync.node.config import PublicSettings
     from nsync.rucio_bridge.drift.compare import Difference
     from nsync.rucio_bridge.drift.repair import RepairResult
 
@@ -61,7 +61,7 @@ def diff(scope: Optional[str], repair: bool, yes: bool, all_: bool, json_: bool)
     """
     if (yes and not repair) or (json_ and repair and not yes):
         raise click.UsageError("--yes needs --repair, and --repair --json needs --yes")
-    settings = settings_in_force()
+    settings = public_settings()
     findings = _compare(settings, scope, None if all_ else LISTED_MAX)
     repaired: Optional[RepairResult] = None
     if repair and findings.counts["drift"]:
@@ -71,7 +71,7 @@ def diff(scope: Optional[str], repair: bool, yes: bool, all_: bool, json_: bool)
                 f"Write the catalogue's entries back where {findings.counts['drift']} fields or rows differ?",
                 abort=True,
             )
-        repaired = _repair(settings, scope)
+        repaired = _repair(scope)
         findings = _compare(settings, scope, None if all_ else LISTED_MAX)
     if json_:
         as_json(_json(findings, repaired))
@@ -81,7 +81,7 @@ def diff(scope: Optional[str], repair: bool, yes: bool, all_: bool, json_: bool)
         raise SystemExit(EXIT_ATTENTION)
 
 
-def _compare(settings: Settings, scope: Optional[str], listed_max: Optional[int]) -> _Findings:
+def _compare(settings: PublicSettings, scope: Optional[str], listed_max: Optional[int]) -> _Findings:
     from nsync.rucio_bridge.database import RucioDatabase
     from nsync.rucio_bridge.drift.compare import STANDINGS, Comparison
     from nsync.rucio_bridge.host.engine import get_engine
@@ -105,7 +105,8 @@ def _compare(settings: Settings, scope: Optional[str], listed_max: Optional[int]
         return _Findings(finder.compared, {standing: finder.counts[standing] for standing in STANDINGS}, listed)
 
 
-def _repair(settings: Settings, scope: Optional[str]) -> RepairResult:
+def _repair(scope: Optional[str]) -> RepairResult:
+    settings = settings_in_force()
     from nsync.node.node import bridge_of
 
     return bridge_of(settings).repair_drift(scope, wall_ms())

@@ -13,16 +13,16 @@ import click
 from rich.console import Console
 from rich.table import Table
 
-from nsync.cli.output import add_row, as_json, fail, settings_in_force
+from nsync.cli.output import add_row, as_json, fail, public_settings, settings_in_force
 from nsync.core.charter.permissions import RecordedGrant
 from nsync.core.charter.verbs import VERB_SETS
 from nsync.core.namespace.ops import VERBS, Grant, encode_grant, encode_revoke
 from nsync.transport.clocks import wall_ms
-from nsync.transport.peer_state import clock_problem_from
 
 if TYPE_CHECKING:
     from nsync.node.config import Settings
     from nsync.rucio_bridge.bridge import Bridge
+    from nsync.rucio_bridge.database import RucioDatabase
 
 EXIT_NO = 4
 JSON = click.option("--json", "json_", is_flag=True, help="Print JSON.")
@@ -40,12 +40,16 @@ def grant() -> None:
 def _open_bridge() -> tuple[Settings, Bridge]:
     settings = settings_in_force()
     from nsync.node.node import bridge_of
-    from nsync.store.reports import peer_table
 
-    bridge = bridge_of(settings)
-    with bridge.engine.connect() as connection:
-        bridge.publisher.held_back = clock_problem_from(peer_table.load(connection), wall_ms())
-    return settings, bridge
+    return settings, bridge_of(settings)
+
+
+def _open_to_read() -> RucioDatabase:
+    settings = public_settings()
+    from nsync.rucio_bridge.database import RucioDatabase
+    from nsync.rucio_bridge.host.engine import get_engine
+
+    return RucioDatabase(get_engine(), settings.charter, settings.me)
 
 
 @grant.command()
@@ -76,7 +80,7 @@ def add(instance: str, scope: str, what: tuple[str, ...], prefix: str, until: Op
     (changeset,) = bridge.publish_ops([encode_grant(Grant(instance, scope, prefix, verbs, end_ms))], wall_ms()).applied
     (recorded,) = [
         one
-        for one in _recorded_grants(bridge, me.organisation)
+        for one in _recorded_grants(bridge.database, me.organisation)
         if (one.dot.author, one.dot.seq) == (changeset.author, changeset.first)
     ]
     if json_:
@@ -86,11 +90,11 @@ def add(instance: str, scope: str, what: tuple[str, ...], prefix: str, until: Op
         click.echo(f"grant {recorded.name}: {instance} may {', '.join(verbs)} in {where}")
 
 
-def _recorded_grants(bridge: Bridge, organisation: str) -> list[RecordedGrant]:
+def _recorded_grants(database: RucioDatabase, organisation: str) -> list[RecordedGrant]:
     """Returns all grants of an organisation."""
     from nsync.rucio_bridge.capture import granted_scopes
 
-    with bridge.database.quick_read() as tx:
+    with database.quick_read() as tx:
         return list(granted_scopes.grants_of(tx, organisation))
 
 
@@ -98,8 +102,8 @@ def _recorded_grants(bridge: Bridge, organisation: str) -> list[RecordedGrant]:
 @JSON
 def list_(json_: bool) -> None:
     """List the grants of all organisations. Exit codes: 0 done, 1 failed."""
-    settings, bridge = _open_bridge()
-    found = {one.name: _recorded_grants(bridge, one.name) for one in settings.charter.organisations}
+    database = _open_to_read()
+    found = {one.name: _recorded_grants(database, one.name) for one in database.charter.organisations}
     if json_:
         as_json([_grant_json(home, one) for home, its in found.items() for one in its])
         return
@@ -129,7 +133,7 @@ def revoke(grant: str, json_: bool) -> None:
     given = next(
         (
             one
-            for one in _recorded_grants(bridge, settings.me.organisation)
+            for one in _recorded_grants(bridge.database, settings.me.organisation)
             if one.name == grant and not one.revocations
         ),
         None,
@@ -159,17 +163,15 @@ def test(instance: str, did: str, verb: str, json_: bool) -> None:
 
     DID is SCOPE:NAME, or SCOPE. Exit codes: 0 yes, 1 failed, 4 no.
     """
-    settings, bridge = _open_bridge()
-    from nsync.store.transaction import Transaction
-
-    who, (scope, _, name) = settings.charter.by_name(instance), did.partition(":")
+    database = _open_to_read()
+    who, (scope, _, name) = database.charter.by_name(instance), did.partition(":")
     if who is None:
         fail(
             f"no manifest lists an instance {instance!r}; they list"
-            f" {', '.join(one.name for one in settings.charter.instances)}"
+            f" {', '.join(one.name for one in database.charter.instances)}"
         )
-    with bridge.engine.connect() as connection:
-        ruling = Transaction(connection, bridge.charter).catalogue.rulings.may(who, scope, name or None, verb)
+    with database.quick_read() as tx:
+        ruling = tx.catalogue.rulings.may(who, scope, name or None, verb)
     if json_:
         as_json({"allowed": ruling.effective, "reason": ruling.reason})
     else:

@@ -47,7 +47,7 @@ COMMANDS = {
     "key": LazyCommand("nsync.cli.federation.keys:key", "Give this instance another key.", "rucio"),
     "leave": LazyCommand("nsync.cli.federation.leave:leave", "Leave the federation.", "rucio"),
     "charter": LazyCommand("nsync.cli.federation.charter:charter", "Show the members, instances and keys.", "rucio"),
-    "doctor": LazyCommand("nsync.cli.federation.doctor:doctor", "Look for problems, and say what mends them.", "rucio"),
+    "doctor": LazyCommand("nsync.cli.doctor:doctor", "Look for problems, and say what mends them.", "rucio"),
     "serve": LazyCommand("nsync.cli.serve:serve", "Run the node of one Rucio instance.", "rucio"),
     "bridge": LazyCommand("nsync.cli.bridge:bridge", "Install the nsync tables and triggers.", "rucio"),
     "status": LazyCommand(

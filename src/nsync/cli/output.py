@@ -19,7 +19,7 @@ from rich.text import Text
 from nsync.errors import ConfigError
 
 if TYPE_CHECKING:
-    from nsync.node.config import Settings
+    from nsync.node.config import PublicSettings, Settings
 
 FILE = click.Path(dir_okay=False, path_type=Path)
 
@@ -97,12 +97,20 @@ def serve_no_metrics() -> None:
 
 
 def settings_in_force() -> Settings:
-    """Reads rucio.cfg, and the charter that is in force in the database, for a command that ends.
-    Raises ConfigError."""
+    """Reads rucio.cfg, the private keys, and the charter that is in force in the database, for a
+    command that signs or writes. Raises ConfigError."""
     from nsync.node import config
 
     serve_no_metrics()
     return config.read()
+
+
+def public_settings() -> PublicSettings:
+    """Reads the same without the keys, for a command that only reads. Raises ConfigError."""
+    from nsync.node import config
+
+    serve_no_metrics()
+    return config.read_public()
 
 
 def read_text(path: Path) -> str:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, NamedTuple, Optional
 
 import click
 
-from nsync.cli.output import TextTable, as_json, fail, settings_in_force, stream_json
+from nsync.cli.output import TextTable, as_json, fail, public_settings, settings_in_force, stream_json
 from nsync.core.catalogue.readings import shown
 from nsync.core.log.heads import Head
 from nsync.core.namespace.keys import PUBLIC, SUSPENDED, Did, fact_of, key_bytes
@@ -57,7 +57,7 @@ _as_json = click.option("--json", "json_", is_flag=True, help="Print JSON.")
 def _open_did(name: str) -> Iterator[_DidReader]:
     """Opens the DID `name`, written SCOPE:NAME. Otherwise ends the command."""
     wanted = _named(name)
-    settings = settings_in_force()
+    settings = public_settings()
     from nsync.rucio_bridge.database import RucioDatabase
     from nsync.rucio_bridge.host.engine import get_engine
 
@@ -200,7 +200,7 @@ def list_(
     took them out of this Rucio. Data that have not arrived yet are not listed. Exit codes: 0 done,
     1 failed.
     """
-    settings = settings_in_force()
+    settings = public_settings()
     from nsync.rucio_bridge.host.engine import get_engine
 
     wanted = did_list.DidFilter(home, scope, STATES.get(state or ""), here, all_)

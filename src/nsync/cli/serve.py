@@ -84,7 +84,10 @@ def _print_dry_run(settings: Settings, json_: bool) -> None:
     from nsync.transport.clocks import wall_ms
 
     logging.getLogger("nsync").setLevel(logging.ERROR)  # the result is printed below
-    found = dry_run(bridge_of(settings), settings.shared_scopes, settings.scope_map, wall_ms())
+    bridge = bridge_of(settings)
+    if bridge.publisher.held_back is not None:
+        click.echo(f"nothing would be published: {bridge.publisher.held_back}", err=True)
+    found = dry_run(bridge, settings.shared_scopes, settings.scope_map, wall_ms())
     if json_:
         as_json(found._asdict())
         return

@@ -13,14 +13,13 @@ import click
 from rich.console import Console
 from rich.table import Table
 
-from nsync.cli.output import TextTable, add_row, as_json, settings_in_force
+from nsync.cli.output import TextTable, add_row, as_json, public_settings
 from nsync.store.reports.peer_progress import PeerProgress
 from nsync.store.reports.status import LogStatus
-from nsync.store.reports.summary import sentence
 from nsync.transport.clocks import wall_ms
 
 if TYPE_CHECKING:
-    from nsync.node.config import Settings
+    from nsync.node.config import PublicSettings
     from nsync.node.status_report import HomeStatus, StatusReport
 
 SCOPES_SHOWN = 3
@@ -33,17 +32,18 @@ def status(json_: bool) -> None:
     """Say whether the node runs, whether the peers answer, whether the data are complete, and what
     is to be done.
 
-    The sentence is followed by each problem, with the command that mends it, and by the logs that
-    are not complete here or at a peer. The state of the peers is what they last reported to the
-    node. Exit codes: 0 all in order, 1 failed, 3 something must still be fetched, applied or
-    published, 4 something needs attention.
+    The sentence is followed by each problem, with the command that mends it, by notes that need no
+    attention, and by the logs that are not complete here or at a peer. The state of the peers is
+    what they last reported to the node. Exit codes: 0 all in order, 1 failed, 3 something must
+    still be fetched, applied or published, 4 something needs attention.
     """
-    settings = settings_in_force()
-    from nsync.node.status_report import read_report
+    settings = public_settings()
+    from nsync.node.checks.outputs import checked_report
+    from nsync.node.checks.subject import Subject
     from nsync.rucio_bridge.host.engine import get_engine
 
     with get_engine().connect() as connection:
-        report = read_report(connection, settings, wall_ms())
+        report = checked_report(Subject(connection, wall_ms(), settings))
     if json_:
         as_json(status_json(settings, report))
     else:
@@ -51,11 +51,14 @@ def status(json_: bool) -> None:
     raise SystemExit(report.summary.exit_code)
 
 
-def status_json(settings: Settings, report: StatusReport) -> dict[str, object]:
+def status_json(settings: PublicSettings, report: StatusReport) -> dict[str, object]:
     """Returns what `nsync status --json` prints."""
+    from nsync.node.checks.sentence import sentence
+
     return {
         "summary": sentence(report.summary),
         "problems": [problem._asdict() for problem in report.summary.problems],
+        "notes": [note._asdict() for note in report.summary.notes],
         "instance": settings.me.name,
         "charter": settings.charter.version,
         **report.found._asdict(),
@@ -80,14 +83,16 @@ def status_json(settings: Settings, report: StatusReport) -> dict[str, object]:
 
 
 def _print(report: StatusReport) -> None:
+    from nsync.node.checks.sentence import sentence
+
     click.echo(sentence(report.summary))
     for problem in report.summary.problems:
         if problem.code != "node-down":  # the sentence says all of it
             click.echo(f"\n{problem.code}: {problem.text}\n  {problem.command}")
     if report.progress.behind:
         click.echo(f"\ncatching up: {report.progress}")
-    for text in report.unsigned:
-        click.echo(f"\n{text}")
+    for note in report.summary.notes:
+        click.echo(f"\nnote, {note.code}: {note.text}\n  {note.command}".rstrip())
     for audit in report.audits:
         click.echo(f"\nwaiting audit: {audit}")
     _print_logs(report)

@@ -9,12 +9,14 @@ from __future__ import annotations
 import logging
 import ssl
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from ipaddress import ip_address
 from pathlib import Path
-from typing import Optional
+from typing import Any, NamedTuple, Optional
 
 from rucio.common.config import config_get, config_get_list, get_config
+from sqlalchemy import Connection
 
 from nsync.core.charter.charter import Charter, Instance
 from nsync.core.charter.known_documents import KnownDocuments
@@ -74,7 +76,7 @@ class Settings:
     def documents_copy(self) -> Path:
         """Returns the copy of the federation's documents beside the key. It is used when a restored
         database is older than the key."""
-        return self.key_file.with_name(f"{self.key_file.name}.documents")
+        return _copy_beside(self.key_file)
 
     @property
     def root_key(self) -> Path:
@@ -82,47 +84,90 @@ class Settings:
         return self.key_file.with_name("root.key")
 
 
+class PublicSettings(NamedTuple):
+    """Holds the settings that a command needs to read the database. None of them is a secret. The
+    fields are those of `Settings`."""
+
+    me: Instance
+    charter: Charter
+    shared_scopes: tuple[str, ...]
+    scope_map: Mapping[str, str]
+    rse_expression: str
+    polling: Optional[PollingSettings]
+    gossip_interval_s: float
+
+    @classmethod
+    def of(cls, settings: Settings) -> PublicSettings:
+        """Returns the public part of a node's settings."""
+        return cls(*(getattr(settings, name) for name in cls._fields))
+
+
 def read(charter: Optional[Charter] = None) -> Settings:
-    """Reads the settings of this instance. `charter` is used in place of the one that is in force
-    in Rucio's database. Raises ConfigError."""
+    """Reads the settings with the private keys, for the node and for commands that sign. `charter`
+    is used in place of the one that is in force in Rucio's database. Raises ConfigError.
+
+    If a restored database does not know the key yet, the documents beside the key are added to it.
+    """
     name, key_path = _option("instance"), Path(_option("key"))
-    key, copy = SigningKey.load(key_path), key_path.with_name(f"{key_path.name}.documents")
-    charter, newest = (charter, charter) if charter is not None else _charters(name, key, copy)
-    me = _myself(charter, name, key.public) or _myself(newest, name, key.public)
-    if me is None:
-        listed = newest.by_name(name)
-        if listed is None:
-            names = ", ".join(i.name for i in newest.instances)
-            raise ConfigError(
-                f"[nsync] instance = {name}: no manifest lists such an instance; they list {names or 'none'}"
-            )
-        raise ConfigError(
-            f"[nsync] key: the key in {_option('key')} is {key.public.hex()[:12]}…, which no manifest names for {name};"
-            f" they name {', '.join(f'{one.key.hex()[:12]}…' for one in listed.keys)}"
-        )
+    key = SigningKey.load(key_path)
+    charter, newest = (charter, charter) if charter is not None else _charters(name, key, _copy_beside(key_path))
+    me = _myself(charter, name, key.public) or _signer(newest, name, key)
+    return Settings(me=me, charter=charter, key=key, key_file=key_path, **_options(charter, me), tls=tls_context(me))
+
+
+def read_public() -> PublicSettings:
+    """Reads the settings for a command that only reads. It needs no key file, and writes nothing.
+    Raises ConfigError.
+
+    Only the key file tells which of the instance's keys this host signs with. Without it, the
+    newest key stands for the instance.
+    """
+    name = _option("instance")
+    charter, newest = _stored_charters()
+    me = charter.by_name(name) or _listed(newest, name)
+    with suppress(ConfigError):
+        public = SigningKey.load(Path(_option("key"))).public
+        me = me.with_key(public) or _myself(newest, name, public) or me
+    found = {"me": me, "charter": charter, **_options(charter, me)}
+    return PublicSettings(*(found[name] for name in PublicSettings._fields))
+
+
+def require_key(connection: Connection) -> None:
+    """Raises ConfigError unless the node could start with its key file. Writes nothing."""
+    name, path = _option("instance"), Path(_option("key"))
+    key, newest = SigningKey.load(path), documents.newest(connection)
+    if _myself(newest, name, key.public) is None and _copy_beside(path).exists():
+        copied = KnownDocuments.read(_copy_beside(path).read_text(encoding="utf-8"), verify)
+        newest = documents.known(connection).with_documents(copied, verify)[0].charter()
+    _signer(newest, name, key)
+
+
+def tls_context(me: Instance) -> Optional[ssl.SSLContext]:
+    """Loads the TLS certificate of the node with its key; None if it has none. Raises
+    ConfigError."""
+    return tls.listener_context(me, _path("tls_cert"), _path("tls_key"))
+
+
+def _options(charter: Charter, me: Instance) -> dict[str, Any]:
+    """Returns the fields of `Settings` that need no file but rucio.cfg."""
     host, port = _address("listen", _option("listen"))
     polling = PollingSettings(_seconds("poll_interval", "10"), _seconds("poll_overlap", "120"))
     metrics = _option("metrics", "")
-    return Settings(
-        me=me,
-        charter=charter,
-        key=key,
-        key_file=key_path,
-        host=host,
-        port=port,
-        source_address=_source_address(_option("source_address", "")),
-        shared_scopes=_list("shared_scopes"),
-        scope_map=_scope_map(charter, me),
-        rse_expression=rse_expression(),
-        polling=polling if is_polled() else None,
-        audit_interval_s=_seconds("audit_interval", "3600" if is_polled() else "0", zero=True),
-        sleep_time_s=_seconds("sleep_time", "0.5"),
-        gossip_interval_s=_seconds("gossip_interval", "5.0"),
-        metrics=_address("metrics", metrics) if metrics else None,
-        tls=tls.listener_context(me, _path("tls_cert"), _path("tls_key")),
-        is_new=_flag("is_new"),
-        bulk=_rows("bulk", str(BULK)),
-    )
+    return {
+        "host": host,
+        "port": port,
+        "source_address": _source_address(_option("source_address", "")),
+        "shared_scopes": _list("shared_scopes"),
+        "scope_map": _scope_map(charter, me),
+        "rse_expression": rse_expression(),
+        "polling": polling if is_polled() else None,
+        "audit_interval_s": _seconds("audit_interval", "3600" if is_polled() else "0", zero=True),
+        "sleep_time_s": _seconds("sleep_time", "0.5"),
+        "gossip_interval_s": _seconds("gossip_interval", "5.0"),
+        "metrics": _address("metrics", metrics) if metrics else None,
+        "is_new": _flag("is_new"),
+        "bulk": _rows("bulk", str(BULK)),
+    }
 
 
 def _scope_map(charter: Charter, me: Instance) -> Mapping[str, str]:
@@ -187,13 +232,45 @@ def _myself(charter: Charter, name: str, key: bytes) -> Optional[Instance]:
     return None if listed is None else listed.with_key(key)
 
 
-def _charters(name: str, key: SigningKey, copy: Path) -> tuple[Charter, Charter]:
-    """Returns the charter that is in force in Rucio's database, and the one that all documents in
-    it make. The node changes to the second one as soon as it runs.
+def _listed(charter: Charter, name: str) -> Instance:
+    """Returns the instance `name`. Raises ConfigError if no manifest lists it."""
+    listed = charter.by_name(name)
+    if listed is None:
+        names = ", ".join(i.name for i in charter.instances)
+        raise ConfigError(f"[nsync] instance = {name}: no manifest lists such an instance; they list {names or 'none'}")
+    return listed
 
-    If a restored database does not know `key` yet, the documents in `copy` are added. Raises
-    ConfigError.
-    """
+
+def _signer(charter: Charter, name: str, key: SigningKey) -> Instance:
+    """Returns the instance `name` with `key` in use. Raises ConfigError if it has no such key."""
+    listed = _listed(charter, name)
+    me = listed.with_key(key.public)
+    if me is None:
+        raise ConfigError(
+            f"[nsync] key: the key in {_option('key')} is {key.public.hex()[:12]}…, which no manifest names for {name};"
+            f" they name {', '.join(f'{one.key.hex()[:12]}…' for one in listed.keys)}"
+        )
+    return me
+
+
+def _copy_beside(key_file: Path) -> Path:
+    return key_file.with_name(f"{key_file.name}.documents")
+
+
+def _stored_charters() -> tuple[Charter, Charter]:
+    """Returns the charter that is in force in Rucio's database, and the one that all documents in
+    it make. The node changes to the second one as soon as it runs. Raises ConfigError."""
+    from nsync.rucio_bridge.host.engine import get_engine
+
+    with get_engine().connect() as connection:
+        migrations.require_current(connection)
+        newest = documents.newest(connection)
+        return documents.in_force(connection) or newest, newest
+
+
+def _charters(name: str, key: SigningKey, copy: Path) -> tuple[Charter, Charter]:
+    """Returns the `_stored_charters`. If a restored database does not know `key` yet, the documents
+    in `copy` are added first. Raises ConfigError."""
     from nsync.rucio_bridge.host.engine import get_engine
 
     engine = get_engine()
@@ -206,9 +283,7 @@ def _charters(name: str, key: SigningKey, copy: Path) -> tuple[Charter, Charter]
         with writing(engine) as connection:
             documents.learn(connection, KnownDocuments.read(copy.read_text(encoding="utf-8"), verify))
         LOG.warning("the documents in %s were added to this database, which did not know the key beside them", copy)
-    with engine.connect() as connection:
-        newest = documents.newest(connection)
-        return documents.in_force(connection) or newest, newest
+    return _stored_charters()
 
 
 def _address(name: str, value: str) -> tuple[str, int]:
@@ -262,12 +337,12 @@ def _path(name: str) -> Optional[Path]:
     return Path(value) if value else None
 
 
-_ASKED: set[str] = set()
-"""The names of all options that `read` has looked for."""
+_ASKED = {"key", "tls_cert", "tls_key"}
+"""The names of the options for key files, and of all others that were looked for."""
 
 
 def unknown_options() -> list[str]:
-    """Returns the options in [nsync] that nothing reads. Call it after `read`."""
+    """Returns the options in [nsync] that nothing reads. Call it after `read_public`."""
     present = get_config().options(SECTION) if get_config().has_section(SECTION) else []
     return sorted(set(present) - set(get_config().defaults()) - _ASKED)
 

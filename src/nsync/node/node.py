@@ -16,7 +16,6 @@ from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from functools import partial
-from pathlib import Path
 from typing import Callable, Optional, TypeVar
 
 from sqlalchemy.exc import DBAPIError
@@ -24,27 +23,28 @@ from sqlalchemy.exc import DBAPIError
 from nsync import metrics
 from nsync.core.log.heads import Head
 from nsync.errors import CharterChanged, ConfigError
-from nsync.node.config import Settings
+from nsync.node.checks import outputs
+from nsync.node.checks.subject import LiveNode, Subject
+from nsync.node.config import PublicSettings, Settings
+from nsync.node.start import check_installed, copy_documents
 from nsync.rucio_bridge import left_uploads
 from nsync.rucio_bridge.applier import HOLD_MS_MAX
 from nsync.rucio_bridge.bridge import Bridge, WorkReport
-from nsync.rucio_bridge.capture import triggers
 from nsync.rucio_bridge.capture.outbox_watch import Watch
 from nsync.rucio_bridge.host import database_metrics
 from nsync.rucio_bridge.host.engine import get_engine
 from nsync.rucio_bridge.host.heartbeat import BEAT_S, Heartbeats
-from nsync.rucio_bridge.host.schema_version import unknown_schema
 from nsync.signing import verify
-from nsync.store import documents, migrations, token_key
-from nsync.store.reports import running_nodes, status
+from nsync.store import migrations, token_key
+from nsync.store.reports import peer_table, running_nodes, status
 from nsync.store.reports.peer_table import PeerTable
 from nsync.store.reports.running_nodes import NodeRecord, this_process
 from nsync.transport.clocks import wait_for_event, wall_ms
 from nsync.transport.gossip import Gossip, SyncReport
 from nsync.transport.http.client import over_http
-from nsync.transport.http.health import Health, Reasons
+from nsync.transport.http.health import NO_DATABASE, Health, Reasons
 from nsync.transport.http.listener import Listener
-from nsync.transport.peer_state import clock_problem
+from nsync.transport.peer_state import clock_problem, clock_problem_from
 from nsync.transport.peer_table_writer import PeerTableWriter
 from nsync.transport.ports import AsyncLog
 
@@ -63,6 +63,8 @@ APPLY_S = 0.2
 """How often a node that runs once applies what an exchange has brought so far."""
 PROGRESS_S = 5.0
 """How often the node logs its progress while it is catching up."""
+CHECK_S = 15.0
+"""How often the checks run for the metrics. Prometheus seldom asks more often."""
 
 T = TypeVar("T")
 
@@ -127,6 +129,8 @@ class Node:
         background = [self._keep_beating(), self._keep_noted()]
         if not self.settings.polling:  # a poll fills the outbox itself
             background.append(self._watch.run(self._wake.set))
+        if self.settings.metrics is not None:
+            background.append(self._keep_checked())
         tasks = [asyncio.ensure_future(one) for one in (*work, *background)]
         stopping = asyncio.ensure_future(stop.wait())
         try:
@@ -345,21 +349,43 @@ class Node:
 
     async def _problems(self) -> Reasons:
         """Returns what this node cannot do at the moment, for GET /health/ready."""
-        reasons = await asyncio.get_running_loop().run_in_executor(self._status_reader, database_problems, self.bridge)
-        if self._failure:
-            reasons["bridge"] = "the last transaction was rolled back, and is tried again; see the node's log"
-        clock = clock_problem(self.gossip.clock_ahead_ms())
-        if clock is not None:
-            reasons["clock"] = clock
-        return reasons
+        try:
+            return await self._check(outputs.readiness)
+        except DBAPIError as error:
+            LOG.warning("the database does not answer: %s", error)
+            return NO_DATABASE
+
+    async def _keep_checked(self) -> None:
+        """Keeps the metrics of the checks up to date."""
+        while True:
+            try:
+                await self._check(outputs.set_gauges)
+            except Exception as error:  # the next round tries again
+                LOG.warning("the checks for the metrics cannot run: %s", error)
+                metrics.FOUND.clear()
+            await asyncio.sleep(CHECK_S)
+
+    async def _check(self, output: Callable[[Subject], T]) -> T:
+        """Runs the checks of one output, with what this node knows about itself."""
+        live = LiveNode(self._failure, clock_problem(self.gossip.clock_ahead_ms()))
+
+        def run() -> T:
+            with self.bridge.engine.connect() as connection:
+                return output(Subject(connection, wall_ms(), PublicSettings.of(self.settings), live))
+
+        return await asyncio.get_running_loop().run_in_executor(self._status_reader, run)
 
     async def _write(self, job: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._writer, job)
 
 
 def bridge_of(settings: Settings) -> Bridge:
-    """Returns the bridge to the database in rucio.cfg."""
-    return Bridge(
+    """Returns the bridge to the database in rucio.cfg. Raises ConfigError.
+
+    Everything that signs gets its bridge here. It signs nothing if the table of peers shows that
+    the clock here is wrong (R3.7). A node then keeps this up to date by its own measurements.
+    """
+    bridge = Bridge(
         get_engine(),
         settings.charter,
         settings.me,
@@ -371,47 +397,7 @@ def bridge_of(settings: Settings) -> Bridge:
         polling=settings.polling,
         audit_interval_s=settings.audit_interval_s,
     )
-
-
-def check_installed(bridge: Bridge, triggered: bool) -> None:
-    """Raises ConfigError unless the nsync tables exist at the revision that this nsync needs. Logs
-    a warning if triggers are missing."""
     with bridge.engine.connect() as connection:
         migrations.require_current(connection)
-        missing = triggers.missing(connection) if triggered else []
-    if missing:
-        LOG.warning(
-            "changes of this Rucio are not captured, because triggers are missing (%s); run 'nsync bridge install'",
-            ", ".join(missing),
-        )
-
-
-def copy_documents(bridge: Bridge, path: Path) -> None:
-    """Copies the federation's documents to a file beside the key. A restored database may be older
-    than the key and the documents."""
-    with bridge.engine.connect() as connection:
-        text = documents.known(connection).text()
-    try:
-        if not path.exists() or path.read_text(encoding="utf-8") != text:
-            fresh = path.with_name(f"{path.name}.new")
-            fresh.write_text(text, encoding="utf-8")
-            fresh.replace(path)
-    except OSError as error:
-        LOG.info("no copy of the documents is kept beside the key: %s", error)
-
-
-def database_problems(bridge: Bridge) -> Reasons:
-    """Returns what the database does not allow at the moment. Everybody may read these texts."""
-    try:
-        with bridge.engine.connect() as connection:
-            if migrations.outdated(connection) is not None:
-                return {"database": "it has no nsync tables of this revision; run 'nsync bridge install'"}
-            reasons = {}
-            if unknown_schema(connection) is not None:
-                reasons["schema"] = (
-                    "nsync is not tested with this version of Rucio: the node gossips, and writes no rows"
-                )
-            return reasons
-    except DBAPIError as error:
-        LOG.warning("the database does not answer: %s", error)
-        return {"database": "it does not answer; see the node's log"}
+        bridge.publisher.held_back = clock_problem_from(peer_table.load(connection), wall_ms())
+    return bridge

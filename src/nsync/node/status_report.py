@@ -7,21 +7,19 @@ from typing import NamedTuple, Optional
 
 from sqlalchemy import Connection
 
-from nsync.core.charter.amendments import changed_in, open_proposals, title
+from nsync.core.charter.amendments import open_proposals, title
 from nsync.core.charter.charter import Charter, Instance
 from nsync.core.log.heads import Head, PeerRecord
-from nsync.node.config import Settings
+from nsync.node.config import PublicSettings
+from nsync.node.summary import InstanceSummary, PeerSummary
 from nsync.rucio_bridge import returned
-from nsync.rucio_bridge.capture import audit, triggers
-from nsync.rucio_bridge.host.schema_version import unknown_schema
+from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.returned import Returned
 from nsync.rucio_bridge.tables import opendata
-from nsync.store import documents, join_requests
+from nsync.store import documents
 from nsync.store.logs.damage import Damage, list_damage
 from nsync.store.reports import peer_table, running_nodes, status
 from nsync.store.reports.peer_progress import PeerProgress, local_progress, peer_progress
-from nsync.store.reports.running_nodes import NodeRecord
-from nsync.store.reports.summary import InstanceSummary, PeerSummary, Problem
 from nsync.store.transaction import Transaction
 from nsync.transport.peer_state import clock_problem_from
 
@@ -57,53 +55,50 @@ class StatusReport(NamedTuple):
     """The documents that this organisation has signed, and who is still asked."""
     documents_wait: bool
     """Whether newer documents of the federation are here, and not in force yet."""
+    failures: Sequence[str]
+    """Why the last transactions of running nodes were rolled back."""
 
 
-def read_report(connection: Connection, settings: Settings, now_ms: int) -> StatusReport:
-    """Reads everything from one database."""
+def read_report(connection: Connection, settings: PublicSettings, now_ms: int, knows_rucio: bool) -> StatusReport:
+    """Reads everything from one database. Rucio's own rows are read only with `knows_rucio`.
+
+    The summary has no problems yet: `checks.outputs.checked_report` adds them.
+    """
     charter, records = settings.charter, peer_table.load(connection)
     log = Transaction(connection, charter)
     found, peer_heads = status.status(connection), status.believed_heads(records, charter)
-    schema_problem = unknown_schema(connection)
-    logs = _logs(charter, found)
+    logs, progress, audits = _logs(charter, found), status.progress(connection, peer_heads), audit.pending(connection)
     known_peers = [record for record in records if charter.by_name(record.name) is not None]
-    report = StatusReport(
-        summary=InstanceSummary(False, None, (), 0, 0),
+    nodes = running_nodes.load(connection)
+    running = [node for node in nodes if node.runs(now_ms)]
+    lacking = progress.known - min(progress.stored, progress.applied)
+    summary = InstanceSummary(
+        runs=bool(running),
+        seen_s=(now_ms - nodes[0].seen_ms) // 1000 if nodes else None,
+        peers=tuple(_peers(connection, log, settings.me, records, now_ms)),
+        datasets=opendata.count_public_datasets(connection) if knows_rucio else 0,
+        waiting=lacking + found.outbox + len(audits),
+    )
+    return StatusReport(
+        summary=summary,
         found=found,
         logs=logs,
         waits=log.waiting_reasons(now_ms),
         clock=clock_problem_from(records, now_ms),
         homes=_homes(connection, log, logs.values(), peer_heads, known_peers),
-        progress=status.progress(connection, peer_heads),
-        audits=audit.pending(connection),
+        progress=progress,
+        audits=audits,
         damaged=list_damage(connection, charter),
         branched=status.branched_logs(connection, charter),
-        returned=returned.listing(connection) if schema_problem is None else (),
+        returned=returned.listing(connection) if knows_rucio else (),
         unsigned=[
             f"{title(one.document)} still needs the signature of {' or '.join(one.asked)}"
             for one in open_proposals(documents.known(connection))
             if settings.me.organisation not in one.asked
         ],
         documents_wait=documents.has_newer(connection),
+        failures=[node.problem for node in running if node.problem],
     )
-    nodes = running_nodes.load(connection)
-    running = [node for node in nodes if node.runs(now_ms)]
-    lacking = report.progress.known - min(report.progress.stored, report.progress.applied)
-    others = [
-        *_node_problems(running),
-        *_database_problems(connection, settings, schema_problem),
-        *_problems(report, settings.me, charter),
-        *_approvals(connection, settings.me, now_ms),
-    ]
-    summary = InstanceSummary(
-        runs=bool(running),
-        seen_s=(now_ms - nodes[0].seen_ms) // 1000 if nodes else None,
-        peers=tuple(_peers(connection, log, settings.me, records, now_ms)),
-        datasets=opendata.count_public_datasets(connection) if schema_problem is None else 0,
-        waiting=lacking + found.outbox + len(report.audits),
-        others=tuple(others),
-    )
-    return report._replace(summary=summary)
 
 
 def _logs(charter: Charter, found: status.Status) -> dict[str, status.LogStatus]:
@@ -174,57 +169,3 @@ def _peers(
             has_all=has_all,
             unreached=record.unreached,
         )
-
-
-def _node_problems(nodes: Sequence[NodeRecord]) -> Iterator[Problem]:
-    for node in nodes:
-        if node.problem:
-            text = f"a transaction was rolled back, and is tried again: {node.problem}"
-            yield Problem("rolled-back", text, "nsync doctor")
-
-
-def _database_problems(connection: Connection, settings: Settings, schema_problem: Optional[str]) -> Iterator[Problem]:
-    if schema_problem is not None:
-        yield Problem("unknown-schema", schema_problem, "nsync doctor")
-    elif settings.polling is None and (missing := triggers.missing(connection)):
-        text = f"what users of this Rucio change is not captured, as {len(missing)} triggers are missing"
-        yield Problem("not-captured", text, "nsync bridge install")
-
-
-def _approvals(connection: Connection, me: Instance, now_ms: int) -> Iterator[Problem]:
-    """Yields who wants to join or leave, and has no answer of this organisation yet."""
-    asked = {name: f"{name} asks to join the federation" for name in join_requests.waiting(connection, now_ms)}
-    known = documents.known(connection)
-    for proposal in open_proposals(known):
-        what = title(proposal.document)
-        if me.organisation in proposal.asked:
-            asked[what] = f"{what} needs the signature of {me.organisation}"
-        else:
-            asked = {name: text for name, text in asked.items() if name not in changed_in(proposal.document, known)}
-    for text in asked.values():
-        yield Problem("approval", text, "nsync approve")
-
-
-def _problems(report: StatusReport, me: Instance, charter: Charter) -> Iterator[Problem]:
-    if report.clock is not None:
-        yield Problem("clock", f"nothing is published: {report.clock}", "nsync peer list")
-    if me.is_closed or charter.key_of(me.author) is None:
-        text = "nothing is published: by the documents in force, the key of this instance is closed"
-        yield Problem("closed-key", text, "nsync key rotate")
-    for branched in report.branched:
-        command = "nsync key rotate" if branched.instance == me.name else "nsync charter show"
-        yield Problem("branched-log", str(branched), command)
-    for name, log in report.logs.items():
-        if log.refused:
-            yield Problem("refused-log", f"nothing more of {name} is applied: {log.refused}", "nsync charter show")
-    for damage in report.damaged:
-        yield Problem("damaged-segment", str(damage), "nsync doctor --segments")
-    if report.documents_wait:
-        text = "newer documents are here, and take effect when the node runs with a Rucio version that it knows"
-        yield Problem("documents-wait", text, "nsync doctor")
-    if parked := report.found.parked:
-        yield Problem("parked", f"this Rucio cannot take {parked} of the shared facts", "nsync conflict list", parked)
-    if conflicts := report.found.conflicts:
-        yield Problem("conflict", f"statements that a rule overruled: {conflicts}", "nsync conflict list", conflicts)
-    for one in report.returned:
-        yield Problem("unprotected", str(one), f"rucio rule add {one.did} --copies 1 --rses {one.rse}")

@@ -25,7 +25,7 @@ from sqlalchemy.orm import Session
 
 from nsync.cli.conflict import open_decisions
 from nsync.cli.main import user_text
-from nsync.cli.output import TextTable, settings_in_force
+from nsync.cli.output import TextTable, public_settings
 from nsync.cli.peer import COLUMNS, LocalInstance, peer_row
 from nsync.cli.provenance import did_page
 from nsync.cli.status import homes_table, status_json
@@ -74,7 +74,7 @@ def dashboard(listen: tuple[str, int]) -> None:
     reads only the database, so it can run on any machine that reaches it. Ctrl-C ends it. Exit
     codes: 0 ended, 1 failed.
     """
-    settings_in_force()  # so that a wrong configuration ends the command
+    public_settings()  # so that a wrong configuration ends the command
     host, port = listen
     url = f"http://{f'[{host}]' if ':' in host else host}:{port}"
     web.run_app(_app(host), host=host, port=port, access_log=None, print=lambda _: click.echo(f"open {url}"))
@@ -110,13 +110,14 @@ async def _answer(read: Callable[[web.Request], dict[str, Any]], request: web.Re
 
 
 def _read_state() -> dict[str, Any]:
-    settings, now_ms = settings_in_force(), wall_ms()
-    from nsync.node.status_report import read_report
+    settings, now_ms = public_settings(), wall_ms()
+    from nsync.node.checks.outputs import checked_report
+    from nsync.node.checks.subject import Subject
     from nsync.rucio_bridge.host.engine import get_engine
 
     local = LocalInstance(settings, get_engine())
     with reading(local.engine) as connection, Session(connection) as session:
-        report = read_report(connection, settings, now_ms)
+        report = checked_report(Subject(connection, now_ms, settings))
         decisions = list(open_decisions(session, DECISIONS_MAX))
     peers = [peer_row(record, now_ms)[:PEER_COLUMNS] for record in local.records().values()]
     me = settings.me.name

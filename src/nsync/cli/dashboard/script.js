@@ -82,6 +82,7 @@ async function refresh() {
     show('peer-problems', ofPeers.map(advice))
     others.push(...state.decisions)
     show('decisions', others.length ? others.map(advice) : [make('li', 'nothing')])
+    show('notes', state.status.notes.map(({text, command}) => advice([`note: ${text}`, command])))
   } catch (error) {
     say(error.message, 'bad')
   }

@@ -6,6 +6,8 @@ What needs Rucio is imported when the command runs. Rucio reads its configuratio
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 import click
 
 from nsync.cli.federation.keys import await_peers
@@ -14,6 +16,9 @@ from nsync.cli.output import settings_in_force
 from nsync.core.charter import amendments
 from nsync.core.charter.documents import Document
 from nsync.errors import ConfigError
+
+if TYPE_CHECKING:
+    from nsync.rucio_bridge.bridge import Bridge
 
 
 @click.command()
@@ -38,6 +43,10 @@ def leave(forget: bool, signing: Signing, json_: bool) -> None:
     entry = amendments.instance_entry(known, me.name, me.organisation)
     made: list[Document] = []
     if not all("ends" in one for one in entry["keys"]):
+        if forget:
+            _require_retraction(bridge)
+        if signing.export is None and signing.imported is None:
+            signing.keys(settings.root_key)  # fails without a root key, before anything has changed
         if not signing.yes:
             what = "is retracted, and vanishes there" if forget else "stays there"
             click.echo(f"What {me.name} has published {what}.", err=True)
@@ -63,3 +72,16 @@ def leave(forget: bool, signing: Signing, json_: bool) -> None:
         " --tables' removes the rest of nsync",
         err=True,
     )
+
+
+def _require_retraction(bridge: Bridge) -> None:
+    """Raises ConfigError if the bridge would refuse to retract. The triggers are removed before it
+    is asked, and an instance that stays must keep them."""
+    from nsync.rucio_bridge.host.schema_version import unknown_schema
+
+    with bridge.engine.connect() as connection:
+        reason = bridge.publisher.held_back or unknown_schema(connection)
+    if bridge.me.is_closed:
+        reason = "the key on this host is closed; run this where the newest key of the instance is"
+    if reason is not None:
+        raise ConfigError(f"nothing is retracted, and {bridge.me.name} has not left: {reason}")

@@ -5,8 +5,9 @@
                          503 {"ready": false, "reasons": {…}}   what it cannot do, by name, each
                                                                 with what to do about it
 
-Anybody may ask. So the texts are fixed, without paths, names or errors. The checks run at most once
-in CHECK_S_MIN, and all who ask meanwhile get the same answer. So a request costs little.
+The reasons come from the table of checks (node.checks). Anybody may ask. So the texts are fixed,
+without paths, names or errors. The checks run at most once in CHECK_S_MIN, and all who ask
+meanwhile get the same answer. So a request costs little.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ CHECK_S_MAX = 5.0
 Reasons = dict[str, str]
 """The problems of a node by name, each with what to do about it. Empty if there are none."""
 
-DATABASE_TIMEOUT = {"database": "the database does not answer; see the node's log"}
+NO_DATABASE = {"database": "the database does not answer; see the node's log"}
 
 
 class Health:
@@ -65,7 +66,7 @@ class Health:
         try:
             return await asyncio.wait_for(self._check(), self._s_max)
         except asyncio.TimeoutError:
-            return DATABASE_TIMEOUT
+            return NO_DATABASE
         except Exception:
             logger.exception("the health check failed")
             return {"node": "its health check failed; see the node's log"}

@@ -1,0 +1,63 @@
+"""`nsync doctor`: looks for everything that keeps data from being shared, and says what mends it.
+
+What needs Rucio is imported when the command runs. Rucio reads its configuration at import, and
+`--help` needs none.
+"""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING
+
+import click
+
+from nsync.cli.output import as_json, serve_no_metrics
+from nsync.node.summary import EXIT_ATTENTION
+from nsync.transport.clocks import wall_ms
+
+if TYPE_CHECKING:
+    from nsync.store.logs.damage import OnProgress
+
+
+@click.command()
+@click.option("--segments", is_flag=True, help="Read every stored segment, and check its author's signature.")
+@click.option("--json", "json_", is_flag=True, help="Print JSON.")
+def doctor(segments: bool, json_: bool) -> None:
+    """Check the installation, and say what mends each problem.
+
+    This checks all that 'nsync status' does, and also the configuration, the key files, the
+    triggers, the address and TLS of the node, and whether others can read your public files.
+
+    With --segments it also checks whether the logs are as their authors signed them, and records
+    what is damaged. This takes a minute for 5 million ops, and the node may run.
+
+    Exit codes: 0 all in order, 1 failed, 4 something needs attention.
+    """
+    serve_no_metrics()
+    from nsync.node.checks.outputs import diagnose
+    from nsync.rucio_bridge.host.engine import any_engine
+
+    found = diagnose(any_engine(), wall_ms(), _progress() if segments else None)
+    if json_:
+        as_json([one._asdict() for one in found])
+    else:
+        for one in found:
+            mark = "ok" if one.problem is None else "note" if one.is_note else "PROBLEM"
+            click.echo(f"{mark:8}{one.check}{f': {one.problem}' if one.problem else ''}")
+    if any(one.problem and not one.is_note for one in found):
+        raise SystemExit(EXIT_ATTENTION)
+
+
+def _progress() -> OnProgress:
+    """Returns a callback that shows a progress bar on a terminal, and nothing elsewhere."""
+    if not sys.stderr.isatty():
+        return lambda read, total: None
+    bar = click.progressbar(length=1, label="reading segments", file=sys.stderr)
+
+    def on_progress(read: int, total: int) -> None:
+        bar.length = total
+        bar.update(read - bar.pos)
+        if read >= total:
+            bar.render_finish()
+
+    return on_progress

@@ -1,0 +1,85 @@
+"""Checks the data: the stored logs, what did not get into Rucio, and what others cannot read."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from sqlalchemy.orm import Session
+
+from nsync.node.checks.subject import Fault, Needs, Subject
+from nsync.rucio_bridge.capture import lent_rses
+from nsync.rucio_bridge.capture.outgoing import outgoing
+from nsync.store import documents
+from nsync.store.logs.damage import list_damage
+
+# ---- the logs
+
+
+def branched_logs(subject: Subject) -> Iterator[Fault]:
+    """Finds the logs that their instance has continued in several ways (R4.5)."""
+    for one in subject.report.branched:
+        yield Fault(str(one), "nsync key rotate" if one.instance == subject.settings.me.name else None)
+
+
+def refused_logs(subject: Subject) -> Iterator[Fault]:
+    """Finds the logs of which nothing more is applied."""
+    for name, log in subject.report.logs.items():
+        if log.refused:
+            yield Fault(f"nothing more of {name} is applied: {log.refused}")
+
+
+def damaged_segments(subject: Subject) -> Iterator[Fault]:
+    """Finds the segments that are known to differ from what their author signed."""
+    charter = subject.settings.charter if subject.has(Needs.SETTINGS) else documents.in_force(subject.connection)
+    for one in () if charter is None else list_damage(subject.connection, charter):
+        yield Fault(str(one))
+
+
+def corrected_logs(subject: Subject) -> Iterator[Fault]:
+    """Tells what the reading of all segments has corrected."""
+    return map(Fault, subject.corrected)
+
+
+# ---- what came from others
+
+
+def parked_facts(subject: Subject) -> Iterator[Fault]:
+    """Counts the facts that do not fit into this Rucio."""
+    if count := subject.report.found.parked:
+        yield Fault(f"this Rucio cannot take {count} of the shared facts", things=count)
+
+
+def conflicts(subject: Subject) -> Iterator[Fault]:
+    """Counts the statements that lost against others."""
+    if count := subject.report.found.conflicts:
+        yield Fault(f"statements that a rule overruled: {count}", things=count)
+
+
+def unprotected_replicas(subject: Subject) -> Iterator[Fault]:
+    """Finds the replicas that a restored Rucio got back, and that no rule protects."""
+    for one in subject.report.returned:
+        yield Fault(str(one), f"rucio rule add {one.did} --copies 1 --rses {one.rse}")
+
+
+# ---- what others get from here
+
+
+def misnamed_rses(subject: Subject) -> Iterator[Fault]:
+    """Finds lent RSEs whose names other instances cannot take."""
+    expression = subject.settings.rse_expression
+    if wrong := lent_rses.misnamed(lent_rses.selected(Session(bind=subject.connection), expression)):
+        yield Fault(f"[nsync] rse_expression = {expression} {wrong}")
+
+
+def unreadable_files(subject: Subject) -> Iterator[Fault]:
+    """Finds public files that are at no lent RSE. It reads all public files."""
+    settings = subject.settings
+    organisation = settings.charter.organisation(settings.me.organisation)
+    prefixes = () if organisation is None else organisation.scopes
+    for one in outgoing(Session(bind=subject.connection), prefixes, settings.rse_expression).not_lent:
+        yield Fault(
+            f"others cannot read {one.files} of the public files, which are only at {one.rse}:"
+            f" '{settings.rse_expression}' does not select it",
+            f"rucio rse attribute set {one.rse} --key OpenData --value True",
+            one.files,
+        )

@@ -1,0 +1,118 @@
+"""Checks the installation: the database, the configuration, the address, and Rucio's server."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+
+from rucio.common.config import config_get_list
+
+from nsync.errors import ConfigError, NsyncError
+from nsync.node import config
+from nsync.node.checks.subject import Fault, Needs, Subject
+from nsync.rucio_bridge.capture import triggers
+from nsync.transport.http.client import fetch_documents
+
+# ---- the database
+
+
+def unsuitable_database(subject: Subject) -> Iterator[Fault]:
+    """Finds a database, a driver or a Rucio beside which nsync cannot work."""
+    if subject.database_problem:
+        yield Fault(subject.database_problem)
+
+
+def outdated_tables(subject: Subject) -> Iterator[Fault]:
+    """Finds that the nsync tables are missing, or of another revision."""
+    if subject.tables_problem:
+        yield Fault(subject.tables_problem)
+
+
+def unknown_schema(subject: Subject) -> Iterator[Fault]:
+    """Finds that Rucio's tables are not as nsync knows them (R7.7)."""
+    if subject.schema_problem:
+        yield Fault(subject.schema_problem)
+
+
+def missing_triggers(subject: Subject) -> Iterator[Fault]:
+    """Finds triggers that are missing or switched off."""
+    if not _is_polled(subject) and (missing := triggers.missing(subject.connection)):
+        yield Fault(
+            f"what users of this Rucio change is not captured, as {len(missing)} triggers are missing or switched off:"
+            f" {', '.join(missing)}"
+        )
+
+
+def wrong_triggers(subject: Subject) -> Iterator[Fault]:
+    """Finds triggers of another nsync, and triggers that polling does not need."""
+    if not _is_polled(subject):
+        if outdated := triggers.outdated(subject.connection):
+            yield Fault(f"different from those of this nsync: {', '.join(outdated)}")
+    elif installed := triggers.installed(subject.connection):
+        yield Fault(
+            f"{len(installed)} are installed, although [nsync] capture = poll; run 'nsync bridge install' to drop them"
+        )
+
+
+def _is_polled(subject: Subject) -> bool:
+    return subject.settings.polling is not None if subject.has(Needs.SETTINGS) else config.is_polled()
+
+
+# ---- the configuration
+
+
+def wrong_options(subject: Subject) -> Iterator[Fault]:
+    """Finds an option of [nsync] with a wrong value, and options that nothing reads."""
+    if subject.settings_problem:
+        yield Fault(subject.settings_problem)
+    elif unknown := config.unknown_options():
+        yield Fault(
+            f"[nsync] has unknown options: {', '.join(unknown)}; docs/operator/configuration.md lists those that exist"
+        )
+
+
+def unusable_key_files(subject: Subject) -> Iterator[Fault]:
+    """Finds a signing key or a TLS key with which the node cannot start on this host."""
+    try:
+        config.require_key(subject.connection)
+    except ConfigError as error:
+        yield Fault(str(error))
+    try:
+        config.tls_context(subject.settings.me)
+    except ConfigError as error:
+        yield Fault(str(error))
+
+
+def silent_address(subject: Subject) -> Iterator[Fault]:
+    """Calls the own node as a peer would, and finds what prevents it."""
+    me = subject.settings.me
+    try:
+        asyncio.run(fetch_documents(me.url, me.tls))
+    except NsyncError as error:
+        yield Fault(
+            f"{error}. Start the node with 'nsync serve'. If peers should call another address: 'nsync init --url URL'"
+        )
+
+
+# ---- Rucio's server
+
+
+def no_guests(subject: Subject) -> Iterator[Fault]:
+    """Finds why users of other instances cannot work at this Rucio."""
+    if "nsync" not in (*_api("endpoints_add"), *_api("endpoints")):
+        yield Fault("cannot work here; '[api] endpoints_add = nsync' lets them in (docs/operator/guests.md)")
+    elif subject.settings.me.rucio is None:
+        yield Fault("cannot find this Rucio server; 'nsync init --rucio URL' publishes its address")
+
+
+def open_redirect(_: Subject) -> Iterator[Fault]:
+    """Finds that Rucio serves /redirect, which needs no login."""
+    if "redirect" in (_api("endpoints") or ["redirect"]) and "redirect" not in _api("endpoints_remove"):
+        yield Fault(
+            "Rucio tells anybody the checksums and paths of private files at /redirect; '[api] endpoints_remove ="
+            " redirect' closes it"
+        )
+
+
+def _api(option: str) -> list[str]:
+    return [str(one).strip() for one in config_get_list("api", option, raise_exception=False, default=[])]

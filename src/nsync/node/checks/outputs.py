@@ -1,0 +1,98 @@
+"""Shows the table of checks in four ways.
+
+output                      checks up to    shows
+/health/ready               Cost.PROBE      fixed words, since anybody may ask
+`status`, the dashboard     Cost.QUICK      each problem and each note
+the metrics                 Cost.QUICK      how many things each check has found
+`doctor`                    Cost.SLOW       each check, also those that found nothing
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple, Optional
+
+from sqlalchemy import Engine
+
+from nsync import metrics
+from nsync.node.checks.subject import Needs, Subject
+from nsync.node.checks.table import Cost, HealthCheck, run_checks
+from nsync.node.status_report import StatusReport
+from nsync.node.summary import Problem
+from nsync.signing import verify
+from nsync.store import documents
+from nsync.store.logs import damage
+from nsync.transport.http.health import Reasons
+
+_LISTED = {"damaged-segment": "damaged", "corrected-log": "corrected"}
+"""The codes of which `doctor` lists each problem by itself, with the word before it. All other
+problems of one name are one finding."""
+
+
+class Finding(NamedTuple):
+    """Holds one line of `nsync doctor`."""
+
+    check: str
+    problem: Optional[str]
+    """The cause, the place, and the command that fixes it; None if all is well."""
+    is_note: bool = False
+
+
+def readiness(subject: Subject) -> Reasons:
+    """Returns why a node is not ready. The texts come from the table alone, so they hold no name,
+    path or error of this instance."""
+    failed = [check for check, found in run_checks(subject, Cost.PROBE).items() if found and not check.is_note]
+    if not subject.has(Needs.TABLES):
+        failed = failed[:1]  # nothing else matters before they are there
+    return {check.ready or check.code: f"{check.one}; run '{check.fix or 'nsync doctor'}'" for check in failed}
+
+
+def checked_report(subject: Subject) -> StatusReport:
+    """Returns the report of `nsync status`, with its problems and notes."""
+    found = run_checks(subject, Cost.QUICK)
+    problems = tuple(one for check, its in found.items() if not check.is_note for one in its)
+    notes = tuple(one for check, its in found.items() if check.is_note for one in its)
+    return subject.report._replace(summary=subject.summary._replace(problems=problems, notes=notes))
+
+
+def set_gauges(subject: Subject) -> None:
+    """Sets the metrics nsync_problems and nsync_notes. A check that cannot run has no value."""
+    counts = {check: sum(one.things for one in found) for check, found in run_checks(subject, Cost.QUICK).items()}
+    metrics.FOUND.problems = {check.code: count for check, count in counts.items() if not check.is_note}
+    metrics.FOUND.notes = {check.code: count for check, count in counts.items() if check.is_note}
+
+
+def diagnose(engine: Engine, now_ms: int, read_segments: Optional[damage.OnProgress] = None) -> list[Finding]:
+    """Returns the findings of `nsync doctor`.
+
+    With `read_segments`, all stored segments are verified first. Only this writes: it records
+    those that are damaged, so that the node fetches them again.
+    """
+    corrected = () if read_segments is None else _verify_segments(engine, now_ms, read_segments)
+    with engine.connect() as connection:
+        subject = Subject(connection, now_ms)
+        subject.corrected = corrected
+        found = run_checks(subject, Cost.SLOW)
+    named: dict[str, dict[HealthCheck, list[Problem]]] = {}
+    for check, problems in found.items():
+        named.setdefault(check.doctor or check.code, {})[check] = problems
+    return [finding for name, its in named.items() for finding in _findings(name, its)]
+
+
+def _findings(name: str, found: dict[HealthCheck, list[Problem]]) -> list[Finding]:
+    problems = [one for its in found.values() for one in its]
+    is_note = all(check.is_note for check in found)
+    joined = "; ".join(_with_fix(one) for one in problems if one.code not in _LISTED)
+    texts = [*filter(None, [joined]), *(f"{_LISTED[one.code]}: {one.text}" for one in problems if one.code in _LISTED)]
+    return [Finding(name, text, is_note) for text in texts] or [Finding(name, None, is_note)]
+
+
+def _with_fix(problem: Problem) -> str:
+    is_said = problem.command in problem.text or problem.command.startswith("nsync doctor")
+    return problem.text if is_said else f"{problem.text}; run '{problem.command}'"
+
+
+def _verify_segments(engine: Engine, now_ms: int, on_progress: damage.OnProgress) -> Sequence[str]:
+    with engine.connect() as connection:
+        charter = documents.in_force(connection) if Subject(connection, now_ms).has(Needs.TABLES) else None
+    return () if charter is None else damage.check(engine, charter, verify, on_progress)

@@ -1,0 +1,91 @@
+"""Says in one sentence how an instance is: its node, its peers, its data, and what is to be done.
+
+    the node runs, and all peers answer
+        running · 2 of 2 peers answer · 41 public datasets, all complete everywhere · nothing to do
+    one peer does not
+        running · 1 of 2 peers answers, cms has been silent for 39 s · 41 public datasets, …
+    no peer does
+        cut off from atlas for 39 s; complete as of then
+    the node does not run
+        the node does not run (last seen 12 min ago): start it with 'nsync serve'
+
+Other problems follow at the end, in the order of the table of checks. `tests/unit/test_summary.py`
+has a row for each case. `nsync status` begins with the sentence.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from nsync.node.checks.table import CHECKS
+from nsync.node.summary import InstanceSummary, PeerSummary, Problem, age
+
+NAMES_MAX = 3
+"""How many peers the sentence names one by one."""
+
+_SAID_OF_PEERS = ("peer-silent", "peer-fails")
+_HIDES_DATA = ("unknown-schema", "refused-log", "damaged-segment", "parked")
+"""The problems with which a public dataset may be missing here."""
+
+
+def sentence(here: InstanceSummary) -> str:
+    """Returns the sentence."""
+    problems = here.problems
+    if not here.runs:
+        first = f"{problems[0].text}: start it with '{problems[0].command}'"
+        return " · ".join([first, *_to_do(problems[1:])])
+    silent = [peer for peer in here.peers if not peer.answers and peer.failing_s is not None]
+    rest = [problem for problem in problems if problem.code not in _SAID_OF_PEERS]
+    if silent and len(silent) == len(here.peers):
+        longest_s = max(peer.failing_s or 0 for peer in silent)
+        as_of = "still catching up" if here.waiting else "complete"
+        return " · ".join([f"cut off from {_names(silent)} for {age(longest_s)}; {as_of} as of then", *_to_do(rest)])
+    end = _to_do(rest) or ([] if problems or here.is_behind else ["nothing to do"])
+    return " · ".join(["running", _peers(here.peers), _data(here), *end])
+
+
+def _peers(peers: Sequence[PeerSummary]) -> str:
+    if not peers:
+        return "no peers yet"
+    answering = sum(peer.answers for peer in peers)
+    text = f"{answering} of {len(peers)} peers {'answers' if answering == 1 < len(peers) else 'answer'}"
+    if len(peers) == 1:
+        text = "1 of 1 peer answers" if answering else "0 of 1 peer answers"
+    for answers, verb in ((False, "silent"), (True, "failing")):
+        those = [peer for peer in peers if peer.failing_s is not None and peer.answers is answers]
+        if those:
+            longest_s = max(peer.failing_s or 0 for peer in those)
+            text += f", {_names(those)} {'has' if len(those) == 1 else 'have'} been {verb} for {age(longest_s)}"
+    return text
+
+
+def _data(here: InstanceSummary) -> str:
+    text = f"{here.datasets or 'no'} public dataset{'' if here.datasets == 1 else 's'}"
+    if here.is_behind:
+        return f"{text}, still catching up" + (f" ({here.waiting} changes wait)" if here.waiting else "")
+    if any(problem.code in _HIDES_DATA for problem in here.problems):
+        return f"{text}, not all complete"
+    if not here.datasets or not here.peers:
+        return text
+    complete = f"{text}, {'complete' if here.datasets == 1 else 'all complete'}"
+    lacking = [peer for peer in here.peers if not peer.has_all]
+    if not lacking:
+        return f"{complete} {'everywhere' if all(peer.failing_s is None for peer in here.peers) else 'here'}"
+    fetching = [peer for peer in lacking if peer.failing_s is None]
+    return f"{complete} here" + (f", and {_names(fetching)} still catching up" if fetching else "")
+
+
+def _to_do(problems: Sequence[Problem]) -> list[str]:
+    """Returns the last part: each kind of problem once. It is empty if there are none."""
+    counts: dict[str, int] = {}
+    for problem in problems:
+        counts[problem.code] = counts.get(problem.code, 0) + problem.things
+    said = [CHECKS[code].words(count) for code, count in counts.items()]
+    return [f"to do: {', '.join(said)}"] if said else []
+
+
+def _names(peers: Sequence[PeerSummary]) -> str:
+    names = [peer.name for peer in peers]
+    if len(names) > NAMES_MAX:
+        names = [*names[: NAMES_MAX - 1], f"{len(names) - NAMES_MAX + 1} more"]
+    return " and ".join([", ".join(names[:-1]), names[-1]] if len(names) > 1 else names)

@@ -1,0 +1,118 @@
+"""Holds what the checks look at, and describes what they find."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from enum import IntEnum
+from functools import cached_property
+from typing import NamedTuple, Optional
+
+from sqlalchemy import Connection
+
+from nsync.errors import ConfigError
+from nsync.node import config
+from nsync.node.config import PublicSettings
+from nsync.node.status_report import StatusReport, read_report
+from nsync.node.summary import InstanceSummary
+from nsync.rucio_bridge.host.engine import engine_problem
+from nsync.rucio_bridge.host.schema_version import unknown_schema
+from nsync.store import migrations
+
+
+class Fault(NamedTuple):
+    """Describes one thing that a check has found."""
+
+    text: str
+    """What is wrong, with the names and the reason."""
+    fix: Optional[str] = None
+    """The command that fixes it, if it is not the one in the row of the check."""
+    things: int = 1
+    """How many things this is about."""
+
+
+class Needs(IntEnum):
+    """Says what must be in order before a check can run. Each includes those before it."""
+
+    DATABASE = 0
+    TABLES = 1
+    """A database that suits nsync, with the nsync tables at the revision of this nsync."""
+    SETTINGS = 2
+    KNOWN_RUCIO = 3
+    """Rucio's tables are as nsync knows them, so its rows can be read."""
+
+
+class LiveNode(NamedTuple):
+    """Holds what a node knows about itself. It is newer than what the node has written down."""
+
+    failure: str
+    """Why its last transaction was rolled back; empty if it was not."""
+    clock: Optional[str]
+    """Why it signs nothing (R3.7); None if it may sign."""
+
+
+class Subject:
+    """Reads one instance for one run of checks. Each part is read when a check first asks for it.
+    Nothing is written."""
+
+    def __init__(
+        self,
+        connection: Connection,
+        now_ms: int,
+        settings: Optional[PublicSettings] = None,
+        live: Optional[LiveNode] = None,
+    ) -> None:
+        """Without `settings`, rucio.cfg is read. `live` is given by a node that checks itself."""
+        self.connection = connection
+        self.now_ms = now_ms
+        self.live = live
+        self.corrected: Sequence[str] = ()
+        """What 'nsync doctor --segments' has just corrected in the stored logs."""
+        self._settings = settings
+
+    def has(self, needs: Needs) -> bool:
+        """Tells whether a check with these needs can run."""
+        return not (
+            (needs >= Needs.TABLES and (self.database_problem or self.tables_problem))
+            or (needs >= Needs.SETTINGS and self.settings_problem)
+            or (needs >= Needs.KNOWN_RUCIO and self.schema_problem)
+        )
+
+    @cached_property
+    def database_problem(self) -> Optional[str]:
+        """Says why nsync cannot work with this database; None if it can. Whoever has read the
+        settings has passed this check."""
+        return None if self._settings else engine_problem(self.connection.engine)
+
+    @cached_property
+    def tables_problem(self) -> Optional[str]:
+        """Says why the nsync tables cannot be used; None if they can."""
+        return migrations.outdated(self.connection)
+
+    @cached_property
+    def schema_problem(self) -> Optional[str]:
+        """Says why nsync does not know Rucio's tables; None if it does."""
+        return unknown_schema(self.connection)
+
+    @cached_property
+    def settings_problem(self) -> Optional[str]:
+        """Says why the settings cannot be read; None if they can."""
+        try:
+            self._settings = self.settings
+        except ConfigError as error:
+            return str(error)
+        return None
+
+    @property
+    def settings(self) -> PublicSettings:
+        """Returns the settings. Raises ConfigError."""
+        return self._settings or config.read_public()
+
+    @cached_property
+    def report(self) -> StatusReport:
+        """Returns what the database says of logs, peers and data. No check has run for it."""
+        return read_report(self.connection, self.settings, self.now_ms, self.schema_problem is None)
+
+    @cached_property
+    def summary(self) -> InstanceSummary:
+        """Returns how the node and its peers are."""
+        return self.report.summary._replace(runs=self.report.summary.runs or self.live is not None)

@@ -1,0 +1,164 @@
+"""Lists all checks, the most serious ones first. docs/operator/monitoring.md has the same rows.
+
+Programs compare the codes, the names in `nsync doctor` and the keys of /health/ready. So those
+never change.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from enum import IntEnum
+from typing import Callable, NamedTuple, Optional
+
+from nsync.node.checks import data, federation, installation
+from nsync.node.checks.subject import Fault, Needs, Subject
+from nsync.node.summary import Problem
+
+
+class Cost(IntEnum):
+    """Says how often a check may run. An output shows the checks up to one cost."""
+
+    PROBE = 0
+    """Each second, for anybody: /health/ready. The node is not ready while such a check fails."""
+    QUICK = 1
+    """Every few seconds: `status`, the dashboard and the metrics. Its time must not grow with the
+    number of files."""
+    SLOW = 2
+    """When an operator asks: `doctor`. It may read all rows, call the network, and look at the
+    files of this host."""
+
+
+class HealthCheck(NamedTuple):
+    """Describes one check."""
+
+    code: str
+    cost: Cost
+    find: Callable[[Subject], Iterable[Fault]]
+    one: str
+    """What is wrong, in a few words. They name nothing, so anybody may read them."""
+    several: str = ""
+    """The same for several things, with {} for their number."""
+    fix: str = ""
+    """The command that fixes it, or shows how; empty if the text of each fault says what to do."""
+    needs: Needs = Needs.SETTINGS
+    is_note: bool = False
+    """Whether the operator may want it so, or can only wait. A note changes no exit code."""
+    doctor: Optional[str] = None
+    """Its name in `nsync doctor`, if that is not its code."""
+    ready: Optional[str] = None
+    """Its key in /health/ready, if that is not its code."""
+
+    def run(self, subject: Subject) -> list[Problem]:
+        """Returns what this check finds."""
+        return [Problem(self.code, one.text, one.fix or self.fix, one.things) for one in self.find(subject)]
+
+    def words(self, count: int) -> str:
+        """Says in a few words that `count` such things are wrong."""
+        return self.several.format(count) if count > 1 and self.several else self.one
+
+
+PROBE, QUICK, SLOW = Cost
+
+# fmt: off
+_ROWS = (
+    HealthCheck("unsuitable-database", SLOW, installation.unsuitable_database,
+                "nsync cannot work with this database",
+                needs=Needs.DATABASE, doctor="database"),
+    HealthCheck("outdated-tables", PROBE, installation.outdated_tables,
+                "the database has no nsync tables of this revision",
+                fix="nsync bridge install", needs=Needs.DATABASE, doctor="tables", ready="database"),
+    HealthCheck("wrong-option", SLOW, installation.wrong_options,
+                "an option of [nsync] is wrong",
+                needs=Needs.TABLES, doctor="configuration"),
+    HealthCheck("key-file", SLOW, installation.unusable_key_files,
+                "a key file cannot be used",
+                doctor="configuration"),
+    HealthCheck("node-down", QUICK, federation.node_down,
+                "the node does not run",
+                fix="nsync serve", doctor="node and peers"),
+    HealthCheck("rolled-back", PROBE, federation.rolled_back,
+                "the last transaction was rolled back",
+                fix="nsync doctor", doctor="transactions", ready="bridge"),
+    HealthCheck("unknown-schema", PROBE, installation.unknown_schema,
+                "nothing is written into this Rucio",
+                fix="nsync doctor", needs=Needs.DATABASE, doctor="rucio_schema", ready="schema"),
+    HealthCheck("not-captured", QUICK, installation.missing_triggers,
+                "changes here are not captured",
+                fix="nsync bridge install", needs=Needs.DATABASE, doctor="triggers"),
+    HealthCheck("wrong-triggers", SLOW, installation.wrong_triggers,
+                "the triggers are not those that this nsync needs",
+                fix="nsync bridge install", needs=Needs.DATABASE, doctor="triggers"),
+    HealthCheck("clock", PROBE, federation.wrong_clock,
+                "nothing is published, as the clock here is wrong",
+                fix="nsync peer list"),
+    HealthCheck("closed-key", QUICK, federation.closed_key,
+                "nothing is published, as the key here is closed",
+                fix="nsync key rotate", doctor="keys"),
+    HealthCheck("old-key", SLOW, federation.old_keys,
+                "an old key is still open",
+                fix="nsync key rotate", doctor="keys"),
+    HealthCheck("address", SLOW, installation.silent_address,
+                "the node does not answer at its address"),
+    HealthCheck("peer-silent", QUICK, federation.silent_peers,
+                "1 peer is silent", "{} peers are silent",
+                fix="nsync peer ping NAME", doctor="node and peers"),
+    HealthCheck("peer-fails", QUICK, federation.failing_peers,
+                "the exchange with 1 peer fails", "the exchange with {} peers fails",
+                fix="nsync peer ping NAME", doctor="node and peers"),
+    HealthCheck("unreached", QUICK, federation.unreached,
+                "1 peer cannot reach this node", "{} peers cannot reach this node",
+                fix="nsync doctor", doctor="address, as peers see it"),
+    HealthCheck("branched-log", QUICK, data.branched_logs,
+                "1 log has branched", "{} logs have branched",
+                fix="nsync charter show", doctor="logs"),
+    HealthCheck("refused-log", QUICK, data.refused_logs,
+                "1 log is refused", "{} logs are refused",
+                fix="nsync charter show", doctor="logs"),
+    HealthCheck("corrected-log", SLOW, data.corrected_logs,
+                "the record of a log was wrong, and is corrected",
+                needs=Needs.TABLES, doctor="segments"),
+    HealthCheck("damaged-segment", QUICK, data.damaged_segments,
+                "1 segment is damaged", "{} segments are damaged",
+                fix="nsync doctor --segments", needs=Needs.TABLES, doctor="segments"),
+    HealthCheck("approval", QUICK, federation.approvals,
+                "1 organisation waits for your approval", "{} organisations wait for your approval",
+                fix="nsync approve", doctor="join requests"),
+    HealthCheck("documents-wait", QUICK, federation.waiting_documents,
+                "newer documents are not in force",
+                fix="nsync doctor", doctor="documents"),
+    HealthCheck("parked", QUICK, data.parked_facts,
+                "1 fact is parked", "{} facts are parked",
+                fix="nsync conflict list", doctor="parked facts"),
+    HealthCheck("conflict", QUICK, data.conflicts,
+                "1 conflict", "{} conflicts",
+                fix="nsync conflict list", doctor="conflicts"),
+    HealthCheck("unprotected", QUICK, data.unprotected_replicas,
+                "1 dataset came back without a rule", "{} datasets came back without a rule",
+                fix="rucio rule add", needs=Needs.KNOWN_RUCIO, doctor="restored replicas"),
+    HealthCheck("misnamed-rse", SLOW, data.misnamed_rses,
+                "a lent RSE has a name that others cannot take",
+                needs=Needs.KNOWN_RUCIO, doctor="rses"),
+    HealthCheck("unreadable-files", SLOW, data.unreadable_files,
+                "others cannot read public files",
+                fix="rucio rse attribute set", needs=Needs.KNOWN_RUCIO, doctor="public files"),
+    HealthCheck("unsigned", QUICK, federation.unsigned,
+                "a proposal waits for other members",
+                fix="nsync charter show", is_note=True, doctor="proposals"),
+    HealthCheck("no-guests", SLOW, installation.no_guests,
+                "users of other instances cannot work here",
+                is_note=True, doctor="users of other instances"),
+    HealthCheck("open-redirect", SLOW, installation.open_redirect,
+                "Rucio tells anybody about private files",
+                is_note=True, doctor="redirect"),
+)
+# fmt: on
+
+CHECKS = {check.code: check for check in _ROWS}
+
+
+def run_checks(subject: Subject, cost_max: Cost) -> dict[HealthCheck, list[Problem]]:
+    """Runs the checks up to a cost, and returns what each has found. A check whose needs are not
+    met is left out: an earlier one says why."""
+    return {
+        check: check.run(subject) for check in CHECKS.values() if check.cost <= cost_max and subject.has(check.needs)
+    }

@@ -1,0 +1,78 @@
+"""Holds how an instance is: its node, its peers, and what the checks have found.
+
+Pure: ages are passed in.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple, Optional
+
+EXIT_BEHIND = 3
+EXIT_ATTENTION = 4
+
+
+class Problem(NamedTuple):
+    """Describes something that an operator should look at."""
+
+    code: str
+    """What it is, for programs: the code of its check."""
+    text: str
+    """What is wrong, with the names and the reason."""
+    command: str
+    """The command that fixes it, or shows how."""
+    things: int = 1
+    """How many things of this kind there are."""
+
+
+class PeerSummary(NamedTuple):
+    """Says how the exchange with one peer goes."""
+
+    name: str
+    answers: bool = True
+    failing_s: Optional[int] = None
+    """For how long each exchange with it has failed; None if the last one worked, or there was
+    none."""
+    reason: str = ""
+    """Why it fails."""
+    has_all: bool = True
+    """Whether it has everything that is here, by its last report."""
+    unreached: str = ""
+    """Why it cannot reach this node; empty if it can."""
+
+
+class InstanceSummary(NamedTuple):
+    """Holds what the sentence is made of."""
+
+    runs: bool
+    """Whether a node runs."""
+    seen_s: Optional[int]
+    """How long ago a node was seen; None if there never was one."""
+    peers: tuple[PeerSummary, ...]
+    datasets: int
+    """How many public datasets this Rucio has."""
+    waiting: int
+    """How many ops and captured rows are still to be fetched, applied or published here."""
+    problems: tuple[Problem, ...] = ()
+    """What the checks have found, the most serious things first."""
+    notes: tuple[Problem, ...] = ()
+    """What they have found that needs no attention."""
+
+    @property
+    def exit_code(self) -> int:
+        """Returns the exit code of 'nsync status'."""
+        if self.problems:
+            return EXIT_ATTENTION
+        return EXIT_BEHIND if self.is_behind else 0
+
+    @property
+    def is_behind(self) -> bool:
+        """Tells whether this instance has something left to do, as far as it knows."""
+        return bool(self.waiting) or any(not peer.answers and peer.failing_s is None for peer in self.peers)
+
+
+def age(seconds: int) -> str:
+    """Returns a time in the greatest unit of which it has two."""
+    for unit, length_s in (("days", 86_400), ("h", 3600), ("min", 60)):
+        if seconds >= 2 * length_s:
+            return f"{seconds // length_s} {unit}"
+    return f"{max(0, seconds)} s"
