@@ -72,7 +72,7 @@ class Namespace:
         from nsync.rucio_bridge.database import RucioDatabase
         from nsync.rucio_bridge.host.engine import get_engine
 
-        settings, engine = config.read(), get_engine()
+        settings, engine = config.read_public(), get_engine()
         with ExitStack() as stack:
             moment = stack.enter_context(RucioDatabase(engine, settings.charter, settings.me).reading())
             opened = cls(PeerLog(engine, settings.charter, verify), moment=moment)

@@ -16,10 +16,9 @@ from nsync.rucio_bridge.capture import audit as audits
 from nsync.rucio_bridge.capture import triggers
 from nsync.rucio_bridge.host.schema_version import unknown_schema
 from nsync.store import migrations
-from nsync.store.reports import peer_table, running_nodes
+from nsync.store.reports import running_nodes
 from nsync.store.sql.transactions import writing
 from nsync.transport.clocks import wall_ms
-from nsync.transport.peer_state import clock_problem_from
 
 if TYPE_CHECKING:
     from sqlalchemy import Connection, Engine
@@ -133,9 +132,7 @@ def rebuild(json_: bool) -> None:
     from nsync.node.node import bridge_of
 
     here, now_ms = bridge_of(settings), wall_ms()
-    with here.engine.connect() as connection:
-        clock = clock_problem_from(peer_table.load(connection), now_ms)
-    if clock is not None:
+    if (clock := here.publisher.held_back) is not None:
         fail(f"nothing is rebuilt: {clock}")  # local changes are published first, and need the right time
     moved = here.rebuild(now_ms)
     if json_:

@@ -16,7 +16,7 @@ from rich.box import SIMPLE
 from rich.console import Console
 from rich.table import Table
 
-from nsync.cli.output import add_row, as_json, fail, settings_in_force
+from nsync.cli.output import add_row, as_json, fail, public_settings, settings_in_force
 from nsync.core.charter.charter import Instance
 from nsync.core.log.heads import Head, PeerRecord
 from nsync.errors import NotAuthorised, NsyncError
@@ -31,7 +31,7 @@ from nsync.transport.protocol import sync_plan
 if TYPE_CHECKING:
     from sqlalchemy import Engine
 
-    from nsync.node.config import Settings
+    from nsync.node.config import PublicSettings
 
 EXIT_UNREACHABLE = 5
 
@@ -42,7 +42,7 @@ UNTOLD_RELEASE = "0.2.0"
 class LocalInstance(NamedTuple):
     """Holds the configuration and the database of this instance."""
 
-    settings: Settings
+    settings: PublicSettings
     engine: Engine
 
     @property
@@ -67,7 +67,7 @@ class LocalInstance(NamedTuple):
 
 def local_instance() -> LocalInstance:
     """Reads the configuration and opens the database. Raises ConfigError."""
-    settings = settings_in_force()
+    settings = public_settings()
     from nsync.rucio_bridge.host.engine import get_engine
 
     return LocalInstance(settings, get_engine())
@@ -201,7 +201,7 @@ def reset(name: str) -> None:
 
 
 async def _ask(local: LocalInstance, instance: Instance, meter: Meter, heads: list[Head]) -> None:
-    settings = local.settings
+    settings = settings_in_force()  # with the key, since the request is signed
     me = settings.me
     async with open_session(settings.source_address) as http:
         await PeerClient(http, local.settings.charter, me, instance, settings.key, meter).hello(sync_plan.digest(heads))
