@@ -9,6 +9,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 from urllib.error import URLError
+from urllib.parse import unquote
 
 import pytest
 from sqlalchemy import make_url
@@ -18,7 +19,7 @@ from nsync.testbed.layout import free_ports
 from tests.integration.test_peers_cli import URLS
 from tests.support.federation import ROOTS
 from tests.support.nodes import LOOPBACK, Federation, everything, nsync, wait_until
-from tests.support.postgres import Server
+from tests.support.postgres import SCHEMA, Server
 from tests.support.postgres_nodes import PostgresSite, places
 
 READERS = {
@@ -36,6 +37,7 @@ READERS = {
     "charter show": (0, "atlas: scopes"),
     "grant list": (0, "cms"),
     "grant test cms atlas:new attach": (0, "yes"),
+    "approve": (0, "nobody waits"),
     "guest list": (0, ""),
 }
 """Each command, with its exit code and something that it prints."""
@@ -58,12 +60,20 @@ def atlas(bed: Federation, postgres_server: Server, rucio_on_postgres: str) -> I
 
 
 def only_read(site: PostgresSite, server: Server) -> None:
-    """Takes the keys away, and lets the database refuse writes, also those to temporary tables."""
+    """Takes the keys away. From now on, commands use a role that may only SELECT, and may not even
+    make temporary tables."""
     (site.home / "nsync.key").unlink()
     site.options.update(tls_cert=str(site.home / "tls.pem"), tls_key=str(site.home / "tls.key"))
-    server.execute(f'ALTER DATABASE "{make_url(site.database).database}" SET default_transaction_read_only = on')
+    url = make_url(site.database)
+    role = f"reader_{url.database}"
+    server.execute(f"CREATE ROLE {role} LOGIN PASSWORD 'reader'")
+    server.execute(f"ALTER ROLE {role} SET default_transaction_read_only = on")
+    with site.engine.begin() as connection:
+        connection.exec_driver_sql(f"GRANT USAGE ON SCHEMA {SCHEMA} TO {role}")
+        connection.exec_driver_sql(f"GRANT SELECT ON ALL TABLES IN SCHEMA {SCHEMA} TO {role}")
+    site.database = unquote(url.set(username=role, password="reader").render_as_string(hide_password=False))
     refused = nsync(site, "bridge", "audit")
-    assert refused.returncode == 1 and "read-only transaction" in refused.stderr, refused.stderr
+    assert refused.returncode == 1 and "the database refused this" in refused.stderr, refused.stderr
 
 
 def answer(url: str) -> str:

@@ -43,7 +43,7 @@ COMMANDS = {
     "init": LazyCommand("nsync.cli.federation.members:init", "Found a federation with this Rucio.", "rucio"),
     "invite": LazyCommand("nsync.cli.federation.members:invite", "Invite other organisations.", "rucio"),
     "join": LazyCommand("nsync.cli.federation.members:join", "Join a federation with this Rucio.", "rucio"),
-    "approve": LazyCommand("nsync.cli.federation.members:approve", "Admit who asks to join.", "rucio"),
+    "approve": LazyCommand("nsync.cli.federation.approve:approve", "Admit who asks to join; approve changes.", "rucio"),
     "key": LazyCommand("nsync.cli.federation.keys:key", "Give this instance another key.", "rucio"),
     "leave": LazyCommand("nsync.cli.federation.leave:leave", "Leave the federation.", "rucio"),
     "charter": LazyCommand("nsync.cli.federation.charter:charter", "Show the members, instances and keys.", "rucio"),

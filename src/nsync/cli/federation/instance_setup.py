@@ -111,16 +111,25 @@ class InstanceSetup:
         with self.engine.connect() as connection:
             return KnownDocuments() if migrations.outdated(connection) else stored.known(connection)
 
-    def preview(self) -> None:
-        """Prints what others will see as soon as the node runs."""
+    def preview(self, known: KnownDocuments, changes_prefixes: bool) -> None:
+        """Prints what others will see as soon as the node runs. The charter decides that: a member
+        keeps its prefixes, and gets new ones only when enough members have signed."""
         from sqlalchemy.orm import Session
 
         from nsync.node import config
         from nsync.rucio_bridge.capture.outgoing import outgoing
 
+        members = known.charter().organisations if len(known) else ()
+        has = next((one.scopes for one in members if one.name == self.wanted.organisation), ())
+        waits = changes_prefixes and sum(not one.has_left for one in members) > 1
+        if kept := [one for one in has if not one.startswith(self.wanted.scopes)]:
+            click.echo(f"{self.wanted.organisation} keeps {', '.join(kept)}: no scope prefix can be removed", err=True)
         with Session(self.engine) as session:
-            found = outgoing(session, self.wanted.scopes, config.rse_expression())
-        click.echo(f"This Rucio will share: {found}", err=True)
+            found = outgoing(session, (*has, *self.wanted.scopes), config.rse_expression())
+            at_once = outgoing(session, has, config.rse_expression()) if waits else found
+        click.echo(f"This Rucio will share: {at_once}", err=True)
+        if found != at_once:
+            click.echo(f"When more than half of the members have approved, it will share: {found}", err=True)
         for one in found.not_lent:
             click.echo(
                 f"Nobody else can read {one.files} of the files, which are at {one.rse}; to lend it: 'rucio rse"

@@ -1,5 +1,4 @@
-"""`nsync init`, `nsync invite`, `nsync join` and `nsync approve`: found a federation, and let
-others join it.
+"""`nsync init`, `nsync invite` and `nsync join`: found a federation, and let others join it.
 
 What needs Rucio is imported when a command runs. Rucio reads its configuration at import, and
 `--help` needs none.
@@ -13,14 +12,14 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Optional, TypeVar
+from typing import Any, Optional, TypeVar
 
 import click
 
 from nsync.cli.federation.instance_setup import InstanceSetup, Wishes, wishes
-from nsync.cli.federation.signing import JSON, Signing, known_here, print_states, save, sign, signs, tell
+from nsync.cli.federation.signing import JSON, Signing, print_states, save, sign, signs, tell
 from nsync.cli.output import FILE, as_json, settings_in_force
-from nsync.core.charter import amendments, documents
+from nsync.core.charter import amendments, documents, prefixes
 from nsync.core.charter.charter import Organisation
 from nsync.core.charter.documents import CHARTER, Document
 from nsync.core.charter.invitation import SECRET_BYTES, Invitation
@@ -28,15 +27,27 @@ from nsync.core.charter.known_documents import KnownDocuments
 from nsync.errors import ConfigError, TransportError
 from nsync.signing import verify
 
-if TYPE_CHECKING:
-    from nsync.store.join_requests import JoinRequest
-
 POLL_S = 2.0
 """How often a newcomer looks whether he is admitted."""
 TRIES = 3
 """How often a newcomer asks a node that does not answer. It may be restarting."""
 
 T = TypeVar("T")
+
+
+def _well_formed(_: click.Context, option: click.Parameter, values: tuple[str, ...]) -> tuple[str, ...]:
+    """Refuses a pattern or a list in place of a prefix. It would be taken literally."""
+    flag = option.opts[0]
+    for value in values:
+        if (meant := prefixes.meant_prefixes(value)) != [value]:
+            right = (
+                " ".join(f"{flag} {one}" for one in meant) or f"{flag} {'ska.' if flag == '--scope' else '10.5072/'}"
+            )
+            raise click.BadParameter(
+                f"{value!r} is no prefix. A prefix is the plain beginning of a name, without '*', ',' and white space."
+                f" Repeat the option for several. Write{'' if meant else ', for example'}: {right}"
+            )
+    return values
 
 
 def _describes_site(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -57,8 +68,12 @@ def _describes_site(command: Callable[..., Any]) -> Callable[..., Any]:
         click.option("--proxy", "by_proxy", is_flag=True, help="Your web proxy answers at --url, and does TLS."),
         click.option("--listen", metavar="ADDRESS:PORT", help="Where the node listens. Default: the port of --url."),
         click.option("--name", help="The name of this instance. Default: the first scope, without its dot."),
-        click.option("--doi", "dois", multiple=True, help="A prefix of your DOIs; may be repeated."),
-        click.option("--scope", "scopes", multiple=True, help="A prefix of your scopes; may be repeated."),
+        click.option(
+            "--doi", "dois", multiple=True, callback=_well_formed, help="A prefix of your DOIs; may be repeated."
+        ),
+        click.option(
+            "--scope", "scopes", multiple=True, callback=_well_formed, help="A prefix of your scopes; may be repeated."
+        ),
         click.option("--url", help="Where other instances reach your node: https://HOST[:PORT]."),
     ):
         command = option(command)
@@ -68,10 +83,12 @@ def _describes_site(command: Callable[..., Any]) -> Callable[..., Any]:
 @click.command()
 @_describes_site
 @click.option("--federation", default="opendata", show_default=True, help="The name of the new federation.")
+@click.option("--remove-doi", "removed_dois", multiple=True, help="A prefix of DOIs to give up; may be repeated.")
 @signs
 @JSON
 def init(
     federation: str,
+    removed_dois: tuple[str, ...],
     directory: Optional[Path],
     serve: bool,
     service: bool,
@@ -83,18 +100,24 @@ def init(
 
     Makes the keys and the TLS certificate, the section [nsync] of rucio.cfg, and the nsync tables
     and triggers. Shows first what others will see, and asks. To join an existing federation, use
-    'nsync join'. Run it again to change the address. Exit codes: 0 done, 1 failed.
+    'nsync join'.
+
+    Run it again to change the address, or to add prefixes with --scope and --doi. More than half of
+    the members must approve other prefixes. Exit codes: 0 done or proposed, 1 failed.
     """
     site = InstanceSetup(directory)
     known = site.known()
     site.wanted = wishes(known, **described)
     organisation, made = site.wanted.organisation, list[Document]()
     if not len(known):
+        if removed_dois:
+            raise ConfigError("there is no charter here yet, so no prefix can be removed; leave out --remove-doi")
         made.append(documents.new_charter(federation, [site.organisation(signing)]))
     elif known.charter().organisation(organisation) is None:
         raise ConfigError(f"this Rucio belongs to the federation {known.charter().name!r}, without {organisation}")
-    made += _manifest(known, site, made)
-    site.preview()
+    amended = _other_prefixes(known, site.wanted, removed_dois) if len(known) else []
+    made += [*amended, *_manifest(known, site, made)]
+    site.preview(known, bool(amended))
     signed = sign(known, made, signing, site.files.root)
     site.install()
     known = save(site.engine, signed)
@@ -150,8 +173,10 @@ def join(
     invited, site = Invitation.read(invitation), InstanceSetup(directory)
     theirs = _fetch(invited)
     site.wanted = wishes(theirs, **described)
-    entry, made = site.organisation(signing), _manifest(theirs, site, [])
-    site.preview()
+    entry = site.organisation(signing)
+    amended = _other_prefixes(theirs, site.wanted) if _member(theirs, entry) else []
+    made = [*amended, *_manifest(theirs, site, [])]
+    site.preview(theirs, bool(amended))
     signed = sign(theirs, made, signing, site.files.root)
     _ask_to_join(invited, theirs, entry, site.wanted)  # nothing has changed here if this is refused
     _leave_own_federation(site, theirs)
@@ -161,44 +186,29 @@ def join(
     with suppress(TransportError):  # the node tells it too
         tell(known, [one for one in known.charter().instances if one.url == invited.url])
     _finish(site, known, made, json_)
+    if not amended and _other_prefixes(known, site.wanted):
+        raise ConfigError(
+            f"the members have approved an earlier request of {site.wanted.organisation}, with other prefixes; run this"
+            " again to propose the missing ones"
+        )
     site.start(serve, service)
 
 
-@click.command()
-@click.argument("organisations", nargs=-1)
-@signs
-@JSON
-def approve(organisations: Sequence[str], signing: Signing, json_: bool) -> None:
-    """Approve what ORGANISATIONS ask for: to join the federation, or to leave it.
-
-    Shows what you sign, and asks. More than half of the members must approve. Without a name, it
-    lists who waits. Exit codes: 0 done, 1 failed.
-    """
-    settings = settings_in_force()
-    from nsync.rucio_bridge.host.engine import get_engine
-    from nsync.store import join_requests
-    from nsync.transport.clocks import wall_ms
-
-    engine = get_engine()
-    known = known_here(engine)
-    with engine.connect() as connection:
-        requests = join_requests.waiting(connection, wall_ms())
-    wanted = {**_proposed(known), **{name: request.organisation for name, request in requests.items()}}
-    if not organisations:
-        _print_waiting(known, wanted, requests, json_)
-        return
-    for name in organisations:
-        if name not in wanted:
-            raise ConfigError(f"{name} asks for nothing; those who do: {', '.join(wanted) or 'nobody'}")
-        if name in requests and not json_:
-            click.echo(f"{name} will answer at {requests[name].url}", err=True)
-    new = _signed_by_others(known, organisations) or amendments.charter_with(
-        known, [wanted[name] for name in organisations]
-    )
-    print_states(save(engine, sign(known, [new], signing, settings.root_key)), [new], json_)
-
-
 # ---- the steps
+
+
+def _other_prefixes(known: KnownDocuments, wanted: Wishes, removed_dois: Sequence[str] = ()) -> list[Document]:
+    """Returns the next charter, without signatures, if a member wants other prefixes; none
+    otherwise. Raises ConfigError if it could never count."""
+    entry = prefixes.entry_with(known, wanted.organisation, wanted.scopes, wanted.dois, removed_dois)
+    if entry is None:
+        return []
+    charter = amendments.charter_with(known, [entry])
+    try:
+        documents.charter_body(charter)
+    except ConfigError as error:
+        raise ConfigError(f"{error}. Choose another prefix; 'nsync charter show' lists those that are taken") from error
+    return [charter]
 
 
 def _manifest(known: KnownDocuments, site: InstanceSetup, charter: Sequence[Document]) -> list[Document]:
@@ -219,6 +229,12 @@ def _finish(site: InstanceSetup, known: KnownDocuments, made: Sequence[Document]
     if made:
         print_states(known, made, json_)
     if not json_:
+        if any(one.document.hash == its.hash for one in known.proposals for its in made if its.kind == CHARTER):
+            click.echo(
+                "The prefixes stay as they are until then. Your node tells the other members, who approve with 'nsync"
+                f" approve {site.wanted.organisation}'",
+                err=True,
+            )
         charter = known.charter()
         others = [one.name for one in charter.organisations if one.name != site.wanted.organisation]
         with_whom = (
@@ -307,41 +323,3 @@ def _member(known: KnownDocuments, entry: dict[str, Any]) -> Optional[Organisati
             " with --root; if not, choose another name"
         )
     return member
-
-
-def _proposed(known: KnownDocuments) -> dict[str, Any]:
-    """Returns what proposals change in the charter, by organisation, also if they follow an older
-    version."""
-    charters = [one.document for one in known.proposals if one.document.kind == CHARTER]
-    return {
-        entry["name"]: entry
-        for document in charters
-        for entry in document.body["organisations"]
-        if entry["name"] in amendments.changed_in(document, known)
-    }
-
-
-def _signed_by_others(known: KnownDocuments, organisations: Sequence[str]) -> Optional[Document]:
-    """Returns the next version of the charter that others have signed for one of `organisations`,
-    or None. With a version of its own for each, none would get enough signatures."""
-    current = known.charter_chain()[-1].hex()
-    following = [one.document for one in known.proposals if one.document.body.get("previous") == current]
-    for document in sorted(following, key=lambda one: (-len(one.signatures), one.hash)):
-        if amendments.changed_in(document, known).intersection(organisations):
-            return document
-    return None
-
-
-def _print_waiting(
-    known: KnownDocuments, wanted: dict[str, Any], requests: dict[str, JoinRequest], json_: bool
-) -> None:
-    if json_:
-        as_json([{**entry, "url": requests[name].url if name in requests else None} for name, entry in wanted.items()])
-        return
-    for name, entry in wanted.items():
-        what = "wants to leave" if "left" in entry else f"wants to join, with the scopes {', '.join(entry['scopes'])}"
-        click.echo(f"{name} {what}; root keys {', '.join(entry['roots'])}")
-    for proposal in amendments.open_proposals(known):
-        click.echo("; ".join(proposal.missing))
-    if not wanted:
-        click.echo("nobody waits for an approval")

@@ -10,10 +10,8 @@ from typing import Any, Optional
 from nsync.core.charter.charter import AuthorId, Place, author_id
 from nsync.core.charter.documents import CHARTER, MANIFEST, Document, new_manifest
 from nsync.core.charter.known_documents import KnownDocuments, Proposal
+from nsync.core.charter.prefixes import ListedEntry, proposed_changes
 from nsync.errors import ConfigError
-
-ListedEntry = Mapping[str, Any]
-"""What a charter says about an organisation, or a manifest about an instance."""
 
 Ends = Mapping[AuthorId, Sequence[Place]]
 """The ends of the branches of each author's log."""
@@ -94,12 +92,13 @@ def title(document: Document) -> str:
 
 
 def changed_in(document: Document, known: KnownDocuments) -> set[str]:
-    """Returns the organisations that a charter admits, or lets leave, beyond the one in force; none
-    for a manifest."""
+    """Returns the organisations that a charter admits, lets leave, or gives other prefixes, beyond
+    the one in force; none for a manifest."""
     current = known.charter()
     members = {one["name"]: current.organisation(one["name"]) for one in document.body.get("organisations", ())}
     leaving_ = {one["name"] for one in document.body.get("organisations", ()) if "left" in one}
-    return {name for name, one in members.items() if one is None or (name in leaving_ and not one.has_left)}
+    moving = {name for name, one in members.items() if one is None or (name in leaving_ and not one.has_left)}
+    return moving.union(proposed_changes(document, known))
 
 
 def open_proposals(known: KnownDocuments) -> list[Proposal]:

@@ -1,0 +1,101 @@
+"""Changes the prefixes of a member's scopes and DOIs in the charter (R5.1).
+
+                 can be added    can be removed
+    scopes       yes             no: a home keeps its scopes (`check_succession`)
+    DOIs         yes             yes
+
+No prefix may lie within that of another organisation. The change is a new version of the charter,
+so more than half of the members must sign it.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, Optional
+
+from nsync.core.charter.documents import CHARTER, Document
+from nsync.core.charter.known_documents import KnownDocuments
+from nsync.errors import ConfigError
+
+ListedEntry = Mapping[str, Any]
+"""What a charter says about an organisation, or a manifest about an instance."""
+
+
+def meant_prefixes(text: str) -> list[str]:
+    """Returns the prefixes that somebody means who types a list or a pattern. For a well-formed
+    prefix that is the text itself.
+
+    It is only for what people type. A signed charter may have any text as a prefix.
+    """
+    return [prefix for part in re.split(r"[,\s]+", text) if (prefix := part.partition("*")[0])]
+
+
+def entry_with(
+    known: KnownDocuments, organisation: str, scopes: Iterable[str], dois: Iterable[str], removed_dois: Sequence[str]
+) -> Optional[ListedEntry]:
+    """Returns the entry of a member with more prefixes, and without `removed_dois`; None if that
+    changes nothing. A prefix that lies within one of its own is not added. Raises ConfigError."""
+    before = _entries(known.document(known.charter_chain()[-1])).get(organisation)
+    if before is None:
+        raise ConfigError(f"the charter has no member {organisation!r}; 'nsync charter show' lists them")
+    had_dois = before.get("dois", [])
+    removed = {one.upper() for one in removed_dois}
+    if unknown := sorted(removed - {one.upper() for one in had_dois}):
+        raise ConfigError(f"{organisation} has no DOI prefix {unknown[0]}; it has {', '.join(had_dois) or 'none'}")
+    kept_dois = [one for one in had_dois if one.upper() not in removed]
+    after = {
+        **before,
+        "scopes": _extended(before["scopes"], scopes, str),
+        "dois": _extended(kept_dois, dois, str.upper),
+    }
+    if _prefixes(after) == _prefixes(before):
+        return None
+    if "left" in before:
+        raise ConfigError(f"{organisation} has left the federation, so its prefixes stay; join under another name")
+    return after
+
+
+def proposed_changes(document: Document, known: KnownDocuments) -> dict[str, str]:
+    """Returns the members whose prefixes a proposal would change, each with the change in words.
+
+    A change is overtaken as soon as a version in force has changed the member's entry, in this way
+    or another. So a mistyped proposal ends when the right one counts.
+    """
+    if document.kind != CHARTER or document.body["version"] == 1:
+        return {}
+    before = _entries(known.document(bytes.fromhex(document.body["previous"])))
+    since = [_entries(known.document(one)) for one in known.charter_chain()[document.body["version"] - 2 :]]
+    return {
+        name: _in_words(before[name], entry)
+        for name, entry in _entries(document).items()
+        if name in before
+        and "left" not in entry
+        and _prefixes(entry) != _prefixes(before[name])
+        and all(one.get(name) == before[name] for one in since)
+    }
+
+
+def _entries(charter: Document) -> dict[str, ListedEntry]:
+    return {one["name"]: one for one in charter.body["organisations"]}
+
+
+def _prefixes(entry: ListedEntry) -> tuple[set[str], set[str]]:
+    return set(entry["scopes"]), set(entry.get("dois", ()))
+
+
+def _extended(prefixes: Iterable[str], more: Iterable[str], compared: Callable[[str], str]) -> list[str]:
+    found = list(prefixes)
+    for one in more:
+        if not compared(one).startswith(tuple(map(compared, found))):
+            found.append(one)
+    return found
+
+
+def _in_words(before: ListedEntry, after: ListedEntry) -> str:
+    return " and ".join(
+        f"{verb} the {what} prefix{'es' * (len(those) > 1)} {', '.join(sorted(those))}"
+        for what, old, new in zip(("scope", "DOI"), _prefixes(before), _prefixes(after))
+        for verb, those in (("add", new - old), ("remove", old - new))
+        if those
+    )
