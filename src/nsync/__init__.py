@@ -3,6 +3,7 @@
     Namespace       reads the shared namespace, and publishes in it
     daemon          runs the node of a Rucio instance
     dataset, …      make the statements that one can publish
+    the others      are the types and errors that these hand out (docs/compatibility.md)
 
 A name is imported when it is used first. So `import nsync` alone loads nothing else.
 """
@@ -15,34 +16,80 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from nsync import daemon
     from nsync.core.catalogue.entries import Conflict, DidEntry
+    from nsync.core.catalogue.explain import Explanation
     from nsync.core.charter.charter import Charter
     from nsync.core.charter.known_documents import trial_charter
-    from nsync.core.namespace.keys import Did
-    from nsync.errors import NsyncError
+    from nsync.core.log.heads import Head, Receipt, StoredSegment
+    from nsync.core.namespace.keys import Did, Identity, Key
+    from nsync.core.namespace.ops import Assert, Grant, Retract
+    from nsync.errors import (
+        CharterChanged,
+        ConfigError,
+        DamagedSegment,
+        NotAuthorised,
+        NsyncError,
+        ProtocolError,
+        RejectedSegment,
+        TransportError,
+    )
     from nsync.namespace import Namespace, attach, container, dataset, detach, file, grant
     from nsync.signing import SigningKey
+    from nsync.store.peer_log import PeerLog
+    from nsync.store.reports.status import Progress
 
 __version__ = "0.3.0.dev0"
 
 _NAMES_IN = {
     "nsync.core.catalogue.entries": ("Conflict", "DidEntry"),
+    "nsync.core.catalogue.explain": ("Explanation",),
     "nsync.core.charter.charter": ("Charter",),
     "nsync.core.charter.known_documents": ("trial_charter",),
-    "nsync.core.namespace.keys": ("Did",),
-    "nsync.errors": ("NsyncError",),
+    "nsync.core.log.heads": ("Head", "Receipt", "StoredSegment"),
+    "nsync.core.namespace.keys": ("Did", "Identity", "Key"),
+    "nsync.core.namespace.ops": ("Assert", "Grant", "Retract"),
+    "nsync.errors": (
+        "CharterChanged",
+        "ConfigError",
+        "DamagedSegment",
+        "NotAuthorised",
+        "NsyncError",
+        "ProtocolError",
+        "RejectedSegment",
+        "TransportError",
+    ),
     "nsync.namespace": ("Namespace", "attach", "container", "dataset", "detach", "file", "grant"),
     "nsync.signing": ("SigningKey",),
+    "nsync.store.peer_log": ("PeerLog",),
+    "nsync.store.reports.status": ("Progress",),
 }
 _MODULE_OF = {name: module for module, names in _NAMES_IN.items() for name in names}
 
 __all__ = [
+    "Assert",
     "Charter",
+    "CharterChanged",
+    "ConfigError",
     "Conflict",
+    "DamagedSegment",
     "Did",
     "DidEntry",
+    "Explanation",
+    "Grant",
+    "Head",
+    "Identity",
+    "Key",
     "Namespace",
+    "NotAuthorised",
     "NsyncError",
+    "PeerLog",
+    "Progress",
+    "ProtocolError",
+    "Receipt",
+    "RejectedSegment",
+    "Retract",
     "SigningKey",
+    "StoredSegment",
+    "TransportError",
     "__version__",
     "attach",
     "container",

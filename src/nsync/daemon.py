@@ -21,6 +21,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
+from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Optional
 
@@ -30,6 +31,10 @@ if TYPE_CHECKING:
     from nsync.node.config import Settings
     from nsync.node.node import Node
     from nsync.transport.gossip import SyncReport
+
+__all__ = ["Settings", "SyncReport", "run", "settings", "stop"]
+
+_MODULE_OF = {"Settings": "nsync.node.config", "SyncReport": "nsync.transport.gossip"}
 
 LOG = logging.getLogger(__name__)
 
@@ -62,6 +67,13 @@ def settings(**given: Any) -> Settings:
     from nsync.node import config
 
     return replace(config.read(), **{name: value for name, value in given.items() if value is not None})
+
+
+def __getattr__(name: str) -> Any:
+    """Loads a type of `__all__` when it is used first (PEP 562). `Settings` imports Rucio."""
+    if name not in _MODULE_OF:
+        raise AttributeError(f"module 'nsync.daemon' has no attribute {name!r}")
+    return getattr(import_module(_MODULE_OF[name]), name)
 
 
 _RUNNING: set[_Daemon] = set()

@@ -7,4 +7,6 @@ found.problems                                                  # which of them 
 client.upload("MY_DISK", "atlas.open", "d1", ["a.root"])        # all files are there, or none
 """
 
-from nsync.client.client import NsyncClient as NsyncClient
+from nsync.client.client import Found, NsyncClient
+
+__all__ = ["Found", "NsyncClient"]
