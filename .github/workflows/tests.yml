@@ -23,6 +23,7 @@ jobs:
           - {python: "3.13", postgresql: 18}
     steps:
       - uses: actions/checkout@v4
+        with: {fetch-depth: 0}  # tests/compatibility runs older commits
       - uses: actions/setup-python@v5
         with: {python-version: "${{ matrix.python }}"}
       - name: Install PostgreSQL ${{ matrix.postgresql }}

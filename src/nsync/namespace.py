@@ -13,6 +13,7 @@ from itertools import chain
 from typing import Optional, Union
 
 from sqlalchemy import Connection, Select, select, tuple_
+from sqlalchemy.exc import DBAPIError
 
 from nsync.core.catalogue.entries import Conflict, DidEntry
 from nsync.core.catalogue.explain import Explanation
@@ -23,11 +24,11 @@ from nsync.core.namespace.keys import Attachment, Attribute, Did, Identity, Key
 from nsync.core.namespace.ops import Assert, Grant, Retract, Statement, encode_grant, encode_op
 from nsync.errors import ConfigError, RejectedSegment
 from nsync.signing import SigningKey, verify
-from nsync.store import schema
+from nsync.store import migrations, schema
 from nsync.store.peer_log import PeerLog
 from nsync.store.reports import peer_table, status
 from nsync.store.sql.name_patterns import matches_later, parameters
-from nsync.store.sql.transactions import chunks, create_tables, open_store, writing
+from nsync.store.sql.transactions import chunks, open_store, writing
 from nsync.store.transaction import Transaction
 
 PULL_BYTES = 8 << 20
@@ -53,15 +54,24 @@ class Namespace:
 
     @classmethod
     def open(cls, url: str, charter: Charter, key: Optional[SigningKey] = None) -> Namespace:
-        """Opens a database of its own, and creates the nsync tables if they are missing.
+        """Opens a database of its own. Creates the nsync tables if they are missing, and upgrades
+        those of an older release.
 
         `url` is `sqlite:///FILE`, `sqlite://` for memory, or `postgresql+psycopg://…`. `key` is the
         key of the instance that publishes here. Raises ConfigError.
         """
         engine = open_store(url)
-        create_tables(engine)
-        opened = cls(PeerLog(engine, charter, verify), key)
-        opened._opened.callback(engine.dispose)
+        with ExitStack() as stack:
+            stack.callback(engine.dispose)
+            try:
+                migrations.upgrade_stand_alone(engine)
+            except DBAPIError as error:
+                raise ConfigError(
+                    f"the nsync tables in {engine.url} cannot be made or upgraded: {error.orig}; nothing was changed."
+                    " Open the database once with the right to create tables"
+                ) from error
+            opened = cls(PeerLog(engine, charter, verify), key)
+            opened._opened = stack.pop_all()
         return opened
 
     @classmethod

@@ -2,6 +2,8 @@
 
 tests/bridge/releases has a database of cms from each release, with data of every kind. The first
 run of a new release stores its own there, and fails: commit the file with the release.
+
+Two commits call themselves 0.2.0. The files with 8686c51 in their name are from the released one.
 """
 
 from __future__ import annotations

@@ -282,8 +282,8 @@ def _options(url: URL, only_writer: bool) -> dict[str, Any]:
 
 
 def create_tables(engine: Engine) -> None:
-    """Creates the nsync tables in a stand-alone database. Beside Rucio, migrations create them
-    (store.migrations)."""
+    """Creates the nsync tables without a revision, for a database that is thrown away. One that is
+    kept gets them from store.migrations."""
     schema.metadata.create_all(engine)
 
 

@@ -1,0 +1,171 @@
+"""Runs the code of older commits as real processes, beside the present code.
+
+    with mixed(postgres_server, rucio_on_postgres, tmp_path) as (old, new):
+        old.serve(), new.serve()        # atlas runs release 0.2.0, and cms runs the present code
+        old.publish_dataset("atlas", "d1")
+        wait_for(lambda: "d1" in new.names("atlas"), old, new)
+        old.upgrade()                   # from now on, old.serve() runs the present code
+
+The source of a commit comes from the history of this repository. It runs with the packages that are
+installed here. Without the history a test is skipped; in CI it fails.
+"""
+
+from __future__ import annotations
+
+import atexit
+import json
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from functools import cache
+from pathlib import Path
+from typing import Any, Optional
+
+import pytest
+from sqlalchemy import Engine
+from sqlalchemy.orm import sessionmaker
+
+from nsync.rucio_bridge.capture import triggers
+from nsync.store import migrations
+from tests.support import nodes, rucio_postgres
+from tests.support.federation import KEYS
+from tests.support.instances import EXPRESSION
+from tests.support.nodes import LOOPBACK, Federation, Process, Site, wait_until
+from tests.support.postgres import SCHEMA, Server
+
+RELEASED = "8686c51"
+"""The commit of release 0.2.0."""
+UNRELEASED = "bfa53e5"
+"""A commit from before 0.2.0, whose tables cannot be upgraded."""
+
+ROOT = Path(__file__).parents[2]
+
+
+@cache
+def source(commit: str = RELEASED) -> Path:
+    """Returns a directory with the files of `commit`. It is deleted when this process ends."""
+    archive = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True)
+    if archive.returncode:
+        problem = f"commit {commit} is not in this checkout; run 'git fetch --unshallow' ({archive.stderr.decode()})"
+        (pytest.fail if "CI" in os.environ else pytest.skip)(problem)
+    directory = Path(tempfile.mkdtemp(prefix=f"nsync-{commit}-"))
+    atexit.register(shutil.rmtree, directory, ignore_errors=True)
+    subprocess.run(["tar", "-x", "-C", directory], input=archive.stdout, check=True)
+    return directory
+
+
+def environment_of(commit: str, environment: Optional[Mapping[str, str]] = None) -> dict[str, str]:
+    """Returns an environment in which Python imports the nsync of `commit`."""
+    return {**(environment or os.environ), "PYTHONPATH": str(source(commit) / "src")}
+
+
+def python(commit: str, program: str, *arguments: object, environment: Optional[Mapping[str, str]] = None) -> str:
+    """Runs the text of a program with the packages `nsync` and `tests` of `commit`. Returns what it
+    prints."""
+    done = subprocess.run(
+        [sys.executable, "-c", program, *map(str, arguments)],
+        cwd=source(commit),
+        env=environment_of(commit, environment),
+        capture_output=True,
+        text=True,
+    )
+    assert done.returncode == 0, f"with commit {commit}:\n{done.stdout}{done.stderr}"
+    return done.stdout
+
+
+def remove_nsync(engine: Engine) -> None:
+    """Leaves only Rucio in a database, so that an older nsync can install its own tables."""
+    triggers.remove_live(engine)
+    migrations.drop(engine)
+
+
+class ReleaseSite(Site):
+    """Holds an instance on PostgreSQL that runs `commit`, or the present code if this is None.
+
+    Only its processes touch the nsync tables, so it has no `bridge`. What users do (`add_files`,
+    `publish_dataset`, `session` …) and `query` work as with every `Instance`. It has the scope of
+    its name, and shares the public data in it.
+    """
+
+    schema = SCHEMA
+
+    def __init__(self, federation: Federation, url: str, name: str, commit: Optional[str]) -> None:
+        me = federation.charter.by_name(name)
+        assert me is not None
+        self.federation, self.name, self.author, self.url, self.commit = federation, name, me.author, me.url, commit
+        self.database, self.engine = url, rucio_postgres.engine_of(url)
+        self.sessions = sessionmaker(bind=self.engine)
+        self.node: Optional[Process] = None
+        """The node that `serve` started last."""
+        self.home = federation.directory / f"{name}-home"
+        self.home.mkdir()
+        KEYS[name].save(self.home / "nsync.key")
+        shutil.copyfile(federation.charter_file, self.home / "nsync.key.documents")  # the node learns them
+        self.options = {
+            "instance": name,
+            "key": str(self.home / "nsync.key"),
+            "listen": f"{LOOPBACK}:{federation.ports[name]}",
+            "rse_expression": EXPRESSION,
+            "gossip_interval": "0.5",
+        }
+        if commit is not None:
+            remove_nsync(self.engine)
+            self.says("bridge", "install")
+        self.add_scope(name)
+
+    @property
+    def database_url(self) -> str:
+        return self.database
+
+    @property
+    def starts_warm(self) -> bool:
+        return self.commit is None and super().starts_warm
+
+    def environment(self, failpoint: str = "") -> dict[str, str]:
+        present = super().environment(failpoint)
+        return present if self.commit is None else environment_of(self.commit, present)
+
+    def serve(self, failpoint: str = "") -> Process:
+        self.node = super().serve(failpoint)
+        return self.node
+
+    def says(self, *arguments: str, codes: Sequence[int] = (0,)) -> str:
+        """Runs an nsync command, and returns what it prints. It must end with one of `codes`."""
+        done = nodes.nsync(self, *arguments)
+        assert done.returncode in codes, f"{self.name}: {arguments}: {done.returncode}\n{done.stdout}{done.stderr}"
+        return done.stdout
+
+    def json(self, *arguments: str) -> Any:
+        """Returns what a command prints with --json, also if it finds that something is wrong."""
+        return json.loads(self.says(*arguments, "--json", codes=(0, 3, 4, 5)))
+
+    def upgrade(self) -> None:
+        """Stops the node, and changes to the present code as the manual says. `serve` starts the
+        node again."""
+        if self.node is not None and self.node.running():
+            self.node.stop()
+        self.commit = None
+        self.says("bridge", "install")
+
+
+@contextmanager
+def mixed(server: Server, template: str, directory: Path) -> Iterator[tuple[ReleaseSite, ReleaseSite]]:
+    """Yields atlas with release 0.2.0, and cms with the present code. No node runs yet, and belle2,
+    the third member, never answers. `template` is the fixture `rucio_on_postgres`."""
+    federation = Federation(Path(), directory)
+    with ExitStack() as opened:
+        sites = []
+        for name, commit in (("atlas", RELEASED), ("cms", None)):
+            sites.append(ReleaseSite(federation, opened.enter_context(server.database(template)), name, commit))
+            opened.callback(sites[-1].close)
+        opened.callback(federation.close)
+        yield sites[0], sites[1]
+
+
+def wait_for(holds: Callable[[], Any], *sites: ReleaseSite) -> None:
+    """Waits until `holds()` is true. Otherwise fails with the logs of the nodes of `sites`."""
+    wait_until(holds, lambda: "".join(f"\n---- {one.name}\n{one.node.said()}" for one in sites if one.node))
