@@ -1,0 +1,114 @@
+"""Tests that a node of release 0.2.0 and one of the present code federate, and that the older one
+goes on after its upgrade."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, Optional
+
+import pytest
+from rucio.common.types import InternalScope
+from rucio.core import did as core_did
+from rucio.core import opendata
+from rucio.core.did_meta_plugins.json_meta import JSONDidMeta
+from rucio.db.sqla.constants import OpenDataDIDState
+
+import nsync
+from nsync.rucio_bridge.capture.new_files import FILES_MIN
+from nsync.store import migrations
+from tests.support import nodes
+from tests.support.instances import common_rows
+from tests.support.postgres import Server
+from tests.support.released import ReleaseSite, mixed, wait_for
+
+pytestmark = pytest.mark.postgres
+
+Pair = tuple[ReleaseSite, ReleaseSite]
+
+FILES = FILES_MIN + 10
+"""So many files are published in a sheet."""
+
+
+@pytest.fixture
+def sites(postgres_server: Server, rucio_on_postgres: str, tmp_path: Path) -> Iterator[Pair]:
+    with mixed(postgres_server, rucio_on_postgres, tmp_path) as made:
+        yield made
+
+
+def describe(site: ReleaseSite, name: str, text: str) -> None:
+    """Writes `text` into a column, the JSON metadata and the open-data document of a dataset."""
+    scope = InternalScope(site.name)
+    with site.session() as session:
+        core_did.set_metadata(scope, name, "campaign", text, session=session)
+        JSONDidMeta().set_metadata(scope, name, "beam", {"period": [text, 1.5]}, session=session)
+        opendata.update_opendata_did(scope=scope, name=name, meta={"title": text}, session=session)
+
+
+def has(site: ReleaseSite, scope: str, name: str, text: str) -> bool:
+    """Tells whether a dataset has what `describe` wrote."""
+    found = site.query(
+        "SELECT d.campaign, j.meta, o.meta FROM dids d JOIN did_meta j USING (scope, name)"
+        " JOIN dids_opendata_meta o USING (scope, name) WHERE scope = :scope AND name = :name",
+        scope=scope,
+        name=name,
+    )
+    return found == [(text, {"beam": {"period": [text, 1.5]}}, {"title": text})]
+
+
+def describe_both(sites: Pair, name: str, text: str) -> None:
+    """Describes the dataset `name` of each instance, and waits until the other one has it."""
+    for site in sites:
+        describe(site, name, text)
+    wait_for(lambda: all(has(at, of.name, name, text) for at in sites for of in sites) and common_rows(*sites), *sites)
+
+
+def publish_both(sites: Pair, name: str, files: int) -> None:
+    for site in sites:
+        site.publish_dataset(site.name, name, files)
+    describe_both(sites, name, "first")
+    assert {len(at.children(of.name, name)) for at in sites for of in sites} == {files}
+
+
+def version(at: ReleaseSite, of: ReleaseSite) -> Optional[str]:
+    found = at.query("SELECT version FROM nsync_peer WHERE name = :name", name=of.name)
+    return found[0][0] if found else None
+
+
+def log_of(site: ReleaseSite) -> set[Any]:
+    return set(site.query("SELECT hash, header, signature FROM nsync_segment"))
+
+
+def test_both_releases_federate_before_and_after_an_upgrade(sites: Pair) -> None:
+    old, new = sites
+    old.serve(), new.serve()
+    publish_both(sites, "d1", FILES)
+    describe_both(sites, "d1", "zweite Fassung: größer")
+    wait_for(lambda: version(new, old) == "", *sites)
+    assert new.json("peer", "show", "atlas")["version"] == "0.2.0"
+    seen_by_old = old.json("peer", "show", "cms")
+    assert seen_by_old["failures"] == 0 and "version" not in seen_by_old, "it is the released code that runs"
+    for site in sites:
+        site.publish_dataset(site.name, "d2")
+        site.set_open_data(site.name, "d1", OpenDataDIDState.SUSPENDED)
+    wait_for(lambda: "d2" in old.names("cms") and "d2" in new.names("atlas") and common_rows(*sites), *sites)
+
+    assert old.node is not None
+    old.node.stop()
+    describe(old, "d2", "while the node was down")
+    before, old.commit = log_of(old), None
+    for command in (("status",), ("did", "list"), ("peer", "list"), ("conflict", "list"), ("serve",)):
+        refused = nodes.nsync(old, *command)
+        wanted = f"at revision 0001, and this nsync needs {migrations.newest()}; run 'nsync bridge install'"
+        assert refused.returncode == 1 and wanted in refused.stderr and "Traceback" not in refused.stderr
+
+    old.upgrade()
+    old.serve()
+    wait_for(lambda: has(new, "atlas", "d2", "while the node was down"), *sites)
+    publish_both(sites, "d3", 3)
+    describe_both(sites, "d2", "after the upgrade")
+    wait_for(lambda: version(new, old) == version(old, new) == nsync.__version__, *sites)
+    assert before < log_of(old)
+    for site in sites:
+        assert site.json("conflict", "list") == {"parked": [], "conflicts": []}
+        assert site.json("diff")["differences"] == []
