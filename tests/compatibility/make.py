@@ -1,0 +1,69 @@
+"""Lists what a released commit offers, in the file that test_surface.py checks.
+
+    python -m tests.compatibility.make COMMIT
+
+It copies this folder into the files of that commit, and runs `test_write` there. So each line comes
+from the released code. The file is named for the version of the commit.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterable
+from pathlib import Path
+
+import nsync
+
+HERE = Path(__file__).parent
+
+
+def entry_points(root: Path) -> list[str]:
+    """Returns the programs and the SQL dialect that the package installs."""
+    text = (root / "pyproject.toml").read_text(encoding="utf-8")
+    return [f"entry point {name}" for name in re.findall(r'(?m)^"?([\w.-]+)"? = "nsync\.[\w.]+:\w+"', text)]
+
+
+def section(name: str, lines: Iterable[str]) -> str:
+    """Returns a part of the file. A key that has a line about its type needs no other."""
+    found = set(lines)
+    typed = {line.rpartition(" is ")[0] for line in found if line.startswith("json ")}
+    return "\n".join([f"\n## {name}", *sorted(found - typed), ""])
+
+
+def test_write(template_database: Path, tmp_path: Path) -> None:
+    from tests.compatibility import declared, observed  # they import Rucio, which `main` has not configured yet
+
+    root = HERE.parents[1]
+    assert Path(nsync.__file__).is_relative_to(root), "the nsync of the commit is imported"
+    commands = [line for one in declared.commands() for line in declared.command_lines(*one)]
+    parts = (
+        f"# What nsync {nsync.__version__} offers (docs/compatibility.md). Do not edit it.\n",
+        f"# Written by: python -m tests.compatibility.make {os.environ['NSYNC_COMMIT']}\n",
+        section("python", declared.python_lines(root)),
+        section("commands", [*commands, *entry_points(root)]),
+        section("operators", observed.operators(template_database, tmp_path)),
+        section("users", observed.users(tmp_path)),
+        section("demo", observed.demo(tmp_path, os.environ)),
+    )
+    Path(os.environ["NSYNC_SURFACES"], f"{nsync.__version__}.txt").write_text("".join(parts), encoding="utf-8")
+
+
+def main(commit: str) -> int:
+    from tests import conftest  # first, because it configures Rucio
+    from tests.support import released
+
+    root = released.source(commit)
+    shutil.copytree(HERE, root / "tests" / HERE.name, dirs_exist_ok=True)
+    environment = {**released.environment_of(commit), "NSYNC_COMMIT": commit, "NSYNC_SURFACES": str(HERE / "surfaces")}
+    command = [sys.executable, "-m", "pytest", "--tb=short", "--timeout=900", f"tests/{HERE.name}/make.py"]
+    code = subprocess.run(command, cwd=root, env=environment).returncode
+    conftest.pytest_sessionfinish()
+    return code
+
+
+if __name__ == "__main__":
+    sys.exit(main(*sys.argv[1:]))

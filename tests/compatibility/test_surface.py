@@ -1,0 +1,152 @@
+"""Tests that each line of the files in `surfaces` still holds (docs/compatibility.md).
+
+If a line fails, change the code: programs of other people rely on it. make.py writes the files.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import click
+import pytest
+
+import nsync
+from nsync import daemon
+from tests.compatibility import declared, make, observed
+
+ROOT = Path(__file__).parents[2]
+
+
+def pinned(section: str) -> list[str]:
+    """Returns the lines of one section, of all releases."""
+    texts = [path.read_text(encoding="utf-8") for path in sorted(make.HERE.glob("surfaces/*.txt"))]
+    parts = [text.partition(f"\n## {section}\n")[2].partition("\n## ")[0] for text in texts]
+    assert parts and all(parts), f"each release has the section {section}"
+    return sorted({line for part in parts for line in part.splitlines()})
+
+
+def broken_names() -> dict[str, str]:
+    return {line: problem for line in pinned("python") if (problem := declared.python_problem(line))}
+
+
+def missing(section: str, present: Iterable[str]) -> list[str]:
+    return sorted(set(pinned(section)).difference(present))
+
+
+def test_python_names_and_signatures_hold() -> None:
+    assert broken_names() == {}
+
+
+def test_commands_and_their_options_hold() -> None:
+    present = {line for one in declared.commands() for line in declared.command_lines(*one)}
+    present.update(make.entry_points(ROOT))
+    assert [line for line in pinned("commands") if not declared.command_holds(line, present)] == []
+
+
+def test_what_operators_and_their_programs_read_holds(template_database: Path, tmp_path: Path) -> None:
+    assert missing("operators", observed.operators(template_database, tmp_path)) == []
+
+
+@pytest.mark.servers
+def test_what_users_and_their_programs_read_holds(tmp_path: Path) -> None:
+    assert missing("users", observed.users(tmp_path)) == []
+
+
+@pytest.mark.long
+@pytest.mark.servers
+def test_the_report_of_the_demonstration_holds(tmp_path: Path) -> None:
+    assert missing("demo", observed.demo(tmp_path, os.environ)) == []
+
+
+def test_each_released_output_of_json_is_pinned() -> None:
+    commands = {line[8:].partition(" --json")[0] for line in pinned("commands") if " --json " in line}
+    lines = [line for section in ("operators", "users", "demo") for line in pinned(section)]
+    assert len(commands) > 30 and commands - {line[5:].partition(": ")[0] for line in lines} == set()
+
+
+def test_the_types_that_are_handed_out_can_be_imported_where_they_are_used() -> None:
+    from nsync import client
+
+    assert [name for module in (client, daemon) for name in module.__all__ if not hasattr(module, name)] == []
+    assert {"Found", "Settings", "SyncReport"} <= {*client.__all__, *daemon.__all__}
+    errors = {line.split(".")[-1] for line in declared.python_lines(ROOT) if line.startswith("python nsync.errors.")}
+    assert "ConfigError" in errors and errors <= set(nsync.__all__)
+
+
+# ---- the checks can fail, and additions pass
+
+
+class Longer(NamedTuple):
+    peer: str
+    pulled: int
+    pushed: int
+    error: str
+    later: int = 0
+
+
+class Renamed(NamedTuple):
+    peer: str
+    fetched: int
+    pushed: int
+    error: str
+
+
+@pytest.mark.parametrize(
+    ("path", "value", "is_broken"),
+    [
+        ("nsync.daemon.run", lambda once=False, sleep_time=None, bulk=None, later=1, *, more=2: None, False),
+        ("nsync.namespace.file", lambda name, size=0, adler32=None: None, False),
+        ("nsync.transport.gossip.SyncReport", Longer, False),
+        ("nsync.transport.gossip.SyncReport", Renamed, True),
+        ("nsync.daemon.run", lambda once=True, sleep_time=None, bulk=None: None, True),
+        ("nsync.daemon.run", lambda once=False, bulk=None, sleep_time=None: None, True),
+        ("nsync.daemon.run", lambda once=False, sleep_time=None, *, bulk=None: None, True),
+        ("nsync.daemon.run", lambda once=False, sleep_time=None, bulk=None, *, needed: None, True),
+        ("nsync.daemon.settings", lambda bulk=None: None, True),
+        ("nsync.namespace.file", lambda name, size, adler32: None, True),
+        ("nsync.namespace.grant", lambda instance, scope, prefix="", *what: None, True),
+        ("nsync.errors.ConfigError", type("ConfigError", (Exception,), {}), True),
+        ("nsync.namespace.Namespace.pull", None, True),
+    ],
+)
+def test_a_change_of_python_is_judged(monkeypatch: pytest.MonkeyPatch, path: str, value: Any, is_broken: bool) -> None:
+    assert broken_names() == {}  # this also imports everything before it is changed
+    if value is None:
+        monkeypatch.delattr(path)
+    else:
+        monkeypatch.setattr(path, value)
+    assert bool(broken_names()) is is_broken
+
+
+@pytest.mark.parametrize(
+    ("now", "is_broken"),
+    [
+        ([click.Argument(["renamed"]), click.Option(["--limit", "-n"], default=5), click.Option(["--new"])], False),
+        ([click.Argument(["did"], required=False), click.Option(["--limit"], default=5)], False),
+        ([click.Argument(["did"])], True),
+        ([click.Argument(["did"]), click.Option(["--limit"], default=6)], True),
+        ([click.Argument(["did"]), click.Option(["--limit"], default=5), click.Option(["--x"], required=True)], True),
+    ],
+)
+def test_a_change_of_a_command_is_judged(now: list[click.Parameter], is_broken: bool) -> None:
+    before = click.Command("log", params=[click.Argument(["did"]), click.Option(["--limit"], default=5)])
+    present = set(declared.command_lines("log", click.Command("log", params=now)))
+    assert all(declared.command_holds(line, present) for line in declared.command_lines("log", before)) != is_broken
+
+
+@pytest.mark.parametrize(
+    ("now", "is_broken"),
+    [
+        ({"peers": [{"name": "b", "error": "down", "new": 1}], "more": {}}, False),
+        ({"peers": [{"peer": "a", "error": None}]}, True),
+        ({"peers": [{"name": 1, "error": None}]}, True),
+        ({"peers": [{"name": "a"}]}, True),
+        ({"peers": {"a": {"name": "a", "error": None}}}, True),
+    ],
+)
+def test_a_change_of_json_is_judged(now: Any, is_broken: bool) -> None:
+    before = make.section("a", observed.json_lines("status", {"peers": [{"name": "a", "error": None}]}))
+    assert (set(before.splitlines()[2:]) <= set(observed.json_lines("status", now))) != is_broken
