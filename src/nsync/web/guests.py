@@ -32,7 +32,7 @@ from sqlalchemy.orm import Session
 from nsync.core.charter.charter import Charter, Instance
 from nsync.errors import ConfigError, NotAuthorised
 from nsync.rucio_bridge.host.engine import searching_schema
-from nsync.store import documents, token_key
+from nsync.store import documents, migrations, token_key
 from nsync.store.sql import named_values
 from nsync.store.token_key import TokenKey
 from nsync.web import tokens
@@ -88,7 +88,8 @@ class Guest(NamedTuple):
 
 def host(connection: Connection) -> Host:
     """Reads the description of this instance from its database. Raises ConfigError if its node has
-    never run."""
+    never run, or if the tables are of another revision."""
+    migrations.require_current(connection)
     charter, key = documents.in_force(connection), token_key.load(connection)
     me = charter.by_author(key.author) if charter is not None and key is not None else None
     if charter is None or key is None or me is None or key.until_s < time.time():

@@ -48,8 +48,11 @@ def instances() -> flask.Response:
     Each one has the address of its Rucio server, and the account as which users of this instance
     act there.
     """
-    with reading() as session:
-        charter, me, _ = host(session.connection())
+    try:
+        with reading() as session:
+            charter, me, _ = host(session.connection())
+    except ConfigError as error:
+        return refusal(503, RucioException(str(error)))
     return flask.jsonify(
         [
             {"name": one.name, "rucio": one.rucio, "me": one.name == me.name, "account": account_of(me.name)}

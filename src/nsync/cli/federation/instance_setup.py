@@ -109,7 +109,10 @@ class InstanceSetup:
         from nsync.store import migrations
 
         with self.engine.connect() as connection:
-            return KnownDocuments() if migrations.outdated(connection) else stored.known(connection)
+            if migrations.current(connection) is None:
+                return KnownDocuments()
+            migrations.require_current(connection)  # older tables have documents, too
+            return stored.known(connection)
 
     def preview(self, known: KnownDocuments, changes_prefixes: bool) -> None:
         """Prints what others will see as soon as the node runs. The charter decides that: a member
