@@ -25,6 +25,7 @@ from nsync.core.namespace.ops import Assert, Grant, Retract, Statement, encode_g
 from nsync.errors import ConfigError, RejectedSegment
 from nsync.signing import SigningKey, verify
 from nsync.store import migrations, schema
+from nsync.store.catalogue import rules_version
 from nsync.store.peer_log import PeerLog
 from nsync.store.reports import peer_table, status
 from nsync.store.sql.name_patterns import matches_later, parameters
@@ -71,6 +72,7 @@ class Namespace:
                     " Open the database once with the right to create tables"
                 ) from error
             opened = cls(PeerLog(engine, charter, verify), key)
+            opened._upgrade()
             opened._opened = stack.pop_all()
         return opened
 
@@ -132,6 +134,14 @@ class Namespace:
             if not receipt.stored and not now:
                 break
         return applied
+
+    def _upgrade(self) -> None:
+        """Shows what an earlier nsync has stored and could not read."""
+        with self._reading() as tx:
+            is_outdated = rules_version.is_outdated(tx.connection)
+        if is_outdated:
+            with writing(self.log.engine) as connection:
+                Transaction(connection, self.log.charter).upgrade()
 
     def _apply(self) -> int:
         count = 0

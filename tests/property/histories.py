@@ -12,7 +12,7 @@ from typing import Any
 
 from hypothesis import strategies as st
 
-from nsync.core.namespace import fields, keys
+from nsync.core.namespace import fields, keys, large_values
 from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Identity, Replica, Rse, Scope
 from nsync.core.namespace.ops import Assert, Retract, encode_op
 from tests.support.federation import GRANTS, NAMES
@@ -31,6 +31,9 @@ RSES = st.builds(Rse, st.sampled_from(NAMES), st.just("DISK"))
 DOIS = st.sampled_from(["10.5072/ATLAS.1", "10.5072/atlas.1", "10.5072/CMS.1", "10.9999/NOBODY"])
 STATES = st.sampled_from([keys.PUBLIC, keys.SUSPENDED])
 
+LARGE = ('{"n":100000000000000000001}', '{"n":100000000000000000002}')
+"""Documents that only a large value can carry."""
+
 FIELDS: dict[str, st.SearchStrategy[Any]] = {
     fields.MONOTONIC: st.booleans(),
     fields.HIDDEN: st.booleans(),
@@ -40,6 +43,11 @@ FIELDS: dict[str, st.SearchStrategy[Any]] = {
     "events": st.integers(1, 2),
     "project": st.sampled_from(["mc", "data"]),
     f"{fields.JSON_PREFIX}energy": st.sampled_from(["1", '"high"']),
+    fields.INVENTORY: st.sampled_from([(files, bytes(16), bytes(16), "") for files in (1, 2)]),
+    **{
+        one.key.field: st.sampled_from([one.value, other.value])
+        for one, other in zip(*(large_values.statements(Did("s", "n"), fields.OPENDATA_META, text) for text in LARGE))
+    },
     "a later version's": st.sampled_from([1, 2, (None,)]),
 }
 """Other fields of DIDs, and their values."""
@@ -116,6 +124,8 @@ def said(draw: st.DrawFn, kind: str, scopes: st.SearchStrategy[str]) -> tuple[ke
 def ops(draw: st.DrawFn, kinds: list[str], scopes: st.SearchStrategy[str]) -> bytes:
     """Draws an op with one to three statements about different keys."""
     found = dict(draw(said(kind, scopes)) for kind in draw(st.lists(st.sampled_from(kinds), min_size=1, max_size=3)))
+    for key in [key for key in found if key[1] == large_values.DOCUMENT_FIELD and draw(st.booleans())]:
+        found.update(large_values.statements(key.fact, fields.OPENDATA_META, draw(st.sampled_from(LARGE))))
     return encode_op(
         Retract(key) if draw(st.integers(0, 3)) == 0 else Assert(key, value) for key, value in found.items()
     )

@@ -37,6 +37,7 @@ from nsync.crdt.clock import AHEAD_MS_MAX, Stamp, next_stamp
 from nsync.errors import RejectedSegment
 from nsync.failpoints import failpoint
 from nsync.store import schema
+from nsync.store.catalogue import rules_version
 from nsync.store.catalogue.acknowledgements import requested_closes
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.catalogue.charter_change import adopt
@@ -322,6 +323,14 @@ class Transaction:
         """Derives the catalogue again from all that counts, in bounded memory. Returns how many ops
         were read."""
         return rebuild(self.catalogue)
+
+    def upgrade(self) -> int:
+        """Shows what an earlier nsync has stored and could not read. Returns how many entries
+        change by it (`Catalogue.changes`)."""
+        self.catalogue.changes.clear()
+        if rules_version.is_outdated(self.connection):
+            self.catalogue.update({})
+        return len(self.catalogue.changes)
 
     def adopt(self, charter: Charter) -> int:
         """Changes to a new version of the charter. Returns how many entries change by it

@@ -12,7 +12,7 @@ from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.failpoints import watched
 from nsync.store import schema
-from nsync.store.catalogue.catalogue import RULES_VERSION
+from nsync.store.catalogue.rules_version import RULES_VERSION
 from nsync.store.sql import long_keys, named_values
 from tests.support.instances import Instance, everything, settle
 

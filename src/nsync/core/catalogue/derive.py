@@ -42,8 +42,12 @@ from nsync.core.namespace.keys import (
     fact_of,
 )
 
-VERSION = 2
+VERSION = 3
 """The version of the rules. A catalogue that was derived by other rules must be derived again."""
+
+UNREAD_FIELDS = {2: (fields.LARGE_PREFIX, fields.INVENTORY)}
+"""The earlier versions of the rules that differ from this one only by fields that they did not
+read, with the beginnings of these fields. Only DIDs with such fields must be derived again."""
 
 CHANGED_KEYS_MAX = 1 << 14
 """How many keys are derived together. A revocation may touch everything that a grantee ever

@@ -7,7 +7,7 @@ from collections.abc import Collection, Mapping, Sequence
 from itertools import accumulate
 from typing import Any, NamedTuple, Optional
 
-from nsync.core.catalogue import identity, opendata
+from nsync.core.catalogue import identity, large_fields, opendata
 from nsync.core.catalogue.entries import Conflict, DidEntry
 from nsync.core.catalogue.opendata import UNIQUE_FIELDS, NameClaim, UniqueName
 from nsync.core.catalogue.readings import SlotReader
@@ -19,7 +19,7 @@ from nsync.crdt import Slot
 META_FIELDS_MAX = 1000
 """How many metadata fields an entry shows. An entry is read and written as a whole."""
 META_BYTES_MAX = 1 << 20
-"""How many encoded bytes these fields may have together. A single value can have 64 KiB."""
+"""How many encoded bytes these fields may have together."""
 META_RULE = f"a DID shows at most {META_FIELDS_MAX} metadata fields, with {META_BYTES_MAX} bytes in all"
 
 _PLAIN = (fields.OPENDATA_META, fields.MONOTONIC, fields.HIDDEN, fields.OBSOLETE)
@@ -116,9 +116,10 @@ def _read_did(reader: SlotReader, did: Did, about: DidStatements) -> _DidReading
     attributes = {
         key: slots for key, slots in about.slots.items() if key[0] == fields.ATTRIBUTE and key[2] == fields.DID
     }
-    return (
-        _with_attributes(reader, did, entry, attributes, conflicts) if attributes else _DidReading(entry, conflicts, {})
-    )
+    if not attributes:
+        return _DidReading(entry, conflicts, {})
+    large, broken = large_fields.merged(reader, did, about)
+    return _with_attributes(reader, did, entry, {**attributes, **large}, conflicts + broken)
 
 
 def _with_attributes(
@@ -128,6 +129,9 @@ def _with_attributes(
     if entry.closed is not None:
         closed, conflicts_here = opendata.closed(reader, did, about.get(Attribute(did, fields.CLOSED), ()), state)
         entry, found = entry._replace(closed=closed), found + conflicts_here
+        inventory = Attribute(did, fields.INVENTORY)
+        if (stated := reader.value(inventory, about.get(inventory, ()))) is not None:
+            entry = entry._replace(inventory=fields.inventory_in(stated.value))
     values: dict[str, Any] = {}
     meta: dict[str, Any] = {}
     claims_by_field: dict[str, Slot] = {}

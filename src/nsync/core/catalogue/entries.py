@@ -43,6 +43,27 @@ class DidEntry(NamedTuple):
     obsolete: bool = False
     meta: tuple[tuple[str, Any], ...] = ()
     content: str = ""
+    inventory: Optional[fields.Inventory] = None
+    """What the Rucio of its home holds in this public collection, if the home has stated that."""
+
+    def stated(self) -> dict[str, Any]:
+        """Returns the value of each field that a row of Rucio stands for, and that has one. A flag
+        that is false is no value."""
+        found = {field: value for field, value in self.meta if value is not False}
+        own = zip(self._fields[_STATED], tuple(self)[_STATED])
+        found.update((field, value) for field, value in own if value is not None and value is not False)
+        return found
+
+    def with_values(self, values: Mapping[str, Any]) -> DidEntry:
+        """Returns this entry with other values for some fields; None takes a value away."""
+        own = {field: value for field, value in values.items() if field in self._fields[_STATED]}
+        own.update({flag: bool(own[flag]) for flag in own if isinstance(getattr(self, flag), bool)})
+        meta = {**dict(self.meta), **{field: value for field, value in values.items() if field not in own}}
+        return self._replace(meta=tuple(sorted(pair for pair in meta.items() if pair[1] is not None)), **own)
+
+
+_STATED = slice(2, 10)
+"""The fields of a DidEntry from `closed` to `obsolete`. They have the names of their keys."""
 
 
 class AttachmentEntry(NamedTuple):
@@ -134,7 +155,8 @@ def entry_from_wire(fact: Fact, wire: tuple[Any, ...]) -> Entry:
     """Returns the entry of `fact` that was stored as the plain tuples `wire`."""
     entry: Entry = _KINDS[fact[0]](*wire)
     if isinstance(entry, DidEntry):
-        return entry._replace(identity=Identity(*entry.identity))
+        inventory = entry.inventory and fields.Inventory(*entry.inventory)
+        return entry._replace(identity=Identity(*entry.identity), inventory=inventory)
     if isinstance(entry, RseEntry):
         return entry._replace(protocols=tuple(Protocol(*protocol) for protocol in entry.protocols))
     return entry

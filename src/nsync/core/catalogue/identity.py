@@ -11,11 +11,22 @@ from collections.abc import Sequence
 
 from nsync.core.catalogue.entries import Conflict, stamps_of
 from nsync.core.catalogue.readings import SlotReader
-from nsync.core.namespace.fields import Identity
+from nsync.core.namespace.fields import FILE, Identity
 from nsync.core.namespace.keys import Did, Replica
 from nsync.crdt import Slot
 
 RULE = "the type, size and checksums of a DID never change"  # R3.6
+
+
+def advice(did: Did, first: Identity) -> str:
+    """Says what the instance with the other content can do. Rucio cannot rename a DID."""
+    if first.type != FILE:
+        return f"who has the other {did} makes it again under a new name, and erases this one ('rucio did remove')"
+    return (
+        f"if the first content is right, who has the other {did} sets size and checksums back. Otherwise it registers"
+        " the file under a new name, puts that one in its place (reopen the dataset, attach, detach, close), and"
+        " erases this one ('rucio did remove')"
+    )
 
 
 def first_claim(reader: SlotReader, did: Did, claims: Sequence[Slot]) -> Slot:
@@ -26,7 +37,7 @@ def first_claim(reader: SlotReader, did: Did, claims: Sequence[Slot]) -> Slot:
 def conflicts(reader: SlotReader, did: Did, first: Slot, standing_slots: Sequence[Slot]) -> list[Conflict]:
     """Returns a conflict for each standing claim of `did` that differs from the first one."""
     losers = [slot for slot in reader.maximal(standing_slots) if not first.value.agrees(slot.value)]
-    resolve = f"the loser renames its {did}, or withdraws it"
+    resolve = advice(did, first.value)
     return sorted(
         Conflict(RULE, reader.describe(did, first), reader.describe(did, slot), resolve, stamps_of(first, slot))
         for slot in losers
@@ -54,7 +65,7 @@ def replica_conflicts(
         claim = min(_of_same_instance(reader, statement, claims), key=lambda slot: slot.order, default=None)
     if claim is None or identity.agrees(claim.value):
         return []
-    resolve = f"{reader.name(statement.dot.author)} renames its file, or withdraws the replica"
+    resolve = advice(replica.did, identity)
     return [
         Conflict(
             RULE, f"{replica.did} is a {identity}", reader.describe(replica.did, claim), resolve, stamps_of(None, claim)

@@ -153,6 +153,8 @@ def shown(value: Any) -> str:
     """Returns a value as text that is safe to print on a terminal."""
     if isinstance(value, fields.Identity):
         return str(value)
+    if (inventory := fields.inventory_in(value)) is not None:
+        return f"{inventory.files} files, digests {inventory.content.hex()[:8]} and {inventory.metadata.hex()[:8]}"
     if isinstance(value, bytes):
         return value.hex()
     return value if isinstance(value, str) and len(value) <= 120 and value.isprintable() else fields.show(value)

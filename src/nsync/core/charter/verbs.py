@@ -10,6 +10,7 @@ from typing import Any, Optional
 
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Key, Replica, fact_of
+from nsync.core.namespace.large_values import DOCUMENT_FIELD
 
 REMOVE = "remove"
 
@@ -51,7 +52,9 @@ def _verb(key: Key, value: Any) -> Optional[str]:
         return None
     if key.field == fields.OPENDATA:
         return "suspend" if value == fields.SUSPENDED else "publish"
-    return _OF_FIELD.get(key.field, "meta")
+    if key.field == fields.INVENTORY:
+        return None
+    return _OF_FIELD.get(fields.OPENDATA_META if key.field.startswith(DOCUMENT_FIELD) else key.field, "meta")
 
 
 def needs_acknowledgement(key: Key, retract: bool, value: Any) -> bool:

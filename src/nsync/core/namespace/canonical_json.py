@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import json
 import re
-from typing import Any
+from typing import Any, Optional
 
 from nsync.errors import RejectedSegment
 
@@ -21,6 +21,10 @@ JSON_BYTES_MAX = 60_000
 """How many bytes of UTF-8 one value may have. It must fit into an op of 64 KiB."""
 JSON_DEPTH_MAX = 32
 """How deep arrays and objects may be nested."""
+LARGE_DEPTH_MAX = 200
+"""The same in a large value (`large_values`). Python reads and writes some 900 levels."""
+LARGE_DIGITS_MAX = 4000
+"""How many digits a whole number may have in a large value. Python reads 4300."""
 
 _INTEGER_MIN, _INTEGER_MAX = -(1 << 63), (1 << 63) - 1
 _NUL = re.compile(r"(?<!\\)(?:\\\\)*\\u0000")
@@ -29,12 +33,32 @@ _NUL = re.compile(r"(?<!\\)(?:\\\\)*\\u0000")
 def canonical_json(value: Any) -> str:
     """Returns the canonical text of `value`. Raises ValueError or TypeError if there is none, or if
     no peer would accept it."""
-    text = json.dumps(value, ensure_ascii=False, allow_nan=False, sort_keys=True, separators=(",", ":"))
+    text = written(value)
     try:
         check_json(text)
     except RejectedSegment as error:
         raise ValueError(str(error)) from error
     return text
+
+
+def written(value: Any) -> str:
+    """Returns the canonical text of `value`, whatever its size is."""
+    return json.dumps(value, ensure_ascii=False, allow_nan=False, sort_keys=True, separators=(",", ":"))
+
+
+def json_problem(text: str, bytes_max: int) -> Optional[str]:
+    """Says why `text` is not the canonical JSON of a large value; None if it is."""
+    if (size := len(text.encode())) > bytes_max:
+        return f"it has {size:,} bytes, and at most {bytes_max:,} are shared"
+    try:
+        value = json.loads(text, parse_int=_long_integer)
+        if _fits(value, LARGE_DEPTH_MAX):
+            return None if written(value) == text and not _NUL.search(text) else "it is not canonical JSON"
+    except ValueError as error:
+        return str(error)[:80]
+    except RecursionError:
+        pass
+    return f"it is nested more than {LARGE_DEPTH_MAX} levels deep"
 
 
 def check_json(text: Any) -> None:
@@ -55,7 +79,7 @@ def _parsed(text: Any) -> Any:
         if len(text.encode()) > JSON_BYTES_MAX:
             raise ValueError(f"more than {JSON_BYTES_MAX} bytes")
         value = json.loads(text, parse_int=_integer)
-        again = json.dumps(value, ensure_ascii=False, allow_nan=False, sort_keys=True, separators=(",", ":"))
+        again = written(value)
         fits = _fits(value, JSON_DEPTH_MAX)
     except (ValueError, RecursionError) as error:
         raise RejectedSegment(f"{text[:80]!r} is no JSON that can be shared: {str(error)[:80]}") from error
@@ -67,6 +91,12 @@ def _parsed(text: Any) -> Any:
 def _integer(digits: str) -> int:
     if len(digits) > 20 or not _INTEGER_MIN <= int(digits) <= _INTEGER_MAX:
         raise ValueError("a whole number has more than 64 bits")
+    return int(digits)
+
+
+def _long_integer(digits: str) -> int:
+    if len(digits) > LARGE_DIGITS_MAX:
+        raise ValueError(f"it has a number of more than {LARGE_DIGITS_MAX} digits")
     return int(digits)
 
 

@@ -39,6 +39,7 @@ NUMBER_MAX = (1 << 63) - 1
 ADLER32_BYTES = 4
 MD5_BYTES = 16
 GUID_BYTES = 16
+INVENTORY_DIGEST_BYTES = 16
 
 FILE, DATASET, CONTAINER = "F", "D", "C"
 """The types of DIDs, by Rucio's letters."""
@@ -80,6 +81,14 @@ ATTACHABLE = "attachable"
 JSON_PREFIX = "json."
 """Prefix of fields of a Did: `json.<key>` holds that key of its JSON metadata, as canonical
 JSON."""
+LARGE_PREFIX = "large."
+"""Prefix of fields of a Did that carry values too large for their own field (`large_values`)."""
+INVENTORY = "inventory"
+"""Field of a Did: what the Rucio of its home holds in this public collection (`Inventory`).
+
+This field and those with LARGE_PREFIX are not checked on arrival. nsync 0.2.0 accepts any value for
+them, and all nodes must accept the same logs. A value of another form has no effect.
+"""
 
 
 class Identity(NamedTuple):
@@ -102,6 +111,31 @@ class Identity(NamedTuple):
         if self.adler32 is not None:
             parts += f", adler32 {self.adler32.hex()}"
         return parts + (f", md5 {self.md5.hex()}" if self.md5 is not None else "")
+
+
+class Inventory(NamedTuple):
+    """Sums up what a Rucio holds in a collection, at any depth (R7.9)."""
+
+    files: int
+    content: bytes
+    """The digest of all attachments and constituents, each with the identity of its child."""
+    metadata: bytes
+    """The digest of the shared fields of the collection and of all that is in it."""
+    lacks: str = ""
+    """Why the home cannot share all of it, as a code; empty if it can."""
+
+
+def inventory_in(value: Any) -> Optional[Inventory]:
+    """Returns the inventory that a statement has as its value; None if it has another form. Later
+    versions may add parts at the end."""
+    if type(value) is not tuple or tuple(map(type, value[:4])) != (int, bytes, bytes, str):
+        return None
+    found = Inventory(*value[:4])
+    is_valid = found.files >= 0 and len(found.content) == len(found.metadata) == INVENTORY_DIGEST_BYTES
+    return found if is_valid and _CODE.fullmatch(found.lacks) else None
+
+
+_CODE = re.compile("[a-z-]{0,32}")
 
 
 class Protocol(NamedTuple):
@@ -131,6 +165,11 @@ def check_text(value: Any, what: str, chars_max: int) -> None:
         raise RejectedSegment(f"{show(value)} is no {what}: it needs 1 to {chars_max} characters")
     if not value.isprintable() and _CONTROL.search(value):
         raise RejectedSegment(f"{what} {show(value)} has a control character")
+
+
+def is_text(value: str, chars_max: int) -> bool:
+    """Tells whether `check_text` accepts `value`."""
+    return 0 < len(value) <= chars_max and not _CONTROL.search(value)
 
 
 def require(holds: bool, value: Any, what: str) -> None:

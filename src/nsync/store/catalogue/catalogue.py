@@ -15,7 +15,8 @@ from typing import Any, Optional
 
 from sqlalchemy import Connection, select
 
-from nsync.core.catalogue.derive import VERSION, derive, key_batches
+from nsync.core.catalogue import large_fields
+from nsync.core.catalogue.derive import derive, key_batches
 from nsync.core.catalogue.entries import Conflict, Entry, stated_entries
 from nsync.core.catalogue.explain import Explanation, RuledStatement, entries_needed, explain
 from nsync.core.catalogue.opendata import UniqueName, claimed_name
@@ -25,8 +26,8 @@ from nsync.core.charter.charter import Charter, Instance, organisation_of
 from nsync.core.charter.permissions import VOID, WAITING, Ruling, Rulings
 from nsync.core.log.branches import LogPosition
 from nsync.core.log.segment import Header
-from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Attachment, Did, Fact, Key, anchor_of, fact_of, key_of, scope_of
+from nsync.core.namespace import fields, large_values
+from nsync.core.namespace.keys import Attachment, Attribute, Did, Fact, Key, anchor_of, fact_of, key_of, scope_of
 from nsync.core.namespace.ops import (
     GRANT_KIND,
     REVOKE_KIND,
@@ -38,26 +39,21 @@ from nsync.core.namespace.ops import (
 )
 from nsync.core.namespace.sheets import SHEET_KIND, read_sheet
 from nsync.crdt import Slot
-from nsync.errors import ConfigError
 from nsync.store import schema
+from nsync.store.catalogue import rules_version
 from nsync.store.catalogue.changes import Changes, SheetFiles
 from nsync.store.catalogue.did_names import DidNames
 from nsync.store.catalogue.entries import CatalogueTables, ChangedFact
 from nsync.store.catalogue.index import INDEX_COLUMNS, NO_HASHES, IndexRows, create_name_hashes, name_hashes
 from nsync.store.catalogue.packed_files import PackedFiles
-from nsync.store.catalogue.statements import DecodedOp, Statements, StoredSheet, read_op
+from nsync.store.catalogue.statements import DecodedOp, LocatedStatement, Statements, StoredSheet, read_op
 from nsync.store.logs.branches import Branches, BranchRow
-from nsync.store.sql import named_values
 from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.transactions import chunks
 
 _DECIDER = schema.decider.c
 
-_RULES = str(VERSION).encode()
-RULES_VERSION = "catalogue"
-"""The name of the stored value that holds the version of the rules by which the catalogue was
-derived."""
 
 PART_OPS = 4096
 """How many ops are read at once."""
@@ -252,14 +248,7 @@ class Catalogue:
     def update(self, before: CountedLogs) -> None:
         """Updates the catalogue, and adds the facts whose entries change to `changes`. `before`
         comes from `counted_logs`."""
-        known = named_values.read(self.connection, RULES_VERSION)
-        if known is None:
-            self.mark_current()
-        elif known != _RULES:
-            raise ConfigError(
-                "the catalogue is behind the logs, or was derived by the rules of another nsync; run 'nsync bridge"
-                " rebuild'"
-            )
+        self.changed_keys |= rules_version.outdated_keys(self.connection, self.statements)
         self.__dict__.pop("rulings", None)
         self.statements.use_rulings(self.rulings)
         for position in self._revoked:
@@ -311,21 +300,16 @@ class Catalogue:
         self._unjudged.clear()
         return count
 
-    def mark_current(self) -> None:
-        """Stores the version of the rules by which the catalogue is derived. An update must use the
-        same rules as the existing entries."""
-        named_values.write(self.connection, RULES_VERSION, _RULES)
-
     def mark_behind(self) -> None:
         """Records that the catalogue does not contain the latest changesets. It stays as it is
         until `rebuild`."""
-        named_values.write(self.connection, RULES_VERSION, b"behind")
+        rules_version.mark_behind(self.connection)
         self.changed_keys, self.pending_statements, self._revoked[:], self._sheets[:] = set(), 0, [], []
 
     @property
     def is_behind(self) -> bool:
         """Tells whether the catalogue must be rebuilt before it can be updated."""
-        return named_values.read(self.connection, RULES_VERSION) not in (None, _RULES)
+        return rules_version.needs_rebuild(self.connection)
 
     def derive(self) -> Iterator[list[ChangedFact]]:
         """Derives the entries of all changed keys. Returns the facts whose entries changed, in
@@ -345,6 +329,7 @@ class Catalogue:
 
     def _derive_changed(self) -> Iterator[list[ChangedFact]]:
         keys, self.changed_keys = set(map(key_of, self.changed_keys)), set()
+        rules_version.note_large_values(self.connection, keys)
         for batch in list(key_batches(list(keys))):
             derived = derive(self, SlotReader(self.rulings), batch)
             yield self._write(derived)
@@ -457,6 +442,10 @@ class Catalogue:
 
     # ---- what the bridge asks
 
+    def values(self, wanted: Collection[Key]) -> Mapping[Key, Sequence[Slot]]:
+        """Returns the effective slots of each key that has any, with large values (R3.8)."""
+        return large_fields.slots_of(self, SlotReader(self.rulings), wanted)
+
     def waiting_statements(self, instance: Instance, wanted: Collection[Key]) -> dict[Key, Slot]:
         """Returns the last statement of `instance` about each of `wanted`, if it waits for the
         home."""
@@ -474,13 +463,22 @@ class Catalogue:
             if rulings.may_say(instance, s.key, isinstance(s, Retract), None if isinstance(s, Retract) else s.value)
         ]
 
+    def history(self, key: Key) -> list[tuple[LocatedStatement, Optional[Ruling]]]:
+        """Returns every applied statement about `key` as `Statements.history` does, with those that
+        name a large value of it. The text of a large value is read only while it stands."""
+        found = self.statements.history(key)
+        if isinstance(key, Attribute) and large_values.can_be_large(key.field):
+            texts = {slot.dot: slot for slot in self.values([key]).get(key, ())}
+            for one, ruling in self.statements.history(Attribute(key.fact, large_values.large_field(key.field))):
+                slot = texts.get(one.slot.dot, one.slot._replace(value="a large value"))
+                found.append((one._replace(slot=slot), ruling))
+        return sorted(found, key=lambda pair: pair[0].slot.order)
+
     def explain(self, key: Key) -> Explanation:
         """Explains what the catalogue shows about `key`: every statement and its effect, the rule
         that decided, and what would change the result."""
         void = Ruling(VOID, "its key is closed, and it lies outside the part of the log that still counts")
-        statements = [
-            RuledStatement(statement.slot, ruling or void) for statement, ruling in self.statements.history(key)
-        ]
+        statements = [RuledStatement(one.slot, ruling or void) for one, ruling in self.history(key)]
         fact = fact_of(key)
         return explain(
             SlotReader(self.rulings),

@@ -16,6 +16,7 @@ from sqlalchemy import Connection, text
 from nsync.core.catalogue.entries import AttachmentEntry, Entry, entry_from_wire
 from nsync.core.namespace import codec, fields
 from nsync.core.namespace.keys import Fact, key_of
+from nsync.store.catalogue.entries import ChangedFact
 from nsync.store.sql import long_keys
 from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.gc_pause import collector_paused
@@ -27,20 +28,26 @@ _TABLE = "nsync_changed"
 _MAKE = {
     "sqlite": (
         f"CREATE TEMPORARY TABLE IF NOT EXISTS {_TABLE} "
-        "(list INTEGER, n INTEGER, key BLOB, whole BLOB, PRIMARY KEY (list, n)) WITHOUT ROWID"
+        "(list INTEGER, n INTEGER, key BLOB, whole BLOB, was BLOB, PRIMARY KEY (list, n)) WITHOUT ROWID"
     ),
     "postgresql": (
         f"CREATE TEMPORARY TABLE IF NOT EXISTS {_TABLE} "
-        "(list integer, n bigint, key bytea, whole bytea, PRIMARY KEY (list, n)) ON COMMIT DELETE ROWS"
+        "(list integer, n bigint, key bytea, whole bytea, was bytea, PRIMARY KEY (list, n)) ON COMMIT DELETE ROWS"
     ),
 }
 _PART = text(
-    f"SELECT c.n, c.key, c.whole, e.entry FROM {_TABLE} c LEFT JOIN nsync_entry e ON e.key = c.key "  # noqa: S608 - a constant
-    "WHERE c.list = :list AND c.n > :after ORDER BY c.n LIMIT :size"
+    f"SELECT c.n, c.key, c.whole, c.was, e.entry FROM {_TABLE} c "  # noqa: S608 - a constant
+    "LEFT JOIN nsync_entry e ON e.key = c.key WHERE c.list = :list AND c.n > :after ORDER BY c.n LIMIT :size"
 )
 
-ChangedEntries = dict[Fact, Optional[Entry]]
-"""Facts with their entries; None for a fact that is not shown."""
+
+class ChangedEntries(dict[Fact, Optional[Entry]]):
+    """Holds facts with their entries; None for a fact that is not shown."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.before: dict[Fact, Entry] = {}
+        """The entries that DIDs had before the change, if they were shown."""
 
 
 ReadEntries = Callable[[Collection[Fact]], Mapping[Fact, Entry]]
@@ -81,29 +88,30 @@ class Changes:
 
     def add(self, facts: Iterable[Fact], list_: Optional[int] = None) -> None:
         """Adds `facts` to the lists of their kinds, or all of them to `list_`."""
-        self.put([(fact[0] if list_ is None else list_, *long_keys.key_columns(fact)) for fact in facts])
+        self.put([(fact[0] if list_ is None else list_, *long_keys.key_columns(fact), None) for fact in facts])
 
     @collector_paused()
-    def put(self, facts: Sequence[tuple[int, bytes, Optional[bytes]]]) -> None:
+    def put(self, facts: Sequence[ChangedFact]) -> None:
         """Adds facts in their stored form, each with its list."""
         rows = []
-        for list_, key, whole in facts:
+        for list_, key, whole, was in facts:
             n = self._counts[list_] = self._counts.get(list_, 0) + 1
-            rows.append((list_, n, key, whole))
+            rows.append((list_, n, key, whole, was))
         if rows:
             self._make()
-            bulk_insert(self.connection, _TABLE, ("list", "n", "key", "whole"), rows)
+            bulk_insert(self.connection, _TABLE, ("list", "n", "key", "whole", "was"), rows)
 
     def add_differences(self) -> None:
         """Adds the facts whose entries differ from the saved copy (`CatalogueTables.save_copy`)."""
         self._make()
         self.connection.exec_driver_sql(
-            f"INSERT INTO {_TABLE} (list, n, key, whole) "  # noqa: S608
-            "SELECT kind, row_number() OVER (PARTITION BY kind ORDER BY key), key, whole FROM ("
-            "SELECT o.kind, o.key, o.whole FROM nsync_was o LEFT JOIN nsync_entry e ON e.key = o.key "
+            f"INSERT INTO {_TABLE} (list, n, key, whole, was) "  # noqa: S608
+            "SELECT kind, row_number() OVER (PARTITION BY kind ORDER BY key), key, whole, was FROM ("
+            f"SELECT o.kind, o.key, o.whole, CASE o.kind WHEN {fields.DID} THEN o.entry END AS was "
+            "FROM nsync_was o LEFT JOIN nsync_entry e ON e.key = o.key "
             "WHERE e.key IS NULL OR e.entry <> o.entry "
             "UNION ALL "
-            "SELECT e.kind, e.key, e.whole FROM nsync_entry e LEFT JOIN nsync_was o ON o.key = e.key "
+            "SELECT e.kind, e.key, e.whole, NULL FROM nsync_entry e LEFT JOIN nsync_was o ON o.key = e.key "
             "WHERE o.key IS NULL) changed"
         )
         counted = self.connection.exec_driver_sql(f"SELECT list, count(*) FROM {_TABLE} GROUP BY list")  # noqa: S608
@@ -120,9 +128,11 @@ class Changes:
     @collector_paused()
     def _part(self, list_: int, after: int) -> tuple[ChangedEntries, int]:
         """Returns the next part of a list, and the number of its last fact."""
-        found: ChangedEntries = {}
-        for n, key, whole, entry in self.connection.execute(_PART, {"list": list_, "after": after, "size": PART_FACTS}):
+        found, values = ChangedEntries(), {"list": list_, "after": after, "size": PART_FACTS}
+        for n, key, whole, was, entry in self.connection.execute(_PART, values):
             fact: Fact = key_of(codec.load(key if whole is None else whole))  # type: ignore[assignment]
+            if was is not None and fact not in found:
+                found.before[fact] = entry_from_wire(fact, codec.load(was))
             found[fact] = (
                 None
                 if entry is None

@@ -19,8 +19,9 @@ from nsync.store.sql import long_keys
 from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.transactions import chunks, is_among
 
-ChangedFact = tuple[int, bytes, Optional[bytes]]
-"""A fact whose entry changed: its kind, and its values of the columns `key` and `whole`."""
+ChangedFact = tuple[int, bytes, Optional[bytes], Optional[bytes]]
+"""A fact whose entry changed: its kind, its values of the columns `key` and `whole`, and for a DID
+that was shown the entry before."""
 
 _first, _key = itemgetter(0), itemgetter(1)
 _ENTRY, _CONFLICT = schema.entry.c, schema.conflict.c
@@ -116,7 +117,10 @@ class CatalogueTables:
             self.connection.execute(delete(schema.entry).where(is_among(self.connection, _ENTRY.key, chunk)))
         self._write_names(derived, before)
         self._write_conflicts(derived, conflicts)
-        return [(fact[0], key, whole) for fact, key, whole in differ]
+        return [
+            (fact[0], key, whole, codec.pack(before[fact]) if fact[0] == fields.DID and fact in before else None)
+            for fact, key, whole in differ
+        ]
 
     def add(self, entries: Mapping[Fact, Entry]) -> None:
         """Adds the entries of facts that have none yet."""

@@ -13,6 +13,7 @@ from typing import NamedTuple
 from sqlalchemy import select
 
 from nsync.store import schema
+from nsync.store.catalogue import rules_version
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.sql.gc_pause import collector_paused
 
@@ -39,7 +40,7 @@ def rebuild(state: Catalogue) -> int:
     count = sum(_derive(state, part) for part in _parts(state))
     state.until = None
     state.changes.sheets.clear()  # their rows have not changed
-    state.mark_current()
+    rules_version.mark_current(state.connection)
     return count
 
 

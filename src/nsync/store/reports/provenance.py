@@ -8,8 +8,8 @@ which they came here is not stored.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
-from typing import NamedTuple, Optional, Union
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import Any, NamedTuple, Optional, Union
 
 from sqlalchemy import select
 
@@ -17,8 +17,8 @@ from nsync.core.catalogue.explain import Explanation
 from nsync.core.charter.charter import Instance, Organisation, Place
 from nsync.core.log.branches import LogPosition, passes, path_to
 from nsync.core.log.heads import Head
-from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Did, Key, ends_of, fact_of, key_of
+from nsync.core.namespace import fields, large_values
+from nsync.core.namespace.keys import Attribute, Did, Key, ends_of, fact_of, key_of
 from nsync.crdt.clock import Stamp
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
@@ -68,7 +68,7 @@ def did_history(state: Catalogue, did: Did, newest: int) -> DidHistory:
     stamped: list[tuple[Stamp, LogPosition]] = []
     keys_at: dict[LogPosition, list[Key]] = {}
     for position, op in state.statements.ops(found):
-        about_did = [key_of(key) for key in op.values if _concerns(key_of(key), did)]
+        about_did = [key for key in _keys_in(op.values) if _concerns(key, did)]
         if about_did:
             stamped.append((op.stamp, position))
             keys_at[position] = about_did
@@ -83,7 +83,7 @@ def statement_reports(state: Catalogue, history: DidHistory) -> list[StatementRe
     places = {position: place for place, position in enumerate(history.positions)}
     found = []
     for key in history.keys:
-        positions = [said.position for said, _ in state.statements.history(key)]  # in the same order as the lines
+        positions = [said.position for said, _ in state.history(key)]  # in the same order as the lines
         for position, line in zip(positions, state.explain(key).lines):
             if position in places:
                 found.append(
@@ -102,6 +102,16 @@ def explain_did(state: Catalogue, did: Did, field: Optional[str], newest: int) -
     own = [key for key in keys if fact_of(key) == did]
     wanted = [key for key in own if field is None or (key[0] == fields.ATTRIBUTE and key[1] == field)]
     return [state.explain(key) for key in sorted({did, *wanted} if field is None else wanted)]
+
+
+def _keys_in(values: Mapping[Any, Any]) -> Iterator[Key]:
+    """Yields the keys of an op. A large value stands for its field, and its parts for nothing."""
+    for wire, value in values.items():
+        key = key_of(wire)
+        if not isinstance(key, Attribute) or not key.field.startswith(fields.LARGE_PREFIX):
+            yield key
+        elif (large := large_values.named_by(key.field, value)) is not None:
+            yield Attribute(key.fact, large.field)
 
 
 def _concerns(key: Key, did: Did) -> bool:

@@ -1,0 +1,81 @@
+"""Reads a field and its large values as one register (R3.8).
+
+The statement that names a large value counts as an Assert of the field itself. So a later small
+value or a Retract replaces it, also one of a node that knows no large values.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from functools import partial
+from typing import Any
+
+from nsync.core.catalogue.entries import Conflict, stamps_of
+from nsync.core.catalogue.readings import SlotReader
+from nsync.core.catalogue.state import DidStatements, State
+from nsync.core.namespace import fields, large_values
+from nsync.core.namespace.keys import Attribute, Did, Key
+from nsync.crdt import Slot, latest_per_instance
+
+RULE = "a large value counts only if all its parts are there"  # R3.8
+
+
+def merged(reader: SlotReader, did: Did, about: DidStatements) -> tuple[dict[Key, Sequence[Slot]], list[Conflict]]:
+    """Returns the slots of each field of `did` that has a large value, with the text as its value.
+    Also returns a conflict for each large value that is not whole."""
+    found: dict[Key, Sequence[Slot]] = {}
+    conflicts = []
+    for key, slots in about.slots.items():
+        if not isinstance(key, Attribute) or not key.field.startswith(fields.LARGE_PREFIX) or key.fact != did:
+            continue
+        for slot in slots:
+            large = large_values.named_by(key.field, slot.value)
+            if large is None or _is_of_a_removed_did(reader, did, about, slot):
+                continue
+            field = Attribute(did, large.field)
+            others = found.get(field, about.slots.get(field, ()))
+            if any(_same(reader, one, slot) and reader.saw(one, slot) for one in others):
+                continue
+            text = large_values.joined(large, partial(_values, reader, about, did, slot))
+            if text is None:
+                conflicts.append(_conflict(reader, field, slot))
+            else:
+                both = [*others, slot._replace(value=text)]
+                found[field] = latest_per_instance(both, reader.past, partial(_same, reader))
+    return found, conflicts
+
+
+def slots_of(state: State, reader: SlotReader, wanted: Collection[Key]) -> Mapping[Key, Sequence[Slot]]:
+    """Returns the effective slots of each of `wanted` that has any, large values included."""
+    heads = {
+        Attribute(key.fact, large_values.large_field(key.field)): key
+        for key in wanted
+        if isinstance(key, Attribute) and key[2] == fields.DID and large_values.can_be_large(key.field)
+    }
+    found = dict(state.slots([*wanted, *heads]))
+    dids = {Did(*head[3:]) for head in heads if found.pop(head, None)}
+    for did, about in state.about(dids).items() if dids else ():
+        found.update(merged(reader, did, about)[0])
+    return found
+
+
+def _is_of_a_removed_did(reader: SlotReader, did: Did, about: DidStatements, slot: Slot) -> bool:
+    """Tells whether the DID was made again since. A node that knows no large values does not
+    retract them with their DID, and the new one must not inherit them."""
+    claims = reader.standing(did, about.slots.get(did, ()))
+    is_again = (any(claim.value == first.value for first in about.claims) for claim in claims)
+    return all(reader.saw(claim, slot) for claim in claims) and all(is_again)
+
+
+def _values(reader: SlotReader, about: DidStatements, did: Did, head: Slot, field: str) -> list[Any]:
+    return [slot.value for slot in about.slots.get(Attribute(did, field), ()) if _same(reader, slot, head)]
+
+
+def _same(reader: SlotReader, one: Slot, other: Slot) -> bool:
+    return reader.name(one.dot.author) == reader.name(other.dot.author)
+
+
+def _conflict(reader: SlotReader, field: Attribute, slot: Slot) -> Conflict:
+    author = reader.name(slot.dot.author)
+    loser = f"{author}: a value of {field.field} that is not whole, or not valid"
+    return Conflict(RULE, "the value before", loser, f"{author} sets {field} again", stamps_of(None, slot))
