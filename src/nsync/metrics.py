@@ -52,10 +52,13 @@ class FoundByChecks(Collector):
     def __init__(self) -> None:
         self.problems: Mapping[str, int] = {}
         self.notes: Mapping[str, int] = {}
+        self.collections: Mapping[tuple[str, str], int] = {}
+        """How many public collections there are, by state and cause."""
 
     def clear(self) -> None:
         """Forgets all values. An old 0 would say that all is well."""
         self.problems = self.notes = {}
+        self.collections = {}
 
     def collect(self) -> Iterator[GaugeMetricFamily]:
         for name, what, counts in (
@@ -66,6 +69,11 @@ class FoundByChecks(Collector):
             for code, count in counts.items():
                 family.add_metric([code], count)
             yield family
+        what = "Public collections, by the result of their comparison with what their home holds"
+        family = GaugeMetricFamily("nsync_public_collections", what, labels=["state", "cause"])
+        for labels, count in self.collections.items():
+            family.add_metric(labels, count)
+        yield family
 
 
 FOUND = FoundByChecks()

@@ -509,11 +509,12 @@ def test_a_row_whose_name_no_peer_would_take_is_told_and_the_rest_is_published(
     insert_did(atlas, name)
     atlas.attach("atlas", "good", [("atlas", "f1")])
     atlas.attach("atlas", name, [("atlas", "f1"), ("atlas", "f2")])
-    with caplog.at_level(logging.ERROR):
+    with caplog.at_level(logging.WARNING):
         atlas.work()
-    assert "not published, since no peer would accept it: " in caplog.text
-    told = [record.getMessage() for record in caplog.records if record.levelno == logging.ERROR]
-    assert all(len(line) < 500 and line.isprintable() for line in told), told
+    assert "withheld, so others do not get it: " in caplog.text
+    assert atlas.query("SELECT code FROM nsync_withheld") == [("name",)] * 3
+    told = [record.getMessage() for record in caplog.records]
+    assert all(len(line) < 1000 and line.isprintable() for line in told), told
     shown = set(atlas.query("SELECT scope, name FROM nsync_did WHERE type IS NOT NULL"))
     assert shown == {("atlas", "good"), ("atlas", "f1"), ("atlas", "f2")}
     assert atlas.query("SELECT count(*) FROM nsync_entry WHERE kind = 3") == [(1,)]

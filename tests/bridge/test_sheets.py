@@ -22,7 +22,7 @@ from nsync.core.namespace.keys import Attribute, Did
 from nsync.core.namespace.ops import Assert, Retract, encode_op, is_sheet
 from nsync.core.namespace.sheets import encode_sheet, make_sheet
 from nsync.rucio_bridge.capture import new_files, triggers
-from nsync.rucio_bridge.capture.publish import Capture
+from nsync.rucio_bridge.drain.sharing import Sharing
 from nsync.rucio_bridge.host.naming_rules import accepts_names, name_problem
 from nsync.rucio_bridge.materialise import sheet_rows
 from nsync.rucio_bridge.materialise.materialise import Materialise
@@ -238,8 +238,8 @@ def test_a_dataset_that_becomes_public_takes_its_files_along(
     assert packed(cms) == packed(belle2) == len(NAMES) and cms.rows() == belle2.rows()
     assert cms.query("SELECT name FROM dids WHERE scope = 'belle2.private' AND did_type <> 'F'") == [("data",)]
 
-    compared, shared = list[int](), Capture.shared
-    monkeypatch.setattr(Capture, "shared", lambda *given: compared.append(len(given[1])) or shared(*given))
+    compared, shared = list[int](), Sharing.shared
+    monkeypatch.setattr(Sharing, "shared", lambda *given: compared.append(len(given[1])) or shared(*given))
     edit_unseen(belle2)
     settle(federation)
     assert packed(belle2) == len(NAMES) > max(compared), "an audit compares them with their sheets"

@@ -15,9 +15,11 @@ from rucio.core.did_meta_plugins.json_meta import JSONDidMeta
 from rucio.db.sqla.constants import OpenDataDIDState
 
 import nsync
+from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.capture.new_files import FILES_MIN
 from nsync.store import migrations
 from tests.support import nodes
+from tests.support.curating import authors, columns_of, delete_meta, keys_of, record_of, set_meta, set_open_data
 from tests.support.instances import common_rows
 from tests.support.postgres import Server
 from tests.support.released import ReleaseSite, mixed, wait_for
@@ -79,6 +81,47 @@ def log_of(site: ReleaseSite) -> set[Any]:
     return set(site.query("SELECT hash, header, signature FROM nsync_segment"))
 
 
+def public(site: ReleaseSite) -> list[dict[str, Any]]:
+    return site.json("did", "list", "--state", "public")["dids"]
+
+
+def check_what_the_older_one_cannot_show(old: ReleaseSite, new: ReleaseSite) -> dict[str, Any]:
+    """Both publish a large document, which is returned. The older node goes on, and is named."""
+    large, did = {"title": "large", "authors": authors(2000)}, Did("cms", "big")
+    for site in (old, new):
+        site.publish_dataset(site.name, "big")
+    describe(new, "big", "small")
+    wait_for(lambda: has(old, "cms", "big", "small"), old, new)
+    for site in (old, new):
+        set_open_data(site, Did(site.name, "big"), meta=large)
+    set_meta(new, did, {"campaign": "", "project": "after"})
+    wait_for(lambda: columns_of(old, did)["project"] == "after", old, new)
+    assert record_of(old, did)["meta"] == {"title": "small"} and columns_of(old, did)["campaign"] is None
+    verdicts = {("cms", "complete"), ("atlas", "not compared")}
+    wait_for(lambda: {(one["origin"], one["here"]) for one in public(new)} == verdicts, old, new)
+    status = new.json("status")
+    (note,) = (one["text"] for one in status["notes"] if one["code"] == "old-member")
+    assert note.startswith("atlas runs nsync 0.2.0") and "cms:big" in note
+    assert {one["code"] for one in status["problems"]} <= {"peer-silent"}, "belle2 never answers"
+    return large
+
+
+def test_a_later_value_or_removal_of_the_older_release_wins_over_a_large_one(sites: Pair) -> None:
+    old, new = sites
+    did = Did("atlas", "joint")
+    old.options["shared_scopes"] = "atlas"
+    old.serve(), new.serve()
+    old.says("grant", "add", "cms", "atlas", "write")
+    old.add_did(*did[1:])
+    set_meta(old, did, {"replaced": 1, "removed": 1})
+    wait_for(lambda: "joint" in new.names("atlas") and keys_of(new, did), *sites)
+    set_meta(new, did, {"replaced": authors(2000), "removed": authors(2000), "seen": 1})
+    wait_for(lambda: "seen" in keys_of(old, did), *sites)
+    set_meta(old, did, {"replaced": 2})
+    delete_meta(old, did, "removed")
+    wait_for(lambda: keys_of(new, did) == keys_of(old, did) == {"replaced": 2, "seen": 1}, *sites)
+
+
 def test_both_releases_federate_before_and_after_an_upgrade(sites: Pair) -> None:
     old, new = sites
     old.serve(), new.serve()
@@ -93,6 +136,8 @@ def test_both_releases_federate_before_and_after_an_upgrade(sites: Pair) -> None
         site.set_open_data(site.name, "d1", OpenDataDIDState.SUSPENDED)
     wait_for(lambda: "d2" in old.names("cms") and "d2" in new.names("atlas") and common_rows(*sites), *sites)
 
+    large = check_what_the_older_one_cannot_show(old, new)
+
     assert old.node is not None
     old.node.stop()
     describe(old, "d2", "while the node was down")
@@ -105,6 +150,13 @@ def test_both_releases_federate_before_and_after_an_upgrade(sites: Pair) -> None
     old.upgrade()
     old.serve()
     wait_for(lambda: has(new, "atlas", "d2", "while the node was down"), *sites)
+    wait_for(lambda: record_of(old, Did("cms", "big"))["meta"] == large, *sites)  # without a rebuild
+    wait_for(lambda: record_of(new, Did("atlas", "big"))["meta"] == large, *sites)  # which 0.2.0 had left out
+    for site in sites:
+        wait_for(lambda site=site: {one["here"] for one in public(site)} == {"complete"}, *sites)
+        wait_for(
+            lambda site=site: {"incomplete": 0, "uncompared": 0} in site.json("status")["compared_at"].values(), *sites
+        )
     publish_both(sites, "d3", 3)
     describe_both(sites, "d2", "after the upgrade")
     wait_for(lambda: version(new, old) == version(old, new) == nsync.__version__, *sites)

@@ -10,7 +10,6 @@ from typing import Any, Callable
 import pytest
 
 from nsync.core.charter.documents import charter_body, new_charter
-from nsync.rucio_bridge.capture import audit
 from nsync.store import documents
 from nsync.store.sql.transactions import writing
 from tests.integration.test_federation_commands import charter, member  # noqa: F401 - a fixture
@@ -80,8 +79,6 @@ def test_who_is_alone_corrects_its_prefixes_at_once(member: Callable[[str], NewM
     said = ska.says("init", "--scope", "ska.", "--remove-doi", "10.5027/", "--doi", "10.5072/", "--yes")
     assert "ska keeps SKA." in said and "will share: public datasets and containers: 1, files: 3" in said
     assert "version 2 of the charter 'opendata' counts from now on" in said
-    with writing(ska.engine) as connection:
-        audit.request(connection, "other prefixes")
     ska.says("serve", "--run-once")
     assert "ska.open:one" in ska.says("did", "list")
 

@@ -26,7 +26,8 @@ from nsync.rucio_bridge.applier import Applier
 from nsync.rucio_bridge.capture import new_files
 from nsync.rucio_bridge.capture.new_files import NewFiles
 from nsync.rucio_bridge.capture.outbox_watch import OutboxReader
-from nsync.rucio_bridge.capture.publish import Capture
+from nsync.rucio_bridge.drain.sharing import Sharing
+from nsync.rucio_bridge.drain.statements import StatementMaker
 from nsync.rucio_bridge.drift import compare
 from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.rucio_bridge.drift.repair import Repair
@@ -35,6 +36,7 @@ from nsync.rucio_bridge.materialise import inserts, removals
 from nsync.rucio_bridge.materialise.checks import EntryChecks
 from nsync.rucio_bridge.materialise.collections import CollectionWriter
 from nsync.rucio_bridge.materialise.materialise import Materialise
+from nsync.rucio_bridge.materialise.parking import Parking
 from nsync.rucio_bridge.materialise.sheet_rows import SheetRows
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.row_writer import RowWriter
@@ -148,7 +150,7 @@ def _commits_between(original: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _without_closes(original: Callable[..., Any]) -> Callable[..., Any]:
-    def context(self: Capture, *args: Any) -> Any:
+    def context(self: StatementMaker, *args: Any) -> Any:
         return [s for s in original(self, *args) if not (isinstance(s.key, Attribute) and s.key.field == keys.CLOSED)]
 
     return context
@@ -451,7 +453,7 @@ FAULTS = (
     # ---- capture
     Fault(
         "private data are shared",
-        method(Capture, "_is_shared", lambda self, *_: True),
+        method(Sharing, "_is_shared", lambda self, *_: True),
         f"{HISTORIES}::test_everything_done_once_keeps_the_promises",
     ),
     Fault(
@@ -466,17 +468,17 @@ FAULTS = (
     ),
     Fault(
         "a close is not published again with a new attachment",
-        wrapped(Capture, "_context", _without_closes),
+        wrapped(StatementMaker, "context", _without_closes),
         f"{CONCURRENCY}::test_what_the_home_attaches_and_closes_again_shows",
     ),
     Fault(
         "nothing is published when open data are closed again",
-        method(Capture, "_closed_again", lambda self, rows: []),
+        method(StatementMaker, "_closed_again", lambda self, rows: []),
         f"{CONCURRENCY}::test_what_is_attached_to_reopened_open_data_shows_once_they_are_closed_again",
     ),
     Fault(
         "a grantee cannot take back what waits for the home",
-        method(Capture, "_taken_back", lambda self, facts, rows, shown: []),
+        method(StatementMaker, "_taken_back", lambda self, facts, rows, shown: []),
         f"{CONCURRENCY}::test_a_grantee_takes_back_a_close_that_the_home_has_not_acknowledged",
     ),
     # ---- materialise
@@ -527,7 +529,7 @@ FAULTS = (
     ),
     Fault(
         "the part of a changeset that fits is written without the rest",
-        method(Materialise, "_refuse", lambda self, reasons: None),
+        method(Parking, "refuse", lambda self, reasons: None),
         "bridge.materialise.test_changesets::test_what_does_not_fit_is_parked_whole_in_whatever_part_it_comes",
     ),
     Fault(

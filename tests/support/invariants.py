@@ -12,14 +12,17 @@ from typing import Any
 
 from rucio.rse.translation import RSEDeterministicTranslation
 
+from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.log.segment import decode_frame
-from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Rse, fact_of
+from nsync.core.namespace.keys import Attachment, Did, Fact, Rse, fact_of
 from nsync.core.namespace.ops import Assert, Retract, decode_op
 from nsync.rucio_bridge.tables.rows import matches
+from nsync.store import schema
+from nsync.store.sql.long_keys import key_in
 from tests.support.database import contents
 from tests.support.federation import CHARTER, NAMES
 from tests.support.federations import SHARED
-from tests.support.instances import everything, settle
+from tests.support.instances import Instance, everything, settle
 from tests.support.story import Story, dids_of, names_of, rows_of
 
 Table = frozenset[tuple[Any, ...]]
@@ -47,11 +50,29 @@ def _decides(story: Story, name: str, fact: Fact) -> bool:
     return home is not None and home.name == name and fact not in story.instances[name].conflicts()
 
 
+def _as_shared(instance: Instance, catalogue: Mapping[Fact, Entry]) -> dict[Fact, Entry]:
+    """Returns the rows as entries, without what a draft keeps to itself. A record id that another
+    DID has here is taken as written."""
+    rows = instance.written(catalogue.keys())
+    taken = {Did(*key_in(row)[1:]) for row in _unwritten(instance)}
+    for did, row in rows.items():
+        if isinstance(row, DidEntry) and row.opendata is None:
+            rows[did] = row._replace(doi=None, record=None, opendata_meta=None)
+        elif did in taken:
+            rows[did] = row._replace(record=catalogue[did].record)
+    return rows
+
+
+def _unwritten(instance: Instance) -> list[Any]:
+    with instance.engine.connect() as connection:
+        return connection.execute(schema.unwritten.select().where(schema.unwritten.c.reason.is_not(None))).all()
+
+
 def check_rows_are_the_catalogue(story: Story) -> None:
     for name, instance in story.instances.items():
         changes, parked = story.changes[name], instance.parked()
         catalogue = instance.catalogue()
-        written = instance.written(catalogue.keys())
+        written = _as_shared(instance, catalogue)
         for fact, entry in catalogue.items():
             if fact in parked:
                 continue
@@ -70,14 +91,11 @@ def check_shared_rows_are_equal(story: Story) -> None:
     for name, instance in story.instances.items():
         changes = story.changes[name]
         catalogue = instance.catalogue()
-        written = instance.written(catalogue.keys())
+        written = _as_shared(instance, catalogue)
         drift = {fact for fact, entry in catalogue.items() if not matches(entry, written.get(fact))}
         drift |= (rows_of(instance).keys() & changes.added) - catalogue.keys()
-        excused |= instance.parked().keys() | drift
+        excused |= instance.parked().keys() | drift | {key_in(row) for row in _unwritten(instance)}
     excused_dids = {did for fact in excused for did in dids_of(fact)}
-    edges = [f for i in story.instances.values() for f in rows_of(i) if isinstance(f, (Attachment, Constituent))]
-    while above := {Did(*edge[1:3]) for edge in edges if Did(*edge[3:5]) in excused_dids} - excused_dids:
-        excused_dids |= above  # the sizes of these collections differ too
     names = {(did.scope, did.name) for did in excused_dids} | {name for fact in excused for name in names_of(fact)}
     first, *others = [_without(instance.rows(), names) for instance in story.instances.values()]
     for rows in others:
@@ -204,10 +222,10 @@ def check_sizes_of_closed_collections(story: Story) -> None:
         " d.did_type = 'D' AND NOT d.is_open GROUP BY d.scope, d.name, d.bytes, d.length"
     )
     for name, instance in story.instances.items():
-        emptied = {fact.parent for fact in story.changes[name].removed if isinstance(fact, Attachment)}
+        shrunk = {fact.parent for fact in story.changes[name].removed if isinstance(fact, Attachment)}
         for scope, dataset, size, length, sum_of_sizes, count in instance.query(query):
-            # Rucio keeps an expired DID that has parents, but removes its content.
-            known = Did(scope, dataset) in emptied and count == 0
+            # Where a file goes with its last replica, Rucio leaves the sizes as they were.
+            known = Did(scope, dataset) in shrunk
             assert (size, length) == (sum_of_sizes, count) or known, f"{name}: the size of {scope}:{dataset} is wrong"
 
 

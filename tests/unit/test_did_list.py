@@ -11,13 +11,15 @@ from nsync import Did, Namespace, SigningKey, attach, dataset, file, trial_chart
 from nsync.core.namespace.keys import Attachment, Attribute, Fact
 from nsync.core.namespace.ops import Assert
 from nsync.store import schema
+from nsync.store.comparisons import COMPLETE, INCOMPLETE, NOT_COMPARED, Verdict
 from nsync.store.reports import did_list
-from nsync.store.reports.did_list import COMPLETE, HIDDEN, INCOMPLETE, PARKED, DidFilter
+from nsync.store.reports.did_list import HIDDEN, PARKED, DidFilter
 from nsync.store.sql.long_keys import key_columns
 from nsync.store.sql.transactions import reading
 
 KEY = SigningKey(bytes(31) + b"\x01")
 CHARTER = trial_charter({"atlas": KEY})
+VERDICTS = {Did("atlas", "d0"): Verdict(COMPLETE), Did("atlas", "d2"): Verdict(INCOMPLETE, "parked")}
 
 
 @pytest.fixture
@@ -43,7 +45,7 @@ def park(store: Namespace, *facts: Fact, batch: str = "atlas 1-2") -> None:
 
 def listed(store: Namespace, wanted: DidFilter) -> dict[str, str]:
     with reading(store.log.engine) as connection:
-        return {str(one.did): one.here for one in did_list.dids(connection, CHARTER, wanted)}
+        return {str(one.did): one.here for one in did_list.dids(connection, CHARTER, wanted, lambda _: VERDICTS)}
 
 
 def test_open_data_are_listed_with_what_is_missing_here(store: Namespace) -> None:
@@ -59,5 +61,5 @@ def test_open_data_are_listed_with_what_is_missing_here(store: Namespace) -> Non
     assert list(found) == sorted(found)
     assert listed(store, DidFilter(here=PARKED)) == {"atlas:d1": PARKED}
     assert listed(store, DidFilter(opendata="SUSPENDED")) == listed(store, DidFilter(home="cms")) == {}
-    assert listed(store, DidFilter(scope="atlas.x", everything=True)) == {"atlas.x:d": COMPLETE}
+    assert listed(store, DidFilter(scope="atlas.x", everything=True)) == {"atlas.x:d": NOT_COMPARED}
     assert len(listed(store, DidFilter(home="atlas", everything=True))) == 8

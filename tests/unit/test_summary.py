@@ -4,20 +4,25 @@ exit code."""
 from __future__ import annotations
 
 import itertools
+from typing import Any
 
 import pytest
 
+from nsync.core.log.heads import PeerWord
 from nsync.node.checks.sentence import sentence
 from nsync.node.checks.subject import Subject
 from nsync.node.checks.table import CHECKS, Cost
 from nsync.node.summary import InstanceSummary, PeerSummary, Problem, age
+from nsync.store.comparisons import Tally
 
-ATLAS, CMS = PeerSummary("atlas"), PeerSummary("cms")
+WHOLE = PeerWord(b"", 0, 0, 0, ())
+ATLAS, CMS = PeerSummary("atlas", compared=WHOLE), PeerSummary("cms", compared=WHOLE)
 SILENT = PeerSummary("cms", answers=False, failing_s=39, reason="cms is down")
 FAILS = PeerSummary("cms", failing_s=300, reason="cms refuses a segment")
 NEVER_ASKED = PeerSummary("cms", answers=False, has_all=False)
 FETCHES = PeerSummary("cms", has_all=False)
-CANNOT_CALL = PeerSummary("cms", unreached="atlas (https://atlas) could not be reached")
+CANNOT_CALL = CMS._replace(unreached="atlas (https://atlas) could not be reached")
+OLD = PeerSummary("cms", is_old=True)
 TWO = (ATLAS, CMS)
 OF_THE_EXCHANGE = ("node-down", "peer-silent", "peer-fails", "unreached")
 """The checks that look only at the node and its peers."""
@@ -36,9 +41,9 @@ def problem(code: str, count: int = 1) -> Problem:
 
 
 def running(
-    *peers: PeerSummary, datasets: int = 41, waiting: int = 0, others: tuple[Problem, ...] = ()
+    *peers: PeerSummary, datasets: int = 41, waiting: int = 0, others: tuple[Problem, ...] = (), **tally: Any
 ) -> InstanceSummary:
-    return InstanceSummary(True, 1, peers, datasets, waiting, others)
+    return InstanceSummary(True, 1, peers, datasets, waiting, others, (), Tally(**{"complete": datasets, **tally}))
 
 
 @pytest.mark.parametrize(
@@ -114,6 +119,52 @@ def running(
             InstanceSummary(False, 5, TWO, 41, 0, (problem("conflict"),)),
             4,
             "the node does not run (last seen 5 s ago): start it with 'nsync serve' · to do: 1 conflict",
+        ),
+        # "complete" is said only of what was compared
+        (running(ATLAS, due=2), 3, "running · 1 of 1 peer answers · 41 public datasets, still comparing 2"),
+        (
+            running(ATLAS, complete=40),
+            0,
+            "running · 1 of 1 peer answers · 41 public datasets, not compared · nothing to do",
+        ),
+        (running(FETCHES, unstated=1), 3, "running · 1 of 1 peer answers · 41 public datasets, still catching up"),
+        (
+            running(OLD, unstated=3),
+            0,
+            "running · 1 of 1 peer answers · 41 public datasets, 3 not compared · nothing to do",
+        ),
+        (
+            running(ATLAS, OLD),
+            0,
+            "running · 2 of 2 peers answer · 41 public datasets, all complete here, not compared at cms"
+            " · nothing to do",
+        ),
+        (
+            running(ATLAS, PeerSummary("cms")),  # it has the logs, and has not applied or compared them
+            0,
+            "running · 2 of 2 peers answer · 41 public datasets, all complete here, and cms still catching up"
+            " · nothing to do",
+        ),
+        (
+            running(CMS._replace(compared=WHOLE._replace(incomplete=1)), others=(problem("incomplete-at-peer"),)),
+            4,
+            "running · 1 of 1 peer answers · 41 public datasets, all complete here, incomplete at cms"
+            " · to do: data are incomplete at 1 peer",
+        ),
+        (
+            running(SILENT, incomplete=(("unreadable", 2),), others=(problem("incomplete", 2),)),
+            4,
+            "cut off from cms for 39 s; not all complete as of then · to do: 2 public collections are incomplete",
+        ),
+        (
+            running(ATLAS, others=(problem("not-captured"),)),
+            4,
+            "running · 1 of 1 peer answers · 41 public datasets, not compared · to do: changes here are not captured",
+        ),
+        (
+            running(ATLAS, datasets=0, complete=1),
+            0,
+            "running · 1 of 1 peer answers · 1 public collection, complete everywhere · nothing to do",
         ),
         # the data
         (

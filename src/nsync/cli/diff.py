@@ -187,6 +187,7 @@ _STANDING_TEXTS = {
     "unheard": "own changes that were not captured",
     "unpublished": "not published yet",
     "outruled": "waiting for their home, or overruled",
+    "withheld": "withheld",
     "kept": "kept here, although they left the namespace",
     "parked": "parked",
 }

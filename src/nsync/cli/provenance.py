@@ -13,14 +13,17 @@ from typing import TYPE_CHECKING, NamedTuple, Optional
 
 import click
 
-from nsync.cli.output import TextTable, as_json, fail, public_settings, settings_in_force, stream_json
+from nsync.cli.data.did_lists import list_, withheld_
+from nsync.cli.output import TextTable, as_json, fail, public_settings, settings_in_force
+from nsync.core.catalogue.entries import DidEntry
 from nsync.core.catalogue.readings import shown
 from nsync.core.log.heads import Head
-from nsync.core.namespace.keys import PUBLIC, SUSPENDED, Did, fact_of, key_bytes
+from nsync.core.namespace.keys import Did, fact_of, key_bytes
 from nsync.rucio_bridge import parked
-from nsync.store.reports import did_list, peer_table, provenance
+from nsync.store import withheld
+from nsync.store.comparisons import Verdict
+from nsync.store.reports import peer_table, provenance
 from nsync.store.reports.status import believed_heads
-from nsync.store.sql.transactions import reading
 from nsync.transport.clocks import wall_ms
 
 if TYPE_CHECKING:
@@ -32,8 +35,6 @@ if TYPE_CHECKING:
 NEWEST = 200
 """How many of the newest ops are shown without --limit."""
 NEWEST_MAX = 100_000
-
-STATES = {"public": PUBLIC, "suspended": SUSPENDED}
 
 
 class _DidReader(NamedTuple):
@@ -76,6 +77,8 @@ def _named(name: str) -> Did:
 def _unknown(did_reader: _DidReader) -> click.ClickException:
     home = did_reader.tx.charter.home(did_reader.did.scope)
     whose = "the charter delegates its scope to nobody" if home is None else f"its home is {home.name}"
+    for one in withheld.of(did_reader.tx.connection, [did_reader.did]):
+        return click.ClickException(f"it is withheld: {one}; {one.fix}")
     return click.ClickException(
         f"no statement about {did_reader.did} is applied here; {whose}. 'nsync status' shows what is not here yet, "
         "and 'nsync diff' what is not published"
@@ -183,36 +186,8 @@ def did() -> None:
     """List the DIDs of the shared namespace, or show one."""
 
 
-@did.command("list")
-@click.option("--home", help="Only the scopes of this organisation.")
-@click.option("--scope", help="Only this scope.")
-@click.option("--state", type=click.Choice(("public", "suspended")), help="Only open data in this state.")
-@click.option("--here", type=click.Choice(did_list.HERE), help="Only what is here in this way.")
-@click.option("--all", "all_", is_flag=True, help="Also files, and data that are shared and not open.")
-@_as_json
-def list_(
-    home: Optional[str], scope: Optional[str], state: Optional[str], here: Optional[str], all_: bool, json_: bool
-) -> None:
-    """List open data: whom they come from, and whether this Rucio has them.
-
-    "complete": with all that is in them. "incomplete": something in them is parked. "parked": this
-    Rucio cannot take them; 'nsync conflict show SCOPE:NAME' says why. "hidden": 'nsync did hide'
-    took them out of this Rucio. Data that have not arrived yet are not listed. Exit codes: 0 done,
-    1 failed.
-    """
-    settings = public_settings()
-    from nsync.rucio_bridge.host.engine import get_engine
-
-    wanted = did_list.DidFilter(home, scope, STATES.get(state or ""), here, all_)
-    with reading(get_engine()) as connection:
-        found = did_list.dids(connection, settings.charter, wanted)
-        if json_:
-            stream_json(
-                {"instance": settings.me.name}, "dids", ({**one._asdict(), "did": str(one.did)} for one in found)
-            )
-            return
-        for one in found:
-            click.echo(f"{one.did}  {one.type.lower()}  {(one.opendata or 'shared').lower()}  {one.origin}  {one.here}")
+did.add_command(list_)
+did.add_command(withheld_)
 
 
 @did.command()
@@ -259,8 +234,8 @@ def _open_bridge() -> Bridge:
 @_limit
 @_as_json
 def did_status(did: str, limit: int, json_: bool) -> None:
-    """Show how far each instance is with the statements about DID (SCOPE:NAME), and what this
-    instance shows.
+    """Show how far each instance is with the statements about DID (SCOPE:NAME), what this
+    instance shows, whether it is complete here, and what of it is withheld.
 
     "reported": how many of the changesets the instance has, by what it last reported to the node.
     "signed": how many it had seen when it signed its newest changeset that is here. The signature
@@ -282,6 +257,8 @@ def did_status(did: str, limit: int, json_: bool) -> None:
                 "acknowledged": found.acknowledged,
                 "instances": ways,
                 "here": {"shown": here.shown, "row": here.row, "parked": here.parked, "differences": drift},
+                "comparison": here.verdict and here.verdict._asdict(),
+                "withheld": [one.as_json() for one in here.withheld],
                 "cut": history.cut,
             }
         )
@@ -323,10 +300,15 @@ def _instances_table(found: DidProgress, me: str) -> TextTable:
 def _local_lines(here: _LocalState) -> Iterator[str]:
     yield f"shown: {here.shown or 'nothing'}"
     yield f"row in Rucio: {'yes' if here.row else 'no'}"
+    if (verdict := here.verdict) is not None:
+        why = f"{verdict.cause}: {verdict.text}" if verdict.cause else f"files: {verdict.files}"
+        yield f"{verdict.state} here ({why})" + (f"\n  to do: {verdict.fix}" if verdict.fix else "")
+    for left_out in here.withheld:
+        yield f"withheld: {left_out}\n  to do: {left_out.fix}"
     for fact, reason in here.parked.items():
         yield f"parked: {fact}\n  {reason}"
-    for one in here.differences:
-        yield f"{one.standing}: {one.fact}: {one.field or one.what}\n  to resolve: {one.resolve}"
+    for one in (one for one in here.differences if one.standing != "withheld"):
+        yield f"{one.standing}: {one.fact}: {shown(one.field or one.what)}\n  to resolve: {one.resolve}"
 
 
 def _progress(did_reader: _DidReader, history: DidHistory) -> DidProgress:
@@ -347,11 +329,15 @@ class _LocalState(NamedTuple):
     row: bool
     parked: dict[str, str]
     differences: list[Difference]
+    verdict: Optional[Verdict]
+    withheld: list[withheld.Withheld]
 
 
 def _read_local_state(did_reader: _DidReader, history: DidHistory) -> _LocalState:
+    from nsync.rucio_bridge.completeness.verdicts import CurrentVerdicts
     from nsync.rucio_bridge.drift.compare import Comparison
 
+    tx, did = did_reader
     entry = did_reader.tx.catalogue.entries([did_reader.did]).get(did_reader.did)
     differences = list(Comparison(did_reader.tx).differences_of({did_reader.did, *map(fact_of, history.keys)}))
     has_row = did_reader.did in did_reader.tx.rows.read([did_reader.did])
@@ -360,4 +346,6 @@ def _read_local_state(did_reader: _DidReader, history: DidHistory) -> _LocalStat
         has_row,
         _parked(did_reader, history),
         differences,
+        CurrentVerdicts(tx)({did: entry}).get(did) if isinstance(entry, DidEntry) else None,
+        [*withheld.of(tx.connection, [did]), *withheld.in_collection(tx.connection, did, NEWEST)],
     )

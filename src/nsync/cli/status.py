@@ -55,6 +55,7 @@ def status_json(settings: PublicSettings, report: StatusReport) -> dict[str, obj
     """Returns what `nsync status --json` prints."""
     from nsync.node.checks.sentence import sentence
 
+    tally = report.summary.tally
     return {
         "summary": sentence(report.summary),
         "problems": [problem._asdict() for problem in report.summary.problems],
@@ -73,6 +74,12 @@ def status_json(settings: PublicSettings, report: StatusReport) -> dict[str, obj
             for name, home in report.homes.items()
         },
         "progress": report.progress._asdict(),
+        "collections": {**tally._asdict(), "incomplete": dict(tally.incomplete)},
+        "compared_at": {
+            peer.name: peer.compared
+            and {"incomplete": peer.compared.incomplete, "uncompared": peer.compared.uncompared}
+            for peer in report.summary.peers
+        },
         "audits": report.audits,
         "damaged": [one._asdict() for one in report.damaged],
         "branched": [one._asdict() for one in report.branched],

@@ -7,6 +7,7 @@ Every mistake is a ConfigError that names the option, its value, and what it sho
 from __future__ import annotations
 
 import logging
+import re
 import ssl
 from collections.abc import Mapping
 from contextlib import suppress
@@ -71,6 +72,8 @@ class Settings:
     subscriptions match them."""
     bulk: int = BULK
     """How many rows a full audit reads in one transaction."""
+    private_metadata: tuple[str, ...] = ()
+    """The keys of metadata that never leave this Rucio."""
 
     @property
     def documents_copy(self) -> Path:
@@ -166,6 +169,7 @@ def _options(charter: Charter, me: Instance) -> dict[str, Any]:
         "gossip_interval_s": _seconds("gossip_interval", "5.0"),
         "metrics": _address("metrics", metrics) if metrics else None,
         "is_new": _flag("is_new"),
+        "private_metadata": _private_metadata(),
         "bulk": _rows("bulk", str(BULK)),
     }
 
@@ -202,6 +206,18 @@ def _scope_map(charter: Charter, me: Instance) -> Mapping[str, str]:
             " shared_scopes"
         )
     return found
+
+
+def _private_metadata() -> tuple[str, ...]:
+    """Reads keys that are separated by commas or line breaks. A key that is misread would leave."""
+    keys = tuple(filter(None, (one.strip() for one in re.split("[,\n]", _option("private_metadata", "")))))
+    for key in keys:
+        if re.search(r"""[\s"';#\[\]]""", key):
+            raise ConfigError(
+                f"[nsync] private_metadata, {key!r}: write keys without quotes or comments, separated by commas, as"
+                " 'internal_note, review_*'; a ? stands for a blank or any other character in a key"
+            )
+    return keys
 
 
 def _list(name: str) -> tuple[str, ...]:

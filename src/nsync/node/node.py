@@ -25,6 +25,7 @@ from nsync.core.log.heads import Head
 from nsync.errors import CharterChanged, ConfigError
 from nsync.node.checks import outputs
 from nsync.node.checks.subject import LiveNode, Subject
+from nsync.node.comparing import Comparing
 from nsync.node.config import PublicSettings, Settings
 from nsync.node.start import check_installed, copy_documents
 from nsync.rucio_bridge import left_uploads
@@ -35,7 +36,7 @@ from nsync.rucio_bridge.host import database_metrics
 from nsync.rucio_bridge.host.engine import get_engine
 from nsync.rucio_bridge.host.heartbeat import BEAT_S, Heartbeats
 from nsync.signing import verify
-from nsync.store import migrations, token_key
+from nsync.store import comparisons, migrations, token_key
 from nsync.store.reports import peer_table, running_nodes, status
 from nsync.store.reports.peer_table import PeerTable
 from nsync.store.reports.running_nodes import NodeRecord, this_process
@@ -79,6 +80,7 @@ class Node:
         self._reader = ThreadPoolExecutor(2, "nsync-peers")
         self._status_reader = ThreadPoolExecutor(1, "nsync-look")
         self._watcher = ThreadPoolExecutor(1, "nsync-watch")
+        self._comparer = ThreadPoolExecutor(1, "nsync-compare")
         self._heartbeat_thread = ThreadPoolExecutor(1, "nsync-beat")
         self._heartbeats = Heartbeats(f"{settings.me.name} at {settings.host}:{settings.port}")
         self._failure = ""
@@ -94,6 +96,7 @@ class Node:
             random.Random(),  # noqa: S311 - jitter, not a secret
             settings.gossip_interval_s,
         )
+        self._comparing = Comparing(self.bridge, self.gossip, self._comparer, self._run_job)
         metrics.PEER_FAILURES.clear()  # a peer may have left while the node restarted
         self.peer_table_writer = PeerTableWriter(
             self.gossip, PeerTable(self.bridge.engine), self._status_reader, self._writer, settings.gossip_interval_s
@@ -126,7 +129,7 @@ class Node:
             self.settings.charter.name,
         )
         work = (self.gossip.run(), self._keep_working(), self.peer_table_writer.run(), self._tell_progress())
-        background = [self._keep_beating(), self._keep_noted()]
+        background = [self._keep_beating(), self._keep_noted(), self._keep_comparing()]
         if not self.settings.polling:  # a poll fills the outbox itself
             background.append(self._watch.run(self._wake.set))
         if self.settings.metrics is not None:
@@ -163,10 +166,22 @@ class Node:
     async def _once(self) -> list[SyncReport]:
         before = await self.gossip.sync_once()  # first: a restored database gets its own log back from the peers
         await self._work_until_idle()
+        await self._compare_all()
         reports = await self._drain(before)
         await self._run_job(lambda: self.bridge.retry_parked(wall_ms()))
+        await self._compare_all()
         await self.peer_table_writer.write()
         return reports
+
+    async def _compare_all(self) -> None:
+        """Compares what is due now. What changes meanwhile is left for the next run."""
+        for _ in range(await self._write(self._count_due)):
+            if not await self._comparing.step():
+                break
+
+    def _count_due(self) -> int:
+        with self.bridge.engine.connect() as connection:
+            return comparisons.tally(connection).due
 
     async def _drain(self, reports: Sequence[SyncReport]) -> list[SyncReport]:
         """Exchanges until everything that the peers have reported is here, or until a round brings
@@ -225,7 +240,8 @@ class Node:
         try:
             yield
         finally:
-            for executor in (self._watcher, self._status_reader, self._reader, self._writer, self._heartbeat_thread):
+            readers = (self._watcher, self._status_reader, self._reader, self._comparer)
+            for executor in (*readers, self._writer, self._heartbeat_thread):
                 executor.shutdown(cancel_futures=True)
             self._heartbeats.die()
             self.bridge.engine.dispose()
@@ -267,7 +283,14 @@ class Node:
             if all(one.author == self.bridge.me.author for one in worked.applied):  # all captured rows are published
                 await self._wait_for_work()
 
+    async def _keep_comparing(self) -> None:
+        if self.gossip.status():
+            await wait_for_event(self.gossip.all_met, MEET_S_MAX)  # it signs, too
+        await self._comparing.run()
+
     def _record_work(self, worked: WorkReport) -> None:
+        if worked.held_ms or worked.applied:
+            self._comparing.wake()
         if worked.held_ms:
             database_metrics.WRITE_LOCK_SECONDS.observe(worked.held_ms / 1000)
         database_metrics.PUBLISHED_OPS.inc(worked.published)
@@ -396,6 +419,7 @@ def bridge_of(settings: Settings) -> Bridge:
         bulk=settings.bulk,
         polling=settings.polling,
         audit_interval_s=settings.audit_interval_s,
+        private_metadata=settings.private_metadata,
     )
     with bridge.engine.connect() as connection:
         migrations.require_current(connection)

@@ -9,14 +9,14 @@ from sqlalchemy import Connection
 
 from nsync.core.charter.amendments import open_proposals, title
 from nsync.core.charter.charter import Charter, Instance
-from nsync.core.log.heads import Head, PeerRecord
+from nsync.core.log.heads import Head, PeerRecord, heads_digest
 from nsync.node.config import PublicSettings
 from nsync.node.summary import InstanceSummary, PeerSummary
 from nsync.rucio_bridge import returned
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.returned import Returned
 from nsync.rucio_bridge.tables import opendata
-from nsync.store import documents
+from nsync.store import comparisons, documents
 from nsync.store.logs.damage import Damage, list_damage
 from nsync.store.reports import peer_table, running_nodes, status
 from nsync.store.reports.peer_progress import PeerProgress, local_progress, peer_progress
@@ -78,6 +78,7 @@ def read_report(connection: Connection, settings: PublicSettings, now_ms: int, k
         peers=tuple(_peers(connection, log, settings.me, records, now_ms)),
         datasets=opendata.count_public_datasets(connection) if knows_rucio else 0,
         waiting=lacking + found.outbox + len(audits),
+        tally=comparisons.tally(connection),
     )
     return StatusReport(
         summary=summary,
@@ -151,7 +152,7 @@ def _peers(
     connection: Connection, log: Transaction, me: Instance, records: Sequence[PeerRecord], now_ms: int
 ) -> Iterator[PeerSummary]:
     known, mine = {record.name: record for record in records}, set(log.stored_heads())
-    authors = {head.author for head in mine}
+    authors, digest = {head.author for head in mine}, heads_digest(mine)
     for instance in log.charter.instances:
         if instance.name == me.name or instance.is_closed:
             continue
@@ -160,6 +161,7 @@ def _peers(
             mine.issubset(record.heads)
             or peer_progress(connection, log.branches, authors, record.heads).state != "behind"
         )
+        word = record.compared
         since_ms = record.since_ms if record.failures else None
         yield PeerSummary(
             record.name,
@@ -168,4 +170,6 @@ def _peers(
             reason=record.reason,
             has_all=has_all,
             unreached=record.unreached,
+            is_old=record.version == "",
+            compared=word if word is not None and word.applied == digest and not word.pending else None,
         )

@@ -7,6 +7,9 @@ from __future__ import annotations
 
 from typing import NamedTuple, Optional
 
+from nsync.core.log.heads import PeerWord
+from nsync.store.comparisons import Tally
+
 EXIT_BEHIND = 3
 EXIT_ATTENTION = 4
 
@@ -38,6 +41,10 @@ class PeerSummary(NamedTuple):
     """Whether it has everything that is here, by its last report."""
     unreached: str = ""
     """Why it cannot reach this node; empty if it can."""
+    is_old: bool = False
+    """Whether it runs nsync 0.2.0, which does not compare."""
+    compared: Optional[PeerWord] = None
+    """What it has found, if it has applied the same logs as this instance and compared all."""
 
 
 class InstanceSummary(NamedTuple):
@@ -56,6 +63,8 @@ class InstanceSummary(NamedTuple):
     """What the checks have found, the most serious things first."""
     notes: tuple[Problem, ...] = ()
     """What they have found that needs no attention."""
+    tally: Tally = Tally()
+    """How the public collections here compare with what their homes hold."""
 
     @property
     def exit_code(self) -> int:
@@ -67,7 +76,10 @@ class InstanceSummary(NamedTuple):
     @property
     def is_behind(self) -> bool:
         """Tells whether this instance has something left to do, as far as it knows."""
-        return bool(self.waiting) or any(not peer.answers and peer.failing_s is None for peer in self.peers)
+        heard = [peer for peer in self.peers if peer.failing_s is None]
+        may_state = any(not peer.is_old and peer.compared is None for peer in heard)
+        is_comparing = self.tally.due or (self.tally.unstated and may_state)
+        return bool(self.waiting or is_comparing) or any(not peer.answers for peer in heard)
 
 
 def age(seconds: int) -> str:

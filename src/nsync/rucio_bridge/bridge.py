@@ -11,11 +11,10 @@ import logging
 import math
 import time
 from collections.abc import Collection, Mapping, Sequence
-from contextlib import suppress
-from typing import Callable, NamedTuple, Optional
+from functools import wraps
+from typing import Any, Callable, NamedTuple, Optional, TypeVar, cast
 
 from sqlalchemy import Engine, exists, func, select
-from sqlalchemy.orm import Session
 
 from nsync.core.charter.charter import Charter, Instance, Verify
 from nsync.core.charter.known_documents import KnownDocuments
@@ -26,17 +25,21 @@ from nsync.failpoints import failpoint
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.applier import Applier
 from nsync.rucio_bridge.capture import audit, granted_scopes, lent_rses, polling, triggers, withdraw
-from nsync.rucio_bridge.capture.captured_tables import outbox_row, rse_ids
-from nsync.rucio_bridge.capture.publish import outbox_is_empty
+from nsync.rucio_bridge.completeness import comparer
+from nsync.rucio_bridge.completeness.comparer import Compared
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
+from nsync.rucio_bridge.drain.drain import outbox_is_empty
 from nsync.rucio_bridge.drift import repair
 from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.rucio_bridge.drift.repair import Repair, RepairResult
 from nsync.rucio_bridge.materialise import hiding, prerequisites
+from nsync.rucio_bridge.materialise.changed_fields import without_their_number
+from nsync.rucio_bridge.operations import commands
+from nsync.rucio_bridge.operations.commands import RECORD_IDS, Accepted, Commands, InspectDryRun
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.row_writer import RowWriter
-from nsync.rucio_bridge.tables import scope_names
-from nsync.store import documents, schema
+from nsync.store import comparisons, documents, schema
+from nsync.store.catalogue import rules_version
 from nsync.store.peer_log import PeerLog, require_charter
 from nsync.store.sql.transactions import retry_conflicts
 from nsync.store.transaction import Applied, Transaction
@@ -46,6 +49,19 @@ LOG = logging.getLogger(__name__)
 STUCK_MS = 2000
 """How long to leave segments alone that wait for others or for the clock, while nothing new
 comes."""
+
+
+Method = TypeVar("Method", bound=Callable[..., Any])
+
+
+def retried(transaction: Method) -> Method:
+    """Repeats a transaction if Rucio has changed the rows that it was about to write."""
+
+    @wraps(transaction)
+    def run(*arguments: Any, **named: Any) -> Any:
+        return retry_conflicts(lambda: transaction(*arguments, **named))
+
+    return cast(Method, run)
 
 
 class WorkReport(NamedTuple):
@@ -60,7 +76,7 @@ class WorkReport(NamedTuple):
     released: int = 0
     """How many batches are not parked any more."""
     audited: bool = False
-    """Whether a part of an audit was done, or of a sweep that has not ended."""
+    """Whether a part of an audit or of the comparisons was done, or of a sweep that goes on."""
 
     @property
     def idle(self) -> bool:
@@ -68,22 +84,7 @@ class WorkReport(NamedTuple):
         return self.published == 0 and not self.applied and not self.audited
 
 
-class Accepted(NamedTuple):
-    """Says what accepting a batch partially does."""
-
-    written: int
-    """How many facts are written."""
-    rest: tuple[parked.ParkedFact, ...]
-    """The facts that stay parked."""
-
-
-InspectDryRun = Callable[[Session, list[Applied], bool], None]
-"""Reads the result of a dry run before it is undone: its session, its changesets, and whether they
-are all that there was to do."""
-
-
-class _Undone(Exception):
-    """Ends a dry run, and rolls it back."""
+IDLE = WorkReport(0, (), 0.0)
 
 
 class Bridge:
@@ -105,6 +106,7 @@ class Bridge:
         bulk: int = audit.ROWS_MAX,
         polling: Optional[polling.PollingSettings] = None,
         audit_interval_s: float = 0,
+        private_metadata: Optional[Sequence[str]] = None,
     ) -> None:
         """Takes the engine that Rucio uses, and what the operator has configured.
 
@@ -113,6 +115,7 @@ class Bridge:
         - `bulk`: how many rows a full audit reads in one transaction
         - `polling`: find changed rows by polls, not by triggers
         - `audit_interval_s`: the time between two full audits that nobody asks for; 0 for none
+        - `private_metadata`: the keys that never leave; None for those that are in force
         """
         self.peer_log = PeerLog(engine, charter, verify)
         self.database = RucioDatabase(engine, charter, me)
@@ -125,9 +128,13 @@ class Bridge:
             audit_rows=bulk,
             polling=polling,
             audit_interval_s=audit_interval_s,
+            private_metadata=private_metadata,
         )
         self._applier = Applier(self.publisher, self._writer)
+        self._commands = Commands(self.publisher, self._applier, self._writer)
         self._verify = verify
+        self._may_be_outdated = True
+        """Whether an earlier nsync may have derived the catalogue."""
         self._retried = ""
         """The parked batch that was tried last."""
         self._stuck = (0, 0)
@@ -164,6 +171,7 @@ class Bridge:
         """
         with self.database.writing() as tx:
             triggers.share(tx.connection, set(shared_scopes) | granted_scopes.shared(tx))
+            self.publisher.keep_private(tx)
             if self.database.is_known(tx):
                 self.publisher.renew_lent(tx)
             else:
@@ -175,20 +183,18 @@ class Bridge:
         with self.database.quick_read() as tx:
             count = granted_scopes.count(tx)
             if count == self._grants[0] and now_ms < self._grants[1]:
-                return WorkReport(0, (), 0.0)
+                return IDLE
             granted = granted_scopes.shared(tx)
             revocations, until_ms = granted_scopes.ended(tx, now_ms)
         if granted != self._grants[2]:
             self.share(shared_scopes)
         self._grants = (count, until_ms, granted)
-        return WorkReport(0, (), 0.0) if not revocations else self.publish_ops(revocations, now_ms)
+        return IDLE if not revocations else self.publish_ops(revocations, now_ms)
 
+    @retried
     def publish_ops(self, ops: Sequence[bytes], now_ms: int) -> WorkReport:
         """Publishes grants and revocations, which no row of Rucio stands for. Raises ConfigError if
         this instance may not sign."""
-        return retry_conflicts(lambda: self._publish_ops(ops, now_ms))
-
-    def _publish_ops(self, ops: Sequence[bytes], now_ms: int) -> WorkReport:
         with self.database.writing_known_rucio("nothing is signed") as tx:
             published = self.publisher.publish_ops(tx, ops, now_ms)
         return WorkReport(_count([published]), (published,), 0.0)
@@ -225,12 +231,10 @@ class Bridge:
         self.database.me = _myself(charter, self.me)
         self.database.charter = self.peer_log.charter = charter
 
+    @retried
     def _put_documents_in_force(self, now_ms: int) -> bool:
         """Puts in force what all known documents say. Returns False while Rucio's schema is
         unknown."""
-        return retry_conflicts(lambda: self._change_charter(now_ms))
-
-    def _change_charter(self, now_ms: int) -> bool:
         with self.database.writing_rucio(changes_charter=True) as tx:
             held = documents.in_force(tx.connection)
             if held is not None and not self.database.is_known(tx):
@@ -240,6 +244,10 @@ class Bridge:
                 tx.branches.use_charter(held)  # as the rows were written
                 tx.adopt(charter)
                 self._writer.write(tx, f"charter version {charter.version}", now_ms)
+                if _prefixes(held, self.me) != _prefixes(charter, self.me):
+                    audit.request(tx.connection, "the prefixes of scopes have changed")
+                if held.instances != charter.instances:  # another one may state an inventory
+                    comparisons.mark_all_due(tx.connection, complete_too=False)
                 LOG.info(
                     "version %d of the charter is in force, with the newest manifest of each organisation",
                     charter.version,
@@ -259,28 +267,32 @@ class Bridge:
             require_charter(tx.connection, self.charter)
             newest = _newest_waiting(tx)
             stuck = newest == 0 or (newest == self._stuck[0] and now_ms < self._stuck[1])
-            idle = stuck and outbox_is_empty(tx.session) and not self._is_due(tx, now_ms)
+            self._may_be_outdated = self._may_be_outdated and rules_version.is_outdated(tx.connection)
+            idle = stuck and not self._may_be_outdated and outbox_is_empty(tx.session) and not self._is_due(tx, now_ms)
             has_documents = now_ms >= self._retry_documents_at and documents.has_newer(tx.connection)
         if has_documents and not self._put_documents_in_force(now_ms):
             self._retry_documents_at = now_ms + STUCK_MS
         elif idle and not has_documents:
-            return WorkReport(0, (), 0.0)
+            return IDLE
         try:
-            return retry_conflicts(lambda: self._work(now_ms, publish_only, newest))
+            return self._work(now_ms, publish_only, newest)
         except DamagedSegment as error:
             self.peer_log.record_damage(error)  # it is applied once a peer has brought it again
-            return WorkReport(0, (), 0.0)
+            return IDLE
 
+    @retried
     def _work(self, now_ms: int, publish_only: bool, newest: int) -> WorkReport:
         poll = self.publisher.poll
         with self.database.writing_rucio() as tx:
             if not self.database.is_known(tx):
-                return WorkReport(0, (), 0.0)
+                return IDLE
             began = time.monotonic()
             failpoint("work-locked")
             sweeps = poll is not None and poll.is_due(now_ms) and self.publisher.may_sign()
             goes_on = poll is not None and sweeps and poll.sweep(tx.connection, now_ms)
             mine = self.publisher.publish(tx, now_ms)
+            if self._may_be_outdated and tx.upgrade():
+                self._writer.write(tx, "newer rules", now_ms)
             audited, unseen = self.publisher.audit(tx, now_ms, mine)
             only_mine = publish_only or unseen
             theirs = [] if only_mine else self._applier.apply(tx, now_ms, began, mine)
@@ -304,6 +316,56 @@ class Bridge:
             tx.connection, now_ms, interval_ms
         )
 
+    # ---- whether public collections are complete
+
+    def read_due(self) -> list[Compared]:
+        """Compares some of the collections that are due. It takes no lock, and may run beside the
+        other methods."""
+        return comparer.read_due(self.database) if self.publisher.held_back is None else []
+
+    @retried
+    def record_compared(self, results: Sequence[Compared], now_ms: int) -> WorkReport:
+        """Stores what `read_due` has found, and publishes the inventories of own collections."""
+        if not results or not self.publisher.may_sign():
+            return IDLE  # what users changed is not published, so nobody knows whether the results still hold
+        with self.database.writing_rucio() as tx:
+            mine = comparer.record(tx, self.publisher, results, now_ms)
+        return WorkReport(_count(mine), tuple(mine), 0.0, audited=True)
+
+    # ---- what is parked
+
+    def count_parked(self) -> int:
+        """Returns how many facts are parked."""
+        with self.database.quick_read() as tx:
+            return tx.session.execute(select(func.count()).select_from(schema.parked)).scalar_one()
+
+    def retry_parked(self, now_ms: int, ms_max: float = math.inf) -> WorkReport:
+        """Tries to write the parked batches again, and the record ids that local DIDs had. Each
+        batch has a transaction that first publishes what was captured.
+
+        After `ms_max` it stops. The next call goes on from there.
+        """
+        with self.database.quick_read() as tx:
+            names = parked.batches(tx.session) + [RECORD_IDS] * bool(without_their_number(tx.connection))
+        began, released = time.monotonic(), 0
+        mine: list[Applied] = []
+        for name in sorted(names, key=lambda name: (name <= self._retried, name)):
+            if (time.monotonic() - began) * 1000 > ms_max:
+                break
+            self._retried = name
+            published, is_released = self._retry(name, now_ms)
+            mine += published
+            released += is_released
+        return WorkReport(_count(mine), tuple(mine), (time.monotonic() - began) * 1000 if names else 0.0, released)
+
+    @retried
+    def _retry(self, name: str, now_ms: int) -> tuple[Sequence[Applied], bool]:
+        with self.database.writing_rucio() as tx:
+            return self._commands.retry(tx, name, now_ms) if self.database.is_known(tx) else ((), False)
+
+    # ---- what an operator asks for (`operations.commands`)
+
+    @retried
     def dry_run(
         self,
         shared_scopes: Sequence[str],
@@ -314,64 +376,19 @@ class Bridge:
     ) -> None:
         """Does what there is to do for about `ms_max`, lets `inspect` read the result, and undoes
         it. Raises ConfigError if Rucio's schema is unknown."""
-        retry_conflicts(lambda: self._dry_run(shared_scopes, scope_map, now_ms, ms_max, inspect))
+        with self.database.writing_known_rucio("nothing can be tried") as tx:
+            self._commands.dry_run(tx, shared_scopes, scope_map, now_ms, ms_max, inspect)
+            tx.session.rollback()
 
-    def _dry_run(
-        self,
-        shared_scopes: Sequence[str],
-        scope_map: Mapping[str, str],
-        now_ms: int,
-        ms_max: float,
-        inspect: InspectDryRun,
-    ) -> None:
-        poll = self.publisher.poll
-        with suppress(_Undone), self.database.writing_known_rucio("nothing can be tried") as tx:
-            triggers.share(tx.connection, set(shared_scopes))
-            lent_rses.request_renewal(tx.connection)
-            prerequisites.map_scopes(tx, scope_map)
-            done: list[Applied] = []
-            began, is_all, sweeps = time.monotonic(), False, True
-            with scope_names.in_force(tx.connection):
-                while (time.monotonic() - began) * 1000 < ms_max:
-                    before = len(done)
-                    sweeps = sweeps and poll is not None and poll.sweep(tx.connection, now_ms)
-                    done += self.publisher.publish(tx, now_ms)
-                    audited, _ = self.publisher.audit(tx, now_ms, done)
-                    done += self.publisher.acknowledge(tx, now_ms)
-                    applied = self._applier.apply_one(tx, now_ms, done)
-                    done += [applied] if applied is not None else []
-                    if not sweeps and not audited and len(done) == before:
-                        is_all = audit.reason_to_run(tx.connection, now_ms) is None
-                        break
-                inspect(tx.session, done, is_all)
-            raise _Undone
-
-    # ---- the catalogue and Rucio's rows
-
+    @retried
     def rebuild(self, now_ms: int) -> int:
         """Derives the whole catalogue again, and writes the rows of all entries that changed.
         Returns how many those are.
 
-        An upgrade of nsync needs it if its rules for the catalogue are different. It holds the
-        write lock until it ends.
+        It holds the write lock until it ends.
         """
-        return retry_conflicts(lambda: self._rebuild(now_ms))
-
-    def _rebuild(self, now_ms: int) -> int:
         with self.database.writing_known_rucio("nothing is rebuilt") as tx:
-            while self.publisher.poll is not None and self.publisher.poll.sweep(tx.connection, now_ms):
-                self.publisher.publish(tx, now_ms, catalogue=False)
-            self.publisher.publish(tx, now_ms, catalogue=False)  # publishes local changes before rows are written
-            tables, changes = tx.catalogue.tables, tx.catalogue.changes
-            tables.save_copy()
-            tx.rebuild()
-            failpoint("rebuild-derived")
-            changes.add_differences()
-            tables.drop_copy()
-            tx.catalogue.list_facts(tx.catalogue.single_files)
-            moved = len(changes)
-            self._writer.write(tx, "rebuilt catalogue", now_ms)
-        return moved
+            return self._commands.rebuild(tx, now_ms)
 
     def repair_drift(self, scope: Optional[str], now_ms: int) -> RepairResult:
         """Writes the catalogue's entries back into drifted rows of other instances' data, in
@@ -381,61 +398,17 @@ class Bridge:
         """
         with self.database.reading() as tx:
             found = repair.find_drift(Comparison(tx), scope)
-        return retry_conflicts(lambda: self._repair_drift(found, now_ms))
+        return self._repair_drift(found, now_ms)
 
+    @retried
     def _repair_drift(self, found: repair.DriftedFacts, now_ms: int) -> RepairResult:
         with self.database.writing_known_rucio("nothing is repaired") as tx, triggers.not_captured(tx.connection):
             return Repair(tx).run(found, now_ms)
 
-    # ---- what is parked
-
-    def count_parked(self) -> int:
-        """Returns how many facts are parked."""
-        with self.database.quick_read() as tx:
-            return tx.session.execute(select(func.count()).select_from(schema.parked)).scalar_one()
-
-    def retry_parked(self, now_ms: int, ms_max: float = math.inf) -> WorkReport:
-        """Tries to write the parked batches again, each in a transaction that first publishes what
-        was captured.
-
-        After `ms_max` it stops. The next call goes on from there.
-        """
-        with self.database.quick_read() as tx:
-            names = parked.batches(tx.session)
-        began, released = time.monotonic(), 0
-        mine: list[Applied] = []
-        for name in [*(n for n in names if n > self._retried), *(n for n in names if n <= self._retried)]:
-            if (time.monotonic() - began) * 1000 > ms_max:
-                break
-            self._retried = name
-            published, is_released = retry_conflicts(lambda: self._retry(name, now_ms))  # noqa: B023
-            mine += published
-            released += is_released
-        return WorkReport(_count(mine), tuple(mine), (time.monotonic() - began) * 1000, released)
-
-    def _retry(self, name: str, now_ms: int) -> tuple[Sequence[Applied], bool]:
-        """Returns what was published, and whether the batch is not parked any more."""
-        with self.database.writing_rucio() as tx:
-            if not self.database.is_known(tx):
-                return (), False
-            changes = tx.catalogue.changes
-            if self.publisher.poll is not None and self.publisher.may_sign():
-                parked.list_batch(tx.session, name, changes)
-                polling.put_in_outbox(tx.connection, polling.outbox_rows_of(tx.connection, changes, self.me.name))
-                changes.clear()
-            published = self.publisher.publish(tx, now_ms)
-            if not parked.list_batch(tx.session, name, tx.catalogue.changes):
-                return published, True
-            released = self._writer.write(tx, name, now_ms)
-            failpoint("retry-before-commit")
-        return published, released
-
+    @retried
     def hide(self, did: Did, now_ms: int) -> None:
         """Takes a DID of another organisation out of this Rucio until `unhide`, and says nothing to
         other instances. Raises ConfigError if something here needs it."""
-        retry_conflicts(lambda: self._hide(did, now_ms))
-
-    def _hide(self, did: Did, now_ms: int) -> None:
         with self.database.writing_known_rucio("nothing is hidden") as tx, triggers.not_captured(tx.connection):
             hiding.hide(tx, did, now_ms)
 
@@ -456,37 +429,27 @@ class Bridge:
         belongs to this organisation (R5.7). Returns how many facts that are. Raises ConfigError if
         there are none."""
         with self.database.writing() as tx:
-            kept = (one.fact for one in parked.kept(tx.session) if one.batch == batch)
-            own = [fact for fact in kept if tx.charter.is_home(self.me, str(fact[1]))]
-            if not own:
-                raise ConfigError(
-                    f"nothing of {batch!r} was made here and left the namespace; 'nsync diff' lists what did"
-                )
-            parked.release(tx.session, own)
-            rses = rse_ids(tx.connection)
-            rows = [row for fact in own if (row := outbox_row(fact, self.me.name, rses)) is not None]
-            polling.put_in_outbox(tx.connection, rows)
-        return len(own)
+            return commands.publish_again(tx, batch)
 
+    @retried
     def preview_accept(self, batch: str, now_ms: int) -> Accepted:
         """Tells what accepting `batch` would do: it accepts it, and undoes that. Raises
         ConfigError."""
-        return retry_conflicts(lambda: self._preview_accept(batch, now_ms))
-
-    def _preview_accept(self, batch: str, now_ms: int) -> Accepted:
         with self.database.writing_known_rucio("nothing can be written") as tx:
-            count, name = parked.accept(tx.session, batch), f"{batch}{parked.REST}"
-            before = parked.list_batch(tx.session, name, tx.catalogue.changes)
-            self._writer.write(tx, name, now_ms)
-            rest = tuple(parked.listing(tx.session, name))
+            accepted = self._commands.accept(tx, batch, now_ms)
             tx.session.rollback()
-        return Accepted(min(count, before - len(rest)), rest)
+        return accepted
 
 
 def _newest_waiting(tx: Transaction) -> int:
     """Returns the arrival number of the newest segment if any segment is not applied yet, or 0."""
     waits = exists().where(schema.branch.c.applied < schema.branch.c.last, schema.branch.c.refused.is_(None))
     return tx.connection.execute(select(func.max(schema.segment.c.arrival)).where(waits)).scalar() or 0
+
+
+def _prefixes(charter: Charter, me: Instance) -> Collection[str]:
+    organisation = charter.organisation(me.organisation)
+    return () if organisation is None else set(organisation.scopes)
 
 
 def _count(published: Sequence[Applied]) -> int:

@@ -18,7 +18,8 @@ from sqlalchemy.orm import Session, sessionmaker
 from nsync.core.charter.charter import Charter, Instance
 from nsync.errors import ConfigError
 from nsync.rucio_bridge.host.schema_version import unknown_schema
-from nsync.rucio_bridge.tables import scope_names
+from nsync.rucio_bridge.tables import private_values, scope_names
+from nsync.rucio_bridge.tables.private_values import PrivateKeys
 from nsync.rucio_bridge.tables.rows import Rows
 from nsync.store.peer_log import require_charter
 from nsync.store.sql.transactions import begin_writing, reading, repeatable_read
@@ -40,9 +41,15 @@ class RucioTransaction(Transaction):
         """Reads Rucio's rows as catalogue entries."""
         return Rows(self.session, self.me.name)
 
+    @cached_property
+    def private(self) -> PrivateKeys:
+        """The keys of metadata that never leave this Rucio."""
+        return private_values.stored(self.connection)
+
     def forget(self) -> None:
         super().forget()
         self.__dict__.pop("rows", None)
+        self.__dict__.pop("private", None)
 
 
 class RucioDatabase:

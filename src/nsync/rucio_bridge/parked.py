@@ -14,11 +14,11 @@ from typing import Any, NamedTuple, Optional
 from sqlalchemy import ColumnElement, Connection, Row, case, delete, func, insert, select, update
 from sqlalchemy.orm import Session
 
-from nsync.core.namespace.keys import Attribute, Did, Fact, Key, key_bytes
+from nsync.core.namespace.keys import Attachment, Attribute, Did, Fact, Key, key_bytes
 from nsync.errors import ConfigError
 from nsync.store import schema
 from nsync.store.catalogue.changes import PART_FACTS, Changes
-from nsync.store.sql.long_keys import key_column, key_columns, key_in, name_column
+from nsync.store.sql.long_keys import key_column, key_columns, key_in, name_column, prefix_bytes
 from nsync.store.sql.transactions import chunks, is_among
 
 _PARKED = schema.parked.c
@@ -105,6 +105,11 @@ def has_any(session: Session) -> bool:
     return session.execute(select(_PARKED.key).limit(1)).first() is not None
 
 
+def count(session: Session, batch: str) -> int:
+    """Returns how many facts are parked in `batch`."""
+    return session.execute(select(func.count()).where(_PARKED.batch == batch)).scalar_one()
+
+
 def batches_with(session: Session, wanted: Collection[Fact]) -> set[str]:
     """Returns the names of the batches in which one of `wanted` is parked."""
     found: set[str] = set()
@@ -145,6 +150,14 @@ def listing(session: Session, batch: Optional[str] = None, causes: Optional[bool
     """
     wanted = [] if batch is None else [_PARKED.batch == batch]
     return _listing(session, *wanted, *([] if causes is None else [_PARKED.is_cause.is_(causes)]))
+
+
+def first_attachment(connection: Connection, parent: Did) -> Optional[ParkedFact]:
+    """Returns one of the parked attachments to `parent`; None if there is none."""
+    low = key_column(Attachment(parent, parent))[: prefix_bytes(parent)]
+    is_in = (_PARKED.key >= low) & (_PARKED.key < low + b"\xff") & ~_PARKED.batch.endswith(LEFT)
+    row = connection.execute(select(schema.parked).where(is_in).order_by(_PARKED.key).limit(1)).first()
+    return None if row is None else ParkedFact(_fact(row), row.batch, row.reason, row.is_cause, row.since_ms)
 
 
 def kept(session: Session) -> Iterator[ParkedFact]:
@@ -217,11 +230,11 @@ def accept(session: Session, batch: str) -> int:
     """Accepts `batch` partially: each of its facts waits alone from now on, and the next retry
     writes those that fit. Returns how many there are. Raises ConfigError if there is nothing to
     accept."""
-    count = session.execute(select(func.count()).where(_PARKED.batch == batch)).scalar_one()
-    if not count or batch != changeset_name(batch):
-        raise ConfigError(why_not_accepted(batch, count))
+    facts = count(session, batch)
+    if not facts or batch != changeset_name(batch):
+        raise ConfigError(why_not_accepted(batch, facts))
     session.execute(update(schema.parked).where(_PARKED.batch == batch).values(batch=f"{batch}{REST}"))
-    return count
+    return facts
 
 
 def hide(session: Session, did: Did, links: Collection[Fact], now_ms: int) -> None:

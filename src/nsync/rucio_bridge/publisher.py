@@ -5,18 +5,22 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable, Sequence
+from itertools import islice
 from typing import Optional
 
 from nsync.core.log.segment import Sign
 from nsync.core.namespace.ops import ACKNOWLEDGE
 from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
-from nsync.rucio_bridge.capture import audit, lent_rses
+from nsync.rucio_bridge.capture import audit, lent_rses, polling
 from nsync.rucio_bridge.capture.polling import Poller, PollingSettings
-from nsync.rucio_bridge.capture.publish import Capture
 from nsync.rucio_bridge.capture.withdraw import next_withdrawal
+from nsync.rucio_bridge.completeness import due
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
+from nsync.rucio_bridge.drain.drain import Capture, outbox_is_empty
 from nsync.rucio_bridge.row_writer import RowWriter
+from nsync.rucio_bridge.tables import private_values
+from nsync.store import withheld
 from nsync.store.catalogue.acknowledgements import owes_acknowledgement
 from nsync.store.transaction import Applied
 
@@ -39,12 +43,14 @@ class Publisher:
         audit_rows: int,
         polling: Optional[PollingSettings],
         audit_interval_s: float,
+        private_metadata: Optional[Sequence[str]] = None,
     ) -> None:
         self._database = database
         self._writer = writer
         self._sign = sign
         self._rse_expression = rse_expression
         self._audit_rows = audit_rows
+        self._private_metadata = private_metadata
         self.poll = None if polling is None else Poller(polling)
         """Finds changed rows where there are no triggers."""
         self.audit_interval_ms = int(audit_interval_s * 1000)
@@ -112,8 +118,9 @@ class Publisher:
 
         Without `catalogue` the catalogue does not change; a rebuild must follow.
         """
-        if not self.may_sign():
+        if not self.may_sign() or outbox_is_empty(tx.session):
             return []
+        self.keep_private(tx)
         if lent_rses.is_renewal_requested(tx.connection):
             self.renew_lent(tx)
         capture = Capture(tx)
@@ -124,7 +131,7 @@ class Publisher:
         published = self._publish(tx, drained.ops, now_ms, is_captured=True, catalogue=catalogue)
         capture.forget(drained.until)
         if published and self.poll is None and tx.connection.dialect.name == "postgresql":
-            audit.request_for_dids(tx.connection, capture.opened_unseen)
+            audit.request_for_dids(tx.connection, capture.sharing.opened_unseen)
         return published
 
     def renew_lent(self, tx: RucioTransaction) -> None:
@@ -134,6 +141,13 @@ class Publisher:
             LOG.warning("[nsync] rse_expression = %s %s", self._rse_expression, wrong)
         self._misselects = wrong
         tx.rows.forget_rses()
+        due.note_rses(tx)
+
+    def keep_private(self, tx: RucioTransaction) -> None:
+        """Puts the operator's private keys in force. An audit takes back what was shared of them,
+        and publishes what is not private any more."""
+        if self._private_metadata is not None and private_values.store(tx.connection, self._private_metadata):
+            audit.request(tx.connection, "[nsync] private_metadata has changed")
 
     def audit(self, tx: RucioTransaction, now_ms: int, mine: list[Applied]) -> tuple[bool, bool]:
         """Publishes the next part of an audit if one is due, and adds its changesets to `mine`.
@@ -145,7 +159,7 @@ class Publisher:
         reason = audit.reason_to_run(tx.connection, now_ms)
         if reason is None or not self.may_sign():
             return False, False
-        granted = tx.catalogue.rulings.granted_scopes(tx.me)
+        granted, ended = tx.catalogue.rulings.granted_scopes(tx.me), audit.ended_ms(tx.connection)
         done = audit.fill_outbox(
             tx.catalogue,
             tx.me.name,
@@ -153,5 +167,14 @@ class Publisher:
             now_ms,
             self._audit_rows,
         )
+        if audit.ended_ms(tx.connection) != ended:
+            self._after_full_audit(tx)
         mine += self.publish(tx, now_ms) if done else []
         return done, reason not in audit.ROUTINE_REASONS
+
+    def _after_full_audit(self, tx: RucioTransaction) -> None:
+        """Looks again at what an audit does not name: what is withheld, and foreign rows."""
+        listed = withheld.listing(tx.connection)
+        while part := {one.fact for one in islice(listed, self._audit_rows)}:
+            polling.capture_again(tx.connection, part, tx.me.name)
+        due.mark_all(tx)

@@ -327,7 +327,7 @@ unwritten = Table(
     Index("nsync_unwritten_key", "key"),
 )
 """The fields of DIDs whose shared value has changed, and is not in their rows yet. Without a
-`reason`, the field waits because its DID is parked (rucio_bridge.materialise.unwritten)."""
+`reason`, the field waits because its DID is parked (rucio_bridge.materialise.changed_fields)."""
 
 withheld = Table(
     "nsync_withheld",
@@ -342,7 +342,7 @@ withheld = Table(
     Index("nsync_withheld_code", "code"),
 )
 """The facts and fields that this Rucio holds for shared data, and that cannot be shared
-(store.reports.withheld)."""
+(store.withheld)."""
 
 comparison = Table(
     "nsync_comparison",
@@ -360,7 +360,7 @@ comparison = Table(
     sqlite_with_rowid=False,
 )
 """The public collections, each with the result of its last comparison with what its home holds.
-`due` counts the changes since then (store.reports.comparisons)."""
+`due` counts the changes since then (store.comparisons)."""
 
 peer = Table(
     "nsync_peer",

@@ -14,7 +14,9 @@ from typing import Any, Callable
 from xml.sax.saxutils import unescape
 
 from nsync.core.namespace import fields
+from nsync.rucio_bridge.tables import private_values
 from nsync.rucio_bridge.tables.metadata import COLUMNS, DIDS, FLAGS
+from nsync.rucio_bridge.tables.private_values import PrivateKeys
 from nsync.web.guests import Guest, reading
 from nsync.web.rights import DidName, Rights
 
@@ -35,10 +37,22 @@ def lines(guest: Guest, chunks: Chunks) -> Iterator[bytes]:
     while part := [json.loads(line) for line in islice(text, LINES)]:
         named = {DidName(one["scope"], one["name"]) for one in part if "name" in one}
         parents = {_did(parent) for one in part for parent in (one.get("parents") or ())}
-        seen = _seen(guest, named | parents)
+        with reading() as session:
+            seen, private = Rights(session, guest).seen(named | parents), private_values.stored(session.connection())
         for one in part:
             if "name" not in one or DidName(one["scope"], one["name"]) in seen:
-                yield (json.dumps(_without_private(one, seen)) + "\n").encode()
+                yield (json.dumps(_without_private(one, seen, private)) + "\n").encode()
+
+
+def metadata(guest: Guest, chunks: Chunks) -> Iterator[bytes]:
+    """Yields the metadata of a DID that the guest may see, without private columns and keys."""
+    with reading() as session:
+        private = private_values.stored(session.connection())
+    for line in _split(chunks, "\n"):
+        found = json.loads(line)
+        hidden = {key for key in found if key in PRIVATE or (key not in _SHARED and private.has(key))}
+        shown = {key: None if key in hidden else found[key] for key in found if key in DIDS.c or key not in hidden}
+        yield (json.dumps(shown) + "\n").encode()
 
 
 def metalink(guest: Guest, chunks: Chunks) -> Iterator[bytes]:
@@ -56,8 +70,10 @@ def metalink(guest: Guest, chunks: Chunks) -> Iterator[bytes]:
         yield _without_parents(element, hidden).encode()
 
 
-def _without_private(one: dict[str, Any], seen: set[DidName]) -> dict[str, Any]:
+def _without_private(one: dict[str, Any], seen: set[DidName], private: PrivateKeys) -> dict[str, Any]:
     shown = {key: None if key in PRIVATE else value for key, value in one.items()}
+    for key in filter(private.has, one.keys() & set(COLUMNS)):
+        shown[key] = None
     parents = shown.get("parents")
     if parents:
         shown["parents"] = [parent for parent in parents if _did(parent) in seen]

@@ -169,7 +169,9 @@ ROUTES: Mapping[tuple[str, str], Route] = {
     ("GET", "/dids/<path:scope_name>"): Route(_see_did, filters=_LINES),
     ("GET", "/dids/<path:scope_name>/dids"): Route(_see_did, filters=_LINES),
     ("GET", "/dids/<path:scope_name>/files"): Route(_see_did, ["long"], filters=_LINES),
-    ("GET", "/dids/<path:scope_name>/meta"): Route(_see_did, ["plugin"], filters=_LINES),
+    ("GET", "/dids/<path:scope_name>/meta"): Route(
+        _see_did, ["plugin"], filters=dict.fromkeys(_LINES, answers.metadata)
+    ),
     ("GET", "/dids/<path:scope_name>/parents"): Route(_see_did, filters=_LINES),
     ("POST", "/replicas/list"): Route(_list_replicas, _LISTED, filters=_REPLICAS),
     ("POST", "/dids/<path:scope_name>"): Route(writes.add_did, _ADDED, writes=True),

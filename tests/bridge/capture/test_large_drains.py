@@ -14,7 +14,7 @@ from nsync.core.log import segment
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.rucio_bridge.capture import new_files
-from nsync.rucio_bridge.capture.publish import Capture
+from nsync.rucio_bridge.drain.sharing import Sharing
 from nsync.store.catalogue import catalogue, changes
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.sql import fact_set
@@ -96,8 +96,8 @@ def test_the_database_hears_of_the_node_between_parts(
     atlas.add_files("atlas", NAMES)
     atlas.work()
     atlas.edit("UPDATE replicas SET state = 'U'")
-    steps, shared_of = list[str](), Capture._shared_of
-    monkeypatch.setattr(Capture, "_shared_of", lambda *given: steps.append("part") or shared_of(*given))
+    steps, shared_of = list[str](), Sharing._shared_of
+    monkeypatch.setattr(Sharing, "_shared_of", lambda *given: steps.append("part") or shared_of(*given))
     event.listen(atlas.engine, "before_cursor_execute", lambda *_: steps.append("query"))
     atlas.work()
     assert steps.count("part") > 2 and "part part" not in " ".join(steps)

@@ -21,7 +21,7 @@ from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.capture import audit, triggers
 from nsync.rucio_bridge.capture.new_files import NewFiles
 from nsync.rucio_bridge.capture.outbox_watch import LOOK_S
-from nsync.rucio_bridge.capture.publish import Capture
+from nsync.rucio_bridge.drain.drain import Capture
 from nsync.rucio_bridge.dry_run import dry_run
 from nsync.rucio_bridge.materialise.materialise import Materialise
 from nsync.store.sql.transactions import writing

@@ -4,7 +4,7 @@ R7.6)."""
 from __future__ import annotations
 
 import pytest
-from rucio.db.sqla.constants import DIDType
+from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
 from nsync.core.namespace.keys import Did, Rse
 from nsync.rucio_bridge.materialise.materialise import Materialise
@@ -110,6 +110,8 @@ def park_at_atlas(instances: list[Instance], maker: Instance) -> None:
     for owner, did in ((atlas, ("atlas.private", "bearer")), (cms, (SHARED, "d1"))):
         owner.add_open_data(*did)
         owner.set_open_data(*did, doi="10.5072/ATLAS.1")
+    cms.set_open(SHARED, "d1", False)
+    cms.set_open_data(SHARED, "d1", state=OpenDataDIDState.PUBLIC)
     settle(instances)
     assert "belongs to atlas.private:bearer here" in atlas.parked()[Did(SHARED, "d1")]
 

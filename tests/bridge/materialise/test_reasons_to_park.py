@@ -16,7 +16,7 @@ from rucio.core.account import account_exists, add_account, update_account
 from rucio.core.identity import add_account_identity, add_identity, del_account_identity
 from rucio.core.importer import import_accounts
 from rucio.core.rse import add_rse, add_rse_attribute
-from rucio.db.sqla.constants import AccountType, IdentityType
+from rucio.db.sqla.constants import AccountType, IdentityType, OpenDataDIDState
 
 from nsync.core.namespace import keys
 from nsync.core.namespace.keys import Attribute, Did, Identity, Protocol, Replica, Rse, Scope
@@ -78,7 +78,7 @@ def other_content(cms: Instance, atlas: Instance) -> None:
 
 
 def same_identifier(**borne: object) -> Callable[[Instance, Instance], None]:
-    """Gives one DOI or record id to a DID of cms and to a private DID of atlas."""
+    """Gives one DOI to a public DID of cms and to a private DID of atlas."""
 
     def give(cms: Instance, atlas: Instance) -> None:
         for instance, scope in ((atlas, "atlas.private"), (cms, "cms")):
@@ -86,6 +86,8 @@ def same_identifier(**borne: object) -> Callable[[Instance, Instance], None]:
             instance.add_open_data(scope, "d1")
             with instance.session() as session:
                 opendata.update_opendata_did(scope=InternalScope(scope), name="d1", session=session, **borne)
+        cms.set_open("cms", "d1", False)
+        cms.set_open_data("cms", "d1", state=OpenDataDIDState.PUBLIC)
 
     return give
 
@@ -175,7 +177,9 @@ CASES = {
         a_long_name, "has 300 characters; this Rucio's schema holds 250; its home must", retract_long_name
     ),
     "a name that leads out": Case(
-        a_file("a/../b"), "names a path outside of its directory; its home must rename it", renamed("a/../b")
+        a_file("a/../b"),
+        "names a path outside of its directory; its home must publish it under another name",
+        renamed("a/../b"),
     ),
     "a scope": Case(
         odd_scope,
@@ -195,11 +199,6 @@ CASES = {
         "DOI 10.5072/CMS.1 is cms:d1 in the shared namespace, and belongs to atlas.private:d1 here; give"
         " atlas.private:d1 another DOI",
         lambda cms, atlas: atlas.set_open_data("atlas.private", "d1", doi="10.5072/OTHER.1"),
-    ),
-    "a record id": Case(
-        same_identifier(record_id=7),
-        "give atlas.private:d1 another record id",
-        lambda cms, atlas: run(atlas, "UPDATE dids_opendata_record SET record_id = 8"),
     ),
     "an RSE's name": Case(
         rse_of_that_name,

@@ -2,6 +2,7 @@
 
     subject.py        what a check may look at, and what it yields
     installation.py   the checks of the database, the configuration and the address
+    completeness.py   the checks of whether public data are whole
     federation.py     the checks of the node, its peers, its clock, its keys and the documents
     data.py           the checks of the logs and of Rucio's rows
     table.py          the table: code, cost, words and fix of each check

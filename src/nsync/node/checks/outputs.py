@@ -20,7 +20,7 @@ from nsync.node.checks.table import Cost, HealthCheck, run_checks
 from nsync.node.status_report import StatusReport
 from nsync.node.summary import Problem
 from nsync.signing import verify
-from nsync.store import documents
+from nsync.store import comparisons, documents
 from nsync.store.logs import damage
 from nsync.transport.http.health import Reasons
 
@@ -60,6 +60,14 @@ def set_gauges(subject: Subject) -> None:
     counts = {check: sum(one.things for one in found) for check, found in run_checks(subject, Cost.QUICK).items()}
     metrics.FOUND.problems = {check.code: count for check, count in counts.items() if not check.is_note}
     metrics.FOUND.notes = {check.code: count for check, count in counts.items() if check.is_note}
+    tally = subject.summary.tally
+    incomplete = {**dict.fromkeys(comparisons.CAUSES, 0), **dict(tally.incomplete)}
+    metrics.FOUND.collections = {
+        (comparisons.COMPLETE, ""): tally.complete,
+        (comparisons.NOT_COMPARED, comparisons.DUE): tally.due,
+        (comparisons.NOT_COMPARED, comparisons.UNSTATED): tally.unstated,
+        **{(comparisons.INCOMPLETE, cause): count for cause, count in incomplete.items()},
+    }
 
 
 def diagnose(engine: Engine, now_ms: int, read_segments: Optional[damage.OnProgress] = None) -> list[Finding]:

@@ -16,6 +16,7 @@ has a row for each case. `nsync status` begins with the sentence.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Optional
 
 from nsync.node.checks.table import CHECKS
 from nsync.node.summary import InstanceSummary, PeerSummary, Problem, age
@@ -26,6 +27,8 @@ NAMES_MAX = 3
 _SAID_OF_PEERS = ("peer-silent", "peer-fails")
 _HIDES_DATA = ("unknown-schema", "refused-log", "damaged-segment", "parked")
 """The problems with which a public dataset may be missing here."""
+_UNSEEN = ("not-captured", "clock", "closed-key")
+"""The problems with which a change here does not lead to a new comparison."""
 
 
 def sentence(here: InstanceSummary) -> str:
@@ -38,7 +41,7 @@ def sentence(here: InstanceSummary) -> str:
     rest = [problem for problem in problems if problem.code not in _SAID_OF_PEERS]
     if silent and len(silent) == len(here.peers):
         longest_s = max(peer.failing_s or 0 for peer in silent)
-        as_of = "still catching up" if here.waiting else "complete"
+        as_of = "still catching up" if here.waiting else _not_complete(here) or "complete"
         return " · ".join([f"cut off from {_names(silent)} for {age(longest_s)}; {as_of} as of then", *_to_do(rest)])
     end = _to_do(rest) or ([] if problems or here.is_behind else ["nothing to do"])
     return " · ".join(["running", _peers(here.peers), _data(here), *end])
@@ -60,19 +63,50 @@ def _peers(peers: Sequence[PeerSummary]) -> str:
 
 
 def _data(here: InstanceSummary) -> str:
-    text = f"{here.datasets or 'no'} public dataset{'' if here.datasets == 1 else 's'}"
+    count, kind = (
+        (here.datasets, "dataset") if here.datasets or not here.tally.total else (here.tally.total, "collection")
+    )
+    text = f"{count or 'no'} public {kind}{'' if count == 1 else 's'}"
     if here.is_behind:
-        return f"{text}, still catching up" + (f" ({here.waiting} changes wait)" if here.waiting else "")
-    if any(problem.code in _HIDES_DATA for problem in here.problems):
-        return f"{text}, not all complete"
-    if not here.datasets or not here.peers:
+        if here.waiting or not here.tally.due:
+            return f"{text}, still catching up" + (f" ({here.waiting} changes wait)" if here.waiting else "")
+        return f"{text}, still comparing {here.tally.due}"
+    if (lacks := _not_complete(here)) is not None:
+        return f"{text}, {lacks}"
+    if not count or not here.peers:
         return text
-    complete = f"{text}, {'complete' if here.datasets == 1 else 'all complete'}"
-    lacking = [peer for peer in here.peers if not peer.has_all]
-    if not lacking:
-        return f"{complete} {'everywhere' if all(peer.failing_s is None for peer in here.peers) else 'here'}"
-    fetching = [peer for peer in lacking if peer.failing_s is None]
-    return f"{complete} here" + (f", and {_names(fetching)} still catching up" if fetching else "")
+    complete, others = f"{text}, {'complete' if count == 1 else 'all complete'}", _at_peers(here.peers)
+    if not others and all(peer.failing_s is None for peer in here.peers):
+        return f"{complete} everywhere"
+    return ", ".join([f"{complete} here", *others])
+
+
+def _not_complete(here: InstanceSummary) -> Optional[str]:
+    """Says why the data here cannot be called complete; None if they can."""
+    tally, codes = here.tally, {problem.code for problem in here.problems}
+    if tally.faulty or codes.intersection(_HIDES_DATA):
+        return "not all complete"
+    if codes.intersection(_UNSEEN) or tally.total < here.datasets or tally.due:
+        return "not compared"
+    if tally.unstated:
+        return f"{tally.unstated} not compared"
+    return f"{tally.hidden} hidden here wholly or in part" if tally.hidden else None
+
+
+def _at_peers(peers: Sequence[PeerSummary]) -> list[str]:
+    """Says what keeps the answering peers from being complete, by their own word."""
+    groups: dict[str, list[PeerSummary]] = {
+        "incomplete at {}": [],
+        "not compared at {}": [],
+        "and {} still catching up": [],
+    }
+    incomplete, uncompared, behind = groups.values()
+    for peer in (peer for peer in peers if peer.failing_s is None):
+        if peer.compared is None:
+            (uncompared if peer.is_old and peer.has_all else behind).append(peer)
+        elif peer.compared.incomplete or peer.compared.uncompared:
+            (incomplete if peer.compared.incomplete else uncompared).append(peer)
+    return [words.format(_names(those)) for words, those in groups.items() if those]
 
 
 def _to_do(problems: Sequence[Problem]) -> list[str]:

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from enum import IntEnum
 from typing import Callable, NamedTuple, Optional
 
-from nsync.node.checks import data, federation, installation
+from nsync.node.checks import completeness, data, federation, installation
 from nsync.node.checks.subject import Fault, Needs, Subject
 from nsync.node.summary import Problem
 
@@ -132,6 +132,18 @@ _ROWS = (
     HealthCheck("conflict", QUICK, data.conflicts,
                 "1 conflict", "{} conflicts",
                 fix="nsync conflict list", doctor="conflicts"),
+    HealthCheck("outside-prefixes", QUICK, completeness.outside_prefixes,
+                "public data are outside all prefixes",
+                fix="nsync did withheld", doctor="withheld"),
+    HealthCheck("withheld", QUICK, completeness.withheld_values,
+                "1 value is withheld", "{} values are withheld",
+                fix="nsync did withheld", doctor="withheld"),
+    HealthCheck("incomplete", QUICK, completeness.incomplete,
+                "1 public collection is incomplete", "{} public collections are incomplete",
+                fix="nsync did list --here incomplete", doctor="completeness"),
+    HealthCheck("incomplete-at-peer", QUICK, completeness.incomplete_at_peers,
+                "data are incomplete at 1 peer", "data are incomplete at {} peers",
+                fix="nsync peer list", doctor="completeness"),
     HealthCheck("unprotected", QUICK, data.unprotected_replicas,
                 "1 dataset came back without a rule", "{} datasets came back without a rule",
                 fix="rucio rule add", needs=Needs.KNOWN_RUCIO, doctor="restored replicas"),
@@ -144,6 +156,9 @@ _ROWS = (
     HealthCheck("unsigned", QUICK, federation.unsigned,
                 "a proposal waits for other members",
                 fix="nsync charter show", is_note=True, doctor="proposals"),
+    HealthCheck("old-member", QUICK, completeness.old_members,
+                "1 member runs an old nsync", "{} members run an old nsync",
+                fix="nsync peer list", is_note=True, doctor="releases"),
     HealthCheck("no-guests", SLOW, installation.no_guests,
                 "users of other instances cannot work here",
                 is_note=True, doctor="users of other instances"),

@@ -72,7 +72,7 @@ _AUDITED = "audited"
 
 _BY_TABLE = {one.table: one for one in CAPTURED}
 _IN_A_SCOPE = ("scopes", "dids", "contents", "archive_contents")
-"""The replicas of a DID are read together with it (`Capture.shared`)."""
+"""The replicas of a DID are read together with it (`Sharing.shared`)."""
 _ORDER = {"scopes": "scope", "rses": "rse", "dids_opendata": "scope, name", "contents": "name, child_scope, child_name"}
 _ORDER["archive_contents"] = _ORDER["contents"]
 _SHOWN, _PACKED = "nsync_entry", "nsync_did"
@@ -140,6 +140,11 @@ def pending(connection: Connection) -> list[str]:
         )
         found.append(f"{mark.reason}{scope}{begun}{waits}")
     return found
+
+
+def ended_ms(connection: Connection) -> Optional[bytes]:
+    """Returns when the last full audit ended, as it is stored; None if another one is requested."""
+    return named_values.read(connection, _AUDITED)
 
 
 def is_old(connection: Connection, now_ms: int, interval_ms: int) -> bool:

@@ -3,13 +3,13 @@ object (R7.1).
 
 A file is new if no statement has ever named it. It goes into a sheet if all that is shared of it
 fits there, and if enough files are like it: in the same collections, at the same RSEs, with the
-same fields. All other files, and archives, are published fact by fact (`publish`).
+same fields. All other files, and archives, are published fact by fact (`drain`).
 
 An audit names files that were published long ago. If they are packed, their rows are compared with
 their sheets, in the same way and as fast. If they agree, there is nothing to publish.
 
 The names of all these files are in a temporary table, `nsync_in_sheet`. Those that stay there are
-done, and `publish` leaves them out.
+done, and `drain` leaves them out.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from sqlalchemy.orm import Session
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, key_of
+from nsync.core.namespace.large_values import TEXT_COLUMNS
 from nsync.core.namespace.ops import Assert, Statement
 from nsync.core.namespace.sheets import FILES_MAX, Holder, Location, Sheet, encode_sheet, hashed_paths, make_sheet
 from nsync.errors import RejectedSegment
@@ -36,6 +37,7 @@ from nsync.rucio_bridge.tables.metadata import COLUMNS, CONTENTS, DID_META, DIDS
 from nsync.rucio_bridge.tables.opendata import OPEN
 from nsync.rucio_bridge.tables.rows import REPLICAS, RSE_ID, has_hashed_paths, ruled_paths
 from nsync.rucio_bridge.tables.scope_names import swapped
+from nsync.store import withheld
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.transactions import chunks, is_among, plain_rows, using_indexes, without
 
@@ -49,7 +51,11 @@ PART_FILES = 1 << 14
 class NewFiles:
     """Finds new files within one transaction."""
 
-    def __init__(self, tx: RucioTransaction, shared_scopes: Collection[str]) -> None:
+    def __init__(self, tx: RucioTransaction, shared_scopes: Collection[str], withholds: bool) -> None:
+        """`withholds`: whether anything is withheld here."""
+        self._withholds = withholds
+        self.compared_in: set[Fact] = set()
+        """The collections and archives of the packed files that agree with their sheets."""
         self.tx, self.session, self.rows = tx, tx.session, tx.rows
         self._shared_scopes = shared_scopes
         self._opening: set[Did] = set()
@@ -158,6 +164,7 @@ class NewFiles:
                 sheet = make_sheet(scope, held, self._places(scope, its_names, at), its_names, its_columns)
                 if not is_new:
                     done.update(self._unchanged(sheet, known))
+                    self.compared_in.update(Did(holder.scope, holder.name) for holder in held)
                 elif len(some) >= FILES_MIN and self._add(sheet):
                     done.update(its_names)
         for others in chunks([name for name in known if name not in done]):
@@ -173,7 +180,7 @@ class NewFiles:
         try:
             self.ops.append(encode_sheet(sheet))
         except RejectedSegment:
-            return False  # `publish` finds out which file it is
+            return False  # `drain` finds out which file it is
         self.samples += sample
         return True
 
@@ -198,12 +205,18 @@ class NewFiles:
         """Returns the names of the files that a sheet can hold, and the fields that any of them
         has."""
         rows = [row for row in part.read(DIDS, *_VALUES, where=_IS_PLAIN) if row[0] in part.known]
-        # `publish` must see archives, since what is in them may be shared with them.
-        if special := {name for table in (OPEN, DID_META, ARCHIVES) for (name,) in part.read(table)}:
+        # `drain` must see archives, since what is in them may be shared with them.
+        special = {name for table in (OPEN, DID_META, ARCHIVES) for (name,) in part.read(table)}
+        if self._withholds:
+            packed = [Did(part.scope, name) for name, known in part.known.items() if known is not None]
+            special.update(str(one.fact[2]) for one in withheld.of(self.tx.connection, packed))
+        if special:
             rows = [row for row in rows if row[0] not in special]
         names, *columns = zip(*rows) if rows else ((),)
         found = {}
         for field, column in zip((*fields.FILE_IDENTITY, *COLUMNS), columns):
+            if field in COLUMNS and self.tx.private.has(field):
+                continue
             if _has_values(column) and _has_values(values := shared_values(field, column)):
                 found[field] = values
         return names, found
@@ -225,12 +238,13 @@ class NewFiles:
 
     def _is_shared(self, did: Did) -> Optional[bool]:
         """Tells whether a collection or archive is shared. None if it or something that holds it is
-        PUBLIC, and nobody has looked yet what this shares."""
+        PUBLIC, and nobody has looked yet what this shares; and for reopened open data, whose late
+        attachments must be stated alone."""
         if did not in self._sharing:
             shared = did.scope in self._shared_scopes or did in self._opening or bool(self.tx.catalogue.entries([did]))
             above = {did, *self.rows.held_by([did])} if not shared else ()
             is_open = any(row.opendata == fields.PUBLIC for row in self.rows.read_dids(above).values())
-            self._sharing[did] = None if is_open else shared
+            self._sharing[did] = None if is_open or self.rows.reopened([did]) else shared
         return self._sharing[did]
 
     def _read_places(self, part: _Part, sizes: Mapping[str, int]) -> dict[str, tuple[str, ...]]:
@@ -274,7 +288,7 @@ class _Part:
     """
 
     def __init__(self, session: Session, scope: str, number: int) -> None:
-        self._connection = session.connection()
+        self._connection, self.scope = session.connection(), scope
         self._values = {"part": number, "scope": internal(scope)}
         self.known: dict[str, Any] = dict(self._all(_NAMES))
         """The column `known` of each file."""
@@ -341,7 +355,13 @@ _VALUES = [
     "replace(CAST(c.guid AS VARCHAR(36)), '-', '')" if name == "guid" else f"c.{name}"
     for name in (*fields.FILE_IDENTITY, *COLUMNS)
 ]
-_IS_PLAIN = " AND ".join(("c.did_type = 'F'", *(f"c.{flag} IS NOT TRUE" for flag in FLAGS)))
+_IS_PLAIN = " AND ".join(
+    (
+        "c.did_type = 'F'",
+        *(f"c.{flag} IS NOT TRUE" for flag in FLAGS),
+        *(f"(c.{name} = '') IS NOT TRUE" for name in TEXT_COLUMNS),
+    )
+)
 
 _IS_DONE = f"""
     SELECT 1 FROM nsync_in_sheet n
@@ -350,4 +370,4 @@ _IS_DONE = f"""
     AND (n.known IS NULL OR {ROW_IS_THERE})
     """
 """Beside what its sheet says of a packed file, something may have been stated that has no row any
-more. So `publish` looks at it."""
+more. So `drain` looks at it."""

@@ -30,13 +30,14 @@ from __future__ import annotations
 
 import json
 import math
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from datetime import datetime, timedelta, timezone
 from typing import NamedTuple, Optional
 
 from sqlalchemy import Connection, DateTime, bindparam, column, insert, text
 
 from nsync.core.namespace import fields
+from nsync.core.namespace.keys import Fact
 from nsync.rucio_bridge.capture import audit, lent_rses
 from nsync.rucio_bridge.capture.captured_tables import CAPTURED, CapturedTable, OutboxRow, outbox_row, rse_ids
 from nsync.store import schema
@@ -154,6 +155,13 @@ def outbox_rows_of(connection: Connection, changes: Changes, instance: str) -> S
     kinds = range(fields.SCOPE, fields.ATTRIBUTE)
     found = (outbox_row(fact, instance, rses) for kind in kinds for part in changes.parts(kind) for fact in part)
     return [row for row in found if row is not None]
+
+
+def capture_again(connection: Connection, facts: Collection[Fact], instance: str) -> None:
+    """Lets the next drain read the rows of `facts`."""
+    if facts:
+        rses = rse_ids(connection)
+        put_in_outbox(connection, [row for fact in facts if (row := outbox_row(fact, instance, rses)) is not None])
 
 
 def put_in_outbox(connection: Connection, rows: Sequence[OutboxRow]) -> None:

@@ -10,8 +10,8 @@ from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did, Fact, Rse, Scope, fact_of
 from nsync.core.namespace.ops import Retract
-from nsync.rucio_bridge.capture.publish import ops_of
 from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.drain.ordering import ops_of
 from nsync.store import schema
 from nsync.store.sql.long_keys import key_in
 

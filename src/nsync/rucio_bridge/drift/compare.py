@@ -11,6 +11,7 @@ difference has a standing:
   unpublished  The same, but its name is in the outbox, or an audit is under way.
   outruled     This instance published it. It waits for the home, or a rule prefers another
                statement ('nsync explain').
+  withheld     It cannot be shared ('nsync did withheld').
   kept         It left the namespace, and its row stays: users here made it, or something here
                depends on it.
   parked       It does not fit this Rucio ('nsync conflict list'). It is only counted.
@@ -31,20 +32,23 @@ from typing import Any, NamedTuple, Optional
 from sqlalchemy import func, select
 
 from nsync.core.catalogue.entries import DidEntry, Entry, ReplicaEntry, RseEntry
-from nsync.core.catalogue.readings import SlotReader
+from nsync.core.catalogue.readings import SlotReader, shown
 from nsync.core.charter.permissions import owner_of
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Attribute, Did, Fact, Replica, Rse, Scope, ends_of, scope_of
+from nsync.core.namespace.keys import Attribute, Did, Fact, Replica, Rse, Scope, ends_of, fact_of, scope_of
 from nsync.core.namespace.ops import Assert, Retract, Statement
 from nsync.rucio_bridge import parked
-from nsync.rucio_bridge.capture.publish import Capture, statement_about
 from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.drain.differences import statement_about
+from nsync.rucio_bridge.drain.drain import facts_in
+from nsync.rucio_bridge.drain.sharing import Sharing
+from nsync.rucio_bridge.drain.statements import StatementMaker
 from nsync.rucio_bridge.drift.unexpected_rows import RowGroup, UnexpectedRows, group_of
 from nsync.rucio_bridge.materialise.checks import EntryChecks
 from nsync.rucio_bridge.tables import metadata
 from nsync.rucio_bridge.tables.lookup import look_up, names_of
 from nsync.rucio_bridge.tables.rows import REPLICAS, matches, shared_attributes
-from nsync.store import schema
+from nsync.store import schema, withheld
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.gc_pause import collector_paused
 
@@ -55,11 +59,12 @@ OUTBOX_MAX = 100_000
 publish counts as unpublished."""
 
 MISSING, EXTRA, OTHER = "missing row", "row too much", "other value"
-STANDINGS = DRIFT, UNHEARD, UNPUBLISHED, OUTRULED, KEPT, PARKED = (
+STANDINGS = DRIFT, UNHEARD, UNPUBLISHED, OUTRULED, WITHHELD, KEPT, PARKED = (
     "drift",
     "unheard",
     "unpublished",
     "outruled",
+    "withheld",
     "kept",
     "parked",
 )
@@ -89,12 +94,12 @@ class Difference(NamedTuple):
     owner: str
     """Who decides about it: the home of the scope, or the instance of the RSE."""
     why: str = ""
-    """Why the row is kept."""
+    """Why the row is kept or withheld."""
 
     @property
     def resolve(self) -> str:
         """What resolves the difference."""
-        if self.standing == KEPT:
+        if self.standing in (KEPT, WITHHELD):
             return self.why
         if self.standing == UNPUBLISHED:
             return "the node publishes it"
@@ -143,7 +148,7 @@ class Comparison:
         self.tx = tx
         self.session, self.catalogue, self.rows = tx.session, tx.catalogue, tx.rows
         self.charter, self.me = tx.charter, tx.me
-        self.capture = Capture(tx)
+        self.sharing, self.maker = Sharing(tx), StatementMaker(tx)
         self.compared = 0
         """How many entries of the catalogue were compared."""
         self.counts: Counter[str] = Counter()
@@ -169,7 +174,7 @@ class Comparison:
         unshown = set(facts) - self.catalogue.entries(facts).keys()
         rows = {fact: row for fact, row in self.rows.read(unshown).items() if not self._was_never_available(fact, row)}
         if rows:
-            shared = self.capture.shared(FactSet(rows)).among(rows)
+            shared = self.sharing.shared(FactSet(rows)).among(rows)
             yield from self._classified({fact: (None, row) for fact, row in rows.items()}, shared)
 
     def _kept(self, scope: Optional[str]) -> Iterator[Difference]:
@@ -209,6 +214,8 @@ class Comparison:
         waiting = parked.among(self.session, pairs) | {fact for fact in private if pairs[fact][0] is not None}
         self.counts[PARKED] += len(waiting) if shared is None else 0
         reported = {fact: pair for fact, pair in pairs.items() if fact not in waiting and fact not in private}
+        reported.update(self._without_private(reported))
+        left_out = {(one.fact, one.field): one for one in withheld.of(self.tx.connection, reported)}
         sizes = self._other_sizes(
             [fact for fact, (_, row) in reported.items() if isinstance(fact, Replica) and row is None]
         )
@@ -224,13 +231,24 @@ class Comparison:
                 continue
             if standing == UNHEARD and self._is_pending(fact):
                 standing = UNPUBLISHED
+            why = ""
+            if standing != DRIFT and (one := left_out.get((fact, shown(field.name)))) is not None:
+                standing, why = WITHHELD, f"{one.reason}; {one.fix}"
             self.counts[standing] += 1
             what = OTHER if field.name else MISSING if pairs[fact][1] is None else EXTRA
-            yield Difference(fact, what, *field, standing, self.owner(fact))
+            yield Difference(fact, what, *field, standing, self.owner(fact), why)
+
+    def _without_private(self, pairs: Mapping[Fact, Pair]) -> dict[Fact, Pair]:
+        """Returns the DIDs about which this instance may publish, each without what is private."""
+        dids = [Assert(Attribute(did, fields.DOI), "") for did in pairs if isinstance(did, Did)]
+        mine = [fact_of(statement.key) for statement in self.catalogue.allowed_statements(self.me, dids)]
+        entries = {did: entry for did in mine if (entry := pairs[did][0]) is not None}
+        rows = {did: row for did in entries if (row := pairs[did][1]) is not None}
+        return {did: (entries[did], row) for did, row in self.maker.without_private(rows, entries).items()}
 
     def _standings(self, statements: Collection[Statement]) -> dict[Optional[Statement], str]:
         """Returns the standings of statements that the rows would make."""
-        unpublished = set(self.capture.new_statements(list(statements)))
+        unpublished = set(self.maker.new_statements(list(statements)))
         rest = [statement for statement in statements if statement not in unpublished]
         return {
             **dict.fromkeys(rest, DRIFT),
@@ -274,7 +292,7 @@ class Comparison:
         """Returns the statements that this instance has made already. They wait for the home, or
         another one is preferred."""
         wanted = [statement.key for statement in statements]
-        slots, waits = self.catalogue.slots(wanted), self.catalogue.waiting_statements(self.me, wanted)
+        slots, waits = self.catalogue.values(wanted), self.catalogue.waiting_statements(self.me, wanted)
         reader = SlotReader(self.catalogue.rulings)
         found = set()
         for statement in statements:
@@ -306,7 +324,7 @@ class Comparison:
         if self.session.execute(select(func.count()).select_from(schema.outbox)).scalar_one() > OUTBOX_MAX:
             return None
         rows = self.session.execute(select(columns.kind, columns.a, columns.b, columns.c, columns.d).distinct())
-        return self.capture.facts(list(map(tuple, rows)))
+        return facts_in(self.tx, list(map(tuple, rows)))
 
     # ---- leaves
 

@@ -132,7 +132,7 @@ class Repair:
         owners = self._owners({fact for fact in extra if isinstance(fact, Did)})
         for did, owner in owners.items():
             if owner not in self._proxies:
-                reason = f"account {owner!r} made it here, in a scope of another instance: erase it, or rename it"
+                reason = f"account {owner!r} made it here, in a scope of another instance: erase it"
                 yield did, reason
         yield from ((fact, "no instance lends it: remove the RSE in Rucio") for fact in extra if isinstance(fact, Rse))
 
@@ -204,7 +204,7 @@ class Repair:
         while wanted:
             self.tx.catalogue.changes.add(sorted(wanted, key=key_bytes))
             with self.session.begin_nested() as attempt:
-                Materialise(self.tx).run(BATCH, now_ms)
+                Materialise(self.tx, overwrites=True).run(BATCH, now_ms)
                 unfit = list(parked.listing(self.session, BATCH))
                 if unfit:
                     attempt.rollback()

@@ -32,8 +32,8 @@ COLUMNS = {
     "dataset_locks": "bytes length name scope updated_at",
     "did_meta": "created_at meta name scope updated_at",
     "dids": (
-        "account adler32 bytes campaign closed_at constituent created_at datatype did_type events guid hidden"
-        " is_archive is_new is_open length lumiblocknr md5 monotonic name obsolete panda_id phys_group prod_step"
+        "account adler32 availability bytes campaign closed_at constituent created_at datatype did_type events guid"
+        " hidden is_archive is_new is_open length lumiblocknr md5 monotonic name obsolete panda_id phys_group prod_step"
         " project provenance purge_replicas run_number scope stream_name suppressed task_id transient updated_at"
         " version"
     ),
@@ -47,7 +47,7 @@ COLUMNS = {
     "requests": "name scope",
     "rse_attr_map": "key rse_id updated_at value",
     "rse_protocols": "hostname impl port prefix read_lan read_wan rse_id scheme third_party_copy_read updated_at",
-    "rses": "deleted deterministic id rse updated_at",
+    "rses": "availability_read deleted deterministic id rse updated_at",
     "rules": "id name scope",
     "scopes": "account scope updated_at",
     "sources": "name rse_id scope",

@@ -148,22 +148,20 @@ class EntryChecks:
         reason = metadata.metadata_problem(entry) if entry.meta else None
         return f"{did}: {reason}; its home must change it" if reason is not None else None
 
-    def taken_names(self, wanted: Mapping[Fact, Entry]) -> dict[Fact, str]:
-        """Returns the DIDs whose DOI or record id another DID has here. Call it after all names
-        that change in this transaction are released."""
-        found: dict[Fact, str] = {}
-        for name in UNIQUE_COLUMNS:
-            asked = {
-                getattr(e, name.field): fact for fact, e in wanted.items() if getattr(e, name.field, None) is not None
-            }
-            for value, bearer in dids_with(self.session, name, asked).items():
-                if bearer != asked[value]:
-                    what = "DOI" if name.field == fields.DOI else "record id"
-                    found[asked[value]] = (
-                        f"{what} {value} is {asked[value]} in the shared namespace, and belongs to {bearer} here; "
-                        f"give {bearer} another {what}"
-                    )
-        return found
+    def taken_names(self, wanted: Mapping[Fact, Entry], field: str) -> dict[Fact, str]:
+        """Returns the DIDs whose DOI or record id, as `field` says, another DID has here. Call it
+        after all names that change in this transaction are released."""
+        (column,) = (one for one in UNIQUE_COLUMNS if one.field == field)
+        asked = {getattr(e, field): fact for fact, e in wanted.items() if getattr(e, field, None) is not None}
+        what = "DOI" if field == fields.DOI else "record id"
+        return {
+            asked[value]: (
+                f"{what} {value} is {asked[value]} in the shared namespace, and belongs to {bearer} here; "
+                f"give {bearer} another {what}"
+            )
+            for value, bearer in dids_with(self.session, column, asked).items()
+            if bearer != asked[value]
+        }
 
     def _rse_reason(self, fact: Rse, entry: RseEntry) -> Optional[str]:
         if fact.instance == self.instance:
@@ -204,7 +202,11 @@ def _scope_reason(scope: str) -> Optional[str]:
 
 def _name_reason(name: str) -> Optional[str]:
     wrong = name_problem("name", name)
-    return f"{wrong}; its home must rename it, or the schema here must allow it" if wrong is not None else None
+    return (
+        f"{wrong}; its home must publish it under another name, or the schema here must allow it"
+        if wrong is not None
+        else None
+    )
 
 
 def _rse_name_misfit(name: str) -> Optional[str]:

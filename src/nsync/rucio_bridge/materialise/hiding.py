@@ -9,6 +9,7 @@ from __future__ import annotations
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replica
 from nsync.errors import ConfigError
 from nsync.rucio_bridge import parked
+from nsync.rucio_bridge.completeness.due import DueCollections
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.materialise.checks import is_home
 from nsync.rucio_bridge.materialise.collections import CollectionWriter
@@ -26,7 +27,9 @@ def hide(tx: RucioTransaction, did: Did, now_ms: int) -> None:
         raise ConfigError(f"{did} belongs to {tx.me.organisation} itself: suspend or remove it in Rucio, for everybody")
     if parked.hidden(tx.session, [did]):
         return
-    stage = Stage(tx.session)
+    stage, due = Stage(tx.session), DueCollections(tx)
+    due.add([did])
+    due.mark()
     removal, collections = Removal(tx, stage), CollectionWriter(tx.session, stage)
     links = _links(tx, removal, did)
     attachments = [link for link in links if isinstance(link, Attachment)]

@@ -2,15 +2,12 @@
 catalogue (R7.3).
 
 It compares the entries of the facts that changed (`Catalogue.changes`) with the rows, and writes
-the differences. It goes in foreign-key order and part by part, so a changeset of a million files
-needs no more memory than one part. A second run writes nothing, so whatever waits can simply be
-tried again.
+the differences; of a DID only the fields that changed (`changed_fields`). It goes in foreign-key
+order and part by part, so a changeset of a million files needs no more memory than one part. A
+second run writes nothing, so whatever waits can simply be tried again.
 
-All facts of a call appear together or not at all. They are written within a savepoint. At the first
-fact that does not fit, the writing ends, and the other parts are only searched for more reasons.
-Then all is undone and parked (R7.6). If the operator accepted a batch partially, its facts wait
-alone (`parked.waiting_alone`). The others are then written without them, and without what depends
-on them by key.
+All facts of a call appear together or not at all. They are written within a savepoint, which is
+undone if one of them does not fit (`parking`).
 
 Attachments that left the namespace are detached. `removals` decides what else goes and what stays
 (R5.7).
@@ -21,7 +18,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Collection, Iterable, Mapping
 from functools import partial
-from typing import Any, Optional, TypeVar
+from typing import TypeVar
 
 from rucio.common.exception import RucioException
 from rucio.core.message import add_message
@@ -30,33 +27,29 @@ from sqlalchemy.exc import DataError, DBAPIError, IntegrityError
 from nsync.core.catalogue.entries import DidEntry, Entry, ReplicaEntry
 from nsync.core.catalogue.readings import close_key, open_data_key
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, Replica, Rse, ends_of, key_bytes
+from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, Replica, Rse, ends_of
 from nsync.failpoints import failpoint
-from nsync.rucio_bridge import parked
+from nsync.rucio_bridge.capture import polling
+from nsync.rucio_bridge.completeness.due import DueCollections, note_rses
 from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.materialise.changed_fields import ChangedFields, Wanted
 from nsync.rucio_bridge.materialise.checks import EntryChecks, is_home
 from nsync.rucio_bridge.materialise.collections import CollectionWriter
 from nsync.rucio_bridge.materialise.inserts import Inserts
+from nsync.rucio_bridge.materialise.parking import FACTS, Parking
 from nsync.rucio_bridge.materialise.prerequisites import Prerequisites
 from nsync.rucio_bridge.materialise.removals import Removal
 from nsync.rucio_bridge.materialise.sheet_rows import SheetRows
 from nsync.rucio_bridge.materialise.staging import Stage
 from nsync.rucio_bridge.tables import archives, metadata, opendata
-from nsync.rucio_bridge.tables.rows import matches
+from nsync.rucio_bridge.tables.private_values import OF_DRAFTS
+from nsync.store import withheld
 from nsync.store.catalogue.changes import ChangedEntries
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.transactions import StaleSnapshot, is_key_violation
 
 LOG = logging.getLogger(__name__)
 
-REASONS_MAX = 1000
-"""How many facts of one call get a reason of their own. The others wait with them."""
-ALONE_MAX = 100_000
-"""How many facts of one call can wait alone. If more do not fit, nothing is written. Each takes
-some 500 bytes of memory."""
-
-FACTS = (fields.SCOPE, fields.RSE, fields.DID, fields.ATTACHMENT, fields.CONSTITUENT, fields.REPLICA)
-"""The lists of changes in the order in which they are written: what others refer to comes first."""
 COLLECTIONS, OPENED, GONE = 20, 21, 22
 """Lists of work that waits until all parts were read: collections to close or reopen, open data to
 write, DIDs to delete."""
@@ -72,7 +65,12 @@ class Materialise:
     """Writes entries within one transaction."""
 
     def __init__(
-        self, tx: RucioTransaction, is_new: bool = False, sees_all: bool = True, is_captured: bool = False
+        self,
+        tx: RucioTransaction,
+        is_new: bool = False,
+        sees_all: bool = True,
+        is_captured: bool = False,
+        overwrites: bool = False,
     ) -> None:
         """Prepares to write within `tx`.
 
@@ -81,6 +79,7 @@ class Materialise:
         - `sees_all`: this transaction sees all that is committed, so a row in the way is a reason
           to park
         - `is_captured`: the changes were just read from the rows here, so no row comes back or goes
+        - `overwrites`: all fields of a DID are written, not only those that changed
         """
         self.tx = tx
         self.session, self.catalogue, self.rows, self.charter = tx.session, tx.catalogue, tx.rows, tx.charter
@@ -90,15 +89,21 @@ class Materialise:
         self.is_captured = is_captured
         self.checks = EntryChecks(tx)
         self.prerequisites = Prerequisites(tx)
-        self._batch, self._now_ms = "", 0
-        self._has_parked = False
-        self._alone: dict[Fact, str] = {}
-        """The facts that wait alone, with their reasons."""
-        self._waiting_only: set[Fact] = set()
-        """The facts that would fit, but wait for another one."""
-        self._absent: set[Fact] = set()
-        """The waiting facts that have no row here. What depends on them can have none either."""
-        self._begin()
+        self.changed = ChangedFields(tx, is_captured, overwrites)
+        self._published_drafts: set[Fact] = set()
+
+    def run(self, batch: str, now_ms: int) -> bool:
+        """Writes what changed (`Catalogue.changes`), or parks it. Tells whether all of it is
+        written. Raises StaleSnapshot."""
+        self.parking = Parking(self.tx, self.checks, self.changed, batch, now_ms)
+        self.parking.join_batches()
+        while not self._try():
+            pass
+        self.parking.report()
+        if not self.is_captured and not self.parking.is_as_before:  # a drain does this itself
+            self._follow_up()
+        self.catalogue.changes.clear()
+        return self.parking.is_whole
 
     def _begin(self) -> None:
         """Prepares each try, since all that the last one staged was undone."""
@@ -109,40 +114,36 @@ class Materialise:
         self.removal = Removal(self.tx, stage)
         self.rows.forget_rses()
         self.catalogue.changes.forget(COLLECTIONS, OPENED, GONE)
-        self._reasons: dict[Fact, str] = {}
-        self._missing: set[Fact] = set()
-        self._has_kept = False
-        self._new_count, self._new_reasons = 0, set[str]()
+        self.parking.begin()
 
-    def run(self, batch: str, now_ms: int) -> bool:
-        """Writes what changed (`Catalogue.changes`), or parks it. Tells whether all of it is
-        written. Raises StaleSnapshot."""
-        self._batch, self._now_ms = batch, now_ms
-        self._has_parked = parked.has_any(self.session)
-        if self._has_parked:
-            self._join_batches()
-        while not self._try():
-            self._begin()
-        if self._new_count:
-            LOG.warning(
-                "parked %d facts of changeset %s: %s", self._new_count, batch, "; ".join(sorted(self._new_reasons)[:3])
-            )
-        self.catalogue.changes.clear()
-        return not self._reasons and not self._has_kept and not self._alone
+    def _follow_up(self) -> None:
+        """Lets the node compare the collections again in which something changed. Lets it look
+        again at what was withheld of these facts, and at drafts that others have published."""
+        due, changes = DueCollections(self.tx), self.catalogue.changes
+        due.add(self.sheet_rows.holders)
+        withholds, again = bool(withheld.codes(self.tx.connection)), set(self._published_drafts)
+        for part in (part for kind in FACTS for part in changes.parts(kind)):
+            due.add_changed(part)
+            again.update(one.fact for one in (withheld.of(self.tx.connection, part) if withholds else ()))
+        due.mark()
+        polling.capture_again(self.tx.connection, again, self.instance)
+        if changes.count(fields.RSE):
+            note_rses(self.tx)
 
     def _try(self) -> bool:
         """Writes or parks everything except what waits alone. Returns False if more of it may wait
         alone than was known."""
+        self._begin()
         try:
             with self.session.begin_nested():
                 self._write()
-                if self._reasons:
+                if self.parking.reasons:
                     raise _Refused
                 self._announce()
         except _Refused:
-            if self._take_sheets_apart() or self._leave_out():
+            if self._take_sheets_apart() or self.parking.leave_out():
                 return False
-            self._park_all()
+            self.parking.park_all()
         except (DBAPIError, OverflowError, RucioException) as error:
             if not _is_about_the_rows(error):
                 raise
@@ -152,28 +153,12 @@ class Materialise:
             why = str(error.orig if isinstance(error, DBAPIError) else error).partition("\n")[0]
             if not self.sees_all and is_key_violation(error):
                 raise StaleSnapshot(
-                    f"changeset {self._batch} met rows that were committed since it was begun: {why}"
+                    f"changeset {self.parking.batch} met rows that were committed since it was begun: {why}"
                 ) from error
-            LOG.exception("changeset %s cannot be written here", self._batch)
-            self._reasons = {self._first(): f"Rucio refused the rows: {why[:500]}"}
-            self._park_all()
+            LOG.exception("changeset %s cannot be written here", self.parking.batch)
+            self.parking.reasons = {self.parking.first(): f"Rucio refused the rows: {why[:500]}"}
+            self.parking.park_all()
         return True
-
-    def _join_batches(self) -> None:
-        """Adds the parked batches that hold something that changed or that a change needs: they are
-        tried together.
-
-        A batch that does not fit does not hold up an RSE that does. So the RSE of a replica does
-        not count as needed here.
-        """
-        changes = self.catalogue.changes
-        joined: set[str] = set()
-        for kind in FACTS:
-            for part in changes.parts(kind):
-                needed = {need for fact in part for need in ends_of(fact) if not isinstance(need, Rse)}
-                for name in parked.batches_with(self.session, part.keys() | needed) - joined:
-                    joined.add(name)
-                    parked.list_batch(self.session, name, changes)
 
     # ---- writing
 
@@ -197,12 +182,12 @@ class Materialise:
             leaving = self.removal.removable(dids)
             metadata.delete_json(self.session, self.catalogue.about, leaving)
             made_here = {} if self.is_captured else _made_here(self.rows.read_dids(set(dids) - leaving))
-            self._keep({**self.removal.dids(leaving), **made_here}, dids)
+            self.parking.keep({**self.removal.dids(leaving), **made_here}, dids)
         failpoint("rows-removed")
 
     def _write_sheets(self) -> None:
         """Writes the new files that came in sheets."""
-        if not self._reasons and not self.is_captured and not self.sheet_rows.add(self.catalogue.changes.sheets):
+        if not self.parking.reasons and not self.is_captured and not self.sheet_rows.add(self.catalogue.changes.sheets):
             raise _Refused
         self.collections.changed(self.sheet_rows.datasets)
 
@@ -215,39 +200,33 @@ class Materialise:
 
     @collector_paused()
     def _write_part(self, kind: int, part: ChangedEntries) -> None:
-        if self._alone:
-            part = self._without_alone(part)
+        self.parking.take_out_alone(part)
         private = self.checks.in_private_scopes(part.keys())
-        self._refuse({fact: reason for fact, reason in private.items() if part[fact] is not None})
-        different = {fact: entry for fact, entry in part.items() if fact not in private} if private else part
+        self.parking.refuse({fact: reason for fact, reason in private.items() if part[fact] is not None})
+        different: Wanted = part
         actual: Mapping[Fact, Entry] = {}
-        if kind not in _COMPARED_IN_SQL:
-            actual = self.rows.read(different.keys())
-            different = {fact: entry for fact, entry in different.items() if not matches(entry, actual.get(fact))}
+        if kind not in _COMPARED_IN_SQL or (self.is_captured and kind == fields.ATTACHMENT):
+            actual = self.rows.read(part.keys() - private.keys())
+            different = self.changed.targets(part, actual)
+        if private:
+            different = {fact: entry for fact, entry in different.items() if fact not in private}
         wanted = {fact: entry for fact, entry in different.items() if entry is not None}
-        gone = self._were_here([fact for fact, entry in different.items() if entry is None])
-        self._refuse(self.checks.reasons(kind, wanted, actual))
+        gone = self.parking.were_here([fact for fact, entry in different.items() if entry is None])
+        self.parking.refuse(self.checks.reasons(kind, wanted, actual))
         if kind == fields.ATTACHMENT:
             self.collections.changed({fact.parent for fact in _of(Attachment, different)})
-        if self._reasons:
+        if self.parking.reasons:
             return
-        if self._has_parked:
-            parked.release(self.session, part.keys() - set(gone))
+        self.parking.release(part.keys() - set(gone))
+        if kind == fields.DID:
+            self.changed.note_written(part)
         _WRITERS[kind](self, wanted, gone, actual)
-
-    def _were_here(self, gone: list[Fact]) -> list[Fact]:
-        """Leaves out what has been waiting all the time. A row with such a name is a different one,
-        made by local users."""
-        if not self._has_parked or not gone:
-            return gone
-        never = parked.among(self.session, gone, had_row=(False,))
-        return [fact for fact in gone if fact not in never]
 
     def _prerequisites(
         self, wanted: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]
     ) -> None:
         self.prerequisites.create(wanted, actual)
-        self._release(gone)
+        self.parking.release(gone)
 
     def _dids(self, wanted: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]) -> None:
         entries = {did: entry for did, entry in wanted.items() if isinstance(did, Did) and isinstance(entry, DidEntry)}
@@ -256,21 +235,25 @@ class Materialise:
         self.inserts.dids(new, self.prerequisites.owner)
         metadata.write(self.session, wanted, actual)
         changes = self.catalogue.changes
-        changes.add((did for did, entry in entries.items() if entry.closed is not None), COLLECTIONS)
+        closing = (did for did, entry in entries.items() if entry.closed != getattr(actual.get(did), "closed", None))
+        changes.add(closing, COLLECTIONS)
+        self._published_drafts.update(
+            did for did in entries.keys() - new.keys() if _ends_a_draft(actual[did], entries[did])
+        )
         changes.add(opendata.changed(wanted, gone, actual), OPENED)
         changes.add(gone, GONE)
 
     def _attachments(self, wanted: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]) -> None:
         self.removal.attachments(_of(Attachment, self._leaving(gone)))
         failpoint("rows-detached")
-        self._refuse_missing(self.inserts.attach(_of(Attachment, wanted)))
+        self.parking.refuse_missing(self.inserts.attach(_of(Attachment, wanted)))
 
     def _leaving(self, gone: Collection[Fact]) -> list[Fact]:
         """Returns the attachments or constituents whose rows go. A row in an own scope that users
         made here, and have not taken back, stays and is listed, whatever others publish (R5.7). If
         its child is deleted, it goes with the child, as in Rucio."""
-        kept = {} if self.is_captured else _made_here(self._own_links(gone))
-        self._keep(kept, gone)
+        kept = _made_here(self._own_links(gone))
+        self.parking.keep({} if self.is_captured else kept, gone)
         return [link for link in gone if link not in kept]
 
     def _own_links(self, gone: Collection[Fact]) -> list[Fact]:
@@ -287,51 +270,56 @@ class Materialise:
         archives.remove(self.session, _of(Constituent, self._leaving(gone)))
         added = _of(Constituent, wanted)
         here = self.rows.read_dids({end for one in added for end in (one.archive, one.child)})
-        self._refuse_missing(next((one for one in added if one.archive not in here or one.child not in here), None))
-        if not self._reasons:
+        self.parking.refuse_missing(
+            next((one for one in added if one.archive not in here or one.child not in here), None)
+        )
+        if not self.parking.reasons:
             self.inserts.constituents(added)
 
     def _replicas(self, wanted: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]) -> None:
-        self._keep(self.removal.replicas(_of(Replica, gone)), gone)
-        own = self.instance if self.is_captured else None
-        found: dict[Replica, ReplicaEntry] = {r: e for r, e in wanted.items() if r[3] != own}  # type: ignore[misc]
-        rses = {Rse(*place) for place in {replica[3:] for replica in found}}
+        self.parking.keep(self.removal.replicas(_of(Replica, gone)), gone)
+        by_place: dict[Rse, dict[Replica, ReplicaEntry]] = {}
+        for replica, entry in wanted.items():
+            assert isinstance(replica, Replica) and isinstance(entry, ReplicaEntry)
+            by_place.setdefault(replica.rse, {})[replica] = entry
+        rses = {rse for rse in by_place if not (self.is_captured and rse.instance == self.instance)}
         if self._has_rses(rses):
             here = {(rse.instance, rse.rse): local for rse in rses if (local := self.rows.rse_of(rse)) is not None}
             for mine in (False, True):
-                some = {replica: entry for replica, entry in found.items() if (replica[3] == self.instance) is mine}
-                self._refuse_missing(self.inserts.replicas(some, here, mine))
+                some = {
+                    r: e for rse in rses if (rse.instance == self.instance) is mine for r, e in by_place[rse].items()
+                }
+                self.parking.refuse_missing(self.inserts.replicas(some, here, mine))
 
     def _has_rses(self, rses: set[Rse]) -> bool:
         """Tells whether these RSEs are here. Makes those that are missing."""
         missing = {rse for rse in rses if self.rows.rse_of(rse) is None}
         entries = self.catalogue.entries(missing)
-        self._refuse(self.checks.reasons(fields.RSE, entries, {}))
+        self.parking.refuse(self.checks.reasons(fields.RSE, entries, {}))
         own = {rse for rse in missing if rse.instance == self.instance}
-        self._refuse({rse: f"{rse} is not in this Rucio" for rse in missing - entries.keys() - own})
-        self._refuse(
+        self.parking.refuse({rse: f"{rse} is not in this Rucio" for rse in missing - entries.keys() - own})
+        self.parking.refuse(
             {rse: f"{rse} had replicas that come back, and is not in this Rucio any more; add it again" for rse in own}
         )
-        if self._reasons:
+        if self.parking.reasons:
             return False
         self.prerequisites.create(entries, {})
-        self._release(missing)
+        self.parking.release(missing)
         return True
 
     def _close(self) -> None:
         """Closes and reopens collections, and computes the sizes of closed ones again."""
         for part in self._listed(COLLECTIONS):
-            entries = {
-                did: entry for did, entry in part.items() if isinstance(did, Did) and isinstance(entry, DidEntry)
-            }
-            rows = self.rows.read_dids(entries)
+            rows = self.rows.read_dids(_of(Did, part))
+            wanted = self.changed.later(part, dict(rows.items())).items()
+            entries = {did: entry for did, entry in wanted if isinstance(did, Did) and isinstance(entry, DidEntry)}
             opening = {did for did, entry in entries.items() if not entry.closed and did in rows and rows[did].closed}
             opening -= self._closed_by_me(opening)
             self.collections.set_open(opening, True)
             self.collections.set_open(
                 [did for did, entry in entries.items() if entry.closed and did in rows and not rows[did].closed], False
             )
-        if not self._reasons:
+        if not self.parking.reasons:
             self.collections.recount()
 
     def _closed_by_me(self, dids: Collection[Did]) -> set[Fact]:
@@ -346,14 +334,18 @@ class Materialise:
         """Writes open data. All DOIs and record ids that change are released before any is
         written."""
         for part in self._listed(OPENED):
-            opendata.release_names(
-                self.session, part, self.rows.read(part.keys()), partial(is_home, self.charter, self.instance)
-            )
+            rows = self.rows.read(part.keys())
+            is_own = partial(is_home, self.charter, self.instance)
+            opendata.release_names(self.session, self.changed.later(part, rows), rows, is_own)
         for part in self._listed(OPENED):
-            shown = {fact: entry for fact, entry in part.items() if entry is not None}
-            self._refuse(self.checks.taken_names(shown))
-            if not self._reasons:
-                opendata.write(self.session, shown, self.rows.read(shown.keys()))
+            rows = self.rows.read(part.keys())
+            shown = {did: entry for did, entry in self.changed.later(part, rows).items() if isinstance(entry, DidEntry)}
+            self.parking.refuse(self.checks.taken_names(shown, fields.DOI))
+            for did, reason in self.checks.taken_names(shown, fields.RECORD).items():
+                self.changed.note(did, {fields.RECORD: reason})  # it costs the number, not the DID
+                shown[did] = shown[did]._replace(record=None)
+            if not self.parking.reasons:
+                opendata.write(self.session, shown, rows)
 
     def _announce(self) -> None:
         """Sends one message through hermes, so that listeners learn what others shared. Rucio
@@ -361,118 +353,13 @@ class Materialise:
         added, removed = +self.inserts.written, +self.removal.removed
         if added or removed:
             add_message(
-                "NSYNC_CHANGESET", {"changeset": self._batch, "added": added, "removed": removed}, session=self.session
+                "NSYNC_CHANGESET",
+                {"changeset": self.parking.batch, "added": added, "removed": removed},
+                session=self.session,
             )
 
-    def _listed(self, list_: int) -> Any:
-        return self.catalogue.changes.parts(list_) if not self._reasons else ()
-
-    # ---- what does not fit, and what stays
-
-    def _refuse(self, reasons: Mapping[Fact, str]) -> None:
-        for fact, reason in reasons.items():
-            if len(self._reasons) >= (ALONE_MAX if self._batch.endswith(parked.REST) else REASONS_MAX):
-                return
-            self._reasons[fact] = reason
-
-    def _refuse_missing(self, fact: Optional[Fact]) -> None:
-        """Parks `fact`, which needs something that is not here because it is parked (R7.6)."""
-        if fact is not None:
-            here = self.rows.read(ends_of(fact))
-            missing = next(need for need in ends_of(fact) if need not in here)
-            self._missing.add(missing)
-            self._waiting_only.add(fact)
-            self._refuse({fact: f"waits for {missing}, which is not in this Rucio"})
-
-    def _keep(self, kept: Mapping[Any, str], gone: Collection[Fact]) -> None:
-        """Records which of the facts that left the namespace stay here."""
-        self._release([fact for fact in gone if fact not in kept])
-        if kept:
-            self._has_kept = True
-            self._park(kept, kept, f"{parked.changeset_name(self._batch)}{parked.LEFT}", kept)
-
-    def _leave_out(self) -> bool:
-        """Tells whether all refused facts may wait alone. If so, the next try leaves them out."""
-        refused = self._reasons.keys() - self._alone.keys()
-        if (
-            not self._has_parked
-            or not refused
-            or len(self._alone) >= ALONE_MAX
-            or refused != parked.waiting_alone(self.session, refused)
-        ):
-            return False
-        self.rows.forget_rses()
-        entries, actual = self.catalogue.entries(refused), self.rows.read(refused)
-        self._alone.update((fact, self._reasons[fact]) for fact in refused)
-        self._absent |= {fact for fact in refused if not _is_of(actual.get(fact), entries.get(fact))} | self._missing
-        return True
-
-    def _without_alone(self, part: ChangedEntries) -> ChangedEntries:
-        """Leaves out the facts that wait alone, and those that depend on them by key. They are
-        parked too."""
-        reasons = {
-            fact: reason
-            for fact, entry in part.items()
-            if entry is not None and (reason := self._why_alone(fact)) is not None
-        }
-        if not reasons:
-            return part
-        actual = self.rows.read(reasons)
-        waits = {fact: reason for fact, reason in reasons.items() if fact in self._alone or fact not in actual}
-        had_row = {fact for fact in waits if _is_of(actual.get(fact), part[fact])}
-        self._release(reasons.keys() - waits.keys())
-        self._park_each(waits, had_row)
-        return {fact: entry for fact, entry in part.items() if fact not in reasons}
-
-    def _why_alone(self, fact: Fact) -> Optional[str]:
-        if fact in self._alone:
-            return self._alone[fact]
-        end = next((end for end in ends_of(fact) if end in self._absent), None)
-        if end is None:
-            return None
-        self._waiting_only.add(fact)
-        return f"waits for {end}, which does not fit here"
-
-    def _park_each(self, reasons: Mapping[Fact, str], had_row: Collection[Fact]) -> None:
-        if reasons and parked.park_each(self.session, self._batch, reasons, self._now_ms, had_row, self._waiting_only):
-            LOG.warning(
-                "%d facts wait alone, since their batch was accepted partially: %s",
-                len(reasons),
-                "; ".join(sorted(set(reasons.values()))[:3]),
-            )
-
-    def _release(self, facts: Collection[Fact]) -> None:
-        if self._has_parked:
-            parked.release(self.session, facts)
-
-    def _first(self) -> Fact:
-        """Returns the fact that stands for all of them."""
-        return next(min(part, key=key_bytes) for kind in FACTS for part in self.catalogue.changes.parts(kind) if part)
-
-    def _park_all(self) -> None:
-        """Parks what differs from its row, with the reasons. What agrees is released, and what
-        waits alone goes on waiting alone."""
-        self.rows.forget_rses()
-        for kind in FACTS:
-            for part in self.catalogue.changes.parts(kind):
-                actual, private = self.rows.read(part.keys()), self.checks.in_private_scopes(part.keys())
-                shut = {fact for fact in private if part[fact] is not None}
-                waits = {
-                    fact for fact, entry in part.items() if fact not in private and not matches(entry, actual.get(fact))
-                } | shut
-                waits |= part.keys() & self._reasons.keys()
-                had_row = {fact for fact in waits if _is_of(actual.get(fact), part[fact])}
-                self._release(part.keys() - waits)
-                alone = parked.waiting_alone(self.session, waits) if self._has_parked else set()
-                self._park_each({fact: self._reasons[fact] for fact in alone & self._reasons.keys()}, had_row)
-                self._park(waits - alone, self._reasons, self._batch.removesuffix(parked.REST), had_row)
-
-    def _park(
-        self, facts: Collection[Fact], reasons: Mapping[Any, str], batch: str, had_row: Collection[Fact] = ()
-    ) -> None:
-        if facts and parked.park(self.session, batch, facts, reasons, self._now_ms, had_row, self._waiting_only):
-            self._new_count += len(facts)
-            self._new_reasons.update(reasons.values())
+    def _listed(self, list_: int) -> Iterable[ChangedEntries]:
+        return self.catalogue.changes.parts(list_) if not self.parking.reasons else ()
 
 
 _WRITERS = {
@@ -497,16 +384,14 @@ def _made_here(facts: Iterable[T]) -> dict[T, str]:
     return {fact: f"{fact} {why}" for fact in facts}
 
 
+def _ends_a_draft(row: Entry, entry: DidEntry) -> bool:
+    """Tells whether a row with values that have waited becomes open data."""
+    is_draft = isinstance(row, DidEntry) and row.opendata is None and any(getattr(row, one) for one in OF_DRAFTS)
+    return is_draft and entry.opendata is not None
+
+
 def _of(kind: type[T], facts: Collection[Fact]) -> list[T]:
     return [fact for fact in facts if isinstance(fact, kind)]
-
-
-def _is_of(row: Any, entry: Any) -> bool:
-    """Tells whether `row` is what `entry` shows, perhaps in another state, and not a different DID
-    of the same name."""
-    if isinstance(row, DidEntry) and isinstance(entry, DidEntry):
-        return row.identity.agrees(entry.identity)
-    return row is not None and entry is not None
 
 
 def _is_about_the_rows(error: Exception) -> bool:

@@ -55,6 +55,8 @@ class SheetRows:
         self.inserts, self.checks, self.prerequisites = inserts, checks, needed
         self.datasets: set[Did] = set()
         """The datasets that got files."""
+        self.holders: set[Did] = set()
+        """The same, with the archives."""
 
     def add(self, new: Iterable[SheetFiles]) -> bool:
         """Adds the rows of all these files. Returns False if one of them may not fit. The caller
@@ -85,6 +87,7 @@ class SheetRows:
                     self._stage(sheets, place)
                 self._insert_replicas(sheets, values, place)
         for sheet in sheets:
+            self.holders.update(Did(holder.scope, holder.name) for holder in sheet.holders)
             for archive in _holders(sheet, fields.CONSTITUENT):
                 self.inserts.constituents([Constituent(archive, Did(sheet.scope, name)) for name in sheet.names])
         return True

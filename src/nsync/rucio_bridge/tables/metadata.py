@@ -1,15 +1,16 @@
 """Reads and writes the metadata of DIDs: Rucio's columns, the flags, and the JSON in `did_meta`.
 
-A NULL column, an empty text and a flag that is false count as no value. JSON is shared key by key,
-if Rucio can keep it in this database. Otherwise a row is read as a `NoJsonEntry`, which agrees with
-any JSON in the catalogue.
+Values are read as they are, whether or not they can be shared. A NULL column and a flag that is
+false count as no value. JSON is shared key by key, if Rucio can keep it in this database. Otherwise
+a row is read as a `NoJsonEntry`, which agrees with any JSON in the catalogue.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
+from decimal import Decimal
 from typing import Any, Callable, Optional
 from uuid import UUID
 
@@ -20,8 +21,9 @@ from sqlalchemy.orm import Session
 from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.catalogue.state import DidStatements
 from nsync.core.namespace import fields, keys
-from nsync.core.namespace.canonical_json import canonical_json
+from nsync.core.namespace.canonical_json import written
 from nsync.core.namespace.keys import Attribute, Did, Fact
+from nsync.core.namespace.large_values import large_field
 from nsync.rucio_bridge.tables.lookup import external, internal, look_up, names_of, utc_now
 
 DIDS = models.DataIdentifier.__table__
@@ -63,7 +65,7 @@ def of_columns(values: Sequence[Any], is_file: bool) -> Meta:
     return tuple(
         (name, _shared(name, value))
         for name, value in zip(COLUMNS, values)
-        if value is not None and value != "" and (name != "transient" or value) and (is_file or name != "events")
+        if value is not None and (name != "transient" or value) and (is_file or name != "events")
     )
 
 
@@ -85,7 +87,7 @@ def shared_values(field: str, column: Sequence[Any]) -> Sequence[Any]:
             if set(map(len, raw)) == {_CHECKSUMS[field]}:
                 return raw
         return [checksum(value, _CHECKSUMS[field]) for value in column]
-    return [value or None for value in column] if "" in column else column
+    return column
 
 
 def checksum(text: Optional[str], length: int) -> Optional[bytes]:
@@ -97,33 +99,44 @@ def checksum(text: Optional[str], length: int) -> Optional[bytes]:
     return raw if text and len(raw) == length else None
 
 
-def of_json(document: Optional[str]) -> Iterator[tuple[str, Any]]:
-    """Yields the metadata in the JSON of `did_meta`, as far as peers accept its values."""
-    found = json.loads(document, parse_int=_number) if document else None
-    for key, value in found.items() if isinstance(found, dict) else ():
-        text = json_text(value)
-        if text is not None:
-            yield f"{fields.JSON_PREFIX}{key}", text
-
-
-def json_text(value: Any) -> Optional[str]:
-    """Returns the canonical JSON of `value`; None if no peer would accept it."""
+def of_json(session: Session, document: Optional[str]) -> list[tuple[str, str]]:
+    """Returns the metadata in the JSON of `did_meta`, each value in its normal form."""
     try:
-        return canonical_json(value)
-    except (ValueError, TypeError):
-        return None
+        found = _loaded(document or "null")
+        values = {key: written(value) for key, value in found.items()} if isinstance(found, dict) else {}
+    except (ValueError, RecursionError):  # the database takes it apart, so that only one key is lost
+        values = {key: normal_json(value) for key, value in session.execute(_EACH_KEY, {"document": document})}
+    return [(f"{fields.JSON_PREFIX}{key}", value) for key, value in values.items()]
 
 
-def json_object(document: Optional[str]) -> Optional[str]:
-    """Returns the canonical form of a JSON document; None if it is no object."""
-    found = json.loads(document, parse_int=_number) if document else None
-    return json_text(found) if isinstance(found, dict) else None
+_EACH_KEY = text("SELECT key, CAST(value AS text) FROM jsonb_each(CAST(:document AS jsonb))")
 
 
-def _number(digits: str) -> Any:
-    """Reads a whole number. PostgreSQL writes 1e+20 with all its digits."""
-    number = int(digits) if len(digits) < 400 else float(digits)
-    return number if abs(number) <= fields.NUMBER_MAX else float(digits)
+def normal_json(document: str) -> str:
+    """Returns the canonical JSON of the value that Rucio returns after PostgreSQL has stored
+    `document`. Returns `document` itself if Python cannot read it."""
+    try:
+        return written(_loaded(document))
+    except (ValueError, RecursionError):
+        return document
+
+
+def _loaded(document: str) -> Any:
+    return json.loads(document, parse_int=_whole, parse_float=_fraction)
+
+
+def _whole(digits: Any) -> Any:
+    """Reads a whole number. PostgreSQL writes 1e+20 with all its digits; beyond 64 bits, the short
+    form is taken if it is exactly the same number."""
+    number = int(digits)
+    if fields.NUMBER_MAX < abs(number) < 10**308 and Decimal(repr(float(number))) == number:
+        return float(number)
+    return number
+
+
+def _fraction(digits: str) -> Any:
+    """Reads a number as PostgreSQL returns it: 1e+16 is whole there, and zero has no sign."""
+    return _whole(Decimal(digits)) if "e+" in digits else float(digits) + 0.0
 
 
 # ---- comparing
@@ -149,7 +162,7 @@ def differences(one: DidEntry, other: DidEntry) -> dict[str, Any]:
     return {
         field: ours.get(field)
         for field in sorted(ours.keys() | theirs.keys())
-        if not (is_json(field) and skips_json) and not _agree(field, ours.get(field), theirs.get(field))
+        if not (is_json(field) and skips_json) and not agree(field, ours.get(field), theirs.get(field))
     }
 
 
@@ -158,20 +171,11 @@ def is_json(field: str) -> bool:
     return field == fields.OPENDATA_META or field.startswith(fields.JSON_PREFIX)
 
 
-def _agree(field: str, one: Any, other: Any) -> bool:
-    return bool(
-        one == other or (is_json(field) and one is not None and other is not None and _plain(one) == _plain(other))
-    )
-
-
-def _plain(document: str) -> str:
-    """Writes JSON with whole numbers as such. PostgreSQL returns 1e+16 with all its digits."""
-    return json.dumps(json.loads(document, parse_float=_whole), sort_keys=True)
-
-
-def _whole(digits: str) -> Any:
-    number = float(digits)
-    return int(number) if number.is_integer() else number
+def agree(field: str, one: Any, other: Any) -> bool:
+    """Tells whether Rucio returns the same for two values of `field`."""
+    if one == other or one is None or other is None or not is_json(field):
+        return bool(one == other)
+    return normal_json(one) == normal_json(other)
 
 
 def metadata_problem(entry: DidEntry) -> Optional[str]:
@@ -209,7 +213,7 @@ def write(session: Session, desired: Mapping[Fact, Optional[Entry]], actual: Map
     As Rucio's `set_metadata` does, it copies the events and GUID of a file into its attachments,
     and adds up the events of the collections that hold it.
     """
-    changed: dict[bool, list[dict[str, Any]]] = {True: [], False: []}
+    changed: dict[tuple[str, ...], list[dict[str, Any]]] = {}
     documents, files, eventful = [], [], []
     for did, entry in desired.items():
         if not isinstance(did, Did) or not isinstance(entry, DidEntry):
@@ -219,20 +223,19 @@ def write(session: Session, desired: Mapping[Fact, Optional[Entry]], actual: Map
         if was is None and not entry.meta:
             continue
         moved = differences(entry, was if was is not None else DidEntry(entry.identity, "", None, None, None))
-        if was is not None and any(not is_json(field) for field in moved):
-            is_file = entry.identity.type == keys.FILE
-            changed[is_file].append(
-                {"at_scope": internal(did.scope), "at_name": did.name, **columns_of(entry), "now": utc_now()}
-            )
-            if is_file and not moved.keys().isdisjoint(_OF_FILES):
-                files.append(changed[is_file][-1])
-            if is_file and "events" in moved:
+        columns = tuple(field for field in moved if not is_json(field))
+        if was is not None and columns:
+            values = {"at_scope": internal(did.scope), "at_name": did.name, **columns_of(entry), "now": utc_now()}
+            changed.setdefault(columns, []).append(values)
+            if entry.identity.type == keys.FILE and not moved.keys().isdisjoint(_OF_FILES):
+                files.append(values)
+            if "events" in moved:
                 eventful.append(did)
         if any(field.startswith(fields.JSON_PREFIX) for field in moved):
             documents.append(_document(did, moved))
-    for is_file, statement in ((True, _CHANGE_FILES), (False, _CHANGE_COLLECTIONS)):
-        if changed[is_file]:
-            session.execute(statement, changed[is_file])
+    for columns, rows in changed.items():
+        assigned = ", ".join(f"{name} = :{name}" for name in columns)
+        session.execute(text(f"UPDATE {DIDS.name} SET {assigned}, updated_at = :now{_AT}").bindparams(_NOW), rows)
     if files:
         session.execute(_CHANGE_ATTACHMENTS, files)
     _add_up_events(session, eventful)
@@ -273,21 +276,19 @@ def delete_json(
     gone = [
         {"at_scope": internal(did.scope), "at_name": did.name}
         for did, document in documents.items()
-        if all(Attribute(did, f"{fields.JSON_PREFIX}{key}") in statements[did].slots for key in document or ())
+        if all(was_stated(statements[did], did, f"{fields.JSON_PREFIX}{key}") for key in document or ())
     ]
     if gone:
         session.execute(text(f"DELETE FROM {DID_META.name}{_AT}"), gone)
 
 
+def was_stated(about: DidStatements, did: Did, field: str) -> bool:
+    """Tells whether any instance has given this field a value, or has taken it away."""
+    return Attribute(did, field) in about.slots or Attribute(did, large_field(field)) in about.slots
+
+
 _AT = " WHERE scope = :at_scope AND name = :at_name"
 _NOW = bindparam("now", type_=DateTime)
-_OF_COLLECTIONS = tuple(name for name in (*COLUMNS, *FLAGS) if name != "events")
-_CHANGE_FILES = text(
-    f"UPDATE {DIDS.name} SET {', '.join(f'{name} = :{name}' for name in (*COLUMNS, *FLAGS))}, updated_at = :now" + _AT
-).bindparams(_NOW)
-_CHANGE_COLLECTIONS = text(
-    f"UPDATE {DIDS.name} SET {', '.join(f'{name} = :{name}' for name in _OF_COLLECTIONS)}, updated_at = :now" + _AT
-).bindparams(_NOW)
 _CHANGE_ATTACHMENTS = text(
     f"""
     UPDATE {CONTENTS.name}

@@ -86,13 +86,17 @@ def release_names(
 
 def write(session: Session, desired: Mapping[Fact, Optional[Entry]], actual: Mapping[Fact, Entry]) -> None:
     """Writes the state, names and document of DIDs whose rows exist."""
-    moved = [
-        (did, entry, row)
-        for did, entry, row in _dids(desired, actual)
-        if entry is not None and _open(entry) != _NOTHING and _differ(entry, row)
+    moved = [(did, entry, row or _EMPTY) for did, entry, row in _dids(desired, actual) if entry is not None]
+    stated = [
+        {**_new(did), "value": _LETTERS[entry.opendata]}
+        for did, entry, row in moved
+        if entry.opendata not in (None, row.opendata)
     ]
-    stated = [{**_new(did), "value": _LETTERS[entry.opendata]} for did, entry, _ in moved if entry.opendata is not None]
-    drafts = [{**_new(did), "value": OpenDataDIDState.DRAFT.value} for did, entry, _ in moved if entry.opendata is None]
+    drafts = [
+        {**_new(did), "value": OpenDataDIDState.DRAFT.value}
+        for did, entry, _ in moved
+        if entry.opendata is None and _open(entry) != _NOTHING
+    ]
     _put(session, OPEN, "state", stated)
     if drafts:  # Rucio cannot turn open data into a draft again
         session.execute(_insert(OPEN, "state", "NOTHING"), drafts)

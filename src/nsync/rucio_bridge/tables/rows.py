@@ -25,15 +25,14 @@ from nsync.core.catalogue.entries import (
     RseEntry,
     ScopeEntry,
 )
-from nsync.core.namespace import fields, keys
-from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Identity, Protocol, Replica, Rse, Scope
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Protocol, Replica, Rse, Scope
 from nsync.rucio_bridge.tables import metadata
 from nsync.rucio_bridge.tables.archives import ARCHIVES
+from nsync.rucio_bridge.tables.did_rows import AT_DID, DidRows
 from nsync.rucio_bridge.tables.lookup import Names, external, internal, look_up, names_of
 from nsync.rucio_bridge.tables.metadata import CONTENTS as CONTENTS
-from nsync.rucio_bridge.tables.metadata import DID_META, NoJsonEntry, holds_json
 from nsync.rucio_bridge.tables.metadata import DIDS as DIDS
-from nsync.rucio_bridge.tables.opendata import DOCUMENTS, DOIS, RECORDS, STATES
 from nsync.rucio_bridge.tables.opendata import OPEN as OPEN
 from nsync.rucio_bridge.tables.rse_names import ORIGIN, SHARED_NAME, rse_name, shared_rse
 from nsync.rucio_bridge.tables.scope_names import swapped
@@ -51,19 +50,10 @@ SCOPES = models.Scope.__table__
 Edge = TypeVar("Edge", Attachment, Constituent)
 
 
-def _left_join(table: Table, alias: str, on: str) -> str:
-    return f" LEFT JOIN {table.name} {alias} ON {alias}.scope = {on}.scope AND {alias}.name = {on}.name"
-
-
-_AT_DID = ("d.scope", "d.name")
-_STATE = "d.scope, d.name, d.did_type, d.is_open, d.bytes, d.adler32, d.md5, o.state, n.doi, r.record_id"
-_PLAIN = 13
-"""How many columns come before those of the metadata."""
-_DID_COLUMNS = ", ".join((_STATE, *(f"d.{name}" for name in (*metadata.FLAGS, *metadata.COLUMNS))))
-_JSON_COLUMNS = ", CAST(w.meta AS text), CAST(m.meta AS text)"
-_DID = f"{DIDS.name} d" + _left_join(OPEN, "o", "d") + _left_join(DOIS, "n", "o") + _left_join(RECORDS, "r", "o")
-_JSON = _left_join(DOCUMENTS, "w", "o") + _left_join(DID_META, "m", "d")
-
+_REOPENED = (
+    f"{OPEN.name} o JOIN {DIDS.name} d ON d.scope = o.scope AND d.name = o.name"
+    " AND o.state <> 'D' AND d.is_open AND d.closed_at IS NOT NULL"
+)
 _PARENT, _CHILD = ("c.scope", "c.name"), ("c.child_scope", "c.child_name")
 _EDGE = ", ".join((*_PARENT, *_CHILD))
 
@@ -183,29 +173,8 @@ class Rows:
         return dict(self._dids(facts))
 
     def _dids(self, facts: Collection[Did]) -> Iterable[tuple[Did, DidEntry]]:
-        has_json = holds_json(self.session)
-        columns, source = (_DID_COLUMNS + _JSON_COLUMNS, _DID + _JSON) if has_json else (_DID_COLUMNS, _DID)
-        make = DidEntry if has_json else NoJsonEntry
-        for row in self._look_up(columns, source, _AT_DID, list(map(names_of, facts))):
-            scope, name, did_type, is_open, size, adler32, md5, state, doi, record, monotonic, hidden, obsolete = row[
-                :_PLAIN
-            ]
-            is_file = did_type == keys.FILE
-            identity = (
-                Identity(keys.FILE, size, metadata.checksum(adler32, 4), metadata.checksum(md5, 16))
-                if is_file
-                else Identity(did_type)
-            )
-            meta = metadata.of_columns(row[_PLAIN : _PLAIN + len(metadata.COLUMNS)], is_file)
-            document = None
-            if has_json and (row[-1] or row[-2]):
-                meta, document = tuple(sorted((*meta, *metadata.of_json(row[-1])))), metadata.json_object(row[-2])
-            closed = None if is_file else not is_open
-            flags = bool(monotonic), bool(hidden), bool(obsolete)
-            yield (
-                Did(external(scope), name),
-                make(identity, "", closed, STATES.get(state), doi, record, document, *flags, meta),
-            )
+        reader = DidRows(self.session)
+        return map(reader.entry, self._look_up(reader.columns, reader.source, AT_DID, list(map(names_of, facts))))
 
     def _edges(
         self, table: Table, kind: type[Edge], entry: Entry, facts: Collection[Edge]
@@ -281,6 +250,18 @@ class Rows:
             rows = self._look_up(", ".join(_CHILD), source, _PARENT, list(map(names_of, frontier)))
             frontier = {Did(external(scope), name) for scope, name in rows} - found
         return found
+
+    def reopened(self, dids: Collection[Did]) -> set[Did]:
+        """Returns those of `dids` that are open data, and were reopened after they were closed."""
+        rows = self._look_up("d.scope, d.name", _REOPENED, AT_DID, list(map(names_of, dids)))
+        return {Did(external(scope), name) for scope, name in rows}
+
+    def attached(self, dids: Collection[Did], since_closed: bool) -> Iterator[Attachment]:
+        """Yields what was attached to these collections since they were closed last, or before."""
+        source = f"{CONTENTS.name} c JOIN {DIDS.name} d ON d.scope = c.scope AND d.name = c.name AND c.created_at"
+        source += " > d.closed_at" if since_closed else " <= d.closed_at"
+        rows = self._look_up(_EDGE, source, _PARENT, list(map(names_of, dids)), many=True)
+        return (_edge(Attachment, row) for row in rows)
 
     def _held(self, table: Table) -> str:
         """Returns the source of the links in `table`."""

@@ -41,18 +41,19 @@ def _guid(column: str) -> str:
 _TEXTS = ("project", "datatype", "stream_name", "prod_step", "version", "campaign", "provenance", "phys_group")
 _NUMBERS = ("run_number", "task_id", "panda_id", "lumiblocknr")
 _FLAGS = ("monotonic", "hidden", "obsolete", "transient")
-_METADATA = ", ".join(
-    (*(f"nullif({name}, '')" for name in _TEXTS), *_NUMBERS, *(f"coalesce({name}, FALSE)" for name in _FLAGS))
-)
+_METADATA = ", ".join((*_TEXTS, *_NUMBERS, *(f"coalesce({name}, FALSE)" for name in _FLAGS)))
+
+_OPEN = f"{_shown('o')} JOIN dids_opendata s ON s.scope = o.scope AND s.name = o.name AND s.state <> 'D'"
+"""What a draft has is not shared."""
 
 _QUERIES = {
     "scopes": "SELECT s.scope FROM scopes s JOIN nsync_entry e ON e.scope = s.scope",
-    # An open collection has no sizes, whatever its columns still hold.
+    # The sizes of collections are left out: Rucio lets them become old, and nsync changes no row at
+    # the origin of a change (R6.7).
     "dids": f"""
         SELECT dids.scope, dids.name, did_type, is_open,
-            CASE WHEN is_open THEN NULL ELSE bytes END,
-            CASE WHEN is_open THEN NULL ELSE length END,
-            CASE WHEN is_open THEN NULL ELSE events END,
+            CASE did_type WHEN 'F' THEN bytes END,
+            CASE did_type WHEN 'F' THEN events END,
             lower(adler32), lower(md5), {_guid("guid")}, {_METADATA}
         FROM dids {_shown("dids")}
         """,
@@ -66,13 +67,13 @@ _QUERIES = {
         FROM archive_contents a {_shown("a")}
         """,
     "dids_opendata": f"SELECT o.scope, o.name, o.state FROM dids_opendata o {_shown('o')} WHERE o.state <> 'D'",
-    "dids_opendata_doi": f"SELECT o.scope, o.name, o.doi FROM dids_opendata_doi o {_shown('o')}",
-    "dids_opendata_record": f"SELECT o.scope, o.name, o.record_id FROM dids_opendata_record o {_shown('o')}",
+    "dids_opendata_doi": f"SELECT o.scope, o.name, o.doi FROM dids_opendata_doi o {_OPEN}",
+    "dids_opendata_record": f"SELECT o.scope, o.name, o.record_id FROM dids_opendata_record o {_OPEN}",
 }
 
 _JSON = {
     "did_meta": f"SELECT m.scope, m.name, CAST(m.meta AS text) FROM did_meta m {_shown('m')}",
-    "dids_opendata_meta": f"SELECT m.scope, m.name, CAST(m.meta AS text) FROM dids_opendata_meta m {_shown('m')}",
+    "dids_opendata_meta": f"SELECT o.scope, o.name, CAST(o.meta AS text) FROM dids_opendata_meta o {_OPEN}",
 }
 
 _ORIGIN = (

@@ -2,12 +2,12 @@
 has them: for `nsync did list`.
 
 Millions of DIDs may be shown. They are read scope by scope and page by page, in the order of the
-index. In memory are one page, and the names of the collections in which something is parked.
+index. One page is in memory.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple, Optional
 
 from sqlalchemy import Connection, select
@@ -15,10 +15,10 @@ from sqlalchemy import Connection, select
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.charter.charter import Charter
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Attachment, Did, key_bytes
+from nsync.core.namespace.keys import Did
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
-from nsync.store.sql.long_keys import key_in
+from nsync.store.comparisons import COMPLETE, INCOMPLETE, NOT_COMPARED, Verdict
 from nsync.store.transaction import Transaction
 
 PAGE_DIDS = 1000
@@ -27,9 +27,15 @@ PAGE_DIDS = 1000
 TYPES = {fields.FILE: "FILE", fields.DATASET: "DATASET", fields.CONTAINER: "CONTAINER"}
 """The types of DIDs, as Rucio writes them."""
 
-COMPLETE, INCOMPLETE, PARKED, HIDDEN = HERE = ("complete", "incomplete", "parked", "hidden")
-"""How a DID can be here: with all that is in it, with something in it that is parked, parked
-itself, or hidden by the operator."""
+PARKED, HIDDEN = "parked", "hidden"
+HERE = (COMPLETE, INCOMPLETE, PARKED, HIDDEN, NOT_COMPARED)
+"""How a DID can be here: as its comparison says, or else parked itself, or hidden by the
+operator."""
+
+Verdicts = Callable[[Mapping[Did, DidEntry]], Mapping[Did, Verdict]]
+"""Returns the verdicts of those DIDs that are compared."""
+
+_UNCHECKED = Verdict(NOT_COMPARED, "", "only files and PUBLIC collections are compared")
 
 _DID, _PARKED = schema.did.c, schema.parked.c
 
@@ -59,48 +65,49 @@ class ListedDid(NamedTuple):
     """The instance that said first that it exists."""
     here: str
     """One of HERE."""
+    cause: str = ""
+    """Why it is not complete, for programs."""
+    why: str = ""
 
 
-def dids(connection: Connection, charter: Charter, wanted: DidFilter) -> Iterator[ListedDid]:
+def dids(connection: Connection, charter: Charter, wanted: DidFilter, verdicts: Verdicts) -> Iterator[ListedDid]:
     """Yields the wanted DIDs by scope and name. Call it within one snapshot of the database."""
-    partly, catalogue = _with_parked_content(connection), Transaction(connection, charter).catalogue
+    catalogue = Transaction(connection, charter).catalogue
     scopes = catalogue.names.scopes(_DID.type.is_not(None)) if wanted.scope is None else [wanted.scope]
     for scope in scopes:
         home = charter.home(scope)
         name = None if home is None else home.name
         if wanted.home in (None, name):
-            for did, entry, batch in _shown(catalogue, scope, wanted.everything):
-                if batch is not None:
-                    here = HIDDEN if batch.startswith(schema.HIDDEN) else PARKED
-                else:
-                    here = INCOMPLETE if did in partly else COMPLETE
-                is_open = entry.opendata is not None or (wanted.everything and wanted.opendata is None)
-                if is_open and wanted.opendata in (None, entry.opendata) and wanted.here in (None, here):
-                    yield ListedDid(did, TYPES[entry.identity.type], entry.opendata, name, entry.origin, here)
+            for entries, batches in _pages(catalogue, scope, wanted):
+                found = verdicts(entries)
+                for did, entry in entries.items():
+                    verdict, batch = found.get(did, _UNCHECKED), batches.get(did.name)
+                    here = verdict.state if batch is None else HIDDEN if batch.startswith(schema.HIDDEN) else PARKED
+                    if wanted.here in (None, here):
+                        kind = TYPES[entry.identity.type]
+                        yield ListedDid(
+                            did, kind, entry.opendata, name, entry.origin, here, verdict.cause, verdict.text
+                        )
 
 
-def _shown(catalogue: Catalogue, scope: str, files: bool) -> Iterator[tuple[Did, DidEntry, Optional[str]]]:
-    """Yields the DIDs of one scope, each with its entry, and with the batch in which it is
+def _pages(catalogue: Catalogue, scope: str, wanted: DidFilter) -> Iterator[tuple[dict[Did, DidEntry], dict[str, str]]]:
+    """Yields the wanted DIDs of one scope with their entries, and the batch of each name that is
     parked."""
-    wanted = _DID.type.is_not(None) if files else _DID.type.in_(("C", "D"))
-    query = select(_DID.name).where(_DID.scope == scope, wanted).order_by(_DID.name).limit(PAGE_DIDS)
+    kinds = _DID.type.is_not(None) if wanted.everything else _DID.type.in_(("C", "D"))
+    query = select(_DID.name).where(_DID.scope == scope, kinds).order_by(_DID.name).limit(PAGE_DIDS)
     after = ""
     while names := catalogue.connection.execute(query.where(_DID.name > after)).scalars().all():
         after = names[-1]
         is_here = (_PARKED.scope == scope) & _PARKED.name.between(names[0], after)
         rows = catalogue.connection.execute(select(_PARKED.name, _PARKED.batch).where(is_here))
-        parked = {name: batch for name, batch in rows}
-        entries = catalogue.entries([Did(scope, name) for name in names])
-        for name in names:
-            entry = entries[Did(scope, name)]
-            assert isinstance(entry, DidEntry)
-            yield Did(scope, name), entry, parked.get(name)
+        batches = {name: batch for name, batch in rows}
+        dids = [Did(scope, name) for name in names]
+        entries = catalogue.entries(dids)
+        yield (
+            {did: one for did in dids if isinstance(one := entries[did], DidEntry) and _is_wanted(one, wanted)},
+            batches,
+        )
 
 
-def _with_parked_content(connection: Connection) -> set[Did]:
-    """Returns the collections in which something is parked."""
-    one = Did("-", "-")
-    first = key_bytes(Attachment(one, one))[:2]  # the kind of key, the same for all attachments
-    query = select(_PARKED.key, _PARKED.whole).where(_PARKED.key >= first, _PARKED.key < first + b"\xff")
-    rows = connection.execute(query.execution_options(yield_per=PAGE_DIDS))
-    return {key.parent for key in map(key_in, rows) if isinstance(key, Attachment)}
+def _is_wanted(entry: DidEntry, wanted: DidFilter) -> bool:
+    return wanted.opendata == entry.opendata if wanted.opendata else wanted.everything or entry.opendata is not None

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import NamedTuple, Optional
 
-from sqlalchemy import Connection, func, select
+from sqlalchemy import Connection, exists, func, select
 
 from nsync.core.catalogue.entries import Conflict, time_of
 from nsync.core.charter.charter import Charter
@@ -62,6 +62,15 @@ def status(connection: Connection) -> Status:
             connection.execute(select(func.count()).select_from(rows)).scalar_one()
             for rows in (schema.conflict, _PARKED_BY_NSYNC, schema.outbox)
         ),
+    )
+
+
+def has_work(connection: Connection) -> bool:
+    """Tells whether anything waits to be published or applied."""
+    return bool(
+        connection.execute(
+            select(exists(schema.outbox.select()) | exists().where(_BRANCH.applied < _BRANCH.last))
+        ).scalar()
     )
 
 

@@ -17,6 +17,7 @@ from rucio.db.sqla.constants import DIDType
 from sqlalchemy import BigInteger, Column, ColumnElement, and_, or_, true
 
 from nsync.rucio_bridge.tables.metadata import COLUMNS, DIDS
+from nsync.rucio_bridge.tables.private_values import PrivateKeys
 from nsync.store.sql.name_patterns import matches
 
 FILTER_CHARS_MAX, CONDITIONS_MAX = 4000, 20
@@ -88,6 +89,14 @@ def where(groups: Groups, type_: str) -> ColumnElement[bool]:
     if sum(map(len, groups)) > CONDITIONS_MAX:
         raise DIDFilterSyntaxError(f"the filter has more than {CONDITIONS_MAX} conditions")
     return or_(*(_all_of(group, type_) for group in groups or [{}]))
+
+
+def refuse_private(groups: Groups, private: PrivateKeys) -> None:
+    """Raises DIDFilterSyntaxError if a guest filters by a column that never leaves. The answers
+    would tell its values."""
+    for name in {key.partition(".")[0] for group in groups for key in group} & set(COLUMNS):
+        if private.has(name):
+            raise DIDFilterSyntaxError(f"this instance does not share {name}, so its guests cannot filter by it")
 
 
 def _check_length(text: str) -> None:

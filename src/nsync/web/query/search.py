@@ -10,6 +10,7 @@ from rucio.common.exception import UnsupportedOperation
 from rucio.common.types import InternalScope
 from sqlalchemy import select
 
+from nsync.rucio_bridge.tables import private_values
 from nsync.rucio_bridge.tables.metadata import DIDS
 from nsync.web.query import filters
 from nsync.web.rights import Rights
@@ -23,7 +24,9 @@ def search(rights: Rights, scope: str, arguments: Mapping[str, str]) -> Iterator
     if arguments.get("recursive", "False").lower() == "true":
         raise UnsupportedOperation("users of other instances cannot search recursively; list the content of each DID")
     is_long = arguments.get("long", "False").lower() == "true"
-    wanted = filters.where(filters.parse_arguments(arguments), arguments.get("type", "collection"))
+    groups = filters.parse_arguments(arguments)
+    filters.refuse_private(groups, private_values.stored(rights.session.connection()))
+    wanted = filters.where(groups, arguments.get("type", "collection"))
     limit = arguments.get("limit", "")
     query = (
         select(DIDS.c.scope, DIDS.c.name, DIDS.c.did_type, DIDS.c.bytes, DIDS.c.length)

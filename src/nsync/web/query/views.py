@@ -31,12 +31,15 @@ from rucio.common.exception import (
     ServiceUnavailable,
 )
 from rucio.db.sqla import models
+from rucio.db.sqla.constants import OpenDataDIDState
 from rucio.gateway.authentication import validate_auth_token
 from rucio.web.rest.flaskapi.v1.common import parse_scope_name
 from sqlalchemy import select
 from sqlalchemy.exc import DBAPIError
 
 from nsync.errors import ConfigError, NotAuthorised
+from nsync.rucio_bridge.tables import private_values
+from nsync.rucio_bridge.tables.opendata import OPEN
 from nsync.rucio_bridge.tables.scope_names import stored_swaps
 from nsync.store.reports.freshness import ages_s
 from nsync.web import guests, tokens
@@ -248,11 +251,17 @@ def _uses_common_names() -> bool:
 def _find_here(asker: Asker, wanted: Wanted) -> Reply:
     with reading() as session:
         if doi := flask.request.args.get("doi"):
-            has_doi = session.execute(select(_DOI.scope, _DOI.name).where(_DOI.doi == doi)).first()
+            named = select(_DOI.scope, _DOI.name).where(_DOI.doi == doi)
+            is_open = (
+                (OPEN.c.scope == _DOI.scope) & (OPEN.c.name == _DOI.name) & (OPEN.c.state != OpenDataDIDState.DRAFT)
+            )
+            has_doi = session.execute(named if asker.guest is None else named.join(OPEN, is_open)).first()
             if has_doi is None:
                 return Reply()
             local = has_doi.scope.external
             wanted = wanted._replace(scope=asker.swaps.get(local, local), name=has_doi.name)
+        if asker.guest is not None:
+            filters.refuse_private(wanted.filters, private_values.stored(session.connection()))
         grants = () if asker.guest is None else Rights(session, asker.guest).queries
         found = page(session, wanted, asker.swaps, grants)
     return Reply(found, has_more=len(found) == wanted.limit)

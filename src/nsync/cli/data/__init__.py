@@ -1,0 +1,1 @@
+"""Has commands about the shared data."""

@@ -1,0 +1,96 @@
+"""Lets the node compare public collections beside its other work, and tells peers the result
+(R7.9)."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Executor
+from functools import partial
+
+from sqlalchemy import Connection
+
+from nsync.core.charter.charter import Charter
+from nsync.core.log.heads import EXAMPLES_MAX, PeerWord, heads_digest
+from nsync.errors import CharterChanged
+from nsync.rucio_bridge.bridge import Bridge, WorkReport
+from nsync.rucio_bridge.capture import audit
+from nsync.store import comparisons
+from nsync.store.reports import status
+from nsync.store.sql.transactions import reading
+from nsync.store.transaction import Transaction
+from nsync.transport.clocks import wait_for_event, wall_ms
+from nsync.transport.gossip import Gossip
+
+LOG = logging.getLogger(__name__)
+
+QUIET_S = 0.3
+"""How long the node waits after a change before it compares. More changes often follow."""
+LOOK_S = 5.0
+"""How often it looks without a reason: another process may have marked a collection."""
+
+RunJob = Callable[[Callable[[], WorkReport]], Awaitable[WorkReport]]
+"""Runs a job in the thread that writes."""
+
+
+class Comparing:
+    """Compares what is due. The rows are read in a thread of their own, so that a large collection
+    holds up no changeset."""
+
+    def __init__(self, bridge: Bridge, gossip: Gossip, reader: Executor, run_job: RunJob) -> None:
+        self._bridge, self._gossip, self._reader, self._run_job = bridge, gossip, reader, run_job
+        self._changed = asyncio.Event()
+
+    def wake(self) -> None:
+        """Notes that the bridge has worked. What peers were told may not hold any more."""
+        if self._gossip.word is not None and not self._gossip.word.pending:
+            self._gossip.word = self._gossip.word._replace(pending=1)
+        self._changed.set()
+
+    async def run(self) -> None:
+        """Compares until it is cancelled. It takes at most half of the time."""
+        while True:
+            began, compared = time.monotonic(), False
+            try:
+                compared = await self.step()
+            except CharterChanged:
+                raise
+            except Exception:  # the collections stay due, so nothing is called complete
+                LOG.exception("public collections were not compared; this is tried again in %g s", LOOK_S)
+                self._gossip.word = None
+                await asyncio.sleep(LOOK_S)
+            if not compared:
+                await wait_for_event(self._changed, LOOK_S)
+            await asyncio.sleep(time.monotonic() - began if compared else QUIET_S)
+
+    async def step(self) -> bool:
+        """Compares some collections. Tells whether there were any."""
+        loop, bridge = asyncio.get_running_loop(), self._bridge
+        results = await loop.run_in_executor(self._reader, bridge.read_due)
+        done = bool(results) and not (await self._run_job(partial(bridge.record_compared, results, wall_ms()))).idle
+        was_changed = self._changed.is_set()
+        self._changed.clear()
+        word = await loop.run_in_executor(self._reader, self._read_word)
+        self._gossip.word = word._replace(pending=word.pending or int(self._changed.is_set()))
+        if was_changed and word.pending:
+            self._changed.set()
+        return done
+
+    def _read_word(self) -> PeerWord:
+        with reading(self._bridge.engine) as connection:
+            return word_of(connection, self._bridge.charter)
+
+
+def word_of(connection: Connection, charter: Charter) -> PeerWord:
+    """Returns what this instance tells its peers. Call it within one snapshot."""
+    tally, is_busy = comparisons.tally(connection), status.has_work(connection) or bool(audit.pending(connection))
+    examples = comparisons.incomplete(connection, EXAMPLES_MAX) if tally.faulty else ()
+    return PeerWord(
+        applied=heads_digest(Transaction(connection, charter).stored_heads()),
+        pending=tally.due or int(is_busy),
+        uncompared=tally.unstated + tally.hidden,
+        incomplete=tally.faulty,
+        examples=tuple((str(did), verdict.cause) for did, verdict in examples),
+    )

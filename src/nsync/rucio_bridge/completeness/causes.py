@@ -1,0 +1,142 @@
+"""Finds out why a collection is incomplete, and says what to do about it."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Mapping, Sequence
+from functools import cached_property
+from typing import NamedTuple, Optional
+
+from nsync.core.catalogue.entries import Conflict
+from nsync.core.catalogue.readings import shown
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import Did, Fact
+from nsync.rucio_bridge import parked
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.materialise import changed_fields
+from nsync.rucio_bridge.tables.metadata import is_json
+from nsync.store import comparisons as codes
+from nsync.store import withheld
+from nsync.store.comparisons import INCOMPLETE, Verdict
+
+TEXT_CHARS_MAX = 600
+"""How long the example of a cause may be."""
+
+FIXES = {
+    codes.WITHHELD: "'nsync did withheld' at {home} lists what is withheld, and what to do",
+    codes.CONFLICT: "'nsync conflict list' shows what a rule has overruled, and who can change it",
+    codes.LOST: "{home} reopens the dataset, attaches the files again if it has them, and closes it",
+    codes.PARKED: "'nsync conflict list' says why this Rucio cannot take it",
+    codes.HIDDEN: "'nsync did unhide' shows it again",
+    codes.REMOVED: "'nsync diff {scope}' lists what is missing, and 'nsync diff --repair' writes it again",
+    codes.EDITED: "'nsync diff {scope}' lists the differences, and 'nsync diff --repair' writes the shared values back",
+    codes.TAKEN: "give the local DID another record id; the node then writes this one within 30 s",
+    codes.NO_JSON: "Rucio keeps JSON metadata and open-data documents only on PostgreSQL",
+    codes.DIFFERS: "run 'nsync diff {scope}' at {home}; 'nsync bridge audit' there publishes what was missed",
+    codes.UNREADABLE: "{home} makes a replica available at an RSE that it shares ('rucio replica list file')",
+}
+"""What to do, by cause."""
+
+AT_HOME = {
+    codes.WITHHELD: "{home} withholds some of it",
+    codes.CONFLICT: "a rule has overruled some of what {home} holds",
+    codes.LOST: "files were lost at {home} after it was closed",
+}
+"""The causes that an inventory names, and how other instances say them."""
+
+
+class Example(NamedTuple):
+    """Describes the first case of a cause."""
+
+    text: str
+    fix: str
+
+
+class Causes:
+    """Collects the causes for one collection."""
+
+    def __init__(self, root: Did, home: str) -> None:
+        self._names = {"scope": root.scope, "home": home}
+        self._counts: Counter[str] = Counter()
+        self._examples: dict[str, Example] = {}
+
+    def add(self, cause: str, text: str, fix: str = "") -> None:
+        """Adds one case. Without `fix`, the usual advice for the cause is given."""
+        self._counts[cause] += 1
+        if cause not in self._examples:
+            printable = text if text.isprintable() else ascii(text)
+            self._examples[cause] = Example(printable[:TEXT_CHARS_MAX], fix or FIXES[cause].format(**self._names))
+
+    def add_of_home(self, cause: str) -> None:
+        """Adds what the inventory names. A later version may know other causes."""
+        known = cause if cause in AT_HOME else codes.WITHHELD
+        self.add(known, AT_HOME[known].format(**self._names))
+
+    @property
+    def found(self) -> list[str]:
+        """The causes, in their order."""
+        return [cause for cause in codes.CAUSES if cause in self._counts]
+
+    def verdict(self, files: int) -> Optional[Verdict]:
+        """Returns the verdict; None if there is no cause."""
+        if not self.found:
+            return None
+        more = {cause: f" (and {count - 1} more)" if count > 1 else "" for cause, count in self._counts.items()}
+        text = "; ".join(f"{self._examples[cause].text}{more[cause]}" for cause in self.found)
+        return Verdict(INCOMPLETE, self.found[0], text, self._examples[self.found[0]].fix, files)
+
+
+class Troubles:
+    """Tells why some rows differ from the catalogue."""
+
+    def __init__(self, tx: RucioTransaction, facts: Collection[Fact]) -> None:
+        self._tx, self._facts = tx, facts
+
+    @cached_property
+    def _withheld(self) -> dict[Fact, list[withheld.Withheld]]:
+        found: dict[Fact, list[withheld.Withheld]] = {}
+        for one in withheld.of(self._tx.connection, self._facts):
+            found.setdefault(one.fact, []).append(one)
+        return found
+
+    @cached_property
+    def _unwritten(self) -> Mapping[Fact, Mapping[str, Optional[str]]]:
+        return changed_fields.fields_of(self._tx.connection, self._facts)
+
+    @cached_property
+    def _parked(self) -> Mapping[Fact, str]:
+        return parked.reasons(self._tx.connection, self._facts)
+
+    @cached_property
+    def _conflicts(self) -> Mapping[Fact, Sequence[Conflict]]:
+        return self._tx.catalogue.conflicts(self._facts)
+
+    def is_withheld(self, causes: Causes, *facts: Fact) -> bool:
+        """Adds what is withheld of the first of `facts` that has any. Tells whether there is."""
+        found = next((self._withheld[fact] for fact in facts if fact in self._withheld), [])
+        for one in found:
+            causes.add(codes.WITHHELD, f"withheld: {one}", one.fix)
+        return bool(found)
+
+    def add_fields(self, causes: Causes, did: Did, wrong: Sequence[str], lacks_json: bool) -> None:
+        """Adds why these fields of a row are not the shared ones."""
+        if reason := self._unwritten.get(did, {}).get(fields.RECORD):
+            causes.add(codes.TAKEN, reason)
+            wrong = [field for field in wrong if field != fields.RECORD]
+        if lacks_json and any(map(is_json, wrong)):
+            causes.add(codes.NO_JSON, f"this Rucio cannot keep the JSON of {did}")
+            wrong = [field for field in wrong if not is_json(field)]
+        if wrong:
+            self.add(
+                causes, did, f"{did} has another {', '.join(map(shown, wrong[:5]))} here than in the shared namespace"
+            )
+
+    def add(self, causes: Causes, fact: Fact, text: str, otherwise: str = codes.EDITED) -> None:
+        """Adds a difference, with the list that knows more about it."""
+        reasons, conflicts = self._parked, self._conflicts
+        if fact in reasons:
+            causes.add(codes.PARKED, f"parked: {reasons[fact]}")
+        elif fact in conflicts:
+            causes.add(codes.CONFLICT, f"{text}: {conflicts[fact][0].rule}", conflicts[fact][0].resolve)
+        else:
+            causes.add(otherwise, text)

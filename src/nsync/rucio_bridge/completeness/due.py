@@ -1,0 +1,123 @@
+"""Finds the public collections that a change concerns, and marks them as due for a comparison."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Mapping
+from functools import cached_property
+from typing import Optional
+
+from sqlalchemy import select, text
+
+from nsync.core.catalogue.entries import DidEntry, Entry
+from nsync.core.charter.charter import Charter
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import Did, Fact, Rse, Scope
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.tables.lookup import external, look_up
+from nsync.rucio_bridge.tables.rse_names import ORIGIN
+from nsync.store import comparisons, schema
+from nsync.store.catalogue.changes import ChangedEntries
+from nsync.store.sql import named_values
+from nsync.store.sql.transactions import chunks
+
+_READABLE = "readable RSEs"
+"""The name of the stored value with the RSEs that could be read at the last look."""
+
+
+class DueCollections:
+    """Collects public collections within one transaction. It writes nothing before `mark`."""
+
+    def __init__(self, tx: RucioTransaction) -> None:
+        self._tx = tx
+        self.found: set[Did] = set()
+        """The public collections that hold something that was added, at any depth."""
+        self._public: set[Did] = set()
+
+    def add(self, facts: Iterable[Fact], entries: Optional[Mapping[Fact, Optional[Entry]]] = None) -> None:
+        """Adds the collections that `facts` concern. Those among `entries` that are PUBLIC may be
+        new."""
+        self._public.update(Did(*did[1:]) for did, entry in (entries or {}).items() if is_compared(entry))
+        # An attachment begins with its parent, and a replica with its file.
+        dids = {Did(fact[1], fact[2]) for fact in facts if not isinstance(fact, (Scope, Rse))}
+        if dids and self._has_any:
+            names = [did[1:] for did in dids.union(self._tx.rows.held_by(dids))]
+            rows = look_up(self._tx.session, "c.scope, c.name", "nsync_comparison c", ("c.scope", "c.name"), names)
+            self.found.update(Did(*row) for row in rows)
+
+    def add_changed(self, part: ChangedEntries) -> None:
+        """Adds the collections that changed entries concern. A new inventory concerns only its own
+        collection, and not at the instance that has just stated it."""
+        tx, others = self._tx, set(part)
+        for did, was in part.before.items():
+            entry = part[did]
+            if isinstance(did, Did) and isinstance(entry, DidEntry) and was[:-1] == entry[:-1]:
+                others.remove(did)
+                if entry.inventory is None or keeper_of(tx.charter, did, entry) != tx.me.name:
+                    self.found.add(did)
+        self.add(others, part)
+
+    def mark(self) -> None:
+        """Marks all that was found."""
+        comparisons.mark_due(self._tx.connection, self.found)
+        comparisons.add(self._tx.connection, self._public)
+
+    @cached_property
+    def _has_any(self) -> bool:
+        return comparisons.has_any(self._tx.connection)
+
+
+def is_compared(entry: Optional[Entry]) -> bool:
+    """Tells whether this is the entry of a PUBLIC collection."""
+    return isinstance(entry, DidEntry) and entry.opendata == fields.PUBLIC and entry.closed is not None
+
+
+def keeper_of(charter: Charter, did: Did, entry: DidEntry) -> Optional[str]:
+    """Returns the instance that states the inventory: the one of the home that made the collection,
+    or else the first one of the home."""
+    names = sorted(one.name for one in charter.instances if not one.is_closed and charter.is_home(one, did.scope))
+    return entry.origin if entry.origin in names else next(iter(names), None)
+
+
+def mark_all(tx: RucioTransaction) -> None:
+    """Marks all collections that are PUBLIC in this Rucio or in the catalogue."""
+    comparisons.mark_all_due(tx.connection)
+    comparisons.add(tx.connection, [Did(external(scope), name) for scope, name in tx.session.execute(_PUBLIC)])
+    named = select(schema.did.c.scope, schema.did.c.name).where(text("type IN ('C', 'D')"))
+    for some in chunks([Did(*row) for row in tx.session.execute(named)]):
+        entries = tx.catalogue.entries(some)
+        comparisons.add(tx.connection, [did for did in some if is_compared(entries.get(did))])
+
+
+def readable_rses(tx: RucioTransaction) -> dict[str, bool]:
+    """Returns the ids of the RSEs that can be read here, each with whether others can read it
+    too."""
+    lent = tx.rows.lent()
+    return {id_: bool(is_foreign) or id_ in lent for id_, is_foreign in tx.session.execute(_READABLE_RSES)}
+
+
+def note_rses(tx: RucioTransaction) -> None:
+    """Marks what a change of RSEs can concern. An RSE more can only make collections complete."""
+    now = readable_rses(tx)
+    before = json.loads(named_values.read(tx.connection, _READABLE) or b"{}")
+    if now != before:
+        comparisons.mark_all_due(tx.connection, complete_too=not before.items() <= now.items())
+        named_values.write(tx.connection, _READABLE, json.dumps(now).encode())
+
+
+_PUBLIC = text(
+    """
+    SELECT d.scope, d.name FROM dids_opendata o JOIN dids d ON d.scope = o.scope AND d.name = o.name
+    WHERE o.state = 'P' AND d.did_type <> 'F'
+    """
+)
+_READABLE_RSES = text(
+    f"""
+    SELECT replace(CAST(s.id AS VARCHAR(36)), '-', ''),
+        EXISTS (SELECT 1 FROM rse_attr_map a WHERE a.rse_id = s.id AND a.key = '{ORIGIN}')
+    FROM rses s
+    WHERE NOT s.deleted AND s.availability_read AND EXISTS (
+        SELECT 1 FROM rse_protocols p WHERE p.rse_id = s.id AND coalesce(p.read_wan, p.read_lan) IS NOT NULL
+    )
+    """
+)

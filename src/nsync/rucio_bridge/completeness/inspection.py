@@ -1,0 +1,257 @@
+"""Compares one public collection in this Rucio with the inventory of its home (R7.9).
+
+Both sides sum up the rows of their own Rucio, so nothing between them is taken on trust. The
+catalogue is read only to tell why sums differ, and to leave out the keys that local users have
+added to foreign DIDs. The usual case, where all is equal, takes one pass over the rows.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from functools import cached_property
+from hashlib import blake2b
+from itertools import chain, islice
+from typing import Any, NamedTuple, Optional
+
+from sqlalchemy import select
+
+from nsync.core.catalogue.entries import DidEntry
+from nsync.core.charter.charter import organisation_of
+from nsync.core.namespace import codec, fields
+from nsync.core.namespace.fields import INVENTORY_DIGEST_BYTES, Identity, Inventory
+from nsync.core.namespace.keys import Attachment, Did, Fact, anchor_of, key_of
+from nsync.rucio_bridge import parked
+from nsync.rucio_bridge.completeness.causes import AT_HOME, Causes, Troubles
+from nsync.rucio_bridge.completeness.due import is_compared, keeper_of, readable_rses
+from nsync.rucio_bridge.completeness.members import Member, lost_files, members
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.tables.metadata import NoJsonEntry, agree
+from nsync.store import comparisons as codes
+from nsync.store import schema, withheld
+from nsync.store.comparisons import COMPLETE, NOT_COMPARED, UNSTATED, Verdict
+
+PART_MEMBERS = 1000
+"""How many DIDs are in memory at once."""
+SUSPECTS_MAX = 50_000
+"""How many rows of each list of troubles are read. With more, every DID is compared with the
+catalogue."""
+
+
+class Inspected(NamedTuple):
+    """Holds the result for one collection."""
+
+    verdict: Optional[Verdict]
+    """None if it is not public any more."""
+    inventory: Optional[Inventory] = None
+    """What this instance has to state; None if nothing."""
+
+
+class Inspector:
+    """Compares collections within one snapshot of the database. It writes nothing."""
+
+    def __init__(self, tx: RucioTransaction) -> None:
+        self.tx = tx
+        self.rses = readable_rses(tx)
+
+    @cached_property
+    def suspects(self) -> Optional[set[Any]]:
+        """The DIDs of which something is withheld, overruled, parked or not written; None for
+        all."""
+        found: set[Any] = set()
+        for table in (schema.withheld, schema.conflict, schema.parked, schema.unwritten):
+            rows = self.tx.connection.execute(select(table.c.key, table.c.whole).limit(SUSPECTS_MAX)).all()
+            if len(rows) == SUSPECTS_MAX:
+                return None
+            found.update(anchor_of(key_of(codec.load(row.whole or row.key))) for row in rows)
+        return found
+
+    def inspect(self, root: Did) -> Inspected:
+        """Compares one collection."""
+        tx = self.tx
+        entry, row = tx.catalogue.entries([root]).get(root), tx.rows.read_dids([root]).get(root)
+        if not is_compared(entry) and not is_compared(row):
+            return Inspected(None)
+        keeper = keeper_of(tx.charter, root, entry) if isinstance(entry, DidEntry) else None
+        causes = Causes(root, keeper or tx.me.name)
+        if not isinstance(entry, DidEntry) or not is_compared(entry):
+            return Inspected(self._only_here(root, causes))
+        waits = parked.reasons(tx.connection, [root]).get(root)
+        if row is None or (waits is not None and not parked.among(tx.session, [root], had_row=(True,))):
+            causes.add(*_absent(root, waits))
+            return Inspected(causes.verdict(0))
+        return _Inspection(self, Member(None, root, row), entry, keeper).run()
+
+    def _only_here(self, root: Did, causes: Causes) -> Optional[Verdict]:
+        for one in withheld.of(self.tx.connection, [root]):
+            causes.add(codes.WITHHELD, f"withheld: {one}", one.fix)
+        if not causes.found:
+            fix = f"'nsync explain {root} opendata' says why"
+            causes.add(codes.EDITED, f"{root} is PUBLIC in this Rucio, and not in the shared namespace", fix)
+        return causes.verdict(0)
+
+
+class _Inspection:
+    """Compares one collection that has a row and an entry."""
+
+    def __init__(self, inspector: Inspector, root: Member, entry: DidEntry, keeper: Optional[str]) -> None:
+        self.tx, self.suspects = inspector.tx, inspector.suspects
+        self.root, self.stated, self.home = root, entry.inventory, keeper or organisation_of(entry.origin)
+        self.is_keeper = keeper == self.tx.me.name
+        # What only the home itself can read is not open.
+        self.rse_ids = [rse_id for rse_id, is_shared in inspector.rses.items() if is_shared or not self.is_keeper]
+        self.collections = self.tx.rows.collections_below([root.did], set)
+        self.causes = Causes(root.did, self.home)
+        self.counts: Counter[tuple[str, ...]] = Counter()
+        """How many DIDs each collection holds, by its scope and name."""
+
+    def run(self) -> Inspected:
+        held = self._pass(thorough=False)
+        if self.is_keeper:
+            return self._at_home(held)
+        self._find_parked_links()
+        stated = self.stated
+        if stated is not None and held[:3] != stated[:3] and not stated.lacks and not self._is_explained:
+            held = self._explained(held, stated)
+        if stated is not None and stated.lacks and (held[:3] != stated[:3] or stated.lacks == codes.LOST):
+            self.causes.add_of_home(stated.lacks)
+        text = f"{self.home} has not stated what it holds in it; nsync 0.2.0 never does"
+        unstated = Verdict(NOT_COMPARED, UNSTATED, text, "", held.files)
+        return Inspected(
+            self.causes.verdict(held.files) or (Verdict(COMPLETE, files=held.files) if stated else unstated)
+        )
+
+    def _at_home(self, held: Inventory) -> Inspected:
+        own = {did: self.counts[did[1:]] for did in self.collections if self._is_own(did)}
+        for did, count in sorted(lost_files(self.tx, own).items()):
+            self.causes.add(codes.LOST, f"{did} has lost {count} of its files since it was closed")
+        self._find_parked_links()
+        held = held._replace(lacks=next((cause for cause in self.causes.found if cause in AT_HOME), ""))
+        verdict = self.causes.verdict(held.files) or Verdict(COMPLETE, files=held.files)
+        return Inspected(verdict, held if held != self.stated else None)
+
+    @property
+    def _is_explained(self) -> bool:
+        return any(cause != codes.UNREADABLE for cause in self.causes.found)
+
+    def _explained(self, held: Inventory, stated: Inventory) -> Inventory:
+        """Finds out why the sums differ. They may be equal without the keys of local users."""
+        if held.files < stated.files:
+            self.causes.add(
+                codes.REMOVED, f"this Rucio has {held.files} of the {stated.files} files that {self.home} holds"
+            )
+            return held
+        self.causes = Causes(self.root.did, self.home)
+        held = self._pass(thorough=True)
+        if held[:3] != stated[:3] and not self._is_explained:
+            what = "files" if held.content != stated.content else "metadata"
+            self.causes.add(codes.DIFFERS, f"the {what} here are not those that {self.home} holds")
+        return held
+
+    def _find_parked_links(self) -> None:
+        for did in sorted(self.collections) if self.suspects != set() else ():
+            if (first := parked.first_attachment(self.tx.connection, did)) is not None:
+                self.causes.add(*_absent(first.fact, first.reason, first.batch.startswith(schema.HIDDEN)))
+
+    # ---- one pass over the rows
+
+    def _pass(self, thorough: bool) -> Inventory:
+        """Sums up the rows. `thorough`: each of them is compared with the catalogue."""
+        files = content = metadata = 0
+        self.counts.clear()
+        for part in _parts(chain([self.root], members(self.tx, self.collections, self.rse_ids))):
+            doubtful = [one for one in part if thorough or self._is_doubtful(one)]
+            shared = self._as_shared(doubtful) if doubtful else {}
+            for link, did, row, is_readable in part:
+                identity, values = shared.get(did) or (row.identity, _values(row))
+                if link is not None:
+                    content += _digest((link, identity))
+                    files += identity.type == fields.FILE
+                    self.counts[link[1:3]] += 1
+                if values:
+                    metadata += _digest((did, sorted(values.items())))
+                if not is_readable:
+                    self.causes.add(codes.UNREADABLE, f"{did} has no replica that {self._reader} can read")
+        return Inventory(files, _bytes(content), _bytes(metadata))
+
+    @property
+    def _reader(self) -> str:
+        return "others" if self.is_keeper else "users here"
+
+    def _is_own(self, did: Did) -> bool:
+        return self.is_keeper and self.tx.charter.is_home(self.tx.me, did.scope)
+
+    def _is_doubtful(self, one: Member) -> bool:
+        """Tells whether the row may have more, or something else, than what is shared."""
+        if self.suspects is None or one.did in self.suspects or one.row.closed is not None:
+            return True
+        return self.is_keeper and (not self._is_own(one.did) or bool(self.tx.private.public_values(one.row)))
+
+    def _as_shared(self, doubtful: Sequence[Member]) -> dict[Did, tuple[Identity, dict[str, Any]]]:
+        """Returns the identity and the shared values of each row, and notes where they are not
+        those of the catalogue."""
+        facts: set[Fact] = {fact for one in doubtful for fact in (one.did, one.link) if fact is not None}
+        entries, troubles = self.tx.catalogue.entries(facts), Troubles(self.tx, facts)
+        found = {}
+        for link, did, row, _ in doubtful:
+            entry = entries.get(did)
+            if link is not None and link not in entries and not troubles.is_withheld(self.causes, link, did):
+                troubles.add(self.causes, link, f"{link} is in this Rucio, and not in the shared namespace")
+            if isinstance(entry, DidEntry):
+                found[did] = identity, values = self._shared_values(did, row, entry)
+                wanted = _values(entry)
+                wrong = [f for f in sorted(wanted.keys() | values.keys()) if not agree(f, wanted.get(f), values.get(f))]
+                wrong += [] if identity == entry.identity else ["size or checksum"]
+                if wrong and not troubles.is_withheld(self.causes, did):
+                    troubles.add_fields(self.causes, did, wrong, isinstance(row, NoJsonEntry))
+        return found
+
+    def _shared_values(self, did: Did, row: DidEntry, entry: DidEntry) -> tuple[Identity, dict[str, Any]]:
+        """Returns what counts of a row: at the home all that is not private, and elsewhere the
+        fields that are shared."""
+        values, wanted = _values(row), _values(entry)
+        if not self._is_own(did):
+            parts = (None if there is None else here for here, there in zip(row.identity, entry.identity))
+            return Identity._make(parts), {field: values[field] for field in values.keys() & wanted.keys()}
+        for field, public in self.tx.private.public_values(row).items():
+            if public is None and field in wanted:
+                public = wanted[field]  # another instance has stated it
+            if not agree(field, values[field], wanted.get(field)):
+                values[field] = public
+        return row.identity, {field: value for field, value in values.items() if value is not None}
+
+
+def _absent(fact: Fact, waits: Optional[str], is_hidden: bool = False) -> tuple[str, str]:
+    """Returns the cause and the text for a fact that has no row."""
+    if waits is None:
+        return codes.REMOVED, f"{fact} was removed from this Rucio"
+    if is_hidden or waits == parked.HIDDEN_REASON:
+        return codes.HIDDEN, f"{fact.child if isinstance(fact, Attachment) else fact} is hidden here"
+    return codes.PARKED, f"{fact} is parked: {waits}"
+
+
+def _values(entry: DidEntry) -> dict[str, Any]:
+    """Returns the fields that are compared. A reopening changes no data."""
+    if entry[3:11] == _NOTHING:
+        return {}
+    values = entry.stated()
+    values.pop(fields.CLOSED, None)
+    return values
+
+
+_NOTHING = (None, None, None, None, False, False, False, ())
+
+
+def _digest(value: Any) -> int:
+    return int.from_bytes(blake2b(codec.pack(value), digest_size=INVENTORY_DIGEST_BYTES).digest(), "big")
+
+
+def _bytes(total: int) -> bytes:
+    """Returns a sum of digests. Unlike a hash of all, it does not depend on the order of rows."""
+    return (total % (1 << 8 * INVENTORY_DIGEST_BYTES)).to_bytes(INVENTORY_DIGEST_BYTES, "big")
+
+
+def _parts(stream: Iterable[Member]) -> Iterator[list[Member]]:
+    rest = iter(stream)
+    while part := list(islice(rest, PART_MEMBERS)):
+        yield part

@@ -1,0 +1,73 @@
+"""Tells commands how complete DIDs are at this moment. It writes nothing.
+
+For a collection this is the node's last result, unless a captured change concerns it. A file is
+compared with the catalogue when it is asked for.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import cached_property
+from typing import Optional
+
+from sqlalchemy import select
+
+from nsync.core.catalogue.entries import DidEntry
+from nsync.core.namespace.keys import Did
+from nsync.rucio_bridge.capture.captured_tables import RANGE, RSE
+from nsync.rucio_bridge.completeness import members
+from nsync.rucio_bridge.completeness.causes import Causes, Troubles
+from nsync.rucio_bridge.completeness.due import DueCollections, is_compared, readable_rses
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.drain.drain import facts_in
+from nsync.rucio_bridge.tables.metadata import NoJsonEntry, agree
+from nsync.store import comparisons, schema
+from nsync.store.comparisons import COMPLETE, IS_DUE, Verdict
+
+OUTBOX_MAX = 10_000
+"""How many captured changes are read. With more, no result counts."""
+
+
+class CurrentVerdicts:
+    """Answers within one snapshot of the database (`did_list.Verdicts`)."""
+
+    def __init__(self, tx: RucioTransaction) -> None:
+        self._tx = tx
+
+    def __call__(self, entries: Mapping[Did, DidEntry]) -> dict[Did, Verdict]:
+        public = [did for did, entry in entries.items() if is_compared(entry)]
+        stored = comparisons.verdicts(self._tx.connection, public)
+        found = {
+            did: IS_DUE if self._changed is None or did in self._changed else stored.get(did, IS_DUE) for did in public
+        }
+        return {**found, **self._of_files({did: entry for did, entry in entries.items() if entry.closed is None})}
+
+    @cached_property
+    def _changed(self) -> Optional[set[Did]]:
+        """The public collections that the outbox concerns; None for all."""
+        box = schema.outbox.c
+        rows = self._tx.session.execute(select(box.kind, box.a, box.b, box.c, box.d).limit(OUTBOX_MAX)).all()
+        if len(rows) == OUTBOX_MAX or any(row.kind in (RSE, RANGE) for row in rows):
+            return None
+        due = DueCollections(self._tx)
+        due.add(facts_in(self._tx, rows))
+        return due.found
+
+    def _of_files(self, entries: Mapping[Did, DidEntry]) -> dict[Did, Verdict]:
+        if not entries:
+            return {}
+        found, rows = {}, members.files(self._tx, entries, readable_rses(self._tx))
+        troubles = Troubles(self._tx, entries)
+        for did, entry in entries.items():
+            causes, one = Causes(did, entry.origin), rows.get(did)
+            if one is None:
+                troubles.add(causes, did, f"{did} was removed from this Rucio", comparisons.REMOVED)
+            elif not troubles.is_withheld(causes, did):
+                values = one.row.stated()
+                wrong = [field for field, value in entry.stated().items() if not agree(field, value, values.get(field))]
+                wrong += [] if one.row.identity.agrees(entry.identity) else ["size or checksum"]
+                troubles.add_fields(causes, did, wrong, isinstance(one.row, NoJsonEntry))
+            if one is not None and not one.is_readable:
+                causes.add(comparisons.UNREADABLE, f"{did} has no replica that users here can read")
+            found[did] = causes.verdict(int(one is not None)) or Verdict(COMPLETE, files=1)
+        return found

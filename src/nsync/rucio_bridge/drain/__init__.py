@@ -1,0 +1,1 @@
+"""Decides what leaves this Rucio, and turns it into statements."""

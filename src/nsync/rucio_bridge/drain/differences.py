@@ -1,0 +1,95 @@
+"""Compares a row with the catalogue's entry, and returns the statements that say the difference.
+Pure."""
+
+from __future__ import annotations
+
+from typing import Any, Optional
+
+from nsync.core.catalogue.entries import DidEntry, Entry, ReplicaEntry, RseEntry
+from nsync.core.catalogue.opendata import UNIQUE_FIELDS
+from nsync.core.catalogue.readings import close_key, open_data_key
+from nsync.core.namespace import fields, keys
+from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, Replica, Rse
+from nsync.core.namespace.ops import Assert, Retract, Statement
+from nsync.rucio_bridge.tables import metadata
+
+
+def stated_values(entry: Optional[Entry]) -> dict[str, Any]:
+    """Returns the fields of a DID that an entry states, with their values."""
+    if not isinstance(entry, DidEntry):
+        return {}
+    return entry.stated() if entry.closed is None else {**entry.stated(), fields.CLOSED: entry.closed}
+
+
+def differences(fact: Fact, row: Optional[Entry], shown: Optional[Entry], me: str) -> list[Statement]:
+    """Returns statements for all that the row says differently from the catalogue."""
+    if row is None:
+        return _removal(fact, shown, me) if shown is not None and _disappears(fact, me) else []
+    if isinstance(fact, Did) and isinstance(row, DidEntry):
+        return _did_differences(fact, row, shown if isinstance(shown, DidEntry) else None)
+    if isinstance(fact, Rse) and isinstance(row, RseEntry):
+        was = shown if isinstance(shown, RseEntry) else RseEntry((), ())
+        changed = ((keys.PROTOCOLS, row.protocols, was.protocols), (keys.ATTRIBUTES, row.attributes, was.attributes))
+        return [
+            Assert(Attribute(fact, field), value)
+            for field, value, old in changed
+            if value != old and fact.instance == me
+        ]
+    if isinstance(fact, Replica) and isinstance(row, ReplicaEntry):
+        return _replica_differences(fact, row, shown if isinstance(shown, ReplicaEntry) else None)
+    return [Assert(fact, True)] if shown is None else []
+
+
+def _disappears(fact: Fact, me: str) -> bool:
+    """Tells whether a missing row removes the fact. Scopes and RSEs never leave the namespace by
+    themselves."""
+    return isinstance(fact, (Did, Attachment, Constituent)) or (isinstance(fact, Replica) and fact.rse.instance == me)
+
+
+def _removal(fact: Fact, shown: Entry, me: str) -> list[Statement]:
+    """Retracts a fact with all that was stated about it, so that a new one of the same name
+    inherits nothing."""
+    found: list[Statement] = [Retract(fact)]
+    if isinstance(fact, Did):
+        stated = dict.fromkeys((keys.CLOSED, keys.OPENDATA, *UNIQUE_FIELDS, *metadata.FLAGS, *stated_values(shown)))
+        found += [Retract(Attribute(fact, field)) for field in stated]
+        found += [Retract(Attribute(fact, fields.INVENTORY))] if getattr(shown, "inventory", None) else []
+    if isinstance(shown, ReplicaEntry) and shown.state != fields.AVAILABLE:
+        found.append(Retract(Attribute(fact, fields.STATE)))
+    return found
+
+
+def _replica_differences(replica: Replica, row: ReplicaEntry, shown: Optional[ReplicaEntry]) -> list[Statement]:
+    """Returns the differences of a replica. One that was never available is not published
+    (R7.2)."""
+    if not row.path or (shown is None and row.state != fields.AVAILABLE):
+        return []
+    found: list[Statement] = []
+    if shown is None or row.path != shown.path:
+        found.append(Assert(replica, row.path))
+    if row.state != (shown.state if shown is not None else fields.AVAILABLE):
+        found.append(Assert(Attribute(replica, fields.STATE), row.state))
+    return found
+
+
+def _did_differences(did: Did, row: DidEntry, shown: Optional[DidEntry]) -> list[Statement]:
+    found: list[Statement] = []
+    if shown is None or not shown.identity.agrees(row.identity):
+        found.append(Assert(did, row.identity))
+    was = shown if shown is not None else DidEntry(row.identity, "", None, None, None)
+    if row.closed is not None and row.closed != bool(was.closed):
+        found.append(Assert(close_key(did), row.closed))
+    if row.opendata is not None and row.opendata != was.opendata:
+        found.append(Assert(open_data_key(did), row.opendata))
+    changed = {field: getattr(row, field) for field in UNIQUE_FIELDS if getattr(row, field) != getattr(was, field)}
+    changed.update(metadata.differences(row, was))
+    return found + [statement_about(did, field, value) for field, value in changed.items()]
+
+
+def statement_about(did: Did, field: str, value: Any) -> Statement:
+    """Returns the statement that gives a field of a DID this value. Without a value, a flag is
+    stated as false and another field is retracted."""
+    key = Attribute(did, field)
+    if value is None and field not in (*metadata.FLAGS, "transient"):
+        return Retract(key)
+    return Assert(key, bool(value) if value is None else value)

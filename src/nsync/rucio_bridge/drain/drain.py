@@ -1,0 +1,168 @@
+"""Turns the names in the outbox into ops (R7.1, R7.2).
+
+A drain takes all names in the outbox, reads their rows again in the same transaction, and compares
+them with the catalogue. Only differences become statements, and only those that this instance may
+make. So what the bridge wrote itself, or what changed and changed back, makes no op.
+
+A drain makes one changeset of what was committed at one moment
+(`store.sql.transactions.repeatable_read`). So it never publishes a part of a transaction of Rucio.
+However large this is, the rows are read and compared part by part (`FactSet`).
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable, Sequence
+from itertools import chain
+from typing import NamedTuple, Optional
+
+import zstandard
+from sqlalchemy import delete, func, select
+from sqlalchemy.orm import Session
+
+from nsync.core.catalogue.entries import DidEntry
+from nsync.core.namespace import codec, fields, keys
+from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, Key, Replica, Rse, Scope
+from nsync.core.namespace.ops import Retract, Statement
+from nsync.rucio_bridge.capture.captured_tables import ATTACHMENT, CLOSURE, CONSTITUENT, DID, REPLICA, RSE, SCOPE
+from nsync.rucio_bridge.capture.new_files import NewFiles
+from nsync.rucio_bridge.completeness.due import DueCollections
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.drain.ordering import Phase, group_of, ops_of
+from nsync.rucio_bridge.drain.sharing import Sharing, is_public
+from nsync.rucio_bridge.drain.statements import StatementMaker
+from nsync.rucio_bridge.drain.withholding import WithheldList
+from nsync.rucio_bridge.tables.lookup import external
+from nsync.rucio_bridge.tables.scope_names import swapped
+from nsync.store import schema, withheld
+from nsync.store.sql.fact_set import FactSet
+from nsync.store.sql.gc_pause import collector_paused
+
+LOG = logging.getLogger(__name__)
+
+
+class Drained(NamedTuple):
+    """Holds the ops that a drain made, and the last row of the outbox that they cover."""
+
+    ops: Iterable[bytes]
+    until: int
+
+
+class Capture:
+    """Reads the outbox within one transaction."""
+
+    def __init__(self, tx: RucioTransaction) -> None:
+        self.tx, self.session, self.catalogue = tx, tx.session, tx.catalogue
+        self.sharing = Sharing(tx)
+        self._maker = StatementMaker(tx)
+        self._withheld = WithheldList(tx.connection)
+        self._due = DueCollections(tx)
+        self._restated = DueCollections(tx)
+        """The public collections whose inventory is outdated by this changeset."""
+
+    def drain(self) -> Optional[Drained]:
+        """Returns ops for all that has changed; None if the outbox is empty. Call `forget` once
+        they are in the log."""
+        until = self.session.execute(select(func.max(schema.outbox.c.id))).scalar()
+        if until is None:
+            return None
+        new_files = self.sharing.new_files = NewFiles(self.tx, self.sharing.scopes, bool(self._withheld.codes))
+        captured, again = FactSet(), set[Fact]()
+        for rows in new_files.take_captured(until):
+            again |= facts_in(self.tx, ((DID, *row[1:]) for row in rows if row[0] == CLOSURE))
+            captured.update(facts_in(self.tx, rows))
+        captured.update(again | new_files.holders | self._waiting_for_a_close(captured))
+        shared = self.sharing.shared(captured, again)
+        self._pass_private(captured, shared)
+        # The ops about files wait compressed. All other statements come before or after them.
+        compressed, others = [], dict[Key, Statement]()
+        for facts in shared.parts(self.session):
+            of_files, rest = self._statements(facts)
+            compressed.append(zstandard.compress(codec.pack(tuple(ops_of(of_files)))))
+            others.update((s.key, s) for s in rest)
+        self._restated.add(new_files.holders)
+        others.update((s.key, s) for s in (*self._maker.context(new_files.samples), *self._outdated_inventories()))
+        self._due.add(new_files.holders | new_files.compared_in)
+        self._due.mark()
+        single = (op for part in compressed for op in codec.load(zstandard.decompress(part)))
+        return Drained(ops_of(others.values(), chain(single, new_files.ops), self.sharing.late), until)
+
+    def forget(self, until: int) -> None:
+        """Deletes the rows of the outbox up to `until`: they are published. Rows that others have
+        committed since this transaction began stay, whatever their ids are."""
+        self.session.execute(delete(schema.outbox).where(schema.outbox.c.id <= until))
+
+    def _waiting_for_a_close(self, captured: FactSet) -> set[Fact]:
+        """Returns the late attachments of the captured collections, which may be closed now."""
+        if withheld.REOPENED not in self._withheld.codes:
+            return set()
+        links = {one.fact: Did(*one.fact[1:3]) for one in withheld.listing(self.tx.connection, [withheld.REOPENED])}
+        parents = captured.among(set(links.values()))
+        return {link for link, parent in links.items() if parent in parents}
+
+    def _pass_private(self, captured: FactSet, shared: FactSet) -> None:
+        """Notes the captured facts that are not shared, such as a foreign replica that a local
+        daemon has removed. Nothing of them is withheld, and their collections are due."""
+        for part in captured.parts(self.session):
+            private = set(part) - shared.among(part)
+            self._withheld.replace(private)
+            self._due.add(private)
+
+    @collector_paused()
+    def _statements(self, facts: Sequence[Fact]) -> tuple[list[Statement], list[Statement]]:
+        """Returns what must be stated because of `facts`: what is stated with a file, and all
+        else."""
+        rows, shown = self.tx.rows.read(facts), self.catalogue.entries(facts)
+        found, left_out = self._maker.about(facts, rows, shown, self.sharing.late)
+        self._withheld.replace(facts, left_out)
+        self._due.add(facts, rows)
+        self._restated.add({fact for s in found if not isinstance(fact := keys.fact_of(s.key), Replica)})
+        for did in (s.key for s in found if isinstance(s, Retract) and isinstance(s.key, Did)):
+            if is_public(shown.get(did)):
+                LOG.warning("%s was PUBLIC and is gone from this Rucio, so it leaves the shared namespace", did)
+        entries = {**shown, **rows}.items()
+        files = {(Phase.DIDS, did) for did, entry in entries if isinstance(entry, DidEntry) and entry.closed is None}
+        of_files, others = list[Statement](), list[Statement]()
+        for statement in (*found, *self._maker.context(found)):
+            is_of_a_file = group_of(statement.key) in files and statement.key not in self.sharing.late
+            (of_files if is_of_a_file else others).append(statement)
+        return of_files, others
+
+    def _outdated_inventories(self) -> list[Statement]:
+        """Retracts the inventories of collections whose content this changeset changes. Otherwise
+        peers would compare the new rows with the old inventory (R7.9)."""
+        entries = self.catalogue.entries(self._restated.found).items()
+        stated = (did for did, entry in entries if isinstance(entry, DidEntry) and entry.inventory is not None)
+        return self.catalogue.allowed_statements(
+            self.tx.me, (Retract(Attribute(did, fields.INVENTORY)) for did in stated)
+        )
+
+
+def facts_in(tx: RucioTransaction, captured: Iterable[Sequence[Optional[str]]]) -> set[Fact]:
+    """Returns the facts that rows of the outbox name (`captured_tables`)."""
+    facts: set[Fact] = set()
+    captured = list(captured)
+    places = {row[3] if row[0] == REPLICA else row[1] for row in captured if row[0] in (REPLICA, RSE)}
+    rses = tx.rows.rses({rse_id for rse_id in places if rse_id is not None})
+    for kind, *names in captured:
+        if kind == SCOPE:
+            facts.add(Scope(external(str(names[0]))))
+        elif kind == DID:
+            facts.add(_did(*names[:2]))
+        elif kind in (ATTACHMENT, CONSTITUENT):
+            facts.add((Attachment if kind == ATTACHMENT else Constituent)(_did(*names[:2]), _did(*names[2:])))
+        elif kind == REPLICA and (rse := rses.get(str(names[2]))) is not None:
+            facts.add(Replica(_did(*names[:2]), rse.fact))
+        elif kind == RSE and (rse := rses.get(str(names[0]))) is not None:
+            facts.add(rse.fact)
+    # A scope that has another name here is never published.
+    return {fact for fact in facts if isinstance(fact, Rse) or swapped(fact[1]) == fact[1]}
+
+
+def _did(scope: Optional[str], name: Optional[str]) -> Did:
+    return Did(external(str(scope)), str(name))
+
+
+def outbox_is_empty(session: Session) -> bool:
+    """Tells whether nothing waits to be published. It takes no lock."""
+    return session.execute(select(schema.outbox.c.id).limit(1)).first() is None

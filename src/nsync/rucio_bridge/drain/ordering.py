@@ -1,0 +1,75 @@
+"""Puts the statements of one changeset into ops, in the order that the rules need.
+
+A close or a reopening accepts the attachments that it has seen (R6.2). So the order decides what a
+closed collection shows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+from enum import IntEnum
+
+from nsync.core.catalogue.opendata import UNIQUE_FIELDS
+from nsync.core.namespace import fields, keys, large_values
+from nsync.core.namespace.keys import Attribute, Did, Key
+from nsync.core.namespace.ops import STATEMENTS_MAX, Retract, Statement, encode_op
+from nsync.errors import RejectedSegment
+from nsync.rucio_bridge.drain.withholding import is_small
+from nsync.store.sql.transactions import chunks
+
+
+class Phase(IntEnum):
+    """Orders the statements of a changeset."""
+
+    PLACES = 0
+    """Scopes and RSEs."""
+    PROTOCOLS = 1
+    DIDS = 2
+    """DIDs with their metadata, attachments and replicas."""
+    CLOSES = 3
+    OPEN_DATA = 4
+    LATE = 5
+    """Attachments that the reopening of open data must not accept."""
+
+
+_OF_FIELD = {
+    fields.CLOSED: Phase.CLOSES,
+    **dict.fromkeys((fields.OPENDATA, *UNIQUE_FIELDS, fields.OPENDATA_META), Phase.OPEN_DATA),
+}
+
+
+def ops_of(
+    statements: Iterable[Statement], of_files: Iterable[bytes] = (), late: Collection[Key] = ()
+) -> Iterator[bytes]:
+    """Yields an op for each group of statements, and `of_files` before the closes. `late` names
+    attachments for the last phase. Peers must accept each statement (`withholding`)."""
+    groups: dict[tuple[Phase, Key], list[Statement]] = {}
+    for statement in statements:
+        phase, fact = group_of(statement.key)
+        groups.setdefault((Phase.LATE if statement.key in late else phase, fact), []).append(statement)
+    rest = iter(of_files)
+    for group in sorted(groups, key=lambda group: (group[0], keys.key_bytes(group[1]))):
+        if group[0] >= Phase.CLOSES:
+            yield from rest
+        for stated in chunks(groups[group], STATEMENTS_MAX):
+            try:
+                yield encode_op(stated)
+            except RejectedSegment:  # too large together, or one of them is a large value
+                yield from (encode_op([one]) for statement in stated for one in _in_parts(statement))
+    yield from rest
+
+
+def _in_parts(statement: Statement) -> list[Statement]:
+    key = statement.key
+    if isinstance(statement, Retract) or not isinstance(key, Attribute) or is_small(statement):
+        return [statement]
+    return large_values.statements(Did(*key.fact[1:]), key.field, statement.value)
+
+
+def group_of(key: Key) -> tuple[Phase, Key]:
+    """Returns the phase in which a key is stated, and the fact with which it is grouped.
+    Attachments and replicas are grouped with their child."""
+    anchor = keys.anchor_of(key)
+    if isinstance(anchor, Did):
+        return _OF_FIELD.get(key.field, Phase.DIDS) if isinstance(key, Attribute) else Phase.DIDS, anchor
+    return Phase.PROTOCOLS if isinstance(key, Attribute) else Phase.PLACES, anchor

@@ -1,0 +1,150 @@
+"""Decides which facts of this Rucio are shared (R7.2): those in shared scopes, those that the
+catalogue shows, and all that lies in something PUBLIC."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from typing import Optional
+
+from sqlalchemy import select
+
+from nsync.core.catalogue.entries import DidEntry, Entry
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Rse, Scope, ends_of
+from nsync.core.namespace.ops import Assert
+from nsync.rucio_bridge.capture.new_files import NewFiles
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.store import schema
+from nsync.store.sql.fact_set import FactSet
+from nsync.store.sql.gc_pause import collector_paused
+
+
+class Sharing:
+    """Decides within one transaction."""
+
+    def __init__(self, tx: RucioTransaction) -> None:
+        self.session, self.catalogue, self.rows = tx.session, tx.catalogue, tx.rows
+        self.charter, self.me = tx.charter, tx.me
+        self.scopes = set(tx.session.execute(select(schema.shared_scope.c.scope)).scalars())
+        self.new_files: Optional[NewFiles] = None
+        """The new files that are published together, while the outbox is drained."""
+        self.opened_unseen: set[Did] = set()
+        """What became PUBLIC in scopes that are not shared. No trigger has reported what others
+        changed there in the meantime (`audit.request_for_dids`)."""
+        self.late: set[Attachment] = set()
+        """What was attached to open data after their reopening. It is not public until they are
+        closed again (R6.5)."""
+        self._reopened: set[Did] = set()
+
+    def shared(self, facts: FactSet, again: Collection[Fact] = ()) -> FactSet:
+        """Returns those of `facts` that are shared, with all that is shared because of them (R7.2).
+
+        Each DID comes with its replicas and with its place in other DIDs, and those in `again` also
+        with all that is in them. Everything else stays private. What is in something PUBLIC is
+        added to `facts` on the way.
+        """
+        closure, opened = self._public_closure(facts, again)
+        facts.update(self.late)
+        for part in closure.parts(self.session):
+            facts.update(part)
+            if any(did.scope not in self.scopes for did in part):
+                self.opened_unseen = opened
+        return FactSet(fact for part in facts.parts(self.session) for fact in self._shared_of(set(part), closure))
+
+    @collector_paused()
+    def _shared_of(self, facts: set[Fact], closure: FactSet) -> set[Fact]:
+        dids = {fact for fact in facts if isinstance(fact, Did)}
+        facts = facts.union(self.rows.links_of(dids), self.catalogue.packed.entries_of(dids))
+        named = named_dids(facts)
+        private = {did for did in named if did.scope not in self.scopes}
+        shared = named - private | self._shown(private) | closure.among(private)
+        known_rses = self.catalogue.entries([fact for fact in facts if isinstance(fact, Rse)])
+        return {fact for fact in facts | shared if self._is_shared(fact, shared, known_rses)}
+
+    def _public_closure(self, facts: FactSet, again: Collection[Fact]) -> tuple[FactSet, set[Did]]:
+        """Returns the DIDs in `facts` that became PUBLIC or came into something PUBLIC, and those
+        of `again` that are PUBLIC, each with everything below it. Also returns the first ones."""
+        start, opened = FactSet(), set[Did]()
+        for part in facts.parts(self.session):
+            named = named_dids(part)
+            shown, rows = self.catalogue.entries(named), self.rows.read_dids(named)
+            public = {did for did in named if is_public(shown.get(did))}
+            opened |= {did for did, row in rows.items() if is_public(row)} - public
+            self._find_late({did for did, row in rows.items() if row.opendata is not None and row.closed is False})
+            links = (fact for fact in part if isinstance(fact, (Attachment, Constituent)) and fact not in self.late)
+            fresh = [(Did(*link[1:3]), link.child) for link in links if link.child not in shown]
+            parents = {parent for parent, _ in fresh}
+            within = self._attachable(parents & public | self._inside_public(parents & shown.keys()))
+            start.update(public.intersection(again) | {child for parent, child in fresh if parent in within})
+        start.update(opened)
+        if self.new_files is not None:
+            for part in start.parts(self.session):
+                self.new_files.take_below(part, self._followed)
+        return self._with_content(start), opened
+
+    def _with_content(self, start: FactSet) -> FactSet:
+        """Returns `start` with all that is in it, except for late attachments."""
+        found, done = self.rows.with_content(start, self._followed), set[Did]()
+        while reopened := found.among(self._reopened - done):
+            done |= reopened
+            content = FactSet(link.child for link in self.rows.attached(reopened, since_closed=False))
+            for part in self.rows.with_content(content, self._followed).parts(self.session):
+                found.update(part)
+        return found
+
+    def _followed(self, dids: set[Did]) -> set[Did]:
+        """Returns those of `dids` whose whole content is shared with them."""
+        self._find_late(dids)
+        return self._attachable(dids) - self._reopened
+
+    def _find_late(self, dids: set[Did]) -> None:
+        reopened = self._attachable(self.rows.reopened(dids - self._reopened))
+        self._reopened |= reopened
+        self.late.update(self.rows.attached(reopened, since_closed=True))
+
+    def _inside_public(self, dids: set[Did]) -> set[Did]:
+        """Returns those of `dids` that lie in something PUBLIC, at any depth."""
+        held = self.rows.held_by(dids)
+        self._find_late(set(held))
+        frontier = {
+            did
+            for did, entry in self.catalogue.entries(held.keys()).items()
+            if isinstance(did, Did) and is_public(entry)
+        }
+        found: set[Did] = set()
+        while frontier:
+            frontier = {
+                child for did in frontier for child in held.get(did, ()) if Attachment(did, child) not in self.late
+            }
+            frontier -= found
+            found |= frontier
+        return found & dids
+
+    def _attachable(self, dids: set[Did]) -> set[Did]:
+        """Returns those of `dids` to which this instance may attach. What users attached to the
+        others here stays private."""
+        others = {did for did in dids if not self.charter.is_home(self.me, did.scope)}
+        granted = self.catalogue.allowed_statements(self.me, [Assert(Attachment(did, did), True) for did in others])
+        return dids - others | {s.key.parent for s in granted if isinstance(s.key, Attachment)}
+
+    def _shown(self, dids: set[Did]) -> set[Did]:
+        return {did for did in self.catalogue.entries(dids) if isinstance(did, Did)}
+
+    def _is_shared(self, fact: Fact, shared: set[Did], known_rses: Mapping[Fact, Entry]) -> bool:
+        if isinstance(fact, Scope):
+            return fact.scope in self.scopes
+        if isinstance(fact, Did):
+            return fact in shared
+        if isinstance(fact, (Attachment, Constituent)):
+            return all(end in shared for end in ends_of(fact)) or (fact in self.late and fact.parent in shared)
+        return fact in known_rses if isinstance(fact, Rse) else fact.did in shared and fact.rse.instance == self.me.name
+
+
+def named_dids(facts: Iterable[Fact]) -> set[Did]:
+    """Returns the DIDs among `facts`, and those at their ends."""
+    return {one for fact in facts for one in (fact, *ends_of(fact)) if isinstance(one, Did)}
+
+
+def is_public(entry: Optional[Entry]) -> bool:
+    """Tells whether this is the entry of a PUBLIC DID."""
+    return isinstance(entry, DidEntry) and entry.opendata == fields.PUBLIC

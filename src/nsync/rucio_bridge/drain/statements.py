@@ -1,0 +1,307 @@
+"""Decides what this instance states about shared facts, and what it withholds (R7.1, R7.8).
+
+Only differences between rows and catalogue become statements: those that this instance may make,
+that peers accept, and that it has not made yet.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from functools import cached_property
+from typing import Any
+
+from sqlalchemy import select
+
+from nsync.core.catalogue import identity
+from nsync.core.catalogue.entries import DidEntry, Entry, RseEntry
+from nsync.core.catalogue.readings import SlotReader, close_key
+from nsync.core.namespace import fields, keys
+from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, Key, Replica, Rse, Scope
+from nsync.core.namespace.ops import Assert, Retract, Statement
+from nsync.crdt import Slot
+from nsync.rucio_bridge import parked
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.drain import withholding
+from nsync.rucio_bridge.drain.differences import differences, stated_values
+from nsync.rucio_bridge.drain.sharing import is_public
+from nsync.rucio_bridge.tables import metadata
+from nsync.store import schema, withheld
+from nsync.store.sql.long_keys import key_in
+from nsync.store.withheld import Withheld
+
+Entries = Mapping[Fact, Entry]
+
+
+class StatementMaker:
+    """Makes statements within one transaction."""
+
+    def __init__(self, tx: RucioTransaction) -> None:
+        self.tx, self.session, self.catalogue, self.rows = tx, tx.session, tx.catalogue, tx.rows
+        self.charter, self.me = tx.charter, tx.me
+
+    def about(
+        self, facts: Sequence[Fact], rows: Entries, shown: Entries, late: Collection[Fact]
+    ) -> tuple[list[Statement], list[Withheld]]:
+        """Returns what must be stated about `facts`, and what of them is withheld. A DID must be
+        among them together with its links. `late`: see `Sharing.late`."""
+        rows = {**rows, **self.without_private(rows, shown)}
+        found = [s for fact in facts for s in differences(fact, rows.get(fact), shown.get(fact), self.me.name)]
+        found = [*self._taken_back(facts, rows, shown), *self._closed_again(rows), *self._set_back(rows, shown), *found]
+        allowed = self.catalogue.allowed_statements(self.me, {s.key: s for s in found}.values())
+        refused = self._refused(allowed, shown)
+        unshared = self._unshared_dids(rows, shown, {s.key for s in allowed}, refused)
+        left_out = {keys.fact_of(key): one for key, one in refused.items() if not isinstance(key, (Attribute, Did))}
+        left_out.update(self._left_out(allowed, rows, unshared, late))
+        statements = self.new_statements(
+            [
+                s
+                for s in allowed
+                if s.key not in refused and keys.anchor_of(s.key) not in unshared
+                if s.key not in late or keys.anchor_of(s.key) in rows
+            ]
+        )
+        listed = [one for key, one in refused.items() if isinstance(key, Attribute) and one.fact not in unshared]
+        listed += [one for did, one in unshared.items() if is_public(rows[did]) or did in refused]
+        listed += [*left_out.values(), *self._changed_content(rows, shown)]
+        return [*statements, *self._large_again(statements, shown)], listed
+
+    # ---- what does not leave
+
+    def without_private(self, rows: Entries, shown: Entries) -> dict[Fact, Entry]:
+        """Returns the DIDs with private values, each as it may leave.
+
+        A private value that this instance has shared before is taken back. A value that another
+        instance states for the same field is none of its business.
+        """
+        public = {
+            did: values
+            for did, row in rows.items()
+            if isinstance(row, DidEntry) and (values := self.tx.private.public_values(row))
+        }
+        stated = {did: stated_values(shown.get(did)) for did in public}
+        wanted = [Attribute(did, field) for did, values in public.items() for field in values if field in stated[did]]
+        reader, slots = SlotReader(self.catalogue.rulings), self.catalogue.values(wanted)
+        for key in wanted:
+            values, was = public[key.fact], stated[key.fact][key.field]
+            came = metadata.agree(key.field, was, stated_values(rows[key.fact])[key.field])
+            if (came or values[key.field] is None) and not reader.own_statement(self.me.name, slots.get(key, ())):
+                values[key.field] = was
+        return {did: row.with_values(public[did]) for did in public if isinstance(row := rows[did], DidEntry)}
+
+    def _refused(self, statements: Sequence[Statement], shown: Entries) -> dict[Key, Withheld]:
+        """Returns the keys of those statements that no peer would accept or show."""
+        refused = {s.key: one for s in statements if (one := withholding.refusal(s)) is not None}
+        changed: dict[Fact, dict[str, Any]] = {}
+        for s in statements:
+            if isinstance(s.key, Attribute) and s.key[2] == fields.DID and s.key not in refused:
+                changed.setdefault(s.key.fact, {})[s.key.field] = s.value if isinstance(s, Assert) else None
+        for did, values in changed.items():
+            was = shown.get(did)
+            for field in withholding.beyond_the_limit(was if isinstance(was, DidEntry) else None, values):
+                key = Attribute(did, field)
+                refused[key] = withholding.withheld_for(key, withheld.LIMIT, withholding.LIMIT_REASON)
+        return refused
+
+    def _unshared_dids(
+        self, rows: Entries, shown: Entries, allowed: Collection[Key], refused: Mapping[Key, Withheld]
+    ) -> dict[Fact, Withheld]:
+        """Returns the new DIDs that cannot be stated at all."""
+        found: dict[Fact, Withheld] = {}
+        for did in rows:
+            if isinstance(did, Did) and did not in shown and (did in refused or did not in allowed):
+                code = withheld.NO_HOME if self.charter.home(did.scope) is None else withheld.NO_GRANT
+                reason = self.catalogue.rulings.may(self.me, did.scope, did.name, "create").reason
+                found[did] = refused.get(did) or Withheld(did, "", code, reason)
+        return found
+
+    def _left_out(
+        self, statements: Sequence[Statement], rows: Entries, unshared: Mapping[Fact, Withheld], late: Collection[Fact]
+    ) -> dict[Fact, Withheld]:
+        """Returns the new attachments and constituents that others will not see."""
+        found: dict[Fact, Withheld] = {}
+        for link in (s.key for s in statements if isinstance(s.key, (Attachment, Constituent)) and s.key in rows):
+            if link in late:
+                reason = "it was attached after the reopening of open data"
+                found[link] = Withheld(link, "", withheld.REOPENED, reason)
+            elif link.child in unshared:
+                found[link] = unshared[link.child]._replace(fact=link)
+        return found
+
+    def _changed_content(self, rows: Entries, shown: Entries) -> Iterable[Withheld]:
+        for did, row in rows.items():
+            was = shown.get(did)
+            if not (isinstance(did, Did) and isinstance(row, DidEntry) and isinstance(was, DidEntry)):
+                continue
+            if row.identity != was.identity and self.charter.is_home(self.me, did.scope):
+                yield from withholding.changed_content(did, row, was)
+
+    # ---- what is stated although the catalogue shows it
+
+    def _set_back(self, rows: Entries, shown: Entries) -> list[Statement]:
+        """Returns the identities that rows have again, after this instance had stated others. That
+        ends the conflict, and shows its replicas again (R3.6)."""
+        same = {
+            did: row.identity
+            for did, row in rows.items()
+            if did in self._disputed and isinstance(row, DidEntry) and isinstance(was := shown.get(did), DidEntry)
+            if was.identity.agrees(row.identity)
+        }
+        last = self.catalogue.statements.last_statements(self.me, same)
+        return [Assert(did, same[did]) for did in same if did in last and not last[did].retract]
+
+    @cached_property
+    def _disputed(self) -> set[Key]:
+        conflict = schema.conflict.c
+        query = select(conflict.key, conflict.whole).where(conflict.rule == identity.RULE)
+        return set(map(key_in, self.session.execute(query)))
+
+    def _large_again(self, statements: Sequence[Statement], shown: Entries) -> list[Statement]:
+        """Returns the large values of DIDs whose identity is stated again, which would end them
+        (`large_fields`)."""
+        stated = {s.key for s in statements}
+        again = (
+            Assert(Attribute(s.key, field), value)
+            for s in statements
+            if isinstance(s, Assert) and isinstance(s.key, Did)
+            for field, value in stated_values(shown.get(s.key)).items()
+        )
+        return [s for s in again if s.key not in stated and not withholding.is_small(s)]
+
+    def _taken_back(
+        self, facts: Collection[Fact], rows: Mapping[Fact, Entry], shown: Mapping[Fact, Entry]
+    ) -> list[Statement]:
+        """Returns what the rows say about keys for which a statement of this instance waits for the
+        home (R5.6).
+
+        The catalogue does not show that statement yet. So a row that agrees with the catalogue may
+        take it back.
+        """
+        charter = self.charter
+        foreign = [
+            fact for fact in facts if not isinstance(fact, (Scope, Rse)) and not charter.is_home(self.me, str(fact[1]))
+        ]
+        fields_of = {
+            fact: stated_values(rows.get(fact)).keys() | stated_values(shown.get(fact)).keys()
+            for fact in foreign
+            if isinstance(fact, Did)
+        }
+        attributes = [
+            Attribute(fact, field)
+            for fact, stated in fields_of.items()
+            for field in (*stated, keys.CLOSED, keys.OPENDATA)
+        ]
+        found: list[Statement] = []
+        for key in self._waiting_for_home([*foreign, *attributes]):
+            row = rows.get(keys.fact_of(key))
+            if isinstance(key, Attribute):
+                value = stated_values(row).get(key.field)
+                found += [Assert(key, value)] if value is not None else []
+            elif row is not None:
+                found += [s for s in differences(key, row, None, self.me.name) if s.key == key]
+        return found
+
+    def _closed_again(self, rows: Mapping[Fact, Entry]) -> list[Statement]:
+        """Returns closes of open data that this instance had reopened without effect (R6.5).
+
+        The catalogue has shown them closed all the time. The new close still has an effect: it
+        accepts what was attached since.
+        """
+        closed = [
+            close_key(did)
+            for did, row in rows.items()
+            if isinstance(did, Did) and isinstance(row, DidEntry) and row.closed
+        ]
+        reader = SlotReader(self.catalogue.rulings)
+        tops = {key: reader.maximal(slots) for key, slots in self.catalogue.slots(closed).items()}
+        reopened = [key for key, stated in tops.items() if not any(slot.value for slot in stated)]
+        return [
+            Assert(key, True)
+            for key in reopened
+            if any(reader.name(slot.dot.author) == self.me.name for slot in tops[key])
+        ]
+
+    def context(self, statements: Sequence[Statement]) -> list[Statement]:
+        """Returns what must be stated together with `statements`: the scopes and RSEs that they
+        need first, a close after an attachment to something closed, and a close when something open
+        becomes PUBLIC (R6.5)."""
+        asserted = [s.key for s in statements if isinstance(s, Assert)]
+        scopes = {Scope(key.scope) for key in asserted if isinstance(key, Did)}
+        rses = {key.rse for key in asserted if isinstance(key, Replica)}
+        parents = self.rows.read_dids({key.parent for key in asserted if isinstance(key, Attachment)})
+        needed: set[Fact] = {*scopes, *rses}
+        known = self.catalogue.entries(needed)
+        fresh = [fact for fact in needed if fact not in known]
+        definitions = self.rows.read([fact for fact in fresh if isinstance(fact, Rse)])
+        found: list[Statement] = [Assert(fact, True) for fact in fresh]
+        for fact, entry in definitions.items():
+            if isinstance(entry, RseEntry):
+                found += [
+                    Assert(Attribute(fact, keys.PROTOCOLS), entry.protocols),
+                    Assert(Attribute(fact, keys.ATTRIBUTES), entry.attributes),
+                ]
+        opened = [Did(*key[3:]) for key in asserted if key[:2] == (fields.ATTRIBUTE, fields.OPENDATA)]
+        closed = {did for did, row in parents.items() if row.closed}
+        found += [
+            Assert(close_key(did), value)
+            for did, value in {**self._open_ones(opened), **dict.fromkeys(closed, True)}.items()
+        ]
+        found = [s for s in found if withholding.refusal(s) is None]
+        return self.catalogue.allowed_statements(self.me, found)
+
+    def _open_ones(self, dids: Collection[Did]) -> dict[Did, bool]:
+        """Returns what is stated about open and closed for those of `dids` that become open data
+        while their rows are open. The home states a reopening as what it is. It accepts the same as
+        a close, and a later one would accept the late attachments too."""
+        rows = {did for did, row in self.rows.read_dids(dids).items() if row.closed is False}
+        rows -= {
+            did for did, entry in self.catalogue.entries(rows).items() if stated_values(entry).get(fields.OPENDATA)
+        }
+        reopened = self.rows.reopened(rows)
+        return {did: not (did in reopened and self.charter.is_home(self.me, did.scope)) for did in rows}
+
+    # ---- what was stated already
+
+    def new_statements(self, statements: Sequence[Statement]) -> list[Statement]:
+        """Returns the statements that this instance may make and has not made yet. It does not
+        repeat one even if the catalogue shows another value."""
+        allowed = self.catalogue.allowed_statements(self.me, statements)
+        slots = self.catalogue.values([s.key for s in allowed])
+        waiting = self._waiting_for_home([s.key for s in allowed])
+        facts = {keys.fact_of(s.key) for s in allowed}
+        unwritten = parked.among(self.session, facts)
+        never_written = parked.among(self.session, facts, had_row=(False,))
+        # What left the namespace and stays in this Rucio is not shared any more (R5.7).
+        left = unwritten - self.catalogue.entries(facts).keys()
+        reader = SlotReader(self.catalogue.rulings)
+        retracted = {s.key for s in allowed if isinstance(s, Retract)}
+        cleared = {key for key in retracted if isinstance(key, Attribute) and key.fact not in retracted}
+        found = []
+        for statement in allowed:
+            about = slots.get(statement.key, ())
+            fact = keys.fact_of(statement.key)
+            held = waiting.get(statement.key)
+            mine = held or reader.own_statement(self.me.name, about)
+            if fact in left or (statement.key in cleared and fact in unwritten):
+                is_known = True  # a field that is missing here may never have been written
+            elif isinstance(statement, Assert):
+                is_known = mine is not None and not mine.retract and mine.value == statement.value
+            elif fact in never_written or (held is not None and held.retract):
+                is_known = True  # nobody removed a row that never was here; or the retract waits for the home already
+            else:
+                is_home = self.charter.deciding_organisation(statement.key) in (None, self.me.organisation)
+                is_known = not any(
+                    is_home or reader.name(slot.dot.author) == self.me.name
+                    for slot in reader.standing(statement.key, about)
+                )
+            if not is_known:
+                found.append(statement)
+        return found
+
+    def _waiting_for_home(self, wanted: Collection[Key]) -> dict[Key, Slot]:
+        """Returns this instance's last statements about `wanted`, where they wait for the home."""
+        waits, name = self.catalogue.waiting_statements(self.me, wanted), self.charter.name_of
+        stated = {
+            key: [s.order for s in slots if name(s.dot.author) == self.me.name]
+            for key, slots in self.catalogue.values(waits).items()
+        }
+        return {key: slot for key, slot in waits.items() if all(order < slot.order for order in stated.get(key, ()))}

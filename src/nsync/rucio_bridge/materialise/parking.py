@@ -1,0 +1,219 @@
+"""Collects what does not fit while a batch is written, and parks it (R7.6).
+
+At the first fact that does not fit, the writing ends, and the other parts are only searched for
+more reasons. Then all is undone and parked. If the operator accepted a batch partially, its facts
+wait alone (`parked.waiting_alone`). The others are then written without them, and without what
+depends on them by key.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection, Mapping
+from typing import Any, Optional
+
+from nsync.core.catalogue.entries import DidEntry
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import Fact, Rse, ends_of, key_bytes
+from nsync.rucio_bridge import parked
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.materialise.changed_fields import ChangedFields
+from nsync.rucio_bridge.materialise.checks import EntryChecks
+from nsync.store.catalogue.changes import ChangedEntries
+
+LOG = logging.getLogger(__name__)
+
+REASONS_MAX = 1000
+"""How many facts of one call get a reason of their own. The others wait with them."""
+ALONE_MAX = 100_000
+"""How many facts of one call can wait alone. If more do not fit, nothing is written. Each takes
+some 500 bytes of memory."""
+
+FACTS = (fields.SCOPE, fields.RSE, fields.DID, fields.ATTACHMENT, fields.CONSTITUENT, fields.REPLICA)
+"""The lists of changes in the order in which they are written: what others refer to comes first."""
+
+
+class Parking:
+    """Decides for one batch what waits, over all tries to write it."""
+
+    def __init__(
+        self, tx: RucioTransaction, checks: EntryChecks, changed: ChangedFields, batch: str, now_ms: int
+    ) -> None:
+        self.session, self.catalogue, self.rows = tx.session, tx.catalogue, tx.rows
+        self.checks, self.changed = checks, changed
+        self.batch, self._now_ms = batch, now_ms
+        self._has_parked = changed.has_parked
+        self._alone: dict[Fact, str] = {}
+        """The facts that wait alone, with their reasons."""
+        self._waiting_only: set[Fact] = set()
+        """The facts that would fit, but wait for another one."""
+        self._absent: set[Fact] = set()
+        """The waiting facts that have no row here. What depends on them can have none either."""
+        self._waited = parked.count(tx.session, batch) if self._has_parked else 0
+        self.begin()
+
+    def begin(self) -> None:
+        """Prepares each try."""
+        self.reasons: dict[Fact, str] = {}
+        """The facts that do not fit in this try."""
+        self._missing: set[Fact] = set()
+        self._has_kept = False
+        self._new_count, self._new_reasons = 0, set[str]()
+
+    @property
+    def is_whole(self) -> bool:
+        """Whether nothing of the batch waits or stays."""
+        return not self.reasons and not self._has_kept and not self._alone
+
+    @property
+    def is_as_before(self) -> bool:
+        """Whether this was another try of a parked batch, and all of it waits as it did."""
+        return bool(self._waited) and not self._new_count and parked.count(self.session, self.batch) == self._waited
+
+    def report(self) -> None:
+        """Logs what is newly parked."""
+        if self._new_count:
+            reasons = "; ".join(sorted(self._new_reasons)[:3])
+            LOG.warning("parked %d facts of changeset %s: %s", self._new_count, self.batch, reasons)
+
+    def join_batches(self) -> None:
+        """Adds the parked batches that hold something that changed or that a change needs: they are
+        tried together.
+
+        A batch that does not fit does not hold up an RSE that does. So the RSE of a replica does
+        not count as needed here.
+        """
+        changes = self.catalogue.changes
+        joined: set[str] = set()
+        for kind in FACTS if self._has_parked else ():
+            for part in changes.parts(kind):
+                needed = {need for fact in part for need in ends_of(fact) if not isinstance(need, Rse)}
+                for name in parked.batches_with(self.session, part.keys() | needed) - joined:
+                    joined.add(name)
+                    parked.list_batch(self.session, name, changes)
+
+    def were_here(self, gone: list[Fact]) -> list[Fact]:
+        """Leaves out what has been waiting all the time. A row with such a name is a different one,
+        made by local users."""
+        if not self._has_parked or not gone:
+            return gone
+        never = parked.among(self.session, gone, had_row=(False,))
+        return [fact for fact in gone if fact not in never]
+
+    # ---- what does not fit, and what stays
+
+    def refuse(self, reasons: Mapping[Fact, str]) -> None:
+        """Notes facts that do not fit."""
+        for fact, reason in reasons.items():
+            if len(self.reasons) >= (ALONE_MAX if self.batch.endswith(parked.REST) else REASONS_MAX):
+                return
+            self.reasons[fact] = reason
+
+    def refuse_missing(self, fact: Optional[Fact]) -> None:
+        """Parks `fact`, which needs something that is not here because it is parked (R7.6)."""
+        if fact is not None:
+            here = self.rows.read(ends_of(fact))
+            missing = next(need for need in ends_of(fact) if need not in here)
+            self._missing.add(missing)
+            self._waiting_only.add(fact)
+            self.refuse({fact: f"waits for {missing}, which is not in this Rucio"})
+
+    def keep(self, kept: Mapping[Any, str], gone: Collection[Fact]) -> None:
+        """Records which of the facts that left the namespace stay here."""
+        self.release([fact for fact in gone if fact not in kept])
+        if kept:
+            self._has_kept = True
+            self._park(kept, kept, f"{parked.changeset_name(self.batch)}{parked.LEFT}", kept)
+
+    def leave_out(self) -> bool:
+        """Tells whether all refused facts may wait alone. If so, the next try leaves them out."""
+        refused = self.reasons.keys() - self._alone.keys()
+        if (
+            not self._has_parked
+            or not refused
+            or len(self._alone) >= ALONE_MAX
+            or refused != parked.waiting_alone(self.session, refused)
+        ):
+            return False
+        self.rows.forget_rses()
+        entries, actual = self.catalogue.entries(refused), self.rows.read(refused)
+        self._alone.update((fact, self.reasons[fact]) for fact in refused)
+        self._absent |= {fact for fact in refused if not _is_of(actual.get(fact), entries.get(fact))} | self._missing
+        return True
+
+    def take_out_alone(self, part: ChangedEntries) -> None:
+        """Takes the facts that wait alone out of `part`, and those that depend on them by key. They
+        are parked too."""
+        reasons = {
+            fact: reason
+            for fact, entry in (part.items() if self._alone else ())
+            if entry is not None and (reason := self._why_alone(fact)) is not None
+        }
+        if not reasons:
+            return
+        actual = self.rows.read(reasons)
+        waits = {fact: reason for fact, reason in reasons.items() if fact in self._alone or fact not in actual}
+        had_row = {fact for fact in waits if _is_of(actual.get(fact), part[fact])}
+        self.release(reasons.keys() - waits.keys())
+        self.changed.note_waiting(part, actual, waits)
+        self._park_each(waits, had_row)
+        for fact in reasons:
+            del part[fact]
+
+    def _why_alone(self, fact: Fact) -> Optional[str]:
+        if fact in self._alone:
+            return self._alone[fact]
+        end = next((end for end in ends_of(fact) if end in self._absent), None)
+        if end is None:
+            return None
+        self._waiting_only.add(fact)
+        return f"waits for {end}, which does not fit here"
+
+    def _park_each(self, reasons: Mapping[Fact, str], had_row: Collection[Fact]) -> None:
+        if reasons and parked.park_each(self.session, self.batch, reasons, self._now_ms, had_row, self._waiting_only):
+            LOG.warning(
+                "%d facts wait alone, since their batch was accepted partially: %s",
+                len(reasons),
+                "; ".join(sorted(set(reasons.values()))[:3]),
+            )
+
+    def release(self, facts: Collection[Fact]) -> None:
+        """Removes `facts` from the parked ones."""
+        if self._has_parked:
+            parked.release(self.session, facts)
+
+    def first(self) -> Fact:
+        """Returns the fact that stands for all of them."""
+        return next(min(part, key=key_bytes) for kind in FACTS for part in self.catalogue.changes.parts(kind) if part)
+
+    def park_all(self) -> None:
+        """Parks what differs from its row, with the reasons. What agrees is released, and what
+        waits alone goes on waiting alone."""
+        self.rows.forget_rses()
+        for kind in FACTS:
+            for part in self.catalogue.changes.parts(kind):
+                actual, private = self.rows.read(part.keys()), self.checks.in_private_scopes(part.keys())
+                shut = {fact for fact in private if part[fact] is not None}
+                waits = self.changed.targets(part, actual).keys() - private.keys() | shut
+                waits |= part.keys() & self.reasons.keys()
+                had_row = {fact for fact in waits if _is_of(actual.get(fact), part[fact])}
+                self.changed.note_waiting(part, actual, waits)
+                self.release(part.keys() - waits)
+                alone = parked.waiting_alone(self.session, waits) if self._has_parked else set()
+                self._park_each({fact: self.reasons[fact] for fact in alone & self.reasons.keys()}, had_row)
+                self._park(waits - alone, self.reasons, self.batch.removesuffix(parked.REST), had_row)
+
+    def _park(
+        self, facts: Collection[Fact], reasons: Mapping[Any, str], batch: str, had_row: Collection[Fact] = ()
+    ) -> None:
+        if facts and parked.park(self.session, batch, facts, reasons, self._now_ms, had_row, self._waiting_only):
+            self._new_count += len(facts)
+            self._new_reasons.update(reasons.values())
+
+
+def _is_of(row: Any, entry: Any) -> bool:
+    """Tells whether `row` is what `entry` shows, perhaps in another state, and not a different DID
+    of the same name."""
+    if isinstance(row, DidEntry) and isinstance(entry, DidEntry):
+        return row.identity.agrees(entry.identity)
+    return row is not None and entry is not None

@@ -1,0 +1,1 @@
+"""Does what an operator asks of the bridge."""

@@ -1,0 +1,144 @@
+"""Carries out an operator's commands, each within a transaction that the bridge has begun."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping, Sequence
+from typing import Callable, NamedTuple
+
+from sqlalchemy.orm import Session
+
+from nsync.core.namespace import fields
+from nsync.errors import ConfigError
+from nsync.failpoints import failpoint
+from nsync.rucio_bridge import parked
+from nsync.rucio_bridge.applier import Applier
+from nsync.rucio_bridge.capture import audit, lent_rses, polling, triggers
+from nsync.rucio_bridge.completeness import due
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.materialise import prerequisites
+from nsync.rucio_bridge.materialise.changed_fields import without_their_number
+from nsync.rucio_bridge.materialise.checks import EntryChecks
+from nsync.rucio_bridge.publisher import Publisher
+from nsync.rucio_bridge.row_writer import RowWriter
+from nsync.rucio_bridge.tables import scope_names
+from nsync.store.transaction import Applied
+
+RECORD_IDS = "record ids"
+"""The name of the batch of all DIDs that are here without their record id."""
+
+
+class Accepted(NamedTuple):
+    """Says what accepting a batch partially does."""
+
+    written: int
+    """How many facts are written."""
+    rest: tuple[parked.ParkedFact, ...]
+    """The facts that stay parked."""
+
+
+InspectDryRun = Callable[[Session, list[Applied], bool], None]
+"""Reads the result of a dry run before it is undone: its session, its changesets, and whether they
+are all that there was to do."""
+
+
+class Commands:
+    """Has the commands that publish or write rows."""
+
+    def __init__(self, publisher: Publisher, applier: Applier, writer: RowWriter) -> None:
+        self.publisher, self._applier, self._writer = publisher, applier, writer
+
+    def dry_run(
+        self,
+        tx: RucioTransaction,
+        shared_scopes: Sequence[str],
+        scope_map: Mapping[str, str],
+        now_ms: int,
+        ms_max: float,
+        inspect: InspectDryRun,
+    ) -> None:
+        """Does what there is to do for about `ms_max`, and lets `inspect` read the result."""
+        poll = self.publisher.poll
+        triggers.share(tx.connection, set(shared_scopes))
+        lent_rses.request_renewal(tx.connection)
+        prerequisites.map_scopes(tx, scope_map)
+        done: list[Applied] = []
+        began, is_all, sweeps = time.monotonic(), False, True
+        with scope_names.in_force(tx.connection):
+            while (time.monotonic() - began) * 1000 < ms_max:
+                before = len(done)
+                sweeps = sweeps and poll is not None and poll.sweep(tx.connection, now_ms)
+                done += self.publisher.publish(tx, now_ms)
+                audited, _ = self.publisher.audit(tx, now_ms, done)
+                done += self.publisher.acknowledge(tx, now_ms)
+                applied = self._applier.apply_one(tx, now_ms, done)
+                done += [applied] if applied is not None else []
+                if not sweeps and not audited and len(done) == before:
+                    is_all = audit.reason_to_run(tx.connection, now_ms) is None
+                    break
+            inspect(tx.session, done, is_all)
+
+    def rebuild(self, tx: RucioTransaction, now_ms: int) -> int:
+        """Derives the whole catalogue again, and writes the rows of all entries that changed.
+        Returns how many those are."""
+        if self.publisher.held_back is not None:  # what users have changed would be overwritten
+            raise ConfigError(f"nothing is rebuilt: {self.publisher.held_back}")
+        while self.publisher.poll is not None and self.publisher.poll.sweep(tx.connection, now_ms):
+            self.publisher.publish(tx, now_ms, catalogue=False)
+        self.publisher.publish(tx, now_ms, catalogue=False)  # publishes local changes before rows are written
+        tables, changes = tx.catalogue.tables, tx.catalogue.changes
+        tables.save_copy()
+        tx.rebuild()
+        failpoint("rebuild-derived")
+        changes.add_differences()
+        tables.drop_copy()
+        tx.catalogue.list_facts(tx.catalogue.single_files)
+        moved = len(changes)
+        self._writer.write(tx, "rebuilt catalogue", now_ms)
+        due.mark_all(tx)
+        return moved
+
+    def retry(self, tx: RucioTransaction, name: str, now_ms: int) -> tuple[Sequence[Applied], bool]:
+        """Tries to write a parked batch. Returns what was published, and whether the batch is not
+        parked any more."""
+        changes = tx.catalogue.changes
+        if self.publisher.poll is not None and self.publisher.may_sign():
+            _list_batch(tx, name)
+            polling.put_in_outbox(tx.connection, polling.outbox_rows_of(tx.connection, changes, tx.me.name))
+            changes.clear()
+        published = self.publisher.publish(tx, now_ms)
+        if not _list_batch(tx, name):
+            return published, name != RECORD_IDS
+        released = self._writer.write(tx, name, now_ms)
+        failpoint("retry-before-commit")
+        return published, released
+
+    def accept(self, tx: RucioTransaction, batch: str, now_ms: int) -> Accepted:
+        """Accepts `batch` partially, and writes what fits."""
+        count, name = parked.accept(tx.session, batch), f"{batch}{parked.REST}"
+        before = parked.list_batch(tx.session, name, tx.catalogue.changes)
+        self._writer.write(tx, name, now_ms)
+        rest = tuple(parked.listing(tx.session, name))
+        return Accepted(min(count, before - len(rest)), rest)
+
+
+def publish_again(tx: RucioTransaction, batch: str) -> int:
+    """Captures what of `batch` left the namespace, stays in this Rucio, and belongs to this
+    organisation (R5.7). Returns how many facts that are. Raises ConfigError if there are none."""
+    kept = (one.fact for one in parked.kept(tx.session) if one.batch == batch)
+    own = [fact for fact in kept if tx.charter.is_home(tx.me, str(fact[1]))]
+    if not own:
+        raise ConfigError(f"nothing of {batch!r} was made here and left the namespace; 'nsync diff' lists what did")
+    parked.release(tx.session, own)
+    polling.capture_again(tx.connection, own, tx.me.name)
+    return len(own)
+
+
+def _list_batch(tx: RucioTransaction, name: str) -> int:
+    """Adds the facts of a batch to the changes; of the record ids, those that are free now."""
+    if name != RECORD_IDS:
+        return parked.list_batch(tx.session, name, tx.catalogue.changes)
+    entries = tx.catalogue.entries(without_their_number(tx.connection))
+    free = entries.keys() - EntryChecks(tx).taken_names(entries, fields.RECORD).keys()
+    tx.catalogue.changes.add(free)
+    return len(free)

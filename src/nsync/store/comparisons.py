@@ -1,0 +1,178 @@
+"""Keeps for each public collection whether it is complete in this Rucio, and why not (R7.9).
+
+The node compares, and the commands only read the results. So they take as long with a million files
+as with none. A result counts only until something in the collection changes: then it is due.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from typing import Any, NamedTuple, Optional
+
+from sqlalchemy import ColumnElement, Connection, Row, bindparam, case, delete, func, select, tuple_, update
+
+from nsync.core.namespace.keys import Did
+from nsync.store import schema
+from nsync.store.sql.bulk_insert import bulk_insert
+from nsync.store.sql.long_keys import name_column
+from nsync.store.sql.transactions import chunks
+
+COMPLETE, INCOMPLETE, NOT_COMPARED = "complete", "incomplete", "not compared"
+
+CAUSES = (WITHHELD, CONFLICT, LOST, PARKED, REMOVED, EDITED, TAKEN, NO_JSON, DIFFERS, UNREADABLE, HIDDEN) = (
+    "withheld",
+    "conflict",
+    "lost",
+    "parked",
+    "removed",
+    "edited",
+    "record-id-taken",
+    "no-json",
+    "differs",
+    "unreadable",
+    "hidden",
+)
+"""Why a collection can be incomplete. Of several causes, the first one is named."""
+
+DUE, UNSTATED = "due", "unstated"
+"""Why it is not compared: something has changed since, or its home has not stated what it holds."""
+
+Version = tuple[int, int]
+"""How often a collection had changed since its last comparison, and when that was."""
+
+_ROW = schema.comparison.c
+_AT = (_ROW.scope == bindparam("at_scope")) & (_ROW.name == bindparam("at_name"))
+
+
+class Verdict(NamedTuple):
+    """Says how complete a collection is here."""
+
+    state: str
+    """COMPLETE, INCOMPLETE or NOT_COMPARED."""
+    cause: str = ""
+    """Why it is not complete, for programs."""
+    text: str = ""
+    fix: str = ""
+    files: int = 0
+    """How many files this Rucio has in it."""
+
+
+IS_DUE = Verdict(NOT_COMPARED, DUE, "it has changed, and the node has not compared it since")
+
+
+class Tally(NamedTuple):
+    """Counts the public collections by their results."""
+
+    complete: int = 0
+    due: int = 0
+    unstated: int = 0
+    incomplete: tuple[tuple[str, int], ...] = ()
+    """How many are incomplete, by cause."""
+
+    @property
+    def hidden(self) -> int:
+        """How many are incomplete only because the operator hides something."""
+        return dict(self.incomplete).get(HIDDEN, 0)
+
+    @property
+    def faulty(self) -> int:
+        """How many are incomplete for other causes."""
+        return sum(count for _, count in self.incomplete) - self.hidden
+
+    @property
+    def total(self) -> int:
+        """How many public collections there are."""
+        return self.complete + self.due + self.unstated + sum(count for _, count in self.incomplete)
+
+
+# ---- reading
+
+
+def tally(connection: Connection) -> Tally:
+    """Counts all results."""
+    causes = select(case((_ROW.due > 0, DUE), else_=_ROW.cause).label("cause")).subquery()
+    counts = {row[0]: row[1] for row in connection.execute(select(causes.c.cause, func.count()).group_by("cause"))}
+    incomplete = tuple((cause, counts[cause]) for cause in CAUSES if cause in counts)
+    return Tally(counts.get("", 0), counts.get(DUE, 0), counts.get(UNSTATED, 0), incomplete)
+
+
+def verdicts(connection: Connection, dids: Collection[Did]) -> dict[Did, Verdict]:
+    """Returns the results of those of `dids` that are public collections."""
+    rows = (row for named in _among(dids) for row in connection.execute(select(schema.comparison).where(named)))
+    return {Did(row.scope, row.name): _verdict(row) for row in rows}
+
+
+def last_causes(connection: Connection, dids: Collection[Did]) -> dict[Did, str]:
+    """Returns the causes that the last comparisons of `dids` found, even if they are due."""
+    rows = (row for named in _among(dids) for row in connection.execute(select(schema.comparison).where(named)))
+    return {Did(row.scope, row.name): row.cause for row in rows}
+
+
+def incomplete(connection: Connection, most: int) -> list[tuple[Did, Verdict]]:
+    """Returns the first collections that are incomplete, not only because something is hidden."""
+    causes = [cause for cause in CAUSES if cause != HIDDEN]
+    query = select(schema.comparison).where(_ROW.due == 0, _ROW.cause.in_(causes)).order_by(_ROW.scope, _ROW.name)
+    return [(Did(row.scope, row.name), _verdict(row)) for row in connection.execute(query.limit(most))]
+
+
+def next_due(connection: Connection, most: int) -> dict[Did, Version]:
+    """Returns the collections that have waited longest."""
+    query = (
+        select(_ROW.scope, _ROW.name, _ROW.due, _ROW.compared_ms)
+        .where(_ROW.due > 0)
+        .order_by(_ROW.compared_ms)
+        .limit(most)
+    )
+    return {Did(scope, name): (due, ms) for scope, name, due, ms in connection.execute(query)}
+
+
+def has_any(connection: Connection) -> bool:
+    """Tells whether there is any public collection."""
+    return connection.execute(select(_ROW.due).limit(1)).first() is not None
+
+
+# ---- writing
+
+
+def add(connection: Connection, dids: Collection[Did]) -> None:
+    """Adds those of these public collections that are new. They are due."""
+    columns = ("scope", "name", "due", "state", "cause", "text", "fix", "files", "compared_ms")
+    rows = [(did.scope, did.name, 1, *IS_DUE, 0) for did in dids if name_column(did.name) is not None]
+    bulk_insert(connection, schema.comparison.name, columns, rows, skip_known=True)
+
+
+def mark_due(connection: Connection, dids: Collection[Did]) -> None:
+    """Notes that something in these collections has changed."""
+    for named in _among(dids):
+        connection.execute(update(schema.comparison).where(named).values(due=_ROW.due + 1))
+
+
+def mark_all_due(connection: Connection, complete_too: bool = True) -> None:
+    """Notes a change that can concern any collection, or any that is not complete."""
+    concerned = [] if complete_too else [(_ROW.state != COMPLETE) | (_ROW.due > 0)]
+    connection.execute(update(schema.comparison).where(*concerned).values(due=_ROW.due + 1))
+
+
+def save(connection: Connection, did: Did, version: Version, verdict: Optional[Verdict], now_ms: int) -> bool:
+    """Stores the result of a comparison that began at `version`; None if the collection is
+    not public any more. Returns False if it has changed since: it stays due, behind the others."""
+    at, unchanged = (
+        {"at_scope": did.scope, "at_name": did.name},
+        (_ROW.due == version[0]) & (_ROW.compared_ms == version[1]),
+    )
+    change = update(schema.comparison).where(_AT).values(compared_ms=now_ms)
+    if verdict is None:
+        done = connection.execute(delete(schema.comparison).where(_AT, unchanged), at)
+    else:
+        done = connection.execute(change.where(unchanged).values(due=0, **verdict._asdict()), at)
+    if not done.rowcount:
+        connection.execute(change, at)
+    return bool(done.rowcount)
+
+
+def _among(dids: Collection[Did]) -> Iterator[ColumnElement[bool]]:
+    return (tuple_(_ROW.scope, _ROW.name).in_([did[1:] for did in some]) for some in chunks(dids))
+
+
+def _verdict(row: Row[Any]) -> Verdict:
+    return IS_DUE if row.due else Verdict(row.state, row.cause, row.text, row.fix, row.files)

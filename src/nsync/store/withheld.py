@@ -1,0 +1,133 @@
+"""Keeps what this Rucio holds for shared data and cannot share, each with its reason (R7.8).
+
+The drain writes the rows of a fact anew whenever it reads the fact. So they go as soon as the cause
+is removed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+from typing import Any, NamedTuple, Optional
+
+from sqlalchemy import Connection, Row, delete, func, insert, select
+
+from nsync.core.namespace import codec
+from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replica, key_of, scope_of
+from nsync.store import schema
+from nsync.store.sql.long_keys import key_column, key_columns, prefix_bytes
+from nsync.store.sql.transactions import chunks, is_among
+
+VALUE, NAME, LIMIT, CONTENT = "value", "name", "limit", "content"
+NO_HOME, NO_GRANT, REOPENED = "no-home", "no-grant", "reopened"
+
+FIXES = {
+    VALUE: "give it a value that can be shared. A key that need not be shared goes into [nsync] private_metadata",
+    NAME: "set it again under another name, and delete this one",
+    LIMIT: "delete keys, move large values into the open-data document, or name keys in [nsync] private_metadata",
+    CONTENT: (
+        "set the value back if it was right. Otherwise register the file under a new name, put that one in its place"
+        " (reopen the dataset, attach, detach, close), and erase this one ('rucio did remove')"
+    ),
+    NO_HOME: "claim the scope for your organisation with 'nsync init --scope {scope}', or keep this out of public data",
+    NO_GRANT: "ask the home of scope {scope} for a grant, or keep this out of public data",
+    REOPENED: "close the collection again to publish what was attached, or detach it",
+}
+"""What to do, by the code of the reason."""
+
+NAME_CHARS_MAX = 600
+"""How much of a fact is printed. The length of its name may be the reason."""
+COUNT_MAX = 10_000
+"""How many rows are counted for a summary, which must not take longer with a million."""
+
+_WITHHELD = schema.withheld.c
+
+
+class Withheld(NamedTuple):
+    """Describes a fact, or one field of it, that is not shared."""
+
+    fact: Fact
+    field: str
+    """Empty for the fact as a whole. It is safe to print."""
+    code: str
+    """A key of FIXES."""
+    reason: str
+
+    @property
+    def did(self) -> Optional[Did]:
+        """The DID that is concerned; for an attachment, the child."""
+        fact = self.fact
+        if isinstance(fact, (Attachment, Constituent)):
+            return fact.child
+        return fact.did if isinstance(fact, Replica) else fact if isinstance(fact, Did) else None
+
+    @property
+    def fix(self) -> str:
+        """What the curator or the operator can do."""
+        return FIXES[self.code].format(scope=scope_of(self.did or self.fact))
+
+    def as_json(self) -> dict[str, Optional[str]]:
+        """Returns the row as `--json` prints it."""
+        did = None if self.did is None else str(self.did)
+        said = {"field": self.field, "code": self.code, "reason": self.reason, "fix": self.fix}
+        return {"did": did, "about": str(self.fact), **said}
+
+    def __str__(self) -> str:
+        fact = str(self.fact)[:NAME_CHARS_MAX]
+        fact = fact if fact.isprintable() else ascii(fact)
+        return f"{self.field} of {fact}: {self.reason}" if self.field else f"{fact}: {self.reason}"
+
+
+def codes(connection: Connection) -> set[str]:
+    """Returns the codes that any row has."""
+    found = (select(_WITHHELD.code).where(_WITHHELD.code == code).limit(1).scalar_subquery() for code in FIXES)
+    return set(connection.execute(select(*found)).one()) - {None}
+
+
+def count(connection: Connection, wanted: Collection[str]) -> int:
+    """Returns how many rows have one of these codes, up to COUNT_MAX."""
+    rows = select(_WITHHELD.id).where(_WITHHELD.code.in_(wanted)).limit(COUNT_MAX).subquery()
+    return connection.execute(select(func.count()).select_from(rows)).scalar_one()
+
+
+def listing(connection: Connection, wanted: Collection[str] = tuple(FIXES), size: int = 1000) -> Iterator[Withheld]:
+    """Yields the rows with one of these codes, the oldest first. It reads `size` of them at
+    once."""
+    query, after = select(schema.withheld).where(_WITHHELD.code.in_(wanted)).order_by(_WITHHELD.id).limit(size), 0
+    while rows := connection.execute(query.where(_WITHHELD.id > after)).all():
+        yield from map(_withheld, rows)
+        after = rows[-1].id
+
+
+def of(connection: Connection, facts: Collection[Fact]) -> list[Withheld]:
+    """Returns what is withheld of `facts`."""
+    query = select(schema.withheld).order_by(_WITHHELD.id)
+    return [
+        _withheld(row)
+        for keys in chunks(sorted(map(key_column, facts)))
+        for row in connection.execute(query.where(is_among(connection, _WITHHELD.key, keys)))
+    ]
+
+
+def in_collection(connection: Connection, did: Did, most: int) -> list[Withheld]:
+    """Returns the first attachments to `did` that are withheld."""
+    low = key_column(Attachment(did, did))[: prefix_bytes(did)]
+    query = select(schema.withheld).where(_WITHHELD.key >= low, _WITHHELD.key < low + b"\xff")
+    return list(map(_withheld, connection.execute(query.order_by(_WITHHELD.key).limit(most))))
+
+
+def add(connection: Connection, found: Iterable[Withheld]) -> None:
+    """Adds rows."""
+    names = ("key", "whole", "field", "code", "reason")
+    if rows := [dict(zip(names, (*key_columns(one.fact), *one[1:]))) for one in found]:
+        connection.execute(insert(schema.withheld), rows)
+
+
+def forget(connection: Connection, facts: Collection[Fact]) -> None:
+    """Deletes the rows of `facts`."""
+    for keys in chunks(sorted(map(key_column, facts))):
+        connection.execute(delete(schema.withheld).where(is_among(connection, _WITHHELD.key, keys)))
+
+
+def _withheld(row: Row[Any]) -> Withheld:
+    fact: Any = key_of(codec.load(row.whole or row.key))  # not checked: its name may be the reason
+    return Withheld(fact, row.field, row.code, row.reason)

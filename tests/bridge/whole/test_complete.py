@@ -1,0 +1,229 @@
+"""Tests that "complete" is said of data that were compared, and only of these (R7.9)."""
+
+from __future__ import annotations
+
+import logging
+import re
+
+import pytest
+from rucio.common.types import InternalScope
+from rucio.core import did as core_did
+from rucio.core import replica, rse, rule
+from rucio.db.sqla.constants import BadFilesStatus, DIDType
+from sqlalchemy import event
+
+from nsync.core.namespace.keys import Did
+from nsync.rucio_bridge.completeness.verdicts import CurrentVerdicts
+from nsync.store.reports import did_list
+from tests.support.curating import (
+    PUBLIC,
+    causes,
+    compare,
+    key,
+    says,
+    set_meta,
+    set_open_data,
+    status,
+    verdict,
+)
+from tests.support.federation import CHARTER
+from tests.support.instances import ROOT
+from tests.support.user_actions import undertaker
+
+pytestmark = pytest.mark.postgres
+
+D = Did("atlas", "d")
+FILE = Did("atlas", "d.f0")
+
+
+@pytest.fixture
+def whole(either):
+    """Provides atlas and cms with a public dataset that is complete at both."""
+    pair = either[:2]
+    pair[0].publish_dataset("atlas", "d")
+    set_meta(pair[0], FILE, {"project": "data15"})
+    assert causes(pair, D) == ["", ""]
+    return pair
+
+
+def listed(at, **wanted):
+    with at.bridge.database.reading() as tx:
+        found = did_list.dids(tx.connection, CHARTER, did_list.DidFilter(**wanted), CurrentVerdicts(tx))
+        return {one.did.name: (one.here, one.cause) for one in found}
+
+
+def declare_bad(at, name="DISK"):
+    with at.session() as session:
+        bad = [{**key(FILE), "rse_id": rse.get_rse_id(name, session=session), "rse": name}]
+        assert not replica.declare_bad_file_replicas(bad, "disk died", ROOT, BadFilesStatus.BAD, session=session)
+
+
+def lose(at):
+    """Does what the necromancer does with a bad replica that has no other copy."""
+    declare_bad(at)
+    with at.session() as session:
+        rule.update_rules_for_lost_replica(**key(FILE), rse_id=rse.get_rse_id("DISK", session=session), session=session)
+
+
+def expire(at):
+    set_meta(at, D, {"lifetime": -86_400})
+    undertaker(at)
+
+
+def change_rse(at, name, change):
+    with at.session() as session:
+        change(rse.get_rse_id(name, session=session), session=session)
+
+
+def switch_off(rse_id, session):
+    rse.update_rse(rse_id, {"availability_read": False}, session=session)
+
+
+def attach_own(at):
+    at.add_files("cms", ["own"])
+    at.set_open("atlas", "d", True)
+    at.attach("atlas", "d", [("cms", "own")])
+
+
+FAULTS = {
+    "a bad replica": (lambda atlas, cms: declare_bad(atlas), "unreadable", "unreadable"),
+    "a lost file": (lambda atlas, cms: lose(atlas), "lost", "lost"),
+    "a reaped file": (lambda atlas, cms: atlas.delete_replicas("atlas", [FILE.name]), "lost", "lost"),
+    "an RSE that is not lent": (
+        lambda atlas, cms: change_rse(
+            atlas, "DISK", lambda id_, session: rse.del_rse_attribute(id_, "OpenData", session=session)
+        ),
+        "unreadable",
+        "unreadable",
+    ),
+    "an RSE that is off at the peer": (lambda atlas, cms: change_rse(cms, "ATLAS_DISK", switch_off), "", "unreadable"),
+    "a bad replica at the peer": (lambda atlas, cms: declare_bad(cms, "ATLAS_DISK"), "", "unreadable"),
+    "the undertaker of the peer": (lambda atlas, cms: expire(cms), "", "removed"),
+    "a file detached at the peer": (lambda atlas, cms: cms.detach("atlas", "d", [FILE[1:]]), "", "removed"),
+    "a file attached at the peer": (lambda atlas, cms: attach_own(cms), "", "edited"),
+    "a value edited at the peer": (lambda atlas, cms: set_meta(cms, FILE, {"project": "other"}), "", "edited"),
+    "a checksum edited at the peer": (lambda atlas, cms: set_meta(cms, FILE, {"adler32": "0000beef"}), "", "edited"),
+}
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+def test_a_dataset_is_incomplete_with_its_cause(whole, fault, caplog):
+    atlas, cms = whole
+    happen, *expected = FAULTS[fault]
+    happen(atlas, cms)
+    assert "everywhere" not in says(atlas, whole) and "everywhere" not in says(cms, whole), (
+        "not even before it is looked at"
+    )
+    with caplog.at_level(logging.WARNING):
+        assert causes(whole, D) == expected
+    assert "atlas:d is incomplete here" in caplog.text
+    assert listed(cms) == {"d": ("incomplete", expected[1])}
+    for at in whole:
+        assert status(at, whole).exit_code == 4 and "everywhere" not in says(at, whole)
+    (theirs,) = (one for one in status(atlas, whole).problems if one.code == "incomplete-at-peer")
+    assert f"atlas:d ({expected[1]})" in theirs.text
+
+
+def test_everywhere_needs_the_word_of_each_peer(whole):
+    atlas, cms = whole
+    assert says(atlas, whole).endswith("1 public dataset, complete everywhere · nothing to do")
+    set_meta(atlas, D, {"campaign": "mc23"})
+    assert listed(atlas) == {"d": ("not compared", "due")}
+    atlas.work()
+    cms.fetch(atlas)
+    cms.work()
+    compare(cms)
+    assert verdict(cms, D).cause == "unstated", "the new rows are not compared with the old inventory"
+    compare(atlas)
+    for step in (lambda: cms.fetch(atlas), cms.work, lambda: compare(cms)):
+        assert "complete here, and cms still catching up" in says(atlas, whole)
+        step()
+    assert "complete everywhere" in says(atlas, whole) and "complete everywhere" in says(cms, whole)
+
+
+def test_the_advice_makes_it_complete_again(whole):
+    atlas, cms = whole
+    expire(cms)
+    assert causes(whole, D) == ["", "removed"]
+    cms.bridge.repair_drift("atlas", cms.now_ms)
+    assert causes(whole, D) == ["", ""]
+    lose(atlas)
+    assert causes(whole, D) == ["lost", "lost"]
+    atlas.set_open("atlas", "d", True)
+    atlas.set_open("atlas", "d", False)
+    assert causes(whole, D) == ["", ""]
+    atlas.detach("atlas", "d", [("atlas", "d.f1")])  # a curator's decision is no loss
+    assert causes(whole, D) == ["", ""] and verdict(cms, D).files == 1
+
+
+def test_notes_of_the_peer_and_what_it_hides_are_no_fault(whole):
+    _, cms = whole
+    set_meta(cms, FILE, {"campaign": "ours"})
+    assert causes(whole, D) == ["", ""]
+    cms.bridge.hide(Did("atlas", "d.f1"), cms.now_ms)
+    assert causes(whole, D) == ["", "hidden"]
+    assert [status(at, whole).exit_code for at in whole] == [0, 0] and "not compared at cms" in says(whole[0], whole)
+    cms.bridge.unhide(Did("atlas", "d.f1"))
+    cms.bridge.retry_parked(cms.now_ms)
+    assert causes(whole, D) == ["", ""]
+
+
+def test_a_change_that_no_trigger_has_reported_is_found_by_the_peer(whole):
+    atlas, cms = whole
+    atlas.edit("UPDATE dids SET campaign = 'unseen' WHERE name = 'd.f1'", unheard=True)
+    set_meta(atlas, D, {"project": "seen"})
+    assert causes(whole, D) == ["", "differs"] and "nsync bridge audit" in verdict(cms, D).fix
+
+
+def test_a_change_during_the_comparison_voids_its_result(whole):
+    atlas, _ = whole
+    set_meta(atlas, D, {"project": "one"})
+    atlas.work()
+    results = atlas.bridge.read_due()
+    declare_bad(atlas)
+    atlas.bridge.record_compared(results, atlas.now_ms)
+    assert verdict(atlas, D).cause == "due" and atlas.catalogue()[D].inventory is None
+
+
+def test_a_container_is_compared_at_any_depth_with_foreign_data_and_archives(whole):
+    atlas, cms = whole
+    top = Did("cms", "top")
+    cms.add_files("cms", ["box.zip"])
+    cms.add_did("cms", "zips")
+    cms.attach("cms", "zips", [("cms", "box.zip")])
+    with cms.session() as session:
+        inside = [{"scope": InternalScope("cms"), "name": "inside", "bytes": 1, "adler32": "00000001"}]
+        core_did.attach_dids(InternalScope("cms"), "box.zip", inside, ROOT, session=session)
+    for name, children in (("middle", [("cms", "zips"), ("atlas", "d")]), ("top", [("cms", "middle")])):
+        cms.add_did("cms", name, DIDType.CONTAINER)
+        cms.attach("cms", name, children)
+    cms.set_open("cms", "top", False)
+    cms.add_open_data("cms", "top")
+    set_open_data(cms, top, state=PUBLIC)
+    set_meta(cms, FILE, {"campaign": "a note of cms"})
+    assert causes(whole, top) == ["", ""] and verdict(atlas, top).files == 5
+    assert listed(atlas, scope="cms", everything=True)["inside"] == ("complete", "")
+    declare_bad(atlas)
+    assert causes(whole, top) == ["unreadable", "unreadable"]
+    files = listed(cms, scope="atlas", everything=True)
+    assert (files["d.f0"], files["d.f1"]) == (("incomplete", "unreadable"), ("complete", ""))
+
+
+def test_a_rucio_without_json_is_not_complete(prepared_mixed, tmp_path):
+    with prepared_mixed.copied(tmp_path) as made:
+        made[0].publish_dataset("atlas", "d")
+        assert causes(made, D) == ["", "", ""]
+        set_open_data(made[0], D, meta={"title": "t"})
+        assert causes(made, D) == ["", "", "no-json"]
+
+
+def test_status_reads_no_row_of_a_file(whole):
+    atlas, _ = whole
+    asked = []
+    event.listen(atlas.engine, "before_cursor_execute", lambda *given: asked.append(given[2]))
+    status(atlas, whole)
+    of_files = re.compile(r"(FROM|JOIN) (\w+\.)?(contents|replicas|did_meta|nsync_did|nsync_about)\b")
+    assert len(asked) > 10
+    assert [
+        sql for sql in asked if of_files.search(sql) and "WHERE FALSE" not in sql and "nsync_returned" not in sql
+    ] == []

@@ -1,0 +1,140 @@
+"""Tests that drafts, private keys and late attachments do not leave (R6.5, R7.2)."""
+
+from __future__ import annotations
+
+import pytest
+from rucio.db.sqla.constants import OpenDataDIDState
+
+from nsync.core.log.segment import decode_frame
+from nsync.core.namespace.keys import Attribute, Did
+from nsync.core.namespace.ops import Assert, decode_op
+from nsync.rucio_bridge.bridge import Bridge
+from nsync.rucio_bridge.drift.compare import Comparison
+from nsync.signing import verify
+from tests.support.curating import (
+    PUBLIC,
+    causes,
+    columns_of,
+    keys_of,
+    record_of,
+    set_meta,
+    set_open_data,
+    settle_and_compare,
+    withheld_at,
+)
+from tests.support.federation import CHARTER, KEYS
+from tests.support.instances import EXPRESSION, settle
+
+pytestmark = pytest.mark.postgres
+
+D = Did("atlas", "d")
+
+
+def signed(at):
+    """Returns all that the logs hold, as it can be searched."""
+    return repr([decode_op(op) for frame in at.frames() for op in decode_frame(frame).ops])
+
+
+def keep_private(at, *keys):
+    at.bridge = Bridge(at.engine, CHARTER, at.bridge.me, KEYS[at.name].sign, verify, EXPRESSION, private_metadata=keys)
+    at.bridge.share(["atlas.shared", at.name])
+
+
+@pytest.mark.parametrize("publisher", ["atlas", "cms"])
+def test_what_a_draft_has_waits_for_public(pair, publisher):
+    atlas, cms = pair
+    draft = Did("atlas.shared", "d")
+    atlas.add_did(*draft[1:])
+    atlas.set_open(*draft[1:], False)
+    atlas.add_open_data(*draft[1:])
+    set_open_data(atlas, draft, meta={"note": "not reviewed"}, doi="10.5072/ATLAS.SECRET", record_id=5)
+    settle(pair)
+    assert "d" in cms.names("atlas.shared") and cms.query("SELECT * FROM dids_opendata") == []
+    assert "not reviewed" not in signed(cms) and "SECRET" not in signed(cms) and withheld_at(atlas) == []
+    with atlas.bridge.database.reading() as tx:
+        assert list(Comparison(tx).differences()) == []
+    if publisher == "cms":
+        cms.add_open_data(*draft[1:])
+    set_open_data(atlas if publisher == "atlas" else cms, draft, state=PUBLIC)
+    assert causes(pair, draft) == ["", ""]
+    assert record_of(cms, draft) == {"meta": {"note": "not reviewed"}, "doi": "10.5072/ATLAS.SECRET", "record_id": 5}
+
+
+def test_a_draft_that_an_earlier_nsync_has_shared_is_taken_back(pair):
+    atlas, cms = pair
+    atlas.add_did("atlas", "d")
+    atlas.add_open_data("atlas", "d")
+    set_open_data(atlas, D, meta={"a": 1}, doi="10.5072/ATLAS.1")
+    atlas.work()
+    atlas.publish(Assert(Attribute(D, "opendata_meta"), '{"a":1}'), Assert(Attribute(D, "doi"), "10.5072/ATLAS.1"))
+    settle(pair)
+    before = record_of(atlas, D)
+    assert record_of(cms, D) == before
+    set_meta(atlas, D, {"project": "any change"})
+    settle(pair)
+    assert record_of(cms, D) == {"meta": {}, "doi": None, "record_id": None} and record_of(atlas, D) == before
+
+
+def test_private_keys_never_leave_and_are_no_fault(pair):
+    atlas, cms = pair
+    keep_private(atlas, "internal_*", "phys_group")
+    atlas.publish_dataset("atlas", "d")
+    set_meta(atlas, D, {"internal_note": "SECRET", "phys_group": "SECRET", "energy": 8})
+    set_open_data(atlas, D, meta={"title": "t", "internal_mail": "SECRET"})
+    atlas.edit("UPDATE dids SET phys_group = 'SECRET' WHERE did_type = 'F'")
+    assert causes(pair, D) == ["", ""] and withheld_at(atlas) == []
+    assert "SECRET" not in signed(cms) and "internal" not in signed(cms)
+    assert keys_of(cms, D) == {"energy": 8} and record_of(cms, D)["meta"] == {"title": "t"}
+    with atlas.bridge.database.reading() as tx:
+        assert list(Comparison(tx).differences()) == []
+
+    before = keys_of(atlas, D), record_of(atlas, D)
+    keep_private(atlas, "energy", "title")
+    assert causes(pair, D) == ["", ""]
+    assert keys_of(cms, D) == {"internal_note": "SECRET"} and record_of(cms, D)["meta"] == {"internal_mail": "SECRET"}
+    assert columns_of(cms, Did("atlas", "d.f0"))["phys_group"] == "SECRET"
+    assert (keys_of(atlas, D), record_of(atlas, D)) == before
+
+
+def test_a_private_name_takes_nothing_from_others(pair):
+    atlas, cms = pair
+    shared = Did("atlas.shared", "d")
+    keep_private(atlas, "note")
+    cms.add_did(*shared[1:])
+    set_meta(cms, shared, {"note": "of cms"})
+    settle(pair)
+    set_meta(atlas, shared, {"note": "SECRET", "other": 1})
+    settle(pair)
+    assert keys_of(cms, shared) == {"note": "of cms", "other": 1} and "SECRET" not in signed(cms)
+
+
+@pytest.mark.parametrize(
+    "drains", [(0, 0), (0, 1), (1, 0), (1, 1)], ids=["all at once", "cut after reopening", "cut before", "each alone"]
+)
+@pytest.mark.parametrize("scope", ["atlas", "atlas.private"])
+def test_what_is_attached_to_reopened_open_data_waits_for_the_close(federation, scope, drains):
+    pair = atlas, cms = federation[:2]
+    did, late = (
+        Did(scope, "d"),
+        [("atlas.private", "SECRET1"), ("atlas.private", "SECRET2"), ("atlas", "s1"), ("atlas", "s2")],
+    )
+    atlas.publish_dataset(scope, "d")
+    for is_cut, step in zip(drains, (lambda: atlas.set_open(scope, "d", True), lambda: None)):
+        if is_cut:
+            settle_and_compare(pair)
+        step()
+    for of, name in late:
+        atlas.add_files(of, [name])
+    atlas.attach(scope, "d", late)
+    for change in (lambda: None, lambda: set_meta(atlas, did, {"project": "x"})):
+        change()
+        assert causes(pair, did) == ["withheld", "withheld"]
+        assert cms.children(scope, "d") == {"d.f0", "d.f1", "d.f2"} and "SECRET" not in signed(cms)
+    set_open_data(atlas, did, state=OpenDataDIDState.SUSPENDED)
+    settle(pair)
+    assert len(cms.children(scope, "d")) == 3 and columns_of(atlas, did)["is_open"]
+    assert sorted(one.did[1:] for one in withheld_at(atlas)) == sorted(late)
+    atlas.set_open(scope, "d", False)
+    set_open_data(atlas, did, state=PUBLIC)
+    assert causes(pair, did) == ["", ""] and len(cms.children(scope, "d")) == 7
+    assert withheld_at(atlas) == [] and cms.conflicts() == {}

@@ -1,0 +1,55 @@
+"""Lists how nsync 0.2.0 lost, overwrote or misreported data. The property of any values must find
+each of these."""
+
+from __future__ import annotations
+
+from nsync.core.catalogue import large_fields
+from nsync.node.checks import sentence
+from nsync.rucio_bridge.completeness import inspection, members
+from nsync.rucio_bridge.drain import withholding
+from nsync.rucio_bridge.drain.statements import StatementMaker
+from nsync.rucio_bridge.materialise.changed_fields import ChangedFields
+from nsync.rucio_bridge.tables import metadata
+from tests.planted.faults import Fault, function, method, wrapped
+
+KNOWN = "bridge.whole.test_any_values::test_a_known_history"
+
+
+def _overwrites(at_origin: bool):
+    return wrapped(
+        ChangedFields,
+        "__init__",
+        lambda init: lambda self, tx, is_captured, _: init(self, tx, is_captured, is_captured == at_origin),
+    )
+
+
+def _rounded(digits):
+    return int(digits) if abs(int(digits)) < 1 << 63 else float(digits)
+
+
+WHOLE_FAULTS = [
+    Fault("the catalogue is written over the row at the origin", _overwrites(True), f"{KNOWN}[odd values]"),
+    Fault("all fields are written at a peer", _overwrites(False), f"{KNOWN}[a note]"),
+    Fault(
+        "what cannot be shared is dropped in silence",
+        method(withholding.WithheldList, "replace", lambda *_: None),
+        f"{KNOWN}[odd values]",
+    ),
+    Fault(
+        "a large value is not shown", function(large_fields.merged, lambda *_: ({}, [])), f"{KNOWN}[a large document]"
+    ),
+    Fault("a long number is rounded", function(metadata._whole, _rounded), f"{KNOWN}[a long number]"),
+    Fault(
+        "keys beyond the limit push others out",
+        function(withholding.beyond_the_limit, lambda *_: set()),
+        f"{KNOWN}[too many keys]",
+    ),
+    Fault(
+        "a file outside the prefixes is left out in silence",
+        method(StatementMaker, "_left_out", lambda *_: {}),
+        f"{KNOWN}[a file outside]",
+    ),
+    Fault("every file counts as readable", function(members._readable, lambda _: "1"), f"{KNOWN}[a bad replica]"),
+    Fault("all rows count as equal", function(inspection._digest, lambda _: 0), f"{KNOWN}[an edit]"),
+    Fault("a peer's word is not asked for", function(sentence._at_peers, lambda _: []), f"{KNOWN}[an edit]"),
+]
