@@ -29,6 +29,14 @@ groups:
           description: >-
             'nsync conflict list' has the reasons. Remove the causes, or accept a part with 'nsync conflict accept'.
 
+      - alert: NsyncDataIncomplete
+        expr: nsync_problems{code=~"incomplete|withheld|outside-prefixes"} > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Public data are not whole at {{ $labels.instance }}: {{ $labels.code }}."
+          description: "'nsync status' names them, with the cause and what to do."
+
       - alert: NsyncTransactionsFail
         expr: increase(nsync_failed_transactions_total[10m]) > 3
         for: 5m
