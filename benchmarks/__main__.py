@@ -22,6 +22,7 @@ from pathlib import Path
 from benchmarks import (
     bridge,
     bridge_capture,
+    bridge_compare,
     bridge_scale,
     codec,
     gossip,
@@ -54,6 +55,7 @@ FAMILIES: dict[str, tuple[Sequence[str], Callable[[Path, int], Iterator[Row]]]] 
     "bridge.size": (bridge.NAMES_SIZE, bridge.measure_size),
     "bridge.update": (bridge.NAMES_UPDATE, bridge.measure_update),
     "bridge.capture": (bridge_capture.NAMES, bridge_capture.measure),
+    "bridge.compare": (bridge_compare.NAMES, bridge_compare.measure),
     "bridge.publish": (bridge_scale.NAMES_PUBLISH, bridge_scale.measure_publish),
     "guests": (guests.NAMES, guests.measure),
     "query": (query.NAMES, query.measure),
