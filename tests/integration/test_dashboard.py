@@ -178,9 +178,9 @@ def test_the_sentence_is_true_whatever_happens(template_database: Path, tmp_path
         settle(sites)
         cms.options["gossip_interval"] = "0.5"
         node = cms.serve()
-        peers.enter_context(played(atlas, Behaviour()))
+        peers.enter_context(played(atlas, Behaviour(works=True)))
         belle2_answers = peers.enter_context(ExitStack())
-        belle2_answers.enter_context(played(belle2, Behaviour()))
+        belle2_answers.enter_context(played(belle2, Behaviour(works=True)))
         page.goto(f"http://{LOOPBACK}:{serve(cms)}")
         says(page, "running · 2 of 2 peers answer · 3 public datasets, all complete everywhere · nothing to do")
 
@@ -191,18 +191,20 @@ def test_the_sentence_is_true_whatever_happens(template_database: Path, tmp_path
 
         for site in (atlas, belle2):
             site.publish_dataset(f"{site.name}.opendata", "paper-2026", doi="10.7483/OPENDATA.2026")
-            site.work()
-        says(page, "running · 2 of 2 peers answer · 6 public datasets, all complete everywhere · to do: 1 conflict")
+        to_do = "to do: 1 conflict, 1 public collection is incomplete"  # it has lost its DOI
+        both = "running · 2 of 2 peers answer · 6 public datasets, not all complete"
+        says(page, f"{both} · {to_do}, data are incomplete at 2 peers")
+        assert ".opendata:paper-2026 (conflict): " in page.locator("#decisions").inner_text()
 
         belle2_answers.close()
-        silent = "running · 1 of 2 peers answers, belle2 has been silent for N s · 6 public datasets, all complete here"
-        says(page, f"{silent} · to do: 1 conflict")
+        silent = "running · 1 of 2 peers answers, belle2 has been silent for N s · 6 public datasets, not all complete"
+        says(page, f"{silent} · {to_do}, data are incomplete at 1 peer")
         if PICTURE:
-            says(page, f"{silent} · to do: 1 conflict".replace("N", "12"))
+            says(page, f"{silent} · {to_do}, data are incomplete at 1 peer".replace("N", "12"))
             page.screenshot(path=PICTURE, full_page=True)
         peers.close()
-        says(page, "cut off from atlas and belle2 for N s; complete as of then · to do: 1 conflict")
+        says(page, f"cut off from atlas and belle2 for N s; not all complete as of then · {to_do}")
         node.kill()
-        says(page, "the node does not run (last seen N s ago): start it with 'nsync serve' · to do: 1 conflict")
+        says(page, "the node does not run (last seen N s ago): start it with 'nsync serve' · " + to_do)
         bed.processes[-1].stop()
         says(page, "the dashboard has ended: start it with 'nsync dashboard'")

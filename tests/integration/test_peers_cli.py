@@ -93,7 +93,7 @@ def test_the_table_of_peers_beside_a_running_node(bed: Federation) -> None:
     silent = nsync(cms, "peer", "ping", "belle2")
     assert silent.returncode == 5 and "could not be reached" in silent.stderr and len(silent.stderr.splitlines()) == 1
 
-    with played(bed.site("belle2"), Behaviour()):
+    with played(bed.site("belle2"), Behaviour(works=True)):
         nsync(cms, "peer", "reset", "belle2")
         says(cms, "running · 2 of 2 peers answer · 1 public dataset, complete everywhere · nothing to do")
         assert nsync(cms, "status").returncode == 0

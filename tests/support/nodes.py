@@ -321,7 +321,7 @@ def ask(path: Path, sql: str, *values: Any) -> list[tuple[Any, ...]]:
         return list(connection.execute(sql, values))
 
 
-_NODE_TABLES = ("nsync_peer", "nsync_node", "heartbeats", "nsync_audit")
+_NODE_TABLES = ("nsync_peer", "nsync_node", "heartbeats", "nsync_audit", "nsync_comparison")
 """Tables in which a node notes its own state and what it measures. They can change at any time."""
 
 

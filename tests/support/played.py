@@ -10,14 +10,16 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Optional
 
-from nsync.core.log.heads import StoredSegment
+from nsync.core.log.heads import PeerWord, StoredSegment
+from nsync.node.comparing import word_of
 from nsync.store.peer_log import PeerLog
 from nsync.transport.clocks import wall_ms
 from nsync.transport.http.listener import Listener
 from nsync.transport.http.server import Server
 from nsync.transport.ports import AsyncLog
+from tests.support.curating import settle_and_compare
 from tests.support.nodes import LOOPBACK, Site
 from tests.support.undocumented import WithoutDocuments
 
@@ -30,6 +32,8 @@ class Behaviour:
     """How far its clock is behind."""
     batch_bytes: int = 1 << 30
     batch_s: float = 0.0
+    works: bool = False
+    """Whether it publishes, applies and compares before it answers, and tells its results."""
     served: list[StoredSegment] = field(default_factory=list)
     """The segments that it has sent, or has begun to send."""
 
@@ -57,11 +61,21 @@ def played(site: Site, behaviour: Behaviour) -> Iterator[None]:
     assert me is not None
     loop, ready, ended = asyncio.new_event_loop(), threading.Event(), threading.Event()
 
+    def word() -> Optional[PeerWord]:
+        if not behaviour.works:
+            return None
+        site.now_ms = wall_ms()
+        settle_and_compare([site])
+        with site.engine.connect() as connection:
+            return word_of(connection, site.bridge.charter)
+
     async def serve() -> None:
         with ThreadPoolExecutor(2) as executor:
             log: Any = _Log(site.bridge.peer_log, behaviour)
             charter = site.federation.charter
-            server = Server(charter, me, AsyncLog(log, executor), now_ms=lambda: wall_ms() - behaviour.behind_ms)
+            server = Server(
+                charter, me, AsyncLog(log, executor), now_ms=lambda: wall_ms() - behaviour.behind_ms, word=word
+            )
             listener = Listener(server.app())
             await listener.start(LOOPBACK, site.federation.ports[site.name])
             ready.set()

@@ -175,6 +175,19 @@ def test_a_change_that_no_trigger_has_reported_is_found_by_the_peer(whole):
     assert causes(whole, D) == ["", "differs"] and "nsync bridge audit" in verdict(cms, D).fix
 
 
+def test_a_conflict_is_named_before_the_home_has_heard_of_it(whole):
+    atlas, cms = whole
+    for one in whole:
+        one.publish_dataset(one.name, "paper", doi="10.5072/BOTH")
+        one.work()
+        compare(one)
+    atlas.pull(cms.bridge.peer_log.heads(), cms)
+    atlas.work()
+    compare(atlas)
+    found = verdict(atlas, Did("cms", "paper"))
+    assert (found.cause, found.fix) == ("conflict", "give cms:paper a DOI of its own")
+
+
 def test_a_change_during_the_comparison_voids_its_result(whole):
     atlas, _ = whole
     set_meta(atlas, D, {"project": "one"})

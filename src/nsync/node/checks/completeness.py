@@ -32,8 +32,8 @@ def incomplete(subject: Subject) -> Iterator[Fault]:
 
 def incomplete_at_peers(subject: Subject) -> Iterator[Fault]:
     """Finds the peers that have everything of the logs, and say that data are incomplete there."""
-    for peer in subject.summary.peers:
-        if peer.compared is not None and (count := peer.compared.incomplete):
+    for peer in subject.summary.peers if subject.summary.runs else ():
+        if peer.failing_s is None and peer.compared is not None and (count := peer.compared.incomplete):
             named = ", ".join(f"{did} ({cause})" for did, cause in peer.compared.examples)
             more = f", and {rest} more" if (rest := count - len(peer.compared.examples)) > 0 else ""
             yield Fault(

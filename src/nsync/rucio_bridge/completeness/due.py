@@ -98,11 +98,13 @@ def readable_rses(tx: RucioTransaction) -> dict[str, bool]:
 
 def note_rses(tx: RucioTransaction) -> None:
     """Marks what a change of RSEs can concern. An RSE more can only make collections complete."""
-    now = readable_rses(tx)
+    readable = readable_rses(tx)
+    rses = tx.rows.rses(readable)
+    now = {rses[rse_id].name: is_shared for rse_id, is_shared in readable.items()}
     before = json.loads(named_values.read(tx.connection, _READABLE) or b"{}")
     if now != before:
         comparisons.mark_all_due(tx.connection, complete_too=not before.items() <= now.items())
-        named_values.write(tx.connection, _READABLE, json.dumps(now).encode())
+        named_values.write(tx.connection, _READABLE, json.dumps(now, sort_keys=True).encode())
 
 
 _PUBLIC = text(

@@ -145,7 +145,10 @@ class _Inspection:
         held = self._pass(thorough=True)
         if held[:3] != stated[:3] and not self._is_explained:
             what = "files" if held.content != stated.content else "metadata"
-            self.causes.add(codes.DIFFERS, f"the {what} here are not those that {self.home} holds")
+            # The home may not have heard yet that a rule has overruled it.
+            overruled = min(self.tx.catalogue.conflicts(self.collections), default=self.root.did)
+            text = f"the {what} here are not those that {self.home} holds"
+            Troubles(self.tx, [overruled]).add(self.causes, overruled, text, codes.DIFFERS)
         return held
 
     def _find_parked_links(self) -> None:

@@ -28,7 +28,7 @@ from nsync.store.catalogue.changes import ChangedEntries
 from nsync.store.sql.long_keys import key_column, key_columns, key_in
 from nsync.store.sql.transactions import chunks, is_among
 
-Wanted = Mapping[Fact, Optional[Entry]]
+RowTargets = Mapping[Fact, Optional[Entry]]
 """Facts, each with the entry that its row is to have; None if the row is to go."""
 
 _UNWRITTEN = schema.unwritten.c
@@ -62,7 +62,7 @@ class ChangedFields:
                     found[did] = _target(part[did], rows[did], names)
         return {fact: entry for fact, entry in found.items() if not matches(entry, rows.get(fact))}
 
-    def later(self, part: Wanted, rows: Mapping[Fact, Entry]) -> Wanted:
+    def later(self, part: RowTargets, rows: Mapping[Fact, Entry]) -> RowTargets:
         """Returns what the rows of DIDs are to be when they are closed and their open data are
         written."""
         existed = (did for did in part if did in self._later and did in rows and part[did] is not None)

@@ -32,7 +32,7 @@ from nsync.failpoints import failpoint
 from nsync.rucio_bridge.capture import polling
 from nsync.rucio_bridge.completeness.due import DueCollections, note_rses
 from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.materialise.changed_fields import ChangedFields, Wanted
+from nsync.rucio_bridge.materialise.changed_fields import ChangedFields, RowTargets
 from nsync.rucio_bridge.materialise.checks import EntryChecks, is_home
 from nsync.rucio_bridge.materialise.collections import CollectionWriter
 from nsync.rucio_bridge.materialise.inserts import Inserts
@@ -203,7 +203,7 @@ class Materialise:
         self.parking.take_out_alone(part)
         private = self.checks.in_private_scopes(part.keys())
         self.parking.refuse({fact: reason for fact, reason in private.items() if part[fact] is not None})
-        different: Wanted = part
+        different: RowTargets = part
         actual: Mapping[Fact, Entry] = {}
         if kind not in _COMPARED_IN_SQL or (self.is_captured and kind == fields.ATTACHMENT):
             actual = self.rows.read(part.keys() - private.keys())

@@ -67,5 +67,7 @@ def upgrade() -> None:
     )
     # An audit publishes what 0.2.0 left out, and fills the new tables. Without the value 'audited',
     # one is requested already, or this database is not beside a Rucio.
-    op.execute("INSERT INTO nsync_audit (reason) SELECT 'nsync was updated' FROM nsync_kept WHERE name = 'audited'")
+    op.execute(
+        "INSERT INTO nsync_audit (reason) SELECT 'the tables were upgraded' FROM nsync_kept WHERE name = 'audited'"
+    )
     op.execute("DELETE FROM nsync_kept WHERE name = 'audited'")
