@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from rucio.db.sqla.constants import OpenDataDIDState
+from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
 from nsync.core.log.segment import decode_frame
 from nsync.core.namespace.keys import Attribute, Did
@@ -138,3 +138,32 @@ def test_what_is_attached_to_reopened_open_data_waits_for_the_close(federation, 
     set_open_data(atlas, did, state=PUBLIC)
     assert causes(pair, did) == ["", ""] and len(cms.children(scope, "d")) == 7
     assert withheld_at(atlas) == [] and cms.conflicts() == {}
+
+
+@pytest.mark.parametrize("is_seen", [False, True], ids=["at once", "after it was withheld"])
+@pytest.mark.parametrize("into", ["top", "d", "open"])
+def test_what_was_attached_and_detached_again_never_leaves(federation, into, is_seen):
+    pair = atlas, cms = federation[:2]
+    atlas.publish_dataset("atlas.private", "d")
+    atlas.add_did("atlas.private", "open")
+    atlas.add_did("atlas.private", "top", DIDType.CONTAINER)
+    atlas.attach("atlas.private", "top", [("atlas.private", "open")])
+    atlas.set_open("atlas.private", "top", False)
+    atlas.add_open_data("atlas.private", "top")
+    set_open_data(atlas, Did("atlas.private", "top"), state=PUBLIC)
+    atlas.add_files("atlas.private", ["SECRET"])
+    atlas.add_did("atlas.private", "SECRETS")
+    atlas.attach("atlas.private", "SECRETS", [("atlas.private", "SECRET")])
+    settle(pair)
+    child = [("atlas.private", "SECRETS" if into == "top" else "SECRET")]
+    if into != "open":
+        atlas.set_open("atlas.private", into, True)
+    atlas.attach("atlas.private", into, child)
+    if is_seen and into != "open":  # an open dataset in a public container shares it at once
+        settle(pair)
+        assert len(withheld_at(atlas)) == 1
+    atlas.detach("atlas.private", into, child)
+    settle(pair)
+    atlas.set_open("atlas.private", into, False)
+    assert causes(pair, Did("atlas.private", "top")) == ["", ""]
+    assert "SECRET" not in signed(cms) and withheld_at(atlas) == []

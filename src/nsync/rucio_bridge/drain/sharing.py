@@ -72,10 +72,12 @@ class Sharing:
             opened |= {did for did, row in rows.items() if is_public(row)} - public
             self._find_late({did for did, row in rows.items() if row.opendata is not None and row.closed is False})
             links = (fact for fact in part if isinstance(fact, (Attachment, Constituent)) and fact not in self.late)
-            fresh = [(Did(*link[1:3]), link.child) for link in links if link.child not in shown]
-            parents = {parent for parent, _ in fresh}
+            fresh = {link: Did(*link[1:3]) for link in links if link.child not in shown}
+            parents = set(fresh.values())
             within = self._attachable(parents & public | self._inside_public(parents & shown.keys()))
-            start.update(public.intersection(again) | {child for parent, child in fresh if parent in within})
+            # The outbox also names what was detached.
+            there = self.rows.read([link for link, parent in fresh.items() if parent in within])
+            start.update(public.intersection(again) | {link.child for link in fresh if link in there})
         start.update(opened)
         if self.new_files is not None:
             for part in start.parts(self.session):
