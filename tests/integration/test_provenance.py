@@ -59,7 +59,9 @@ def test_diff_finds_drift_repairs_it_when_it_is_told_to_and_says_so_by_its_exit_
     assert (atlas["about"], atlas["field"], atlas["catalogue"], atlas["row"]) == ("atlas:d1", "project", None, "p")
     assert "--repair" in atlas["resolve"] and "nsync bridge audit" in by_owner["cms"]["resolve"]
     assert said(cms, "diff", "atlas", code=4)["counts"]["drift"] == 1
+    assert said(cms, "diff", "atlas", "--repair", "--yes", "--keep-local-keys")["differences"] == []
     declined = nsync(cms, "diff", "--repair")
+    assert "also deletes keys" in declined.stdout + declined.stderr
     assert declined.returncode == 1 and "atlas:d1: project other value (drift; atlas decides)" in declined.stdout
     repaired = said(cms, "diff", "--repair", "--yes", code=4)
     assert repaired["repaired"] == {"written": ["atlas:d1"], "left": [], "more": False}

@@ -33,6 +33,7 @@ from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.rucio_bridge.drift.repair import Repair
 from nsync.rucio_bridge.drift.unexpected_rows import UnexpectedRows, group_of
 from nsync.rucio_bridge.materialise import inserts, removals
+from nsync.rucio_bridge.materialise.changed_fields import ChangedFields
 from nsync.rucio_bridge.materialise.checks import EntryChecks
 from nsync.rucio_bridge.materialise.collections import CollectionWriter
 from nsync.rucio_bridge.materialise.materialise import Materialise
@@ -85,6 +86,17 @@ def wrapped(
 
 
 # ---- replacements that are longer than one line
+
+
+def whole_entry(entry: Any, _row: Any) -> Any:
+    return entry
+
+
+def _reopens_at_a_grantee(patch: Patch) -> None:
+    """Takes away both guards: that only changed fields are written, and that own closes stay."""
+    init = ChangedFields.__init__
+    patch.setattr(ChangedFields, "__init__", lambda self, tx, is_captured, _: init(self, tx, is_captured, whole_entry))
+    patch.setattr(Materialise, "_closed_by_me", lambda self, dids: set())
 
 
 def _retracts_of_nobody(slots: Any, past: Any, silences: Any = None) -> list[Slot]:
@@ -509,7 +521,7 @@ FAULTS = (
     ),
     Fault(
         "the bridge of a grantee reopens what its users have closed",
-        method(Materialise, "_closed_by_me", lambda self, dids: set()),
+        _reopens_at_a_grantee,
         f"{CONCURRENCY}::test_what_a_grantee_closed_stays_closed_at_the_grantee_while_the_home_is_silent",
     ),
     Fault(

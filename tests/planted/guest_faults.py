@@ -48,7 +48,7 @@ def _without_ends(original: Callable[..., Any]) -> Callable[..., Any]:
 GUEST_FAULTS = [
     Fault("a guest sees every DID", method(Rights, "seen", lambda self, dids, by_grants=True: set(dids)), READS),
     Fault("a guest sees who owns a DID", method(answers, "PRIVATE", frozenset()), READS),
-    Fault("a guest sees private parents", function(answers._without_private, lambda one, seen: one), READS),
+    Fault("a guest sees private parents", function(answers._without_private, lambda one, *_: one), READS),
     Fault("a guest needs no grant", method(Rights, "may", lambda self, verb, did: True), NO_GRANT),
     Fault("a guest has the rights of its own instance", method(Rights, "may", _counts_as_its_home), NO_GRANT),
     Fault("a guest attaches private files", function(writes._check_children, lambda *_: None), GRANT),

@@ -10,7 +10,7 @@ from nsync.rucio_bridge.drain import withholding
 from nsync.rucio_bridge.drain.statements import StatementMaker
 from nsync.rucio_bridge.materialise.changed_fields import ChangedFields
 from nsync.rucio_bridge.tables import metadata
-from tests.planted.faults import Fault, function, method, wrapped
+from tests.planted.faults import Fault, function, method, whole_entry, wrapped
 
 KNOWN = "bridge.whole.test_any_values::test_a_known_history"
 
@@ -19,7 +19,11 @@ def _overwrites(at_origin: bool):
     return wrapped(
         ChangedFields,
         "__init__",
-        lambda init: lambda self, tx, is_captured, _: init(self, tx, is_captured, is_captured == at_origin),
+        lambda init: (
+            lambda self, tx, is_captured, _: init(
+                self, tx, is_captured, whole_entry if is_captured == at_origin else None
+            )
+        ),
     )
 
 
@@ -49,7 +53,7 @@ WHOLE_FAULTS = [
         method(StatementMaker, "_left_out", lambda *_: {}),
         f"{KNOWN}[a file outside]",
     ),
-    Fault("every file counts as readable", function(members._readable, lambda _: "1"), f"{KNOWN}[a bad replica]"),
+    Fault("every file counts as readable", function(members._readable, lambda *_: "1"), f"{KNOWN}[a bad replica]"),
     Fault("all rows count as equal", function(inspection._digest, lambda _: 0), f"{KNOWN}[an edit]"),
     Fault("a peer's word is not asked for", function(sentence._at_peers, lambda _: []), f"{KNOWN}[an edit]"),
 ]

@@ -44,10 +44,13 @@ class _Findings(NamedTuple):
 @click.option(
     "--repair", is_flag=True, help="Write the catalogue's entries back into the rows of other instances' data."
 )
+@click.option(
+    "--keep-local-keys", is_flag=True, help="Neither list nor delete metadata that users here added to foreign DIDs."
+)
 @click.option("--yes", is_flag=True, help="With --repair: do not ask.")
 @click.option("--all", "all_", is_flag=True, help=f"List all differences, not only the first {LISTED_MAX}.")
 @click.option("--json", "json_", is_flag=True, help="Print JSON.")
-def diff(scope: Optional[str], repair: bool, yes: bool, all_: bool, json_: bool) -> None:
+def diff(scope: Optional[str], repair: bool, keep_local_keys: bool, yes: bool, all_: bool, json_: bool) -> None:
     """Compare the catalogue with Rucio's rows, everywhere or in SCOPE, entry by entry.
 
     A difference is drift if no statement explains it. It is either a local change of another
@@ -62,17 +65,18 @@ def diff(scope: Optional[str], repair: bool, yes: bool, all_: bool, json_: bool)
     if (yes and not repair) or (json_ and repair and not yes):
         raise click.UsageError("--yes needs --repair, and --repair --json needs --yes")
     settings = public_settings()
-    findings = _compare(settings, scope, None if all_ else LISTED_MAX)
+    findings = _compare(settings, scope, None if all_ else LISTED_MAX, keep_local_keys)
     repaired: Optional[RepairResult] = None
     if repair and findings.counts["drift"]:
         if not yes:
             _print(findings, None)
+            deletes = "" if keep_local_keys else "A repair also deletes keys that users here have added. "
             click.confirm(
-                f"Write the catalogue's entries back where {findings.counts['drift']} fields or rows differ?",
+                f"{deletes}Write the catalogue's entries back where {findings.counts['drift']} fields or rows differ?",
                 abort=True,
             )
-        repaired = _repair(scope)
-        findings = _compare(settings, scope, None if all_ else LISTED_MAX)
+        repaired = _repair(scope, keep_local_keys)
+        findings = _compare(settings, scope, None if all_ else LISTED_MAX, keep_local_keys)
     if json_:
         as_json(_json(findings, repaired))
     else:
@@ -81,7 +85,7 @@ def diff(scope: Optional[str], repair: bool, yes: bool, all_: bool, json_: bool)
         raise SystemExit(EXIT_ATTENTION)
 
 
-def _compare(settings: PublicSettings, scope: Optional[str], listed_max: Optional[int]) -> _Findings:
+def _compare(settings: PublicSettings, scope: Optional[str], listed_max: Optional[int], keeps_keys: bool) -> _Findings:
     from nsync.rucio_bridge.database import RucioDatabase
     from nsync.rucio_bridge.drift.compare import STANDINGS, Comparison
     from nsync.rucio_bridge.host.engine import get_engine
@@ -94,7 +98,7 @@ def _compare(settings: PublicSettings, scope: Optional[str], listed_max: Optiona
             fail(reason)
         if tx.catalogue.is_behind:
             fail("the catalogue is behind the logs; run 'nsync bridge rebuild'")
-        finder = Comparison(tx)
+        finder = Comparison(tx, keeps_keys)
         for one in finder.differences(scope):
             if listed_max is None or len(listed) < listed_max:
                 listed.append(one)
@@ -105,11 +109,11 @@ def _compare(settings: PublicSettings, scope: Optional[str], listed_max: Optiona
         return _Findings(finder.compared, {standing: finder.counts[standing] for standing in STANDINGS}, listed)
 
 
-def _repair(scope: Optional[str]) -> RepairResult:
+def _repair(scope: Optional[str], keeps_keys: bool) -> RepairResult:
     settings = settings_in_force()
     from nsync.node.node import bridge_of
 
-    return bridge_of(settings).repair_drift(scope, wall_ms())
+    return bridge_of(settings).repair_drift(scope, wall_ms(), keeps_keys)
 
 
 # ---- output

@@ -390,20 +390,20 @@ class Bridge:
         with self.database.writing_known_rucio("nothing is rebuilt") as tx:
             return self._commands.rebuild(tx, now_ms)
 
-    def repair_drift(self, scope: Optional[str], now_ms: int) -> RepairResult:
+    def repair_drift(self, scope: Optional[str], now_ms: int, keeps_local_keys: bool = False) -> RepairResult:
         """Writes the catalogue's entries back into drifted rows of other instances' data, in
         `scope` or everywhere (R7.5).
 
         It looks for them without the write lock, and signs nothing.
         """
         with self.database.reading() as tx:
-            found = repair.find_drift(Comparison(tx), scope)
-        return self._repair_drift(found, now_ms)
+            found = repair.find_drift(Comparison(tx, keeps_local_keys), scope)
+        return self._repair_drift(found, now_ms, keeps_local_keys)
 
     @retried
-    def _repair_drift(self, found: repair.DriftedFacts, now_ms: int) -> RepairResult:
+    def _repair_drift(self, found: repair.DriftedFacts, now_ms: int, keeps_local_keys: bool) -> RepairResult:
         with self.database.writing_known_rucio("nothing is repaired") as tx, triggers.not_captured(tx.connection):
-            return Repair(tx).run(found, now_ms)
+            return Repair(tx, keeps_local_keys).run(found, now_ms)
 
     @retried
     def hide(self, did: Did, now_ms: int) -> None:

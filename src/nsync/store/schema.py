@@ -344,6 +344,17 @@ withheld = Table(
 """The facts and fields that this Rucio holds for shared data, and that cannot be shared
 (store.withheld)."""
 
+expired = Table(
+    "nsync_expired",
+    metadata,
+    Column("scope", String(255), primary_key=True),
+    Column("name", String(1024), primary_key=True),
+    Column("child_scope", String(255), primary_key=True),
+    Column("child_name", String(1024), primary_key=True),
+)
+"""What the undertaker has taken out of closed collections, by Rucio's names
+(rucio_bridge.completeness.losses)."""
+
 comparison = Table(
     "nsync_comparison",
     metadata,

@@ -17,16 +17,17 @@ from nsync.store import schema
 from nsync.store.sql.long_keys import key_column, key_columns, prefix_bytes
 from nsync.store.sql.transactions import chunks, is_among
 
-VALUE, NAME, LIMIT, CONTENT = "value", "name", "limit", "content"
+VALUE, NAME, LIMIT, SIZE, CONTENT = "value", "name", "limit", "size", "content"
 NO_HOME, NO_GRANT, REOPENED = "no-home", "no-grant", "reopened"
 
 FIXES = {
     VALUE: "give it a value that can be shared. A key that need not be shared goes into [nsync] private_metadata",
     NAME: "set it again under another name, and delete this one",
     LIMIT: "delete keys, move large values into the open-data document, or name keys in [nsync] private_metadata",
+    SIZE: "detach the file. Or correct its size in Rucio, and run 'nsync bridge audit'",
     CONTENT: (
         "set the value back if it was right. Otherwise register the file under a new name, put that one in its place"
-        " (reopen the dataset, attach, detach, close), and erase this one ('rucio did remove')"
+        " (reopen the dataset, attach, detach, close), and delete the rules and replicas of this one"
     ),
     NO_HOME: "claim the scope for your organisation with 'nsync init --scope {scope}', or keep this out of public data",
     NO_GRANT: "ask the home of scope {scope} for a grant, or keep this out of public data",

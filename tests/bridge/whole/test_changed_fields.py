@@ -6,6 +6,7 @@ import pytest
 from rucio.db.sqla import models
 
 from nsync.core.namespace.keys import Did
+from nsync.rucio_bridge.drift.compare import Comparison
 from tests.support.curating import (
     causes,
     columns_of,
@@ -143,6 +144,8 @@ def test_a_local_clash_of_a_record_id_costs_only_that_number(pair):
     assert "give cms.private:draft another record id" in verdict(cms, D).text
     assert record_of(cms, D) == {**record_of(atlas, D), "record_id": None}
     assert len(files_of(cms, D)) == 3 and cms.parked() == {}
+    with cms.bridge.database.reading() as tx:
+        assert [one.resolve for one in Comparison(tx).differences()] == [verdict(cms, D).text]
     before = everything(cms)
     cms.bridge.retry_parked(cms.now_ms)
     assert everything(cms) == before

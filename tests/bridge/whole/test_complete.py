@@ -13,11 +13,13 @@ from rucio.db.sqla.constants import BadFilesStatus, DIDType
 from sqlalchemy import event
 
 from nsync.core.namespace.keys import Did
+from nsync.rucio_bridge.completeness.causes import FIX_UNREADABLE_HERE
 from nsync.rucio_bridge.completeness.verdicts import CurrentVerdicts
 from nsync.store.reports import did_list
 from tests.support.curating import (
     PUBLIC,
     causes,
+    columns_of,
     compare,
     key,
     says,
@@ -25,6 +27,7 @@ from tests.support.curating import (
     set_open_data,
     status,
     verdict,
+    withheld_at,
 )
 from tests.support.federation import CHARTER
 from tests.support.instances import ROOT
@@ -52,9 +55,9 @@ def listed(at, **wanted):
         return {one.did.name: (one.here, one.cause) for one in found}
 
 
-def declare_bad(at, name="DISK"):
+def declare_bad(at, name="DISK", did=FILE):
     with at.session() as session:
-        bad = [{**key(FILE), "rse_id": rse.get_rse_id(name, session=session), "rse": name}]
+        bad = [{**key(did), "rse_id": rse.get_rse_id(name, session=session), "rse": name}]
         assert not replica.declare_bad_file_replicas(bad, "disk died", ROOT, BadFilesStatus.BAD, session=session)
 
 
@@ -65,8 +68,8 @@ def lose(at):
         rule.update_rules_for_lost_replica(**key(FILE), rse_id=rse.get_rse_id("DISK", session=session), session=session)
 
 
-def expire(at):
-    set_meta(at, D, {"lifetime": -86_400})
+def expire(at, did=D):
+    set_meta(at, did, {"lifetime": -86_400})
     undertaker(at)
 
 
@@ -89,6 +92,7 @@ FAULTS = {
     "a bad replica": (lambda atlas, cms: declare_bad(atlas), "unreadable", "unreadable"),
     "a lost file": (lambda atlas, cms: lose(atlas), "lost", "lost"),
     "a reaped file": (lambda atlas, cms: atlas.delete_replicas("atlas", [FILE.name]), "lost", "lost"),
+    "an expired file": (lambda atlas, cms: expire(atlas, FILE), "lost", "lost"),
     "an RSE that is not lent": (
         lambda atlas, cms: change_rse(
             atlas, "DISK", lambda id_, session: rse.del_rse_attribute(id_, "OpenData", session=session)
@@ -154,6 +158,77 @@ def test_the_advice_makes_it_complete_again(whole):
     assert causes(whole, D) == ["", ""]
     atlas.detach("atlas", "d", [("atlas", "d.f1")])  # a curator's decision is no loss
     assert causes(whole, D) == ["", ""] and verdict(cms, D).files == 1
+
+
+@pytest.mark.parametrize("expired", [FILE, D], ids=str)
+def test_a_loss_to_the_undertaker_stays_until_the_home_accepts_it(whole, expired):
+    atlas, _ = whole
+    top, holder = Did("atlas", "top"), "top" if expired == D else "d"
+    atlas.add_did("atlas", "top", DIDType.CONTAINER)
+    atlas.attach("atlas", "top", [D[1:]])
+    atlas.set_open("atlas", "top", False)
+    atlas.add_open_data("atlas", "top")
+    set_open_data(atlas, top, state=PUBLIC)
+    assert causes(whole, top) == ["", ""]
+    expire(atlas, expired)
+    assert causes(whole, top) == ["lost", "lost"]
+    undertaker(atlas)  # its second round leaves no trace of the lifetime
+    set_meta(atlas, top, {"project": "compare again"})
+    assert causes(whole, top) == ["lost", "lost"]
+    atlas.set_open("atlas", holder, True)
+    atlas.set_open("atlas", holder, False)
+    assert causes(whole, top) == ["", ""]
+
+
+def test_a_file_in_an_archive_can_be_read_only_if_the_archive_is_shared(whole):
+    atlas, _ = whole
+    zipped, box = Did("atlas", "zipped"), ("atlas.private", "box.zip")
+    atlas.add_files("atlas.private", ["box.zip"])
+    with atlas.session() as session:
+        inside = [{"scope": InternalScope("atlas"), "name": "inside", "bytes": 1, "adler32": "00000001"}]
+        core_did.attach_dids(InternalScope(box[0]), box[1], inside, ROOT, session=session)
+    for did, child in ((zipped, ("atlas", "inside")), (Did("atlas", "boxes"), box)):
+        atlas.add_did(*did[1:])
+        atlas.attach(*did[1:], [child])
+        atlas.set_open(*did[1:], False)
+        atlas.add_open_data(*did[1:])
+        set_open_data(atlas, did, state=PUBLIC)
+        assert causes(whole, zipped) == ["unreadable" if did == zipped else ""] * 2
+        assert did != zipped or all("archive" in verdict(at, zipped).fix for at in whole)
+    declare_bad(atlas, did=Did(*box))
+    assert causes(whole, zipped) == ["unreadable"] * 2
+
+
+def test_the_advice_names_the_side_that_has_switched_off(whole):
+    _, cms = whole
+    change_rse(cms, "ATLAS_DISK", switch_off)
+    assert causes(whole, D) == ["", "unreadable"] and verdict(cms, D).fix == FIX_UNREADABLE_HERE
+
+
+def test_the_advised_repair_keeps_the_keys_of_local_users(whole):
+    _, cms = whole
+    other = Did("atlas", "d.f1")
+    set_meta(cms, FILE, {"project": "edited", "campaign": "ours"})
+    set_meta(cms, other, {"campaign": "ours"})
+    assert causes(whole, D) == ["", "edited"] and "nsync diff atlas --repair --keep-local-keys" in verdict(cms, D).fix
+    repaired = cms.bridge.repair_drift("atlas", cms.now_ms, keeps_local_keys=True)
+    assert (repaired.written, repaired.left) == ((FILE,), {}) and causes(whole, D) == ["", ""]
+    assert [columns_of(cms, did)["campaign"] for did in (FILE, other)] == ["ours", "ours"]
+    assert cms.bridge.repair_drift("atlas", cms.now_ms).written == (FILE, other)
+    assert columns_of(cms, FILE)["campaign"] is None
+
+
+def test_a_file_of_an_impossible_size_is_listed_with_advice_that_works(whole):
+    atlas, _ = whole
+    huge = Did("atlas.private", "huge")
+    atlas.publish_dataset(*huge[1:])
+    atlas.edit(f"UPDATE dids SET bytes = {2**50 + 1} WHERE name = 'huge.f0'")
+    assert causes(whole, huge) == ["withheld", "withheld"]
+    assert {(one.code, one.reason) for one in withheld_at(atlas)} == {
+        ("size", "its size is 1125899906842625, and files of 0 to 2^50 bytes are shared")
+    }
+    atlas.detach(*huge[1:], [("atlas.private", "huge.f0")])
+    assert causes(whole, huge) == ["", ""] and withheld_at(atlas) == []
 
 
 def test_notes_of_the_peer_and_what_it_hides_are_no_fault(whole):

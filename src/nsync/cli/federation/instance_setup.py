@@ -77,8 +77,9 @@ def wishes(
     parts = urlsplit(url)
     if parts.scheme not in ("http", "https") or not parts.hostname:
         raise ConfigError(f"--url {url}: it should be https://HOST or https://HOST:PORT")
-    is_configured = config_get("nsync", "listen", raise_exception=False, default=None) is not None
-    if is_configured and config_get("nsync", "tls_cert", raise_exception=False, default=None) is None:
+    configured = config_get("nsync", "listen", raise_exception=False, default=None)
+    listen = listen or configured
+    if configured is not None and config_get("nsync", "tls_cert", raise_exception=False, default=None) is None:
         by_proxy = True
     if listen is None:
         port = parts.port or {"http": 80, "https": 443}[parts.scheme]
@@ -217,7 +218,10 @@ class InstanceSetup:
             sys.stdout.flush()
             os.execv(sys.executable, [sys.executable, "-m", "nsync", "serve"])  # noqa: S606 - this program
         if not service:
-            click.echo(f"start the node with 'nsync serve', or as a service: 'systemctl enable --now {unit}'", err=True)
+            click.echo(
+                f"unless the node runs, start it: 'nsync serve', or as a service: 'systemctl enable --now {unit}'",
+                err=True,
+            )
             return
         try:
             subprocess.run(["systemctl", "enable", "--now", unit], check=True)  # noqa: S603, S607 - a file of ours

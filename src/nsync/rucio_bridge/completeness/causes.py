@@ -7,10 +7,10 @@ from collections.abc import Collection, Mapping, Sequence
 from functools import cached_property
 from typing import NamedTuple, Optional
 
-from nsync.core.catalogue.entries import Conflict
+from nsync.core.catalogue.entries import Conflict, ReplicaEntry
 from nsync.core.catalogue.readings import shown
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Did, Fact
+from nsync.core.namespace.keys import Did, Fact, Replica
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.materialise import changed_fields
@@ -28,14 +28,21 @@ FIXES = {
     codes.LOST: "{home} reopens the dataset, attaches the files again if it has them, and closes it",
     codes.PARKED: "'nsync conflict list' says why this Rucio cannot take it",
     codes.HIDDEN: "'nsync did unhide' shows it again",
-    codes.REMOVED: "'nsync diff {scope}' lists what is missing, and 'nsync diff --repair' writes it again",
-    codes.EDITED: "'nsync diff {scope}' lists the differences, and 'nsync diff --repair' writes the shared values back",
+    codes.REMOVED: "'nsync diff {scope} --repair --keep-local-keys' lists what is missing, and writes it again",
+    codes.EDITED: "'nsync diff {scope} --repair --keep-local-keys' lists the differences, and undoes them",
     codes.TAKEN: "give the local DID another record id; the node then writes this one within 30 s",
     codes.NO_JSON: "Rucio keeps JSON metadata and open-data documents only on PostgreSQL",
     codes.DIFFERS: "run 'nsync diff {scope}' at {home}; 'nsync bridge audit' there publishes what was missed",
-    codes.UNREADABLE: "{home} makes a replica available at an RSE that it shares ('rucio replica list file')",
+    codes.UNREADABLE: (
+        "{home} makes a replica available at an RSE that it shares; if the file is in an archive, {home} attaches"
+        " the archive to open data"
+    ),
 }
 """What to do, by cause."""
+FIX_UNREADABLE_HERE = (
+    "another instance offers a replica, so the cause is in this Rucio: see whether its RSE can be read"
+    " ('rucio rse show'), and whether the replica is bad or gone ('nsync diff')"
+)
 
 AT_HOME = {
     codes.WITHHELD: "{home} withholds some of it",
@@ -43,6 +50,15 @@ AT_HOME = {
     codes.LOST: "files were lost at {home} after it was closed",
 }
 """The causes that an inventory names, and how other instances say them."""
+
+
+def fix_of_unreadable(tx: RucioTransaction, did: Did) -> str:
+    """Returns the advice for a file that another instance offers; otherwise nothing."""
+    stated = tx.catalogue.about([did])[did].slots
+    foreign = [key for key in stated if isinstance(key, Replica) and key.rse.instance != tx.me.name]
+    entries = tx.catalogue.entries(foreign).values()
+    is_offered = any(isinstance(one, ReplicaEntry) and one.state == fields.AVAILABLE for one in entries)
+    return FIX_UNREADABLE_HERE if is_offered else ""
 
 
 class Example(NamedTuple):
@@ -115,7 +131,7 @@ class Troubles:
         """Adds what is withheld of the first of `facts` that has any. Tells whether there is."""
         found = next((self._withheld[fact] for fact in facts if fact in self._withheld), [])
         for one in found:
-            causes.add(codes.WITHHELD, f"withheld: {one}", one.fix)
+            causes.add(codes.WITHHELD, str(one), one.fix)
         return bool(found)
 
     def add_fields(self, causes: Causes, did: Did, wrong: Sequence[str], lacks_json: bool) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from functools import cached_property
 from typing import Optional
 
@@ -12,15 +12,16 @@ from sqlalchemy import select, text
 from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.charter.charter import Charter
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Did, Fact, Rse, Scope
+from nsync.core.namespace.keys import Constituent, Did, Fact, Replica, Rse, Scope
 from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.tables.lookup import external, look_up
+from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
 from nsync.rucio_bridge.tables.rse_names import ORIGIN
 from nsync.store import comparisons, schema
 from nsync.store.catalogue.changes import ChangedEntries
 from nsync.store.sql import named_values
 from nsync.store.sql.transactions import chunks
 
+_AT = ("c.scope", "c.name")
 _READABLE = "readable RSEs"
 """The name of the stored value with the RSEs that could be read at the last look."""
 
@@ -39,11 +40,19 @@ class DueCollections:
         new."""
         self._public.update(Did(*did[1:]) for did, entry in (entries or {}).items() if is_compared(entry))
         # An attachment begins with its parent, and a replica with its file.
-        dids = {Did(fact[1], fact[2]) for fact in facts if not isinstance(fact, (Scope, Rse))}
-        if dids and self._has_any:
+        facts = [fact for fact in facts if not isinstance(fact, (Scope, Rse))]
+        if facts and self._has_any:
+            dids = {Did(fact[1], fact[2]) for fact in facts} | self._read_through(facts)
             names = [did[1:] for did in dids.union(self._tx.rows.held_by(dids))]
-            rows = look_up(self._tx.session, "c.scope, c.name", "nsync_comparison c", ("c.scope", "c.name"), names)
+            rows = look_up(self._tx.session, "c.scope, c.name", "nsync_comparison c", _AT, names)
             self.found.update(Did(*row) for row in rows)
+
+    def _read_through(self, facts: Collection[Fact]) -> set[Did]:
+        """Returns the files in archives that can be read because of `facts`."""
+        names = {names_of(fact.did) for fact in facts if isinstance(fact, Replica)}
+        rows = look_up(self._tx.session, "c.child_scope, c.child_name", "archive_contents c", _AT, list(names))
+        found = {Did(external(scope), name) for scope, name in rows}
+        return found | {fact.child for fact in facts if isinstance(fact, Constituent)}
 
     def add_changed(self, part: ChangedEntries) -> None:
         """Adds the collections that changed entries concern. A new inventory concerns only its own

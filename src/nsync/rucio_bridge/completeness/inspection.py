@@ -22,9 +22,10 @@ from nsync.core.namespace import codec, fields
 from nsync.core.namespace.fields import INVENTORY_DIGEST_BYTES, Identity, Inventory
 from nsync.core.namespace.keys import Attachment, Did, Fact, anchor_of, key_of
 from nsync.rucio_bridge import parked
-from nsync.rucio_bridge.completeness.causes import AT_HOME, Causes, Troubles
+from nsync.rucio_bridge.completeness import losses
+from nsync.rucio_bridge.completeness.causes import AT_HOME, Causes, Troubles, fix_of_unreadable
 from nsync.rucio_bridge.completeness.due import is_compared, keeper_of, readable_rses
-from nsync.rucio_bridge.completeness.members import Member, lost_files, members
+from nsync.rucio_bridge.completeness.members import Member, members
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables.metadata import NoJsonEntry, agree
 from nsync.store import comparisons as codes
@@ -84,7 +85,7 @@ class Inspector:
 
     def _only_here(self, root: Did, causes: Causes) -> Optional[Verdict]:
         for one in withheld.of(self.tx.connection, [root]):
-            causes.add(codes.WITHHELD, f"withheld: {one}", one.fix)
+            causes.add(codes.WITHHELD, str(one), one.fix)
         if not causes.found:
             fix = f"'nsync explain {root} opendata' says why"
             causes.add(codes.EDITED, f"{root} is PUBLIC in this Rucio, and not in the shared namespace", fix)
@@ -123,8 +124,8 @@ class _Inspection:
 
     def _at_home(self, held: Inventory) -> Inspected:
         own = {did: self.counts[did[1:]] for did in self.collections if self._is_own(did)}
-        for did, count in sorted(lost_files(self.tx, own).items()):
-            self.causes.add(codes.LOST, f"{did} has lost {count} of its files since it was closed")
+        for did, count in sorted(losses.lost(self.tx, own).items()):
+            self.causes.add(codes.LOST, f"{did} has lost {count} of its DIDs since it was closed")
         self._find_parked_links()
         held = held._replace(lacks=next((cause for cause in self.causes.found if cause in AT_HOME), ""))
         verdict = self.causes.verdict(held.files) or Verdict(COMPLETE, files=held.files)
@@ -162,7 +163,7 @@ class _Inspection:
         """Sums up the rows. `thorough`: each of them is compared with the catalogue."""
         files = content = metadata = 0
         self.counts.clear()
-        for part in _parts(chain([self.root], members(self.tx, self.collections, self.rse_ids))):
+        for part in _parts(chain([self.root], members(self.tx, self.collections, self.rse_ids, self.is_keeper))):
             doubtful = [one for one in part if thorough or self._is_doubtful(one)]
             shared = self._as_shared(doubtful) if doubtful else {}
             for link, did, row, is_readable in part:
@@ -174,12 +175,13 @@ class _Inspection:
                 if values:
                     metadata += _digest((did, sorted(values.items())))
                 if not is_readable:
-                    self.causes.add(codes.UNREADABLE, f"{did} has no replica that {self._reader} can read")
+                    self._add_unreadable(did)
         return Inventory(files, _bytes(content), _bytes(metadata))
 
-    @property
-    def _reader(self) -> str:
-        return "others" if self.is_keeper else "users here"
+    def _add_unreadable(self, did: Did) -> None:
+        is_example = not self.is_keeper and codes.UNREADABLE not in self.causes.found
+        text = f"{did} has no replica that {'others' if self.is_keeper else 'users here'} can read"
+        self.causes.add(codes.UNREADABLE, text, fix_of_unreadable(self.tx, did) if is_example else "")
 
     def _is_own(self, did: Did) -> bool:
         return self.is_keeper and self.tx.charter.is_home(self.tx.me, did.scope)

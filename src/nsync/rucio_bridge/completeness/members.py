@@ -22,11 +22,8 @@ _IN_ARCHIVE = """
     (SELECT 1 FROM archive_contents a JOIN dids z ON z.scope = a.scope AND z.name = a.name
      WHERE a.child_scope = d.scope AND a.child_name = d.name AND {readable} = 1 LIMIT 1)
     """
+_IS_SHARED = "(SELECT 1 FROM nsync_did e WHERE e.scope = z.scope AND e.name = z.name AND e.type IS NOT NULL)"
 _IS_ARCHIVE = "(SELECT 1 FROM archive_contents a WHERE a.scope = d.scope AND a.name = d.name LIMIT 1)"
-_LOST = """
-    dids d JOIN contents_history c ON c.scope = d.scope AND c.name = d.name AND c.deleted_at >= d.closed_at
-    AND NOT d.is_open JOIN dids f ON f.scope = c.child_scope AND f.name = c.child_name AND f.availability = 'L'
-    """
 
 
 class Member(NamedTuple):
@@ -39,10 +36,12 @@ class Member(NamedTuple):
     """False for a file of which neither a replica nor an archive can be read."""
 
 
-def members(tx: RucioTransaction, collections: Collection[Did], rse_ids: Collection[str]) -> Iterator[Member]:
+def members(
+    tx: RucioTransaction, collections: Collection[Did], rse_ids: Collection[str], for_others: bool
+) -> Iterator[Member]:
     """Yields what is attached to `collections`, and what is in the archives among that. Only
-    replicas at `rse_ids` can be read."""
-    reader, readable = DidRows(tx.session), _readable(rse_ids)
+    replicas at `rse_ids` can be read. `for_others`: only shared archives can."""
+    reader, readable = DidRows(tx.session), _readable(rse_ids, for_others)
     columns = (
         f"{reader.columns}, c.scope AS in_scope, c.name AS in_name, {readable} AS readable, {_IS_ARCHIVE} AS holds"
     )
@@ -70,27 +69,8 @@ def files(tx: RucioTransaction, dids: Collection[Did], rse_ids: Collection[str])
     return {one.did: one for one in (Member(None, *reader.entry(row), bool(row[-1])) for row in rows)}
 
 
-def _readable(rse_ids: Collection[str]) -> str:
+def _readable(rse_ids: Collection[str], for_others: bool = False) -> str:
     rses = ", ".join(f"'{one}'" for one in sorted(rse_ids)) or "NULL"
-    in_archive = _IN_ARCHIVE.format(readable=_READABLE.format(file="z", rses=rses))
+    archive = f"{_IS_SHARED} = 1 AND " * for_others + _READABLE.format(file="z", rses=rses)
+    in_archive = _IN_ARCHIVE.format(readable=archive)
     return f"coalesce({_READABLE.format(file='d', rses=rses)}, {in_archive})"
-
-
-def lost_files(tx: RucioTransaction, counts: dict[Did, int]) -> dict[Did, int]:
-    """Returns how many files daemons have taken out of closed datasets since they were closed.
-    `counts` has how many each holds now.
-
-    The reaper and the undertaker leave the length of the dataset as it was. The necromancer
-    corrects it, and marks the file as lost.
-    """
-    names, at = list(map(names_of, counts)), ("d.scope", "d.name")
-    closed = "(SELECT * FROM dids WHERE did_type = 'D' AND NOT is_open) d"
-    found: dict[Did, int] = {}
-    with using_indexes(tx.connection):
-        for scope, name, length in look_up(tx.session, "d.scope, d.name, d.length", closed, at, names):
-            did = Did(external(scope), name)
-            found[did] = max(0, (length or 0) - counts[did])
-        for scope, name in look_up(tx.session, "d.scope, d.name", _LOST, at, names):
-            did = Did(external(scope), name)
-            found[did] = found.get(did, 0) + 1
-    return {did: count for did, count in found.items() if count}

@@ -16,7 +16,7 @@ from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.capture.captured_tables import RANGE, RSE
 from nsync.rucio_bridge.completeness import members
-from nsync.rucio_bridge.completeness.causes import Causes, Troubles
+from nsync.rucio_bridge.completeness.causes import Causes, Troubles, fix_of_unreadable
 from nsync.rucio_bridge.completeness.due import DueCollections, is_compared, readable_rses
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drain.drain import facts_in
@@ -68,6 +68,7 @@ class CurrentVerdicts:
                 wrong += [] if one.row.identity.agrees(entry.identity) else ["size or checksum"]
                 troubles.add_fields(causes, did, wrong, isinstance(one.row, NoJsonEntry))
             if one is not None and not one.is_readable:
-                causes.add(comparisons.UNREADABLE, f"{did} has no replica that users here can read")
+                text = f"{did} has no replica that users here can read"
+                causes.add(comparisons.UNREADABLE, text, fix_of_unreadable(self._tx, did))
             found[did] = causes.verdict(int(one is not None)) or Verdict(COMPLETE, files=1)
         return found

@@ -26,6 +26,7 @@ from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, F
 from nsync.core.namespace.ops import Retract, Statement
 from nsync.rucio_bridge.capture.captured_tables import ATTACHMENT, CLOSURE, CONSTITUENT, DID, REPLICA, RSE, SCOPE
 from nsync.rucio_bridge.capture.new_files import NewFiles
+from nsync.rucio_bridge.completeness import losses
 from nsync.rucio_bridge.completeness.due import DueCollections
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drain.ordering import Phase, group_of, ops_of
@@ -117,7 +118,10 @@ class Capture:
         self._withheld.replace(facts, left_out)
         self._due.add(facts, rows)
         self._restated.add({fact for s in found if not isinstance(fact := keys.fact_of(s.key), Replica)})
-        for did in (s.key for s in found if isinstance(s, Retract) and isinstance(s.key, Did)):
+        gone = [s.key for s in found if isinstance(s, Retract)]
+        if detached := [key for key in gone if isinstance(key, Attachment)]:
+            losses.note_detached(self.tx, detached)
+        for did in (key for key in gone if isinstance(key, Did)):
             if is_public(shown.get(did)):
                 LOG.warning("%s was PUBLIC and is gone from this Rucio, so it leaves the shared namespace", did)
         entries = {**shown, **rows}.items()

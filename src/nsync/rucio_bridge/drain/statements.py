@@ -61,7 +61,11 @@ class StatementMaker:
             ]
         )
         listed = [one for key, one in refused.items() if isinstance(key, Attribute) and one.fact not in unshared]
-        listed += [one for did, one in unshared.items() if is_public(rows[did]) or did in refused]
+        # No trigger reports a DID that is not shared, so it is listed by its links.
+        linked = {one.did for one in left_out.values()}
+        listed += [
+            one for did, one in unshared.items() if is_public(rows[did]) or (did in refused and did not in linked)
+        ]
         listed += [*left_out.values(), *self._changed_content(rows, shown)]
         return [*statements, *self._large_again(statements, shown)], listed
 

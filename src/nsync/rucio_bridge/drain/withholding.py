@@ -33,9 +33,15 @@ def refusal(statement: Statement) -> Optional[Withheld]:
     try:
         keys.check_key(tuple(key))
     except RejectedSegment as error:
+        if isinstance(key, Attribute) and len(key.field) > keys.FIELD_CHARS_MAX:
+            most = keys.FIELD_CHARS_MAX - len(fields.JSON_PREFIX)
+            return withheld_for(key, withheld.NAME, f"keys of up to {most} characters are shared")
         return withheld_for(key, withheld.NAME, str(error))
     if not isinstance(statement, Assert) or (reason := _why_not_small(statement)) is None:
         return None
+    if isinstance(key, Did) and isinstance(one := statement.value, fields.Identity) and one.type == fields.FILE:
+        size = "not known" if one.size is None else one.size
+        return withheld_for(key, withheld.SIZE, f"its size is {size}, and files of 0 to 2^50 bytes are shared")
     if isinstance(key, Attribute) and large_values.can_be_large(key.field):
         as_large = large_values.value_problem(key.field, statement.value)
         if as_large is None:

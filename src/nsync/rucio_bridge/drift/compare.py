@@ -44,6 +44,7 @@ from nsync.rucio_bridge.drain.drain import facts_in
 from nsync.rucio_bridge.drain.sharing import Sharing
 from nsync.rucio_bridge.drain.statements import StatementMaker
 from nsync.rucio_bridge.drift.unexpected_rows import RowGroup, UnexpectedRows, group_of
+from nsync.rucio_bridge.materialise import changed_fields
 from nsync.rucio_bridge.materialise.checks import EntryChecks
 from nsync.rucio_bridge.tables import metadata
 from nsync.rucio_bridge.tables.lookup import look_up, names_of
@@ -94,7 +95,7 @@ class Difference(NamedTuple):
     owner: str
     """Who decides about it: the home of the scope, or the instance of the RSE."""
     why: str = ""
-    """Why the row is kept or withheld."""
+    """Why the row is kept or withheld, or why no repair helps."""
 
     @property
     def resolve(self) -> str:
@@ -106,7 +107,11 @@ class Difference(NamedTuple):
         if self.standing == OUTRULED:
             return "'nsync explain' says what it waits for, or which statement is preferred"
         if self.standing == DRIFT:
+            if self.why:
+                return self.why
             does = "removes the row" if self.what == EXTRA else f"writes what {self.owner} says"
+            if self.what == OTHER and self.catalogue is None:
+                does = f"deletes it, since {self.owner} has no such value"
             return f"'nsync diff --repair' {does}"
         if isinstance(self.fact, (Scope, Rse)) and self.what == MISSING:
             return "scopes and RSEs do not leave the namespace by themselves: make it again in Rucio"
@@ -144,8 +149,9 @@ class Comparison:
     """Compares the rows with the catalogue within one transaction, which sees one moment. It writes
     nothing."""
 
-    def __init__(self, tx: RucioTransaction) -> None:
-        self.tx = tx
+    def __init__(self, tx: RucioTransaction, keeps_local_keys: bool = False) -> None:
+        """`keeps_local_keys`: metadata that users here have added to foreign DIDs are no drift."""
+        self.tx, self._keeps_local_keys = tx, keeps_local_keys
         self.session, self.catalogue, self.rows = tx.session, tx.catalogue, tx.rows
         self.charter, self.me = tx.charter, tx.me
         self.sharing, self.maker = Sharing(tx), StatementMaker(tx)
@@ -162,6 +168,10 @@ class Comparison:
         for facts in UnexpectedRows(self.tx, self._is_own, scope).parts(present):
             yield from self.unexpected(facts)
         yield from self._kept(scope)
+
+    def target(self, entry: Optional[Entry], row: Optional[Entry]) -> Optional[Entry]:
+        """Returns what a repair makes of a row."""
+        return metadata.with_local_keys(entry, row) if self._keeps_local_keys else entry
 
     def differences_of(self, facts: Collection[Fact]) -> Iterator[Difference]:
         """Yields the differences of `facts`."""
@@ -216,6 +226,7 @@ class Comparison:
         reported = {fact: pair for fact, pair in pairs.items() if fact not in waiting and fact not in private}
         reported.update(self._without_private(reported))
         left_out = {(one.fact, one.field): one for one in withheld.of(self.tx.connection, reported)}
+        unwritten = changed_fields.fields_of(self.tx.connection, reported)
         sizes = self._other_sizes(
             [fact for fact, (_, row) in reported.items() if isinstance(fact, Replica) and row is None]
         )
@@ -229,14 +240,22 @@ class Comparison:
             standing = standings.get(statement) or (UNHEARD if self.owner(fact) == self.me.name else DRIFT)
             if shared is not None and not self._is_reported(fact, statement, standing, fact in shared):
                 continue
+            if standing == DRIFT and field.name and self._is_local_key(field, *pairs[fact]):
+                continue
             if standing == UNHEARD and self._is_pending(fact):
                 standing = UNPUBLISHED
             why = ""
             if standing != DRIFT and (one := left_out.get((fact, shown(field.name)))) is not None:
                 standing, why = WITHHELD, f"{one.reason}; {one.fix}"
+            elif (taken := unwritten.get(fact, {}).get(field.name)) is not None:
+                why = taken
             self.counts[standing] += 1
             what = OTHER if field.name else MISSING if pairs[fact][1] is None else EXTRA
             yield Difference(fact, what, *field, standing, self.owner(fact), why)
+
+    def _is_local_key(self, field: Field, entry: Optional[Entry], row: Optional[Entry]) -> bool:
+        target = self.target(entry, row) if field.catalogue is None else None
+        return isinstance(target, DidEntry) and field.name in dict(target.meta)
 
     def _without_private(self, pairs: Mapping[Fact, Pair]) -> dict[Fact, Pair]:
         """Returns the DIDs about which this instance may publish, each without what is private."""

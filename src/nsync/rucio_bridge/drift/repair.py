@@ -78,8 +78,8 @@ def find_drift(finder: Comparison, scope: Optional[str]) -> DriftedFacts:
 class Repair:
     """Repairs drift within one transaction."""
 
-    def __init__(self, tx: RucioTransaction) -> None:
-        self.tx = tx
+    def __init__(self, tx: RucioTransaction, keeps_local_keys: bool = False) -> None:
+        self.tx, self._comparison = tx, Comparison(tx, keeps_local_keys)
         self.session = tx.session
         self.left: dict[Fact, str] = {}
         self._proxies = {account_of(one.name) for one in tx.charter.organisations}
@@ -89,7 +89,7 @@ class Repair:
         state, rows = self.tx.catalogue, self.tx.rows
         drifts: dict[Fact, set[str]] = {}
         others: set[Fact] = set()
-        for one in Comparison(self.tx).differences_of(found.facts):
+        for one in self._comparison.differences_of(found.facts):
             if one.standing == DRIFT:
                 drifts.setdefault(one.fact, set()).add(EXTRA if one.what == EXTRA else one.field)
             else:
@@ -204,7 +204,7 @@ class Repair:
         while wanted:
             self.tx.catalogue.changes.add(sorted(wanted, key=key_bytes))
             with self.session.begin_nested() as attempt:
-                Materialise(self.tx, overwrites=True).run(BATCH, now_ms)
+                Materialise(self.tx, repairs=self._comparison.target).run(BATCH, now_ms)
                 unfit = list(parked.listing(self.session, BATCH))
                 if unfit:
                     attempt.rollback()
@@ -222,7 +222,8 @@ class Repair:
     def _repaired(self, wanted: set[Fact]) -> set[Fact]:
         """Returns those whose rows are right now, and records the others in `left`."""
         entries, rows = self.tx.catalogue.entries(wanted), self.tx.rows.read(wanted)
-        right = {fact for fact in wanted if matches(entries.get(fact), rows.get(fact))}
+        target = self._comparison.target
+        right = {fact for fact in wanted if matches(target(entries.get(fact), rows.get(fact)), rows.get(fact))}
         kept = parked.reasons(self.session.connection(), wanted)
         self.left.update(
             (fact, kept.get(fact, "its row cannot be made as the catalogue has it")) for fact in wanted - right

@@ -32,10 +32,10 @@ COLUMNS = {
     "dataset_locks": "bytes length name scope updated_at",
     "did_meta": "created_at meta name scope updated_at",
     "dids": (
-        "account adler32 availability bytes campaign closed_at constituent created_at datatype did_type events guid"
-        " hidden is_archive is_new is_open length lumiblocknr md5 monotonic name obsolete panda_id phys_group prod_step"
-        " project provenance purge_replicas run_number scope stream_name suppressed task_id transient updated_at"
-        " version"
+        "account adler32 availability bytes campaign closed_at constituent created_at datatype did_type events"
+        " expired_at guid hidden is_archive is_new is_open length lumiblocknr md5 monotonic name obsolete panda_id"
+        " phys_group prod_step project provenance purge_replicas run_number scope stream_name suppressed task_id"
+        " transient updated_at version"
     ),
     "dids_followed": "name scope",
     "dids_opendata": "created_at name scope state updated_at",

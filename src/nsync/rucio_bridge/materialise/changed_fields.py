@@ -9,7 +9,7 @@ The catalogue goes on while a row waits. So the changed fields of a parked DID a
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Optional
 
 from sqlalchemy import Connection, delete, insert, select
@@ -31,6 +31,9 @@ from nsync.store.sql.transactions import chunks, is_among
 RowTargets = Mapping[Fact, Optional[Entry]]
 """Facts, each with the entry that its row is to have; None if the row is to go."""
 
+RowTarget = Callable[[Optional[Entry], Optional[Entry]], Optional[Entry]]
+"""Takes an entry and its row, and returns what the row is to be."""
+
 _UNWRITTEN = schema.unwritten.c
 _LATER = frozenset((fields.CLOSED, fields.OPENDATA, fields.DOI, fields.RECORD, fields.OPENDATA_META))
 """The fields that are written after all parts were read."""
@@ -39,10 +42,10 @@ _LATER = frozenset((fields.CLOSED, fields.OPENDATA, fields.DOI, fields.RECORD, f
 class ChangedFields:
     """Decides for one batch."""
 
-    def __init__(self, tx: RucioTransaction, is_captured: bool, overwrites: bool) -> None:
-        """`is_captured`: the changes were just read from the rows here. `overwrites`: all fields
-        are written, because the operator has asked for a repair."""
-        self._tx, self._is_captured, self._overwrites = tx, is_captured, overwrites
+    def __init__(self, tx: RucioTransaction, is_captured: bool, repairs: Optional[RowTarget]) -> None:
+        """`is_captured`: the changes were just read from the rows here. `repairs` decides instead
+        what each row is to be, because the operator has asked for a repair."""
+        self._tx, self._is_captured, self._repairs = tx, is_captured, repairs
         self.has_parked = parked.has_any(tx.session)
         self._has_unwritten = tx.connection.execute(select(_UNWRITTEN.id).limit(1)).first() is not None
         self._later: dict[Fact, set[str]] = {}
@@ -50,7 +53,9 @@ class ChangedFields:
     def targets(self, part: ChangedEntries, rows: Mapping[Fact, Entry]) -> dict[Fact, Optional[Entry]]:
         """Returns the facts whose rows must be written, each with what its row is to be."""
         found = dict(part)
-        if not self._overwrites:
+        if self._repairs is not None:
+            found = {fact: self._repairs(entry, rows.get(fact)) for fact, entry in found.items()}
+        else:
             waiting = parked.among(self._tx.session, part.before) if self.has_parked else ()
             for did, was in part.before.items():
                 if did not in waiting and _is_same(was, part[did]):

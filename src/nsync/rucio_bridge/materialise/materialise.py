@@ -18,7 +18,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Collection, Iterable, Mapping
 from functools import partial
-from typing import TypeVar
+from typing import Optional, TypeVar
 
 from rucio.common.exception import RucioException
 from rucio.core.message import add_message
@@ -32,7 +32,7 @@ from nsync.failpoints import failpoint
 from nsync.rucio_bridge.capture import polling
 from nsync.rucio_bridge.completeness.due import DueCollections, note_rses
 from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.materialise.changed_fields import ChangedFields, RowTargets
+from nsync.rucio_bridge.materialise.changed_fields import ChangedFields, RowTarget, RowTargets
 from nsync.rucio_bridge.materialise.checks import EntryChecks, is_home
 from nsync.rucio_bridge.materialise.collections import CollectionWriter
 from nsync.rucio_bridge.materialise.inserts import Inserts
@@ -70,7 +70,7 @@ class Materialise:
         is_new: bool = False,
         sees_all: bool = True,
         is_captured: bool = False,
-        overwrites: bool = False,
+        repairs: Optional[RowTarget] = None,
     ) -> None:
         """Prepares to write within `tx`.
 
@@ -79,7 +79,7 @@ class Materialise:
         - `sees_all`: this transaction sees all that is committed, so a row in the way is a reason
           to park
         - `is_captured`: the changes were just read from the rows here, so no row comes back or goes
-        - `overwrites`: all fields of a DID are written, not only those that changed
+        - `repairs`: what each row is to be. Without it, only the fields that changed are written.
         """
         self.tx = tx
         self.session, self.catalogue, self.rows, self.charter = tx.session, tx.catalogue, tx.rows, tx.charter
@@ -89,7 +89,7 @@ class Materialise:
         self.is_captured = is_captured
         self.checks = EntryChecks(tx)
         self.prerequisites = Prerequisites(tx)
-        self.changed = ChangedFields(tx, is_captured, overwrites)
+        self.changed = ChangedFields(tx, is_captured, repairs)
         self._published_drafts: set[Fact] = set()
 
     def run(self, batch: str, now_ms: int) -> bool:

@@ -282,6 +282,13 @@ def delete_json(
         session.execute(text(f"DELETE FROM {DID_META.name}{_AT}"), gone)
 
 
+def with_local_keys(entry: Optional[Entry], row: Optional[Entry]) -> Optional[Entry]:
+    """Returns `entry` with the metadata that only its row has."""
+    if not isinstance(entry, DidEntry) or not isinstance(row, DidEntry):
+        return entry
+    return entry.with_values({**dict(row.meta), **dict(entry.meta)})
+
+
 def was_stated(about: DidStatements, did: Did, field: str) -> bool:
     """Tells whether any instance has given this field a value, or has taken it away."""
     return Attribute(did, field) in about.slots or Attribute(did, large_field(field)) in about.slots

@@ -45,6 +45,14 @@ def upgrade() -> None:
     op.create_index("nsync_withheld_key", "nsync_withheld", ["key"])
     op.create_index("nsync_withheld_code", "nsync_withheld", ["code"])
     op.create_table(
+        "nsync_expired",
+        sa.Column("scope", sa.String(255), nullable=False),
+        sa.Column("name", sa.String(1024), nullable=False),
+        sa.Column("child_scope", sa.String(255), nullable=False),
+        sa.Column("child_name", sa.String(1024), nullable=False),
+        sa.PrimaryKeyConstraint("scope", "name", "child_scope", "child_name"),
+    )
+    op.create_table(
         "nsync_comparison",
         sa.Column("scope", by_bytes(255), nullable=False),
         sa.Column("name", by_bytes(1024), nullable=False),

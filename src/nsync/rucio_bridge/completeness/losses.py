@@ -1,0 +1,60 @@
+"""Finds what daemons have taken out of closed collections. A curator's detach is no loss (R7.9).
+
+Each daemon leaves another trace. The reaper leaves the length of the dataset as it was. The
+necromancer marks the file as lost. The undertaker detaches as a user does, and its next round
+removes the lifetime or the row of the DID. So the drain notes these links in `nsync_expired`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+
+from sqlalchemy import text
+
+from nsync.core.namespace.keys import Attachment, Did
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
+from nsync.store.sql.transactions import using_indexes
+
+_COLUMNS = ("scope", "name", "child_scope", "child_name")
+_SINCE_CLOSED = """
+    dids d JOIN contents_history c ON c.scope = d.scope AND c.name = d.name AND c.deleted_at >= d.closed_at
+    AND NOT d.is_open LEFT JOIN dids f ON f.scope = c.child_scope AND f.name = c.child_name
+    """
+_HAD_EXPIRED = "f.name IS NULL OR f.expired_at <= c.deleted_at"
+_IS_LOST = f"""
+    f.availability = 'L'
+    OR EXISTS (SELECT 1 FROM nsync_expired e WHERE {" AND ".join(f"e.{one} = c.{one}" for one in _COLUMNS)})
+    """
+_FORGET = text(f"DELETE FROM nsync_expired WHERE {' AND '.join(f'{one} = :{one}' for one in _COLUMNS)}")
+_NOTE = text(f"INSERT INTO nsync_expired ({', '.join(_COLUMNS)}) VALUES (:{', :'.join(_COLUMNS)})")
+
+
+def note_detached(tx: RucioTransaction, links: Collection[Attachment]) -> None:
+    """Notes which of these links were taken out of closed collections because their child had
+    expired."""
+    names = [(*names_of(link.parent), *names_of(link.child)) for link in links]
+    at = [f"c.{one}" for one in _COLUMNS]
+    with using_indexes(tx.connection):
+        rows = list(look_up(tx.session, f"{', '.join(at)}, {_HAD_EXPIRED}", _SINCE_CLOSED, at, names))
+    for statement, found in ((_FORGET, rows), (_NOTE, [row for row in rows if row[-1]])):
+        if found:
+            tx.session.execute(statement, [dict(zip(_COLUMNS, link)) for link in {row[:4] for row in found}])
+
+
+def lost(tx: RucioTransaction, counts: Mapping[Did, int]) -> dict[Did, int]:
+    """Returns how many DIDs these collections have lost since they were closed. `counts` has how
+    many each holds now."""
+    names, at = list(map(names_of, counts)), ("d.scope", "d.name")
+    closed = "(SELECT * FROM dids WHERE did_type = 'D' AND NOT is_open) d"
+    shorter: dict[Did, int] = {}
+    marked: dict[Did, int] = {}
+    with using_indexes(tx.connection):
+        for scope, name, length in look_up(tx.session, "d.scope, d.name, d.length", closed, at, names):
+            did = Did(external(scope), name)
+            shorter[did] = (length or 0) - counts[did]
+        for scope, name, is_lost in look_up(tx.session, f"d.scope, d.name, {_IS_LOST}", _SINCE_CLOSED, at, names):
+            did = Did(external(scope), name)
+            marked[did] = marked.get(did, 0) + bool(is_lost)
+    found = {did: max(shorter.get(did, 0), marked.get(did, 0)) for did in counts}
+    return {did: count for did, count in found.items() if count > 0}
