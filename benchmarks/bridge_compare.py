@@ -26,13 +26,15 @@ def measure(directory: Path, entries: int) -> Iterator[Row]:
     from nsync.core.namespace.keys import Did
     from nsync.rucio_bridge.completeness.inspection import Inspector
 
-    n = instances.files_of(entries)
+    n = max(instances.FILES_MIN, entries // 10)
     with instances.on_postgres("atlas", (SCOPE,)) as small, instances.on_postgres("atlas", (SCOPE,)) as large:
         for one in (small, large):
             make_seed(one)
         fill(large, instances.files(n))
         _publish(small, SEED)
         _publish(large, DATASET)
+        with large.engine.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
+            connection.exec_driver_sql("VACUUM nsync_outbox")  # as autovacuum does after a publication
 
         def compare() -> None:
             with large.bridge.database.reading() as tx:

@@ -31,6 +31,7 @@ from nsync.rucio_bridge.tables.metadata import NoJsonEntry, agree
 from nsync.store import comparisons as codes
 from nsync.store import schema, withheld
 from nsync.store.comparisons import COMPLETE, NOT_COMPARED, UNSTATED, Verdict
+from nsync.store.sql.gc_pause import collector_paused
 
 PART_MEMBERS = 1000
 """How many DIDs are in memory at once."""
@@ -258,5 +259,10 @@ def _bytes(total: int) -> bytes:
 
 def _parts(stream: Iterable[Member]) -> Iterator[list[Member]]:
     rest = iter(stream)
-    while part := list(islice(rest, PART_MEMBERS)):
+    while part := _next_part(rest):
         yield part
+
+
+@collector_paused()
+def _next_part(rest: Iterator[Member]) -> list[Member]:
+    return list(islice(rest, PART_MEMBERS))
