@@ -61,7 +61,7 @@ values = st.one_of(
     st.builds(nest, st.sampled_from([31, 32, 33, 200, 201]), st.just(0)),
     st.builds(authors, st.sampled_from([800, 900, 9000, 15_000])),
 )
-names = st.sampled_from(["a", "b", "a\tb", "", "k" * 255, "k" * 256, "ü/ ."])
+names = st.sampled_from(["a", "b", "a\tb", "", "j" * 255, "k" * 256, "ü/ ."])
 dids = st.sampled_from([D, FILE])
 columns = st.tuples(st.sampled_from(COLUMNS[:3]), st.none() | texts) | st.tuples(
     st.sampled_from(COLUMNS[3:]), st.none() | st.integers(-(2**31), 2**31)
@@ -161,6 +161,7 @@ def check_history(pair, history):
 ALONE = {
     "odd values": [[("set", D, ("campaign", "mc23\n")), ("set", D, ("a\tb", 1))], [("set", D, ("project", "x"))]],
     "a large document": [[("document", D, {"a": authors(1000)})]],
+    "long keys": [[("set", D, ("j" * 255, 1)), ("set", D, ("k" * 256, 1))]],
     "a long number": [[("set", FILE, ("a", 10**20 + 1))]],
     "too many keys": [[("set", D, ("project", "x")), ("keys", D, 1001)]],
     "a note": [[("set", D, ("a", 1))], [("note", D, ("a", 1))], [("set", D, ("campaign", "x"))]],
