@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nsync.rucio_bridge.capture import triggers
+from nsync.rucio_bridge.capture import polling, triggers
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.materialise.materialise import Materialise
 from nsync.store.sql.transactions import StaleSnapshot
@@ -26,11 +26,14 @@ class RowWriter:
         each batch, if rows that Rucio committed since this transaction began may prevent it.
         """
         sees_all = batch in self._clashed
+        materialise = Materialise(tx, self._is_new, sees_all, is_captured)
         with triggers.not_captured(tx.connection):
             try:
-                is_whole = Materialise(tx, self._is_new, sees_all, is_captured).run(batch, now_ms)
+                is_whole = materialise.run(batch, now_ms)
             except StaleSnapshot:
                 self._clashed.add(batch)
                 raise
+        # Not before: on SQLite, `not_captured` deletes all that came into the outbox meanwhile.
+        polling.capture_again(tx.connection, materialise.to_read_again, tx.me.name)
         self._clashed.discard(batch)
         return is_whole

@@ -60,6 +60,19 @@ def test_what_a_draft_has_waits_for_public(pair, publisher):
     assert record_of(cms, draft) == {"meta": {"note": "not reviewed"}, "doi": "10.5072/ATLAS.SECRET", "record_id": 5}
 
 
+def test_the_doi_of_a_draft_follows_a_foreign_publication_on_sqlite_too(federation):
+    pair = atlas, cms = federation[:2]
+    draft = Did("atlas.shared", "d")
+    atlas.add_did(*draft[1:])
+    atlas.set_open(*draft[1:], False)
+    atlas.add_open_data(*draft[1:])
+    set_open_data(atlas, draft, doi="10.5072/ATLAS.1")
+    settle(pair)
+    cms.add_open_data(*draft[1:])
+    set_open_data(cms, draft, state=PUBLIC)
+    assert causes(pair, draft) == ["", ""] and cms.catalogue()[draft].doi == "10.5072/ATLAS.1"
+
+
 def test_a_draft_that_an_earlier_nsync_has_shared_is_taken_back(pair):
     atlas, cms = pair
     atlas.add_did("atlas", "d")

@@ -29,7 +29,6 @@ from nsync.core.catalogue.readings import close_key, open_data_key
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, Replica, Rse, ends_of
 from nsync.failpoints import failpoint
-from nsync.rucio_bridge.capture import polling
 from nsync.rucio_bridge.completeness.due import DueCollections, note_rses
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.materialise.changed_fields import ChangedFields, RowTarget, RowTargets
@@ -91,6 +90,8 @@ class Materialise:
         self.prerequisites = Prerequisites(tx)
         self.changed = ChangedFields(tx, is_captured, repairs)
         self._published_drafts: set[Fact] = set()
+        self.to_read_again: set[Fact] = set()
+        """What the next drain must read, after `run`."""
 
     def run(self, batch: str, now_ms: int) -> bool:
         """Writes what changed (`Catalogue.changes`), or parks it. Tells whether all of it is
@@ -126,7 +127,7 @@ class Materialise:
             due.add_changed(part)
             again.update(one.fact for one in (withheld.of(self.tx.connection, part) if withholds else ()))
         due.mark()
-        polling.capture_again(self.tx.connection, again, self.instance)
+        self.to_read_again = again
         if changes.count(fields.RSE):
             note_rses(self.tx)
 
