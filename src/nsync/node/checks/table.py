@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from enum import IntEnum
 from typing import Callable, NamedTuple, Optional
 
-from nsync.node.checks import completeness, data, federation, installation
+from nsync.node.checks import completeness, data, federation, installation, storage
 from nsync.node.checks.subject import Fault, Needs, Subject
 from nsync.node.summary import Problem
 
@@ -150,6 +150,18 @@ _ROWS = (
     HealthCheck("misnamed-rse", SLOW, data.misnamed_rses,
                 "a lent RSE has a name that others cannot take",
                 needs=Needs.KNOWN_RUCIO, doctor="rses"),
+    HealthCheck("unshared-rse", QUICK, storage.unshared_rses,
+                "1 lent RSE is not shared", "{} lent RSEs are not shared",
+                fix="nsync doctor", needs=Needs.KNOWN_RUCIO, doctor="rses"),
+    HealthCheck("closed-rse", SLOW, storage.closed_rses,
+                "a stranger cannot read at a shared RSE",
+                needs=Needs.KNOWN_RUCIO, is_note=True, doctor="reading as a stranger"),
+    HealthCheck("no-source", SLOW, storage.sourceless_rses,
+                "a rule on foreign data could find no source",
+                needs=Needs.KNOWN_RUCIO, is_note=True, doctor="transfers"),
+    HealthCheck("unlisted-rse", SLOW, storage.unlisted_rses,
+                "the open-data listing leaves out foreign RSEs",
+                needs=Needs.KNOWN_RUCIO, is_note=True, doctor="open-data listing"),
     HealthCheck("unreadable-files", SLOW, data.unreadable_files,
                 "others cannot read public files",
                 fix="rucio rse attribute set", needs=Needs.KNOWN_RUCIO, doctor="public files"),

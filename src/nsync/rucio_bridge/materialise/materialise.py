@@ -40,6 +40,7 @@ from nsync.rucio_bridge.materialise.prerequisites import Prerequisites
 from nsync.rucio_bridge.materialise.removals import Removal
 from nsync.rucio_bridge.materialise.sheet_rows import SheetRows
 from nsync.rucio_bridge.materialise.staging import Stage
+from nsync.rucio_bridge.storage import dataset_replicas
 from nsync.rucio_bridge.tables import archives, metadata, opendata
 from nsync.rucio_bridge.tables.private_values import OF_DRAFTS
 from nsync.store import withheld
@@ -175,6 +176,8 @@ class Materialise:
                 failpoint("rows-contents")
         failpoint("rows-replicas")
         self._close()
+        if not self.parking.reasons and not self.is_captured:
+            dataset_replicas.update(self.tx, self.sheet_rows.datasets)
         failpoint("rows-closed")
         self._open_data()
         failpoint("rows-open-data")
