@@ -1,26 +1,25 @@
 """Does what users and daemons do to one Rucio database, with the functions of Rucio's core.
 
-Users know only a few names, so they often meet. What Rucio refuses does not happen. A daemon is
-played by the functions that it calls. Each of them runs once, in a transaction of its own.
+Users know only a few names, so they often meet. What Rucio refuses does not happen. The daemons
+are Rucio's own (tests/support/daemons.py).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from datetime import datetime, timedelta
 from typing import Any, NamedTuple, Optional
 
 from rucio.common.exception import UnsupportedOperation
 from rucio.common.types import InternalScope
 from rucio.core import did as core_did
-from rucio.core import lock, opendata, replica, rse, rule
-from rucio.core.rse_counter import get_updated_rse_counters, update_rse_counter
+from rucio.core import opendata, replica, rse, rule
 from rucio.db.sqla import models
-from rucio.db.sqla.constants import BadFilesStatus, DIDType, OpenDataDIDState, ReplicaState, RequestState
-from sqlalchemy import delete, select
+from rucio.db.sqla.constants import BadFilesStatus, DIDType, OpenDataDIDState, ReplicaState
+from sqlalchemy import select
 
 from nsync.core.namespace.keys import Did
+from tests.support import daemons
 from tests.support.instances import REFUSALS, ROOT, Instance
 
 FILES, ARCHIVES, DATASETS, CONTAINERS = ("f1", "f2", "f3"), ("a1.zip",), ("d1", "d2"), ("c1", "c2")
@@ -243,81 +242,19 @@ ACTIONS: Mapping[str, Sequence[Action]] = {
 # ---- what daemons do, once
 
 
-def judge_evaluator(instance: Instance) -> None:
-    with instance.session() as session:
-        waiting = rule.get_updated_dids(None, None, session=session)
-    for row in waiting:
-        with suppress(*REFUSALS), instance.session() as session:
-            rule.re_evaluate_did(row.scope, row.name, row.rule_evaluation_action, session=session)
-        with instance.session() as session:
-            rule.delete_updated_did(row.id, session=session)
-
-
-def abacus(instance: Instance) -> None:
-    with instance.session() as session:
-        for rse_id in get_updated_rse_counters(None, None, session=session):
-            update_rse_counter(rse_id, session=session)
-    with instance.session() as session:
-        for request in replica.get_cleaned_updated_collection_replicas(1, 0, session=session):
-            replica.update_collection_replica(request, session=session)
-
-
-def undertaker(instance: Instance) -> None:
-    with suppress(*REFUSALS), instance.session() as session:
-        core_did.delete_dids(core_did.list_expired_dids(session=session), ROOT, expire_rules=True, session=session)
-
-
-def judge_cleaner(instance: Instance) -> None:
-    """Deletes rules that have expired. The undertaker lets them expire."""
-    with instance.session() as session:
-        expired = list(
-            session.execute(
-                select(models.ReplicationRule.id).where(models.ReplicationRule.expires_at < utc_soon())
-            ).scalars()
-        )
-    for rule_id in expired:
-        with suppress(*REFUSALS), instance.session() as session:
-            rule.delete_rule(rule_id, session=session)
-
-
-def utc_soon() -> datetime:
-    return datetime.utcnow() + timedelta(seconds=1)
-
-
-def reaper(instance: Instance) -> None:
-    """Marks replicas that have a tombstone and no lock, and then deletes them in a second
-    transaction. It leaves out RSEs where nothing may be deleted."""
-    with instance.session() as session:
-        at = [one["id"] for one in rse.list_rses(session=session) if one["availability_delete"]]
-    for rse_id in at:
-        with instance.session() as session:
-            found = replica.list_and_mark_unlocked_replicas(100, rse_id=rse_id, delay_seconds=0, session=session)
-        with suppress(*REFUSALS), instance.session() as session:
-            replica.delete_replicas(
-                rse_id, [{"scope": one["scope"], "name": one["name"]} for one in found], session=session
-            )
-
-
-def transmogrifier(instance: Instance) -> None:
-    with instance.session() as session:
-        core_did.set_new_dids(
-            [{"scope": one["scope"], "name": one["name"]} for one in core_did.list_new_dids(None, session=session)],
-            None,
-            session=session,
-        )
-
-
 def conveyor(instance: Instance) -> None:
-    """Marks all transfers that rules have requested as done. No file is really copied."""
-    with instance.session() as session:
-        asked = list(session.execute(select(models.Request).where(models.Request.state != RequestState.DONE)).scalars())
-        for request in asked:
-            at = {"scope": request.scope, "name": request.name, "rse_id": request.dest_rse_id}
-            replica.update_replicas_states([{**at, "state": ReplicaState.AVAILABLE}], session=session)
-            lock.successful_transfer(**at, nowait=False, session=session)
-        session.execute(delete(models.Request))
+    """Runs Rucio's conveyor, after the operator has allowed transfers from every RSE."""
+    daemons.allow_transfers(instance)
+    daemons.conveyor(instance)
 
 
-DAEMONS: Mapping[str, Callable[[Instance], None]] = {
-    one.__name__: one for one in (judge_evaluator, judge_cleaner, abacus, undertaker, reaper, transmogrifier, conveyor)
-}
+def submitter(instance: Instance) -> None:
+    """Begins the transfers as `conveyor` does, and leaves them under way."""
+    daemons.allow_transfers(instance)
+    daemons.submitter(instance)
+
+
+abacus, judge_cleaner, judge_evaluator = daemons.abacus, daemons.judge_cleaner, daemons.judge_evaluator
+reaper, transmogrifier, undertaker = daemons.reaper, daemons.transmogrifier, daemons.undertaker
+
+DAEMONS: Mapping[str, Callable[[Instance], object]] = {**daemons.DAEMONS, "conveyor": conveyor, "submitter": submitter}

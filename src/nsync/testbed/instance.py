@@ -115,6 +115,9 @@ def _server_sections(instance: RucioInstance) -> Sections:
             "mailtemplatedir": str(instance.home / "mail"),
         },
         "database": {"default": instance.database_url, "echo": "0"},
+        # Without this, Rucio uses whatever memcached listens at 127.0.0.1:11211, and its keys do
+        # not name the instance. Nobody listens at this socket, so Rucio works without a cache.
+        "cache": {"url": str(instance.home / "no-cache")},
         "bootstrap": {"userpass_identity": "ddmlab", "userpass_pwd": PASSWORD, "userpass_email": "root@example.org"},
         "policy": {
             **({"package": instance.policy} if instance.policy else {}),
