@@ -104,6 +104,8 @@ def test_what_is_required(options: Options, option: str) -> None:
         ),
         ("scope_map", ("atlas:far away", "atlas:" + "f" * 300, "atlas:..")),
         ("instance", ("dune",)),
+        ("fts", ("fts.example.org", "https://", "https://a, https://b", "https://" + "f" * 250)),
+        ("distance", ("0", "-1", "far", "1.5", "1000001")),
     ],
 )
 def test_what_cannot_be_is_named(options: Options, option: str, values: tuple[str, ...]) -> None:

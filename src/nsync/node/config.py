@@ -24,6 +24,7 @@ from nsync.core.charter.known_documents import KnownDocuments
 from nsync.errors import ConfigError
 from nsync.rucio_bridge.capture.polling import PollingSettings
 from nsync.rucio_bridge.host.server_file import not_set
+from nsync.rucio_bridge.storage.settings import DISTANCE, StorageSettings
 from nsync.signing import SigningKey, verify
 from nsync.store import documents, migrations
 from nsync.store.sql.transactions import writing
@@ -39,6 +40,9 @@ faster, and keep Rucio's writers waiting."""
 SECONDS_MAX = 86_400
 """The greatest interval of all options: one day. Anything longer would mean that nsync is switched
 off."""
+DISTANCE_MAX = 1_000_000
+ATTRIBUTE_CHARS_MAX = 255
+_FTS_URL = re.compile(r"https?://[^\s/]\S*")
 
 
 @dataclass(frozen=True)
@@ -74,6 +78,7 @@ class Settings:
     """How many rows a full audit reads in one transaction."""
     private_metadata: tuple[str, ...] = ()
     """The keys of metadata that never leave this Rucio."""
+    storage: StorageSettings = StorageSettings()  # noqa: RUF009 - a tuple
 
     @property
     def documents_copy(self) -> Path:
@@ -171,7 +176,25 @@ def _options(charter: Charter, me: Instance) -> dict[str, Any]:
         "is_new": _flag("is_new"),
         "private_metadata": _private_metadata(),
         "bulk": _rows("bulk", str(BULK)),
+        "storage": StorageSettings(_fts(), _distance()),
     }
+
+
+def _fts() -> Optional[str]:
+    value = _option("fts", "")
+    if value and (len(value) > ATTRIBUTE_CHARS_MAX or not all(map(_FTS_URL.fullmatch, value.split(",")))):
+        raise ConfigError(
+            f"[nsync] fts = {value}: it should be the URL of an FTS server, as https://fts.example.org:8446, or several"
+            f" with only commas between them; Rucio holds {ATTRIBUTE_CHARS_MAX} characters"
+        )
+    return value or None
+
+
+def _distance() -> int:
+    value = _option("distance", str(DISTANCE))
+    if not (value.isdecimal() and len(value) <= len(str(DISTANCE_MAX)) and 1 <= int(value) <= DISTANCE_MAX):
+        raise ConfigError(f"[nsync] distance = {value}: it should be a whole number from 1 to {DISTANCE_MAX}")
+    return int(value)
 
 
 def _scope_map(charter: Charter, me: Instance) -> Mapping[str, str]:

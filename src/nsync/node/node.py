@@ -420,6 +420,7 @@ def bridge_of(settings: Settings) -> Bridge:
         polling=settings.polling,
         audit_interval_s=settings.audit_interval_s,
         private_metadata=settings.private_metadata,
+        storage=settings.storage,
     )
     with bridge.engine.connect() as connection:
         migrations.require_current(connection)

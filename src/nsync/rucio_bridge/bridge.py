@@ -38,6 +38,8 @@ from nsync.rucio_bridge.operations import commands
 from nsync.rucio_bridge.operations.commands import RECORD_IDS, Accepted, Commands, InspectDryRun
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.row_writer import RowWriter
+from nsync.rucio_bridge.storage import released_rows
+from nsync.rucio_bridge.storage.settings import StorageSettings
 from nsync.store import comparisons, documents, schema
 from nsync.store.catalogue import rules_version
 from nsync.store.peer_log import PeerLog, require_charter
@@ -107,6 +109,7 @@ class Bridge:
         polling: Optional[polling.PollingSettings] = None,
         audit_interval_s: float = 0,
         private_metadata: Optional[Sequence[str]] = None,
+        storage: Optional[StorageSettings] = None,
     ) -> None:
         """Takes the engine that Rucio uses, and what the operator has configured.
 
@@ -116,6 +119,7 @@ class Bridge:
         - `polling`: find changed rows by polls, not by triggers
         - `audit_interval_s`: the time between two full audits that nobody asks for; 0 for none
         - `private_metadata`: the keys that never leave; None for those that are in force
+        - `storage`: the settings for foreign RSEs; None for those that are in force
         """
         self.peer_log = PeerLog(engine, charter, verify)
         self.database = RucioDatabase(engine, charter, me)
@@ -129,12 +133,13 @@ class Bridge:
             polling=polling,
             audit_interval_s=audit_interval_s,
             private_metadata=private_metadata,
+            storage=storage,
         )
         self._applier = Applier(self.publisher, self._writer)
         self._commands = Commands(self.publisher, self._applier, self._writer)
         self._verify = verify
         self._may_be_outdated = True
-        """Whether an earlier nsync may have derived the catalogue."""
+        """Whether an earlier nsync may have derived the catalogue, or written foreign RSEs."""
         self._retried = ""
         """The parked batch that was tried last."""
         self._stuck = (0, 0)
@@ -173,6 +178,7 @@ class Bridge:
             triggers.share(tx.connection, set(shared_scopes) | granted_scopes.shared(tx))
             self.publisher.keep_private(tx)
             if self.database.is_known(tx):
+                released_rows.note_if_new(tx.connection)
                 self.publisher.renew_lent(tx)
             else:
                 lent_rses.request_renewal(tx.connection)
@@ -267,7 +273,7 @@ class Bridge:
             require_charter(tx.connection, self.charter)
             newest = _newest_waiting(tx)
             stuck = newest == 0 or (newest == self._stuck[0] and now_ms < self._stuck[1])
-            self._may_be_outdated = self._may_be_outdated and rules_version.is_outdated(tx.connection)
+            self._may_be_outdated = self._may_be_outdated and _is_outdated(tx)
             idle = stuck and not self._may_be_outdated and outbox_is_empty(tx.session) and not self._is_due(tx, now_ms)
             has_documents = now_ms >= self._retry_documents_at and documents.has_newer(tx.connection)
         if has_documents and not self._put_documents_in_force(now_ms):
@@ -293,6 +299,8 @@ class Bridge:
             mine = self.publisher.publish(tx, now_ms)
             if self._may_be_outdated and tx.upgrade():
                 self._writer.write(tx, "newer rules", now_ms)
+            if self._may_be_outdated and released_rows.list_again(tx):
+                self._writer.write(tx, released_rows.BATCH, now_ms)
             audited, unseen = self.publisher.audit(tx, now_ms, mine)
             only_mine = publish_only or unseen
             theirs = [] if only_mine else self._applier.apply(tx, now_ms, began, mine)
@@ -439,6 +447,10 @@ class Bridge:
             accepted = self._commands.accept(tx, batch, now_ms)
             tx.session.rollback()
         return accepted
+
+
+def _is_outdated(tx: Transaction) -> bool:
+    return rules_version.is_outdated(tx.connection) or released_rows.may_exist(tx.connection)
 
 
 def _newest_waiting(tx: Transaction) -> int:

@@ -19,6 +19,8 @@ from nsync.rucio_bridge.completeness import due
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.drain.drain import Capture, outbox_is_empty
 from nsync.rucio_bridge.row_writer import RowWriter
+from nsync.rucio_bridge.storage import settings, transfers
+from nsync.rucio_bridge.storage.settings import StorageSettings
 from nsync.rucio_bridge.tables import private_values
 from nsync.store import withheld
 from nsync.store.catalogue.acknowledgements import owes_acknowledgement
@@ -44,6 +46,7 @@ class Publisher:
         polling: Optional[PollingSettings],
         audit_interval_s: float,
         private_metadata: Optional[Sequence[str]] = None,
+        storage: Optional[StorageSettings] = None,
     ) -> None:
         self._database = database
         self._writer = writer
@@ -51,6 +54,7 @@ class Publisher:
         self._rse_expression = rse_expression
         self._audit_rows = audit_rows
         self._private_metadata = private_metadata
+        self._storage = storage
         self.poll = None if polling is None else Poller(polling)
         """Finds changed rows where there are no triggers."""
         self.audit_interval_ms = int(audit_interval_s * 1000)
@@ -135,7 +139,11 @@ class Publisher:
         return published
 
     def renew_lent(self, tx: RucioTransaction) -> None:
-        """Evaluates the operator's expression for RSEs again."""
+        """Evaluates the operator's expression for RSEs again, and connects foreign RSEs to the
+        local ones."""
+        if self._storage is not None:
+            settings.store(tx.connection, self._storage)
+        transfers.connect(tx.session)
         wrong = lent_rses.renew(tx.session, self._rse_expression)
         if wrong is not None and wrong != self._misselects:
             LOG.warning("[nsync] rse_expression = %s %s", self._rse_expression, wrong)

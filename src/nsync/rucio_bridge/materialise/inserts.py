@@ -50,7 +50,7 @@ from nsync.rucio_bridge.materialise.staging import (
 from nsync.rucio_bridge.tables import archives
 from nsync.rucio_bridge.tables.lookup import external, internal, utc_now
 from nsync.rucio_bridge.tables.metadata import COLUMNS, FLAGS, columns_of
-from nsync.rucio_bridge.tables.rows import CONTENTS, DIDS, REPLICAS, LocalRse
+from nsync.rucio_bridge.tables.rows import CONTENTS, DIDS, REPLICAS, LocalRse, foreign_state
 from nsync.store.sql.transactions import using_indexes
 
 _OF_FILES = ("bytes", "adler32", "md5", "guid", "events")
@@ -59,6 +59,7 @@ _OF_REPLICAS = ("bytes", "adler32", "md5")
 _EDGE = ("scope", "name", "child_scope", "child_name")
 _REPLICA = ("scope", "name", "rse_id")
 _LETTERS = {state.name: state.value for state in ReplicaState}
+_FOREIGN_LETTERS = {state: _LETTERS[foreign_state(state)] for state in _LETTERS}
 
 
 class Inserts:
@@ -159,8 +160,9 @@ class Inserts:
         if not wanted:
             return None
         places = {place: (rse.id, rse.deterministic) for place, rse in rses.items()}
+        letters = _LETTERS if mine else _FOREIGN_LETTERS
         rows = [
-            (internal(r[1]), r[2], places[r[3:]][0], None if places[r[3:]][1] else entry.path, _LETTERS[entry.state])
+            (internal(r[1]), r[2], places[r[3:]][0], None if places[r[3:]][1] else entry.path, letters[entry.state])
             for r, entry in wanted.items()
         ]
         new = self._new(PLACES, REPLICAS, _REPLICA, rows, (lambda: None) if mine else self._move)
@@ -195,10 +197,12 @@ class Inserts:
         return None
 
     def _move(self) -> None:
-        """Updates the paths and states of staged replicas that exist already."""
+        """Updates the paths and states of staged replicas that exist already. No tombstone stays:
+        only their own instance deletes them."""
         state = as_column_value(REPLICAS.c.state, PLACES.c.state)
-        differs = or_(REPLICAS.c.path.is_distinct_from(PLACES.c.path), REPLICAS.c.state != state)
-        values = {"path": PLACES.c.path, "state": state, "updated_at": _now()}
+        moved = REPLICAS.c.path.is_distinct_from(PLACES.c.path)
+        differs = or_(moved, REPLICAS.c.state != state, REPLICAS.c.tombstone.is_not(None))
+        values = {"path": PLACES.c.path, "state": state, "tombstone": null(), "updated_at": _now()}
         self.session.execute(update(REPLICAS).where(same_key(REPLICAS, PLACES, *_REPLICA), differs).values(values))
 
     # ---- leaves

@@ -21,6 +21,7 @@ from nsync.core.namespace.keys import Did, Fact, Rse, Scope
 from nsync.errors import ConfigError
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.materialise.accounts import account_of, ensure_account
+from nsync.rucio_bridge.storage import transfers
 from nsync.rucio_bridge.tables.rows import DIDS, SCOPES, SHARED_ATTRIBUTES
 from nsync.rucio_bridge.tables.rse_names import ORIGIN, rse_name
 from nsync.rucio_bridge.tables.scope_names import store_map, stored_map, swapped
@@ -118,6 +119,7 @@ class Prerequisites:
                 update_rse(rse_id, dict(_FOREIGN), session=self.session)
             self._define(rse_id, entry, had=dict(local.attributes) if local is not None else {})
             self.rows.forget_rses()
+            transfers.connect(self.session)
 
     def _add_rse(self, fact: Rse) -> str:
         rse_id: str = add_rse(

@@ -79,6 +79,22 @@ class LocalRse(NamedTuple):
     attributes: Mapping[str, Any]
 
 
+class ForeignReplicaRow(ReplicaEntry):
+    """Describes the row of a replica at a foreign RSE, which has the `foreign_state`."""
+
+    __slots__ = ()
+
+
+def foreign_state(state: str) -> str:
+    """Returns the state of the row for a foreign replica.
+
+    Rucio's necromancer takes each BAD replica, at any RSE, and may declare its file lost. No daemon
+    acts on TEMPORARY_UNAVAILABLE: minos ends it only for a row of `bad_replicas`, and nsync writes
+    none.
+    """
+    return fields.TEMPORARY_UNAVAILABLE if state == fields.BAD else state
+
+
 class Rows:
     """Reads the rows of one Rucio database within one transaction."""
 
@@ -216,7 +232,8 @@ class Rows:
                 if mine and state not in fields.STATES:
                     continue  # a foreign replica counts in any state, whatever local users declared
                 did = Did(external(row.scope), row.name)
-                yield Replica(did, place), ReplicaEntry(path_at(local, did, row.path), state)
+                kind = ReplicaEntry if mine else ForeignReplicaRow
+                yield Replica(did, place), kind(path_at(local, did, row.path), state)
 
     def _look_up(
         self, columns: str, source: str, on: Sequence[str], wanted: Collection[Names], **values: Any
@@ -317,6 +334,8 @@ def matches(entry: Optional[Entry], row: Optional[Entry]) -> bool:
         return row.identity.agrees(entry.identity) and row[2:6] == entry[2:6] and not metadata.differences(entry, row)
     if isinstance(entry, RseEntry) and isinstance(row, RseEntry):
         return entry.protocols == row.protocols and shared_attributes(dict(entry.attributes)) == row.attributes
+    if isinstance(entry, ReplicaEntry) and isinstance(row, ForeignReplicaRow):
+        return (entry.path, foreign_state(entry.state)) == row
     return isinstance(entry, ScopeEntry) or entry == row
 
 

@@ -127,10 +127,11 @@ def _documents(connection: Connection, table: str, query: str) -> Iterator[tuple
 
 def _replicas(connection: Connection, instance: str) -> Iterator[tuple[Any, ...]]:
     shared = _shown_keys(connection, fields.REPLICA).union(_in_sheets(connection, instance))
-    for scope, name, rse, origin, shared_name, *rest in connection.execute(_in_catalogue_names(_REPLICAS)):
+    for scope, name, rse, origin, shared_name, *rest, state in connection.execute(_in_catalogue_names(_REPLICAS)):
         place = shared_rse(instance, rse, origin, shared_name)
         if origin is not None or key_column(Replica(Did(scope, name), place)) in shared:
-            yield (scope, name, place.instance, place.rse, *rest)
+            shown = "T" if origin is None and state == "D" else state  # BAD, as other instances write it
+            yield (scope, name, place.instance, place.rse, *rest, shown)
 
 
 def _rses(connection: Connection, instance: str) -> Iterator[tuple[Any, ...]]:

@@ -1,0 +1,52 @@
+"""Finds the rows that nsync 0.2.0 wrote wrongly at foreign RSEs, so that they are written again.
+This happens once in a database."""
+
+from __future__ import annotations
+
+from rucio.db.sqla import models
+from rucio.db.sqla.constants import ReplicaState
+from sqlalchemy import Connection, select, update
+
+from nsync.core.namespace.keys import Did, Replica
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.tables.lookup import ROWS, external, utc_now
+from nsync.rucio_bridge.tables.rows import REPLICAS
+from nsync.rucio_bridge.tables.rse_names import ORIGIN
+from nsync.store.sql import named_values
+
+BATCH = "storage written by nsync 0.2.0"
+"""How reasons and the table of parked facts name what is written again."""
+
+_DONE = "foreign storage"
+_ATTRIBUTES = models.RSEAttrAssociation.__table__
+
+
+def may_exist(connection: Connection) -> bool:
+    """Tells whether this database has not been searched for such rows yet."""
+    return named_values.read(connection, _DONE) is None
+
+
+def note_if_new(connection: Connection) -> None:
+    """Records that there is nothing to search for, if this Rucio has no foreign RSE yet."""
+    foreign = select(_ATTRIBUTES.c.rse_id).where(_ATTRIBUTES.c.key == ORIGIN).limit(1)
+    if may_exist(connection) and connection.execute(foreign).first() is None:
+        named_values.write(connection, _DONE, b"")
+
+
+def list_again(tx: RucioTransaction) -> bool:
+    """Adds the facts of such rows to the changes of the catalogue, which the caller must write.
+    Tells whether it has searched."""
+    if not may_exist(tx.connection):
+        return False
+    for rse in [one for one in tx.rows.all_rses() if one.fact.instance != tx.me.name and not one.deleted]:
+        here = REPLICAS.c.rse_id == rse.id
+        # Also a replica that has left the namespace, and that a lock keeps here.
+        calm = {"state": ReplicaState.TEMPORARY_UNAVAILABLE, "updated_at": utc_now()}
+        tx.session.execute(update(REPLICAS).where(here, REPLICAS.c.state == ReplicaState.BAD).values(calm))
+        # The necromancer makes a BAD replica UNAVAILABLE, and gives it a tombstone.
+        buried = select(REPLICAS.c.scope, REPLICAS.c.name).where(here, REPLICAS.c.tombstone.is_not(None))
+        with tx.session.execute(buried.execution_options(stream_results=True)) as found:
+            for part in found.partitions(ROWS):
+                tx.catalogue.changes.add(Replica(Did(external(scope.internal), name), rse.fact) for scope, name in part)
+    named_values.write(tx.connection, _DONE, b"")
+    return True

@@ -1,0 +1,40 @@
+"""Holds what the operator has configured about foreign storage.
+
+The settings are stored in the database when a node starts. So each transaction that writes a
+foreign RSE follows the same ones, also that of a command.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import NamedTuple, Optional
+
+from sqlalchemy import Connection
+
+from nsync.store.sql import named_values
+
+DISTANCE = 100
+"""The default distance from a foreign RSE. Sites use smaller numbers among their own RSEs, so Rucio
+takes a local source if there is one."""
+
+_NAME = "storage settings"
+
+
+class StorageSettings(NamedTuple):
+    """Holds the options of `[nsync]` about foreign RSEs."""
+
+    fts: Optional[str] = None
+    """The value of their attribute `fts`. With None, nsync prepares no transfers."""
+    distance: int = DISTANCE
+    """Their distance to each local RSE."""
+
+
+def stored(connection: Connection) -> StorageSettings:
+    """Returns the settings that are in force."""
+    return StorageSettings(*json.loads(named_values.read(connection, _NAME) or b"[]"))
+
+
+def store(connection: Connection, settings: StorageSettings) -> None:
+    """Puts `settings` in force."""
+    if settings != stored(connection):
+        named_values.write(connection, _NAME, json.dumps(settings).encode())

@@ -1,0 +1,100 @@
+"""Gives foreign RSEs what Rucio's conveyor needs of a source: the attribute `fts`, and a distance
+to each local RSE (R7.4).
+
+What an operator has set, changed or deleted by hand stays so:
+
+- nsync gives its rows the `updated_at` UNTOUCHED, and Rucio replaces that with each change. Only
+  rows that still have it follow the options.
+- nsync remembers the RSEs that it has connected, and adds no row among them a second time.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection
+from datetime import datetime
+from typing import Any, NamedTuple, Optional
+
+from rucio.common.constants import RseAttr
+from rucio.db.sqla import models
+from sqlalchemy import ColumnElement, Table, delete, exists, false, insert, literal, select, true, update
+from sqlalchemy.orm import Session
+
+from nsync.rucio_bridge.storage import settings
+from nsync.rucio_bridge.tables.lookup import utc_now
+from nsync.rucio_bridge.tables.rse_names import ORIGIN
+from nsync.store.sql import named_values
+from nsync.store.sql.transactions import chunks
+
+UNTOUCHED = datetime(1970, 1, 1)
+
+_NAME = "connected RSEs"
+_RSES = models.RSE.__table__
+_ATTRIBUTES = models.RSEAttrAssociation.__table__
+_DISTANCES = models.Distance.__table__
+
+
+class _Connected(NamedTuple):
+    """Says which values nsync has given last, and to which RSEs."""
+
+    fts: Optional[str]
+    distance: Optional[int]
+    foreign: list[str]
+    local: list[str]
+
+
+_NONE = _Connected(None, None, [], [])
+
+
+def connect(session: Session) -> None:
+    """Makes attributes and distances follow the settings in force. Call it when these or the RSEs
+    have changed."""
+    connection = session.connection()
+    wanted, kept = settings.stored(connection), named_values.read(connection, _NAME)
+    before = _NONE if kept is None else _Connected(*json.loads(kept))
+    now = _NONE if wanted.fts is None else _Connected(wanted.fts, wanted.distance, *_rses(session))
+    if now == before:
+        return
+    _follow(session, _ATTRIBUTES, "value", before.fts, now.fts, _ATTRIBUTES.c.key == RseAttr.FTS)
+    _follow(session, _DISTANCES, "distance", before.distance, now.distance, true())
+    new_foreign = set(now.foreign) - set(before.foreign)
+    _add_fts(session, new_foreign, now.fts)
+    _add_distances(session, new_foreign, now.local, now.distance)
+    _add_distances(session, now.foreign, set(now.local) - set(before.local), now.distance)
+    named_values.write(connection, _NAME, json.dumps(now).encode())
+
+
+def _rses(session: Session) -> tuple[list[str], list[str]]:
+    """Returns the ids of the foreign RSEs, and those of the local ones."""
+    is_foreign = exists().where(_ATTRIBUTES.c.rse_id == _RSES.c.id, _ATTRIBUTES.c.key == ORIGIN)
+    rows = session.execute(select(_RSES.c.id, is_foreign).where(_RSES.c.deleted == false())).all()
+    return sorted(id_ for id_, foreign in rows if foreign), sorted(id_ for id_, foreign in rows if not foreign)
+
+
+def _follow(session: Session, table: Table, column: str, was: Any, value: Any, where: ColumnElement[bool]) -> None:
+    """Gives nsync's own rows another value, or deletes them if that is None."""
+    if was is not None and was != value:
+        own = (where, table.c[column] == was, table.c.updated_at == UNTOUCHED)
+        change = delete(table) if value is None else update(table).values({column: value, "updated_at": UNTOUCHED})
+        session.execute(change.where(*own))
+
+
+def _add_fts(session: Session, foreign: Collection[str], fts: Optional[str]) -> None:
+    has_one = exists().where(_ATTRIBUTES.c.rse_id == _RSES.c.id, _ATTRIBUTES.c.key == RseAttr.FTS)
+    values = {"rse_id": _RSES.c.id, "key": literal(RseAttr.FTS), "value": literal(fts)}
+    for some in chunks(sorted(foreign)):
+        _insert(session, _ATTRIBUTES, values, _RSES.c.id.in_(some), ~has_one)
+
+
+def _add_distances(session: Session, foreign: Collection[str], local: Collection[str], distance: Optional[int]) -> None:
+    source, target = _RSES.alias().c.id, _RSES.alias().c.id
+    has_one = exists().where(_DISTANCES.c.src_rse_id == source, _DISTANCES.c.dest_rse_id == target)
+    values = {"src_rse_id": source, "dest_rse_id": target, "distance": literal(distance)}
+    for sources in chunks(sorted(foreign)):
+        for targets in chunks(sorted(local)):
+            _insert(session, _DISTANCES, values, source.in_(sources), target.in_(targets), source != target, ~has_one)
+
+
+def _insert(session: Session, table: Table, values: dict[str, Any], *where: ColumnElement[bool]) -> None:
+    values = {**values, "created_at": literal(utc_now()), "updated_at": literal(UNTOUCHED)}
+    session.execute(insert(table).from_select(list(values), select(*values.values()).where(*where)))
