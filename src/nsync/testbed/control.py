@@ -97,6 +97,8 @@ def start(layout: Layout, name: str, role: str) -> None:
     """Starts a service of the instance `name` again, and waits until it answers. Raises
     StartFailed."""
     _check_running(layout)
+    if role == "daemons" and not layout.instance(name).daemons:
+        raise ConfigError(f"{name} has no daemons; stop the testbed, and start it with 'nsync testbed up --daemons'")
     if role not in layout.instance(name).urls:
         raise ConfigError(f"{name} has no {role} server: everybody reads its files from the disk")
     request = layout.instance(name).start_request(role)

@@ -70,6 +70,14 @@ class RucioInstance:
     database: Optional[str] = None
     """The URL of an empty database elsewhere, such as PostgreSQL; None for a SQLite file below
     `home`."""
+    daemons: bool = False
+    """Whether Rucio's daemons run, with the stand-in for FTS."""
+    fts_port: int = 0
+    """The port of the stand-in for FTS; 0 until the daemons run for the first time."""
+
+    @property
+    def fts_url(self) -> str:
+        return f"http://{LOOPBACK}:{self.fts_port}"
 
     @property
     def server_url(self) -> str:
@@ -88,7 +96,8 @@ class RucioInstance:
         """Returns where each service of the instance listens."""
         scheme = {"https": "https", "xrootd": "root"}.get(self.storage_type)
         storage = {"storage": f"{scheme}://{LOOPBACK}:{self.storage_port}"} if scheme else {}
-        return {"server": self.server_url, **storage, "node": self.node_url}
+        daemons = {"daemons": self.fts_url} if self.daemons else {}
+        return {"server": self.server_url, **storage, "node": self.node_url, **daemons}
 
     @property
     def database_url(self) -> str:
@@ -174,6 +183,16 @@ class Layout:
         return replace(
             self, instances=tuple(replace(i, shared_scopes=shares.get(i.name, i.shared_scopes)) for i in self.instances)
         )
+
+    def with_daemons(self, daemons: bool = True) -> Layout:
+        """Returns the same testbed with or without Rucio's daemons. A port that was chosen stays,
+        because the RSEs name it."""
+        taken = {port for i in self.instances for port in (i.server_port, i.node_port, i.proxy_port, i.storage_port)}
+        ports = (port for port in free_ports(len(taken) + len(self.instances)) if port not in taken)
+        instances = (
+            replace(i, daemons=daemons, fts_port=i.fts_port or (next(ports) if daemons else 0)) for i in self.instances
+        )
+        return replace(self, instances=tuple(instances))
 
 
 def plan(directory: Path, count: int, db: str = "sqlite", storage: str = "files", policy: str = POLICIES[0]) -> Layout:

@@ -21,6 +21,9 @@ _STYLES = {
 _OTHERS = ("DISK", "SCRATCH", "TAPE")
 
 _READ_WRITE_DELETE = {"read": 1, "write": 1, "delete": 1}
+_TRANSFERS = {"third_party_copy_read": 0, "third_party_copy_write": 0}
+"""The priorities of a protocol. Every operation is on: 0 is the best priority, and only None turns
+an operation off. The conveyor uses the last two."""
 
 
 def rse_names(instance: str) -> tuple[str, str, str]:
@@ -68,12 +71,11 @@ def _protocol(instance: RucioInstance, name: str) -> dict[str, Any]:
 
 
 def _with_domains(impl: str, scheme: str, hostname: str, port: int, prefix: str) -> dict[str, Any]:
-    wan = {**_READ_WRITE_DELETE, "third_party_copy_read": 0, "third_party_copy_write": 0}
     return {
         "impl": impl,
         "scheme": scheme,
         "hostname": hostname,
         "port": port,
         "prefix": prefix,
-        "domains": {"lan": _READ_WRITE_DELETE, "wan": wan},
+        "domains": {"lan": _READ_WRITE_DELETE, "wan": {**_READ_WRITE_DELETE, **_TRANSFERS}},
     }

@@ -2,8 +2,8 @@
 it ends.
 
 The start has four steps, each for all instances at once: files, databases (only the first time),
-the federation, and then servers and nodes until they answer. If a step fails, everything is
-stopped. The error names the instance, the step, and the end of its log. If a process dies later,
+the federation, and then servers, nodes and daemons until they answer. If a step fails, everything
+is stopped. The error names the instance, the step, and the end of its log. If a process dies later,
 this is reported, and it is not started again: a testbed is there to observe such events.
 """
 
@@ -40,7 +40,7 @@ POLL_S = 0.1
 
 DEFAULT_COUNT = 3
 
-SERVICES = ("server", "storage", "node")
+SERVICES = ("server", "storage", "node", "daemons")
 """The roles of the children that keep running for each instance. The other roles are steps of the
 start."""
 
@@ -73,12 +73,21 @@ class Plan:
     policy: Optional[str] = None
 
 
-def run(directory: Path, plan: Plan, shares: Mapping[str, tuple[str, ...]], with_nodes: bool, say: Say) -> None:
+def run(
+    directory: Path,
+    plan: Plan,
+    shares: Mapping[str, tuple[str, ...]],
+    with_nodes: bool,
+    say: Say,
+    daemons: Optional[bool] = None,
+) -> None:
     """Starts the testbed in `directory`, and runs it until SIGINT or SIGTERM. Creates it first if
-    there is none. Raises StartFailed."""
+    there is none. If `daemons` is None, they run as at the last start. Raises StartFailed."""
     directory.mkdir(parents=True, exist_ok=True)
     with _held(directory):
         layout = _open(directory, plan, say).sharing(shares)
+        if daemons is not None:
+            layout = layout.with_daemons(daemons)
         asyncio.run(_until_signalled(Supervisor(layout, with_nodes, say)))
 
 
@@ -101,6 +110,7 @@ class Supervisor:
         finally:
             self._say("stopping")
             await self._network.close()
+            stop(child for child in self._children if child.role == "daemons")  # they need all the others
             stop(self._children)
             layouts.save(replace(self._layout, run=None))
 
@@ -198,6 +208,8 @@ class Supervisor:
             commands["storage"] = ["-m", "nsync.testbed.programs.xrootd", *place]
         if self._with_nodes:
             commands["node"] = ["-m", "nsync", "serve"]
+        if instance.daemons:
+            commands["daemons"] = ["-m", "nsync.testbed.programs.daemons", str(self._layout.directory), instance.name]
         return commands
 
     def _start_service(self, instance: RucioInstance, role: str) -> Awaitable[None]:

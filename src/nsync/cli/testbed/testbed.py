@@ -25,6 +25,8 @@ EXIT_CODES = "Exit codes: 0 done, 1 failed (the text says why and what to do), 2
 
 _COLOURS = {"up": "green", "stopped": "dim", "silent": "yellow", "died": "red"}
 
+_WITH_ADDRESS = ("server", "storage", "node")
+
 _directory = click.option(
     "--dir",
     "directory",
@@ -92,6 +94,11 @@ def _shares(
     type=click.Choice(layout.POLICIES),
     help="Which names Rucio allows: all that it can hold (default), or those of each experiment.",
 )
+@click.option(
+    "--daemons/--no-daemons",
+    default=None,
+    help="Run Rucio's daemons and a stand-in for FTS, so that rules copy and delete files; also at later starts.",
+)
 @click.option("--no-nodes", is_flag=True, hidden=True, help="Rucio servers only.")
 def up(
     count: Optional[int],
@@ -101,6 +108,7 @@ def up(
     db: Optional[str],
     storage: Optional[str],
     policy: Optional[str],
+    daemons: Optional[bool],
     no_nodes: bool,
 ) -> None:
     """Start a testbed, and create it first if there is none. Ctrl-C stops it.
@@ -113,9 +121,9 @@ def up(
         xrootd.check()
     plan = supervisor.Plan(count, db, storage, policy)
     if not detach:
-        supervisor.run(directory, plan, shares, not no_nodes, say)
+        supervisor.run(directory, plan, shares, not no_nodes, say, daemons)
         return
-    control.start_detached(directory, _arguments(plan, shares, no_nodes), say)
+    control.start_detached(directory, _arguments(plan, shares, daemons, no_nodes), say)
     say(
         f'talk to one: eval "$({program()} testbed env --dir {shlex.quote(str(directory))} {layout.NAMES[0]})" && rucio'
         " whoami"
@@ -133,8 +141,7 @@ def down(directory: Path) -> None:
 @_directory
 @click.option("--json", "as_json", is_flag=True, help="Print JSON for programs.")
 def show_status(directory: Path, as_json: bool) -> None:
-    """Show what is running. The exit code is 1 unless all servers and nodes that were started are
-    up."""
+    """Show what is running. The exit code is 1 unless everything that was started is up."""
     found = layout.load(directory)
     statuses = status.instance_statuses(found)
     if as_json:
@@ -173,6 +180,7 @@ def env(name: str, account: str, server: bool, directory: Path) -> None:
 @click.option("--server", "role", flag_value="server", default=True, help="The Rucio server's (default).")
 @click.option("--storage", "role", flag_value="storage", help="The storage's.")
 @click.option("--node", "role", flag_value="node", help="The nsync node's.")
+@click.option("--daemons", "role", flag_value="daemons", help="That of Rucio's daemons and the stand-in for FTS.")
 @click.option("-n", "count", type=click.IntRange(1), default=50, show_default=True, help="How many lines.")
 @_directory
 def logs(name: str, role: str, count: int, directory: Path) -> None:
@@ -188,7 +196,7 @@ _role = click.argument("role", type=click.Choice(supervisor.SERVICES), default="
 @_role
 @_directory
 def kill(name: str, role: str, directory: Path) -> None:
-    """Kill the server, storage or node of an instance, as a crash would."""
+    """Kill the server, storage, node or daemons of an instance, as a crash would."""
     control.kill(layout.load(directory), name, role)
     say(f"killed: {name} {role}")
 
@@ -198,7 +206,7 @@ def kill(name: str, role: str, directory: Path) -> None:
 @_role
 @_directory
 def start(name: str, role: str, directory: Path) -> None:
-    """Start a killed server, storage or node again."""
+    """Start the killed server, storage, node or daemons again."""
     control.start(layout.load(directory), name, role)
     say(f"up: {name} {role}")
 
@@ -223,20 +231,32 @@ def heal(directory: Path) -> None:
     say("all connected")
 
 
-def _arguments(plan: supervisor.Plan, shares: dict[str, tuple[str, ...]], no_nodes: bool) -> list[str]:
+def _arguments(
+    plan: supervisor.Plan, shares: dict[str, tuple[str, ...]], daemons: Optional[bool], no_nodes: bool
+) -> list[str]:
     """Returns the arguments of the same 'up' in the background."""
     arguments = [f"--{name}={value}" for name, value in asdict(plan).items() if value is not None]
     arguments += [f"--share={name}={','.join(scopes)}" for name, scopes in shares.items()]
+    if daemons is not None:
+        arguments.append("--daemons" if daemons else "--no-daemons")
     return arguments + (["--no-nodes"] if no_nodes else [])
 
 
 def _status_table(statuses: list[status.InstanceStatus]) -> Table:
-    table = Table("instance", "Rucio server", "storage", "nsync node", "network", box=SIMPLE)
+    daemons = ["daemons"] if "daemons" in statuses[0].services else []
+    table = Table("instance", "Rucio server", "storage", "nsync node", *daemons, "network", box=SIMPLE)
+    if daemons:  # so that 80 columns hold the addresses
+        table.padding, table.show_edge, table.pad_edge = (0, 1, 0, 0), False, False
     for each in statuses:
-        services = [_service(each.services[role]) if role in each.services else "disk" for role in supervisor.SERVICES]
+        services = [_service(each.services[role]) if role in each.services else "disk" for role in _WITH_ADDRESS]
+        services += [_state(each.services[role]) for role in daemons]
         table.add_row(each.name, *services, "[red]cut off[/]" if each.cut else "connected")
     return table
 
 
 def _service(service: status.Service) -> str:
-    return f"{service.url.partition('://')[2]} [{_COLOURS[service.state]}]{service.state}[/]"
+    return f"{service.url.partition('://')[2]} {_state(service)}"
+
+
+def _state(service: status.Service) -> str:
+    return f"[{_COLOURS[service.state]}]{service.state}[/]"

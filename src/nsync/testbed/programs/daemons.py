@@ -1,0 +1,132 @@
+"""Runs Rucio's daemons for one instance, as threads of one process: `daemons TESTBED NAME`.
+
+As processes they would need ten times the memory. Each thread runs the rounds of one family, such
+as the judge, and then pauses. A round that fails is logged and runs again, as in Rucio. The
+stand-in for FTS is in this process too. Its `/ping` answers once every daemon has had a round, and
+as long as no round hangs.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import re
+import signal
+import sys
+import threading
+import time
+import warnings
+from itertools import permutations
+from pathlib import Path
+
+from rucio.core.distance import add_distance, get_distances
+from rucio.core.rse import add_rse_attribute, list_rse_attributes, list_rses
+from rucio.db.sqla.constants import DatabaseOperationType
+from rucio.db.sqla.session import db_session
+
+from nsync.testbed import layout
+from nsync.testbed.federation import client_certificate
+from nsync.testbed.programs import fts
+from nsync.testbed.programs.rounds import ROUNDS
+
+PAUSE_S = 2.0
+"""The time between two rounds of a daemon. Rounds without work cost processor time too."""
+
+ROUND_S_MAX = 300
+"""After this time a round counts as hanging, and `nsync testbed status` says `silent`."""
+
+REPEAT_S = 60
+"""A line is not logged if the same one came within this time."""
+
+log = logging.getLogger("daemons")
+
+
+class Family(threading.Thread):
+    """Runs the daemons whose names begin with `name`, one after the other, until `stopping`."""
+
+    def __init__(self, name: str, stopping: threading.Event) -> None:
+        super().__init__(name=name)
+        self._stopping = stopping
+        self._ended_s = -float("inf")
+
+    def run(self) -> None:
+        while not self._stopping.is_set():
+            for name, one_round in ROUNDS.items():
+                try:
+                    if _family(name) == self.name:
+                        one_round()
+                except Exception:
+                    log.exception("a round of %s failed", name)
+            self._ended_s = time.monotonic()
+            self._stopping.wait(PAUSE_S)
+
+    def is_well(self) -> bool:
+        return self.is_alive() and time.monotonic() - self._ended_s < ROUND_S_MAX
+
+
+def _family(daemon: str) -> str:
+    return daemon.partition("-")[0]
+
+
+class NoRepeats(logging.Filter):
+    """Drops the lines that come in every round, such as "did not get any work"."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._seen: dict[tuple[object, str], float] = {}
+        self._lock = threading.Lock()
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        line = record.module, re.sub(r"\d+\.\d+(e-\d+)? seconds", "", record.getMessage())
+        with self._lock:
+            is_new = record.created - self._seen.pop(line, 0) > REPEAT_S
+            self._seen[line] = record.created  # so the oldest line is the first
+            while record.created - self._seen[oldest := next(iter(self._seen))] > REPEAT_S:
+                del self._seen[oldest]
+        return is_new
+
+
+def allow_transfers(url: str) -> None:
+    """Gives the local RSEs the attribute `fts`, and distances to each other. What is set stays.
+
+    The RSEs of other instances get both from nsync, because `[nsync] fts` is set.
+    """
+    with db_session(DatabaseOperationType.WRITE) as session:
+        known = {rse["id"]: list_rse_attributes(rse["id"], session=session) for rse in list_rses(session=session)}
+        local = [rse_id for rse_id, attributes in known.items() if "nsync_origin" not in attributes]
+        for rse_id in local:
+            if "fts" not in known[rse_id]:
+                add_rse_attribute(rse_id, "fts", url, session=session)
+        for source, destination in permutations(local, 2):
+            if not get_distances(source, destination, session=session):
+                add_distance(source, destination, 1, session=session)
+
+
+def main(directory: str, name: str) -> None:
+    """Runs until SIGTERM or SIGINT. The rounds that have begun are finished."""
+    testbed = layout.load(Path(directory))
+    instance = testbed.instance(name)
+    logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(module)s: %(message)s", force=True)
+    logging.getLogger().handlers[0].addFilter(NoRepeats())
+    os.environ["X509_USER_PROXY"] = str(client_certificate(instance))  # the reaper's plugin for HTTPS wants one
+    warnings.filterwarnings("ignore", "Unverified HTTPS request")
+    stopping = threading.Event()
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, lambda *_: stopping.set())
+
+    allow_transfers(instance.fts_url)
+    families = [Family(family, stopping) for family in dict.fromkeys(map(_family, ROUNDS))]
+    jobs = fts.Jobs(testbed.instances)
+    with fts.server(instance.fts_port, jobs, lambda: all(family.is_well() for family in families)) as server:
+        for thread in (threading.Thread(target=server.serve_forever), *families):
+            thread.start()
+        log.info("running %s; the stand-in for FTS is at %s", ", ".join(ROUNDS), instance.fts_url)
+        for family in families:
+            family.join()
+        server.shutdown()
+    jobs.close()
+    log.info("stopped")
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
