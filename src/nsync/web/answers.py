@@ -44,6 +44,16 @@ def lines(guest: Guest, chunks: Chunks) -> Iterator[bytes]:
                 yield (json.dumps(_without_private(one, seen, private)) + "\n").encode()
 
 
+def rules(guest: Guest, chunks: Chunks) -> Iterator[bytes]:
+    """Yields the guest's rules without the texts of their errors. Rucio copies them from transfers,
+    so they can name any source and its protocols."""
+    for line in lines(guest, chunks):
+        rule = json.loads(line)
+        if rule.get("error"):
+            rule["error"] = f"the operator of {guest.host.me.name} can tell you what went wrong"
+        yield (json.dumps(rule) + "\n").encode()
+
+
 def metadata(guest: Guest, chunks: Chunks) -> Iterator[bytes]:
     """Yields the metadata of a DID that the guest may see, without private columns and keys."""
     with reading() as session:

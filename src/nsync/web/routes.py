@@ -14,23 +14,17 @@ from dataclasses import dataclass, field
 from typing import Any, Callable, Optional
 
 import flask
-from rucio.common.constants import DEFAULT_VO
-from rucio.common.exception import (
-    AccessDenied,
-    RSENotFound,
-    RuleNotFound,
-)
+from rucio.common.exception import AccessDenied, RuleNotFound
 from rucio.db.sqla import models
 from rucio.web.rest.flaskapi.v1.common import try_stream
 from sqlalchemy import select
-from werkzeug.datastructures import ImmutableMultiDict
 
-from nsync.rucio_bridge.tables.rows import SHARED_ATTRIBUTES
 from nsync.web import answers, writes
 from nsync.web.answers import Filter
 from nsync.web.guests import reading
 from nsync.web.query.search import search
-from nsync.web.rights import Call, NotSeen, Rights, dids_in
+from nsync.web.rights import Call, NotSeen, Rights
+from nsync.web.storage import checks as storage
 
 
 @dataclass(frozen=True)
@@ -100,38 +94,13 @@ def _search(call: Call) -> None:
     call.answer = try_stream(found())
 
 
-def _see_rse(call: Call) -> None:
-    rse = call.args["rse"]
-    if rse not in call.rights.rses():
-        raise NotSeen(RSENotFound(f"RSE '{rse}' cannot be found in vo '{DEFAULT_VO}'"))
-
-
-def _rse_attributes(call: Call) -> None:
-    """Answers with the attributes that peers get too. Others name accounts of this instance."""
-    _see_rse(call)
-    attribute, rse = models.RSEAttrAssociation, models.RSE
-    wanted = select(attribute.key, attribute.value).join(rse, rse.id == attribute.rse_id)
-    rows = call.rights.session.execute(wanted.where(rse.rse == call.args["rse"], attribute.key.in_(SHARED_ATTRIBUTES)))
-    call.answer = flask.jsonify({row.key: row.value for row in rows})
-
-
-def _list_rses(call: Call) -> None:
-    expression = call.narrowed(flask.request.args.get("expression"))
-    flask.request.args = ImmutableMultiDict({"expression": expression})
-
-
-def _list_replicas(call: Call) -> None:
-    call.see(dids_in(call.body.get("dids")))
-    narrowed = {"rse_expression": call.narrowed(call.body.get("rse_expression")), "resolve_archives": False}
-    call.body = {**call.body, **narrowed}
-
-
 # ---- the table
 
 _IGNORED = ("ignore_availability", "notify", "priority")
 """What Rucio's client says in each rule. Guests get the defaults."""
 _ID = re.compile(r"[0-9a-f]{32}")
 _LINES = {"application/x-json-stream": answers.lines, "application/json": answers.lines}
+_RULES = dict.fromkeys(_LINES, answers.rules)
 _REPLICAS = {"application/x-json-stream": answers.lines, "application/metalink4+xml": answers.metalink}
 
 _ADDED = ("type", "account", "rse", "statuses", "meta", "rules", "lifetime", "dids")
@@ -154,17 +123,18 @@ ROUTES: Mapping[tuple[str, str], Route] = {
     ("GET", "/opendata/public/dids/<scope>/<name>"): Route(_anybody),
     ("GET", "/accounts/<account>"): Route(_own_account),
     ("GET", "/accounts/<account>/scopes/"): Route(_own_account),
-    ("GET", "/accounts/<account>/rules"): Route(_own_account, filters=_LINES),
+    ("GET", "/accounts/<account>/rules"): Route(_own_account, filters=_RULES),
     ("GET", "/accounts/<account>/limits"): Route(_own_account),
     ("GET", "/accounts/<account>/limits/local"): Route(_own_account),
     ("GET", "/accounts/<account>/usage"): Route(_own_account),
     ("GET", "/accounts/<account>/usage/local"): Route(_own_account),
-    ("GET", "/rules/<rule_id>"): Route(_own_rule, filters=_LINES),
+    ("GET", "/rules/<rule_id>"): Route(_own_rule, filters=_RULES),
     ("GET", "/scopes/"): Route(_scopes),
     ("GET", "/scopes/owner/"): Route(_scope_owners),
-    ("GET", "/rses/"): Route(_list_rses, ["expression"]),
-    ("GET", "/rses/<rse>"): Route(_see_rse),
-    ("GET", "/rses/<rse>/attr/"): Route(_rse_attributes),
+    ("GET", "/rses/"): Route(storage.list_rses, ["expression"]),
+    ("GET", "/rses/<rse>"): Route(storage.show_rse),
+    ("GET", "/rses/<rse>/attr/"): Route(storage.list_attributes),
+    ("GET", "/rses/<rse>/lfns2pfns"): Route(storage.list_addresses, None),
     ("GET", "/dids/<scope>/dids/search"): Route(_search, None),
     ("GET", "/dids/<path:scope_name>"): Route(_see_did, filters=_LINES),
     ("GET", "/dids/<path:scope_name>/dids"): Route(_see_did, filters=_LINES),
@@ -173,7 +143,7 @@ ROUTES: Mapping[tuple[str, str], Route] = {
         _see_did, ["plugin"], filters=dict.fromkeys(_LINES, answers.metadata)
     ),
     ("GET", "/dids/<path:scope_name>/parents"): Route(_see_did, filters=_LINES),
-    ("POST", "/replicas/list"): Route(_list_replicas, _LISTED, filters=_REPLICAS),
+    ("POST", "/replicas/list"): Route(storage.list_replicas, _LISTED, filters=_REPLICAS),
     ("POST", "/dids/<path:scope_name>"): Route(writes.add_did, _ADDED, writes=True),
     ("POST", "/dids/<path:scope_name>/dids"): Route(writes.attach, ["dids"], writes=True),
     ("DELETE", "/dids/<path:scope_name>/dids"): Route(writes.detach, ["dids"], writes=True),

@@ -126,10 +126,11 @@ def _checked_rule(call: Call, rule: Mapping[str, Any]) -> Mapping[str, Any]:
     try:
         return {**given, "rse_expression": call.narrowed(expression, call.rights.rses_with_quota())}
     except InvalidRSEExpression as error:
-        raise _no_quota(call, expression) from error
+        raise no_quota(call, expression) from error
 
 
-def _no_quota(call: Call, rse: str) -> AccessDenied:
+def no_quota(call: Call, rse: str) -> AccessDenied:
+    """Returns the error that tells a guest how she can get a quota at an RSE."""
     limit = f"rucio account limit set {call.me} --rse {rse} --bytes N"
     return AccessDenied(f"{call.me} has no quota at {rse}; ask for: {limit}")
 
@@ -190,5 +191,5 @@ def _files_to_store(call: Call) -> Sequence[Mapping[str, Any]]:
     if any(not file.keys() <= FILE for file in files):
         raise AccessDenied(f"users of other instances describe a file by {', '.join(sorted(FILE))} only")
     if rse not in call.rights.rses_with_quota():
-        raise _no_quota(call, str(rse))
+        raise no_quota(call, str(rse))
     return files

@@ -1,0 +1,1 @@
+"""Decides what users of other instances learn about the storage of this one."""

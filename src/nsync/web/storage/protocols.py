@@ -1,0 +1,90 @@
+"""Shows a guest an RSE as a client from outside needs it, and no more (R9.2).
+
+    every guest     the protocols that read over the WAN
+    with a quota    also those that write and delete over the WAN
+    no guest        anything of the LAN, and extended attributes that are not listed here
+
+The settings are built from lists of what may leave. So what a later Rucio adds stays at home. In
+Rucio a priority of None means "off", and 0 is the best one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Optional
+
+from rucio.common.exception import RSEProtocolNotSupported
+from rucio.rse import rsemanager
+
+RseSettings = Mapping[str, Any]
+"""An RSE with its protocols, as Rucio's `get_rse_protocols` returns it."""
+ProtocolSettings = Mapping[str, Any]
+
+READING = ("read", "third_party_copy_read")
+WRITING = ("write", "delete", "third_party_copy_write")
+
+RSE_FIELDS = (
+    *("id", "rse", "rse_type", "deterministic", "volatile", "staging_area", "qos_class", "lfn2pfn_algorithm"),
+    *("availability_read", "availability_write", "availability_delete", "verify_checksum", "sign_url"),
+)
+PROTOCOL_FIELDS = ("scheme", "hostname", "port", "prefix", "impl")
+
+ASK_THE_SERVER = "computed-by-the-server"
+"""A path algorithm that no client has. Rucio's client then asks `GET /rses/RSE/lfns2pfns`."""
+_PLAIN_ALGORITHMS = ("hash", "identity")
+"""Rucio's own path algorithms. They read no extended attributes."""
+_WITH_USER = ("rucio.rse.protocols.ssh.", "rucio.rse.protocols.rclone.")
+
+
+def for_guest(settings: RseSettings, has_quota: bool) -> dict[str, Any]:
+    """Returns the settings of an RSE that a guest gets.
+
+    The path algorithm of a policy package can read any extended attribute, and makes wrong paths
+    without it. So at such an RSE the guest's client is made to ask this server for the paths.
+    """
+    shown = {name: settings.get(name) for name in RSE_FIELDS}
+    protocols = [_protocol_for_guest(one, has_quota) for one in settings["protocols"]]
+    has_attributes = any(one["extended_attributes"] for one in settings["protocols"])
+    if has_quota and has_attributes and settings["lfn2pfn_algorithm"] not in _PLAIN_ALGORITHMS:
+        shown["lfn2pfn_algorithm"] = ASK_THE_SERVER
+    usable = [one for one in protocols if _can(one, READING + WRITING)]
+    return {**shown, "credentials": None, "domain": ["wan"], "protocols": usable}
+
+
+def addresses(
+    settings: RseSettings, files: Sequence[Mapping[str, str]], scheme: Optional[str], operation: Optional[str]
+) -> dict[str, str]:
+    """Returns the WAN address of each file (SCOPE:NAME) at a deterministic RSE.
+
+    Rucio's client names only the scheme, also of a protocol that only reads or deletes. Raises
+    RSEProtocolNotSupported. Rucio's own error of this name would have all settings in its text.
+    """
+    fitting = [one for one in settings["protocols"] if scheme in (None, one["scheme"])]
+    for tried in ("write", "delete", "read") if operation is None else (operation,):
+        if any(_can(one, [tried]) for one in fitting):
+            return dict(rsemanager.lfns2pfns({**settings, "protocols": fitting}, list(files), tried, domain="wan"))
+    raise RSEProtocolNotSupported(f"{settings['rse']} has no such protocol for the WAN; name another scheme, or none")
+
+
+def _protocol_for_guest(protocol: ProtocolSettings, has_quota: bool) -> dict[str, Any]:
+    allowed = READING + WRITING if has_quota else READING
+    wan = {name: protocol["domains"]["wan"].get(name) if name in allowed else None for name in READING + WRITING}
+    shown = {name: protocol[name] for name in PROTOCOL_FIELDS}
+    shown["domains"] = {"lan": dict.fromkeys(("read", "write", "delete")), "wan": wan}
+    return {**shown, "extended_attributes": _needed_attributes(shown, protocol["extended_attributes"]) or None}
+
+
+def _needed_attributes(protocol: ProtocolSettings, attributes: object) -> dict[str, Any]:
+    """Returns those extended attributes that Rucio's protocol classes read. Rucio also stores
+    texts that are no JSON object; no class reads those."""
+    is_needed = {
+        "web_service_path": True,  # gfal.py: a part of each srm address
+        "user": protocol["impl"].startswith(_WITH_USER),  # a part of each ssh address
+        "space_token": _can(protocol, WRITING),  # gfal.py, ngarc.py: the name of the space that is written to
+    }
+    given = attributes if isinstance(attributes, dict) else {}
+    return {name: value for name, value in given.items() if is_needed.get(name)}
+
+
+def _can(protocol: ProtocolSettings, operations: Sequence[str]) -> bool:
+    return any(protocol["domains"]["wan"].get(name) is not None for name in operations)
