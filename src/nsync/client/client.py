@@ -15,11 +15,15 @@ from rucio.client.baseclient import BaseClient
 from rucio.common.constants import HTTPMethod
 from rucio.common.utils import render_json
 
+from nsync.client.credentials import is_for_storage
 from nsync.client.upload import AT_ONCE, OnStored, UploadTarget, describe, store
+from nsync.core.charter.charter import organisation_of
 from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
 
 INSTANCES = "Nsync-Instances"
+ORIGIN = "nsync_origin"
+"""The attribute of a foreign RSE that names its instance."""
 
 
 class NsyncClient(BaseClient):  # type: ignore[misc]  # Rucio has no types
@@ -94,10 +98,21 @@ class NsyncClient(BaseClient):  # type: ignore[misc]  # Rucio has no types
 
         missing = reserve()
         failpoint("upload-reserved")
-        store(UploadTarget(rse, self.vo, self.auth_token, reserve), files, places, missing, report)
+        store(UploadTarget(rse, self.vo, self._storage_token(rse), reserve), files, places, missing, report)
         failpoint("upload-stored")
         self._checked(self._send_request(url, method=HTTPMethod.PUT, data=wanted))
         failpoint("upload-registered")
+
+    def _storage_token(self, rse: str) -> Optional[str]:
+        """Returns the token that the storage of an RSE may get, if any (client.credentials)."""
+        if not is_for_storage(self.auth_token):
+            return None
+        origin = self._read(f"{self.host}/rses/{quote(rse, safe='')}/attr/").json().get(ORIGIN)
+        if origin is not None:
+            own = {organisation_of(one["name"]) for one in self.list_instances() if one["me"]}
+            if organisation_of(str(origin)) not in own:
+                return None
+        return str(self.auth_token)
 
     def _about(self, path: str, scope: str, name: str, instance: Optional[str], part: str = "") -> Found:
         return Found(self, f"{path}/{quote(scope)}/{quote(name, safe='')}{part}", {"instance": instance})

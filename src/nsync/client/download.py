@@ -2,21 +2,27 @@
 
 Rucio's client asks the server for files with their replicas, and fetches each file from the first
 replica that works. `SelectingClient` changes the answer to this question. So checksums, protocols
-and repeated tries stay Rucio's.
+and repeated tries stay Rucio's. `Downloader` gives each storage only the token that it may get.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Sequence
+import logging
+from collections.abc import Collection, Iterator, Sequence
+from copy import copy
+from functools import cache
+from itertools import groupby
 from pathlib import PurePosixPath
-from typing import Any, Callable
+from typing import Any, Callable, Optional
 
 from rucio.client import Client
-from rucio.common.exception import InputValidationError, InvalidRSEExpression
+from rucio.client.downloadclient import DownloadClient, FileDownloadState
+from rucio.common.exception import InputValidationError, InvalidRSEExpression, RucioException
 from rucio.common.utils import parse_replicas_from_string
 
-from nsync.client.client import NsyncClient
+from nsync.client.client import ORIGIN, NsyncClient
+from nsync.client.credentials import allow_anonymous, token_hidden
 
 Listed = dict[str, Any]
 """A file as Rucio's download client knows it: `did`, `bytes`, checksums, and `sources`."""
@@ -56,11 +62,61 @@ class SelectingClient(Client):  # type: ignore[misc]  # Rucio has no types
         return list(json.loads(found))
 
 
+class Downloader(DownloadClient):  # type: ignore[misc]  # Rucio has no types
+    """Downloads as Rucio's client does, but chooses the token for each source.
+
+    Rucio's client has one token for all storages. This one has none, and lets a copy of itself with
+    the right token try each source. So if a later Rucio opens a storage in another method, that
+    storage gets no token.
+    """
+
+    def __init__(self, client: Client, logger: Callable[..., None]) -> None:
+        super().__init__(client, logger=logger)
+        self.auth_token: Optional[str] = None
+        self._server = NsyncClient()
+        self._token_for = cache(self._ask_for_token)
+
+    def download_dids(self, *args: Any, **options: Any) -> Any:
+        """Downloads while the libraries of the protocols cannot find the user's token."""
+        with token_hidden(self.client):
+            return super().download_dids(*args, **options)
+
+    def preferred_impl(self, sources: Sequence[Listed]) -> Optional[str]:
+        """Returns the preferred implementation that works. Rucio connects to each storage for
+        this."""
+        found = [DownloadClient.preferred_impl(worker, part) for worker, part in self._by_token(sources)]
+        return next(filter(None, reversed(found)), None)
+
+    def _download_item(self, item: Listed, trace: dict[str, Any], *args: Any, **options: Any) -> Any:
+        """Tries the sources of a file or an archive in their order, until one works."""
+        for worker, part in list(self._by_token(item.get("sources") or ())) or [(self, [])]:
+            done = DownloadClient._download_item(worker, {**item, "sources": part}, dict(trace), *args, **options)
+            if done["clientState"] != FileDownloadState.FAILED:
+                break
+        return done
+
+    def _by_token(self, sources: Sequence[Listed]) -> Iterator[tuple[Downloader, list[Listed]]]:
+        """Yields each run of sources that get the same token, with a client that has it."""
+        for token, part in groupby(sources, key=lambda source: self._token_for(source["rse"])):
+            worker, its = copy(self), list(part)
+            worker.auth_token = token
+            if token is None:
+                allow_anonymous({source["rse"] for source in its}, self.client.vo)
+            yield worker, its
+
+    def _ask_for_token(self, rse: str) -> Optional[str]:
+        try:
+            return self._server._storage_token(rse)
+        except RucioException as error:
+            self.logger(logging.WARNING, f"{rse} gets no token, since it is not known whose it is: {error}")
+            return None
+
+
 def _far_rses(client: Client) -> Collection[str]:
     """Returns the RSEs of other instances."""
     others = [one["name"] for one in NsyncClient().list_instances() if not one["me"]]
     try:
-        return {rse["rse"] for rse in client.list_rses("|".join(f"nsync_origin={name}" for name in others))}
+        return {rse["rse"] for rse in client.list_rses("|".join(f"{ORIGIN}={name}" for name in others))}
     except InvalidRSEExpression:  # there are none
         return ()
 

@@ -9,8 +9,10 @@ from __future__ import annotations
 import logging
 from collections.abc import Collection, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from copy import deepcopy
+from itertools import groupby
 from pathlib import Path
-from typing import Any, Callable, NamedTuple
+from typing import Any, Callable, NamedTuple, Optional
 
 from rucio.common.checksum import adler32, md5
 from rucio.common.exception import FileReplicaAlreadyExists, InputValidationError, RucioException
@@ -40,7 +42,8 @@ class UploadTarget(NamedTuple):
 
     rse: str
     vo: str
-    token: str
+    token: Optional[str]
+    """The token for the storage. Without one, Rucio's protocols use the X.509 proxy."""
     find_missing: Callable[[], Collection[str]]
     """Returns the files that are not registered at the RSE. Raises an error if one of the names has
     other content now."""
@@ -54,14 +57,14 @@ def store(
     if not settings["deterministic"]:
         raise InputValidationError(f"{target.rse} does not decide where files are stored; use 'rucio upload --pfn'")
     sending = [
-        {**file, "filesize": file["bytes"], "filename": str(path.resolve())}
-        for file, path in zip(files, paths)
+        {**file, "filesize": file["bytes"], "directory": str(path.parent), "filename": path.name}
+        for file, path in zip(files, map(Path.resolve, paths))
         if _did(file) in missing
     ]
     report(len(files) - len(sending))
 
     def send(part: Sequence[File]) -> None:
-        _send(target, settings, part)
+        _send(target, deepcopy(settings), part)  # Rucio passes the token on within the settings
         failpoint("upload-part")
         report(len(part))
 
@@ -98,11 +101,17 @@ def _send(target: UploadTarget, settings: dict[str, Any], files: Sequence[File])
 
 
 def _upload(settings: dict[str, Any], files: Sequence[File], options: Mapping[str, Any]) -> dict[str, Exception]:
-    """Returns the problem of each file that was not stored."""
-    try:
-        results = rsemanager.upload(settings, list(files), **options)[1]
-    except RucioException as error:  # there was only one file, or no connection
-        return {_did(file): error for file in files}
+    """Returns the problem of each file that was not stored.
+
+    Rucio's protocols want the directory apart from the name; XRootD's finds no absolute path.
+    """
+    results = {}
+    for directory, group in groupby(files, key=lambda file: file["directory"]):
+        part = list(group)
+        try:
+            results.update(rsemanager.upload(settings, part, source_dir=directory, **options)[1])
+        except RucioException as error:  # there was only one file, or no connection
+            results.update({_did(file): error for file in part})
     return {did: result for did, result in results.items() if isinstance(result, Exception)}
 
 
@@ -110,7 +119,7 @@ def _did(file: File) -> str:
     return f"{file['scope']}:{file['name']}"
 
 
-def _is_stored(settings: dict[str, Any], file: File, token: str) -> bool:
+def _is_stored(settings: dict[str, Any], file: File, token: Optional[str]) -> bool:
     """Tells whether the storage has this content under the name of the file."""
     protocol = rsemanager.create_protocol(settings, "read", auth_token=token, logger=LOG.log)
     protocol.connect()

@@ -46,10 +46,10 @@ def download(
     if bool(dids) == bool(doi):
         fail("name DIDs, or a DOI", code=2)
     warnings.filterwarnings("ignore", "Unverified HTTPS request")  # as the command 'rucio' does
-    from rucio.client.downloadclient import DownloadClient
+    from rucio.client.downloadclient import FileDownloadState
 
     from nsync.client import NsyncClient
-    from nsync.client.download import SelectingClient
+    from nsync.client.download import Downloader, SelectingClient
 
     logging.basicConfig(level=logging.WARNING, stream=sys.stderr, format="%(message)s")
     log = logging.getLogger("nsync.download")
@@ -77,10 +77,11 @@ def download(
         ]
     else:
         items = [{"did": did, "base_dir": str(directory)} for did in dids]
-        done = DownloadClient(client, logger=log.log).download_dids(
-            items, AT_ONCE, deactivate_file_download_exceptions=True
-        )
-        shown = [{"did": f"{one['scope']}:{one['name']}", "state": one["clientState"].value} for one in done]
+        done = Downloader(client, log.log).download_dids(items, AT_ONCE, deactivate_file_download_exceptions=True)
+        shown = [
+            {"did": f"{one['scope']}:{one['name']}", "state": FileDownloadState(one["clientState"]).value}
+            for one in done
+        ]
     if json_:
         as_json(shown)
     else:
