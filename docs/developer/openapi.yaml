@@ -89,6 +89,10 @@ paths:
       responses:
         '200':
           description: The instances.
+          headers:
+            Nsync-Token-Forms:
+              schema: {type: string}
+              description: The forms of guests' tokens that this server reads, `jwt, opaque`. Release 0.2.0 sends no such header, and reads only `jwt`.
           content:
             application/json:
               schema:
@@ -113,7 +117,10 @@ paths:
         '200':
           description: The token is in the headers, as after Rucio's own login.
           headers:
-            X-Rucio-Auth-Token: {schema: {type: string}}
+            X-Rucio-Auth-Token:
+              schema: {type: string}
+              description: Opaque if the other instance reads this form, so that Rucio's clients hand it to no storage. Otherwise a JWT.
+            Nsync-Why-Jwt: {schema: {type: string}, description: 'A sentence for the user, if the token is a JWT.'}
             X-Rucio-Auth-Token-Expires: {schema: {type: string}}
             X-Rucio-Auth-Account: {schema: {type: string}}
         default: {$ref: '#/components/responses/error'}

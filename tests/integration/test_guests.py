@@ -14,7 +14,7 @@ import time
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import pytest
 from sqlalchemy import create_engine, text
@@ -27,6 +27,7 @@ from tests.integration.test_stock_tools import DOMAINS
 from tests.integration.test_testbed import nsync
 from tests.support.amount import times
 from tests.support.postgres import Server
+from tests.support.recording_storage import NO_COPY, OFF, ON, webdav
 from tests.support.testbeds import NSYNC, operate, rucio, run, running, succeed
 
 pytestmark = [pytest.mark.servers, pytest.mark.postgres, pytest.mark.timeout(600)]
@@ -69,7 +70,7 @@ def log_in(home: RucioInstance, host: RucioInstance, directory: Path) -> dict[st
     before = {**client_environment(home, "alice"), "XDG_CONFIG_HOME": str(directory)}
     command = f'eval "$({sys.executable} -m nsync login {host.name})" && env'
     done = shell(before, command)
-    assert done.returncode == 0, done.stdout + done.stderr
+    assert done.returncode == 0 and "warning" not in done.stderr, done.stdout + done.stderr
     return dict(line.split("=", 1) for line in done.stdout.splitlines() if "=" in line)
 
 
@@ -168,6 +169,37 @@ def test_she_writes_where_her_instance_has_a_grant(alice: Guest) -> None:
     rucio(alice.host, "download", "--dir", str(alice.directory / "host"), f"{alice.scope}:hers.txt")
     (here,) = (alice.directory / "host").rglob("hers.txt")
     assert here.read_text() == Path(alice.file("hers.txt")).read_text()
+
+
+def test_storage_gets_no_token_from_her_stock_client(alice: Guest, tmp_path: Path) -> None:
+    """The RSE has a secret attribute, and a protocol for the LAN that would come first."""
+    rse, host = "WATCHED", alice.host
+    operate(host, "grant", "add", alice.home.name, alice.scope, "write")
+    with webdav(tmp_path / "storage") as storage:
+        outer = storage.protocol(rse, extended_attributes={"password": "SECRET"})
+        inner = storage.protocol("INNER", hostname="localhost", domains={"lan": ON, "wan": {**OFF, **NO_COPY}})
+        add_guest_rse(host, rse, f"guest-{alice.home.name}", [inner, outer])
+        program = f"from rucio.client import Client; print(Client().get_rse({rse!r}))"
+        shown = succeed(alice.environment, sys.executable, "-c", program)
+        assert f"/{rse}/" in shown and "SECRET" not in shown and "INNER" not in shown
+        alice.says("upload", "--rse", rse, "--scope", alice.scope, alice.file("watched.txt"))
+        alice.says("download", "--dir", str(tmp_path), f"{alice.scope}:watched.txt")
+    assert (tmp_path / alice.scope / "watched.txt").read_text() == Path(alice.file("watched.txt")).read_text()
+    assert {"PUT", "GET"} <= {method for method, _, _ in storage.requests} and storage.tokens("") == {""}
+
+
+def add_guest_rse(at: RucioInstance, rse: str, account: str, protocols: list[dict[str, Any]]) -> None:
+    """Adds an RSE where `account` has a quota."""
+    program = """
+import json, sys
+from rucio.client import Client
+client, (rse, account, protocols) = Client(), json.loads(sys.argv[1])
+client.add_rse(rse)
+for protocol in protocols:
+    client.add_protocol(rse, protocol)
+client.set_local_account_limit(account, rse, 10**6)
+"""
+    succeed(client_environment(at), sys.executable, "-c", program, json.dumps([rse, account, protocols]))
 
 
 def test_her_files_are_there_together_whenever_she_is_interrupted(alice: Guest, bed: Layout) -> None:

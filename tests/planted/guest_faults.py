@@ -3,11 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import nullcontext
+from dataclasses import replace
 from typing import Any
 
-from nsync.web import answers, tokens, writes
+import pytest
+
+from nsync.client import NsyncClient, credentials, download
+from nsync.web import answers, routes, tokens, writes
 from nsync.web.query import replies
 from nsync.web.rights import Rights
+from nsync.web.storage import checks, protocols, token_forms
 from tests.planted.faults import Fault, function, method, wrapped
 
 REQUESTS, TOKENS = "bridge.web.test_requests", "unit.test_guest_tokens"
@@ -17,6 +23,12 @@ PAGES = "unit.test_query_replies::test_pages_become_the_sorted_union"
 NO_GRANT = f"{REQUESTS}::test_nothing_changes_without_a_grant"
 OWNER = f"{REQUESTS}::test_an_attachment_names_no_other_account_and_no_rse"
 GRANT = f"{REQUESTS}::test_a_grant_changes_only_its_scope"
+STORAGE, PROTOCOLS = "bridge.web.test_storage_tokens", "bridge.web.test_protocols"
+UPLOAD = f"{STORAGE}::test_an_upload_gives_storage_only_a_token_of_an_identity_provider"
+HOME_TOKEN = f"{STORAGE}::test_a_home_token_reaches_only_the_storage_of_its_organisation"
+NO_PROXY = f"{STORAGE}::test_a_user_without_a_proxy_reads_foreign_storage_anonymously"
+FORMS = f"{STORAGE}::test_a_token_is_opaque_if_the_host_last_said_that_it_reads_it"
+NO_LAN = f"{PROTOCOLS}::test_no_route_tells_the_lan_or_a_secret"
 
 
 def _without(*names: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
@@ -45,7 +57,74 @@ def _without_ends(original: Callable[..., Any]) -> Callable[..., Any]:
     return lambda said, limit: (replies.merge(said), original(said, limit)[1])
 
 
+def _route(place: tuple[str, str], **changed: Any) -> Callable[[pytest.MonkeyPatch], None]:
+    """Returns a function that changes a line of the table of routes."""
+    return lambda patch: patch.setitem(routes.ROUTES, place, replace(routes.ROUTES[place], **changed))
+
+
+def _keeps_the_domain(call: Any) -> None:
+    domain, call.body = call.body.get("domain"), {**call.body, "domain": None}
+    checks.list_replicas(call)
+    call.body["domain"] = domain if isinstance(domain, str) else None
+
+
+def _to_every_storage(self: NsyncClient, rse: str) -> Any:
+    return self.auth_token if credentials.is_for_storage(self.auth_token) else None
+
+
+def _prefers_with_the_token(self: Any, sources: Any) -> Any:
+    return download.DownloadClient(self.client).preferred_impl(sources)
+
+
+STORAGE_FAULTS = [
+    Fault("storage gets the session token", function(credentials.is_for_storage, lambda token: True), UPLOAD),
+    Fault("an upload hands on a guest's JWT", function(credentials.is_for_storage, credentials.looks_like_jwt), UPLOAD),
+    Fault(
+        "a download hands on a guest's JWT",
+        function(credentials.is_for_storage, credentials.looks_like_jwt),
+        f"{STORAGE}::test_a_download_gives_no_storage_the_token_of_a_guest",
+    ),
+    Fault("own storage gets no token", function(credentials.is_for_storage, lambda token: False), HOME_TOKEN),
+    Fault("foreign storage gets the home token", method(NsyncClient, "_storage_token", _to_every_storage), HOME_TOKEN),
+    Fault("libraries find the home token", function(credentials.token_hidden, lambda _: nullcontext()), HOME_TOKEN),
+    Fault(
+        "a probe has the home token", method(download.Downloader, "preferred_impl", _prefers_with_the_token), NO_PROXY
+    ),
+    Fault("foreign WebDAV needs a proxy", function(credentials.allow_anonymous, lambda *_: None), NO_PROXY),
+    Fault(
+        "after a login the home token is discovered",
+        function(credentials.no_discovery, lambda directory: {"BEARER_TOKEN_FILE": f"{directory}/none"}),
+        f"{STORAGE}::test_after_a_login_no_library_discovers_a_token",
+    ),
+    Fault(
+        "an opaque token has dots",
+        function(tokens.opaque, lambda token: token),
+        f"{TOKENS}::test_the_opaque_form_is_valid_as_the_jwt_is",
+    ),
+    Fault("a host that does not answer gets a JWT", function(token_forms._remember, lambda *_: None), FORMS),
+    Fault("a released host gets an opaque token", function(token_forms.why_jwt, lambda host: None), FORMS),
+    Fault("a guest gets all protocols", function(protocols.for_guest, lambda rse, has_quota: rse), NO_LAN),
+    Fault("a guest gets all attributes", function(protocols._needed_attributes, lambda _, given: given), NO_LAN),
+    Fault("a guest lists replicas of the LAN", _route(("POST", "/replicas/list"), check=_keeps_the_domain), NO_LAN),
+    Fault(
+        "a guest without a quota gets the protocols that write",
+        wrapped(protocols, "for_guest", lambda original: lambda rse, has_quota: original(rse, True)),
+        f"{PROTOCOLS}::test_only_a_guest_with_a_quota_gets_the_protocols_that_write",
+    ),
+    Fault(
+        "a guest computes paths without the attributes",
+        method(protocols, "ASK_THE_SERVER", "by_rule"),
+        f"{PROTOCOLS}::test_the_server_computes_paths_that_need_hidden_attributes",
+    ),
+    Fault(
+        "a guest reads the error of a transfer",
+        _route(("GET", "/rules/<rule_id>"), filters=routes._LINES),
+        f"{PROTOCOLS}::test_the_error_of_a_rule_stays_with_the_operator",
+    ),
+]
+
 GUEST_FAULTS = [
+    *STORAGE_FAULTS,
     Fault("a guest sees every DID", method(Rights, "seen", lambda self, dids, by_grants=True: set(dids)), READS),
     Fault("a guest sees who owns a DID", method(answers, "PRIVATE", frozenset()), READS),
     Fault("a guest sees private parents", function(answers._without_private, lambda one, *_: one), READS),

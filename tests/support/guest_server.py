@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import json
 import sys
+import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -13,6 +14,7 @@ from typing import Any
 from flask.testing import FlaskClient
 from rucio.core.authentication import TOKENREGION
 from rucio.db.sqla import session as rucio_session
+from werkzeug.serving import make_server
 from werkzeug.test import TestResponse
 
 from nsync.signing import SigningKey
@@ -46,6 +48,20 @@ def serving(instance: Instance) -> Iterator[FlaskClient]:
     finally:
         guests._own_pool(instance.engine.url).dispose()
         rucio_session._ENGINE, rucio_session._MAKER = before
+
+
+@contextmanager
+def listening() -> Iterator[str]:
+    """Lets the server that is `serving` answer on the loopback address. Yields its URL."""
+    http = make_server("127.0.0.1", 0, application(), threaded=True)
+    thread = threading.Thread(target=http.serve_forever, args=(0.02,))
+    thread.start()
+    try:
+        yield f"http://127.0.0.1:{http.port}"
+    finally:
+        http.shutdown()
+        thread.join()
+        http.server_close()
 
 
 def guest_token(home: str, host: str, account: str = "alice") -> str:

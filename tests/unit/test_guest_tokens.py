@@ -67,6 +67,12 @@ def test_a_token_is_valid_at_one_instance_for_an_hour() -> None:
     assert not accepted(issued, CMS) and not accepted(issued, CHARTER.by_name("belle2"))
 
 
+def test_the_opaque_form_is_valid_as_the_jwt_is() -> None:
+    hidden = tokens.opaque(token(day_key()))
+    assert "." not in hidden and tokens.is_from_elsewhere(hidden)
+    assert accepted(hidden) and not accepted(hidden, CHARTER.by_name("belle2"))
+
+
 REFUSED: dict[str, Callable[[], str]] = {
     "no signature": lambda: token(day_key(), "none", ""),
     "signed with the public key as a secret": lambda: token(
@@ -91,7 +97,7 @@ REFUSED: dict[str, Callable[[], str]] = {
 @pytest.mark.parametrize("make", REFUSED.values(), ids=REFUSED.keys())
 def test_all_other_tokens_are_refused(make: Callable[[], str]) -> None:
     assert accepted(token(day_key())), "this test can fail"
-    assert not accepted(make())
+    assert not accepted(make()) and not accepted(tokens.opaque(make()))
 
 
 @pytest.mark.parametrize("moved", [{"iat": 50}, {"iat": -3000, "exp": -50}])
@@ -125,6 +131,6 @@ def test_no_changed_byte_is_accepted(data: st.DataObject) -> None:
 @given(st.one_of(st.text(), st.recursive(st.none() | st.text() | st.integers(), st.lists).map(json.dumps)))
 def test_any_other_text_is_refused_and_never_fails(text: str) -> None:
     header = base64.urlsafe_b64encode(text.encode(errors="replace")).decode().rstrip("=")
-    for one in (text, f"{header}.{header}.{header}", f"eyJ{text}"):
+    for one in (text, f"{header}.{header}.{header}", f"eyJ{text}", tokens.opaque(text)):
         tokens.is_from_elsewhere(one)
         assert not accepted(one)

@@ -19,8 +19,11 @@ from nsync.web import tokens
 from nsync.web.door import refusal
 from nsync.web.guests import account_of, host, reading
 from nsync.web.inner import ask_rucio
+from nsync.web.storage import token_forms
 
 TOKEN, EXPIRES, ACCOUNT = "X-Rucio-Auth-Token", "X-Rucio-Auth-Token-Expires", "X-Rucio-Auth-Account"
+WHY_JWT = "Nsync-Why-Jwt"
+"""The header that says why a token is not opaque. `nsync login` shows it."""
 
 
 def log_in(instance: str, account: str, method: str) -> flask.Response:
@@ -46,19 +49,21 @@ def instances() -> flask.Response:
     """Lists the instances of the federation for `nsync login`.
 
     Each one has the address of its Rucio server, and the account as which users of this instance
-    act there.
+    act there. A header tells the servers of others which tokens this one reads.
     """
     try:
         with reading() as session:
             charter, me, _ = host(session.connection())
     except ConfigError as error:
         return refusal(503, RucioException(str(error)))
-    return flask.jsonify(
+    answer: flask.Response = flask.jsonify(
         [
             {"name": one.name, "rucio": one.rucio, "me": one.name == me.name, "account": account_of(me.name)}
             for one in charter.instances
         ]
     )
+    answer.headers[token_forms.FORMS] = f"{token_forms.JWT}, {token_forms.OPAQUE}"
+    return answer
 
 
 def _exchanged(own: str, instance: str, account: str, answer: flask.Response) -> flask.Response:
@@ -73,12 +78,16 @@ def _exchanged(own: str, instance: str, account: str, answer: flask.Response) ->
         return refusal(503, RucioException(str(error)))
     except RucioException:
         return refusal(401, CannotAuthenticate("Cannot authenticate with given credentials"))
-    if charter.by_name(instance) is None or instance == me.name:
+    other = charter.by_name(instance)
+    if other is None or instance == me.name:
         others = ", ".join(one.name for one in charter.instances if one != me)
         return refusal(404, RucioException(f"there is no other instance {instance!r}; there are {others}"))
     token, until_s = tokens.issue(key, me.name, account, instance)
     until = datetime.fromtimestamp(until_s, timezone.utc).replace(tzinfo=None)
-    answer.headers[TOKEN] = token
+    why = token_forms.why_jwt(other)
+    if why is not None:
+        answer.headers[WHY_JWT] = why.encode("unicode_escape").decode()
+    answer.headers[TOKEN] = tokens.opaque(token) if why is None else token
     answer.headers[EXPIRES] = date_to_str(until)
     answer.headers[ACCOUNT] = account_of(me.name)
     return answer

@@ -3,6 +3,9 @@
 A token is a JWT for one user and one other instance, and is valid for an hour. It contains the
 certificate of the key that signed it (store.token_key). So the other instance needs only the
 charter to check it, and does not ask the user's own instance.
+
+Rucio's clients hand a token with two dots to every storage. So a user gets it in the opaque form,
+which has a prefix, and `~` in place of each dot. Both forms are accepted.
 """
 
 from __future__ import annotations
@@ -29,6 +32,7 @@ ACCOUNT = re.compile(r"[\w.-]{1,64}", re.ASCII)
 """The form of an account's name."""
 
 _TYPE, _ALGORITHM = "nsync", "EdDSA"
+_OPAQUE = "nsync~"
 _CLAIMS = ("iss", "aud", "sub", "iat", "exp", "jti")
 
 
@@ -58,8 +62,19 @@ def issue(key: TokenKey, home: str, account: str, to: str) -> tuple[str, int]:
     return jwt.encode(claims, Ed25519PrivateKey.from_private_bytes(key.seed), _ALGORITHM, header), until_s
 
 
+def opaque(token: str) -> str:
+    """Returns the form of a token that Rucio's clients do not take for a JWT."""
+    return _OPAQUE + token.replace(".", "~")
+
+
+def _as_jwt(token: str) -> str:
+    return token.removeprefix(_OPAQUE).replace("~", ".") if token.startswith(_OPAQUE) else token
+
+
 def is_from_elsewhere(token: str) -> bool:
     """Tells whether nsync has to check this token. Rucio itself checks all others."""
+    if token.startswith(_OPAQUE):
+        return True
     if not token.startswith("eyJ"):
         return False
     try:
@@ -75,6 +90,7 @@ def check(charter: Charter, me: Instance, token: str) -> Visitor:
     """
     if len(token) > TOKEN_CHARS_MAX:
         raise NotAuthorised(f"it has {len(token)} characters; at most {TOKEN_CHARS_MAX} are allowed")
+    token = _as_jwt(token)
     try:
         encoded = jwt.get_unverified_header(token)["cert"]
         certificate = read_certificate(charter, urlsafe_b64decode(encoded), int(time.time()), LEEWAY_S)

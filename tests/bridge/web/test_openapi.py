@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import threading
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -15,11 +14,10 @@ pytest.importorskip("schemathesis", reason="it needs Python 3.10")
 import schemathesis
 from hypothesis import settings
 from schemathesis.specs.openapi.checks import positive_data_acceptance
-from werkzeug.serving import make_server
 
 from nsync.web import server
 from tests.support.amount import times
-from tests.support.guest_server import application, guest_token, serving
+from tests.support.guest_server import application, guest_token, listening, serving
 from tests.support.instances import Instance
 
 DOCUMENT = Path(__file__).parents[3] / "docs/developer/openapi.yaml"
@@ -39,14 +37,8 @@ def url(template_database: Path, tmp_path_factory: pytest.TempPathFactory) -> It
     atlas.add_did(SCOPE, "d")
     atlas.attach(SCOPE, "d", [(SCOPE, "f0")])
     atlas.work()
-    with serving(atlas):
-        http = make_server("127.0.0.1", 0, application())
-        thread = threading.Thread(target=http.serve_forever)
-        thread.start()
-        yield f"http://127.0.0.1:{http.port}"
-        http.shutdown()
-        thread.join()
-        http.server_close()
+    with serving(atlas), listening() as address:
+        yield address
     atlas.close()
 
 

@@ -19,6 +19,7 @@ from nsync.errors import ConfigError, NotAuthorised
 JSON = click.option("--json", "json_", is_flag=True, help="Print JSON.")
 
 _TOKEN = "X-Rucio-Auth-Token"  # noqa: S105 - the name of a header
+_WHY_JWT = "Nsync-Why-Jwt"
 _SAVED = "nsync"
 """The section of a configuration from `nsync login`. It names the user's own configuration and
 account."""
@@ -76,6 +77,8 @@ def _log_in(client: Any, config: Path, instance: str) -> dict[str, Optional[str]
 
     Returns the environment variables with which `rucio` uses them; None unsets one.
     """
+    from nsync.client.credentials import no_discovery
+
     account = client.whoami()["account"]
     listed = {one["name"]: one for one in _get(client, "nsync/instances").json()}
     if instance not in listed or listed[instance]["me"]:
@@ -88,7 +91,7 @@ def _log_in(client: Any, config: Path, instance: str) -> dict[str, Optional[str]
             " --rucio URL'"
         )
     place = f"nsync/at/{instance}/{account}"
-    token = _get(client, f"{place}/token").headers[_TOKEN]
+    token = _get_token(client, place, instance)
     directory = Path(click.get_app_dir("nsync"))
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     written, token_file = directory / f"{instance}.cfg", directory / f"{instance}.token"
@@ -96,7 +99,7 @@ def _log_in(client: Any, config: Path, instance: str) -> dict[str, Optional[str]
     variables: dict[str, Optional[str]] = {"RUCIO_CONFIG": str(written), "RUCIO_ACCOUNT": other["account"]}
     if client.auth_type == "oidc":
         # otherwise the client finds and sends the bearer token for the user's own instance
-        variables.update(BEARER_TOKEN=None, BEARER_TOKEN_FILE=str(token_file))
+        variables.update(no_discovery(directory))
     text = io.StringIO()
     parser = configparser.ConfigParser(interpolation=None)
     parser.read(config)
@@ -106,6 +109,7 @@ def _log_in(client: Any, config: Path, instance: str) -> dict[str, Optional[str]
         "account": other["account"],
         "auth_token_file_path": str(token_file),
         "oidc_polling": "False",  # polling gets a token for the user's own instance
+        "auth_oidc_refresh_active": "False",  # only her own instance could refresh a token
     }
     mine = configparser.ConfigParser(interpolation=None)
     mine.read_dict(
@@ -117,6 +121,22 @@ def _log_in(client: Any, config: Path, instance: str) -> dict[str, Optional[str]
     mine.write(text)
     _write_private(written, text.getvalue())
     return variables
+
+
+def _get_token(client: Any, place: str, instance: str) -> str:
+    """Returns the user's token for `instance`. Warns if `rucio` will hand it to storages."""
+    from nsync.client.credentials import looks_like_jwt
+
+    headers = _get(client, f"{place}/token").headers
+    token = str(headers[_TOKEN])
+    if looks_like_jwt(token):
+        why = headers.get(_WHY_JWT, "your own instance runs nsync 0.2.0; ask its operator to update")
+        click.echo(
+            f"warning: 'rucio download' and 'rucio upload' will hand your token for {instance} to each storage that"
+            f" they use. 'nsync download' and 'nsync upload' do not. The cause: {why}",
+            err=True,
+        )
+    return token
 
 
 def _get(client: Any, path: str) -> Any:

@@ -7,8 +7,8 @@ after `ANSWER_S_MAX`.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
-from typing import NamedTuple, Union
+from collections.abc import Coroutine, Mapping
+from typing import Any, NamedTuple, Optional, TypeVar, Union
 
 import aiohttp
 from yarl import URL
@@ -24,6 +24,14 @@ PROBLEM_CHARS_MAX = 200
 
 Raw = tuple[bytes, bool]
 """An answer as it came, and whether more DIDs follow."""
+_T = TypeVar("_T")
+
+
+class Told(NamedTuple):
+    """Holds a header of another instance's answer, or why there is no answer."""
+
+    value: str = ""
+    problem: Optional[str] = None
 
 
 class Question(NamedTuple):
@@ -35,12 +43,22 @@ class Question(NamedTuple):
 
 def ask(questions: Mapping[str, Question]) -> dict[str, Reply]:
     """Returns the answer of each instance."""
+    answers = _run(_ask_all(questions))
+    return {name: one if isinstance(one, Reply) else _read(*one) for name, one in answers.items()}
+
+
+def ask_header(url: str, name: str) -> Told:
+    """Returns a header of the answer to a GET without a token. Its value is empty if it is
+    missing."""
+    return _run(_ask_header(url, name))
+
+
+def _run(asking: Coroutine[Any, Any, _T]) -> _T:
     loop = asyncio.new_event_loop()
     try:
-        answers = loop.run_until_complete(_ask_all(questions))
+        return loop.run_until_complete(asking)
     finally:
         loop.close()  # unlike asyncio.run, it does not wait for a name server that hangs
-    return {name: one if isinstance(one, Reply) else _read(*one) for name, one in answers.items()}
 
 
 def _read(raw: bytes, has_more: bool) -> Reply:
@@ -53,12 +71,26 @@ def _read(raw: bytes, has_more: bool) -> Reply:
         return Reply(problem=f"its answer cannot be read: {str(error)[:PROBLEM_CHARS_MAX]}")
 
 
-async def _ask_all(questions: Mapping[str, Question]) -> dict[str, Union[Reply, Raw]]:
-    async with aiohttp.ClientSession(
+def _session() -> aiohttp.ClientSession:
+    return aiohttp.ClientSession(
         cookie_jar=aiohttp.DummyCookieJar(),
         auto_decompress=False,  # a short answer could become a very long one
         timeout=aiohttp.ClientTimeout(total=ANSWER_S_MAX),
-    ) as http:
+    )
+
+
+async def _ask_header(url: str, name: str) -> Told:
+    try:
+        async with _session() as http, http.get(url, allow_redirects=False) as response:
+            if response.status != 200:
+                return Told(problem=f"HTTP {response.status}")
+            return Told(response.headers.get(name, ""))
+    except (asyncio.TimeoutError, aiohttp.ClientError, OSError) as error:
+        return Told(problem=_problem(error))
+
+
+async def _ask_all(questions: Mapping[str, Question]) -> dict[str, Union[Reply, Raw]]:
+    async with _session() as http:
         answers = await asyncio.gather(*(_ask(http, question) for question in questions.values()))
     return dict(zip(questions, answers))
 
@@ -78,7 +110,11 @@ async def _ask(http: aiohttp.ClientSession, question: Question) -> Union[Reply, 
                 if len(raw) > ANSWER_BYTES_MAX:
                     return Reply(problem=f"its answer has more than {ANSWER_BYTES_MAX >> 20} MiB; ask it with 'rucio'")
             return bytes(raw), "next" in response.links
-    except asyncio.TimeoutError:
-        return Reply(problem=f"no answer in {ANSWER_S_MAX:.0f} s")
-    except (aiohttp.ClientError, OSError) as error:
-        return Reply(problem=f"its Rucio server cannot be reached: {connection_problem(error)[:PROBLEM_CHARS_MAX]}")
+    except (asyncio.TimeoutError, aiohttp.ClientError, OSError) as error:
+        return Reply(problem=_problem(error))
+
+
+def _problem(error: Exception) -> str:
+    if isinstance(error, asyncio.TimeoutError):
+        return f"no answer in {ANSWER_S_MAX:.0f} s"
+    return f"its Rucio server cannot be reached: {connection_problem(error)[:PROBLEM_CHARS_MAX]}"
