@@ -45,7 +45,7 @@ def bed(tmp_path_factory: pytest.TempPathFactory, storage: WebDav) -> Iterator[L
         rucio(atlas, "did", "add", "--type", "dataset", DATASET)
         operate(atlas, "grant", "add", "cms", SCOPE, "write")
         succeed(log_in(cms, atlas, directory), stock.RUCIO, "whoami")  # her first visit makes the account
-        add_guest_rse(atlas, RSE, "guest-cms", [storage.protocol(RSE)])
+        add_guest_rse(atlas, RSE, "guest-cms", [storage.protocol(RSE, extended_attributes={"password": "SECRET"})])
         for instance in made.instances:
             control.kill(made, instance.name, "server")
             await_server(instance, is_up=False)

@@ -172,7 +172,8 @@ def test_she_writes_where_her_instance_has_a_grant(alice: Guest) -> None:
 
 
 def test_storage_gets_no_token_from_her_stock_client(alice: Guest, tmp_path: Path) -> None:
-    """The RSE has a secret attribute, and a protocol for the LAN that would come first."""
+    """The RSE has a secret attribute, and a protocol for the LAN that would come first. So her
+    client asks the server for the path."""
     rse, host = "WATCHED", alice.host
     operate(host, "grant", "add", alice.home.name, alice.scope, "write")
     with webdav(tmp_path / "storage") as storage:

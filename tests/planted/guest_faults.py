@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from nsync.client import NsyncClient, credentials, download
+from nsync.client import NsyncClient, credentials, download, upload
 from nsync.web import answers, routes, tokens, writes
 from nsync.web.query import replies
 from nsync.web.rights import Rights
@@ -76,7 +76,15 @@ def _prefers_with_the_token(self: Any, sources: Any) -> Any:
     return download.DownloadClient(self.client).preferred_impl(sources)
 
 
+def _with_whole_paths(original: Callable[..., Any]) -> Callable[..., Any]:
+    def send(settings: Any, files: Any, source_dir: str, **options: Any) -> Any:
+        return original(settings, [{**one, "filename": f"{source_dir}/{one['filename']}"} for one in files], **options)
+
+    return send
+
+
 STORAGE_FAULTS = [
+    Fault("XRootD gets an absolute path", wrapped(upload.rsemanager, "upload", _with_whole_paths), UPLOAD),
     Fault("storage gets the session token", function(credentials.is_for_storage, lambda token: True), UPLOAD),
     Fault("an upload hands on a guest's JWT", function(credentials.is_for_storage, credentials.looks_like_jwt), UPLOAD),
     Fault(

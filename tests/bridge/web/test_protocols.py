@@ -126,11 +126,11 @@ def test_only_a_guest_with_a_quota_gets_the_protocols_that_write(template_databa
         writer, reader = (host.ask(home, f"/rses/{RSE}").json for home in ("cms", "belle2"))
         own = get_rse_protocols(get_rse_id(RSE))
         assert writer.keys() == own.keys(), "Rucio has a new setting; decide whether guests get it"
-        for shown, operation, scheme in ((reader, "read", "srm"), (writer, "write", "srm"), (writer, "delete", None)):
-            assert rsemanager.lfns2pfns(shown, FILE, operation, scheme) == rsemanager.lfns2pfns(
-                own, FILE, operation, scheme
-            )
         assert (ports(reader, "write"), ports(reader, "delete")) == ([], [])
+        assert rsemanager.lfns2pfns(reader, FILE, "read", "srm") == rsemanager.lfns2pfns(own, FILE, "read", "srm")
+        for operation, scheme in (("write", "srm"), ("delete", "davs"), ("read", "https")):
+            found = host.ask("cms", f"/rses/{RSE}/lfns2pfns?lfn={SCOPE}:f&scheme={scheme}").json
+            assert found == rsemanager.lfns2pfns(own, FILE, operation, scheme)
         srm = rsemanager.select_protocol(writer, "write", "srm")
         assert srm["extended_attributes"] == {"web_service_path": "/srm?SFN=", "space_token": "WRITERS"}
         assert "rucio account limit set guest-belle2" in host.ask("belle2", f"/rses/{RSE}/lfns2pfns?lfn={SCOPE}:f").text

@@ -35,7 +35,7 @@ from rucio.rse import rsemanager
 
 from nsync.cli.user.download import download
 from nsync.cli.user.login import log_in
-from nsync.client import NsyncClient
+from nsync.cli.user.upload import upload
 from nsync.rucio_bridge.tables.rse_names import ORIGIN
 from nsync.web import guests, tokens
 from nsync.web import login as web_login
@@ -95,8 +95,8 @@ class Site:
 
     def upload(self, rse: str, name: str) -> None:
         (self.directory / name).write_text(name)
-        NsyncClient().upload(rse, SCOPE, "d", [self.directory / name])
-        assert name in self.atlas.children(SCOPE, "d")
+        done = CliRunner().invoke(upload, ["--rse", rse, f"{SCOPE}:d", str(self.directory / name)])
+        assert name in self.atlas.children(SCOPE, "d"), (done.output, done.exception)
 
     def download(self, *names: str) -> dict[str, bytes]:
         """Runs `nsync download`, and returns the files that it has stored."""

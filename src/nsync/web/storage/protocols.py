@@ -31,8 +31,6 @@ PROTOCOL_FIELDS = ("scheme", "hostname", "port", "prefix", "impl")
 
 ASK_THE_SERVER = "computed-by-the-server"
 """A path algorithm that no client has. Rucio's client then asks `GET /rses/RSE/lfns2pfns`."""
-_PLAIN_ALGORITHMS = ("hash", "identity")
-"""Rucio's own path algorithms. They read no extended attributes."""
 _WITH_USER = ("rucio.rse.protocols.ssh.", "rucio.rse.protocols.rclone.")
 
 
@@ -40,15 +38,15 @@ def for_guest(settings: RseSettings, has_quota: bool) -> dict[str, Any]:
     """Returns the settings of an RSE that a guest gets.
 
     The path algorithm of a policy package can read any extended attribute, and makes wrong paths
-    without it. So at such an RSE the guest's client is made to ask this server for the paths.
+    without it. It can also stand behind the name of Rucio's default. So if an attribute is hidden,
+    the guest's client is made to ask this server for the paths.
     """
     shown = {name: settings.get(name) for name in RSE_FIELDS}
     protocols = [_protocol_for_guest(one, has_quota) for one in settings["protocols"]]
-    has_attributes = any(one["extended_attributes"] for one in settings["protocols"])
-    if has_quota and has_attributes and settings["lfn2pfn_algorithm"] not in _PLAIN_ALGORITHMS:
+    pairs = [(own, its) for own, its in zip(settings["protocols"], protocols) if _can(its, READING + WRITING)]
+    if has_quota and any((own["extended_attributes"] or None) != its["extended_attributes"] for own, its in pairs):
         shown["lfn2pfn_algorithm"] = ASK_THE_SERVER
-    usable = [one for one in protocols if _can(one, READING + WRITING)]
-    return {**shown, "credentials": None, "domain": ["wan"], "protocols": usable}
+    return {**shown, "credentials": None, "domain": ["wan"], "protocols": [its for _, its in pairs]}
 
 
 def addresses(
