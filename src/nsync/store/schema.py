@@ -355,6 +355,37 @@ expired = Table(
 """What the undertaker has taken out of closed collections, by Rucio's names
 (rucio_bridge.completeness.losses)."""
 
+keeping = Table(
+    "nsync_keeping",
+    metadata,
+    Column("container", String(255), primary_key=True),
+    Column("scope", String(255), nullable=False),
+    Column("name", String(1024), nullable=False),
+)
+"""The local containers that keep copies for a rule, each with the DID that the rule was made for,
+by Rucio's names (rucio_bridge.keeping)."""
+
+kept_file = Table(
+    "nsync_kept_file",
+    metadata,
+    Column("scope", String(255), primary_key=True),
+    Column("name", String(1024), primary_key=True),
+    Column("from_scope", String(255), nullable=False),
+    Column("from_name", String(1024), nullable=False),
+    Column("changeset", String(128), nullable=False),
+    Column("since_ms", BigInteger, nullable=False),
+)
+"""Why each file in these containers is kept: which changeset took it out of which collection."""
+
+withdrawn = Table(
+    "nsync_withdrawn",
+    metadata,
+    Column("scope", String(255), primary_key=True),
+    Column("name", String(1024), primary_key=True),
+    Column("since_ms", BigInteger, nullable=False),
+)
+"""The DIDs that the operator has taken out of the shared namespace (store.withdrawn)."""
+
 comparison = Table(
     "nsync_comparison",
     metadata,
