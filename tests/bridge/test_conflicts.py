@@ -190,8 +190,8 @@ def test_an_rse_of_the_same_name_parks_what_stands_at_it(federation: list[Instan
     cms.add_files("cms", ["f1"])
     settle(federation)
     assert "an RSE called 'CMS_DISK' exists here" in belle2.parked()[Rse("cms", "DISK")]
-    assert Did("cms", "f1") in belle2.parked()
-    assert names_in(atlas, "cms") == {"f1"}
+    assert len(belle2.parked()) == 2, "the RSE and the replica"
+    assert names_in(atlas, "cms") == names_in(belle2, "cms") == {"f1"}
     with belle2.session() as session:
         session.connection().exec_driver_sql("UPDATE rses SET rse = 'TAPE' WHERE rse = 'CMS_DISK'")
     assert belle2.bridge.retry_parked(belle2.now_ms).released > 0

@@ -16,13 +16,14 @@ import pytest
 from tests.bridge.conftest import SHARED
 from tests.planted.faults import FAULTS, Fault
 from tests.planted.guest_faults import GUEST_FAULTS
+from tests.planted.keeping_faults import KEEPING_FAULTS
 from tests.planted.log_faults import LOG_FAULTS
 from tests.planted.storage_faults import STORAGE_FAULTS
 from tests.planted.whole_faults import WHOLE_FAULTS
 from tests.support.federations import Prepared
 from tests.support.instances import Instance
 
-ALL = [*FAULTS, *LOG_FAULTS, *GUEST_FAULTS, *WHOLE_FAULTS, *STORAGE_FAULTS]
+ALL = [*FAULTS, *LOG_FAULTS, *GUEST_FAULTS, *WHOLE_FAULTS, *STORAGE_FAULTS, *KEEPING_FAULTS]
 
 
 def find_test(fault: Fault) -> Callable[..., None]:

@@ -16,6 +16,7 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
+from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -111,6 +112,14 @@ def public_settings() -> PublicSettings:
 
     serve_no_metrics()
     return config.read_public()
+
+
+def did_named(name: str) -> Did:
+    """Returns the DID `name`, written SCOPE:NAME. Otherwise ends the command."""
+    scope, colon, rest = name.partition(":")
+    if not (scope and colon and rest):
+        raise click.UsageError(f"{name!r} is no DID: write SCOPE:NAME")
+    return Did(scope, rest)
 
 
 def read_text(path: Path) -> str:

@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING, NamedTuple, Optional
 import click
 
 from nsync.cli.data.did_lists import list_, withheld_
-from nsync.cli.output import TextTable, as_json, fail, public_settings, settings_in_force
+from nsync.cli.data.taking_back import kept, release, withdraw, withdrawn_
+from nsync.cli.output import TextTable, as_json, did_named, fail, public_settings, settings_in_force
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.catalogue.readings import shown
 from nsync.core.log.heads import Head
@@ -57,21 +58,13 @@ _as_json = click.option("--json", "json_", is_flag=True, help="Print JSON.")
 @contextmanager
 def _open_did(name: str) -> Iterator[_DidReader]:
     """Opens the DID `name`, written SCOPE:NAME. Otherwise ends the command."""
-    wanted = _named(name)
+    wanted = did_named(name)
     settings = public_settings()
     from nsync.rucio_bridge.database import RucioDatabase
     from nsync.rucio_bridge.host.engine import get_engine
 
     with RucioDatabase(get_engine(), settings.charter, settings.me).reading() as tx:
         yield _DidReader(tx, wanted)
-
-
-def _named(name: str) -> Did:
-    """Returns the DID `name`, written SCOPE:NAME. Otherwise ends the command."""
-    scope, colon, rest = name.partition(":")
-    if not (scope and colon and rest):
-        raise click.UsageError(f"{name!r} is no DID: write SCOPE:NAME")
-    return Did(scope, rest)
 
 
 def _unknown(did_reader: _DidReader) -> click.ClickException:
@@ -183,11 +176,15 @@ def _parked(did_reader: _DidReader, history: DidHistory) -> dict[str, str]:
 
 @click.group()
 def did() -> None:
-    """List the DIDs of the shared namespace, or show one."""
+    """List the DIDs of the shared namespace, show one, or take one out."""
 
 
 did.add_command(list_)
 did.add_command(withheld_)
+did.add_command(withdraw)
+did.add_command(withdrawn_)
+did.add_command(kept)
+did.add_command(release)
 
 
 @did.command()
@@ -200,7 +197,7 @@ def hide(did: str, json_: bool) -> None:
     stays. Other instances notice nothing. If local rules or users need the DID, nothing changes.
     Exit codes: 0 done, 1 failed.
     """
-    _open_bridge().hide(_named(did), wall_ms())
+    _open_bridge().hide(did_named(did), wall_ms())
     if json_:
         as_json({"did": did, "hidden": True})
     else:
@@ -215,7 +212,7 @@ def unhide(did: str, json_: bool) -> None:
 
     The node writes it within 30 s. Exit codes: 0 done, 1 failed.
     """
-    _open_bridge().unhide(_named(did))
+    _open_bridge().unhide(did_named(did))
     if json_:
         as_json({"did": did, "hidden": False})
     else:

@@ -6,7 +6,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import Executor
 from functools import partial
 
@@ -15,6 +15,7 @@ from sqlalchemy import Connection
 from nsync.core.charter.charter import Charter
 from nsync.core.log.heads import EXAMPLES_MAX, PeerWord, heads_digest
 from nsync.errors import CharterChanged
+from nsync.rucio_bridge import failures, parked
 from nsync.rucio_bridge.bridge import Bridge, WorkReport
 from nsync.rucio_bridge.capture import audit
 from nsync.store import comparisons
@@ -30,6 +31,11 @@ QUIET_S = 0.3
 """How long the node waits after a change before it compares. More changes often follow."""
 LOOK_S = 5.0
 """How often it looks without a reason: another process may have marked a collection."""
+
+REASON_CHARS_MAX = 300
+"""How much of the reason of a parked batch a peer is told."""
+_FOR_AUTHORS = ("must change it", "must correct the replica")
+"""How the reasons end that ask the author to act."""
 
 RunJob = Callable[[Callable[[], WorkReport]], Awaitable[WorkReport]]
 """Runs a job in the thread that writes."""
@@ -93,4 +99,15 @@ def word_of(connection: Connection, charter: Charter) -> PeerWord:
         uncompared=tally.unstated + tally.hidden,
         incomplete=tally.faulty,
         examples=tuple((str(did), verdict.cause) for did, verdict in examples),
+        parked=tuple(_parked(connection, charter)),
     )
+
+
+def _parked(connection: Connection, charter: Charter) -> Iterator[tuple[str, str]]:
+    """Yields the newest parked batch of each instance. Most reasons name private things of this
+    Rucio, so only errors, and what the author must change, are told."""
+    names = [one.name for one in charter.instances] if parked.newest_cause(connection) is not None else []
+    for one in filter(None, (parked.newest_cause(connection, name) for name in names)):
+        is_told = one.reason.startswith((failures.REFUSED, failures.UNEXPECTED)) or one.reason.endswith(_FOR_AUTHORS)
+        reason = one.reason if is_told else f"{one.fact} does not fit into that Rucio"
+        yield parked.changeset_name(one.batch), reason[:REASON_CHARS_MAX]

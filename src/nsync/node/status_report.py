@@ -172,4 +172,5 @@ def _peers(
             unreached=record.unreached,
             is_old=record.version == "",
             compared=word if word is not None and word.applied == digest and not word.pending else None,
+            parked=next((one for one in (word.parked if word else ()) if one[0].startswith(f"{me.name} ")), None),
         )

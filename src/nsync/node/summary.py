@@ -45,6 +45,8 @@ class PeerSummary(NamedTuple):
     """Whether it runs nsync 0.2.0, which does not compare."""
     compared: Optional[PeerWord] = None
     """What it has found, if it has applied the same logs as this instance and compared all."""
+    parked: Optional[tuple[str, str]] = None
+    """The newest batch of this instance that it has parked, with the reason."""
 
 
 class InstanceSummary(NamedTuple):

@@ -6,15 +6,12 @@ import logging
 import time
 from typing import Optional
 
-from sqlalchemy.exc import OperationalError
-
-from nsync.errors import DamagedSegment
 from nsync.failpoints import failpoint
+from nsync.rucio_bridge import failures
 from nsync.rucio_bridge.capture import polling
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.row_writer import RowWriter
-from nsync.store.sql.transactions import StaleSnapshot
 from nsync.store.transaction import Applied
 
 LOG = logging.getLogger(__name__)
@@ -24,7 +21,8 @@ HOLD_MS_MAX = 100
 longer."""
 
 SKIP_MS = 60_000
-"""How long an author is skipped after its changeset failed for an unknown reason."""
+"""How long an author is skipped after its changeset failed for an unknown reason. An error
+while rows are written is none: it parks the changeset."""
 
 
 class Applier:
@@ -58,10 +56,8 @@ class Applier:
             if self._publisher.poll is not None:
                 mine += self._publish_unseen(tx, now_ms)
             return self._apply_next(tx, now_ms)
-        except (OperationalError, StaleSnapshot, DamagedSegment):
-            raise  # the database failed, is newer or damaged: not the changeset
-        except Exception:
-            if tx.applying is not None:  # it stops nobody else's
+        except Exception as error:
+            if tx.applying is not None and not failures.is_passing(error):  # it stops nobody else's
                 self._skipped_until[tx.applying] = now_ms + SKIP_MS
             raise
 

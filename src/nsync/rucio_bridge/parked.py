@@ -41,6 +41,12 @@ def changeset_name(batch: str) -> str:
     return batch.removesuffix(LEFT).removesuffix(REST)
 
 
+def batch_of_rse(rse: Fact) -> str:
+    """Returns the name of the batch in which a foreign RSE waits with its replicas. Like that of a
+    changeset, it begins with the name of the instance."""
+    return f"{rse[1]} RSE {rse[2]}"[:BATCH_CHARS_MAX] + REST
+
+
 class ParkedFact(NamedTuple):
     """Holds a parked fact and its reason, which says what resolves it."""
 
@@ -163,6 +169,27 @@ def first_attachment(connection: Connection, parent: Did) -> Optional[ParkedFact
 def kept(session: Session) -> Iterator[ParkedFact]:
     """Yields the facts that left the namespace and stay in this Rucio, the oldest first."""
     return _listing(session, _PARKED.batch.endswith(LEFT))
+
+
+def count_kept(connection: Connection) -> int:
+    """Returns how many facts left the namespace and stay in this Rucio."""
+    return connection.execute(select(func.count()).where(_PARKED.batch.endswith(LEFT))).scalar_one()
+
+
+def newest_cause(connection: Connection, instance: Optional[str] = None) -> Optional[ParkedFact]:
+    """Returns the fact that was parked last for a reason of its own, of all changesets or of those
+    of `instance`. It leaves out what is hidden, and what only stays."""
+    wanted = [_PARKED.is_cause, ~_PARKED.batch.endswith(LEFT), ~_PARKED.batch.startswith(schema.HIDDEN)]
+    wanted += [] if instance is None else [_PARKED.batch.startswith(f"{instance} ", autoescape=True)]
+    query = select(schema.parked).where(*wanted).order_by(_PARKED.since_ms.desc(), _PARKED.key).limit(1)
+    row = connection.execute(query).first()
+    return None if row is None else ParkedFact(_fact(row), row.batch, row.reason, row.is_cause, row.since_ms)
+
+
+def first_kept(connection: Connection, most: int) -> list[str]:
+    """Returns the reasons of the first facts that left the namespace and stay in this Rucio."""
+    query = select(_PARKED.reason).where(_PARKED.batch.endswith(LEFT)).order_by(_PARKED.key).limit(most)
+    return list(connection.execute(query).scalars())
 
 
 def by_reason(session: Session, causes: bool) -> Iterator[ParkedFact]:

@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+import logging
+
+from nsync.rucio_bridge import failures
 from nsync.rucio_bridge.capture import polling, triggers
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.materialise.materialise import Materialise
 from nsync.store.sql.transactions import StaleSnapshot
+
+LOG = logging.getLogger(__name__)
 
 
 class RowWriter:
@@ -18,21 +23,33 @@ class RowWriter:
         self._clashed: set[str] = set()
         """The batches whose rows met rows that Rucio had committed since their transaction began.
         They are tried again."""
+        self._failed: dict[str, str] = {}
+        """The batches that could not even be parked, with the reasons. The next try parks them
+        without reading a row."""
 
     def write(self, tx: RucioTransaction, batch: str, now_ms: int, is_captured: bool = False) -> bool:
         """Writes the rows of all changed entries, and tells whether all of them are written.
 
         `is_captured`: the changes were just read from the rows here. Raises StaleSnapshot, once for
-        each batch, if rows that Rucio committed since this transaction began may prevent it.
+        each batch, if rows that Rucio committed since this transaction began may prevent it, or if
+        an error has made this transaction useless.
         """
         sees_all = batch in self._clashed
         materialise = Materialise(tx, self._is_new, sees_all, is_captured)
         with triggers.not_captured(tx.connection):
             try:
-                is_whole = materialise.run(batch, now_ms)
+                if (why := self._failed.pop(batch, None)) is not None:
+                    materialise.park_unread(batch, now_ms, why)
+                is_whole = why is None and materialise.run(batch, now_ms)
             except StaleSnapshot:
                 self._clashed.add(batch)
                 raise
+            except Exception as error:
+                if why is not None or failures.is_passing(error):
+                    raise
+                LOG.exception("changeset %s cannot be written here", batch)
+                self._failed[batch] = failures.reason_for(error)
+                raise StaleSnapshot(f"changeset {batch} is parked by the next transaction") from error
         # Not before: on SQLite, `not_captured` deletes all that came into the outbox meanwhile.
         polling.capture_again(tx.connection, materialise.to_read_again, tx.me.name)
         self._clashed.discard(batch)

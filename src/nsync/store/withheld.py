@@ -18,7 +18,7 @@ from nsync.store.sql.long_keys import key_column, key_columns, prefix_bytes
 from nsync.store.sql.transactions import chunks, is_among
 
 VALUE, NAME, LIMIT, SIZE, CONTENT = "value", "name", "limit", "size", "content"
-NO_HOME, NO_GRANT, REOPENED = "no-home", "no-grant", "reopened"
+NO_HOME, NO_GRANT, REOPENED, WITHDRAWN = "no-home", "no-grant", "reopened", "withdrawn"
 
 FIXES = {
     VALUE: "give it a value that can be shared. A key that need not be shared goes into [nsync] private_metadata",
@@ -32,6 +32,10 @@ FIXES = {
     NO_HOME: "claim the scope for your organisation with 'nsync init --scope {scope}', or keep this out of public data",
     NO_GRANT: "ask the home of scope {scope} for a grant, or keep this out of public data",
     REOPENED: "close the collection again to publish what was attached, or detach it",
+    WITHDRAWN: (
+        "this Rucio still shows it as open data: detach it, or make it SUSPENDED if it is PUBLIC itself. Or share it"
+        " again with 'nsync did withdraw --undo'"
+    ),
 }
 """What to do, by the code of the reason."""
 

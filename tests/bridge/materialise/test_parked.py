@@ -190,13 +190,8 @@ def test_a_changeset_that_fails_here_stops_nobody_elses(
         return run(self, batch, now_ms)
 
     monkeypatch.setattr(Materialise, "run", fails_for_atlas)
-    for _ in range(3):
-        try:
-            belle2.work()
-        except AssertionError:
-            continue
+    belle2.work()
     assert belle2.names("cms") == {"d1"} and belle2.names("atlas") == set()
     monkeypatch.undo()
-    belle2.now_ms += 100_000
-    belle2.work()
+    belle2.bridge.retry_parked(belle2.now_ms)
     assert belle2.names("atlas") == {"d1"}

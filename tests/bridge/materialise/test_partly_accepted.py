@@ -161,9 +161,7 @@ def test_files_are_written_without_replicas_at_an_rse_that_does_not_fit(instance
     atlas.add_scope("atlas")
     atlas.add_files("atlas", ["f1"])
     settle(instances)
-    (batch,) = batches(cms)
-    accept(cms, batch)
-    assert cms.names("atlas") == {"f1"}
+    assert cms.names("atlas") == {"f1"} and list(batches(cms)) == ["atlas RSE DISK rest"]
     atlas.add_files("atlas", ["f2"])
     settle(instances)
     assert cms.names("atlas") == {"f1", "f2"}

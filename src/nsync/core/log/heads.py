@@ -107,6 +107,9 @@ class PeerWord(NamedTuple):
     examples: tuple[tuple[str, str], ...]
     """At most EXAMPLES_MAX of the incomplete ones: the text of the DID, and the code of the
     cause."""
+    parked: tuple[tuple[str, str], ...] = ()
+    """For each instance of which it has parked something: the name of the newest batch, which
+    begins with that of the instance, and the reason as far as others may know it."""
 
 
 class PeerRecord(NamedTuple):

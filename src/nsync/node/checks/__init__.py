@@ -6,6 +6,7 @@
     federation.py     the checks of the node, its peers, its clock, its keys and the documents
     data.py           the checks of the logs and of Rucio's rows
     storage.py        the checks of lent and foreign RSEs
+    waiting.py        the checks of what is parked, and of what is kept for local needs
     table.py          the table: code, cost, words and fix of each check
     sentence.py       the sentence with which `nsync status` begins
     outputs.py        what `status`, `doctor`, /health/ready and the metrics show of the table

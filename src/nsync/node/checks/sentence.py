@@ -102,7 +102,9 @@ def _at_peers(peers: Sequence[PeerSummary]) -> list[str]:
     }
     incomplete, uncompared, behind = groups.values()
     for peer in (peer for peer in peers if peer.failing_s is None):
-        if peer.compared is None:
+        if peer.parked is not None:
+            incomplete.append(peer)
+        elif peer.compared is None:
             (uncompared if peer.is_old and peer.has_all else behind).append(peer)
         elif peer.compared.incomplete or peer.compared.uncompared:
             (incomplete if peer.compared.incomplete else uncompared).append(peer)

@@ -16,6 +16,8 @@ from nsync.node.status_report import StatusReport, read_report
 from nsync.node.summary import InstanceSummary
 from nsync.rucio_bridge.host.engine import engine_problem
 from nsync.rucio_bridge.host.schema_version import unknown_schema
+from nsync.rucio_bridge.keeping import kept_copies
+from nsync.rucio_bridge.keeping.kept_copies import KeptGroup
 from nsync.store import migrations
 
 
@@ -111,6 +113,11 @@ class Subject:
     def report(self) -> StatusReport:
         """Returns what the database says of logs, peers and data. No check has run for it."""
         return read_report(self.connection, self.settings, self.now_ms, self.schema_problem is None)
+
+    @cached_property
+    def kept(self) -> list[KeptGroup]:
+        """Returns what rules keep although it has left their collections."""
+        return kept_copies.groups(self.connection)
 
     @cached_property
     def summary(self) -> InstanceSummary:

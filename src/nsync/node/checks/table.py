@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from enum import IntEnum
 from typing import Callable, NamedTuple, Optional
 
-from nsync.node.checks import completeness, data, federation, installation, storage
+from nsync.node.checks import completeness, data, federation, installation, storage, waiting
 from nsync.node.checks.subject import Fault, Needs, Subject
 from nsync.node.summary import Problem
 
@@ -126,9 +126,15 @@ _ROWS = (
     HealthCheck("documents-wait", QUICK, federation.waiting_documents,
                 "newer documents are not in force",
                 fix="nsync doctor", doctor="documents"),
-    HealthCheck("parked", QUICK, data.parked_facts,
+    HealthCheck("parked", QUICK, waiting.parked_facts,
                 "1 fact is parked", "{} facts are parked",
                 fix="nsync conflict list", doctor="parked facts"),
+    HealthCheck("parked-at-peer", QUICK, waiting.parked_at_peers,
+                "data are parked at 1 peer", "data are parked at {} peers",
+                fix="nsync peer list", doctor="parked facts"),
+    HealthCheck("last-copy", QUICK, waiting.last_copies,
+                "1 kept file may be the last copy", "{} kept files may be the last copies",
+                fix="nsync did kept", needs=Needs.KNOWN_RUCIO, doctor="last copies"),
     HealthCheck("conflict", QUICK, data.conflicts,
                 "1 conflict", "{} conflicts",
                 fix="nsync conflict list", doctor="conflicts"),
@@ -165,6 +171,12 @@ _ROWS = (
     HealthCheck("unreadable-files", SLOW, data.unreadable_files,
                 "others cannot read public files",
                 fix="rucio rse attribute set", needs=Needs.KNOWN_RUCIO, doctor="public files"),
+    HealthCheck("kept-copy", QUICK, waiting.kept_copies,
+                "1 file is kept for a rule", "{} files are kept for rules",
+                fix="nsync did kept", needs=Needs.KNOWN_RUCIO, is_note=True, doctor="kept"),
+    HealthCheck("kept-row", QUICK, waiting.kept_rows,
+                "1 row has left the namespace and stays", "{} rows have left the namespace and stay",
+                fix="nsync conflict list", is_note=True, doctor="kept"),
     HealthCheck("unsigned", QUICK, federation.unsigned,
                 "a proposal waits for other members",
                 fix="nsync charter show", is_note=True, doctor="proposals"),

@@ -29,6 +29,7 @@ from nsync.rucio_bridge.capture.new_files import NewFiles
 from nsync.rucio_bridge.completeness import losses
 from nsync.rucio_bridge.completeness.due import DueCollections
 from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.drain.leaving import Leaving
 from nsync.rucio_bridge.drain.ordering import Phase, group_of, ops_of
 from nsync.rucio_bridge.drain.sharing import Sharing, is_public
 from nsync.rucio_bridge.drain.statements import StatementMaker
@@ -56,6 +57,7 @@ class Capture:
         self.tx, self.session, self.catalogue = tx, tx.session, tx.catalogue
         self.sharing = Sharing(tx)
         self._maker = StatementMaker(tx)
+        self._leaving = Leaving(tx, self.sharing)
         self._withheld = WithheldList(tx.connection)
         self._due = DueCollections(tx)
         self._restated = DueCollections(tx)
@@ -74,6 +76,7 @@ class Capture:
             captured.update(facts_in(self.tx, rows))
         captured.update(again | new_files.holders | self._waiting_for_a_close(captured))
         shared = self.sharing.shared(captured, again)
+        self._leaving.add_to(shared)
         self._pass_private(captured, shared)
         # The ops about files wait compressed. All other statements come before or after them.
         compressed, others = [], dict[Key, Statement]()
@@ -114,15 +117,16 @@ class Capture:
         """Returns what must be stated because of `facts`: what is stated with a file, and all
         else."""
         rows, shown = self.tx.rows.read(facts), self.catalogue.entries(facts)
-        found, left_out = self._maker.about(facts, rows, shown, self.sharing.late)
-        self._withheld.replace(facts, left_out)
         self._due.add(facts, rows)
+        staying = {fact: rows.pop(fact) for fact in self._leaving.among(rows)}
+        found, left_out = self._maker.about(facts, rows, shown, self.sharing.late)
+        self._withheld.replace(facts, [*left_out, *self._leaving.withheld(staying)])
         self._restated.add({fact for s in found if not isinstance(fact := keys.fact_of(s.key), Replica)})
         gone = [s.key for s in found if isinstance(s, Retract)]
         if detached := [key for key in gone if isinstance(key, Attachment)]:
             losses.note_detached(self.tx, detached)
         for did in (key for key in gone if isinstance(key, Did)):
-            if is_public(shown.get(did)):
+            if is_public(shown.get(did)) and did not in staying:
                 LOG.warning("%s was PUBLIC and is gone from this Rucio, so it leaves the shared namespace", did)
         entries = {**shown, **rows}.items()
         files = {(Phase.DIDS, did) for did, entry in entries if isinstance(entry, DidEntry) and entry.closed is None}

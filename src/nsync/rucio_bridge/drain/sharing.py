@@ -4,6 +4,7 @@ catalogue shows, and all that lies in something PUBLIC."""
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
+from functools import cached_property
 from typing import Optional
 
 from sqlalchemy import select
@@ -14,7 +15,7 @@ from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Rse, S
 from nsync.core.namespace.ops import Assert
 from nsync.rucio_bridge.capture.new_files import NewFiles
 from nsync.rucio_bridge.database import RucioTransaction
-from nsync.store import schema
+from nsync.store import schema, withdrawn
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.gc_pause import collector_paused
 
@@ -35,6 +36,15 @@ class Sharing:
         """What was attached to open data after their reopening. It is not public until they are
         closed again (R6.5)."""
         self._reopened: set[Did] = set()
+
+    @cached_property
+    def has_withdrawn(self) -> bool:
+        """Whether the operator has withdrawn any DID."""
+        return withdrawn.has_any(self.session.connection())
+
+    def withdrawn(self, dids: Collection[Did]) -> set[Did]:
+        """Returns those of `dids` that the operator has withdrawn (R7.10)."""
+        return withdrawn.among(self.session.connection(), dids) if self.has_withdrawn else set()
 
     def shared(self, facts: FactSet, again: Collection[Fact] = ()) -> FactSet:
         """Returns those of `facts` that are shared, with all that is shared because of them (R7.2).
@@ -97,7 +107,7 @@ class Sharing:
     def _followed(self, dids: set[Did]) -> set[Did]:
         """Returns those of `dids` whose whole content is shared with them."""
         self._find_late(dids)
-        return self._attachable(dids) - self._reopened
+        return self._attachable(dids) - self._reopened - self.withdrawn(dids)
 
     def _find_late(self, dids: set[Did]) -> None:
         reopened = self._attachable(self.rows.reopened(dids - self._reopened))
@@ -118,7 +128,7 @@ class Sharing:
             frontier = {
                 child for did in frontier for child in held.get(did, ()) if Attachment(did, child) not in self.late
             }
-            frontier -= found
+            frontier -= found | self.withdrawn(frontier)
             found |= frontier
         return found & dids
 

@@ -41,13 +41,13 @@ from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drain.differences import statement_about
 from nsync.rucio_bridge.drain.drain import facts_in
-from nsync.rucio_bridge.drain.sharing import Sharing
+from nsync.rucio_bridge.drain.sharing import Sharing, named_dids
 from nsync.rucio_bridge.drain.statements import StatementMaker
 from nsync.rucio_bridge.drift.unexpected_rows import RowGroup, UnexpectedRows, group_of
 from nsync.rucio_bridge.materialise import changed_fields
 from nsync.rucio_bridge.materialise.checks import EntryChecks
 from nsync.rucio_bridge.tables import metadata
-from nsync.rucio_bridge.tables.lookup import look_up, names_of
+from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
 from nsync.rucio_bridge.tables.rows import REPLICAS, matches, shared_attributes
 from nsync.store import schema, withheld
 from nsync.store.sql.fact_set import FactSet
@@ -59,6 +59,8 @@ OUTBOX_MAX = 100_000
 """How many names in the outbox are read. If there are more, everything that this instance may
 publish counts as unpublished."""
 
+AVAILABILITY = "availability"
+"""The field of a file that tells whether it is lost. It is not shared."""
 MISSING, EXTRA, OTHER = "missing row", "row too much", "other value"
 STANDINGS = DRIFT, UNHEARD, UNPUBLISHED, OUTRULED, WITHHELD, KEPT, PARKED = (
     "drift",
@@ -165,6 +167,7 @@ class Comparison:
         present: Counter[RowGroup] = Counter()
         for page in self.catalogue.pages(scope, PART_FACTS):
             yield from self._classified(self._mismatches(page, present))
+            yield from self._lost(page)
         for facts in UnexpectedRows(self.tx, self._is_own, scope).parts(present):
             yield from self.unexpected(facts)
         yield from self._kept(scope)
@@ -177,15 +180,28 @@ class Comparison:
         """Yields the differences of `facts`."""
         entries, rows = self.catalogue.entries(facts), self.rows.read(facts)
         yield from self._classified({fact: (entries.get(fact), rows.get(fact)) for fact in facts if fact in entries})
+        yield from self._lost(entries)
         yield from self.unexpected([fact for fact in facts if fact not in entries])
 
     def unexpected(self, facts: Collection[Fact]) -> Iterator[Difference]:
         """Yields those of `facts` that have a row but no entry, and are not private."""
         unshown = set(facts) - self.catalogue.entries(facts).keys()
         rows = {fact: row for fact, row in self.rows.read(unshown).items() if not self._was_never_available(fact, row)}
+        gone = self.sharing.withdrawn(named_dids(rows))
+        rows = {fact: row for fact, row in rows.items() if fact not in gone and gone.isdisjoint(ends_of(fact))}
         if rows:
             shared = self.sharing.shared(FactSet(rows)).among(rows)
             yield from self._classified({fact: (None, row) for fact, row in rows.items()}, shared)
+
+    def _lost(self, shown: Collection[Fact]) -> Iterator[Difference]:
+        """Yields the files of others that the necromancer here has marked as lost. Only their home
+        can know that."""
+        foreign = [names_of(did) for did in shown if isinstance(did, Did) and not self._is_own(did.scope)]
+        rows = look_up(self.session, "d.scope, d.name", _LOST, ("d.scope", "d.name"), foreign)
+        lost = {Did(external(scope), name) for scope, name in rows}
+        for did in sorted(lost - parked.among(self.session, lost)):
+            self.counts[DRIFT] += 1
+            yield Difference(did, OTHER, AVAILABILITY, "AVAILABLE", "LOST", DRIFT, self.owner(did))
 
     def _kept(self, scope: Optional[str]) -> Iterator[Difference]:
         """Yields the rows that stay here although their facts left the namespace (R5.7)."""
@@ -363,6 +379,7 @@ class Comparison:
 
 
 NOBODY = "nobody"
+_LOST = "(SELECT scope, name FROM dids WHERE availability = 'L') d"
 
 
 def _fields(entry: Optional[Entry], row: Optional[Entry]) -> list[Field]:

@@ -25,7 +25,7 @@ from nsync.core.namespace import fields, keys
 from nsync.core.namespace.keys import FILE, Attachment, Constituent, Did, Fact, Replica, Rse, ends_of, key_bytes
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.drift.compare import DRIFT, EXTRA, Comparison
+from nsync.rucio_bridge.drift.compare import AVAILABILITY, DRIFT, EXTRA, Comparison
 from nsync.rucio_bridge.materialise.accounts import account_of
 from nsync.rucio_bridge.materialise.materialise import Materialise
 from nsync.rucio_bridge.tables.lookup import look_up, names_of
@@ -102,6 +102,8 @@ class Repair:
         self._identities(state, {fact for fact in wanted if isinstance(fact, Did) and drifts[fact] & _OF_IDENTITY})
         self._sizes(rows, {fact for fact in wanted if isinstance(fact, Replica) and "bytes" in drifts[fact]})
         self._open_data(state, {fact for fact in wanted if isinstance(fact, Did) and drifts[fact] & _OF_OPEN_DATA})
+        self._found_again([fact for fact in wanted if isinstance(fact, Did) and AVAILABILITY in drifts[fact]])
+        self._without_tombstones(rows, [fact for fact in wanted if isinstance(fact, Replica)])
         done = self._materialise(set(wanted), now_ms)
         return RepairResult(tuple(sorted(done, key=key_bytes)), self.left, found.more)
 
@@ -178,6 +180,17 @@ class Repair:
         values = [{**_at(fact.did), "rse": rse.id} for fact, rse in local.items() if rse is not None]
         if values:
             self.session.execute(_SIZE, values)
+
+    def _found_again(self, dids: Collection[Did]) -> None:
+        if dids:
+            self.session.execute(_AVAILABLE, list(map(_at, dids)))
+
+    def _without_tombstones(self, rows: Rows, replicas: Collection[Replica]) -> None:
+        """Takes back what the necromancer and minos here have noted about foreign replicas."""
+        local = {fact: rows.rse_of(fact.rse) for fact in replicas if fact.rse.instance != self.tx.me.name}
+        values = [{**_at(fact.did), "rse": rse.id} for fact, rse in local.items() if rse is not None]
+        for statement in _NOT_BAD if values else ():
+            self.session.execute(statement, values)
 
     def _open_data(self, state: Catalogue, dids: Collection[Did]) -> None:
         """Removes open-data rows of local users of which the catalogue has nothing. Rucio itself
@@ -268,6 +281,11 @@ _SUMS = "bytes = COALESCE(:bytes, bytes), adler32 = COALESCE(:adler32, adler32),
 _AT = "scope = :scope AND name = :name"
 _FORGET_OPEN = text(f"DELETE FROM {OPEN.name} WHERE {_AT}")
 _DRAFT = text(f"UPDATE {OPEN.name} SET state = 'D' WHERE {_AT}")
+_AVAILABLE = text(f"UPDATE {DIDS.name} SET availability = 'A' WHERE {_AT}")
+_NOT_BAD = [
+    text(f"UPDATE {REPLICAS.name} SET tombstone = NULL WHERE {_AT} AND rse_id = :rse"),
+    text(f"DELETE FROM bad_replicas WHERE {_AT} AND rse_id = :rse AND state IN ('B', 'L', 'T')"),
+]
 _IDENTITIES = [
     text(f"UPDATE {DIDS.name} SET {_SUMS} WHERE {_AT}"),
     text(f"UPDATE {REPLICAS.name} SET {_SUMS} WHERE {_AT}"),

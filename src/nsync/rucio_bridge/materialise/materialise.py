@@ -20,30 +20,30 @@ from collections.abc import Collection, Iterable, Mapping
 from functools import partial
 from typing import Optional, TypeVar
 
-from rucio.common.exception import RucioException
 from rucio.core.message import add_message
-from sqlalchemy.exc import DataError, DBAPIError, IntegrityError
 
 from nsync.core.catalogue.entries import DidEntry, Entry, ReplicaEntry
 from nsync.core.catalogue.readings import close_key, open_data_key
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, Replica, Rse, ends_of
+from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, Replica, Rse
 from nsync.failpoints import failpoint
+from nsync.rucio_bridge import failures, parked
 from nsync.rucio_bridge.completeness.due import DueCollections, note_rses
 from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.keeping.keeper import Keeper
 from nsync.rucio_bridge.materialise.changed_fields import ChangedFields, RowTarget, RowTargets
 from nsync.rucio_bridge.materialise.checks import EntryChecks, is_home
 from nsync.rucio_bridge.materialise.collections import CollectionWriter
 from nsync.rucio_bridge.materialise.inserts import Inserts
 from nsync.rucio_bridge.materialise.parking import FACTS, Parking
 from nsync.rucio_bridge.materialise.prerequisites import Prerequisites
-from nsync.rucio_bridge.materialise.removals import Removal
+from nsync.rucio_bridge.materialise.removals import Removal, made_here
 from nsync.rucio_bridge.materialise.sheet_rows import SheetRows
 from nsync.rucio_bridge.materialise.staging import Stage
 from nsync.rucio_bridge.storage import dataset_replicas
 from nsync.rucio_bridge.tables import archives, metadata, opendata
 from nsync.rucio_bridge.tables.private_values import OF_DRAFTS
-from nsync.store import withheld
+from nsync.store import comparisons, withdrawn, withheld
 from nsync.store.catalogue.changes import ChangedEntries
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.transactions import StaleSnapshot, is_key_violation
@@ -102,10 +102,20 @@ class Materialise:
         while not self._try():
             pass
         self.parking.report()
-        if not self.is_captured and not self.parking.is_as_before:  # a drain does this itself
+        is_known = self.is_captured and not +self.inserts.written and not +self.removal.removed  # to the drain
+        if not is_known and not self.parking.is_as_before:
             self._follow_up()
         self.catalogue.changes.clear()
         return self.parking.is_whole
+
+    def park_unread(self, batch: str, now_ms: int, why: str) -> None:
+        """Parks all that changed without reading a row, after `run` has failed even to park it."""
+        self.parking = Parking(self.tx, self.checks, self.changed, batch, now_ms)
+        self._take_sheets_apart()
+        self.parking.park_unread(why, self.is_captured)
+        self.parking.report()
+        comparisons.mark_all_due(self.tx.connection)
+        self.catalogue.changes.clear()
 
     def _begin(self) -> None:
         """Prepares each try, since all that the last one staged was undone."""
@@ -114,6 +124,7 @@ class Materialise:
         self.sheet_rows = SheetRows(self.tx, self.inserts, self.checks, self.prerequisites)
         self.collections = CollectionWriter(self.session, stage)
         self.removal = Removal(self.tx, stage)
+        self.keeper = Keeper(self.tx, stage)
         self.rows.forget_rses()
         self.catalogue.changes.forget(COLLECTIONS, OPENED, GONE)
         self.parking.begin()
@@ -127,6 +138,7 @@ class Materialise:
         for part in (part for kind in FACTS for part in changes.parts(kind)):
             due.add_changed(part)
             again.update(one.fact for one in (withheld.of(self.tx.connection, part) if withholds else ()))
+            again.update(withdrawn.among(self.tx.connection, [did for did in _of(Did, part) if part[did] is not None]))
         due.mark()
         self.to_read_again = again
         if changes.count(fields.RSE):
@@ -142,24 +154,23 @@ class Materialise:
                 if self.parking.reasons:
                     raise _Refused
                 self._announce()
+            for text in self.keeper.told:
+                LOG.warning("%s", text)
         except _Refused:
             if self._take_sheets_apart() or self.parking.leave_out():
                 return False
             self.parking.park_all()
-        except (DBAPIError, OverflowError, RucioException) as error:
-            if not _is_about_the_rows(error):
+        except Exception as error:
+            if failures.is_passing(error):
                 raise
             if self._take_sheets_apart():
                 return False
-            # Only the first line: the others hold values, such as the time.
-            why = str(error.orig if isinstance(error, DBAPIError) else error).partition("\n")[0]
+            why = failures.reason_for(error)
             if not self.sees_all and is_key_violation(error):
                 raise StaleSnapshot(
                     f"changeset {self.parking.batch} met rows that were committed since it was begun: {why}"
                 ) from error
-            LOG.exception("changeset %s cannot be written here", self.parking.batch)
-            self.parking.reasons = {self.parking.first(): f"Rucio refused the rows: {why[:500]}"}
-            self.parking.park_all()
+            self.parking.park_failed(why)
         return True
 
     # ---- writing
@@ -172,6 +183,8 @@ class Materialise:
             if kind == fields.DID:
                 self._write_sheets()
                 failpoint("rows-dids")
+            if kind == fields.ATTACHMENT and not self.parking.reasons:
+                self.keeper.finish(parked.changeset_name(self.parking.batch), self.parking.now_ms)
             if kind == fields.CONSTITUENT:
                 failpoint("rows-contents")
         failpoint("rows-replicas")
@@ -183,10 +196,10 @@ class Materialise:
         failpoint("rows-open-data")
         for part in self._listed(GONE):
             dids = [did for did in part if isinstance(did, Did)]
-            leaving = self.removal.removable(dids)
+            leaving = self.removal.removable(dids) - self.removal.retracted(dids if self.is_captured else ())
             metadata.delete_json(self.session, self.catalogue.about, leaving)
-            made_here = {} if self.is_captured else _made_here(self.rows.read_dids(set(dids) - leaving))
-            self.parking.keep({**self.removal.dids(leaving), **made_here}, dids)
+            own = {} if self.is_captured else made_here(self.rows.read_dids(set(dids) - leaving))
+            self.parking.keep({**self.removal.dids(leaving), **own}, dids)
         failpoint("rows-removed")
 
     def _write_sheets(self) -> None:
@@ -229,8 +242,22 @@ class Materialise:
     def _prerequisites(
         self, wanted: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]
     ) -> None:
-        self.prerequisites.create(wanted, actual)
+        self._create(wanted, actual)
         self.parking.release(gone)
+
+    def _create(self, wanted: Mapping[Fact, Entry], actual: Mapping[Fact, Entry]) -> None:
+        """Makes scopes and RSEs. An RSE that Rucio does not take is refused by itself, so that it
+        can wait alone."""
+        self.prerequisites.create({fact: entry for fact, entry in wanted.items() if not isinstance(fact, Rse)}, actual)
+        for rse in _of(Rse, wanted):
+            try:
+                with self.session.begin_nested():
+                    self.prerequisites.create({rse: wanted[rse]}, actual)
+            except Exception as error:
+                if failures.is_passing(error):
+                    raise
+                self.rows.forget_rses()
+                self.parking.refuse({rse: f"{failures.reason_for(error)} ({rse})"})
 
     def _dids(self, wanted: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]) -> None:
         entries = {did: entry for did, entry in wanted.items() if isinstance(did, Did) and isinstance(entry, DidEntry)}
@@ -248,27 +275,18 @@ class Materialise:
         changes.add(gone, GONE)
 
     def _attachments(self, wanted: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]) -> None:
-        self.removal.attachments(_of(Attachment, self._leaving(gone)))
+        leaving = _of(Attachment, self._leaving(gone))
+        self.keeper.note_detaching(leaving)
+        self.removal.attachments(leaving)
         failpoint("rows-detached")
+        self.keeper.note_attached(() if self.is_captured else _of(Attachment, wanted))
         self.parking.refuse_missing(self.inserts.attach(_of(Attachment, wanted)))
 
     def _leaving(self, gone: Collection[Fact]) -> list[Fact]:
-        """Returns the attachments or constituents whose rows go. A row in an own scope that users
-        made here, and have not taken back, stays and is listed, whatever others publish (R5.7). If
-        its child is deleted, it goes with the child, as in Rucio."""
-        kept = _made_here(self._own_links(gone))
-        self.parking.keep({} if self.is_captured else kept, gone)
-        return [link for link in gone if link not in kept]
-
-    def _own_links(self, gone: Collection[Fact]) -> list[Fact]:
-        ends: dict[Fact, tuple[Did, Did]] = {link: ends_of(link) for link in gone}  # type: ignore[misc]
-        own = {link: child for link, (parent, child) in ends.items() if is_home(self.charter, self.instance, parent)}
-        me = self.charter.by_name(self.instance)
-        statements = self.catalogue.statements.last_statements(me, own) if own and me is not None else {}
-        mine = self.rows.read([link for link in own if link in statements and not statements[link].retract])
-        children = {own[link] for link in mine}
-        deleted = self.removal.removable(children - self.catalogue.entries(children).keys())
-        return [link for link in mine if own[link] not in deleted]
+        """Returns the attachments or constituents whose rows go. The others are listed."""
+        staying = self.removal.own_links(gone, self.is_captured)
+        self.parking.keep({} if self.is_captured else made_here(staying), gone)
+        return [link for link in gone if link not in staying]
 
     def _constituents(self, wanted: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]) -> None:
         archives.remove(self.session, _of(Constituent, self._leaving(gone)))
@@ -307,9 +325,9 @@ class Materialise:
         )
         if self.parking.reasons:
             return False
-        self.prerequisites.create(entries, {})
+        self._create(entries, {})
         self.parking.release(missing)
-        return True
+        return not self.parking.reasons
 
     def _close(self) -> None:
         """Closes and reopens collections, and computes the sizes of closed ones again."""
@@ -379,15 +397,6 @@ _COMPARED_IN_SQL = (fields.ATTACHMENT, fields.REPLICA)
 nobody needs to read them before."""
 
 
-def _made_here(facts: Iterable[T]) -> dict[T, str]:
-    """Returns the reason for each row that stays because it was made here."""
-    why = (
-        "left the shared namespace and stays here, unshared, since it was made here; 'nsync conflict publish' shares it"
-        " again"
-    )
-    return {fact: f"{fact} {why}" for fact in facts}
-
-
 def _ends_a_draft(row: Entry, entry: DidEntry) -> bool:
     """Tells whether a row with values that have waited becomes open data."""
     is_draft = isinstance(row, DidEntry) and row.opendata is None and any(getattr(row, one) for one in OF_DRAFTS)
@@ -396,12 +405,3 @@ def _ends_a_draft(row: Entry, entry: DidEntry) -> bool:
 
 def _of(kind: type[T], facts: Collection[Fact]) -> list[T]:
     return [fact for fact in facts if isinstance(fact, kind)]
-
-
-def _is_about_the_rows(error: Exception) -> bool:
-    """Tells whether Rucio refused the rows, so that another try would fail too. Otherwise the
-    database failed, and a new try may succeed."""
-    if isinstance(error, DBAPIError):
-        is_overflow = "integer overflow" in str(error.orig)  # of SQLite's sum() of sizes
-        return isinstance(error, (IntegrityError, DataError)) or is_overflow
-    return True

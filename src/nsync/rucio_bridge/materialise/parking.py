@@ -1,9 +1,9 @@
 """Collects what does not fit while a batch is written, and parks it (R7.6).
 
 At the first fact that does not fit, the writing ends, and the other parts are only searched for
-more reasons. Then all is undone and parked. If the operator accepted a batch partially, its facts
-wait alone (`parked.waiting_alone`). The others are then written without them, and without what
-depends on them by key.
+more reasons. Then all is undone and parked. A foreign RSE always waits alone, and so do the facts
+of a batch that the operator has accepted partially (`parked.waiting_alone`). The others are then
+written without them, and without what depends on them by key.
 """
 
 from __future__ import annotations
@@ -40,8 +40,8 @@ class Parking:
         self, tx: RucioTransaction, checks: EntryChecks, changed: ChangedFields, batch: str, now_ms: int
     ) -> None:
         self.session, self.catalogue, self.rows = tx.session, tx.catalogue, tx.rows
-        self.checks, self.changed = checks, changed
-        self.batch, self._now_ms = batch, now_ms
+        self.checks, self.changed, self._instance = checks, changed, tx.me.name
+        self.batch, self.now_ms = batch, now_ms
         self._has_parked = changed.has_parked
         self._alone: dict[Fact, str] = {}
         """The facts that wait alone, with their reasons."""
@@ -128,26 +128,29 @@ class Parking:
     def leave_out(self) -> bool:
         """Tells whether all refused facts may wait alone. If so, the next try leaves them out."""
         refused = self.reasons.keys() - self._alone.keys()
-        if (
-            not self._has_parked
-            or not refused
-            or len(self._alone) >= ALONE_MAX
-            or refused != parked.waiting_alone(self.session, refused)
-        ):
+        rses = {fact for fact in refused if isinstance(fact, Rse) and fact.instance != self._instance}
+        if not refused or len(self._alone) >= ALONE_MAX:
+            return False
+        if rses:
+            refused = set(rses)
+        elif not self._has_parked or refused != parked.waiting_alone(self.session, refused):
             return False
         self.rows.forget_rses()
         entries, actual = self.catalogue.entries(refused), self.rows.read(refused)
         self._alone.update((fact, self.reasons[fact]) for fact in refused)
-        self._absent |= {fact for fact in refused if not _is_of(actual.get(fact), entries.get(fact))} | self._missing
+        self._absent |= {fact for fact in refused if not _is_of(actual.get(fact), entries.get(fact))}
+        self._absent |= set() if rses else self._missing
         return True
 
-    def take_out_alone(self, part: ChangedEntries) -> None:
+    def take_out_alone(self, part: ChangedEntries, of_rses: bool = False) -> None:
         """Takes the facts that wait alone out of `part`, and those that depend on them by key. They
-        are parked too."""
+        are parked too. `of_rses`: only RSEs."""
         reasons = {
             fact: reason
             for fact, entry in (part.items() if self._alone else ())
-            if entry is not None and (reason := self._why_alone(fact)) is not None
+            if entry is not None
+            and (not of_rses or isinstance(fact, Rse))
+            and (reason := self._why_alone(fact)) is not None
         }
         if not reasons:
             return
@@ -163,26 +166,48 @@ class Parking:
     def _why_alone(self, fact: Fact) -> Optional[str]:
         if fact in self._alone:
             return self._alone[fact]
-        end = next((end for end in ends_of(fact) if end in self._absent), None)
-        if end is None:
-            return None
-        self._waiting_only.add(fact)
-        return f"waits for {end}, which does not fit here"
+        end = self._absent_end(fact)
+        return None if end is None else f"waits for {end}, which does not fit here"
+
+    def _absent_end(self, fact: Fact) -> Optional[Fact]:
+        return next((end for end in ends_of(fact) if end in self._absent), None)
 
     def _park_each(self, reasons: Mapping[Fact, str], had_row: Collection[Fact]) -> None:
-        if reasons and parked.park_each(self.session, self.batch, reasons, self._now_ms, had_row, self._waiting_only):
-            LOG.warning(
-                "%d facts wait alone, since their batch was accepted partially: %s",
-                len(reasons),
-                "; ".join(sorted(set(reasons.values()))[:3]),
-            )
+        """Parks facts alone. An RSE and its replicas have a batch of their own."""
+        batches: dict[str, dict[Fact, str]] = {}
+        for fact, reason in reasons.items():
+            cause = self._absent_end(fact) or fact
+            is_rse = isinstance(cause, Rse) and cause.instance != self._instance
+            batches.setdefault(parked.batch_of_rse(cause) if is_rse else self.batch, {})[fact] = reason
+        for batch, its in batches.items():
+            waiting = {fact for fact in its if fact in self._waiting_only or self._absent_end(fact) is not None}
+            if parked.park_each(self.session, batch, its, self.now_ms, had_row, waiting):
+                self._new_count += len(its)
+                self._new_reasons.update(sorted(set(its.values()))[:3])
 
     def release(self, facts: Collection[Fact]) -> None:
         """Removes `facts` from the parked ones."""
         if self._has_parked:
             parked.release(self.session, facts)
 
-    def first(self) -> Fact:
+    def park_failed(self, why: str) -> None:
+        """Parks all that differs, because of the error that is being handled. The log gets its
+        traceback once."""
+        self.reasons = {self._first(): why}
+        self.park_all()
+        if self._new_count:
+            LOG.exception("changeset %s cannot be written here", self.batch)
+
+    def park_unread(self, why: str, is_captured: bool) -> None:
+        """Parks all changed facts. It assumes that those which left have rows, and that the others
+        have none unless they were just captured. So no removal is published for a missing row."""
+        self.reasons = {self._first(): why}
+        for part in (part for kind in FACTS for part in self.catalogue.changes.parts(kind)):
+            had_row = {fact for fact, entry in part.items() if entry is None or is_captured}
+            had_row |= part.before.keys() - parked.among(self.session, part.keys(), had_row=(False,))
+            self._park(part.keys(), self.reasons, self.batch, had_row)
+
+    def _first(self) -> Fact:
         """Returns the fact that stands for all of them."""
         return next(min(part, key=key_bytes) for kind in FACTS for part in self.catalogue.changes.parts(kind) if part)
 
@@ -192,6 +217,7 @@ class Parking:
         self.rows.forget_rses()
         for kind in FACTS:
             for part in self.catalogue.changes.parts(kind):
+                self.take_out_alone(part, of_rses=True)
                 actual, private = self.rows.read(part.keys()), self.checks.in_private_scopes(part.keys())
                 shut = {fact for fact in private if part[fact] is not None}
                 waits = self.changed.targets(part, actual).keys() - private.keys() | shut
@@ -206,7 +232,7 @@ class Parking:
     def _park(
         self, facts: Collection[Fact], reasons: Mapping[Any, str], batch: str, had_row: Collection[Fact] = ()
     ) -> None:
-        if facts and parked.park(self.session, batch, facts, reasons, self._now_ms, had_row, self._waiting_only):
+        if facts and parked.park(self.session, batch, facts, reasons, self.now_ms, had_row, self._waiting_only):
             self._new_count += len(facts)
             self._new_reasons.update(reasons.values())
 

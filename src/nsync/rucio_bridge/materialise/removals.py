@@ -12,16 +12,19 @@ again by itself.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from typing import Any
 
 from rucio.common.types import InternalAccount
 from rucio.core.rse_counter import decrease
 from rucio.db.sqla import models
-from rucio.db.sqla.constants import DIDReEvaluation, OpenDataDIDState
-from sqlalchemy import Table, func, insert, literal, select, update
+from rucio.db.sqla.constants import DIDReEvaluation, OpenDataDIDState, ReplicaState
+from sqlalchemy import String, cast, func, insert, literal, select, update
 
-from nsync.core.namespace.keys import Attachment, Did, Replica
+from nsync.core.namespace.keys import Attachment, Did, Fact, Key, Replica, ends_of
+from nsync.crdt import Slot
 from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.keeping.containers import KEPT_SCOPE
 from nsync.rucio_bridge.materialise.accounts import account_of
 from nsync.rucio_bridge.materialise.checks import is_home
 from nsync.rucio_bridge.materialise.staging import (
@@ -41,6 +44,9 @@ from nsync.store.sql.transactions import using_indexes
 
 HISTORY = models.DataIdentifierAssociationHistory.__table__
 
+SOURCES = models.Source.__table__
+
+_UNAVAILABLE = ReplicaState.UNAVAILABLE
 _NAMED = ("c.scope", "c.name")
 _REPLICA = ("scope", "name", "rse_id")
 _EDGE = ("scope", "name", "child_scope", "child_name")
@@ -52,7 +58,7 @@ class Removal:
 
     def __init__(self, tx: RucioTransaction, stage: Stage) -> None:
         self.session, self.rows, self.charter, self.instance = tx.session, tx.rows, tx.charter, tx.me.name
-        self.stage = stage
+        self.stage, self.catalogue = stage, tx.catalogue
         self.removed: Counter[str] = Counter()
         """How many rows were removed, by what they were."""
         self._foreign = frozenset(InternalAccount(account_of(one.name)).internal for one in tx.charter.organisations)
@@ -79,8 +85,8 @@ class Removal:
             self.removed["attachments"] += delete_staged(self.session, CONTENTS, EDGES, _EDGE)
 
     def replicas(self, replicas: Collection[Replica]) -> dict[Replica, str]:
-        """Deletes rows of foreign replicas that no local rule locks. Returns the locked ones with
-        their reasons."""
+        """Deletes rows of foreign replicas that no local rule locks, and that no transfer reads.
+        Returns the others with their reasons. No new reader gets one that only a transfer holds."""
         named = {}
         for fact in replicas:
             local = self.rows.rse_of(fact.rse)
@@ -92,18 +98,52 @@ class Removal:
         placed = select(PLACES.c.scope, PLACES.c.name, PLACES.c.rse_id).join(
             REPLICAS, same_key(REPLICAS, PLACES, *_REPLICA)
         )
-        free = REPLICAS.c.lock_cnt == 0
+        # For an EXISTS, PostgreSQL would make a join that may begin with all replicas.
+        source = select(literal(1)).where(*(SOURCES.c[name] == REPLICAS.c[name] for name in _REPLICA)).limit(1)
+        is_read, is_locked = source.correlate(REPLICAS).scalar_subquery().is_not(None), REPLICAS.c.lock_cnt != 0
+        free = ~is_locked & ~is_read
         sums = placed.with_only_columns(PLACES.c.rse_id, func.count(), func.coalesce(func.sum(REPLICAS.c.bytes), 0))
         with using_indexes(self.session.connection()):
-            locked = [named[tuple(row)] for row in self.session.execute(placed.where(~free))]
+            held = self.session.execute(placed.add_columns(is_locked).where(~free)).all()
+            if held:
+                within = (same_key(REPLICAS, PLACES, *_REPLICA), ~is_locked, is_read, REPLICAS.c.state != _UNAVAILABLE)
+                self.session.execute(update(REPLICAS).where(*within).values(state=_UNAVAILABLE))
             counted = self.session.execute(sums.where(free).group_by(PLACES.c.rse_id)).all()
             self.removed["replicas"] += delete_staged(self.session, REPLICAS, PLACES, _REPLICA, free)
         for rse_id, files, size in counted:
             decrease(rse_id, files, int(size), session=self.session)
-        return {
-            fact: f"{fact} left the shared namespace and stays here, unshared, since local rules lock it"
-            for fact in locked
+        holders = {
+            named[row[0], row[1], row[2]]: "local rules lock it" if row[3] else "a transfer reads it" for row in held
         }
+        return {
+            fact: f"{fact} left the shared namespace and stays here, unshared, since {holder}"
+            for fact, holder in holders.items()
+        }
+
+    def own_links(self, gone: Collection[Fact], is_captured: bool) -> set[Fact]:
+        """Returns the attachments or constituents in own scopes whose rows stay: those that users
+        made here and have not taken back, whatever others publish. If a grantee has deleted what it
+        had made in an own scope, its links go with it, as in Rucio.
+
+        `is_captured`: those of a DID that this instance has just taken out of the namespace stay
+        too (R7.10).
+        """
+        ends = {link: ends_of(link) for link in gone if is_home(self.charter, self.instance, Did(*link[1:3]))}
+        here = self.rows.read(ends).keys()
+        left = self.retracted({end for link in here for end in ends[link]} if is_captured else ())
+        stated = {link for link, last in self._last_statements(here).items() if not last.retract}
+        own = {child for link in stated if is_home(self.charter, self.instance, child := Did(*link[3:]))}
+        deleted = self.removable(own - self.catalogue.entries(own).keys())
+        stated = {link for link in stated if Did(*link[3:]) not in deleted}
+        return {link for link in here if link in stated or not left.isdisjoint(ends[link])}
+
+    def retracted(self, facts: Collection[Fact]) -> set[Key]:
+        """Returns those of `facts` about which the last word of this instance is a removal."""
+        return {fact for fact, last in self._last_statements(facts).items() if last.retract}
+
+    def _last_statements(self, facts: Collection[Fact]) -> Mapping[Key, Slot]:
+        me = self.charter.by_name(self.instance)
+        return self.catalogue.statements.last_statements(me, facts) if facts and me is not None else {}
 
     def removable(self, dids: Collection[Did]) -> set[Did]:
         """Returns the DIDs whose rows may go because others removed them: all but those that this
@@ -129,6 +169,7 @@ class Removal:
                 suspended = {"state": OpenDataDIDState.SUSPENDED, "updated_at": utc_now()}
                 self.session.execute(update(OPEN).where(*shown).values(suspended))
                 self.stage.put(NAMES, [names for names, did in named.items() if did not in held])
+            delete_staged(self.session, models.CollectionReplica.__table__, NAMES, ("scope", "name"))
             self.removed["dids"] += delete_staged(self.session, DIDS, NAMES, ("scope", "name"))
         return {
             did: f"{did} left the shared namespace and stays here, suspended and unshared, since local {holder} hold it"
@@ -155,10 +196,10 @@ class Removal:
 
     def _holders(self) -> Iterator[tuple[tuple[str, str], str]]:
         """Yields the staged DIDs that something holds, with what holds them."""
-        for holder, table, (scope, name) in _HOLDERS:
+        for holder, table, (scope, name), *conditions in _HOLDERS:
             there = (
                 select(literal(1))
-                .where(table.c[scope] == NAMES.c.scope, table.c[name] == NAMES.c.name)
+                .where(table.c[scope] == NAMES.c.scope, table.c[name] == NAMES.c.name, *conditions)
                 .correlate(NAMES)
                 .exists()
             )
@@ -166,19 +207,29 @@ class Removal:
                 yield tuple(row), holder
 
 
-_HOLDERS: tuple[tuple[str, Table, tuple[str, str]], ...] = (
+def made_here(facts: Iterable[Fact]) -> dict[Fact, str]:
+    """Returns the reason for each row that stays because it was made here."""
+    why = (
+        "left the shared namespace and stays here, unshared, since it was made here; 'nsync conflict publish' shares it"
+        " again"
+    )
+    return {fact: f"{fact} {why}" for fact in facts}
+
+
+_IS_KEPT = cast(CONTENTS.c.scope, String) == KEPT_SCOPE
+_HOLDERS: tuple[tuple[Any, ...], ...] = (
     ("replicas", REPLICAS, ("scope", "name")),
     ("rules", models.ReplicationRule.__table__, ("scope", "name")),
+    ("rules", CONTENTS, ("child_scope", "child_name"), _IS_KEPT),
     ("attachments", CONTENTS, ("scope", "name")),
-    ("attachments", CONTENTS, ("child_scope", "child_name")),
+    ("attachments", CONTENTS, ("child_scope", "child_name"), ~_IS_KEPT),
     ("metadata", models.DidMeta.__table__, ("scope", "name")),
     ("archives", models.ConstituentAssociation.__table__, ("scope", "name")),
     ("archives", models.ConstituentAssociation.__table__, ("child_scope", "child_name")),
     ("followers", models.DidFollowed.__table__, ("scope", "name")),
     ("dataset locks", models.DatasetLock.__table__, ("scope", "name")),
-    ("dataset replicas", models.CollectionReplica.__table__, ("scope", "name")),
     ("requests", models.Request.__table__, ("scope", "name")),
     ("virtual placements", models.VirtualPlacements.__table__, ("scope", "name")),
 )
-"""The tables that refer to a DID, and so keep its row. Its open-data row is not among them: it is
-deleted with the DID."""
+"""The tables that refer to a DID, and so keep its row. Its open-data row and its dataset replicas
+are not among them: they are deleted with the DID."""

@@ -102,6 +102,8 @@ class Commands:
         """Tries to write a parked batch. Returns what was published, and whether the batch is not
         parked any more."""
         changes = tx.catalogue.changes
+        if _waits_for_its_rse(tx, name):
+            return (), False
         if self.publisher.poll is not None and self.publisher.may_sign():
             _list_batch(tx, name)
             polling.put_in_outbox(tx.connection, polling.outbox_rows_of(tx.connection, changes, tx.me.name))
@@ -132,6 +134,16 @@ def publish_again(tx: RucioTransaction, batch: str) -> int:
     parked.release(tx.session, own)
     polling.capture_again(tx.connection, own, tx.me.name)
     return len(own)
+
+
+def _waits_for_its_rse(tx: RucioTransaction, name: str) -> bool:
+    """Tells whether this is the batch of an RSE that does not fit for the same reason as before.
+    Then its replicas need not be read."""
+    causes = list(parked.listing(tx.session, name, causes=True)) if " RSE " in name else []
+    if len(causes) != 1 or parked.batch_of_rse(causes[0].fact) != name:
+        return False
+    entries = tx.catalogue.entries([causes[0].fact])
+    return EntryChecks(tx).reasons(fields.RSE, entries, {}) == {causes[0].fact: causes[0].reason}
 
 
 def _list_batch(tx: RucioTransaction, name: str) -> int:

@@ -39,11 +39,18 @@ def decode_version(text: str) -> str:
 def encode_word(word: PeerWord) -> str:
     """Returns the header for `word`, in printable ASCII. An example that does not fit is left out;
     the numbers still count it."""
-    examples: list[tuple[str, str]] = []
-    for example in word.examples[:EXAMPLES_MAX]:
-        if _is_example(list(example)) and len(_json(word, [*examples, example])) <= WORD_BYTES_MAX:
-            examples.append(example)
-    return _json(word, examples)
+    said = word._replace(examples=(), parked=())
+    for batch, _ in word.parked:  # first all names, then the reasons that there is room for
+        said = _if_it_fits(said._replace(parked=(*said.parked, (batch, ""))), said)
+    for place, one in enumerate(word.parked[: len(said.parked)]):
+        said = _if_it_fits(said._replace(parked=(*said.parked[:place], one, *said.parked[place + 1 :])), said)
+    for example in (one for one in word.examples[:EXAMPLES_MAX] if _is_example(list(one))):
+        said = _if_it_fits(said._replace(examples=(*said.examples, example)), said)
+    return _json(said)
+
+
+def _if_it_fits(word: PeerWord, otherwise: PeerWord) -> PeerWord:
+    return word if len(_json(word)) <= WORD_BYTES_MAX else otherwise
 
 
 def decode_word(text: str) -> Optional[PeerWord]:
@@ -58,12 +65,14 @@ def decode_word(text: str) -> Optional[PeerWord]:
     if not _is_word(found):
         return None
     examples = tuple((_printable(did), cause) for did, cause in found["examples"])
+    parked = tuple((_printable(batch), _printable(reason)) for batch, reason in found.get("parked", ()))
     pending, uncompared, incomplete = (found[name] for name in _COUNTS)
-    return PeerWord(bytes.fromhex(found["applied"]), pending, uncompared, incomplete, examples)
+    return PeerWord(bytes.fromhex(found["applied"]), pending, uncompared, incomplete, examples, parked)
 
 
-def _json(word: PeerWord, examples: list[tuple[str, str]]) -> str:
-    return json.dumps({**word._asdict(), "applied": word.applied.hex(), "examples": examples}, separators=(",", ":"))
+def _json(word: PeerWord) -> str:
+    said = {name: value for name, value in word._asdict().items() if name != "parked" or value}
+    return json.dumps({**said, "applied": word.applied.hex()}, separators=(",", ":"))
 
 
 def _is_word(found: Any) -> bool:
@@ -74,11 +83,17 @@ def _is_word(found: Any) -> bool:
         and isinstance(found.get("examples"), list)
         and len(found["examples"]) <= EXAMPLES_MAX
         and all(map(_is_example, found["examples"]))
+        and isinstance(found.get("parked", []), list)
+        and all(map(_is_pair, found.get("parked", ())))
     )
 
 
+def _is_pair(found: Any) -> bool:
+    return isinstance(found, list) and len(found) == 2 and all(isinstance(one, str) for one in found)
+
+
 def _is_example(found: Any) -> bool:
-    return isinstance(found, list) and len(found) == 2 and isinstance(found[0], str) and _matches(_CAUSE, found[1])
+    return _is_pair(found) and _matches(_CAUSE, found[1])
 
 
 def _matches(pattern: re.Pattern[str], found: Any) -> bool:

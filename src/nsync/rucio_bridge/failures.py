@@ -1,0 +1,62 @@
+"""Tells an error that passes from one that the next try would meet again (R7.6).
+
+The first kind ends the transaction, which is tried again. The second kind parks the changeset, so
+that its log goes on.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Optional
+
+from rucio.common.exception import RucioException
+from sqlalchemy import exc
+
+from nsync.errors import CharterChanged, DamagedSegment
+from nsync.store.sql.transactions import StaleSnapshot
+
+REASON_CHARS_MAX = 500
+"""How much of the text of an error goes into a reason."""
+
+REFUSED, UNEXPECTED = "Rucio refused the rows", "an unexpected error ended the writing of the rows"
+"""How the reasons for errors begin."""
+
+_PASSING = (StaleSnapshot, DamagedSegment, CharterChanged, InterruptedError, exc.TimeoutError, exc.DisconnectionError)
+_PASSING_STATES = ("08", "25006", "25P03", "40", "53", "55", "57", "58", "XX")
+"""The SQLSTATEs of PostgreSQL for: no connection, a standby, a session that was idle for too long,
+a conflict, no room, a lock, a shutdown or timeout, a failed disk, and a damaged database."""
+_LASTING_TEXTS = ("integer overflow", "too big", "too many SQL")
+"""The errors about rows that SQLite reports like those of its availability."""
+
+
+def is_passing(error: BaseException) -> bool:
+    """Tells whether the database was not available, so that the rows are not the cause. Rucio
+    wraps such errors in its own."""
+    return any(isinstance(one, _PASSING) or _is_unavailable(one) for one in _causes(error))
+
+
+def reason_for(error: BaseException) -> str:
+    """Returns the reason with which an error parks. It has only the first line of the text: the
+    others hold values, such as the time."""
+    cause = error.orig if isinstance(error, exc.DBAPIError) else error
+    text = str(cause).partition("\n")[0][:REASON_CHARS_MAX]
+    text = text if text.isprintable() else ascii(text)
+    if isinstance(error, (exc.DBAPIError, OverflowError, RucioException)):
+        return f"{REFUSED}: {text}"
+    return f"{UNEXPECTED}: {type(error).__name__}: {text}; please report it, with the log of the node"
+
+
+def _is_unavailable(error: BaseException) -> bool:
+    if not isinstance(error, exc.DBAPIError):
+        return False
+    state = getattr(error.orig, "sqlstate", None)
+    if state is not None and not error.connection_invalidated:
+        return str(state).startswith(_PASSING_STATES)
+    is_lasting = isinstance(error, (exc.IntegrityError, exc.DataError, exc.ProgrammingError))
+    return error.connection_invalidated or not (is_lasting or any(one in str(error.orig) for one in _LASTING_TEXTS))
+
+
+def _causes(error: Optional[BaseException]) -> Iterator[BaseException]:
+    while error is not None:
+        yield error
+        error = error.__cause__ or error.__context__

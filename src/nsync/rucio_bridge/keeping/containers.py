@@ -1,0 +1,207 @@
+"""Makes and removes the local containers that keep copies, and moves rules to them and back."""
+
+from __future__ import annotations
+
+import logging
+import re
+from typing import Any, NamedTuple
+
+from rucio.common.types import InternalAccount, InternalScope
+from rucio.core.rule import insert_rule_history
+from rucio.core.scope import add_scope, check_scope
+from rucio.db.sqla import models
+from rucio.db.sqla.constants import DIDReEvaluation, DIDType
+from sqlalchemy import ColumnElement, Connection, delete, insert, select, text, update
+from sqlalchemy.orm import Session
+
+from nsync.rucio_bridge.tables.metadata import CONTENTS, DIDS
+from nsync.store import schema
+
+LOG = logging.getLogger(__name__)
+
+KEPT_SCOPE = "nsync.kept"
+"""The private scope of these containers."""
+NAME_CHARS_MAX = 200
+"""How long the name of a container may be. Rucio allows 250, and an ending is added."""
+
+_Rule = models.ReplicationRule
+_OF_DATASETS = (models.DatasetLock.__table__, models.CollectionReplica.__table__)
+"""The tables that Rucio's daemons fill for each dataset below a rule."""
+
+
+class Keeping(NamedTuple):
+    """Names a container, and by Rucio's names the collection that its rule was made for."""
+
+    container: str
+    scope: str
+    name: str
+
+    @property
+    def dataset(self) -> str:
+        """The name of the dataset with the kept files."""
+        return f"{self.container}.files"
+
+    @property
+    def inner(self) -> str:
+        """The name of the container around that dataset, if the rule was made for a container:
+        Rucio does not mix datasets and containers."""
+        return f"{self.container}.more"
+
+
+def keepings(connection: Connection) -> list[Keeping]:
+    """Returns all containers."""
+    return [Keeping(*row) for row in connection.execute(select(schema.keeping).order_by(schema.keeping.c.container))]
+
+
+def rules_of(session: Session, scope: str, name: str) -> list[models.ReplicationRule]:
+    """Returns the rules on a DID. Rucio's judge cannot work on them until the transaction ends."""
+    query = select(_Rule).where(_Rule.scope == InternalScope(scope), _Rule.name == name).order_by(_Rule.id)
+    return list(session.execute(query.with_for_update().execution_options(populate_existing=True)).scalars())
+
+
+def keeping_for(session: Session, rule: models.ReplicationRule) -> Keeping:
+    """Returns the container of a rule. If it has none, it makes one and moves the rule there."""
+    scope, name = str(rule.scope.external), rule.name
+    if scope == KEPT_SCOPE:
+        return next(one for one in keepings(session.connection()) if one.container == name)
+    keeping = Keeping(re.sub(r"[^A-Za-z0-9._-]", "_", f"{rule.id}.{scope}.{name}")[:NAME_CHARS_MAX], scope, name)
+    if not check_scope(InternalScope(KEPT_SCOPE), session=session):
+        add_scope(InternalScope(KEPT_SCOPE), InternalAccount("root"), session=session)
+    session.execute(delete(schema.keeping).where(schema.keeping.c.container == keeping.container))
+    session.execute(insert(schema.keeping).values(keeping._asdict()))
+    _add(session, keeping.container, DIDType.CONTAINER, rule.account)
+    _link(session, keeping.container, scope, name, rule.did_type)
+    if rule.locked:
+        _move_lifetime(session, (scope, name), (KEPT_SCOPE, keeping.container))
+    _move(session, rule, KEPT_SCOPE, keeping.container, DIDType.CONTAINER)
+    return keeping
+
+
+def add_dataset(session: Session, keeping: Keeping, account: InternalAccount) -> None:
+    """Puts the dataset for the kept files into a container, unless it is there."""
+    parent = keeping.container
+    if _children(session, parent).get((keeping.scope, keeping.name)) == DIDType.CONTAINER:
+        _add(session, keeping.inner, DIDType.CONTAINER, account)
+        _link(session, parent, KEPT_SCOPE, keeping.inner, DIDType.CONTAINER)
+        parent = keeping.inner
+    _add(session, keeping.dataset, DIDType.DATASET, account)
+    _link(session, parent, KEPT_SCOPE, keeping.dataset, DIDType.DATASET)
+
+
+def tidy(session: Session) -> None:
+    """Ends the containers whose rules are gone, and those that keep nothing any more."""
+    for keeping in keepings(session.connection()):
+        end_if_unused(session, keeping)
+
+
+def end_if_unused(session: Session, keeping: Keeping) -> None:
+    """Ends a container that has no rule, or no kept file."""
+    has_rules = session.execute(select(_Rule.id).where(_at(_Rule, KEPT_SCOPE, keeping.container))).first()
+    if not has_rules or not _has_files(session, keeping):
+        end(session, keeping)
+
+
+def end(session: Session, keeping: Keeping) -> None:
+    """Takes the kept files away from the rules of a container, moves these back, and deletes it.
+
+    The dataset stays with its files if users have given it a rule or a place of their own. A rule
+    stays on the container if it cannot go back.
+    """
+    container, origin = (KEPT_SCOPE, keeping.container), (keeping.scope, keeping.name)
+    rules, did_type = rules_of(session, *container), _children(session, keeping.container).get(origin)
+    is_like = {(one.account, one.rse_expression, one.copies) for one in rules_of(session, *origin)}
+    staying = [one for one in rules if did_type is None or (one.account, one.rse_expression, one.copies) in is_like]
+    others = (CONTENTS.c.child_scope == InternalScope(KEPT_SCOPE)) & _at(CONTENTS.c, *container)
+    had_dataset = session.execute(delete(CONTENTS).where(others)).rowcount  # type: ignore[attr-defined]
+    for rule in (one for one in rules if one not in staying):
+        assert did_type is not None
+        _move(session, rule, *origin, did_type)
+        LOG.info("rule %s keeps no other files any more, and is on %s:%s again", rule.id, *origin)
+    for name in (keeping.inner, keeping.dataset):
+        _delete_unused(session, name)
+    if not staying:
+        _move_lifetime(session, container, origin)
+        _delete_unused(session, keeping.container)
+        session.execute(delete(schema.keeping).where(schema.keeping.c.container == keeping.container))
+    if had_dataset:
+        session.execute(_FORGET_FILES)
+        locks = models.DatasetLock.__table__
+        at = _at(locks.c, KEPT_SCOPE, keeping.dataset) & locks.c.rule_id.in_([one.id for one in rules])
+        session.execute(delete(locks).where(at))
+        for scope, name in {(str(one.scope.external), one.name) for one in rules}:
+            evaluate(session, scope, name)
+
+
+def evaluate(session: Session, scope: str, name: str) -> None:
+    """Lets Rucio's judge remove the locks of the files that are not below this DID any more."""
+    queued = models.UpdatedDID(scope=InternalScope(scope), name=name, rule_evaluation_action=DIDReEvaluation.DETACH)
+    queued.save(session=session)
+
+
+# ---- leaves
+
+
+def _at(columns: Any, scope: str, name: str) -> ColumnElement[bool]:
+    found: ColumnElement[bool] = (columns.scope == InternalScope(scope)) & (columns.name == name)
+    return found
+
+
+def _children(session: Session, container: str) -> dict[tuple[str, str], DIDType]:
+    c = CONTENTS.c
+    rows = session.execute(select(c.child_scope, c.child_name, c.child_type).where(_at(c, KEPT_SCOPE, container)))
+    return {(str(scope.external), name): kind for scope, name, kind in rows}
+
+
+def _has_files(session: Session, keeping: Keeping) -> bool:
+    first = select(CONTENTS.c.child_name).where(_at(CONTENTS.c, KEPT_SCOPE, keeping.dataset)).limit(1)
+    return session.execute(first).first() is not None
+
+
+def _add(session: Session, name: str, did_type: DIDType, account: InternalAccount) -> None:
+    """Adds an open collection. No subscription sees it, and no policy gives it a lifetime."""
+    if session.execute(select(DIDS.c.name).where(_at(DIDS.c, KEPT_SCOPE, name))).first() is None:
+        named = {"scope": InternalScope(KEPT_SCOPE), "name": name, "account": account, "did_type": did_type}
+        session.execute(insert(DIDS).values(**named, is_open=True, monotonic=False, is_new=None))
+
+
+def _link(session: Session, container: str, scope: str, name: str, did_type: DIDType) -> None:
+    """Attaches a collection. The judge has nothing to do, since the rule has all its locks."""
+    if (scope, name) not in _children(session, container):
+        parent = {"scope": InternalScope(KEPT_SCOPE), "name": container, "did_type": DIDType.CONTAINER}
+        child = {"child_scope": InternalScope(scope), "child_name": name, "child_type": did_type}
+        session.execute(insert(CONTENTS).values(**parent, **child))
+
+
+def _move(session: Session, rule: models.ReplicationRule, scope: str, name: str, did_type: DIDType) -> None:
+    rule.scope, rule.name, rule.did_type = InternalScope(scope), name, did_type
+    insert_rule_history(rule=rule, recent=True, longterm=True, session=session)
+    session.flush()
+
+
+def _move_lifetime(session: Session, source: tuple[str, str], target: tuple[str, str]) -> None:
+    """Moves the lifetime of a DID with its locked rule. Only that rule keeps the undertaker from
+    erasing a DID that has expired."""
+    expiry = session.execute(select(DIDS.c.expired_at).where(_at(DIDS.c, *source))).scalar()
+    if expiry is not None:
+        session.execute(update(DIDS).where(_at(DIDS.c, *source)).values(expired_at=None))
+        session.execute(update(DIDS).where(_at(DIDS.c, *target), DIDS.c.expired_at.is_(None)).values(expired_at=expiry))
+
+
+def _delete_unused(session: Session, name: str) -> None:
+    """Deletes a collection of KEPT_SCOPE with its attachments, unless users have a use for it."""
+    is_child = (CONTENTS.c.child_scope == InternalScope(KEPT_SCOPE)) & (CONTENTS.c.child_name == name)
+    uses = [select(CONTENTS.c.name).where(is_child)]
+    uses += [select(one.name).where(_at(one, KEPT_SCOPE, name)) for one in (_Rule, models.DidFollowed, models.DidMeta)]
+    if not any(session.execute(use.limit(1)).first() for use in uses):
+        for table in (*_OF_DATASETS, CONTENTS, DIDS):
+            session.execute(delete(table).where(_at(table.c, KEPT_SCOPE, name)))
+
+
+_FORGET_FILES = text(
+    f"""
+    DELETE FROM nsync_kept_file WHERE NOT EXISTS (
+        SELECT 1 FROM contents c
+        WHERE c.child_scope = nsync_kept_file.scope AND c.child_name = nsync_kept_file.name AND c.scope = '{KEPT_SCOPE}'
+    )
+    """
+)

@@ -1,0 +1,173 @@
+"""Finds the local copies that a changeset takes away from their rules, and keeps them (R5.8).
+
+A changeset may move a file, or take it out of one of two datasets below a rule. So the files are
+noted before each detachment, and looked at again when all attachments are written.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection
+
+from rucio.db.sqla import models
+from sqlalchemy import Column, DateTime, MetaData, String, Table, bindparam, text
+
+from nsync.core.namespace.keys import Attachment, Did
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.keeping import containers
+from nsync.rucio_bridge.keeping.containers import KEPT_SCOPE, Keeping
+from nsync.rucio_bridge.materialise.staging import EDGES, Stage
+from nsync.rucio_bridge.tables.lookup import external, internal, look_up, names_of, utc_now
+from nsync.rucio_bridge.tables.rse_names import ORIGIN
+from nsync.store.sql.transactions import using_indexes
+
+LOG = logging.getLogger(__name__)
+
+_LEAVING = Table(
+    "nsync_stage_leaving",
+    MetaData(),
+    *(Column(name, String, primary_key=True) for name in ("rule", "scope", "name")),
+    *(Column(name, String) for name in ("from_scope", "from_name")),
+    prefixes=["TEMPORARY"],
+    postgresql_on_commit="DELETE ROWS",
+)
+"""The files that were below a detachment, with each rule that protects a local copy of them."""
+
+
+class Keeper:
+    """Keeps copies within one try to write a batch."""
+
+    def __init__(self, tx: RucioTransaction, stage: Stage) -> None:
+        self._tx, self._session, self._stage = tx, tx.session, stage
+        self._ruled: set[Did] = set()
+        """The collections with rules above a detachment."""
+        self._filled: set[Did] = set()
+        """The collections that got content."""
+        self.told: list[str] = []
+        """What was kept, for the log."""
+
+    def note_detaching(self, links: Collection[Attachment]) -> None:
+        """Notes the protected files below these attachments. Call it while they are there."""
+        if ruled := self._with_rules({link.parent for link in links}):
+            self._ruled |= ruled
+            self._stage.put(EDGES, [(internal(e[1]), e[2], internal(e[3]), e[4]) for e in links])
+            self._stage.gathered(_LEAVING)
+            with using_indexes(self._tx.connection):
+                self._session.execute(_NOTE)
+
+    def note_attached(self, links: Collection[Attachment]) -> None:
+        """Notes attachments that may bring kept files back."""
+        self._filled.update(link.parent for link in links)
+
+    def finish(self, batch: str, now_ms: int) -> None:
+        """Keeps the noted files that are not below their rules any more, and gives back those that
+        are below them again."""
+        if not self._ruled and not self._filled:
+            return
+        known = containers.keepings(self._tx.connection)
+        own = {one.container for one in known}
+        if self._ruled:
+            self._stage.count(_LEAVING)
+        for did in sorted(did for did in self._ruled if did.scope != KEPT_SCOPE or did.name in own):
+            for rule in containers.rules_of(self._session, *names_of(did)):
+                self._keep(rule, batch, now_ms)
+        above = {*self._filled, *self._tx.rows.held_by(self._filled)} if known else set()
+        for keeping in (one for one in known if Did(external(one.scope), one.name) in above):
+            self._give_back(keeping)
+
+    def _with_rules(self, collections: set[Did]) -> set[Did]:
+        above = list(map(names_of, collections.union(self._tx.rows.held_by(collections))))
+        rows = look_up(self._session, "r.scope, r.name", "rules r", ("r.scope", "r.name"), above)
+        return {Did(external(scope), name) for scope, name in rows}
+
+    def _keep(self, rule: models.ReplicationRule, batch: str, now_ms: int) -> None:
+        values = {"rule": rule.id, "scope": rule.scope.internal, "name": rule.name}
+        with using_indexes(self._tx.connection):
+            self._session.execute(_STILL_BELOW, values)
+            count = self._session.execute(_COUNT, values).scalar_one()
+            if not count:
+                return
+            keeping = containers.keeping_for(self._session, rule)
+            containers.add_dataset(self._session, keeping, rule.account)
+            self._session.execute(_ATTACH, {**values, "dataset": keeping.dataset, "now": utc_now()})
+            self._session.execute(_REMEMBER, {**values, "changeset": batch, "now_ms": now_ms})
+        self.told.append(
+            f"{batch} takes {count} protected files out of {keeping.scope}:{keeping.name}. Rule {rule.id} of"
+            f" {rule.account} keeps them, and is now on {KEPT_SCOPE}:{keeping.container}; 'nsync did kept' lists them"
+        )
+
+    def _give_back(self, keeping: Keeping) -> None:
+        with using_indexes(self._tx.connection):
+            self._session.execute(_BACK, {"scope": keeping.scope, "name": keeping.name, "dataset": keeping.dataset})
+        containers.end_if_unused(self._session, keeping)
+
+
+_NOTE = text(
+    f"""
+    INSERT INTO {_LEAVING.name} (rule, scope, name, from_scope, from_name)
+    WITH RECURSIVE below (from_scope, from_name, scope, name) AS (
+        SELECT scope, name, child_scope, child_name FROM {EDGES.name}
+        UNION
+        SELECT b.from_scope, b.from_name, c.child_scope, c.child_name
+        FROM below b JOIN contents c ON c.scope = b.scope AND c.name = b.name
+    )
+    SELECT replace(CAST(k.rule_id AS VARCHAR(36)), '-', ''), b.scope, b.name, b.from_scope, b.from_name
+    FROM below b CROSS JOIN locks k
+    WHERE k.scope = b.scope AND k.name = b.name AND EXISTS (
+        SELECT 1 FROM locks o
+        WHERE o.scope = b.scope AND o.name = b.name AND o.state = 'O'
+        AND NOT EXISTS (SELECT 1 FROM rse_attr_map a WHERE a.rse_id = o.rse_id AND a.key = '{ORIGIN}')
+    )
+    ON CONFLICT DO NOTHING
+    """
+)
+"""If a file has a local copy, all its locks are kept: a rule that still copies it may be about to
+replace the rule that protects it. Without a local copy there is nothing to lose."""
+
+_IS_BELOW = """
+    EXISTS (
+        SELECT 1 FROM contents c
+        WHERE c.child_scope = {scope} AND c.child_name = {name} AND ((c.scope, c.name) IN (
+            WITH RECURSIVE held (scope, name) AS (
+                SELECT scope, name FROM dids WHERE scope = :scope AND name = :name
+                UNION
+                SELECT i.child_scope, i.child_name
+                FROM held h JOIN dids d ON d.scope = h.scope AND d.name = h.name AND d.did_type = 'C'
+                JOIN contents i ON i.scope = d.scope AND i.name = d.name
+            )
+            SELECT scope, name FROM held
+        )) IS TRUE
+    )
+    """
+"""The condition that a file lies in the collection `:scope`:`:name`, at any depth. With IS TRUE,
+PostgreSQL hashes the datasets once."""
+
+_STILL_BELOW = text(
+    f"DELETE FROM {_LEAVING.name} WHERE rule = :rule AND"
+    + _IS_BELOW.format(scope=f"{_LEAVING.name}.scope", name=f"{_LEAVING.name}.name")
+)
+_COUNT = text(f"SELECT count(*) FROM {_LEAVING.name} WHERE rule = :rule")
+_ATTACH = text(
+    f"""
+    INSERT INTO contents (
+        scope, name, child_scope, child_name, did_type, child_type, bytes, adler32, md5, guid, events,
+        created_at, updated_at
+    )
+    SELECT '{KEPT_SCOPE}', :dataset, d.scope, d.name, 'D', 'F', d.bytes, d.adler32, d.md5, d.guid, d.events, :now, :now
+    FROM {_LEAVING.name} l CROSS JOIN dids d
+    WHERE l.rule = :rule AND d.scope = l.scope AND d.name = l.name
+    ON CONFLICT DO NOTHING
+    """
+).bindparams(bindparam("now", type_=DateTime))
+_REMEMBER = text(
+    f"""
+    INSERT INTO nsync_kept_file (scope, name, from_scope, from_name, changeset, since_ms)
+    SELECT scope, name, from_scope, from_name, :changeset, :now_ms FROM {_LEAVING.name} WHERE rule = :rule
+    ON CONFLICT (scope, name) DO UPDATE SET from_scope = excluded.from_scope, from_name = excluded.from_name,
+        changeset = excluded.changeset, since_ms = excluded.since_ms
+    """
+)
+_BACK = text(
+    f"DELETE FROM contents WHERE scope = '{KEPT_SCOPE}' AND name = :dataset AND"
+    + _IS_BELOW.format(scope="contents.child_scope", name="contents.child_name")
+)

@@ -1,0 +1,157 @@
+"""Lists the copies that are kept for local rules, and lets them go when the operator says so."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from itertools import groupby
+from typing import NamedTuple
+
+from sqlalchemy import Connection, text
+from sqlalchemy.orm import Session
+
+from nsync.errors import ConfigError
+from nsync.rucio_bridge.keeping import containers
+from nsync.rucio_bridge.keeping.containers import KEPT_SCOPE, Keeping
+from nsync.rucio_bridge.tables.rse_names import ORIGIN
+
+COUNT_MAX = 10_000
+"""How many files of one rule are counted for a summary, which must not take longer with a
+million."""
+
+
+class KeptFile(NamedTuple):
+    """Describes a file that a rule keeps. DIDs have the names of this Rucio."""
+
+    did: str
+    rule: str
+    account: str
+    rule_did: str
+    """The collection that the rule was made for."""
+    dataset: str
+    """The local dataset that holds the file now."""
+    taken_from: str
+    changeset: str
+    since_ms: int
+    rses: tuple[str, ...]
+    """Where the rule locks it."""
+    may_be_last: bool
+    """Whether no other instance offers an available replica."""
+
+
+class KeptGroup(NamedTuple):
+    """Sums up what one rule keeps."""
+
+    example: KeptFile
+    files: int
+    """How many files it keeps, up to COUNT_MAX."""
+    last: int
+    """How many of these may be the last copies."""
+
+
+class Released(NamedTuple):
+    """Counts the files that rules do not keep any more."""
+
+    files: int
+    last: int
+    """How many of them may be the last copies, and have no other rule."""
+
+
+def listing(connection: Connection) -> Iterator[KeptFile]:
+    """Yields all kept files, rule by rule."""
+    for keeping in containers.keepings(connection):
+        yield from _files(connection, keeping, "")
+
+
+def groups(connection: Connection) -> list[KeptGroup]:
+    """Sums up the kept files by rule. The example of each is a last copy, if there is one."""
+    found = []
+    for keeping in containers.keepings(connection):
+        files, last = (_count(connection, keeping, where) for where in ("", f"AND {_IS_LAST}"))
+        example = next(_files(connection, keeping, f"AND {_IS_LAST}" if last else "", "LIMIT 1"), None)
+        found += [] if example is None else [KeptGroup(example, files, last)]
+    return found
+
+
+def release(session: Session, dids: Collection[str], last_too: bool) -> Released:
+    """Lets Rucio's judge unlock kept files: those among `dids`, and all that the rules of these
+    collections keep. Raises ConfigError if a DID stands for none, or without `last_too` if a last
+    copy would lose its last rule; the transaction must then be rolled back."""
+    known, files, last = containers.keepings(session.connection()), 0, 0
+    for did in dids:
+        scope, _, name = did.partition(":")
+        before = files
+        for keeping in known:
+            is_all = did in (f"{keeping.scope}:{keeping.name}", *(f"{KEPT_SCOPE}:{one}" for one in _names(keeping)))
+            where = "" if is_all else "AND c.child_scope = :scope AND c.child_name = :name"
+            values = {"dataset": keeping.dataset, "container": keeping.container, "scope": scope, "name": name}
+            count = session.execute(text(f"SELECT count(*) {_KEPT} {where}"), values).scalar_one()
+            at_risk = f"SELECT count(*) {_KEPT} {where} AND {_IS_LAST} AND NOT {_HAS_ANOTHER_RULE}"
+            files, last = files + count, last + session.execute(text(at_risk), values).scalar_one()
+            if count and is_all:
+                containers.end(session, keeping)
+            elif count:
+                session.execute(_DETACH, values)
+                containers.evaluate(session, KEPT_SCOPE, keeping.dataset)
+                containers.end_if_unused(session, keeping)
+        if files == before:
+            raise ConfigError(f"nothing is kept for {did}, and nothing is released; 'nsync did kept' lists what is")
+    if last and not last_too:
+        raise ConfigError(
+            f"nothing is released: no other instance offers {last} of these {files} files, and no other rule protects"
+            " them here. Give them a rule of their own first ('rucio rule add'), or add --last-copies to let them go"
+        )
+    return Released(files, last)
+
+
+def _names(keeping: Keeping) -> tuple[str, str]:
+    return keeping.container, keeping.dataset
+
+
+def _count(connection: Connection, keeping: Keeping, where: str) -> int:
+    query = text(f"SELECT count(*) FROM (SELECT 1 {_KEPT} {where} LIMIT {COUNT_MAX}) found")
+    return int(connection.execute(query, {"dataset": keeping.dataset, "container": keeping.container}).scalar_one())
+
+
+def _files(connection: Connection, keeping: Keeping, where: str, limit: str = "") -> Iterator[KeptFile]:
+    query = text(_FILES.format(where=where, limit=limit)).execution_options(stream_results=not limit)
+    origin, dataset = f"{keeping.scope}:{keeping.name}", f"{KEPT_SCOPE}:{keeping.dataset}"
+    with connection.execute(query, {"dataset": keeping.dataset, "container": keeping.container}) as rows:
+        for (did, rule, account, *why, is_last), its in groupby(rows, lambda row: row[:-1]):
+            rses = tuple(row[-1] for row in its if row[-1] is not None)
+            taken_from, changeset, since_ms = why
+            yield KeptFile(did, rule, account, origin, dataset, taken_from, changeset, since_ms, rses, bool(is_last))
+
+
+_ITS_RULES = f"rules u WHERE u.scope = '{KEPT_SCOPE}' AND u.name = :container"
+_KEPT = f"FROM contents c WHERE c.scope = '{KEPT_SCOPE}' AND c.name = :dataset AND EXISTS (SELECT 1 FROM {_ITS_RULES})"
+_IS_LAST = f"""
+    (SELECT 1 FROM replicas r JOIN rse_attr_map a ON a.rse_id = r.rse_id AND a.key = '{ORIGIN}'
+     WHERE r.scope = c.child_scope AND r.name = c.child_name AND CAST(r.state AS VARCHAR(1)) = 'A' LIMIT 1) IS NULL
+    """
+_HAS_ANOTHER_RULE = f"""
+    EXISTS (
+        SELECT 1 FROM locks k JOIN rules o ON o.id = k.rule_id
+        WHERE k.scope = c.child_scope AND k.name = c.child_name AND k.state = 'O'
+        AND NOT (o.scope = '{KEPT_SCOPE}' AND o.name IN (SELECT container FROM nsync_keeping))
+    )
+    """
+_FILES = f"""
+    SELECT f.scope || ':' || f.name, replace(CAST(u.id AS VARCHAR(36)), '-', ''), u.account,
+        coalesce(w.from_scope || ':' || w.from_name, ''), coalesce(w.changeset, ''), coalesce(w.since_ms, 0),
+        f.is_last, s.rse
+    FROM (
+        SELECT c.child_scope AS scope, c.child_name AS name, {_IS_LAST} AS is_last {_KEPT} {{where}}
+        ORDER BY c.child_scope, c.child_name {{limit}}
+    ) f
+    JOIN rules u ON u.scope = '{KEPT_SCOPE}' AND u.name = :container
+    LEFT JOIN nsync_kept_file w ON w.scope = f.scope AND w.name = f.name
+    LEFT JOIN locks k ON k.scope = f.scope AND k.name = f.name AND k.rule_id = u.id
+    LEFT JOIN rses s ON s.id = k.rse_id
+    ORDER BY f.scope, f.name, u.id, s.rse
+    """
+_DETACH = text(
+    f"""
+    DELETE FROM contents
+    WHERE scope = '{KEPT_SCOPE}' AND name = :dataset AND child_scope = :scope AND child_name = :name
+    """
+)

@@ -1,0 +1,48 @@
+"""Keeps the DIDs that the operator of their home has taken out of the shared namespace (R7.10).
+
+The list is local, and no drain or audit changes it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+
+from sqlalchemy import Connection, delete, insert, select, tuple_
+
+from nsync.core.namespace.keys import Did
+from nsync.store import schema
+from nsync.store.sql.transactions import chunks
+
+_ROW = schema.withdrawn.c
+
+
+def has_any(connection: Connection) -> bool:
+    """Tells whether any DID is withdrawn."""
+    return connection.execute(select(_ROW.name).limit(1)).first() is not None
+
+
+def among(connection: Connection, dids: Collection[Did]) -> set[Did]:
+    """Returns those of `dids` that are withdrawn."""
+    found: set[Did] = set()
+    for some in chunks(dids) if dids and has_any(connection) else ():
+        named = tuple_(_ROW.scope, _ROW.name).in_([did[1:] for did in some])
+        found.update(Did(*row) for row in connection.execute(select(_ROW.scope, _ROW.name).where(named)))
+    return found
+
+
+def listing(connection: Connection) -> Iterator[tuple[Did, int]]:
+    """Yields each withdrawn DID with the time (ms) since which it is."""
+    for scope, name, since_ms in connection.execute(select(schema.withdrawn).order_by(_ROW.scope, _ROW.name)):
+        yield Did(scope, name), since_ms
+
+
+def add(connection: Connection, did: Did, now_ms: int) -> None:
+    """Withdraws a DID that is not withdrawn yet."""
+    connection.execute(insert(schema.withdrawn).values(scope=did.scope, name=did.name, since_ms=now_ms))
+
+
+def remove(connection: Connection, did: Did) -> bool:
+    """Ends the withdrawal of a DID. Tells whether there was one."""
+    return bool(
+        connection.execute(delete(schema.withdrawn).where(_ROW.scope == did.scope, _ROW.name == did.name)).rowcount
+    )

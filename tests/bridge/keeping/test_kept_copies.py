@@ -1,0 +1,276 @@
+"""Tests with Rucio's own daemons that no word of another instance costs a local copy (R5.8)."""
+
+from __future__ import annotations
+
+import pytest
+from rucio.core import did as core_did
+from rucio.core import rule as core_rule
+from rucio.db.sqla.constants import DIDType
+
+from nsync.core.namespace.keys import Did
+from nsync.errors import ConfigError
+from nsync.rucio_bridge.capture import triggers
+from nsync.rucio_bridge.drift.compare import Comparison
+from nsync.rucio_bridge.keeping import containers, kept_copies
+from nsync.store.sql.transactions import writing
+from tests.support import daemons
+from tests.support.curating import causes, key, status
+from tests.support.instances import ROOT, settle
+
+D, C = Did("atlas", "d"), Did("atlas", "c")
+FILES = {"d.f0", "d.f1"}
+
+
+def mirror(cms, did=D, locked=True, grouping="DATASET"):
+    """Copies `did` to the disk of cms with a rule. Returns its id."""
+    daemons.allow_transfers(cms)
+    with cms.session() as session:
+        (rule,) = core_rule.add_rule([key(did)], ROOT, 1, "DISK", grouping, None, None, locked, None, session=session)
+    daemons.conveyor(cms)
+    assert rule_of(cms, rule)["state"].name == "OK"
+    return rule
+
+
+def rule_of(at, rule):
+    with at.session() as session:
+        return core_rule.get_rule(rule, session=session)
+
+
+def place_of(at, rule):
+    return Did(rule_of(at, rule)["scope"].external, rule_of(at, rule)["name"])
+
+
+def deleted(at):
+    """Runs all daemons that can remove something. Returns the names of the files that they have
+    deleted from storage."""
+    daemons.run(at, "judge-evaluator", "judge-repairer", "judge-cleaner", "undertaker", "necromancer")
+    daemons.abacus(at)
+    return {one.name for one in daemons.reaper(at)}
+
+
+def kept(at):
+    with at.engine.connect() as connection:
+        return {one.did: one for one in kept_copies.listing(connection)}
+
+
+def release(at, *dids, last_too=False):
+    with at.bridge.database.writing_known_rucio("") as tx:
+        return kept_copies.release(tx.session, dids, last_too)
+
+
+def tidy(at):
+    with at.bridge.database.writing_known_rucio("") as tx:
+        containers.tidy(tx.session)
+    at.bridge.retry_parked(at.now_ms)
+
+
+def found(at, instances):
+    summary = status(at, instances)
+    return {one.code: one.text for one in (*summary.problems, *summary.notes)}
+
+
+def leftovers(at):
+    return [
+        *at.names("nsync.kept"),
+        *at.query("SELECT * FROM nsync_keeping"),
+        *at.query("SELECT * FROM nsync_kept_file"),
+    ]
+
+
+def loses(atlas):
+    daemons.declare_bad(atlas, "atlas", "d.f0")
+    daemons.necromancer(atlas)
+
+
+def reaps(atlas):
+    atlas.edit("UPDATE replicas SET tombstone = '1970-01-01 00:00:00.000000' WHERE name LIKE 'd.f%'")
+    assert len(daemons.reaper(atlas)) == 2
+
+
+def detaches(atlas):
+    atlas.set_open(*D[1:], True)
+    atlas.detach(*D[1:], [("atlas", "d.f0")])
+    atlas.set_open(*D[1:], False)
+
+
+def erases(atlas):
+    with atlas.session() as session:
+        core_did.set_metadata(**key(D), key="lifetime", value=-86_400, session=session)
+    daemons.undertaker(atlas)
+
+
+def leaves(atlas):
+    with writing(atlas.engine) as connection:
+        triggers.remove(connection)
+    atlas.bridge.withdraw(atlas.now_ms)
+
+
+WAYS = {loses: {"d.f0"}, reaps: FILES, detaches: {"d.f0"}, erases: FILES, leaves: FILES}
+"""What a home can do, with the files that this takes out of the dataset."""
+ALONE = {way.__name__: (way,) for way in WAYS}
+
+
+@pytest.fixture
+def mirrored(either):
+    atlas, cms, _ = either
+    atlas.publish_dataset(*D[1:], files=2)
+    settle(either)
+    return atlas, cms, mirror(cms)
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_a_protected_copy_stays_whatever_its_home_does(way, either):
+    atlas, cms, _ = either
+    atlas.publish_dataset(*D[1:], files=2)
+    settle(either)
+    rule = mirror(cms)
+    way(atlas)
+    settle(either)
+    assert deleted(cms) == set() and rule_of(cms, rule)["locks_ok_cnt"] == 2
+    assert cms.children(*D[1:]) == FILES - WAYS[way], "the dataset follows its home"
+    assert set(kept(cms)) == {f"atlas:{name}" for name in WAYS[way]}
+    said, is_offered = found(cms, either), way in (detaches, erases)
+    text = said["kept-copy" if is_offered else "last-copy"]
+    assert all(part in text for part in (rule, "atlas:d.f0", "at DISK", "out of atlas:d", "changeset atlas "))
+    assert ("last-copy" in said) != is_offered
+    settle(either)
+    assert "nsync.kept" not in repr(atlas.catalogue())
+
+
+def test_the_owner_lets_the_copies_go_by_ending_the_rule(mirrored):
+    atlas, cms, rule = mirrored
+    erases(atlas)
+    settle([atlas, cms])
+    with cms.session() as session:
+        core_rule.update_rule(rule, {"locked": False}, session=session)
+        core_rule.delete_rule(rule, purge_replicas=True, session=session)
+    assert deleted(cms) == FILES and kept(cms) == {}
+    tidy(cms)
+    assert leftovers(cms) == [] and "d" not in cms.names("atlas") and cms.parked() == {}
+    assert cms.query("SELECT coalesce(sum(files), 0) FROM account_usage") == [(0,)]
+
+
+def test_the_operator_releases_a_last_copy_only_on_purpose(mirrored):
+    atlas, cms, rule = mirrored
+    loses(atlas)
+    settle([atlas, cms])
+    with pytest.raises(ConfigError, match=r"no other instance offers 1 of these 1 files.*--last-copies"):
+        release(cms, "atlas:d.f0")
+    with pytest.raises(ConfigError, match=r"nothing is kept for atlas:d\.f1"):
+        release(cms, "atlas:d.f0", "atlas:d.f1", last_too=True)
+    assert deleted(cms) == set() and set(kept(cms)) == {"atlas:d.f0"}
+    assert release(cms, "atlas:d.f0", last_too=True) == (1, 1)
+    assert deleted(cms) == {"d.f0"} and leftovers(cms) == []
+    assert (place_of(cms, rule), rule_of(cms, rule)["locks_ok_cnt"]) == (D, 1)
+
+
+def test_kept_files_can_be_given_a_rule_of_their_own(mirrored):
+    atlas, cms, rule = mirrored
+    loses(atlas)
+    settle([atlas, cms])
+    dataset = Did(*kept(cms)["atlas:d.f0"].dataset.split(":"))
+    own = mirror(cms, dataset)
+    assert release(cms, "atlas:d") == (1, 0)
+    assert deleted(cms) == set() and kept(cms) == {} and "last-copy" not in found(cms, [atlas, cms])
+    assert (place_of(cms, rule), rule_of(cms, own)["locks_ok_cnt"]) == (D, 1)
+
+
+def test_the_rule_covers_later_files_and_goes_back_when_the_kept_ones_do(mirrored):
+    atlas, cms, rule = mirrored
+    detaches(atlas)
+    settle([atlas, cms])
+    assert deleted(cms) == set() and place_of(cms, rule).scope == "nsync.kept"
+    for name in ("new", "d.f0"):
+        atlas.add_files("atlas", [name] if name == "new" else [])
+        atlas.set_open(*D[1:], True)
+        atlas.attach(*D[1:], [("atlas", name)])
+        atlas.set_open(*D[1:], False)
+        settle([atlas, cms])
+        assert deleted(cms) == set()
+        assert [one.name for one in daemons.conveyor(cms)] == ([name] if name == "new" else [])
+        assert rule_of(cms, rule)["locks_ok_cnt"] == 3
+    assert place_of(cms, rule) == D and leftovers(cms) == []
+
+
+@pytest.mark.parametrize("grouping", ["ALL", pytest.param("NONE", marks=pytest.mark.long)])
+def test_a_rule_on_a_container_keeps_a_dataset_that_leaves_and_ignores_a_move(either, grouping):
+    atlas, cms, _ = either
+    atlas.add_files("atlas", ["f", "g"])
+    atlas.add_did(*C[1:], DIDType.CONTAINER)
+    for name, file in (("one", "f"), ("two", "g")):
+        atlas.add_did("atlas", name)
+        atlas.attach("atlas", name, [("atlas", file)])
+        atlas.attach(*C[1:], [("atlas", name)])
+    settle(either)
+    rule, second = mirror(cms, C, grouping=grouping), mirror(cms, Did("atlas", "one"), locked=False)
+    atlas.detach("atlas", "one", [("atlas", "f")])
+    atlas.attach("atlas", "two", [("atlas", "f")])
+    settle(either)
+    assert place_of(cms, rule) == C and kept(cms)["atlas:f"].rule == second
+    release(cms, "atlas:one")
+    atlas.detach(*C[1:], [("atlas", "two")])
+    settle(either)
+    assert deleted(cms) == set() and {did: one.rule for did, one in kept(cms).items()} == {
+        "atlas:f": rule,
+        "atlas:g": rule,
+    }
+    assert release(cms, "atlas:f") == (1, 0) and deleted(cms) == {"f"}
+    assert release(cms, "atlas:c") == (1, 0) and deleted(cms) == {"g"}
+    assert place_of(cms, rule) == C and leftovers(cms) == []
+
+
+def test_a_locked_rule_still_holds_off_the_undertaker(mirrored):
+    atlas, cms, rule = mirrored
+    with cms.session() as session:
+        core_did.set_metadata(**key(D), key="lifetime", value=-86_400, session=session)
+    detaches(atlas)
+    settle([atlas, cms])
+    assert deleted(cms) == deleted(cms) == set() and rule_of(cms, rule)["locks_ok_cnt"] == 2
+    release(cms, "atlas:d")
+    assert cms.query("SELECT expired_at IS NOT NULL FROM dids WHERE name = 'd'") == [(True,)]
+
+
+def test_a_file_that_was_not_copied_yet_is_not_kept(either):
+    atlas, cms, _ = either
+    atlas.publish_dataset(*D[1:], files=2)
+    settle(either)
+    rule = cms.add_rule(*D[1:])
+    detaches(atlas)
+    settle(either)
+    daemons.judge_evaluator(cms)
+    assert place_of(cms, rule) == D and rule_of(cms, rule)["locks_replicating_cnt"] == 1
+
+
+def test_a_replica_that_a_transfer_reads_holds_back_only_its_row(either):
+    atlas, cms, _ = either
+    atlas.add_files("atlas", ["f"])
+    settle(either)
+    daemons.allow_transfers(cms)
+    rule = cms.add_rule("atlas", "f")
+    assert len(daemons.submitter(cms)) == 1
+    atlas.delete_replicas("atlas", ["f"])
+    atlas.publish_dataset(*D[1:])
+    settle(either)
+    assert len(cms.children(*D[1:])) == 3 and "parked" not in found(cms, either)
+    assert any("since a transfer reads it" in reason for reason in cms.parked().values())
+    at_atlas = "SELECT state FROM replicas r JOIN rses s ON s.id = r.rse_id WHERE name = 'f' AND rse = 'ATLAS_DISK'"
+    assert cms.query(at_atlas) == [("U",)], "no new reader gets it"
+    daemons.finisher(cms)
+    tidy(cms)
+    assert cms.query(at_atlas) == [] and rule_of(cms, rule)["state"].name == "OK"
+
+
+def test_a_foreign_file_that_the_necromancer_here_has_marked_lost_is_found_and_repaired(either):
+    atlas, cms, _ = either
+    atlas.publish_dataset(*D[1:], files=2)
+    settle(either)
+    daemons.declare_bad(cms, "atlas", "d.f0", "ATLAS_DISK")
+    daemons.necromancer(cms)
+    assert causes(either, D) == ["", "removed", ""]
+    with cms.bridge.database.reading() as tx:
+        lost = [one[:5] for one in Comparison(tx).differences() if one.field == "availability"]
+    assert lost == [(Did("atlas", "d.f0"), "other value", "availability", "AVAILABLE", "LOST")]
+    assert cms.bridge.repair_drift(None, cms.now_ms).left == {}
+    assert cms.query("SELECT DISTINCT availability FROM dids WHERE scope = 'atlas'") == [("A",)]
+    assert cms.query("SELECT DISTINCT state, tombstone FROM replicas WHERE scope = 'atlas'") == [("A", None)]
+    assert causes(either, D) == ["", "", ""] and rule_of(cms, mirror(cms))["locks_ok_cnt"] == 2

@@ -1,0 +1,216 @@
+"""Tests that a home can take back what it has shared by mistake (R7.10)."""
+
+from __future__ import annotations
+
+import pytest
+from rucio.db.sqla.constants import DIDType, OpenDataDIDState
+
+from nsync.core.namespace.keys import Attachment, Did
+from nsync.errors import ConfigError
+from nsync.rucio_bridge.capture import audit
+from nsync.rucio_bridge.drift.compare import Comparison
+from nsync.rucio_bridge.operations import withdrawing
+from tests.bridge.keeping.test_kept_copies import deleted, found, kept, mirror
+from tests.bridge.whole.test_only_public import signed
+from tests.support.curating import causes, set_meta, settle_and_compare, withheld_at
+from tests.support.instances import settle
+
+SCOPE = "atlas.private"
+D, E, C, F0, F1 = (Did(SCOPE, name) for name in ("d", "e", "c", "d.f0", "d.f1"))
+ALL = {"d", "d.f0", "d.f1", "d.f2"}
+
+
+@pytest.fixture
+def published(either):
+    """Provides atlas and cms. atlas has published a dataset of a scope that it does not share."""
+    either[0].publish_dataset(*D[1:])
+    settle_and_compare(either[:2])
+    assert either[1].names(SCOPE) == ALL
+    return either[:2]
+
+
+def change(at, did, attach=(), detach=()):
+    at.set_open(*did[1:], True)
+    if attach:
+        at.attach(*did[1:], [one[1:] for one in attach])
+    if detach:
+        at.detach(*did[1:], [one[1:] for one in detach])
+    at.set_open(*did[1:], False)
+
+
+def publish(at, did, children, did_type=DIDType.DATASET):
+    at.add_did(*did[1:], did_type)
+    at.attach(*did[1:], [one[1:] for one in children])
+    at.set_open(*did[1:], False)
+    at.add_open_data(*did[1:])
+    at.set_open_data(*did[1:], state=OpenDataDIDState.PUBLIC)
+
+
+def withdraw(at, did, undo=False):
+    return (withdrawing.undo if undo else withdrawing.withdraw)(at.bridge.database, at.bridge.publisher, did, at.now_ms)
+
+
+def own_rows(at):
+    tables = ("dids", "contents", "replicas", "dids_opendata", "dids_opendata_doi", "did_meta")
+    return [sorted(at.query(f"SELECT * FROM {table} WHERE scope LIKE 'atlas%'"), key=repr) for table in tables]
+
+
+def audited(pair):
+    with pair[0].bridge.database.writing() as tx:
+        audit.request(tx.connection, "a test")
+    settle_and_compare(pair)
+
+
+def differences(at):
+    with at.bridge.database.reading() as tx:
+        return list(Comparison(tx).differences())
+
+
+def test_a_file_leaves_with_its_last_shared_collection(either):
+    pair = atlas, cms = either[:2]
+    atlas.publish_dataset(*D[1:])
+    settle(pair)
+    change(atlas, D, detach=[F0])
+    set_meta(atlas, F0, {"campaign": "in the same changeset"})
+    rows = own_rows(atlas)
+    assert causes(pair, D) == ["", ""] and cms.names(SCOPE) == ALL - {"d.f0"} and own_rows(atlas) == rows
+    set_meta(atlas, F0, {"project": "later"})
+    audited(pair)
+    assert cms.names(SCOPE) == ALL - {"d.f0"} and "later" not in signed(cms) and "same changeset" not in signed(cms)
+    assert differences(atlas) == differences(cms) == [] and atlas.parked() == cms.parked() == {}
+    change(atlas, D, attach=[F0])
+    assert causes(pair, D) == ["", ""] and cms.query("SELECT project FROM dids WHERE name = 'd.f0'") == [("later",)]
+
+
+def test_what_another_shared_collection_holds_stays_even_if_that_is_suspended(published):
+    atlas, cms = published
+    publish(atlas, E, [F0])
+    settle(published)
+    atlas.set_open_data(*E[1:], state=OpenDataDIDState.SUSPENDED)
+    cms.add_did("cms", "mine")
+    cms.attach("cms", "mine", [F1[1:]])
+    atlas.add_did(SCOPE, "private")
+    atlas.attach(SCOPE, "private", [(SCOPE, "d.f2")])
+    settle(published)
+    change(atlas, D, detach=[F0, F1, Did(SCOPE, "d.f2")])
+    audited(published)
+    assert cms.names(SCOPE) == {"d", "e", "d.f0", "d.f1"} and cms.parked() == {}
+
+
+def test_a_file_that_moves_to_new_open_data_stays(published):
+    atlas, cms = published
+    change(atlas, D, detach=[F0])
+    publish(atlas, E, [F0])
+    assert causes(published, E) == ["", ""] and "Retract(key=Did" not in signed(cms)
+
+
+def test_a_dataset_leaves_with_its_files_and_its_rows_stay_at_home(either):
+    pair = atlas, cms = either[:2]
+    atlas.add_files(SCOPE, ["d.f0", "d.f1"])
+    for dataset, files in ((D, [F0, F1]), (E, [F1])):
+        atlas.add_did(*dataset[1:])
+        atlas.attach(*dataset[1:], [one[1:] for one in files])
+    publish(atlas, C, [D, E], DIDType.CONTAINER)
+    settle(pair)
+    change(atlas, C, detach=[D])
+    rows = own_rows(atlas)
+    assert causes(pair, C) == ["", ""] and cms.names(SCOPE) == {"c", "e", "d.f1"} and own_rows(atlas) == rows
+    atlas.detach(*D[1:], [F1[1:]])
+    change(atlas, C, attach=[D])
+    assert causes(pair, C) == ["", ""] and cms.children(*D[1:]) == atlas.children(*D[1:]) == {"d.f0"}
+
+
+def test_the_files_of_an_erased_dataset_leave(published):
+    atlas, cms = published
+    atlas.delete_did(*D[1:])
+    settle(published)
+    assert cms.names(SCOPE) == set() and atlas.names(SCOPE) >= ALL - {"d"}
+
+
+def test_a_shared_scope_keeps_its_files_and_its_end_retracts_nothing(either):
+    pair = atlas, cms = either[:2]
+    atlas.publish_dataset("atlas", "d")
+    atlas.add_files("atlas", ["alone"])
+    settle(pair)
+    change(atlas, Did("atlas", "d"), detach=[Did("atlas", "d.f0")])
+    settle(pair)
+    atlas.bridge.share([])
+    audited(pair)
+    assert cms.names("atlas") == {*ALL, "alone"}
+
+
+@pytest.mark.parametrize("scope", [SCOPE, "atlas"])
+def test_a_withdrawn_file_stays_out_until_that_is_undone(either, scope):
+    pair = atlas, cms = either[:2]
+    dataset, file = Did(scope, "d"), Did(scope, "d.f0")
+    atlas.publish_dataset(*dataset[1:])
+    settle_and_compare(pair)
+    rows = own_rows(atlas)
+    assert withdraw(atlas, file) == (False, (dataset,), False) and own_rows(atlas) == rows
+    set_meta(atlas, file, {"project": "later"})
+    audited(pair)
+    assert cms.names(scope) == ALL - {"d.f0"} and "later" not in signed(cms) and differences(atlas) == []
+    assert causes(pair, dataset) == ["withheld", "withheld"]
+    assert [(one.fact, one.code) for one in withheld_at(atlas)] == [(Attachment(dataset, file), "withdrawn")]
+    assert withdraw(atlas, file, undo=True).shared
+    assert causes(pair, dataset) == ["", ""] and cms.names(scope) == ALL and withheld_at(atlas) == []
+
+
+@pytest.mark.parametrize("scope", [SCOPE, "atlas"])
+def test_a_withdrawn_dataset_takes_along_what_only_it_had_shared(either, scope):
+    pair = atlas, cms = either[:2]
+    dataset = Did(scope, "d")
+    atlas.publish_dataset(*dataset[1:], doi="10.5072/ATLAS.1")
+    settle_and_compare(pair)
+    rows = own_rows(atlas)
+    assert withdraw(atlas, dataset) == (False, (dataset,), scope == "atlas") and own_rows(atlas) == rows
+    atlas.add_files(scope, ["n0", "n1"])
+    change(atlas, dataset, attach=[Did(scope, "n0"), Did(scope, "n1")])
+    audited(pair)
+    change(atlas, dataset, detach=[Did(scope, "n0")])
+    assert cms.names(scope) == ({"n0", "n1", *ALL} - {"d"} if scope == "atlas" else set())
+    assert cms.query("SELECT * FROM dids_opendata_doi") == [] and causes(pair, dataset) == ["withheld", None]
+    withdraw(atlas, dataset, undo=True)
+    assert causes(pair, dataset) == ["", ""] and differences(atlas) == differences(cms) == []
+    assert cms.children(*dataset[1:]) == atlas.children(*dataset[1:]) == {"n1", *ALL} - {"d"}
+
+
+def test_another_member_keeps_its_attachment_and_its_copy_and_is_told(published):
+    atlas, cms = published
+    mirror(cms, D)
+    publish(cms, Did("cms", "mine"), [F1])
+    settle_and_compare(published)
+    withdraw(atlas, F0)
+    withdraw(atlas, F1)
+    settle_and_compare(published)
+    assert F1 not in cms.catalogue() and atlas.children("cms", "mine") == set()
+    assert deleted(cms) == set() and set(kept(cms)) == {str(F0), str(F1)} and cms.children("cms", "mine") == {"d.f1"}
+    said = found(cms, published)
+    assert "left the shared namespace and stays here" in said["kept-row"] and "last-copy" in said
+    for file in (F0, F1):
+        withdraw(atlas, file, undo=True)
+    assert causes(published, Did("cms", "mine")) == causes(published, D) == ["", ""]
+    assert kept(cms) == {} and cms.parked() == {}
+
+
+def test_a_grantee_cannot_bring_a_withdrawn_did_back(either):
+    pair = atlas, cms = either[:2]
+    file = Did("atlas.shared", "f")
+    atlas.add_files("atlas.shared", ["f"])
+    cms.add_files("atlas.shared", ["f"])
+    atlas.work()
+    cms.work()
+    withdraw(atlas, file)
+    settle(pair)
+    assert file not in atlas.catalogue() and file not in cms.catalogue() and "f" in cms.names("atlas.shared")
+
+
+def test_only_the_home_withdraws_and_only_what_is_shared(published):
+    atlas, cms = published
+    with pytest.raises(ConfigError, match="belongs to atlas; 'nsync did hide'"):
+        withdraw(cms, D)
+    with pytest.raises(ConfigError, match="nothing to withdraw"):
+        withdraw(atlas, Did(SCOPE, "mistyped"))
+    with pytest.raises(ConfigError, match="is not withdrawn here"):
+        withdraw(atlas, D, undo=True)
+    assert withdraw(atlas, D) == withdraw(atlas, D)
