@@ -457,7 +457,7 @@ def test_sizes_whose_sum_overflows_do_not_stop_the_bridge(what: str, atlas: Inst
         (("nsync_origin", "atlas"),),
         (("OpenData", "True"), ("nsync_origin", "belle2")),
         (("OpenData", "True"), ("fts", "https://cms.example.org:8446")),
-        (("sign_url", "s3"), ("verify_checksum", "False")),
+        (("sign_url", "s3"), ("oidc_support", "False")),
     ],
 )
 def test_a_peer_sets_no_attribute_that_steers_the_local_rucio(

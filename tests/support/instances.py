@@ -97,11 +97,21 @@ class Instance:
         shutil.copyfile(template, self.path)
         self.engine = engine_of(self.path, durable)
         self.sessions = sessionmaker(bind=self.engine)
+        self.move_disk()
         me = CHARTER.by_name(name)
         assert me is not None
         self.bridge = Bridge(self.engine, CHARTER, me, KEYS[name].sign, verify, EXPRESSION)
         self.bridge.share(shared)
         self.now_ms = 1_700_000_000_000
+
+    def move_disk(self) -> None:
+        """Gives DISK a directory of this instance. All copies of a template name the same one, and
+        a node parks a foreign RSE that lies at its own storage."""
+        own = (
+            "UPDATE rse_protocols SET prefix = substr(prefix, 1, length(prefix) - 1) || :end WHERE prefix LIKE '%/rse/'"
+        )
+        if self.query("SELECT 1 FROM rse_protocols WHERE prefix LIKE '%/rse/'"):
+            self.edit(own, unheard=True, end=f"-{self.name}/")
 
     def close(self) -> None:
         self.engine.dispose()
@@ -226,6 +236,7 @@ class Instance:
             yield session
 
     def add_scope(self, scope: str) -> None:
+        self.move_disk()  # not all kinds of instances begin with __init__
         with self.session() as session:
             add_scope(InternalScope(scope), ROOT, session=session)
 

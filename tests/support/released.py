@@ -153,13 +153,16 @@ class ReleaseSite(Site):
 
 
 @contextmanager
-def mixed(server: Server, template: str, directory: Path) -> Iterator[tuple[ReleaseSite, ReleaseSite]]:
-    """Yields atlas with release 0.2.0, and cms with the present code. No node runs yet, and belle2,
-    the third member, never answers. `template` is the fixture `rucio_on_postgres`."""
+def mixed(
+    server: Server, template: str, directory: Path, commits: Sequence[Optional[str]] = (RELEASED, None)
+) -> Iterator[tuple[ReleaseSite, ReleaseSite]]:
+    """Yields atlas with release 0.2.0, and cms with the present code, or both with `commits`. No
+    node runs yet, and belle2, the third member, never answers. `template` is the fixture
+    `rucio_on_postgres`."""
     federation = Federation(Path(), directory)
     with ExitStack() as opened:
         sites = []
-        for name, commit in (("atlas", RELEASED), ("cms", None)):
+        for name, commit in zip(("atlas", "cms"), commits):
             sites.append(ReleaseSite(federation, opened.enter_context(server.database(template)), name, commit))
             opened.callback(sites[-1].close)
         opened.callback(federation.close)

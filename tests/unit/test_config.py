@@ -36,6 +36,7 @@ def options(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Options:
 
     monkeypatch.setattr(config, "_charters", lambda *_: 2 * (load((tmp_path / "charter.json").read_text()),))
     monkeypatch.setattr(config, "config_get", config_get)
+    monkeypatch.setattr(config.config_table, "read", lambda section, option: found.get(f"table {section} {option}"))
     monkeypatch.setattr(config, "config_get_list", config_get_list)
     return found
 
@@ -45,6 +46,14 @@ def test_the_least_that_works(options: Options) -> None:
     assert (settings.host, settings.port, settings.source_address, settings.metrics) == ("127.0.0.1", 8440, None, None)
     assert (settings.sleep_time_s, settings.gossip_interval_s) == (0.5, 5.0)
     assert (settings.polling, settings.audit_interval_s) == (None, 0)
+
+
+def test_the_expression_in_rucios_table_counts_unless_nsync_has_its_own(options: Options) -> None:
+    assert config.read().rse_expression == "OpenData=True"
+    options["table opendata rse_expression"] = "portal=True"
+    assert config.read().rse_expression == "portal=True"
+    options["rse_expression"] = "lent=True"
+    assert config.read().rse_expression == "lent=True"
 
 
 def test_who_polls_audits_by_itself(options: Options) -> None:
@@ -105,6 +114,7 @@ def test_what_is_required(options: Options, option: str) -> None:
         ("scope_map", ("atlas:far away", "atlas:" + "f" * 300, "atlas:..")),
         ("instance", ("dune",)),
         ("fts", ("fts.example.org", "https://", "https://a, https://b", "https://" + "f" * 250)),
+        ("allow_storage", ("true", "eos.example.org/eos", "root://eos", "root:///eos", "https://h:99999/")),
         ("distance", ("0", "-1", "far", "1.5", "1000001")),
     ],
 )

@@ -23,6 +23,7 @@ from nsync.core.charter.charter import Charter, Instance
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.errors import ConfigError
 from nsync.rucio_bridge.capture.polling import PollingSettings
+from nsync.rucio_bridge.host import config_table
 from nsync.rucio_bridge.host.server_file import not_set
 from nsync.rucio_bridge.storage.settings import DISTANCE, StorageSettings
 from nsync.signing import SigningKey, verify
@@ -42,6 +43,9 @@ SECONDS_MAX = 86_400
 off."""
 DISTANCE_MAX = 1_000_000
 ATTRIBUTE_CHARS_MAX = 255
+_STORAGE_URL = re.compile(
+    r"(?:file://|[a-z][a-z0-9+.-]*://(?:[\w.-]+|\[[0-9a-f:]+\])(?::(?P<port>[0-9]{1,5}))?)/[^\s?#]*"
+)
 _FTS_URL = re.compile(r"https?://[^\s/]\S*")
 
 
@@ -176,7 +180,7 @@ def _options(charter: Charter, me: Instance) -> dict[str, Any]:
         "is_new": _flag("is_new"),
         "private_metadata": _private_metadata(),
         "bulk": _rows("bulk", str(BULK)),
-        "storage": StorageSettings(_fts(), _distance()),
+        "storage": StorageSettings(_fts(), _distance(), _allowed_storage()),
     }
 
 
@@ -188,6 +192,18 @@ def _fts() -> Optional[str]:
             f" with only commas between them; Rucio holds {ATTRIBUTE_CHARS_MAX} characters"
         )
     return value or None
+
+
+def _allowed_storage() -> tuple[str, ...]:
+    urls = _list("allow_storage")
+    for url in urls:
+        found = _STORAGE_URL.fullmatch(url)
+        if found is None or int(found["port"] or 0) > PORT_MAX:
+            raise ConfigError(
+                f"[nsync] allow_storage, {url!r}: it should be the URL of a directory, as"
+                " root://eos.example.org/eos/opendata/ or file:///mnt/open/"
+            )
+    return urls
 
 
 def _distance() -> int:
@@ -251,10 +267,16 @@ def _list(name: str) -> tuple[str, ...]:
 
 def rse_expression() -> str:
     """Returns the expression that selects the RSEs that are lent."""
-    default = config_get(
-        "opendata", "rse_expression", raise_exception=False, default="OpenData=True", check_config_table=False
-    )
-    return _option("rse_expression", str(default))
+    _ASKED.add("rse_expression")
+    own = config_get(SECTION, "rse_expression", raise_exception=False, default=None, check_config_table=False)
+    return str(own) if own is not None else listing_expression() or "OpenData=True"
+
+
+def listing_expression() -> Optional[str]:
+    """Returns `[opendata] rse_expression`, which selects the RSEs of Rucio's open-data listing.
+    Rucio looks into its table `configs` if the file has none. Raises ConfigError."""
+    value = config_get("opendata", "rse_expression", raise_exception=False, default=None, check_config_table=False)
+    return value or config_table.read("opendata", "rse_expression")
 
 
 def is_polled() -> bool:

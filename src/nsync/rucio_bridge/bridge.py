@@ -38,7 +38,8 @@ from nsync.rucio_bridge.operations import commands
 from nsync.rucio_bridge.operations.commands import RECORD_IDS, Accepted, Commands, InspectDryRun
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.row_writer import RowWriter
-from nsync.rucio_bridge.storage import released_rows
+from nsync.rucio_bridge.storage import dataset_replicas, released_rows
+from nsync.rucio_bridge.storage.own_storage import OwnStorage
 from nsync.rucio_bridge.storage.settings import StorageSettings
 from nsync.store import comparisons, documents, schema
 from nsync.store.catalogue import rules_version
@@ -138,6 +139,7 @@ class Bridge:
         self._applier = Applier(self.publisher, self._writer)
         self._commands = Commands(self.publisher, self._applier, self._writer)
         self._verify = verify
+        self._large_datasets = dataset_replicas.LargeDatasets()
         self._may_be_outdated = True
         """Whether an earlier nsync may have derived the catalogue, or written foreign RSEs."""
         self._retried = ""
@@ -177,10 +179,10 @@ class Bridge:
         with self.database.writing() as tx:
             triggers.share(tx.connection, set(shared_scopes) | granted_scopes.shared(tx))
             self.publisher.keep_private(tx)
-            if self.database.is_known(tx):
+            if is_known := self.database.is_known(tx):
                 released_rows.note_if_new(tx.connection)
                 self.publisher.renew_lent(tx)
-            else:
+            if not is_known or OwnStorage(tx.rows).reaching():
                 lent_rses.request_renewal(tx.connection)
 
     def update_grants(self, shared_scopes: Sequence[str], now_ms: int) -> WorkReport:
@@ -305,6 +307,8 @@ class Bridge:
             only_mine = publish_only or unseen
             theirs = [] if only_mine else self._applier.apply(tx, now_ms, began, mine)
             mine += self.publisher.acknowledge(tx, now_ms)
+            if not theirs:
+                self._large_datasets.count(tx, now_ms)
             failpoint("work-before-commit")
         failpoint("work-after-commit")
         if poll is not None and sweeps:
@@ -315,10 +319,9 @@ class Bridge:
         return WorkReport(_count(mine), (*mine, *theirs), held_ms, audited=goes_on or audited)
 
     def _is_due(self, tx: RucioTransaction, now_ms: int) -> bool:
-        """Tells whether a sweep or an audit is due. They find changes that no trigger has
-        reported."""
+        """Tells whether a sweep, an audit or a count is due: work that no trigger has reported."""
         poll, interval_ms = self.publisher.poll, self.publisher.audit_interval_ms
-        if poll is not None and poll.is_due(now_ms):
+        if (poll is not None and poll.is_due(now_ms)) or self._large_datasets.are_due(tx.connection, now_ms):
             return True
         return audit.reason_to_run(tx.connection, now_ms) is not None or audit.is_old(
             tx.connection, now_ms, interval_ms
@@ -418,7 +421,10 @@ class Bridge:
         """Takes a DID of another organisation out of this Rucio until `unhide`, and says nothing to
         other instances. Raises ConfigError if something here needs it."""
         with self.database.writing_known_rucio("nothing is hidden") as tx, triggers.not_captured(tx.connection):
+            parents = dataset_replicas.holding(tx, [did])
+            dataset_replicas.remove(tx, did)
             hiding.hide(tx, did, now_ms)
+            dataset_replicas.count(tx, parents)
 
     def unhide(self, did: Did) -> None:
         """Lets the next retry show a hidden DID again. Raises ConfigError if it is not hidden."""

@@ -11,11 +11,12 @@ from itertools import groupby
 from operator import attrgetter
 from typing import Any
 
-from rucio.common.exception import RSENotFound
+from rucio.common.exception import RSENotFound, RSEProtocolNotSupported
 from rucio.common.types import InternalScope
 from rucio.core.quarantined_replica import add_quarantined_replicas
-from rucio.core.rse import get_rse_name, list_rse_attributes
+from rucio.core.rse import get_rse_protocols
 from rucio.db.sqla import models
+from rucio.rse.rsemanager import select_protocol
 from rucio.rse.translation import RSEDeterministicTranslation
 from sqlalchemy import delete, exists, or_, select
 from sqlalchemy.orm import Session
@@ -43,11 +44,10 @@ def hand_over(session: Session, rows: Iterable[Any]) -> None:
     """Hands what was stored for these reservations to the dark reaper, unless it was registered."""
     for rse_id, files in groupby(sorted(rows, key=attrgetter("rse_id")), attrgetter("rse_id")):
         try:
-            place = RSEDeterministicTranslation(
-                get_rse_name(rse_id, session=session), list_rse_attributes(rse_id, session=session)
-            )
+            rse = get_rse_protocols(rse_id, session=session)
         except RSENotFound:
             continue
+        place = RSEDeterministicTranslation(rse["rse"], rse, _deleting_protocol(rse))
         left = [
             {"path": place.path(one.scope, one.name), "scope": InternalScope(one.scope), "name": one.name}
             for one in files
@@ -55,6 +55,14 @@ def hand_over(session: Session, rows: Iterable[Any]) -> None:
         left = [one for one in left if not _is_known(session, rse_id, one)]
         if left:  # Rucio fails with an empty list
             add_quarantined_replicas(rse_id, left, session=session)
+
+
+def _deleting_protocol(rse: Any) -> Any:
+    """Returns the protocol by which the dark reaper deletes. The path may depend on it."""
+    try:
+        return select_protocol(rse, "delete")
+    except RSEProtocolNotSupported:
+        return next(iter(rse["protocols"]), {})
 
 
 def _is_known(session: Session, rse_id: str, file: Mapping[str, Any]) -> bool:

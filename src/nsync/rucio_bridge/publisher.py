@@ -19,7 +19,8 @@ from nsync.rucio_bridge.completeness import due
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.drain.drain import Capture, outbox_is_empty
 from nsync.rucio_bridge.row_writer import RowWriter
-from nsync.rucio_bridge.storage import settings, transfers
+from nsync.rucio_bridge.storage import lending, own_storage, settings, transfers
+from nsync.rucio_bridge.storage.own_storage import OwnStorage
 from nsync.rucio_bridge.storage.settings import StorageSettings
 from nsync.rucio_bridge.tables import private_values
 from nsync.store import withheld
@@ -127,13 +128,17 @@ class Publisher:
         self.keep_private(tx)
         if lent_rses.is_renewal_requested(tx.connection):
             self.renew_lent(tx)
+            self._close_foreign_rses(tx, now_ms)
         capture = Capture(tx)
         drained = capture.drain()
         failpoint("publish-drained")
         if drained is None:
             return []
+        has_misfits = lending.note_misfits(tx.rows)
         published = self._publish(tx, drained.ops, now_ms, is_captured=True, catalogue=catalogue)
         capture.forget(drained.until)
+        if has_misfits:
+            lent_rses.request_renewal(tx.connection)
         if published and self.poll is None and tx.connection.dialect.name == "postgresql":
             audit.request_for_dids(tx.connection, capture.sharing.opened_unseen)
         return published
@@ -144,12 +149,19 @@ class Publisher:
         if self._storage is not None:
             settings.store(tx.connection, self._storage)
         transfers.connect(tx.session)
-        wrong = lent_rses.renew(tx.session, self._rse_expression)
+        tx.rows.forget_rses()
+        wrong = lent_rses.renew(tx.rows, self._rse_expression)
         if wrong is not None and wrong != self._misselects:
             LOG.warning("[nsync] rse_expression = %s %s", self._rse_expression, wrong)
         self._misselects = wrong
         tx.rows.forget_rses()
         due.note_rses(tx)
+
+    def _close_foreign_rses(self, tx: RucioTransaction, now_ms: int) -> None:
+        """Parks the foreign RSEs that could reach storage which this site has added since."""
+        if closed := OwnStorage(tx.rows).close():
+            tx.catalogue.changes.add(closed)
+            self._writer.write(tx, own_storage.BATCH, now_ms)
 
     def keep_private(self, tx: RucioTransaction) -> None:
         """Puts the operator's private keys in force. An audit takes back what was shared of them,

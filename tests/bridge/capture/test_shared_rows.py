@@ -97,9 +97,10 @@ def test_a_foreign_rse_follows_its_instance(instances: list[Instance]) -> None:
 
     ((prefix, *_),) = protocols()
     for change, expected in (
-        ("prefix = '/elsewhere/'", [("/elsewhere/", 1, 0, 0)]),
-        ("read_lan = 0, read_wan = 0", []),
-        (f"read_wan = 1, prefix = '{prefix}'", [(prefix, 1, 0, 0)]),
+        ("prefix = '/elsewhere/'", [("/elsewhere/", 1, None, None)]),
+        ("read_wan = 0", [("/elsewhere/", 0, None, None)]),
+        ("read_wan = NULL, third_party_copy_read = NULL", []),
+        (f"read_wan = 1, prefix = '{prefix}'", [(prefix, 1, None, None)]),
     ):
         with atlas.engine.begin() as connection:
             connection.exec_driver_sql(f"UPDATE rse_protocols SET {change}")

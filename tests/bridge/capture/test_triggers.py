@@ -207,6 +207,7 @@ def test_storage_counts(atlas: Instance) -> None:
 
 def test_a_scope_counts_where_it_is_shared(atlas: Instance) -> None:
     atlas.bridge.share(["atlas", "later"])
+    outbox(atlas)
     atlas.add_scope("later")
     atlas.add_scope("other")
     assert outbox(atlas) == {("scope", "later", None, None, None)}

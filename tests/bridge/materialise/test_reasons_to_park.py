@@ -322,7 +322,7 @@ def test_nothing_is_written_to_an_rse_that_the_operator_named(either: list[Insta
     )
     assert [tuple(map(bool, row)) for row in atlas.query(state, rse="T2_OF_CMS")] == [(False, True, False, False)]
     assert atlas.query("SELECT name, path FROM replicas") == [("f1", "a/f1")]
-    assert ("cms", "no name", (), ()) in atlas.rows()["rses"], "it is known by its shared name"
+    assert atlas.written([Rse("cms", "no name")]), "it is known by its shared name"
 
 
 def test_an_rse_that_its_instance_gave_another_name_is_accepted_away(either: list[Instance]) -> None:

@@ -2,29 +2,17 @@
 
 from __future__ import annotations
 
-from typing import Optional
-
 import pytest
 from rucio.common.types import InternalScope
 from rucio.core import distance, replica, rse
 from rucio.db.sqla.constants import BadFilesStatus
 
-from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.rucio_bridge.storage.settings import StorageSettings
-from nsync.signing import verify
-from tests.support.federation import KEYS
-from tests.support.federations import SHARED
-from tests.support.instances import EXPRESSION, ROOT, Instance, settle
+from tests.bridge.storage.support import restart
+from tests.support.instances import ROOT, Instance, settle
 
 FTS, OTHER_FTS = "https://fts.invalid:8446", "https://other.invalid:8446"
-
-
-def restart(at: Instance, storage: Optional[StorageSettings] = None) -> None:
-    old = at.bridge
-    at.bridge = Bridge(at.engine, old.charter, old.me, KEYS[at.name].sign, verify, EXPRESSION, storage=storage)
-    at.bridge.share(SHARED[at.name])
-    at.work()
 
 
 def connections(at: Instance) -> tuple[dict[str, str], dict[tuple[str, str], int]]:

@@ -41,13 +41,17 @@ from nsync.core.namespace.keys import (
     anchor_of,
     fact_of,
 )
+from nsync.core.namespace.storage import shown_storage
 
-VERSION = 3
+VERSION = 4
 """The version of the rules. A catalogue that was derived by other rules must be derived again."""
 
-UNREAD_FIELDS = {2: (fields.LARGE_PREFIX, fields.INVENTORY)}
+_OF_RSES = (fields.STORAGE, fields.PROTOCOLS, fields.ATTRIBUTES)
+
+UNREAD_FIELDS = {2: (fields.LARGE_PREFIX, fields.INVENTORY, *_OF_RSES), 3: _OF_RSES}
 """The earlier versions of the rules that differ from this one only by fields that they did not
-read, with the beginnings of these fields. Only DIDs with such fields must be derived again."""
+read, or read otherwise, with the beginnings of these fields. Only facts with such fields must be
+derived again."""
 
 CHANGED_KEYS_MAX = 1 << 14
 """How many keys are derived together. A revocation may touch everything that a grantee ever
@@ -190,17 +194,15 @@ class _Derivation:
 
     def _rses(self, rses: Sequence[Rse]) -> None:
         self.update.load_entries(rses)
-        keys = {rse: [Attribute(rse, field) for field in (fields.PROTOCOLS, fields.ATTRIBUTES)] for rse in rses}
+        keys = {rse: [Attribute(rse, field) for field in _OF_RSES] for rse in rses}
         slots = self.state.slots([*rses, *(key for its in keys.values() for key in its)])
         for rse in rses:
             if not self.reader.standing(rse, slots.get(rse, ())):
                 self.update.put(rse, None, [])
                 continue
-            (protocols, protocol_conflicts), (attributes, attribute_conflicts) = (
-                self.reader.attribute(key, slots.get(key, ())) for key in keys[rse]
-            )
-            entry = RseEntry(protocols.value if protocols else (), attributes.value if attributes else ())
-            self.update.put(rse, entry, protocol_conflicts + attribute_conflicts)
+            read = [self.reader.attribute(key, slots.get(key, ())) for key in keys[rse]]
+            entry = RseEntry(*shown_storage(*(slot.value if slot else () for slot, _ in read)))
+            self.update.put(rse, entry, [conflict for _, conflicts in read for conflict in conflicts])
 
     # ---- constituents and replicas
 

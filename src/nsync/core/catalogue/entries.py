@@ -8,8 +8,9 @@ from datetime import datetime, timezone
 from typing import Any, NamedTuple, Optional, Union
 
 from nsync.core.namespace import fields
-from nsync.core.namespace.fields import Identity, Protocol
+from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Fact, Wire, key_of
+from nsync.core.namespace.storage import StorageProtocol
 from nsync.crdt import Slot
 from nsync.crdt.clock import Stamp
 
@@ -75,9 +76,10 @@ class ConstituentEntry(NamedTuple):
 
 
 class RseEntry(NamedTuple):
-    """Describes a storage element that its instance lends for reading."""
+    """Describes a storage element that its instance lends for reading, as a client from outside
+    sees it."""
 
-    protocols: tuple[Protocol, ...]
+    protocols: tuple[StorageProtocol, ...]
     attributes: tuple[tuple[str, str], ...]
 
 
@@ -158,5 +160,5 @@ def entry_from_wire(fact: Fact, wire: tuple[Any, ...]) -> Entry:
         inventory = entry.inventory and fields.Inventory(*entry.inventory)
         return entry._replace(identity=Identity(*entry.identity), inventory=inventory)
     if isinstance(entry, RseEntry):
-        return entry._replace(protocols=tuple(Protocol(*protocol) for protocol in entry.protocols))
+        return entry._replace(protocols=tuple(StorageProtocol(*protocol) for protocol in entry.protocols))
     return entry

@@ -70,9 +70,11 @@ whole, and a mixture of two might be wrong for both."""
 MONOTONIC, HIDDEN, OBSOLETE = "monotonic", "hidden", "obsolete"
 """Fields of a Did: flags."""
 PROTOCOLS = "protocols"
-"""Field of an Rse: a tuple of Protocol."""
+"""Field of an Rse, for nsync 0.2.0: a tuple of Protocol."""
 ATTRIBUTES = "attributes"
-"""Field of an Rse: a sorted tuple of (key, value) pairs."""
+"""Field of an Rse, for nsync 0.2.0: a sorted tuple of (key, value) pairs."""
+STORAGE = "storage"
+"""Field of an Rse: all that a client from outside sees of it (`storage`)."""
 STATE = "state"
 """Field of a Replica: AVAILABLE, BAD or TEMPORARY_UNAVAILABLE."""
 ATTACHABLE = "attachable"
@@ -86,8 +88,8 @@ LARGE_PREFIX = "large."
 INVENTORY = "inventory"
 """Field of a Did: what the Rucio of its home holds in this public collection (`Inventory`).
 
-This field and those with LARGE_PREFIX are not checked on arrival. nsync 0.2.0 accepts any value for
-them, and all nodes must accept the same logs. A value of another form has no effect.
+This field, STORAGE and those with LARGE_PREFIX are not checked on arrival. nsync 0.2.0 accepts any
+value for them, and all nodes must accept the same logs. A value of another form has no effect.
 """
 
 
@@ -139,8 +141,8 @@ _CODE = re.compile("[a-z-]{0,32}")
 
 
 class Protocol(NamedTuple):
-    """Describes how an RSE can be read. `lan`, `wan` and `tpc` are Rucio's priorities; 0 or None
-    disables the protocol there."""
+    """Describes to nsync 0.2.0 how an RSE can be read. `lan`, `wan` and `tpc` are priorities from
+    1 on. That release says None for "off" and for Rucio's 0."""
 
     scheme: str
     hostname: str

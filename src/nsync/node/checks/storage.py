@@ -2,26 +2,135 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, Optional
 
+from rucio.common.constants import SCHEME_MAP, RseAttr
+from sqlalchemy import Row, bindparam, text
+from sqlalchemy.orm import Session
+
+from nsync.core.namespace import storage
+from nsync.errors import ConfigError
+from nsync.node import config
 from nsync.node.checks.subject import Fault, Subject
+from nsync.rucio_bridge.capture import lent_rses
+from nsync.rucio_bridge.storage import lending, rse_rows, stranger
+from nsync.rucio_bridge.tables.lookup import external
+from nsync.rucio_bridge.tables.rows import RSES, LocalRse, Rows
+
+READS_MAX = 8
+"""How many RSEs are called at the same time."""
+
+_Protocols = Mapping[str, Sequence[Row[Any]]]
 
 
 def unshared_rses(subject: Subject) -> Iterator[Fault]:
-    """Finds the RSEs that the operator lends and that cannot be shared."""
-    return iter(())
+    """Finds the RSEs that the operator lends and that cannot be shared. The node has noted them."""
+    for one in sorted(lending.stored(subject.connection).values()):
+        if one.reason is not None:
+            yield Fault(f"RSE {one.name} is not shared: {one.reason}")
 
 
 def sourceless_rses(subject: Subject) -> Iterator[Fault]:
     """Finds the foreign RSEs from which no rule here could copy."""
-    return iter(())
+    rows = _rows(subject)
+    foreign, protocols = _foreign(rows)
+    local = {rse.id: rse for rse in rows.all_rses() if rse.fact.instance == rows.instance and not rse.deleted}
+    targets = rse_rows.protocol_rows(rows.session, local if foreign else ())
+    near: dict[str, list[LocalRse]] = defaultdict(list)
+    for source, target in rows.session.execute(_DISTANCES):
+        near[source] += [local[target]] if target in local else []
+    found: dict[str, list[str]] = defaultdict(list)
+    for rse in foreign:
+        if (reason := _why_no_source(rse, protocols[rse.id], near[rse.id], targets)) is not None:
+            found[reason].append(rse.name)
+    for reason, names in found.items():
+        yield Fault(f"no rule can copy from {', '.join(names)}: {reason}", things=len(names))
+
+
+def _why_no_source(
+    rse: LocalRse, protocols: Sequence[Row[Any]], near: Collection[LocalRse], targets: _Protocols
+) -> Optional[str]:
+    """Asks what Rucio's conveyor asks of a source and a destination."""
+    offered = {row.scheme for row in protocols if row.third_party_copy_read is not None}
+    if not offered:
+        return f"no protocol allows third-party copies; {rse.fact.instance} must allow them, or update nsync 0.2.0"
+    if not near or not rse.attributes.get(RseAttr.FTS):
+        return "the attribute fts or a distance to a local RSE is missing; set '[nsync] fts' in rucio.cfg"
+    with_fts = [one for one in near if one.attributes.get(RseAttr.FTS)]
+    if not with_fts:
+        return (
+            "no local RSE at a distance has the attribute fts; run 'rucio rse attribute set RSE --key fts --value URL'"
+        )
+    taken = {row.scheme for one in with_fts for row in targets[one.id] if row.third_party_copy_write is not None}
+    if offered.isdisjoint(taken.union(*(SCHEME_MAP.get(scheme, ()) for scheme in taken))):
+        return f"no local RSE takes third-party copies by {' or '.join(sorted(offered))}; add such a protocol to one"
+    return None
 
 
 def unlisted_rses(subject: Subject) -> Iterator[Fault]:
-    """Finds the foreign RSEs that the open-data listing here leaves out."""
-    return iter(())
+    """Finds the foreign RSEs that the open-data listing here leaves out. It never lists a tape."""
+    rows = _rows(subject)
+    disks = [rse for rse in _foreign(rows)[0] if storage.TAPE not in rse.columns]
+    expression = config.listing_expression() if disks else None
+    try:
+        listed = lent_rses.matching(rows.session, expression) if expression else {}
+    except ConfigError:
+        listed = {}
+    if missed := [rse for rse in disks if rse.id not in listed]:
+        more = [f"nsync_origin={instance}" for instance in sorted({rse.fact.instance for rse in missed})]
+        wanted = "|".join([f"({expression})", *more] if expression else ["OpenData=True", *more])
+        yield Fault(
+            f"[opendata] rse_expression = {expression or '(not set)'} does not select"
+            f" {', '.join(rse.name for rse in missed)}, so Rucio lists no address of the open data there; set it to"
+            f" '{wanted}'",
+            things=len(missed),
+        )
 
 
 def closed_rses(subject: Subject) -> Iterator[Fault]:
-    """Finds the shared RSEs at which a stranger cannot read a file."""
-    return iter(())
+    """Finds the shared RSEs at which a stranger cannot read a file. It tries no tape, and no RSE
+    that is closed for reading."""
+    rows = _rows(subject)
+    lent = [rse for rse_id, rse in rows.rses(rows.lent()).items() if rse_id in rows.lent()]
+    protocols, asked = rse_rows.protocol_rows(rows.session, rows.lent()), {}
+    for rse in sorted(lent, key=lambda rse: rse.name):
+        entry = rse_rows.own_entry(rse, protocols[rse.id])
+        if storage.is_readable_disk(entry.attributes) and (path := _a_shared_path(rows, rse)):
+            asked[rse.name] = (entry.protocols, path)
+    with ThreadPoolExecutor(READS_MAX) as readers:
+        problems = list(readers.map(lambda one: stranger.read_problem(*one), asked.values()))
+    for name, problem in zip(asked, problems):
+        if problem is not None:
+            yield Fault(f"users of other instances may be unable to read at {name}: {problem}")
+
+
+def _a_shared_path(rows: Rows, rse: LocalRse) -> str:
+    row = rows.session.execute(_A_SHARED_FILE, {"rse": rse.id}).first()
+    return "" if row is None else rows.path_rule(rse).path(external(row.scope), row.name, row.path)
+
+
+def _rows(subject: Subject) -> Rows:
+    return Rows(Session(bind=subject.connection), subject.settings.me.name)
+
+
+def _foreign(rows: Rows) -> tuple[list[LocalRse], _Protocols]:
+    """Returns the foreign RSEs that are still lent, and their protocols."""
+    rses = [rse for rse in rows.all_rses() if rse.fact.instance != rows.instance and not rse.deleted]
+    protocols = rse_rows.protocol_rows(rows.session, [rse.id for rse in rses])
+    return sorted((rse for rse in rses if protocols[rse.id]), key=lambda rse: rse.name), protocols
+
+
+_DISTANCES = text("SELECT src_rse_id, dest_rse_id FROM distances WHERE distance IS NOT NULL").columns(
+    src_rse_id=RSES.c.id.type, dest_rse_id=RSES.c.id.type
+)
+_A_SHARED_FILE = text(
+    """
+    SELECT r.scope, r.name, r.path FROM replicas r
+    WHERE r.rse_id = :rse AND r.state = 'A' AND r.bytes > 0
+        AND EXISTS (SELECT 1 FROM nsync_did e WHERE e.scope = r.scope AND e.name = r.name AND e.type IS NOT NULL)
+    LIMIT 1
+    """
+).bindparams(bindparam("rse", type_=RSES.c.id.type))

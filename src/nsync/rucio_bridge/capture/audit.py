@@ -11,7 +11,8 @@ names
 - everything in these scopes that the catalogue shows and that has no row here.
 
 So it finds changes and deletions that were not reported. When other RSEs are lent than before, an
-audit names the replicas of shared DIDs at these RSEs.
+audit names the replicas of shared DIDs at these RSEs. When a lent RSE gets another name or other
+paths, a full audit follows, which also finds the replicas under the former name.
 
 An audit only names rows. What agrees with the catalogue makes no op, so a needless audit only costs
 reading. Each part passes at most ROWS_MAX rows of a table (or `--bulk`), shared or not, in the
@@ -32,7 +33,7 @@ from typing import Any, Callable, NamedTuple, Optional
 
 from sqlalchemy import Connection, Row, delete, func, insert, select, text, update
 
-from nsync.core.namespace.keys import Attribute, Did, Fact, Scope, scope_of
+from nsync.core.namespace.keys import Attribute, Did, Fact, Rse, Scope, scope_of
 from nsync.rucio_bridge.capture.captured_tables import (
     CAPTURED,
     CLOSURE,
@@ -61,7 +62,8 @@ not keep the node busy."""
 PERIODIC = "from time to time"
 PUBLISHED = "data became public"
 LENT = "other RSEs are lent"
-ROUTINE_REASONS = frozenset((PERIODIC, PUBLISHED, LENT))
+MOVED = "the name or the paths of a lent RSE have changed"
+ROUTINE_REASONS = frozenset((PERIODIC, PUBLISHED, LENT, MOVED))
 """Reasons that do not mean that a user's change was missed."""
 
 ROOTS_MAX = 1000
@@ -117,7 +119,7 @@ def request_for_dids(connection: Connection, dids: Collection[Did]) -> None:
 
 
 def request_for_rses(connection: Connection, rse_ids: Sequence[str]) -> None:
-    """Requests an audit of the replicas at these RSEs."""
+    """Requests an audit of these RSEs and their replicas."""
     connection.execute(insert(schema.audit).values(reason=LENT, rses=json.dumps(rse_ids)))
 
 
@@ -180,7 +182,7 @@ def _is_full(mark: Row[Any]) -> bool:
 
 def _pauses(connection: Connection, mark: Row[Any], now_ms: int) -> bool:
     """Tells whether this mark requests a full audit too soon after the last one."""
-    if mark.place is not None or not _is_full(mark) or mark.reason == PERIODIC:
+    if mark.place is not None or not _is_full(mark) or mark.reason in (PERIODIC, MOVED):
         return False
     ended = named_values.read(connection, _AUDITED)
     return ended is not None and 0 <= now_ms - int(ended) < PAUSE_MS
@@ -233,6 +235,9 @@ def _begin(connection: Connection, mark: Row[Any], progress: _Progress) -> bool:
             return False
     if _is_full(mark):
         LOG.info("everything that may be shared is looked at: %s", mark.reason)
+        missed = select(schema.audit.c.reason).where(schema.audit.c.reason.not_in(sorted(ROUTINE_REASONS)))
+        if mark.reason in ROUTINE_REASONS and (reason := connection.execute(missed.limit(1)).scalar()):
+            connection.execute(update(schema.audit).where(schema.audit.c.id == mark.id).values(reason=reason))
         connection.execute(delete(schema.audit).where(schema.audit.c.id != mark.id))
     return True
 
@@ -277,6 +282,7 @@ class _Audit:
             yield from ((table, self.mark.scope) for table in _IN_A_SCOPE)
             return
         if self.mark.rses is not None:
+            yield ("rses", None)
             yield from (("replicas", scope) for scope in self._scopes())
             return
         yield from (("rses", None), ("dids_opendata", None))
@@ -302,7 +308,7 @@ class _Audit:
         if self.mark.rses is not None:
             # As text, so that PostgreSQL does not read all replicas of these RSEs for each part.
             ids = ", ".join(map(repr, json.loads(self.mark.rses))).replace("-", "")
-            wanted += f" AND replace(CAST(r.rse_id AS VARCHAR(36)), '-', '') IN ({ids})"
+            wanted += f" AND replace(CAST(r.{one.names[-1]} AS VARCHAR(36)), '-', '') IN ({ids})"
         if after:
             where += f" AND ({order}) > ({', '.join(f':after{i}' for i in range(len(after)))})"
         rows = f"FROM {table} r WHERE {where} ORDER BY {order}"
@@ -333,8 +339,8 @@ class _Audit:
         query = select(columns.key, columns.whole).order_by(columns.key).limit(room)
         page = self.connection.execute(query.where(columns.key > bytes.fromhex(after[0])) if after else query).all()
         scopes = set(self._scopes())
-        keys = [key for key in map(key_in, page) if scope_of(key) in scopes and not isinstance(key, (Scope, Attribute))]
-        self._put_missing(keys)
+        facts = (key for key in map(key_in, page) if not isinstance(key, (Scope, Attribute)))
+        self._put_missing([fact for fact in facts if scope_of(fact) in scopes or isinstance(fact, Rse)])
         return len(page), [bytes(page[-1].key).hex()] if len(page) == room else None
 
     def _packed(self, unit: Unit, after: Sequence[str], room: int) -> tuple[int, Optional[Sequence[str]]]:

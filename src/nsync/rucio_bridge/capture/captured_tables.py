@@ -18,6 +18,7 @@ from sqlalchemy import Connection, text
 
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replica, Scope
+from nsync.rucio_bridge.tables.rse_names import FORMER
 
 DID, ATTACHMENT, REPLICA, RSE, SCOPE, CONSTITUENT = "did", "attachment", "replica", "rse", "scope", "constituent"
 CLOSURE, RANGE = "closure", "range"
@@ -91,11 +92,12 @@ def outbox_row(fact: Fact, instance: str, rses: Mapping[str, str]) -> Optional[O
     if isinstance(fact, (Attachment, Constituent)):
         return (ATTACHMENT if isinstance(fact, Attachment) else CONSTITUENT, *fact[1:])
     place = fact.rse if isinstance(fact, Replica) else fact
-    if place.instance != instance or place.rse not in rses:
+    if place.instance != instance:
         return None
+    rse_id = rses.get(place.rse, FORMER + place.rse)
     if isinstance(fact, Replica):
-        return (REPLICA, *fact.did[1:], rses[place.rse], None)
-    return (RSE, rses[place.rse], None, None, None)
+        return (REPLICA, *fact.did[1:], rse_id, None)
+    return (RSE, rse_id, None, None, None)
 
 
 def rse_ids(connection: Connection) -> Mapping[str, str]:
@@ -114,7 +116,10 @@ _RSE = (
 )
 """The columns that are shared, or that the expression for lent RSEs may name. The other columns are
 attributes too, and are captured as such."""
-_PROTOCOL = ("scheme", "hostname", "port", "prefix", "impl", "read_lan", "read_wan", "third_party_copy_read")
+_PROTOCOL = (
+    *("scheme", "hostname", "port", "prefix", "impl", "extended_attributes"),
+    *("read_lan", "read_wan", "third_party_copy_read"),
+)
 
 _IN_SHARED_SCOPE = "EXISTS (SELECT 1 FROM {schema}nsync_shared_scope s WHERE s.scope = {row}.scope)"
 _SHOWN = (

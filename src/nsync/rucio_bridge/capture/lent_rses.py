@@ -3,13 +3,14 @@
 An operator selects them by an expression. It is evaluated when a node starts, and when Rucio's rows
 about RSEs have changed. The result is stored in `nsync_lent`, so that a drain does not need to look
 at all RSEs. When it changes, an audit reads the replicas at the RSEs that came or went, and
-publishes or withdraws them part by part.
+publishes or withdraws them part by part. An RSE that others could not show as this Rucio does is
+not lent, although it is selected (`storage.lending`).
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from functools import lru_cache, partial
 from importlib.util import find_spec, module_from_spec
 from typing import Any, Optional
@@ -18,15 +19,17 @@ from dogpile.cache.region import make_region
 from rucio.common.exception import InvalidRSEExpression, RucioException
 from rucio.core.rse import get_rse_attribute
 from rucio.db.sqla import models
-from sqlalchemy import Connection, delete, insert, select
+from sqlalchemy import Connection, delete, false, insert, select
 from sqlalchemy.orm import Session
 
 from nsync.errors import ConfigError
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.capture.captured_tables import RSE
 from nsync.rucio_bridge.host.naming_rules import is_valid
-from nsync.rucio_bridge.tables.rows import RSES
-from nsync.rucio_bridge.tables.rse_names import ORIGIN
+from nsync.rucio_bridge.storage import lending
+from nsync.rucio_bridge.storage.lending import Lending
+from nsync.rucio_bridge.tables.rows import RSES, Rows
+from nsync.rucio_bridge.tables.rse_names import FORMER, ORIGIN
 from nsync.store import schema
 
 LOG = logging.getLogger(__name__)
@@ -52,7 +55,7 @@ def is_renewal_requested(connection: Connection) -> bool:
     )
 
 
-def renew(session: Session, expression: str) -> Optional[str]:
+def renew(rows: Rows, expression: str) -> Optional[str]:
     """Evaluates the operator's expression, and requests an audit of the RSEs that it selects now
     and did not before, or no longer.
 
@@ -60,12 +63,30 @@ def renew(session: Session, expression: str) -> Optional[str]:
     not understand the expression, the lent RSEs stay the same.
     """
     try:
-        chosen = selected(session, expression)
+        chosen = selected(rows.session, expression)
     except ConfigError as error:
+        unshared = {id_ for id_, one in lending.stored(rows.session.connection()).items() if one.reason}
+        _lend(rows, (rows.lent() | unshared) & _existing(rows.session))
         return str(error)
-    nameable = {rse_id for rse_id, name in chosen.items() if _is_nameable(name)}
-    kept = set(session.execute(select(schema.lent.c.rse_id)).scalars())
-    came, gone = sorted(nameable - kept), sorted(kept - nameable)
+    _lend(rows, {rse_id for rse_id, name in chosen.items() if _is_nameable(name)})
+    return misnamed(chosen) if chosen else "selects no RSE, so no replica is shared"
+
+
+def _lend(rows: Rows, wanted: Collection[str]) -> None:
+    """Lends those of the `wanted` RSEs that can be shared, and lets the drain publish what has
+    changed."""
+    session, before, kept = rows.session, lending.stored(rows.session.connection()), rows.lent()
+    known = {*before, *kept}
+    now = {id_: Lending(rse.name) for id_, rse in rows.rses(known).items() if id_ in known}
+    now |= lending.inspect(rows, wanted, before)
+    lent = {rse_id for rse_id, one in now.items() if one.is_shared}
+    came, gone = sorted(lent - kept), sorted(kept - lent)
+    if now != before or came or gone:
+        lending.store(session.connection(), now)
+        _publish_changes(session.connection(), kept, before, now)
+    for rse_id, one in now.items():
+        if one.reason is not None and one != before.get(rse_id):
+            LOG.warning("RSE %s is not shared: %s", one.name, one.reason)
     if came:
         session.execute(insert(schema.lent), [{"rse_id": rse_id} for rse_id in came])
         LOG.info("lent from now on, and their replicas are published: %s", _names(session, came))
@@ -74,12 +95,31 @@ def renew(session: Session, expression: str) -> Optional[str]:
         LOG.warning("not lent any more, and their replicas leave the shared namespace: %s", _names(session, gone))
     if came or gone:
         audit.request_for_rses(session.connection(), came + gone)
-    return misnamed(chosen) if chosen else "selects no RSE, so no replica is shared"
+
+
+def _publish_changes(
+    connection: Connection, kept: Collection[str], before: Mapping[str, Lending], now: Mapping[str, Lending]
+) -> None:
+    """Names the changed RSEs in the outbox, and requests an audit if replicas have other addresses.
+    An RSE that was lent and has no record was published by nsync 0.2.0."""
+    changed = [rse_id for rse_id in sorted(now) if now[rse_id] != before.get(rse_id, now[rse_id])]
+    former = [FORMER + was.name for rse_id, was in before.items() if was.name != now.get(rse_id, Lending("")).name]
+    if changed or former:
+        connection.execute(insert(schema.outbox), [{"kind": RSE, "a": one} for one in (*changed, *former)])
+    moved = (before[id_].paths != now[id_].paths for id_ in kept if id_ in now and now[id_].is_shared)
+    if former or not before.keys() >= set(kept) or any(moved):
+        audit.request(connection, audit.MOVED)
 
 
 def selected(session: Session, expression: str) -> dict[str, str]:
     """Returns the ids and names of this instance's RSEs that the expression selects. Raises
     ConfigError if Rucio does not understand it."""
+    foreign = set(session.execute(select(_ATTRIBUTES.c.rse_id).where(_ATTRIBUTES.c.key == ORIGIN)).scalars())
+    return {rse_id: name for rse_id, name in matching(session, expression).items() if rse_id not in foreign}
+
+
+def matching(session: Session, expression: str) -> dict[str, str]:
+    """Returns the same with the foreign RSEs."""
     try:
         found = _parser().parse_expression(expression, session=session)
     except (RucioException, TypeError, ValueError) as error:
@@ -88,8 +128,7 @@ def selected(session: Session, expression: str) -> dict[str, str]:
         raise ConfigError(
             f"is none that Rucio understands, so the RSEs that were lent stay lent: {' '.join(map(str, error.args))}"
         ) from error
-    foreign = set(session.execute(select(_ATTRIBUTES.c.rse_id).where(_ATTRIBUTES.c.key == ORIGIN)).scalars())
-    return {str(rse["id"]): str(rse["rse"]) for rse in found if rse["id"] not in foreign}
+    return {str(rse["id"]): str(rse["rse"]) for rse in found}
 
 
 def misnamed(chosen: Mapping[str, str]) -> Optional[str]:
@@ -102,6 +141,10 @@ def misnamed(chosen: Mapping[str, str]) -> Optional[str]:
         f" {NAME_CHARS_MAX} characters, so the replicas there are not shared; rename it: 'rucio rse update RSE --key"
         " name --value NEW'"
     )
+
+
+def _existing(session: Session) -> set[str]:
+    return set(session.execute(select(RSES.c.id).where(RSES.c.deleted == false())).scalars())
 
 
 def _is_nameable(name: str) -> bool:
@@ -126,5 +169,5 @@ def _parser() -> Any:
     return module
 
 
-def _names(session: Session, rse_ids: list[str]) -> str:
-    return ", ".join(session.execute(select(RSES.c.rse).where(RSES.c.id.in_(rse_ids)).order_by(RSES.c.rse)).scalars())
+def _names(session: Session, ids: list[str]) -> str:
+    return ", ".join(session.execute(select(RSES.c.rse).where(RSES.c.id.in_(ids)).order_by(RSES.c.rse)).scalars())

@@ -35,7 +35,7 @@ from nsync.rucio_bridge.tables.archives import ARCHIVES
 from nsync.rucio_bridge.tables.lookup import external, internal
 from nsync.rucio_bridge.tables.metadata import COLUMNS, CONTENTS, DID_META, DIDS, FLAGS, shared_values
 from nsync.rucio_bridge.tables.opendata import OPEN
-from nsync.rucio_bridge.tables.rows import REPLICAS, RSE_ID, has_hashed_paths, ruled_paths
+from nsync.rucio_bridge.tables.rows import REPLICAS, RSE_ID
 from nsync.rucio_bridge.tables.scope_names import swapped
 from nsync.store import withheld
 from nsync.store.sql.gc_pause import collector_paused
@@ -66,7 +66,7 @@ class NewFiles:
         self.samples: list[Statement] = []
         """What is stated about one file of each sheet, for what must be stated with it."""
         self._paths: dict[str, dict[str, str]] = {}
-        """The paths at RSEs without a rule for them, by file, of the part that was read last."""
+        """The paths that may not be those of `hash`, by RSE and file, of the last part."""
         self._parts = 0
         """How many parts were looked at."""
 
@@ -251,28 +251,29 @@ class NewFiles:
         """Returns the ids of the lent RSEs where each file is with the right size. Keeps the paths
         that do not follow from the names."""
         found: dict[str, tuple[str, ...]] = {}
-        lent = {id: rse for id, rse in self.rows.rses(self.rows.lent()).items() if id in self.rows.lent()}
-        at = {id: (id,) for id in lent}
-        self._paths = {id: {} for id, rse in lent.items() if not rse.deterministic}
+        lent = self.rows.lent()
+        rules = {id: self.rows.path_rule(rse) for id, rse in self.rows.rses(lent).items() if id in lent}
+        at, hashed = {id: (id,) for id in rules}, {id for id, rule in rules.items() if rule.is_hashed}
+        self._paths = {id: {} for id in rules}
         # The state is compared here, so that PostgreSQL does not choose the index on it.
         for name, id, path, size, state in part.read(REPLICAS, RSE_ID, "c.path", "c.bytes", "c.state"):
-            if state == "A" and id in at and size == sizes.get(name) and (path or id not in self._paths):
-                found[name] = tuple(sorted(found[name] + at[id])) if name in found else at[id]
-                if id in self._paths:
-                    self._paths[id][name] = path.lstrip("/")
+            if state != "A" or id not in at or size != sizes.get(name):
+                continue
+            if path or id not in hashed:
+                if not (path := rules[id].path(part.scope, name, path)):
+                    continue
+                self._paths[id][name] = path
+            found[name] = tuple(sorted(found[name] + at[id])) if name in found else at[id]
         return found
 
     def _places(self, scope: str, names: Sequence[str], rse_ids: Sequence[str]) -> list[Location]:
         """Returns the RSEs of files that are all at the same ones."""
         found = []
         for rse_id in rse_ids:
-            local, known = self.rows.rses([rse_id])[rse_id], self._paths.get(rse_id)
-            paths = None
-            if not has_hashed_paths(local):
-                paths = tuple(ruled_paths(local, scope, names) if known is None else (known[name] for name in names))
-                if list(paths) == hashed_paths(scope, names):
-                    paths = None
-            found.append(Location(local.fact.instance, local.fact.rse, paths))
+            local, known = self.rows.rses([rse_id])[rse_id], self._paths[rse_id]
+            hashed = tuple(hashed_paths(scope, names)) if known else ()
+            paths = tuple(known.get(name, path) for name, path in zip(names, hashed))
+            found.append(Location(local.fact.instance, local.fact.rse, None if paths == hashed else paths))
         return sorted(found, key=lambda place: place[:2])
 
 

@@ -8,7 +8,7 @@ from typing import Any, Optional
 from nsync.core.catalogue.entries import DidEntry, Entry, ReplicaEntry, RseEntry
 from nsync.core.catalogue.opendata import UNIQUE_FIELDS
 from nsync.core.catalogue.readings import close_key, open_data_key
-from nsync.core.namespace import fields, keys
+from nsync.core.namespace import fields, keys, storage
 from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, Replica, Rse
 from nsync.core.namespace.ops import Assert, Retract, Statement
 from nsync.rucio_bridge.tables import metadata
@@ -28,16 +28,16 @@ def differences(fact: Fact, row: Optional[Entry], shown: Optional[Entry], me: st
     if isinstance(fact, Did) and isinstance(row, DidEntry):
         return _did_differences(fact, row, shown if isinstance(shown, DidEntry) else None)
     if isinstance(fact, Rse) and isinstance(row, RseEntry):
-        was = shown if isinstance(shown, RseEntry) else RseEntry((), ())
-        changed = ((keys.PROTOCOLS, row.protocols, was.protocols), (keys.ATTRIBUTES, row.attributes, was.attributes))
-        return [
-            Assert(Attribute(fact, field), value)
-            for field, value, old in changed
-            if value != old and fact.instance == me
-        ]
+        # An entry does not tell what nsync 0.2.0 gets. The caller leaves out what is known.
+        return definition(fact, row) if fact.instance == me else []
     if isinstance(fact, Replica) and isinstance(row, ReplicaEntry):
         return _replica_differences(fact, row, shown if isinstance(shown, ReplicaEntry) else None)
     return [Assert(fact, True)] if shown is None else []
+
+
+def definition(rse: Rse, row: RseEntry) -> list[Statement]:
+    """Returns all that is stated about an RSE."""
+    return [Assert(Attribute(rse, field), value) for field, value in storage.stated_fields(*row).items()]
 
 
 def _disappears(fact: Fact, me: str) -> bool:

@@ -22,7 +22,7 @@ from nsync.crdt import Slot
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drain import withholding
-from nsync.rucio_bridge.drain.differences import differences, stated_values
+from nsync.rucio_bridge.drain.differences import definition, differences, stated_values
 from nsync.rucio_bridge.drain.sharing import is_public
 from nsync.rucio_bridge.tables import metadata
 from nsync.store import schema, withheld
@@ -238,11 +238,8 @@ class StatementMaker:
         definitions = self.rows.read([fact for fact in fresh if isinstance(fact, Rse)])
         found: list[Statement] = [Assert(fact, True) for fact in fresh]
         for fact, entry in definitions.items():
-            if isinstance(entry, RseEntry):
-                found += [
-                    Assert(Attribute(fact, keys.PROTOCOLS), entry.protocols),
-                    Assert(Attribute(fact, keys.ATTRIBUTES), entry.attributes),
-                ]
+            if isinstance(fact, Rse) and isinstance(entry, RseEntry):
+                found += definition(fact, entry)
         opened = [Did(*key[3:]) for key in asserted if key[:2] == (fields.ATTRIBUTE, fields.OPENDATA)]
         closed = {did for did, row in parents.items() if row.closed}
         found += [

@@ -20,7 +20,10 @@ COLUMNS = {
     "accounts": "account account_type status",
     "archive_contents": "adler32 bytes child_name child_scope created_at guid length md5 name scope updated_at",
     "archive_contents_history": "adler32 bytes child_name child_scope created_at guid length md5 name scope updated_at",
-    "collection_replicas": "name scope",
+    "collection_replicas": (
+        "available_bytes available_replicas_cnt bytes created_at did_type length name rse_id scope state updated_at"
+    ),
+    "configs": "opt section value",
     "contents": (
         "adler32 bytes child_name child_scope child_type created_at did_type events guid md5 name rule_evaluation scope"
         " updated_at"
@@ -29,7 +32,7 @@ COLUMNS = {
         "adler32 bytes child_name child_scope child_type created_at deleted_at did_created_at did_type events guid md5 "
         "name rule_evaluation scope updated_at"
     ),
-    "dataset_locks": "bytes length name scope updated_at",
+    "dataset_locks": "bytes length name rse_id scope updated_at",
     "did_meta": "created_at meta name scope updated_at",
     "dids": (
         "account adler32 availability bytes campaign closed_at constituent created_at datatype did_type events"
@@ -47,8 +50,11 @@ COLUMNS = {
     "replicas": "adler32 bytes created_at lock_cnt md5 name path rse_id scope state tombstone updated_at",
     "requests": "name scope",
     "rse_attr_map": "created_at key rse_id updated_at value",
-    "rse_protocols": "hostname impl port prefix read_lan read_wan rse_id scheme third_party_copy_read updated_at",
-    "rses": "availability_read deleted deterministic id rse updated_at",
+    "rse_protocols": (
+        "created_at delete_lan delete_wan extended_attributes hostname impl port prefix read_lan read_wan rse_id scheme"
+        " third_party_copy_read third_party_copy_write updated_at write_lan write_wan"
+    ),
+    "rses": "availability_read deleted deterministic id rse rse_type staging_area updated_at volatile",
     "rules": "id name scope",
     "scopes": "account scope updated_at",
     "sources": "name rse_id scope",

@@ -10,6 +10,7 @@ import re
 from collections.abc import Callable, Collection, Mapping
 from functools import cached_property, lru_cache
 from typing import Any, Optional
+from urllib.parse import unquote
 
 from rucio.common.types import InternalScope
 from rucio.db.sqla import models
@@ -18,12 +19,14 @@ from sqlalchemy import select
 from nsync.core.catalogue.entries import DidEntry, Entry, RseEntry
 from nsync.core.charter.charter import Charter, organisation_of
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Did, Fact, Protocol, Rse
+from nsync.core.namespace.keys import Did, Fact, Rse
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.host.naming_rules import is_valid, name_problem
 from nsync.rucio_bridge.materialise import accounts
 from nsync.rucio_bridge.materialise.accounts import account_of
+from nsync.rucio_bridge.storage.limits import protocol_problem
+from nsync.rucio_bridge.storage.own_storage import OwnStorage
 from nsync.rucio_bridge.tables import metadata
 from nsync.rucio_bridge.tables.opendata import UNIQUE_COLUMNS, dids_with
 from nsync.rucio_bridge.tables.rows import SCOPES
@@ -32,13 +35,6 @@ from nsync.rucio_bridge.tables.scope_names import swapped
 from nsync.store import schema
 
 RSE_NAME_CHARS_MAX = 255
-PROTOCOL_CLASS = re.compile(r"rucio\.rse\.protocols\.[a-z0-9_]+\.[A-Z][A-Za-z0-9_]*")
-"""The classes that a peer may name as the implementation of a protocol. Rucio imports them by name,
-so only its own modules are allowed."""
-SCHEME = re.compile(r"[a-z][a-z0-9+.-]*")
-HOSTNAME = re.compile(r"(?:[A-Za-z0-9_\[][A-Za-z0-9_.:\]-]*)?")
-"""Schemes and hosts that are allowed. Rucio passes the URL to other tools, which must not take it
-for an option."""
 
 _NAME_RSE = (
     "add one with a name that is allowed here ('rucio rse add'), with the attributes nsync_origin = {} and nsync_rse ="
@@ -133,6 +129,10 @@ class EntryChecks:
         """The scopes that the operator shares. They are not private."""
         return set(self.session.execute(select(schema.shared_scope.c.scope)).scalars())
 
+    @cached_property
+    def _own_storage(self) -> OwnStorage:
+        return OwnStorage(self.rows)
+
     def _did_reason(self, did: Did, entry: DidEntry, row: Optional[Entry]) -> Optional[str]:
         reasons = [reason for reason in (_scope_reason(did[1]), _name_reason(did[2])) if reason is not None]
         if reasons:
@@ -170,9 +170,12 @@ class EntryChecks:
         wrong = _rse_name_misfit(rse_name(fact)) if local is None else None
         if wrong is not None:
             return f"{wrong}; {_NAME_RSE.format(*fact[1:])}"
-        wrong = next((wrong for protocol in entry.protocols if (wrong := _protocol_misfit(protocol)) is not None), None)
+        wrong = next(filter(None, map(protocol_problem, entry.protocols)), None)
         if wrong is not None:
             return f"{fact} {wrong}; {fact.instance} must change it"
+        wrong = next(filter(None, map(self._own_storage.problem, entry.protocols)), None)
+        if wrong is not None:
+            return f"{fact} {wrong}; else {fact.instance} must change it"
         taken = self.session.execute(select(models.RSE.id).where(models.RSE.rse == rse_name(fact))).first()
         if taken is not None and local is None:
             return f"an RSE called {rse_name(fact)!r} exists here and is not {fact.instance}'s; rename it"
@@ -222,20 +225,9 @@ def _scope_misfit(scope: str) -> Optional[str]:
     return name_problem("scope", scope)
 
 
-def _protocol_misfit(protocol: Protocol) -> Optional[str]:
-    if PROTOCOL_CLASS.fullmatch(protocol.impl) is None:
-        return (
-            f"wants the protocol implementation {protocol.impl!r}; only classes of rucio.rse.protocols are taken from a"
-            " peer"
-        )
-    if SCHEME.fullmatch(protocol.scheme) is None or HOSTNAME.fullmatch(protocol.hostname) is None:
-        return f"has a protocol at {protocol.scheme!r} {protocol.hostname!r}, which is no scheme and host"
-    return None
-
-
 def is_path_below(path: str) -> bool:
-    """Tells whether a path lies below the prefix of its RSE."""
-    return _NOT_BELOW.search(path) is None
+    """Tells whether a path lies below the prefix of its RSE, also after a server has decoded it."""
+    return _NOT_BELOW.search(path) is None and ("%" not in path or ".." not in unquote(path).split("/"))
 
 
 def _path_reason(path: str) -> Optional[str]:

@@ -7,13 +7,11 @@ These are few rows with side effects, so Rucio's own functions write them, in th
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Optional
+from typing import Optional
 
 from rucio.common.types import InternalAccount, InternalScope
-from rucio.core.rse import add_protocol, add_rse, add_rse_attribute, del_rse_attribute, update_rse
 from rucio.core.scope import add_scope, check_scope
-from rucio.db.sqla import models
-from sqlalchemy import delete, select
+from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from nsync.core.catalogue.entries import Entry, RseEntry
@@ -21,9 +19,8 @@ from nsync.core.namespace.keys import Did, Fact, Rse, Scope
 from nsync.errors import ConfigError
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.materialise.accounts import account_of, ensure_account
-from nsync.rucio_bridge.storage import transfers
-from nsync.rucio_bridge.tables.rows import DIDS, SCOPES, SHARED_ATTRIBUTES
-from nsync.rucio_bridge.tables.rse_names import ORIGIN, rse_name
+from nsync.rucio_bridge.storage import foreign_rses, transfers
+from nsync.rucio_bridge.tables.rows import DIDS, SCOPES
 from nsync.rucio_bridge.tables.scope_names import store_map, stored_map, swapped
 
 
@@ -65,16 +62,6 @@ def _owner(session: Session, scope: str) -> Optional[InternalAccount]:
     return owner
 
 
-_FOREIGN = {
-    "deterministic": False,
-    "availability_read": True,
-    "availability_write": False,
-    "availability_delete": False,
-}
-"""The properties of a foreign RSE: each replica has its own path, and nothing is ever written there
-(R7.4)."""
-
-
 class Prerequisites:
     """Makes accounts, scopes and RSEs within one transaction."""
 
@@ -113,49 +100,6 @@ class Prerequisites:
                 or entry == actual.get(fact)
             ):
                 continue
-            local = self.rows.rse_of(fact)
-            rse_id = local.id if local is not None else self._add_rse(fact)
-            if local is not None and local.deterministic:  # the operator has added it
-                update_rse(rse_id, dict(_FOREIGN), session=self.session)
-            self._define(rse_id, entry, had=dict(local.attributes) if local is not None else {})
+            foreign_rses.write(self.session, fact, entry, self.rows.rse_of(fact))
             self.rows.forget_rses()
             transfers.connect(self.session)
-
-    def _add_rse(self, fact: Rse) -> str:
-        rse_id: str = add_rse(
-            rse_name(fact),
-            **_FOREIGN,
-            session=self.session,
-        )
-        add_rse_attribute(rse_id, ORIGIN, fact.instance, session=self.session)
-        return rse_id
-
-    def _define(self, rse_id: str, entry: RseEntry, had: Mapping[str, Any]) -> None:
-        """Replaces the protocols and attributes of a foreign RSE. Only its own instance decides
-        about them."""
-        protocols = models.RSEProtocol.__table__
-        self.session.execute(delete(protocols).where(protocols.c.rse_id == rse_id))
-        for protocol in entry.protocols:
-            lan, wan, tpc = protocol.lan or 0, protocol.wan or 0, protocol.tpc or 0
-            domains = {
-                "lan": {"read": lan, "write": 0, "delete": 0},
-                "wan": {
-                    "read": wan,
-                    "write": 0,
-                    "delete": 0,
-                    "third_party_copy_read": tpc,
-                    "third_party_copy_write": 0,
-                },
-            }
-            parameter = {**protocol._asdict(), "domains": domains, "extended_attributes": None}
-            add_protocol(
-                rse_id, {k: v for k, v in parameter.items() if k not in ("lan", "wan", "tpc")}, session=self.session
-            )
-        stated = dict(entry.attributes)
-        for key in SHARED_ATTRIBUTES:
-            if key in had:
-                del_rse_attribute(rse_id, key, session=self.session)
-            if key in stated:
-                add_rse_attribute(
-                    rse_id, key, {"True": True, "False": False}.get(stated[key], stated[key]), session=self.session
-                )

@@ -81,6 +81,13 @@ evaluate their rules."""
 RESIZED = _staged("resized", *_text("scope", "name"))
 """Gathered: the collections whose sizes may have changed."""
 SIZES = _staged("sizes", *_text("scope", "name"), *_number("length", "bytes", "events"))
+COUNTED = _staged("counted", *_text("scope", "name"), *_number("is_shown"))
+"""The datasets whose replicas at foreign RSEs are counted."""
+DATASET_REPLICAS = _staged(
+    "dataset_replicas",
+    *_text("scope", "name", "rse_id"),
+    *_number("length", "bytes", "available_length", "available_bytes"),
+)
 
 
 class Stage:

@@ -9,6 +9,7 @@ from sqlalchemy import Connection, select, update
 
 from nsync.core.namespace.keys import Did, Replica
 from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.storage import dataset_replicas
 from nsync.rucio_bridge.tables.lookup import ROWS, external, utc_now
 from nsync.rucio_bridge.tables.rows import REPLICAS
 from nsync.rucio_bridge.tables.rse_names import ORIGIN
@@ -39,6 +40,7 @@ def list_again(tx: RucioTransaction) -> bool:
     if not may_exist(tx.connection):
         return False
     for rse in [one for one in tx.rows.all_rses() if one.fact.instance != tx.me.name and not one.deleted]:
+        tx.catalogue.changes.add([rse.fact])  # its protocols allow writing, and what is off is the best
         here = REPLICAS.c.rse_id == rse.id
         # Also a replica that has left the namespace, and that a lock keeps here.
         calm = {"state": ReplicaState.TEMPORARY_UNAVAILABLE, "updated_at": utc_now()}
@@ -48,5 +50,6 @@ def list_again(tx: RucioTransaction) -> bool:
         with tx.session.execute(buried.execution_options(stream_results=True)) as found:
             for part in found.partitions(ROWS):
                 tx.catalogue.changes.add(Replica(Did(external(scope.internal), name), rse.fact) for scope, name in part)
+    dataset_replicas.count_all(tx)
     named_values.write(tx.connection, _DONE, b"")
     return True

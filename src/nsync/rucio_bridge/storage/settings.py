@@ -7,6 +7,7 @@ foreign RSE follows the same ones, also that of a command.
 from __future__ import annotations
 
 import json
+from collections.abc import Sequence
 from typing import NamedTuple, Optional
 
 from sqlalchemy import Connection
@@ -27,6 +28,8 @@ class StorageSettings(NamedTuple):
     """The value of their attribute `fts`. With None, nsync prepares no transfers."""
     distance: int = DISTANCE
     """Their distance to each local RSE."""
+    allowed: Sequence[str] = ()
+    """The URLs below which their protocols may lie, although that is storage of this site."""
 
 
 def stored(connection: Connection) -> StorageSettings:
@@ -34,7 +37,13 @@ def stored(connection: Connection) -> StorageSettings:
     return StorageSettings(*json.loads(named_values.read(connection, _NAME) or b"[]"))
 
 
+def allowed(connection: Connection) -> Optional[Sequence[str]]:
+    """Returns `allowed` of the settings in force; None until a node has stored its settings. That
+    node then checks the RSEs that are here already."""
+    return None if named_values.read(connection, _NAME) is None else stored(connection).allowed
+
+
 def store(connection: Connection, settings: StorageSettings) -> None:
     """Puts `settings` in force."""
-    if settings != stored(connection):
-        named_values.write(connection, _NAME, json.dumps(settings).encode())
+    if (value := json.dumps(settings).encode()) != named_values.read(connection, _NAME):
+        named_values.write(connection, _NAME, value)

@@ -7,12 +7,10 @@ that differ from the rows. Both use the same comparison (`matches`).
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from functools import lru_cache
-from typing import Any, NamedTuple, Optional, TypeVar
+from typing import Any, Optional, TypeVar
 
 from rucio.db.sqla import models
 from rucio.db.sqla.constants import ReplicaState
-from rucio.rse.translation import RSEDeterministicTranslation
 from sqlalchemy import ColumnElement, Row, Table, or_, select
 from sqlalchemy.orm import Session
 
@@ -26,7 +24,13 @@ from nsync.core.catalogue.entries import (
     ScopeEntry,
 )
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Protocol, Replica, Rse, Scope
+from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replica, Rse, Scope
+from nsync.rucio_bridge.storage import rse_rows
+from nsync.rucio_bridge.storage.paths import PathRule
+from nsync.rucio_bridge.storage.rse_rows import NOT_LENT, SHARED_COLUMNS
+from nsync.rucio_bridge.storage.rse_rows import SHARED_ATTRIBUTES as SHARED_ATTRIBUTES
+from nsync.rucio_bridge.storage.rse_rows import LocalRse as LocalRse
+from nsync.rucio_bridge.storage.rse_rows import shared_attributes as shared_attributes
 from nsync.rucio_bridge.tables import metadata
 from nsync.rucio_bridge.tables.archives import ARCHIVES
 from nsync.rucio_bridge.tables.did_rows import AT_DID, DidRows
@@ -34,14 +38,9 @@ from nsync.rucio_bridge.tables.lookup import Names, external, internal, look_up,
 from nsync.rucio_bridge.tables.metadata import CONTENTS as CONTENTS
 from nsync.rucio_bridge.tables.metadata import DIDS as DIDS
 from nsync.rucio_bridge.tables.opendata import OPEN as OPEN
-from nsync.rucio_bridge.tables.rse_names import ORIGIN, SHARED_NAME, rse_name, shared_rse
-from nsync.rucio_bridge.tables.scope_names import swapped
+from nsync.rucio_bridge.tables.rse_names import FORMER, ORIGIN, SHARED_NAME, rse_name, shared_rse
 from nsync.store import schema
 from nsync.store.sql.fact_set import FactSet
-
-SHARED_ATTRIBUTES = ("OpenData",)
-"""The attributes of RSEs that are shared. The others control the local Rucio: they are neither
-published nor accepted from peers."""
 
 REPLICAS = models.RSEFileAssociation.__table__
 RSES = models.RSE.__table__
@@ -64,19 +63,6 @@ _REPLICA = (
     f"{REPLICAS.name} c JOIN {DIDS.name} d "
     f"ON d.scope = c.scope AND d.name = c.name AND d.bytes = c.bytes AND {RSE_ID} = :rse"
 )
-
-
-class LocalRse(NamedTuple):
-    """Describes an RSE of this Rucio: its id and name there, and the fact that stands for it in the
-    catalogue."""
-
-    id: str
-    name: str
-    fact: Rse
-    deterministic: bool
-    deleted: bool
-    """Whether it was deleted. Its name still tells where replicas were."""
-    attributes: Mapping[str, Any]
 
 
 class ForeignReplicaRow(ReplicaEntry):
@@ -104,6 +90,8 @@ class Rows:
         self._rses: dict[str, LocalRse] = {}
         self._by_fact: dict[Rse, Optional[LocalRse]] = {}
         self._lent: Optional[set[str]] = None
+        self.path_rules: dict[str, PathRule] = {}
+        """The rules that have computed paths, by the ids of their RSEs."""
         self.skips_done = False
         """Whether files in sheets are left out of their collections (capture.new_files)."""
 
@@ -118,17 +106,20 @@ class Rows:
     def rses(self, ids: Collection[str]) -> dict[str, LocalRse]:
         """Returns those of `ids` that exist, and perhaps others, by id."""
         wanted = set(ids) - self._rses.keys()
-        if wanted:
+        former = {one: one.removeprefix(FORMER) for one in wanted if one.startswith(FORMER)}
+        if wanted := wanted - former.keys():
             self._read_rses(RSES.c.id.in_(wanted))
-        return self._rses
+        gone = {one: LocalRse(one, name, Rse(self.instance, name), False, True, {}) for one, name in former.items()}
+        return self._rses | gone if gone else self._rses
 
     def _read_rses(self, *where: ColumnElement[bool]) -> None:
         table = models.RSEAttrAssociation.__table__
         columns = (RSES.c.id, RSES.c.rse, RSES.c.deterministic, RSES.c.deleted, table.c.key, table.c.value)
+        shared = (RSES.c[name] for name, _ in SHARED_COLUMNS)
         rows: dict[str, Any] = {}
         attributes: dict[str, dict[str, Any]] = {}
         for row in self.session.execute(
-            select(*columns).join_from(RSES, table, table.c.rse_id == RSES.c.id, isouter=True).where(*where)
+            select(*columns, *shared).join_from(RSES, table, table.c.rse_id == RSES.c.id, isouter=True).where(*where)
         ):
             rows[row.id] = row
             attributes.setdefault(row.id, {}).update({} if row.key is None else {row.key: row.value})
@@ -139,7 +130,7 @@ class Rows:
     def _local_rse(self, row: Any, attributes: Mapping[str, Any]) -> LocalRse:
         name = row.rse
         fact = shared_rse(self.instance, name, attributes.get(ORIGIN), attributes.get(SHARED_NAME))
-        return LocalRse(row.id, name, fact, row.deterministic, row.deleted, attributes)
+        return LocalRse(row.id, name, fact, row.deterministic, row.deleted, attributes, rse_rows.shared_columns(row))
 
     def rse_of(self, fact: Rse) -> Optional[LocalRse]:
         """Returns the RSE of this Rucio that stands for `fact`, or None."""
@@ -149,7 +140,13 @@ class Rows:
 
     def forget_rses(self) -> None:
         """Forgets all RSEs that were read: some were added, or others are lent."""
-        self._rses, self._by_fact, self._lent = {}, {}, None
+        self._rses, self._by_fact, self._lent, self.path_rules = {}, {}, None, {}
+
+    def path_rule(self, rse: LocalRse) -> PathRule:
+        """Returns the rule for the paths at an RSE of this instance."""
+        if rse.id not in self.path_rules:
+            self.path_rules[rse.id] = PathRule(self.session, rse)
+        return self.path_rules[rse.id]
 
     def lent(self) -> set[str]:
         """Returns the ids of this instance's RSEs whose replicas are shared (R7.2, `lent_rses`)."""
@@ -202,19 +199,14 @@ class Rows:
     def _rse_entries(self, facts: Collection[Rse]) -> Iterable[tuple[Fact, Entry]]:
         for fact in facts:
             local = self.rse_of(fact)
-            is_new = local is not None and local.deterministic and fact.instance != self.instance
-            if local is not None and not is_new:  # the operator has added a new one, and nsync has to set it up
-                yield fact, RseEntry(self.protocols(local.id), shared_attributes(local.attributes))
+            if fact.instance == self.instance:
+                is_lent = local is not None and local.id in self.lent()
+                yield fact, rse_rows.own_entry(local, self._protocols(local)) if local and is_lent else NOT_LENT
+            elif local is not None and not local.deterministic:  # else the operator has added it, to be set up
+                yield fact, rse_rows.foreign_entry(local, self._protocols(local))
 
-    def protocols(self, rse_id: str) -> tuple[Protocol, ...]:
-        """Returns the protocols of an RSE that allow reading."""
-        c = models.RSEProtocol.__table__.c
-        columns = (c.scheme, c.hostname, c.port, c.prefix, c.impl, c.read_lan, c.read_wan, c.third_party_copy_read)
-        rows = self.session.execute(select(*columns).where(c.rse_id == rse_id).order_by(c.scheme, c.hostname, c.port))
-        protocols = (
-            Protocol(r[0], r[1], r[2], r[3] or "", r[4], r[5] or None, r[6] or None, r[7] or None) for r in rows
-        )
-        return tuple(p for p in protocols if p.lan or p.wan)
+    def _protocols(self, rse: LocalRse) -> Sequence[Row[Any]]:
+        return rse_rows.protocol_rows(self.session, [rse.id])[rse.id]
 
     def _replicas(self, facts: Collection[Replica]) -> Iterable[tuple[Fact, Entry]]:
         by_place: dict[Rse, list[Replica]] = {}
@@ -232,8 +224,10 @@ class Rows:
                 if mine and state not in fields.STATES:
                     continue  # a foreign replica counts in any state, whatever local users declared
                 did = Did(external(row.scope), row.name)
-                kind = ReplicaEntry if mine else ForeignReplicaRow
-                yield Replica(did, place), kind(path_at(local, did, row.path), state)
+                if not mine:
+                    yield Replica(did, place), ForeignReplicaRow((row.path or "").lstrip("/"), state)
+                elif path := self.path_rule(local).path(did.scope, did.name, row.path):
+                    yield Replica(did, place), ReplicaEntry(path, state)
 
     def _look_up(
         self, columns: str, source: str, on: Sequence[str], wanted: Collection[Names], **values: Any
@@ -346,41 +340,5 @@ def _stands_for(fact: Rse) -> ColumnElement[bool]:
     return or_(RSES.c.rse == rse_name(fact), RSES.c.id.in_(named))
 
 
-def shared_attributes(attributes: Mapping[str, Any]) -> tuple[tuple[str, str], ...]:
-    """Returns the attributes of an RSE that are shared."""
-    return tuple(sorted((key, str(attributes[key])) for key in SHARED_ATTRIBUTES if key in attributes))
-
-
 def _edge(kind: type[Edge], row: Sequence[str]) -> Edge:
     return kind(Did(external(row[0]), row[1]), Did(external(row[2]), row[3]))
-
-
-def path_at(rse: LocalRse, did: Did, path: Optional[str]) -> str:
-    """Returns the path below the RSE's prefix: by the RSE's algorithm, or as the row has it."""
-    return ruled_paths(rse, did.scope, [did.name])[0] if rse.deterministic else (path or "").lstrip("/")
-
-
-def ruled_paths(rse: LocalRse, scope: str, names: Sequence[str]) -> list[str]:
-    """Returns the paths of files by the algorithm of a deterministic RSE."""
-    path, local = _translation(rse.name, tuple(sorted(rse.attributes.items()))).path, swapped(scope)
-    return [str(path(local, name)).lstrip("/") for name in names]
-
-
-def has_hashed_paths(rse: LocalRse) -> bool:
-    """Tells whether Rucio's own algorithm `hash` makes the paths at an RSE, and no policy package
-    has replaced it. Then Rucio need not be asked for each file (`sheets.hashed_paths`)."""
-    rules = _translation(rse.name, tuple(sorted(rse.attributes.items())))
-    chosen = rse.attributes.get("lfn2pfn_algorithm", "default")
-    return bool(
-        rse.deterministic
-        and (rules._DEFAULT_LFN2PFN if chosen == "default" else chosen) == "hash"
-        and rules._get_default_algorithm("lfn2pfn", rules.vo) is None
-        and rules._get_one_algorithm("lfn2pfn", "hash").__module__ == RSEDeterministicTranslation.__module__
-    )
-
-
-@lru_cache(maxsize=1000)
-def _translation(rse: str, attributes: tuple[tuple[str, Any], ...]) -> RSEDeterministicTranslation:
-    """Returns the algorithm that makes paths at an RSE. It is kept, since making one reads Rucio's
-    configuration in other database sessions."""
-    return RSEDeterministicTranslation(rse, dict(attributes))

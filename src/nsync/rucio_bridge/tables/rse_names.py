@@ -15,6 +15,9 @@ ORIGIN = "nsync_origin"
 """The attribute of a foreign RSE that names its instance."""
 SHARED_NAME = "nsync_rse"
 """The attribute with the shared name of a foreign RSE, if the operator chose its name here."""
+FORMER = "former:"
+"""Stands before a name that no RSE of this instance has any more, in place of an id in the
+outbox."""
 
 
 def rse_name(rse: Rse) -> str:

@@ -87,12 +87,15 @@ _REPLICAS = f"""
     {_ORIGIN}
     {_shown("r")}
     """
-_RSES = f"SELECT s.id, s.rse, a.value, n.value FROM rses s {_ORIGIN} WHERE NOT s.deleted"
+_RSES = f"""
+    SELECT s.id, s.rse, a.value, n.value, s.rse_type FROM rses s {_ORIGIN}
+    WHERE NOT s.deleted
+        AND (a.value IS NOT NULL OR replace(CAST(s.id AS VARCHAR(36)), '-', '') IN (SELECT rse_id FROM nsync_lent))
+    """
 _PROTOCOLS = """
-    SELECT rse_id, scheme, hostname, port, coalesce(prefix, ''), impl,
-        coalesce(read_lan, 0), coalesce(read_wan, 0), coalesce(third_party_copy_read, 0)
+    SELECT rse_id, scheme, hostname, port, coalesce(prefix, ''), impl, read_wan
     FROM rse_protocols
-    WHERE read_lan > 0 OR read_wan > 0
+    WHERE read_wan IS NOT NULL
     """
 _ATTRIBUTES = "SELECT rse_id, key, value FROM rse_attr_map WHERE key = 'OpenData'"
 
@@ -135,15 +138,16 @@ def _replicas(connection: Connection, instance: str) -> Iterator[tuple[Any, ...]
 
 
 def _rses(connection: Connection, instance: str) -> Iterator[tuple[Any, ...]]:
-    """Yields the RSEs with the protocols that allow reading, and the shared attribute."""
+    """Yields the RSEs that can be read from outside, with these protocols, the attribute
+    `OpenData` and their type."""
     shared = _shown_keys(connection, fields.RSE)
     protocols, attributes = connection.execute(text(_PROTOCOLS)).all(), connection.execute(text(_ATTRIBUTES)).all()
-    for rse_id, rse, origin, shared_name in connection.execute(text(_RSES)):
+    for rse_id, rse, origin, shared_name, kind in connection.execute(text(_RSES)):
         place = shared_rse(instance, rse, origin, shared_name)
-        if key_column(place) in shared:
-            its_protocols = sorted(tuple(protocol[1:]) for protocol in protocols if protocol.rse_id == rse_id)
+        its_protocols = sorted(tuple(protocol[1:]) for protocol in protocols if protocol.rse_id == rse_id)
+        if key_column(place) in shared and its_protocols:
             its_attributes = sorted((key, str(value)) for at, key, value in attributes if at == rse_id)
-            yield (place.instance, place.rse, tuple(its_protocols), tuple(its_attributes))
+            yield (place.instance, place.rse, tuple(its_protocols), tuple(its_attributes), kind)
 
 
 def _shown_keys(connection: Connection, kind: int) -> set[bytes]:

@@ -1,0 +1,147 @@
+"""Encodes and decodes what an instance says about one of its RSEs (docs/developer/protocol.md).
+
+The field `storage` says all that a client from outside sees. nsync 0.2.0 keeps it unread, and reads
+`protocols` and `attributes`. These get only what that release understands rightly:
+
+| 0.2.0 …                                          | so it gets                                 |
+|--------------------------------------------------|--------------------------------------------|
+| writes "off" as 0, which is the best priority    | no "off", but the worst priority           |
+| stops at srm, and knows no extended attributes   | no protocol that needs them                |
+| takes each RSE for a disk that can be read       | no protocols of a tape, or during downtime |
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from hashlib import sha256
+from typing import Any, NamedTuple, Optional
+
+from nsync.core.namespace import codec, fields
+from nsync.core.namespace.fields import Protocol
+
+PRIORITY_MAX = (1 << 31) - 1
+"""The greatest priority that Rucio's columns hold."""
+DIGEST_BYTES = 8
+
+TAPE, DOWN = ("rse_type", "TAPE"), ("availability_read", "False")
+"""Columns of an RSE travel as attributes, under their names in Rucio's RSE expressions."""
+_NO_READABLE_DISK = {TAPE, DOWN, ("istape", "True"), ("staging_required", "True")}
+_OLD_PRIORITY_MAX = (1 << 16) - 1
+
+Attributes = tuple[tuple[str, str], ...]
+
+
+class StorageProtocol(NamedTuple):
+    """Describes how an RSE can be read. `lan`, `wan` and `tpc` are Rucio's priorities: 0 is the
+    best, and None is off. The last two are the extended attributes that are part of an address."""
+
+    scheme: str
+    hostname: str
+    port: int
+    prefix: str
+    impl: str
+    lan: Optional[int]
+    wan: Optional[int]
+    tpc: Optional[int]
+    web_service_path: Optional[str] = None
+    user: Optional[str] = None
+
+
+def in_order(protocols: Iterable[StorageProtocol]) -> tuple[StorageProtocol, ...]:
+    """Sorts protocols by their key in Rucio. The order of a database depends on its locale."""
+    return tuple(sorted(protocols, key=lambda one: one[:3]))
+
+
+def from_outside(protocols: Iterable[StorageProtocol]) -> tuple[StorageProtocol, ...]:
+    """Returns the protocols by which a client or a transfer from another site can read."""
+    usable = (one for one in protocols if one.wan is not None or one.tpc is not None)
+    return in_order(one._replace(lan=None) if one.wan is None else one for one in usable)
+
+
+def is_readable_disk(attributes: Attributes) -> bool:
+    """Tells whether an RSE is neither a tape nor closed for reading."""
+    return _NO_READABLE_DISK.isdisjoint(attributes)
+
+
+def stated_fields(protocols: Sequence[StorageProtocol], attributes: Attributes) -> dict[str, Any]:
+    """Returns the value of each field of an RSE."""
+    old = _for_release(protocols) if is_readable_disk(attributes) else ()
+    return {
+        fields.PROTOCOLS: old,
+        fields.ATTRIBUTES: tuple(pair for pair in attributes if pair[0] == "OpenData" and pair[1]),
+        fields.STORAGE: (_digest(old), tuple(map(tuple, protocols)), attributes),
+    }
+
+
+def shown_storage(
+    stated: Any, protocols: Sequence[Protocol], attributes: Attributes
+) -> tuple[tuple[StorageProtocol, ...], Attributes]:
+    """Returns what is shown of an RSE whose three fields have these values.
+
+    `storage` counts if it has the right form, and was stated for these `protocols`. Otherwise 0.2.0
+    has spoken last. It said None for 0, and left out what an srm address needs.
+    """
+    if is_storage(stated) and stated[0] == _digest(protocols):
+        size = len(StorageProtocol._fields)
+        found, attributes = [StorageProtocol(*one[:size]) for one in stated[1]], stated[2]
+    else:
+        found = [StorageProtocol(*one[:5], one.lan or None, one.wan or None, one.tpc or None) for one in protocols]
+    return from_outside(one for one in found if one.scheme != "srm" or one.web_service_path is not None), attributes
+
+
+def is_storage(value: Any) -> bool:
+    """Tells whether a value of `storage` has the right form. Later versions may add parts at its
+    end, and at the end of a protocol."""
+    if type(value) is not tuple or tuple(map(type, value[:3])) != (bytes, tuple, tuple):
+        return False
+    _, protocols, attributes = value[:3]
+    fits = len(protocols) <= fields.PROTOCOLS_MAX and len(attributes) <= fields.ATTRIBUTES_MAX
+    return fits and all(map(_is_protocol, protocols)) and all(map(_is_attribute, attributes))
+
+
+def _is_protocol(value: Any) -> bool:
+    if type(value) is not tuple or len(value) < len(StorageProtocol._fields):
+        return False
+    one = StorageProtocol(*value[: len(StorageProtocol._fields)])
+    return (
+        all(map(_is_text, (one.scheme, one.hostname, one.prefix, one.impl)))
+        and "" not in (one.scheme, one.impl)
+        and _is_number(one.port, (1 << 16) - 1)
+        and all(priority is None or _is_number(priority, PRIORITY_MAX) for priority in (one.lan, one.wan, one.tpc))
+        and all(text is None or _is_text(text) for text in (one.web_service_path, one.user))
+    )
+
+
+def _is_attribute(value: Any) -> bool:
+    return type(value) is tuple and len(value) == 2 and all(_is_text(text, fields.TEXT_CHARS_MAX) for text in value)
+
+
+def _is_text(value: Any, chars_max: int = fields.NAME_CHARS_MAX) -> bool:
+    return type(value) is str and (not value or fields.is_text(value, chars_max))
+
+
+def _is_number(value: Any, most: int) -> bool:
+    return type(value) is int and 0 <= value <= most
+
+
+def _digest(protocols: Sequence[Protocol]) -> bytes:
+    return sha256(codec.encode(tuple(map(tuple, protocols)))).digest()[:DIGEST_BYTES]
+
+
+def _for_release(protocols: Sequence[StorageProtocol]) -> tuple[Protocol, ...]:
+    plain = [
+        one
+        for one in protocols
+        if one.wan is not None and one.scheme != "srm" and not one.web_service_path and one.user is None
+    ]
+    lan, wan, tpc = (_from_one([getattr(one, name) for one in plain]) for name in ("lan", "wan", "tpc"))
+    return tuple(Protocol(*one[:5], lan[i], wan[i], tpc[i]) for i, one in enumerate(plain))
+
+
+def _from_one(priorities: Sequence[Optional[int]]) -> list[int]:
+    """Returns priorities with the same order that begin at 1 or later, with "off" after all
+    others."""
+    used = sorted({one for one in priorities if one is not None})
+    fit = all(0 < one < _OLD_PRIORITY_MAX for one in used)
+    new = {one: one if fit else rank for rank, one in enumerate(used, 1)}
+    return [max(new.values(), default=0) + 1 if one is None else new[one] for one in priorities]

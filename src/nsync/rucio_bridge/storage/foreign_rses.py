@@ -1,0 +1,73 @@
+"""Makes and changes the RSEs that stand for storage of other instances (R7.4).
+
+These are few rows with side effects, so Rucio's own functions write them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Optional
+
+from rucio.core.rse import add_protocol, add_rse, add_rse_attribute, del_rse_attribute, update_rse
+from rucio.db.sqla.constants import RSEType
+from sqlalchemy import delete
+from sqlalchemy.orm import Session
+
+from nsync.core.catalogue.entries import RseEntry
+from nsync.core.namespace import storage
+from nsync.core.namespace.keys import Rse
+from nsync.core.namespace.storage import StorageProtocol
+from nsync.rucio_bridge.storage.rse_rows import DOWNTIME, PROTOCOLS, SHARED_ATTRIBUTES, LocalRse
+from nsync.rucio_bridge.tables.rse_names import ORIGIN, rse_name
+
+_FOREIGN = {
+    "deterministic": False,
+    "availability_read": True,
+    "availability_write": False,
+    "availability_delete": False,
+}
+"""The properties of a new foreign RSE: each replica has its own path, and nothing is ever written
+there."""
+
+
+def write(session: Session, fact: Rse, entry: RseEntry, local: Optional[LocalRse]) -> None:
+    """Makes the RSE `local` as `entry` says, or a new one if that is None."""
+    if local is None:
+        rse_id = add_rse(rse_name(fact), **_FOREIGN, session=session)
+        add_rse_attribute(rse_id, ORIGIN, fact.instance, session=session)
+        local = LocalRse(rse_id, rse_name(fact), fact, False, False, {})
+    elif local.deterministic:  # the operator has added it
+        update_rse(local.id, dict(_FOREIGN), session=session)
+        local = local._replace(columns=())
+    session.execute(delete(PROTOCOLS).where(PROTOCOLS.c.rse_id == local.id))
+    for protocol in entry.protocols:
+        add_protocol(local.id, _parameters(protocol), session=session)
+    stated = dict(entry.attributes)
+    columns: dict[str, Any] = {name: stated.get(name) == "True" for name in ("volatile", "staging_area")}
+    columns["rse_type"] = RSEType.TAPE if storage.TAPE in entry.attributes else RSEType.DISK
+    was_open = local.attributes.get(DOWNTIME) is True or storage.DOWN not in local.columns
+    is_down = storage.DOWN in entry.attributes
+    update_rse(local.id, {**columns, "availability_read": was_open and not is_down}, session=session)
+    wanted = {key: stated.get(key) for key in SHARED_ATTRIBUTES} | {DOWNTIME: str(was_open) if is_down else None}
+    _set_attributes(session, local, wanted)
+
+
+def _parameters(protocol: StorageProtocol) -> dict[str, Any]:
+    """Returns a protocol as Rucio takes it. What is not named there is off."""
+    extended = {"web_service_path": protocol.web_service_path, "user": protocol.user}
+    return {
+        **{name: getattr(protocol, name) for name in ("scheme", "hostname", "port", "prefix", "impl")},
+        "domains": {
+            "lan": {"read": protocol.lan},
+            "wan": {"read": protocol.wan, "third_party_copy_read": protocol.tpc},
+        },
+        "extended_attributes": {key: value for key, value in extended.items() if value is not None} or None,
+    }
+
+
+def _set_attributes(session: Session, rse: LocalRse, wanted: Mapping[str, Optional[str]]) -> None:
+    for key, value in wanted.items():
+        if value is not None:
+            add_rse_attribute(rse.id, key, value, session=session)  # it replaces a value
+        elif key in rse.attributes:
+            del_rse_attribute(rse.id, key, session=session)

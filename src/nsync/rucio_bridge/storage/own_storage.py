@@ -1,0 +1,157 @@
+"""Finds foreign protocols that could reach the storage of this site (R7.4).
+
+Rucio's servers, FTS and users would read there with this site's credentials, at paths that another
+member has chosen. So such an RSE is parked, unless the operator allows that place.
+
+Two protocols may reach the same files if they have the same host, and one prefix lies in the other.
+One storage serves the same files at several ports, so ports count only on loopback. A `file`
+protocol reads whatever is mounted, so only its prefix counts. No name is looked up in the DNS.
+"""
+
+from __future__ import annotations
+
+import posixpath
+import re
+import socket
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import suppress
+from ipaddress import IPv6Address, ip_address
+from typing import NamedTuple, Optional
+from urllib.parse import quote, unquote, urlsplit
+
+from rucio.db.sqla import models
+from sqlalchemy import delete, false, select
+
+from nsync.core.namespace.keys import Rse
+from nsync.core.namespace.storage import StorageProtocol
+from nsync.rucio_bridge.storage import settings
+from nsync.rucio_bridge.storage.rse_rows import PROTOCOLS, protocol_of
+from nsync.rucio_bridge.tables.rows import RSES, Rows
+from nsync.rucio_bridge.tables.rse_names import ORIGIN
+
+BATCH = "foreign RSEs at this site's storage"
+"""How the table of parked facts names the RSEs that a later change here has parked."""
+
+_LOOPBACK, _MOUNTED = "localhost", "file:"
+
+
+class _Place(NamedTuple):
+    """Names a directory of a storage, in a normal form."""
+
+    host: str
+    port: int
+    """0 stands for any port."""
+    path: str
+    """It begins and ends with a slash."""
+
+
+class OwnStorage:
+    """Knows the storage of this site within one transaction."""
+
+    def __init__(self, rows: Rows) -> None:
+        self._rows, allowed = rows, settings.allowed(rows.session.connection())
+        self._allowed = [place for url in allowed or () for place in _places(_protocol_at(url))]
+        self._own: dict[str, set[tuple[_Place, str]]] = defaultdict(set)
+        """The places by host, each with the name of its RSE."""
+        self._foreign: dict[str, list[StorageProtocol]] = {}
+        if allowed is not None:
+            self._read()
+
+    def _read(self) -> None:
+        attributes = models.RSEAttrAssociation.__table__.c
+        origin = select(attributes.rse_id).where(attributes.rse_id == RSES.c.id, attributes.key == ORIGIN).exists()
+        query = select(PROTOCOLS, RSES.c.rse, origin.label("is_foreign")).join(RSES, RSES.c.id == PROTOCOLS.c.rse_id)
+        own: dict[str, list[_Place]] = defaultdict(list)
+        for row in self._rows.session.execute(query.where(RSES.c.deleted == false())):
+            if row.is_foreign:
+                self._foreign.setdefault(row.rse_id, []).append(protocol_of(row))
+            else:
+                own[row.rse] += _places(protocol_of(row))
+        for name, places in own.items():
+            # A host of an RSE may also serve the prefixes of its other protocols.
+            for host, port in {(_MOUNTED, 0), *(place[:2] for place in places)}:
+                self._own[host].update((_Place(host, port, place.path), name) for place in places)
+
+    def problem(self, protocol: StorageProtocol) -> Optional[str]:
+        """Says how a foreign protocol could reach this site's storage; None if it cannot, or
+        may."""
+        for place in _places(protocol):
+            reached = sorted(name for own, name in self._own.get(place.host, ()) if _overlap(place, own))
+            if reached and not any(_contains(one, place) for one in self._allowed):
+                url = _url(protocol.scheme, place)
+                return (
+                    f"has a protocol at {url}, which could reach the storage of {reached[0]} here with this site's"
+                    " credentials; if everybody may read all that lies there, add it to '[nsync] allow_storage'"
+                )
+        return None
+
+    def reaching(self) -> list[str]:
+        """Returns the ids of the foreign RSEs here that have such a protocol."""
+        return [rse_id for rse_id, protocols in self._foreign.items() if any(map(self.problem, protocols))]
+
+    def close(self) -> list[Rse]:
+        """Deletes the protocols of these RSEs. Returns their facts, which the caller must write
+        again: that parks them."""
+        ids = self.reaching()
+        if ids:
+            self._rows.session.execute(delete(PROTOCOLS).where(PROTOCOLS.c.rse_id.in_(ids)))
+        return [self._rows.rses(ids)[rse_id].fact for rse_id in ids]
+
+
+def _protocol_at(url: str) -> StorageProtocol:
+    parts = urlsplit(url)
+    return StorageProtocol(parts.scheme, parts.hostname or "", parts.port or 0, parts.path, "", None, None, None)
+
+
+def _places(protocol: StorageProtocol) -> Iterator[_Place]:
+    """Yields the directories that a protocol may mean."""
+    is_mounted = protocol.scheme == "file" or protocol.impl.startswith("rucio.rse.protocols.posix.")
+    host = _MOUNTED if is_mounted else _host(protocol.hostname)
+    whole = f"{protocol.web_service_path or ''}/{protocol.prefix}"
+    before, *after = re.split(r"\?SFN=", whole, maxsplit=1, flags=re.IGNORECASE)
+    texts = after if after and protocol.scheme == "srm" else [before, *after]
+    if protocol.web_service_path:  # only some classes put it into the address
+        texts.append(protocol.prefix)
+    for text in texts:
+        directory = re.split("[?#]", text)[0]
+        for path in {_normal(directory), _normal(unquote(directory))}:
+            yield _Place(host, protocol.port if host == _LOOPBACK else 0, path)
+
+
+def _normal(path: str) -> str:
+    return posixpath.normpath("/" + path.lstrip("/")).rstrip("/") + "/"
+
+
+def _host(name: str) -> str:
+    """Returns one spelling for all spellings of a host."""
+    name = name.lower().rpartition("://")[2]
+    with_port = re.fullmatch(r"\[(.*)\](?::\d*)?|([^:]*):\d*", name)
+    name = (name if with_port is None else with_port[1] or with_port[2] or "").rstrip(".")
+    with suppress(OSError, ValueError):
+        name = socket.inet_ntoa(socket.inet_aton(name))  # such as 127.1, or one number
+    try:
+        address = ip_address(name)
+    except ValueError:
+        return _LOOPBACK if name in ("", _LOOPBACK) or name.endswith(".localhost") else name
+    if isinstance(address, IPv6Address) and address.ipv4_mapped is not None:
+        address = address.ipv4_mapped
+    return _LOOPBACK if address.is_loopback or address.is_unspecified else str(address)
+
+
+def _url(scheme: str, place: _Place) -> str:
+    if place.host == _MOUNTED:
+        return f"file://{quote(place.path)}"
+    host = f"[{place.host}]" if ":" in place.host else place.host
+    return f"{scheme}://{host}{f':{place.port}' if place.port else ''}{quote(place.path)}"
+
+
+def _overlap(one: _Place, other: _Place) -> bool:
+    """Tells whether one of two places at a host may lie in the other. Some storage ignores case."""
+    first, second = one.path.casefold(), other.path.casefold()
+    is_nested = first.startswith(second) or second.startswith(first)
+    return is_nested and (one.port == other.port or 0 in (one.port, other.port))
+
+
+def _contains(allowed: _Place, place: _Place) -> bool:
+    return allowed.host == place.host and allowed.port in (0, place.port) and place.path.startswith(allowed.path)

@@ -1,0 +1,59 @@
+"""Checks the rows at foreign RSEs that Rucio's own answers do not show, or only with local help."""
+
+from __future__ import annotations
+
+import pytest
+from rucio.common.types import InternalScope
+from rucio.core import replica
+
+from nsync.core.namespace.keys import Did
+from nsync.rucio_bridge.storage import dataset_replicas
+from tests.bridge.storage.support import update
+from tests.support.daemons import abacus
+from tests.support.instances import Instance, settle
+
+
+def counted(at: Instance, name: str = "d") -> list[tuple[object, ...]]:
+    with at.session() as session:
+        found = replica.list_dataset_replicas(InternalScope("atlas"), name, session=session)
+        return [(one["rse"], one["state"].name, one["available_length"], one["length"]) for one in found]
+
+
+@pytest.mark.parametrize("files_max", [pytest.param(10, id="small"), pytest.param(1, id="large")])
+def test_dataset_replicas_follow_the_files(
+    either: list[Instance], monkeypatch: pytest.MonkeyPatch, files_max: int
+) -> None:
+    monkeypatch.setattr(dataset_replicas, "FILES_MAX", files_max)
+    monkeypatch.setattr(dataset_replicas, "PAUSE_TIMES", 0)
+    atlas, cms, _ = either
+    atlas.publish_dataset("atlas", "d")
+    settle([atlas, cms])
+    assert counted(cms) == [("ATLAS_DISK", "AVAILABLE", 3, 3)]
+
+    atlas.edit("UPDATE replicas SET state = 'T' WHERE name = 'd.f0'")
+    settle([atlas, cms])
+    assert counted(cms) == [("ATLAS_DISK", "UNAVAILABLE", 2, 3)]
+    abacus(cms)
+    assert counted(cms) == [("ATLAS_DISK", "UNAVAILABLE", 2, 3)]
+
+    cms.bridge.hide(Did("atlas", "d"), cms.now_ms)
+    assert "d" not in cms.names("atlas")
+    cms.bridge.unhide(Did("atlas", "d"))
+    cms.bridge.retry_parked(cms.now_ms)
+    cms.work()
+    assert counted(cms) == [("ATLAS_DISK", "UNAVAILABLE", 2, 3)]
+
+    atlas.delete_did("atlas", "d")
+    settle([atlas, cms])
+    assert "d" not in cms.names("atlas") and cms.parked() == {}
+
+
+def test_an_rse_that_the_local_operator_closed_stays_closed(federation: list[Instance]) -> None:
+    atlas, cms, _ = federation
+    atlas.publish_dataset("atlas", "d")
+    settle([atlas, cms])
+    update(cms, "ATLAS_DISK", availability_read=False)
+    for columns in ({"volatile": True}, {"availability_read": False}, {"availability_read": True}):
+        update(atlas, "DISK", **columns)
+        settle([atlas, cms])
+        assert cms.query("SELECT availability_read, volatile FROM rses WHERE rse = 'ATLAS_DISK'") == [(False, True)]

@@ -1,0 +1,99 @@
+"""Checks that no member can aim this site's credentials at this site's storage."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from nsync.core.namespace.keys import Rse
+from nsync.core.namespace.storage import StorageProtocol
+from nsync.rucio_bridge.materialise.checks import is_path_below
+from nsync.rucio_bridge.storage.limits import protocol_problem
+from nsync.rucio_bridge.storage.own_storage import OwnStorage
+from nsync.rucio_bridge.storage.settings import StorageSettings
+from tests.bridge.storage.support import add_rse, addresses, copy, foreign_names, protocol, restart
+from tests.support.instances import Instance, settle
+
+EOS = {"hostname": "eos.cern.invalid", "port": 1094}
+SE = Rse("atlas", "SE")
+
+
+def at(scheme: str, hostname: str, prefix: str, port: int = 443, **more: Any) -> StorageProtocol:
+    return StorageProtocol(scheme, hostname, port, prefix, "rucio.rse.protocols.gfal.Default", 1, 1, 1)._replace(**more)
+
+
+REACHING = [
+    *(at("https", host, "/eos/cms/a") for host in ("eos.cern.invalid", "EOS.Cern.invalid.", "eos.cern.invalid:8443")),
+    *(at("root", "eos.cern.invalid", prefix) for prefix in ("", "/", "eos", "///eos//cms", "/EOS/CMS/", "/eos/./cms/")),
+    *(at("https", "eos.cern.invalid", f"/eos/atlas/{up}/cms") for up in ("..", "%2e%2E", "../../../../eos")),
+    *(at("https", "eos.cern.invalid", f"/eos/cms{end}/eos/atlas") for end in ("?x=", "#", "/f?SFN=")),
+    at("https", "eos.cern.invalid", "/a", web_service_path="/eos/cms"),
+    at("srm", "eos.cern.invalid", "/eos/cms/", web_service_path="/srm/v2?SFN="),
+    *(at("https", host, "/eos/cms/") for host in ("192.0.2.7", "0xc0000207", "[::ffff:192.0.2.7]")),
+    *(at("https", host, "/local/", 8443) for host in ("localhost", "127.1", "[::1]", "0.0.0.0", "")),
+    *(at("file", "anywhere.invalid", prefix, 0) for prefix in ("/", "/eos/cms/a", "/lustre/x/../cms")),
+    at("https", "anywhere.invalid", "/lustre/cms", impl="rucio.rse.protocols.posix.Default"),
+]
+APART = [
+    *(at("root", "eos.cern.invalid", prefix) for prefix in ("/eos/atlas/", "/eos/cms2/", "/eos/cms/../atlas")),
+    at("srm", "eos.cern.invalid", "/eos/atlas/", web_service_path="/srm/v2?SFN="),
+    at("root", "eos.other.invalid", "/eos/cms/"),
+    at("https", "127.0.0.1", "/local/", 8444),
+    at("file", "localhost", "/lustre/atlas/", 0),
+    at("root", "eos.cern.invalid", "/eos/cms/open/atlas"),
+]
+
+
+def test_each_spelling_of_the_own_storage_is_found(federation: list[Instance]) -> None:
+    cms = federation[1]
+    inner = protocol("https", None, lan=1, hostname="192.0.2.7", prefix="/lustre/cms/")
+    add_rse(cms, protocol("root", prefix="//eos/cms/", **EOS), inner, is_lent=False)
+    add_rse(cms, protocol("https", hostname="127.0.0.1", port=8443, prefix="/local"), name="NEAR", is_lent=False)
+    restart(cms, StorageSettings(allowed=["root://eos.cern.invalid/eos/cms/open/"]))
+    with cms.bridge.database.reading() as tx:
+        own = OwnStorage(tx.rows)
+    assert [one for one in REACHING if own.problem(one) is None] == []
+    assert [own.problem(one) for one in APART if own.problem(one)] == []
+
+
+def test_neither_a_path_nor_an_extended_attribute_leads_elsewhere() -> None:
+    assert is_path_below("a/50%25/%2e.b") and not any(map(is_path_below, ("%2e%2e/cms/f", "a/..%2F..%2Fcms/f")))
+    for wrong in ({"web_service_path": "@eos.cern.invalid/"}, {"web_service_path": ".cern.invalid"}, {"user": "-oX"}):
+        assert protocol_problem(at("srm", "eos", "/", **wrong)) is not None
+
+
+def listed(peer: Instance) -> list[str]:
+    found = addresses(peer, foreign_names(peer)).get("d.f0", ({}, []))[1]
+    return [pfn for pfn, *_ in found if "eos" in pfn]
+
+
+def lend(instances: list[Instance]) -> None:
+    instances[0].publish_dataset("atlas", "d")
+    settle(instances)
+    add_rse(instances[0], protocol("https", prefix="/eos/cms/private/", **EOS))
+    copy(instances[0])
+    settle(instances)
+
+
+def test_an_rse_at_the_own_storage_is_parked_until_it_is_allowed(federation: list[Instance]) -> None:
+    cms = federation[1]
+    add_rse(cms, protocol("root", prefix="//eos/cms/", **EOS), name="EOS", is_lent=False)
+    restart(cms, StorageSettings())
+    lend(federation[:2])
+    url = "https://eos.cern.invalid/eos/cms/private/"
+    assert f"{url}, which could reach the storage of EOS" in cms.parked().get(SE, "") and listed(cms) == []
+    restart(cms, StorageSettings(allowed=[url]))
+    cms.bridge.retry_parked(cms.now_ms)
+    assert cms.parked() == {} and len(listed(cms)) == 1
+    restart(cms, StorageSettings())
+    assert SE in cms.parked() and listed(cms) == []
+
+
+def test_a_local_rse_that_comes_later_parks_the_foreign_one(federation: list[Instance]) -> None:
+    atlas, cms, _ = federation
+    restart(cms, StorageSettings())
+    lend([atlas, cms])
+    assert len(listed(cms)) == 1
+    add_rse(cms, protocol("root", prefix="//eos/cms/", **EOS), name="EOS", is_lent=False)
+    atlas.publish_dataset("atlas", "later")
+    settle([atlas, cms])
+    assert set(cms.parked()) == {SE} and listed(cms) == [] and "later" in cms.names("atlas")

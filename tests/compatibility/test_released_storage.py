@@ -1,0 +1,93 @@
+"""Tests that release 0.2.0 is not stopped or misled by storage, and that what it signed and wrote
+is put right by its upgrade."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+from rucio.db.sqla.constants import RSEType
+
+from tests.bridge.storage import support
+from tests.bridge.storage.support import add_rse, addresses, copy, foreign_names, protocol
+from tests.support.instances import common_rows
+from tests.support.postgres import Server
+from tests.support.released import RELEASED, ReleaseSite, mixed, wait_for
+
+pytestmark = pytest.mark.postgres
+
+
+def lend(atlas: ReleaseSite) -> None:
+    """Publishes a dataset at storage of each kind that 0.2.0 got wrong, except srm."""
+    atlas.publish_dataset("atlas", "d")
+    inner = protocol("file", None, lan=1, prefix="/lustre/")
+    add_rse(atlas, inner, protocol("root", 1, prefix="//second/"), protocol("davs", 0), protocol("https", None, tpc=1))
+    add_rse(atlas, protocol("davs", prefix="/tape/"), name="TAPE", rse_type=RSEType.TAPE)
+    add_rse(atlas, protocol("davs", prefix="/down/"), name="DOWN", availability_read=False)
+    add_rse(atlas, protocol("davs", prefix="/old/"), name="OLD")
+    for name in ("SE", "TAPE", "DOWN", "OLD"):
+        copy(atlas, name=name)
+
+
+def lend_srm(atlas: ReleaseSite) -> None:
+    add_rse(atlas, protocol("srm"), name="SRM")
+    copy(atlas, name="SRM")
+    atlas.publish_dataset("atlas", "later")
+
+
+def upgrade(site: ReleaseSite) -> None:
+    site.upgrade()
+    site.serve()
+
+
+def wait_until_same(atlas: ReleaseSite, cms: ReleaseSite) -> None:
+    with suppress(AssertionError):  # the next line says more
+        wait_for(lambda: common_rows(atlas, cms) and not support.differences(atlas, cms))
+    assert support.differences(atlas, cms) == {}
+    support.check_read_only(cms)
+    assert cms.parked() == {}
+
+
+@pytest.mark.parametrize("first", ["cms", pytest.param("atlas", marks=pytest.mark.long)])
+def test_upgrades_put_right_what_the_release_did(
+    postgres_server: Server, rucio_on_postgres: str, tmp_path: Path, first: str
+) -> None:
+    with mixed(postgres_server, rucio_on_postgres, tmp_path, (RELEASED, RELEASED)) as (atlas, cms):
+        lend(atlas)
+        atlas.serve()
+        node = cms.serve()
+        wait_for(lambda: len(cms.query("SELECT 1 FROM replicas")) == 11, atlas, cms)
+        atlas.edit("UPDATE replicas SET state = 'D' WHERE name = 'd.f2'")
+        wait_for(lambda: cms.query("SELECT 1 FROM replicas WHERE state = 'D'"), atlas, cms)
+        support.update(atlas, "OLD", name="NEW")
+        lend_srm(atlas)
+        wait_for(lambda: "TypeError" in node.said(), atlas, cms)
+        assert "later" not in cms.names("atlas")
+
+        upgrade(cms if first == "cms" else atlas)
+        if first == "cms":
+            wait_for(lambda: "later" in cms.names("atlas"), atlas, cms)
+            support.check_read_only(cms)
+        upgrade(atlas if first == "cms" else cms)
+        wait_until_same(atlas, cms)
+        assert cms.query("SELECT state FROM replicas WHERE name = 'd.f2'") == [("T",)]
+
+
+@pytest.mark.long
+def test_a_released_peer_gets_only_what_it_understands(
+    postgres_server: Server, rucio_on_postgres: str, tmp_path: Path
+) -> None:
+    with mixed(postgres_server, rucio_on_postgres, tmp_path, (None, RELEASED)) as (atlas, cms):
+        lend(atlas)
+        lend_srm(atlas)
+        atlas.serve()
+        cms.serve()
+        wait_for(lambda: "later" in cms.names("atlas"), atlas, cms)
+        names = {here: name for here, name in foreign_names(cms).items() if name != "DISK"}
+        listed = [pfn.partition("/atlas/")[0] for pfn, *_ in addresses(cms, names)["d.f0"][1]]
+        assert listed == ["davs://se.atlas.invalid:443/data", "davs://se.atlas.invalid:443/old"]
+        cms.says("diff")  # it ends with 0 only if the rows agree with what was said
+
+        upgrade(cms)
+        wait_until_same(atlas, cms)
