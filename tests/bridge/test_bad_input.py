@@ -399,6 +399,17 @@ PARKED: dict[str, tuple[Sequence[Statement], str]] = {
 }
 
 
+RSES = {name: PARKED.pop(name) for name, (_, reason) in list(PARKED.items()) if reason.startswith("RSE")}
+
+
+@pytest.mark.parametrize(("statements", "reason"), RSES.values(), ids=RSES.keys())
+def test_an_rse_that_does_not_fit_waits_alone(statements: Sequence[Statement], reason: str, atlas: Instance) -> None:
+    deliver(atlas, from_cms(a_dataset("innocent"), *statements).frame)
+    atlas.bridge.retry_parked(atlas.now_ms)
+    assert [text.startswith(reason) for text in reasons(atlas)] == [True], reasons(atlas)
+    assert atlas.query("SELECT rse FROM rses WHERE rse LIKE 'CMS%'") == [] and ("cms", "innocent") in names(atlas)
+
+
 @pytest.mark.parametrize(("statements", "reason"), PARKED.values(), ids=PARKED.keys())
 def test_what_does_not_fit_is_parked_as_a_whole(statements: Sequence[Statement], reason: str, atlas: Instance) -> None:
     deliver(atlas)
@@ -411,8 +422,6 @@ def test_what_does_not_fit_is_parked_as_a_whole(statements: Sequence[Statement],
     atlas.bridge.retry_parked(atlas.now_ms)
     assert content(atlas) == before
     assert {name for (name,) in atlas.query("SELECT scope FROM scopes WHERE scope LIKE 'cms%'")} <= {"cms"}
-    if reason.startswith("RSE"):
-        assert atlas.query("SELECT rse FROM rses WHERE rse LIKE 'CMS%'") == []
     atlas.bridge.peer_log.receive([after(hostile, a_dataset("later")).frame], "cms")
     atlas.work()
     assert ("cms", "later") in names(atlas), "the next changeset of cms is written"
@@ -457,7 +466,7 @@ def test_sizes_whose_sum_overflows_do_not_stop_the_bridge(what: str, atlas: Inst
         (("nsync_origin", "atlas"),),
         (("OpenData", "True"), ("nsync_origin", "belle2")),
         (("OpenData", "True"), ("fts", "https://cms.example.org:8446")),
-        (("sign_url", "s3"), ("oidc_support", "False")),
+        (("oidc_support", "True"), ("sign_url", "s3")),
     ],
 )
 def test_a_peer_sets_no_attribute_that_steers_the_local_rucio(

@@ -19,7 +19,7 @@ from nsync.rucio_bridge.completeness import due
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.drain.drain import Capture, outbox_is_empty
 from nsync.rucio_bridge.row_writer import RowWriter
-from nsync.rucio_bridge.storage import lending, own_storage, settings, transfers
+from nsync.rucio_bridge.storage import dataset_replicas, lending, own_storage, settings, transfers
 from nsync.rucio_bridge.storage.own_storage import OwnStorage
 from nsync.rucio_bridge.storage.settings import StorageSettings
 from nsync.rucio_bridge.tables import private_values
@@ -112,6 +112,8 @@ class Publisher:
         published = []
         for applied in tx.publish_all(ops, tx.me.author, self._sign, now_ms, catalogue):
             failpoint("publish-logged")
+            if is_captured:  # own datasets may hold files at foreign RSEs
+                dataset_replicas.update(tx, ())
             self._writer.write(tx, tx.name_of(applied), now_ms, is_captured)
             published.append(applied)
         return published

@@ -234,7 +234,7 @@ def test_what_waits_is_written_once_its_cause_is_gone_and_nothing_loops_before(
         cms.add_files("cms", ["with-it"])
     settle([cms, atlas])
     assert any(case.reason in reason for reason in atlas.parked().values()), atlas.parked()
-    assert not is_written(atlas)
+    assert is_written(atlas) == name.startswith("an RSE"), "only an RSE waits alone"
     before = everything(atlas)
     for later_ms in (30_000, 60_000):
         atlas.bridge.retry_parked(atlas.now_ms + later_ms)
@@ -325,7 +325,7 @@ def test_nothing_is_written_to_an_rse_that_the_operator_named(either: list[Insta
     assert atlas.written([Rse("cms", "no name")]), "it is known by its shared name"
 
 
-def test_an_rse_that_its_instance_gave_another_name_is_accepted_away(either: list[Instance]) -> None:
+def test_an_rse_that_its_instance_gave_another_name_waits_alone(either: list[Instance]) -> None:
     """An RSE never leaves the shared namespace. So the RSE with the wrong name stays parked
     alone."""
     atlas, cms, _ = either
@@ -333,8 +333,4 @@ def test_an_rse_that_its_instance_gave_another_name_is_accepted_away(either: lis
     settle([cms, atlas])
     reason = atlas.parked()[Rse("cms", "no name")]
     assert "is not allowed by this Rucio's schema; add one with a name that is allowed here" in reason
-    with atlas.engine.connect() as connection:
-        (batch,) = {row[0] for row in connection.exec_driver_sql("SELECT batch FROM nsync_parked")}
-    atlas.bridge.accept(batch)
-    atlas.bridge.retry_parked(atlas.now_ms)
     assert is_written(atlas) and {type(fact) for fact in atlas.parked()} == {Rse, Replica}

@@ -48,6 +48,16 @@ def test_dataset_replicas_follow_the_files(
     assert "d" not in cms.names("atlas") and cms.parked() == {}
 
 
+def test_an_own_dataset_of_foreign_files_has_a_dataset_replica(federation: list[Instance]) -> None:
+    atlas, cms, _ = federation
+    cms.publish_dataset("cms", "theirs")
+    settle([atlas, cms])
+    atlas.add_did("atlas", "d")
+    atlas.attach("atlas", "d", [("cms", "theirs.f0")])
+    atlas.work()
+    assert counted(atlas) == [("CMS_DISK", "AVAILABLE", 1, 1)]
+
+
 def test_an_rse_that_the_local_operator_closed_stays_closed(federation: list[Instance]) -> None:
     atlas, cms, _ = federation
     atlas.publish_dataset("atlas", "d")
