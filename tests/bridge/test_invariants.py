@@ -309,7 +309,8 @@ def test_invariant_08_foreign_replicas_are_read_only(either: list[Instance]) -> 
         rse_id = get_rse_id("CMS_DISK", session=session)
         doors = session.execute(models.RSEProtocol.__table__.select()).all()
     its = [door for door in doors if door.rse_id == rse_id]
-    assert its and not any(d.write_lan or d.write_wan or d.delete_lan or d.delete_wan for d in its)
+    changing = {(d.write_lan, d.write_wan, d.delete_lan, d.delete_wan, d.third_party_copy_write) for d in its}
+    assert changing == {(None,) * 5}, "only None turns an operation off; 0 is the best priority"
 
 
 def with_a_rule(either: list[Instance]) -> str:
@@ -336,11 +337,18 @@ def test_invariant_09_locks_are_counted(either: list[Instance]) -> None:
     settle(either)
     check_no_orphans_and_no_broken_rows(Story(either))
     locked = belle2.query("SELECT name FROM replicas WHERE lock_cnt = 1 ORDER BY name")
-    assert locked == [("f1",), ("f9",)], "the judge unlocks the detached file and locks the attached one"
+    assert locked == [("f0",), ("f1",), ("f9",)], "the detached copy is kept, and the judge locks the attached file"
+
+
+def rules_without_their_dids(instance: Instance) -> list[tuple[Any, ...]]:
+    moving = ("scope", "name", "did_type", "updated_at")
+    columns = [column.name for column in models.ReplicationRule.__table__.c if column.name not in moving]
+    return instance.query(f"SELECT {', '.join(f'r.{name}' for name in columns)} FROM rules r")
 
 
 def test_invariant_10_what_is_local_is_untouched(either: list[Instance]) -> None:
-    """nsync does not change local rules, locks, requests, lifetimes and quotas."""
+    """nsync does not change local locks, requests, lifetimes and quotas. Of a rule it changes only
+    the DID, to keep a copy that its home has detached (R5.8)."""
     atlas, cms, belle2 = either
     with_a_rule(either)
     with belle2.engine.begin() as connection:
@@ -348,7 +356,7 @@ def test_invariant_10_what_is_local_is_untouched(either: list[Instance]) -> None
             update(models.DataIdentifier.__table__).values(expired_at=models.DataIdentifier.__table__.c.created_at)
         )
     belle2.work()
-    before = local_rows(belle2)
+    before, rules_before = local_rows(belle2), rules_without_their_dids(belle2)
     assert before["rules"] and before["locks"] and before["expiry"]
     cms.detach("cms", "d1", [("cms", "f0")])
     cms.set_open("cms", "d1", False)
@@ -356,7 +364,8 @@ def test_invariant_10_what_is_local_is_untouched(either: list[Instance]) -> None
     settle(either)
     after = local_rows(belle2)
     there = before["expiry"].keys() & after["expiry"].keys()
-    assert {**after, "expiry": None} == {**before, "expiry": None}
+    assert {**after, "expiry": None, "rules": None} == {**before, "expiry": None, "rules": None}
+    assert rules_without_their_dids(belle2) == rules_before
     assert there and all(after["expiry"][did] == before["expiry"][did] for did in there)
     assert local_rows(atlas)["rules"] == frozenset()
 

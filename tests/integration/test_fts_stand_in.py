@@ -13,6 +13,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import closing
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -108,6 +109,18 @@ def test_the_address_of_another_host_names_no_place(tmp_path: Path, storage: str
     for other in (own.replace(LOOPBACK, "a.invalid").replace("localhost", "a.invalid"), f"{own}@a.invalid", "x://["):
         with pytest.raises(copying.CopyFailed):
             copying.place(instances, f"{other}{atlas.storage}/f")
+
+
+def test_a_cancelled_job_copies_no_file_that_has_not_begun(stand_in: StandIn) -> None:
+    files = [{"sources": [url(stand_in.source)], "destinations": [url(stand_in.target)]}] * 2
+    begun, go_on = threading.Event(), threading.Event()
+    with patch.object(fts, "copy", side_effect=lambda *_: (begun.set(), go_on.wait(10))) as copy:
+        job = "/jobs/" + stand_in.ask("POST", "/jobs", json.dumps({"files": files}))[1]["job_id"]
+        assert begun.wait(10) and stand_in.ask("DELETE", job)[1]["job_state"] == "ACTIVE"
+        go_on.set()
+        wait_until(lambda: stand_in.ask("GET", job)[1][0]["job_state"] == "FINISHEDDIRTY", lambda: job)
+    assert [file["file_state"] for file in stand_in.ask("GET", job)[1][0]["files"]] == ["FINISHED", "CANCELED"]
+    assert copy.call_count == 1
 
 
 def test_an_unknown_job_is_lost_in_the_words_that_rucio_knows(stand_in: StandIn) -> None:

@@ -15,6 +15,7 @@ from nsync.testbed import control, layout, status
 from nsync.testbed.layout import Layout, RucioInstance
 from nsync.testbed.process import last_lines
 from nsync.testbed.site import lent_rse
+from tests.integration.test_produce import query
 from tests.integration.test_testbed import directory, family, nsync, up  # noqa: F401 (a fixture)
 from tests.support.nodes import wait_until
 from tests.support.testbeds import rucio, running
@@ -78,8 +79,15 @@ class Copied:
         wait_until(holds, said, REACTION_S_MAX)
 
 
-def test_a_rule_on_foreign_data_copies_the_bytes(bed: Layout, tmp_path: Path) -> None:
-    data = Copied(bed, tmp_path, "copied")
+def test_a_rule_on_foreign_data_copies_the_bytes_and_they_outlive_a_loss_at_home(bed: Layout, tmp_path: Path) -> None:
+    data = Copied(bed, tmp_path, "lost", "--locked", "true")
+    assert data.stored(data.cms) == data.files
+
+    data.declare_bad(data.atlas, "lost.1")  # cms has no grant, so atlas knows of no other copy
+    data.wait(lambda: "lost.1" not in data.paths(data.atlas))  # the necromancer, and then the reaper
+    data.wait(lambda: "lost.1" not in rucio(data.cms, "did", "content", "list", data.did))
+    data.wait(lambda: not query(data.cms, "SELECT id FROM updated_dids"))  # the judge has seen it
+    assert query(data.cms, "SELECT lock_cnt, tombstone FROM replicas WHERE name = 'lost.1'") == [(1, None)]
     assert data.stored(data.cms) == data.files
 
 

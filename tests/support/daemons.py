@@ -121,8 +121,17 @@ def abacus(instance: Instance) -> None:
 
 
 def undertaker(instance: Instance) -> None:
-    """Deletes the DIDs that have expired."""
-    run(instance, "undertaker")
+    """Deletes the DIDs that have expired.
+
+    A dataset in a container takes two rounds: the first one detaches it. The second one fails at a
+    foreign key until the judge has removed its locks. That is Rucio's way, and is not raised.
+    """
+    is_judge_behind = bool(instance.query("SELECT id FROM updated_dids"))
+    try:
+        run(instance, "undertaker")
+    except DaemonFailed as error:
+        if not (is_judge_behind and "foreign key" in str(error).lower()):
+            raise
 
 
 def reaper(instance: Instance) -> list[Deleted]:

@@ -185,29 +185,9 @@ CHOICES: Sequence[Callable[[Chooser, str], list[Step]]] = (
 # ---- whole histories
 
 
-def run_history(prepared: Prepared, steps: Iterable[Step], story_type: type[Story] = Story) -> Counter[str]:
-    """Runs a history on copies of `prepared`, and then checks every promise. Returns how often
-    Rucio did each action that users asked for."""
-    return _run_history(prepared, story_type, lambda _: steps)
-
-
-def run_seed(prepared: Prepared, seed: int, story_type: type[Story] = Story) -> Counter[str]:
-    """Runs the random history of `seed`. If it breaks a promise, the error lists a shorter history
-    that also fails."""
-    steps: list[Step] = []
-
-    def chosen(story: Story) -> Iterator[Step]:
-        for step in choose(story, random.Random(seed)):
-            steps.append(step)
-            yield step
-
-    try:
-        return _run_history(prepared, story_type, chosen)
-    except Exception as error:
-        short = "\n".join(
-            f"    {step}," for step in shorten(steps, lambda shorter: _fails(prepared, shorter, story_type))
-        )
-        raise AssertionError(f"the history of seed {seed} breaks a promise; so do these steps:\n{short}") from error
+Check = Callable[[Any], None]
+Choose = Callable[[Any, random.Random], Iterator[Step]]
+"""Both take the story."""
 
 
 def choose(story: Story, rng: random.Random) -> Iterator[Step]:
@@ -217,6 +197,44 @@ def choose(story: Story, rng: random.Random) -> Iterator[Step]:
     chooser = Chooser(story, rng)
     for _ in range(rng.randint(10, CHOICES_MAX)):
         yield from chooser.next()
+
+
+def run_history(
+    prepared: Prepared, steps: Iterable[Step], story_type: type[Story] = Story, check: Check = check_promises
+) -> Counter[str]:
+    """Runs a history on copies of `prepared`, and then checks every promise. Returns how often
+    Rucio did each action that users asked for."""
+    return _run_history(prepared, story_type, lambda _: steps, check)
+
+
+def run_seed(
+    prepared: Prepared,
+    seed: int,
+    story_type: type[Story] = Story,
+    check: Check = check_promises,
+    choose: Choose = choose,
+) -> Counter[str]:
+    """Runs the random history of `seed`. If it breaks a promise, the error lists a shorter history
+    that also fails."""
+    steps: list[Step] = []
+
+    def chosen(story: Story) -> Iterator[Step]:
+        for step in choose(story, random.Random(seed)):
+            steps.append(step)
+            yield step
+
+    def fails(shorter: Sequence[Step]) -> bool:
+        try:
+            run_history(prepared, shorter, story_type, check)
+        except Exception:
+            return True
+        return False
+
+    try:
+        return _run_history(prepared, story_type, chosen, check)
+    except Exception as error:
+        short = "\n".join(f"    {step}," for step in shorten(steps, fails))
+        raise AssertionError(f"the history of seed {seed} breaks a promise; so do these steps:\n{short}") from error
 
 
 def shorten(steps: Sequence[Step], fails: Callable[[Sequence[Step]], bool]) -> Sequence[Step]:
@@ -234,18 +252,12 @@ def shorten(steps: Sequence[Step], fails: Callable[[Sequence[Step]], bool]) -> S
     return steps
 
 
-def _run_history(prepared: Prepared, story_type: type[Story], steps: Callable[[Story], Iterable[Step]]) -> Counter[str]:
+def _run_history(
+    prepared: Prepared, story_type: type[Story], steps: Callable[[Story], Iterable[Step]], check: Check
+) -> Counter[str]:
     with tempfile.TemporaryDirectory() as directory, prepared.copied(Path(directory)) as instances:
         story = story_type(instances)
         for name, *arguments in steps(story):
             getattr(story, name)(*arguments)
-        check_promises(story)
+        check(story)
         return story.done
-
-
-def _fails(prepared: Prepared, steps: Sequence[Step], story_type: type[Story]) -> bool:
-    try:
-        run_history(prepared, steps, story_type)
-    except Exception:
-        return True
-    return False
