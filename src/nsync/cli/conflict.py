@@ -68,12 +68,13 @@ def list_(all_: bool, json_: bool) -> None:
             )
         else:
             _print_conflicts(conflicts, all_)
-            _print_parked(parked.by_reason(session, causes=True), all_)
+            _print_parked((one for one in parked.by_reason(session, True) if not one.batch.endswith(parked.LEFT)), all_)
             if all_:
                 _print_parked(parked.by_reason(session, causes=False), all_)
             else:
                 _print_waiting(sum(batch.facts - batch.causes for batch in batches.values()))
-            if batches:
+            _print_kept(parked.kept(session), all_)
+            if not all(batch.endswith(parked.LEFT) for batch in batches):
                 click.echo(
                     "'nsync conflict show BATCH' shows details, and 'nsync conflict accept BATCH --partial' writes the"
                     " part that fits"
@@ -214,7 +215,10 @@ def open_decisions(session: Session, count_max: int) -> Iterator[tuple[str, str]
         yield _decision_text(conflict), _show_command(conflict[0])
     causes = (one for one in parked.listing(session, causes=True) if one.reason != parked.HIDDEN_REASON)
     for one in islice(causes, count_max):
-        yield f"{one.fact} is parked: {one.reason}", _show_command(one.fact)
+        yield (
+            one.reason if one.batch.endswith(parked.LEFT) else f"{one.fact} is parked: {one.reason}",
+            _show_command(one.fact),
+        )
 
 
 def _show_command(key: Key) -> str:
@@ -336,6 +340,13 @@ def _print_parked(facts: Iterable[ParkedFact], all_: bool) -> None:
     for reason, its in groupby(facts, key=lambda one: one.reason):
         click.echo(f"parked: {reason}")
         _print_examples((f"{one.fact}, with changeset {one.batch}" for one in its), all_)
+
+
+def _print_kept(facts: Iterable[ParkedFact], all_: bool) -> None:
+    """Prints the rows that stay although they have left the namespace, batch by batch."""
+    for batch, its in groupby(facts, key=lambda one: one.batch):
+        click.echo(f"kept: with changeset {batch}")
+        _print_examples((one.reason for one in its), all_)
 
 
 def _print_examples(texts: Iterator[str], all_: bool) -> None:

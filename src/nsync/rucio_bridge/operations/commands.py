@@ -27,6 +27,11 @@ from nsync.store.transaction import Applied
 RECORD_IDS = "record ids"
 """The name of the batch of all DIDs that are here without their record id."""
 
+KEPT_ROWS_MAX = 1000
+"""Up to how many rows that only stay a batch is tried each time."""
+REST_MS = 30
+"""How long a larger one is left alone, for each row. So it takes about 1 % of the time."""
+
 
 class Accepted(NamedTuple):
     """Says what accepting a batch partially does."""
@@ -47,6 +52,7 @@ class Commands:
 
     def __init__(self, publisher: Publisher, applier: Applier, writer: RowWriter) -> None:
         self.publisher, self._applier, self._writer = publisher, applier, writer
+        self._rests_until: dict[str, int] = {}
 
     def dry_run(
         self,
@@ -102,7 +108,7 @@ class Commands:
         """Tries to write a parked batch. Returns what was published, and whether the batch is not
         parked any more."""
         changes = tx.catalogue.changes
-        if _waits_for_its_rse(tx, name):
+        if _waits_for_its_rse(tx, name) or self._rests(tx, name, now_ms):
             return (), False
         if self.publisher.poll is not None and self.publisher.may_sign():
             _list_batch(tx, name)
@@ -114,6 +120,16 @@ class Commands:
         released = self._writer.write(tx, name, now_ms)
         failpoint("retry-before-commit")
         return published, released
+
+    def _rests(self, tx: RucioTransaction, name: str, now_ms: int) -> bool:
+        """Tells whether a large batch of rows that only stay is left alone this time. It may stay
+        for years, and nobody waits for it."""
+        if now_ms < self._rests_until.get(name, 0):
+            return True
+        count = parked.count(tx.session, name) if name.endswith(parked.LEFT) else 0
+        if count > KEPT_ROWS_MAX:
+            self._rests_until[name] = now_ms + count * REST_MS
+        return False
 
     def accept(self, tx: RucioTransaction, batch: str, now_ms: int) -> Accepted:
         """Accepts `batch` partially, and writes what fits."""
