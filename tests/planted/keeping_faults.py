@@ -16,7 +16,7 @@ KEPT, LOGS, BACK = (f"bridge.keeping.test_{name}::test_" for name in ("kept_copi
 
 
 def _blind_to_sources(patch):
-    patch.setattr(removals, "SOURCES", removals.models.ReplicaLock.__table__)
+    patch.setattr(removals, "_IN_USE", "(SELECT * FROM replicas WHERE lock_cnt <> 0) c")
 
 
 KEEPING_FAULTS = [

@@ -7,7 +7,8 @@ noted before each detachment, and looked at again when all attachments are writt
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
+from itertools import islice
 
 from rucio.db.sqla import models
 from sqlalchemy import Column, DateTime, MetaData, String, Table, bindparam, text
@@ -16,9 +17,10 @@ from nsync.core.namespace.keys import Attachment, Did
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.keeping import containers
 from nsync.rucio_bridge.keeping.containers import KEPT_SCOPE, Keeping
-from nsync.rucio_bridge.materialise.staging import EDGES, Stage
-from nsync.rucio_bridge.tables.lookup import external, internal, look_up, names_of, utc_now
+from nsync.rucio_bridge.materialise.staging import Stage
+from nsync.rucio_bridge.tables.lookup import KEYS_MAX, Names, external, look_up, names_of, utc_now
 from nsync.rucio_bridge.tables.rse_names import ORIGIN
+from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.transactions import using_indexes
 
 LOG = logging.getLogger(__name__)
@@ -50,10 +52,23 @@ class Keeper:
         """Notes the protected files below these attachments. Call it while they are there."""
         if ruled := self._with_rules({link.parent for link in links}):
             self._ruled |= ruled
-            self._stage.put(EDGES, [(internal(e[1]), e[2], internal(e[3]), e[4]) for e in links])
             self._stage.gathered(_LEAVING)
-            with using_indexes(self._tx.connection):
-                self._session.execute(_NOTE)
+            self._note({names_of(link.child): names_of(link.parent) for link in links})
+
+    def _note(self, leaving: Mapping[Names, Names]) -> None:
+        """Notes the protected files among and below some DIDs, each given with the collection that
+        it leaves.
+
+        If a file has a local copy, all its locks count: a rule that still copies it may be about to
+        replace the one that protects it. Without a local copy there is nothing to lose.
+        """
+        locks = list(look_up(self._session, _LOCK, "locks c", _AT, leaving))
+        copied = {(scope, name) for _, scope, name, is_copy in locks if is_copy}
+        rows = {(rule, *file, *leaving[file]) for rule, scope, name, _ in locks if (file := (scope, name)) in copied}
+        bulk_insert(self._tx.connection, _LEAVING.name, _LEAVING.columns.keys(), sorted(rows), skip_known=True)
+        below = look_up(self._session, "c.scope, c.name, c.child_scope, c.child_name", "contents c", _AT, leaving, True)
+        while part := {tuple(row[2:]): leaving[row[0], row[1]] for row in islice(below, KEYS_MAX)}:
+            self._note(part)
 
     def note_attached(self, links: Collection[Attachment]) -> None:
         """Notes attachments that may bring kept files back."""
@@ -102,27 +117,12 @@ class Keeper:
         containers.end_if_unused(self._session, keeping)
 
 
-_NOTE = text(
-    f"""
-    INSERT INTO {_LEAVING.name} (rule, scope, name, from_scope, from_name)
-    WITH RECURSIVE below (from_scope, from_name, scope, name) AS (
-        SELECT scope, name, child_scope, child_name FROM {EDGES.name}
-        UNION
-        SELECT b.from_scope, b.from_name, c.child_scope, c.child_name
-        FROM below b JOIN contents c ON c.scope = b.scope AND c.name = b.name
-    )
-    SELECT replace(CAST(k.rule_id AS VARCHAR(36)), '-', ''), b.scope, b.name, b.from_scope, b.from_name
-    FROM below b CROSS JOIN locks k
-    WHERE k.scope = b.scope AND k.name = b.name AND EXISTS (
-        SELECT 1 FROM locks o
-        WHERE o.scope = b.scope AND o.name = b.name AND o.state = 'O'
-        AND NOT EXISTS (SELECT 1 FROM rse_attr_map a WHERE a.rse_id = o.rse_id AND a.key = '{ORIGIN}')
-    )
-    ON CONFLICT DO NOTHING
+_AT = ("c.scope", "c.name")
+_LOCK = f"""
+    replace(CAST(c.rule_id AS VARCHAR(36)), '-', '') AS rule, c.scope, c.name,
+    c.state = 'O' AND NOT EXISTS (SELECT 1 FROM rse_attr_map a WHERE a.rse_id = c.rse_id AND a.key = '{ORIGIN}')
     """
-)
-"""If a file has a local copy, all its locks are kept: a rule that still copies it may be about to
-replace the rule that protects it. Without a local copy there is nothing to lose."""
+"""The rule and the file of a lock, and whether it protects a copy at a local RSE."""
 
 _IS_BELOW = """
     EXISTS (

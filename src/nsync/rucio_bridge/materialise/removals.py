@@ -44,9 +44,13 @@ from nsync.store.sql.transactions import using_indexes
 
 HISTORY = models.DataIdentifierAssociationHistory.__table__
 
-SOURCES = models.Source.__table__
 
-_UNAVAILABLE = ReplicaState.UNAVAILABLE
+_IN_USE = """(
+    SELECT r.scope, r.name, r.rse_id, r.lock_cnt FROM replicas r
+    WHERE r.lock_cnt <> 0
+    OR (SELECT 1 FROM sources s WHERE s.scope = r.scope AND s.name = r.name AND s.rse_id = r.rse_id LIMIT 1) = 1
+    ) c"""
+"""The replicas that a rule locks, or that a transfer reads."""
 _NAMED = ("c.scope", "c.name")
 _REPLICA = ("scope", "name", "rse_id")
 _EDGE = ("scope", "name", "child_scope", "child_name")
@@ -94,30 +98,29 @@ class Removal:
                 named[internal(fact[1]), fact[2], local.id] = fact
         if not named:
             return {}
-        self.stage.put(PLACES, list(named), _REPLICA)
-        placed = select(PLACES.c.scope, PLACES.c.name, PLACES.c.rse_id).join(
-            REPLICAS, same_key(REPLICAS, PLACES, *_REPLICA)
+        found = look_up(
+            self.session, f"c.scope, c.name, {RSE_ID}, c.lock_cnt", _IN_USE, _NAMED, {one[:2] for one in named}
         )
-        # For an EXISTS, PostgreSQL would make a join that may begin with all replicas.
-        source = select(literal(1)).where(*(SOURCES.c[name] == REPLICAS.c[name] for name in _REPLICA)).limit(1)
-        is_read, is_locked = source.correlate(REPLICAS).scalar_subquery().is_not(None), REPLICAS.c.lock_cnt != 0
-        free = ~is_locked & ~is_read
-        sums = placed.with_only_columns(PLACES.c.rse_id, func.count(), func.coalesce(func.sum(REPLICAS.c.bytes), 0))
+        held = {(scope, name, at): locks for scope, name, at, locks in found if (scope, name, at) in named}
+        staged = same_key(REPLICAS, PLACES, *_REPLICA)
+        if read := [one for one, locks in held.items() if not locks]:
+            self.stage.put(PLACES, read, _REPLICA)
+            with using_indexes(self.session.connection()):
+                offered = (staged, REPLICAS.c.state != ReplicaState.UNAVAILABLE)
+                self.session.execute(update(REPLICAS).where(*offered).values(state=ReplicaState.UNAVAILABLE))
+        self.stage.put(PLACES, [one for one in named if one not in held], _REPLICA)
+        sums = select(PLACES.c.rse_id, func.count(), func.coalesce(func.sum(REPLICAS.c.bytes), 0)).join(
+            REPLICAS, staged
+        )
         with using_indexes(self.session.connection()):
-            held = self.session.execute(placed.add_columns(is_locked).where(~free)).all()
-            if held:
-                within = (same_key(REPLICAS, PLACES, *_REPLICA), ~is_locked, is_read, REPLICAS.c.state != _UNAVAILABLE)
-                self.session.execute(update(REPLICAS).where(*within).values(state=_UNAVAILABLE))
-            counted = self.session.execute(sums.where(free).group_by(PLACES.c.rse_id)).all()
-            self.removed["replicas"] += delete_staged(self.session, REPLICAS, PLACES, _REPLICA, free)
+            counted = self.session.execute(sums.group_by(PLACES.c.rse_id)).all()
+            self.removed["replicas"] += delete_staged(self.session, REPLICAS, PLACES, _REPLICA)
         for rse_id, files, size in counted:
             decrease(rse_id, files, int(size), session=self.session)
-        holders = {
-            named[row[0], row[1], row[2]]: "local rules lock it" if row[3] else "a transfer reads it" for row in held
-        }
+        stays = "left the shared namespace and stays here, unshared, since"
         return {
-            fact: f"{fact} left the shared namespace and stays here, unshared, since {holder}"
-            for fact, holder in holders.items()
+            named[one]: f"{named[one]} {stays} {'local rules lock it' if locks else 'a transfer reads it'}"
+            for one, locks in held.items()
         }
 
     def own_links(self, gone: Collection[Fact], is_captured: bool) -> set[Fact]:
@@ -201,7 +204,9 @@ class Removal:
                 select(literal(1))
                 .where(table.c[scope] == NAMES.c.scope, table.c[name] == NAMES.c.name, *conditions)
                 .correlate(NAMES)
-                .exists()
+                .limit(1)  # for an EXISTS, PostgreSQL may begin with the other table
+                .scalar_subquery()
+                .is_not(None)
             )
             for row in self.session.execute(select(NAMES.c.scope, NAMES.c.name).where(there)).all():
                 yield tuple(row), holder
