@@ -70,8 +70,6 @@ def test_a_loss_at_home_keeps_the_promises(prepared_sqlite: Prepared) -> None:
     assert run_history(prepared_sqlite, LOSS, DaemonStory, check_promises)["reaped"] == 1
 
 
-@pytest.mark.long
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="nsync keeps only copies that the conveyor has finished")
 def test_a_copy_that_arrives_just_after_the_loss_is_kept(prepared_sqlite: Prepared) -> None:
     done = run_history(prepared_sqlite, LATE_COPY, DaemonStory, check_promises)
     assert done["reaped"] == 1, "only the bad replica of atlas is deleted"

@@ -27,7 +27,7 @@ from tests.support.user_actions import DAEMONS, TAPE, Act, do
 
 _LOCAL = "NOT EXISTS (SELECT 1 FROM rse_attr_map a WHERE a.rse_id = r.rse_id AND a.key = 'nsync_origin')"
 LOCAL_ROWS = {
-    "rules": "SELECT * FROM rules",
+    "rules": "SELECT id, account, state, rse_expression, copies, locked, expires_at, locks_ok_cnt FROM rules",
     "locks": "SELECT * FROM locks",
     "dataset locks": "SELECT scope, name, rule_id, rse_id, account, state FROM dataset_locks",
     "requests": "SELECT * FROM requests",

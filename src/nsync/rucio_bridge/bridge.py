@@ -32,10 +32,11 @@ from nsync.rucio_bridge.drain.drain import outbox_is_empty
 from nsync.rucio_bridge.drift import repair
 from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.rucio_bridge.drift.repair import Repair, RepairResult
+from nsync.rucio_bridge.keeping import containers
 from nsync.rucio_bridge.materialise import hiding, prerequisites
 from nsync.rucio_bridge.materialise.changed_fields import without_their_number
 from nsync.rucio_bridge.operations import commands
-from nsync.rucio_bridge.operations.commands import RECORD_IDS, Accepted, Commands, InspectDryRun
+from nsync.rucio_bridge.operations.commands import KEEPINGS, RECORD_IDS, Accepted, Commands, InspectDryRun
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.rucio_bridge.storage import dataset_replicas, released_rows
@@ -351,13 +352,15 @@ class Bridge:
             return tx.session.execute(select(func.count()).select_from(schema.parked)).scalar_one()
 
     def retry_parked(self, now_ms: int, ms_max: float = math.inf) -> WorkReport:
-        """Tries to write the parked batches again, and the record ids that local DIDs had. Each
-        batch has a transaction that first publishes what was captured.
+        """Tries to write the parked batches again, and the record ids that local DIDs had, and
+        ends the containers that keep nothing any more. Each batch has a transaction that first
+        publishes what was captured.
 
         After `ms_max` it stops. The next call goes on from there.
         """
         with self.database.quick_read() as tx:
             names = parked.batches(tx.session) + [RECORD_IDS] * bool(without_their_number(tx.connection))
+            names += [KEEPINGS] * bool(containers.keepings(tx.connection))
         began, released = time.monotonic(), 0
         mine: list[Applied] = []
         for name in sorted(names, key=lambda name: (name <= self._retried, name)):

@@ -65,7 +65,7 @@ def test_neither_side_holds_all_files_at_once(either: list[Instance], monkeypatc
     assert cms.children(PRIVATE, "release") == set(NAMES)
     atlas.edit(*(f"DELETE FROM {table} WHERE name = 'release'" for table in ("contents", "dids_opendata", "dids")))
     settle([atlas, cms])
-    assert max(held) < len(NAMES) and cms.names(PRIVATE) == set(NAMES)
+    assert max(held) < len(NAMES) and cms.names(PRIVATE) == set() and atlas.names(PRIVATE) == set(NAMES)
 
 
 def test_what_is_too_much_for_one_changeset_makes_several(

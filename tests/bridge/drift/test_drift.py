@@ -213,7 +213,8 @@ def test_random_edits_are_all_found_and_mended_at_once(cms: Instance, seed: int)
 def test_a_deleted_did_is_written_anew_with_all_that_hung_on_it(cms: Instance) -> None:
     before = cms.rows()
     cms_sql = [f"DELETE FROM contents {AT} 'd2'"]
-    cms_sql += [f"DELETE FROM {table} {AT} 'd2'" for table in ("dids_opendata_doi", "dids_opendata", "dids")]
+    cms_sql += [f"DELETE FROM {table} {AT} 'd2'" for table in ("dids_opendata_doi", "dids_opendata")]
+    cms_sql += [f"DELETE FROM {table} {AT} 'd2'" for table in ("collection_replicas", "dids")]
     cms.edit(*cms_sql)
     assert diff(cms).drifts == {
         ("atlas:d2", "missing row"),

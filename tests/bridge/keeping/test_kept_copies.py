@@ -11,7 +11,7 @@ from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.rucio_bridge.capture import triggers
 from nsync.rucio_bridge.drift.compare import Comparison
-from nsync.rucio_bridge.keeping import containers, kept_copies
+from nsync.rucio_bridge.keeping import kept_copies
 from nsync.store.sql.transactions import writing
 from tests.support import daemons
 from tests.support.curating import causes, key, status
@@ -59,9 +59,8 @@ def release(at, *dids, last_too=False):
 
 
 def tidy(at):
-    with at.bridge.database.writing_known_rucio("") as tx:
-        containers.tidy(tx.session)
-    at.bridge.retry_parked(at.now_ms)
+    for _ in range(2):
+        at.bridge.retry_parked(at.now_ms)
 
 
 def found(at, instances):

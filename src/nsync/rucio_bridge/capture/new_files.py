@@ -37,7 +37,7 @@ from nsync.rucio_bridge.tables.metadata import COLUMNS, CONTENTS, DID_META, DIDS
 from nsync.rucio_bridge.tables.opendata import OPEN
 from nsync.rucio_bridge.tables.rows import REPLICAS, RSE_ID
 from nsync.rucio_bridge.tables.scope_names import swapped
-from nsync.store import withheld
+from nsync.store import withdrawn, withheld
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.transactions import chunks, is_among, plain_rows, using_indexes, without
 
@@ -238,14 +238,17 @@ class NewFiles:
 
     def _is_shared(self, did: Did) -> Optional[bool]:
         """Tells whether a collection or archive is shared. None if it or something that holds it is
-        PUBLIC, and nobody has looked yet what this shares; and for reopened open data, whose late
-        attachments must be stated alone."""
+        PUBLIC, and nobody has looked yet what this shares; for reopened open data, whose late
+        attachments must be stated alone; and for what is withdrawn."""
         if did not in self._sharing:
             shared = did.scope in self._shared_scopes or did in self._opening or bool(self.tx.catalogue.entries([did]))
             above = {did, *self.rows.held_by([did])} if not shared else ()
             is_open = any(row.opendata == fields.PUBLIC for row in self.rows.read_dids(above).values())
-            self._sharing[did] = None if is_open or self.rows.reopened([did]) else shared
+            self._sharing[did] = None if is_open or self.rows.reopened([did]) or self._is_withdrawn(did) else shared
         return self._sharing[did]
+
+    def _is_withdrawn(self, did: Did) -> bool:
+        return bool(withdrawn.among(self.tx.connection, [did]))
 
     def _read_places(self, part: _Part, sizes: Mapping[str, int]) -> dict[str, tuple[str, ...]]:
         """Returns the ids of the lent RSEs where each file is with the right size. Keeps the paths

@@ -20,6 +20,7 @@ COLUMNS = {
     "accounts": "account account_type status",
     "archive_contents": "adler32 bytes child_name child_scope created_at guid length md5 name scope updated_at",
     "archive_contents_history": "adler32 bytes child_name child_scope created_at guid length md5 name scope updated_at",
+    "bad_replicas": "name rse_id scope state",
     "collection_replicas": (
         "available_bytes available_replicas_cnt bytes created_at did_type length name rse_id scope state updated_at"
     ),
@@ -46,16 +47,16 @@ COLUMNS = {
     "dids_opendata_meta": "created_at meta name scope updated_at",
     "dids_opendata_record": "created_at name record_id scope updated_at",
     "distances": "created_at dest_rse_id distance src_rse_id updated_at",
-    "locks": "name scope",
+    "locks": "name rse_id rule_id scope state",
     "replicas": "adler32 bytes created_at lock_cnt md5 name path rse_id scope state tombstone updated_at",
-    "requests": "name scope",
+    "requests": "dest_rse_id name scope state",
     "rse_attr_map": "created_at key rse_id updated_at value",
     "rse_protocols": (
         "created_at delete_lan delete_wan extended_attributes hostname impl port prefix read_lan read_wan rse_id scheme"
         " third_party_copy_read third_party_copy_write updated_at write_lan write_wan"
     ),
     "rses": "availability_read deleted deterministic id rse rse_type staging_area updated_at volatile",
-    "rules": "id name scope",
+    "rules": "account id name scope",
     "scopes": "account scope updated_at",
     "sources": "name rse_id scope",
     "updated_dids": "created_at id name rule_evaluation_action scope updated_at",

@@ -120,9 +120,14 @@ class Keeper:
 _AT = ("c.scope", "c.name")
 _LOCK = f"""
     replace(CAST(c.rule_id AS VARCHAR(36)), '-', '') AS rule, c.scope, c.name,
-    c.state = 'O' AND NOT EXISTS (SELECT 1 FROM rse_attr_map a WHERE a.rse_id = c.rse_id AND a.key = '{ORIGIN}')
+    (c.state = 'O' OR EXISTS (
+        SELECT 1 FROM requests q
+        WHERE q.scope = c.scope AND q.name = c.name AND q.dest_rse_id = c.rse_id
+        AND CAST(q.state AS VARCHAR(1)) IN ('G', 'S', 'D')
+    )) AND NOT EXISTS (SELECT 1 FROM rse_attr_map a WHERE a.rse_id = c.rse_id AND a.key = '{ORIGIN}')
     """
-"""The rule and the file of a lock, and whether it protects a copy at a local RSE."""
+"""The rule and the file of a lock, and whether it protects a copy at a local RSE. A transfer that
+FTS has got counts as a copy: Rucio learns only later that its bytes have arrived."""
 
 _IS_BELOW = """
     EXISTS (

@@ -16,6 +16,7 @@ from nsync.rucio_bridge.applier import Applier
 from nsync.rucio_bridge.capture import audit, lent_rses, polling, triggers
 from nsync.rucio_bridge.completeness import due
 from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.keeping import containers
 from nsync.rucio_bridge.materialise import prerequisites
 from nsync.rucio_bridge.materialise.changed_fields import without_their_number
 from nsync.rucio_bridge.materialise.checks import EntryChecks
@@ -26,6 +27,9 @@ from nsync.store.transaction import Applied
 
 RECORD_IDS = "record ids"
 """The name of the batch of all DIDs that are here without their record id."""
+
+KEEPINGS = " containers of kept copies"
+"""The name under which these are looked at. It comes first: they may hold rows of batches."""
 
 KEPT_ROWS_MAX = 1000
 """Up to how many rows that only stay a batch is tried each time."""
@@ -108,6 +112,9 @@ class Commands:
         """Tries to write a parked batch. Returns what was published, and whether the batch is not
         parked any more."""
         changes = tx.catalogue.changes
+        if name == KEEPINGS:
+            containers.tidy(tx.session)
+            return (), False
         if _waits_for_its_rse(tx, name) or self._rests(tx, name, now_ms):
             return (), False
         if self.publisher.poll is not None and self.publisher.may_sign():

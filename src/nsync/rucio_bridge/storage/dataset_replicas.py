@@ -28,7 +28,7 @@ from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.transactions import using_indexes
 
 FILES_MAX = 10_000
-"""How many files a dataset may have that is counted with its changeset. That takes some 50 ms."""
+"""How many files a dataset may have that is counted with its changeset."""
 PAUSE_TIMES = 10
 """How many times as long as it has counted large datasets a node waits before it does so again."""
 
