@@ -4,8 +4,8 @@ A copy is *protected* while a rule has a lock in the state OK on it, at an RSE o
 After every step, each protected copy must still be protected, unless somebody at the same instance
 has let it go. This oracle reads only Rucio's tables, and not how nsync keeps a copy.
 
-A transfer that ends after its file has left the collection protects nothing: the lock is OK only
-until the judge runs.
+A transfer that is submitted after its file has left the collection protects nothing: the lock is OK
+only until the judge runs.
 """
 
 from __future__ import annotations

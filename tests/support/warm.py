@@ -146,7 +146,8 @@ def server(config: str) -> str:
     """Starts the warm process for a configuration. Returns the path of its socket. It ends with
     this process."""
     directory = Path(tempfile.mkdtemp(prefix="nsync-warm-"))
-    (directory / "rucio.cfg").write_text(config)
+    # Without a [cache], Rucio would use any memcached on this machine. Nobody listens here.
+    (directory / "rucio.cfg").write_text(f"{config}\n[cache]\nurl = {directory / 'no-cache'}\n")
     environment = {
         **os.environ,
         "RUCIO_HOME": str(directory),

@@ -315,3 +315,11 @@ def test_status_reads_no_row_of_a_file(whole):
     assert [
         sql for sql in asked if of_files.search(sql) and "WHERE FALSE" not in sql and "nsync_returned" not in sql
     ] == []
+
+
+def test_what_only_the_lan_of_the_home_can_read_is_incomplete_there(pair):
+    atlas, _ = pair
+    atlas.publish_dataset("atlas", "lan")
+    assert causes(pair, Did("atlas", "lan")) == ["", ""]
+    atlas.edit("UPDATE rse_protocols SET read_wan = NULL, read_lan = 1, third_party_copy_read = NULL")
+    assert causes(pair, Did("atlas", "lan")) == ["unreadable", "unreadable"]

@@ -40,8 +40,9 @@ FIXES = {
 }
 """What to do, by cause."""
 FIX_UNREADABLE_HERE = (
-    "another instance offers a replica, so the cause is in this Rucio: see whether its RSE can be read"
-    " ('rucio rse show'), and whether the replica is bad or gone ('nsync diff')"
+    "another instance offers a replica, so the cause is in this Rucio: see whether its RSE is parked"
+    " ('nsync conflict list') or cannot be read ('rucio rse show'),"
+    " and whether the replica is bad or gone ('nsync diff')"
 )
 
 AT_HOME = {

@@ -102,7 +102,8 @@ def readable_rses(tx: RucioTransaction) -> dict[str, bool]:
     """Returns the ids of the RSEs that can be read here, each with whether others can read it
     too."""
     lent = tx.rows.lent()
-    return {id_: bool(is_foreign) or id_ in lent for id_, is_foreign in tx.session.execute(_READABLE_RSES)}
+    rows = tx.session.execute(_READABLE_RSES)
+    return {id_: bool(is_foreign or (has_wan and id_ in lent)) for id_, is_foreign, has_wan in rows}
 
 
 def note_rses(tx: RucioTransaction) -> None:
@@ -125,7 +126,8 @@ _PUBLIC = text(
 _READABLE_RSES = text(
     f"""
     SELECT replace(CAST(s.id AS VARCHAR(36)), '-', ''),
-        EXISTS (SELECT 1 FROM rse_attr_map a WHERE a.rse_id = s.id AND a.key = '{ORIGIN}')
+        EXISTS (SELECT 1 FROM rse_attr_map a WHERE a.rse_id = s.id AND a.key = '{ORIGIN}'),
+        EXISTS (SELECT 1 FROM rse_protocols w WHERE w.rse_id = s.id AND w.read_wan IS NOT NULL)
     FROM rses s
     WHERE NOT s.deleted AND s.availability_read AND EXISTS (
         SELECT 1 FROM rse_protocols p WHERE p.rse_id = s.id AND coalesce(p.read_wan, p.read_lan) IS NOT NULL
