@@ -153,12 +153,17 @@ def test_the_operator_releases_a_last_copy_only_on_purpose(mirrored):
     atlas, cms, rule = mirrored
     loses(atlas)
     settle([atlas, cms])
+    with cms.session() as session:  # a rule that ends soon is no reason to let go
+        brief = [key(Did("atlas", "d.f0"))]
+        (other,) = core_rule.add_rule(brief, ROOT, 1, "DISK", "NONE", None, 60, False, None, session=session)
     with pytest.raises(ConfigError, match=r"no other instance offers 1 of these 1 files.*--last-copies"):
         release(cms, "atlas:d.f0")
     with pytest.raises(ConfigError, match=r"nothing is kept for atlas:d\.f1"):
         release(cms, "atlas:d.f0", "atlas:d.f1", last_too=True)
     assert deleted(cms) == set() and set(kept(cms)) == {"atlas:d.f0"}
     assert release(cms, "atlas:d.f0", last_too=True) == (1, 1)
+    with cms.session() as session:
+        core_rule.delete_rule(other, session=session)
     assert deleted(cms) == {"d.f0"} and leftovers(cms) == []
     assert (place_of(cms, rule), rule_of(cms, rule)["locks_ok_cnt"]) == (D, 1)
 
@@ -169,9 +174,43 @@ def test_kept_files_can_be_given_a_rule_of_their_own(mirrored):
     settle([atlas, cms])
     dataset = Did(*kept(cms)["atlas:d.f0"].dataset.split(":"))
     own = mirror(cms, dataset)
+    with pytest.raises(ConfigError, match="a rule or a place of its own that would lose the file"):
+        release(cms, "atlas:d.f0")
     assert release(cms, "atlas:d") == (1, 0)
     assert deleted(cms) == set() and kept(cms) == {} and "last-copy" not in found(cms, [atlas, cms])
     assert (place_of(cms, rule), rule_of(cms, own)["locks_ok_cnt"]) == (D, 1)
+    erases(atlas)
+    settle([atlas, cms])
+    assert set(kept(cms)) == {"atlas:d.f1"}, "the dataset that was taken over is not used again"
+    later = mirror(cms, Did(*kept(cms)["atlas:d.f1"].dataset.split(":")))
+    assert release(cms, "atlas:d") == (1, 0) and deleted(cms) == set()
+    assert [rule_of(cms, one)["locks_ok_cnt"] for one in (rule, own, later)] == [0, 1, 1]
+
+
+def test_a_rule_on_the_kept_files_gets_later_ones_and_loses_none(mirrored):
+    atlas, cms, rule = mirrored
+    detaches(atlas)
+    settle([atlas, cms])
+    own = mirror(cms, Did(*kept(cms)["atlas:d.f0"].dataset.split(":")))
+    atlas.set_open(*D[1:], True)
+    atlas.attach(*D[1:], [("atlas", "d.f0")])
+    atlas.detach(*D[1:], [("atlas", "d.f1")])
+    atlas.set_open(*D[1:], False)
+    settle([atlas, cms])
+    assert deleted(cms) == set() and [rule_of(cms, one)["locks_ok_cnt"] for one in (rule, own)] == [2, 2]
+
+
+def test_a_lost_file_goes_back_to_its_home_as_the_manual_says(mirrored):
+    atlas, cms, rule = mirrored
+    loses(atlas)
+    daemons.reaper(atlas)
+    settle([atlas, cms])
+    atlas.edit("UPDATE dids SET availability = 'A' WHERE scope = 'atlas' AND name = 'd.f0'")
+    atlas.add_files("atlas", ["d.f0"])
+    atlas.set_open(*D[1:], True)
+    atlas.attach(*D[1:], [("atlas", "d.f0")])
+    atlas.set_open(*D[1:], False)
+    assert causes([atlas, cms], D) == ["", ""] and place_of(cms, rule) == D and deleted(cms) == set()
 
 
 def test_the_rule_covers_later_files_and_goes_back_when_the_kept_ones_do(mirrored):

@@ -25,7 +25,10 @@ TEXT_CHARS_MAX = 600
 FIXES = {
     codes.WITHHELD: "'nsync did withheld' at {home} lists what is withheld, and what to do",
     codes.CONFLICT: "'nsync conflict list' shows what a rule has overruled, and who can change it",
-    codes.LOST: "{home} reopens the dataset, attaches the files again if it has them, and closes it",
+    codes.LOST: (
+        "{home} reopens the dataset, attaches the files again if it or a mirror has them, and closes it; Rucio attaches"
+        " a LOST file only under a new name, or after its mark was ended in the database"
+    ),
     codes.PARKED: "'nsync conflict list' says why this Rucio cannot take it",
     codes.HIDDEN: "'nsync did unhide' shows it again",
     codes.REMOVED: "'nsync diff {scope} --repair --keep-local-keys' lists what is missing, and writes it again",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import re
+from itertools import count
 from typing import Any, NamedTuple
 
 from rucio.common.types import InternalAccount, InternalScope
@@ -47,6 +48,11 @@ class Keeping(NamedTuple):
         Rucio does not mix datasets and containers."""
         return f"{self.container}.more"
 
+    @property
+    def names(self) -> tuple[str, str, str]:
+        """The names of all its collections."""
+        return self.container, self.inner, self.dataset
+
 
 def keepings(connection: Connection) -> list[Keeping]:
     """Returns all containers."""
@@ -64,10 +70,12 @@ def keeping_for(session: Session, rule: models.ReplicationRule) -> Keeping:
     scope, name = str(rule.scope.external), rule.name
     if scope == KEPT_SCOPE:
         return next(one for one in keepings(session.connection()) if one.container == name)
-    keeping = Keeping(re.sub(r"[^A-Za-z0-9._-]", "_", f"{rule.id}.{scope}.{name}")[:NAME_CHARS_MAX], scope, name)
+    stem = re.sub(r"[^A-Za-z0-9._-]", "_", f"{rule.id}.{scope}.{name}")[:NAME_CHARS_MAX]
+    named = (Keeping(stem if number == 1 else f"{stem}.{number}", scope, name) for number in count(1))
+    # What users have taken over of an earlier one is theirs.
+    keeping = next(one for one in named if not any(_exists(session, did) for did in one.names))
     if not check_scope(InternalScope(KEPT_SCOPE), session=session):
         add_scope(InternalScope(KEPT_SCOPE), InternalAccount("root"), session=session)
-    session.execute(delete(schema.keeping).where(schema.keeping.c.container == keeping.container))
     session.execute(insert(schema.keeping).values(keeping._asdict()))
     _add(session, keeping.container, DIDType.CONTAINER, rule.account)
     _link(session, keeping.container, scope, name, rule.did_type)
@@ -86,6 +94,17 @@ def add_dataset(session: Session, keeping: Keeping, account: InternalAccount) ->
         parent = keeping.inner
     _add(session, keeping.dataset, DIDType.DATASET, account)
     _link(session, parent, KEPT_SCOPE, keeping.dataset, DIDType.DATASET)
+
+
+def is_taken_over(session: Session, keeping: Keeping) -> bool:
+    """Tells whether users have given the kept files a rule or a place of their own. Then no file is
+    taken out of their dataset, since that would end this protection too."""
+    its = [keeping.inner, keeping.dataset]
+    is_child = (CONTENTS.c.child_scope == InternalScope(KEPT_SCOPE)) & CONTENTS.c.child_name.in_(its)
+    parents = session.execute(select(CONTENTS.c.scope, CONTENTS.c.name).where(is_child))
+    ruled = select(_Rule.id).where(_Rule.scope == InternalScope(KEPT_SCOPE), _Rule.name.in_(its)).limit(1)
+    has_place = any(scope.external != KEPT_SCOPE or name not in keeping.names for scope, name in parents.all())
+    return has_place or session.execute(ruled).first() is not None
 
 
 def tidy(session: Session) -> None:
@@ -132,9 +151,10 @@ def end(session: Session, keeping: Keeping) -> None:
             evaluate(session, scope, name)
 
 
-def evaluate(session: Session, scope: str, name: str) -> None:
-    """Lets Rucio's judge remove the locks of the files that are not below this DID any more."""
-    queued = models.UpdatedDID(scope=InternalScope(scope), name=name, rule_evaluation_action=DIDReEvaluation.DETACH)
+def evaluate(session: Session, scope: str, name: str, action: DIDReEvaluation = DIDReEvaluation.DETACH) -> None:
+    """Lets Rucio's judge remove the locks of the files that are not below this DID any more, or
+    lock those that were attached."""
+    queued = models.UpdatedDID(scope=InternalScope(scope), name=name, rule_evaluation_action=action)
     queued.save(session=session)
 
 
@@ -152,6 +172,10 @@ def _children(session: Session, container: str) -> dict[tuple[str, str], DIDType
     return {(str(scope.external), name): kind for scope, name, kind in rows}
 
 
+def _exists(session: Session, name: str) -> bool:
+    return session.execute(select(DIDS.c.name).where(_at(DIDS.c, KEPT_SCOPE, name))).first() is not None
+
+
 def _has_files(session: Session, keeping: Keeping) -> bool:
     first = select(CONTENTS.c.child_name).where(_at(CONTENTS.c, KEPT_SCOPE, keeping.dataset)).limit(1)
     return session.execute(first).first() is not None
@@ -159,7 +183,7 @@ def _has_files(session: Session, keeping: Keeping) -> bool:
 
 def _add(session: Session, name: str, did_type: DIDType, account: InternalAccount) -> None:
     """Adds an open collection. No subscription sees it, and no policy gives it a lifetime."""
-    if session.execute(select(DIDS.c.name).where(_at(DIDS.c, KEPT_SCOPE, name))).first() is None:
+    if not _exists(session, name):
         named = {"scope": InternalScope(KEPT_SCOPE), "name": name, "account": account, "did_type": did_type}
         session.execute(insert(DIDS).values(**named, is_open=True, monotonic=False, is_new=None))
 

@@ -11,6 +11,7 @@ from collections.abc import Collection, Mapping
 from itertools import islice
 
 from rucio.db.sqla import models
+from rucio.db.sqla.constants import DIDReEvaluation
 from sqlalchemy import Column, DateTime, MetaData, String, Table, bindparam, text
 
 from nsync.core.namespace.keys import Attachment, Did
@@ -104,7 +105,10 @@ class Keeper:
                 return
             keeping = containers.keeping_for(self._session, rule)
             containers.add_dataset(self._session, keeping, rule.account)
-            self._session.execute(_ATTACH, {**values, "dataset": keeping.dataset, "now": utc_now()})
+            is_new = containers.is_taken_over(self._session, keeping)  # to the rules that users have added
+            self._session.execute(_ATTACH, {**values, "dataset": keeping.dataset, "new": is_new, "now": utc_now()})
+            if is_new:
+                containers.evaluate(self._session, KEPT_SCOPE, keeping.dataset, DIDReEvaluation.ATTACH)
             self._session.execute(_REMEMBER, {**values, "changeset": batch, "now_ms": now_ms})
         self.told.append(
             f"{batch} takes {count} protected files out of {keeping.scope}:{keeping.name}. Rule {rule.id} of"
@@ -112,6 +116,8 @@ class Keeper:
         )
 
     def _give_back(self, keeping: Keeping) -> None:
+        if containers.is_taken_over(self._session, keeping):
+            return
         with using_indexes(self._tx.connection):
             self._session.execute(_BACK, {"scope": keeping.scope, "name": keeping.name, "dataset": keeping.dataset})
         containers.end_if_unused(self._session, keeping)
@@ -156,9 +162,10 @@ _ATTACH = text(
     f"""
     INSERT INTO contents (
         scope, name, child_scope, child_name, did_type, child_type, bytes, adler32, md5, guid, events,
-        created_at, updated_at
+        rule_evaluation, created_at, updated_at
     )
-    SELECT '{KEPT_SCOPE}', :dataset, d.scope, d.name, 'D', 'F', d.bytes, d.adler32, d.md5, d.guid, d.events, :now, :now
+    SELECT '{KEPT_SCOPE}', :dataset, d.scope, d.name, 'D', 'F', d.bytes, d.adler32, d.md5, d.guid, d.events,
+        :new, :now, :now
     FROM {_LEAVING.name} l CROSS JOIN dids d
     WHERE l.rule = :rule AND d.scope = l.scope AND d.name = l.name
     ON CONFLICT DO NOTHING

@@ -53,7 +53,7 @@ class Released(NamedTuple):
 
     files: int
     last: int
-    """How many of them may be the last copies, and have no other rule."""
+    """How many of them may be the last copies, and have no other rule that lasts."""
 
 
 def listing(connection: Connection) -> Iterator[KeptFile]:
@@ -81,7 +81,7 @@ def release(session: Session, dids: Collection[str], last_too: bool) -> Released
         scope, _, name = did.partition(":")
         before = files
         for keeping in known:
-            is_all = did in (f"{keeping.scope}:{keeping.name}", *(f"{KEPT_SCOPE}:{one}" for one in _names(keeping)))
+            is_all = did in (f"{keeping.scope}:{keeping.name}", *(f"{KEPT_SCOPE}:{one}" for one in keeping.names))
             where = "" if is_all else "AND c.child_scope = :scope AND c.child_name = :name"
             values = {"dataset": keeping.dataset, "container": keeping.container, "scope": scope, "name": name}
             count = session.execute(text(f"SELECT count(*) {_KEPT} {where}"), values).scalar_one()
@@ -89,6 +89,11 @@ def release(session: Session, dids: Collection[str], last_too: bool) -> Released
             files, last = files + count, last + session.execute(text(at_risk), values).scalar_one()
             if count and is_all:
                 containers.end(session, keeping)
+            elif count and containers.is_taken_over(session, keeping):
+                raise ConfigError(
+                    f"nothing is released: {did} is in {KEPT_SCOPE}:{keeping.dataset}, which has a rule or a place of"
+                    f" its own that would lose the file. Release all of {keeping.scope}:{keeping.name}, or end that first"
+                )
             elif count:
                 session.execute(_DETACH, values)
                 containers.evaluate(session, KEPT_SCOPE, keeping.dataset)
@@ -97,14 +102,11 @@ def release(session: Session, dids: Collection[str], last_too: bool) -> Released
             raise ConfigError(f"nothing is kept for {did}, and nothing is released; 'nsync did kept' lists what is")
     if last and not last_too:
         raise ConfigError(
-            f"nothing is released: no other instance offers {last} of these {files} files, and no other rule protects"
-            " them here. Give them a rule of their own first ('rucio rule add'), or add --last-copies to let them go"
+            f"nothing is released: no other instance offers {last} of these {files} files, and no lasting rule protects"
+            " them here. Give them a rule without a lifetime first ('rucio rule add'), or add --last-copies to let"
+            " them go"
         )
     return Released(files, last)
-
-
-def _names(keeping: Keeping) -> tuple[str, str]:
-    return keeping.container, keeping.dataset
 
 
 def _count(connection: Connection, keeping: Keeping, where: str) -> int:
@@ -132,6 +134,7 @@ _HAS_ANOTHER_RULE = f"""
     EXISTS (
         SELECT 1 FROM locks k JOIN rules o ON o.id = k.rule_id
         WHERE k.scope = c.child_scope AND k.name = c.child_name AND k.state = 'O'
+        AND (o.expires_at IS NULL OR o.locked)
         AND NOT (o.scope = '{KEPT_SCOPE}' AND o.name IN (SELECT container FROM nsync_keeping))
     )
     """
