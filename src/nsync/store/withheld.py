@@ -33,8 +33,8 @@ FIXES = {
     NO_GRANT: "ask the home of scope {scope} for a grant, or keep this out of public data",
     REOPENED: "close the collection again to publish what was attached, or detach it",
     WITHDRAWN: (
-        "this Rucio still shows it as open data: detach it, or make it SUSPENDED if it is PUBLIC itself. Or share it"
-        " again with 'nsync did withdraw --undo'"
+        "it is PUBLIC here, or in a shared collection: make it SUSPENDED, or detach it. Or share it again"
+        " with 'nsync did withdraw --undo'"
     ),
 }
 """What to do, by the code of the reason."""

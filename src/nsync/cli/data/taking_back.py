@@ -86,6 +86,8 @@ def kept(did: Optional[str], json_: bool) -> None:
     A copy stays until the owner ends the rule, or until 'nsync did release'. Exit codes: 0 done, 1
     failed, 4 a listed copy may be the last one in the federation.
     """
+    if did is not None:
+        did_named(did)
     settings = public_settings()
     from nsync.rucio_bridge.host.engine import get_engine
     from nsync.rucio_bridge.keeping import kept_copies
@@ -126,8 +128,9 @@ def _print_kept(found: Iterable[KeptFile]) -> None:
 def release(dids: tuple[str, ...], last_copies: bool, json_: bool) -> None:
     """Let kept copies go: of the files DIDS, or all that the rules on the collections DIDS keep.
 
-    Rucio's judge then removes the locks, also those of a locked rule, and the reaper may delete the
-    files unless another rule protects them. Exit codes: 0 done, 1 failed and nothing is released.
+    This concerns the rules of all accounts, also locked ones; a file counts once for each. Rucio's
+    judge then removes the locks, and the reaper may delete the files unless another rule protects
+    them. Exit codes: 0 done, 1 failed and nothing is released.
     """
     settings = public_settings()
     from nsync.rucio_bridge.database import RucioDatabase

@@ -131,7 +131,7 @@ _ROWS = (
                 fix="nsync conflict list", doctor="parked facts"),
     HealthCheck("parked-at-peer", QUICK, waiting.parked_at_peers,
                 "data are parked at 1 peer", "data are parked at {} peers",
-                fix="nsync peer list", doctor="parked facts"),
+                fix="nsync status", doctor="parked facts"),
     HealthCheck("last-copy", QUICK, waiting.last_copies,
                 "1 kept file may be the last copy", "{} kept files may be the last copies",
                 fix="nsync did kept", needs=Needs.KNOWN_RUCIO, doctor="last copies"),

@@ -26,7 +26,7 @@ def parked_at_peers(subject: Subject) -> Iterator[Fault]:
     for peer in subject.summary.peers if subject.summary.runs else ():
         if peer.parked is not None:
             batch, reason = peer.parked
-            yield Fault(f"{peer.name} has parked {batch}{': ' * bool(reason)}{reason}. 'nsync status' there says more")
+            yield Fault(f"{peer.name} has parked {batch}{': ' * bool(reason)}{reason}. There may be more; ask there")
 
 
 def kept_rows(subject: Subject) -> Iterator[Fault]:
