@@ -56,6 +56,10 @@ REFUSALS = (RucioException, IntegrityError)
 """The errors by which Rucio's core refuses an operation."""
 
 
+OWN_DISK = text(
+    "UPDATE rse_protocols SET prefix = substr(prefix, 1, length(prefix) - 1) || :end WHERE prefix LIKE '%/rse/'"
+)
+
 _COMPILED: dict[Any, Any] = {}
 _DIALECTS: dict[str, Dialect] = {}
 
@@ -107,11 +111,8 @@ class Instance:
     def move_disk(self) -> None:
         """Gives DISK a directory of this instance. All copies of a template name the same one, and
         a node parks a foreign RSE that lies at its own storage."""
-        own = (
-            "UPDATE rse_protocols SET prefix = substr(prefix, 1, length(prefix) - 1) || :end WHERE prefix LIKE '%/rse/'"
-        )
         if self.query("SELECT 1 FROM rse_protocols WHERE prefix LIKE '%/rse/'"):
-            self.edit(own, unheard=True, end=f"-{self.name}/")
+            self.edit(OWN_DISK.text, unheard=True, end=f"-{self.name}/")
 
     def close(self) -> None:
         self.engine.dispose()

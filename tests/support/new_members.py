@@ -14,7 +14,7 @@ from sqlalchemy.orm import sessionmaker
 from nsync.signing import SigningKey
 from nsync.testbed.layout import free_ports
 from tests.support import nodes
-from tests.support.instances import Instance, engine_of
+from tests.support.instances import OWN_DISK, Instance, engine_of
 from tests.support.nodes import LOOPBACK, Process
 from tests.support.postgres import SCHEMA
 from tests.support.rucio_postgres import engine_of as postgres_engine_of
@@ -39,6 +39,8 @@ class NewMember(Instance):
             shutil.copyfile(template, self.path)
         self.database = url or f"sqlite+nsync:///{self.path}"
         self.open()
+        with self.engine.begin() as connection:
+            connection.execute(OWN_DISK, {"end": f"-{name}/"})
         self.port = free_ports(1)[0]
         self.url = f"https://{LOOPBACK}:{self.port}"
         self.processes: list[Process] = []

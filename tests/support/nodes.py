@@ -321,6 +321,8 @@ def ask(path: Path, sql: str, *values: Any) -> list[tuple[Any, ...]]:
         return list(connection.execute(sql, values))
 
 
+_NODE_VALUES = ("token key", "storage settings", "connected RSEs", "lent RSEs")
+"""The stored values that are random, have generated ids, or are written only by a running node."""
 _NODE_TABLES = ("nsync_peer", "nsync_node", "heartbeats", "nsync_audit", "nsync_comparison")
 """Tables in which a node notes its own state and what it measures. They can change at any time."""
 
@@ -343,7 +345,7 @@ def everything(path: Path, without: Sequence[str] = ()) -> dict[str, list[tuple[
             columns = [name for name in names if name not in _SURROGATES and not name.endswith("_at")]
             rows = connection.execute(f"SELECT {', '.join(columns)} FROM {table}") if columns else []
             found[table] = sorted((tuple(rses.get(value, value) for value in row) for row in rows), key=repr)
-        found["nsync_kept"] = [row for row in found.get("nsync_kept", ()) if "token key" not in row]  # it is random
+        found["nsync_kept"] = [row for row in found.get("nsync_kept", ()) if row[0] not in _NODE_VALUES]
         return found
 
 

@@ -268,8 +268,9 @@ def _list(name: str) -> tuple[str, ...]:
 def rse_expression() -> str:
     """Returns the expression that selects the RSEs that are lent."""
     _ASKED.add("rse_expression")
-    own = config_get(SECTION, "rse_expression", raise_exception=False, default=None, check_config_table=False)
-    return str(own) if own is not None else listing_expression() or "OpenData=True"
+    has_own = get_config().has_option(SECTION, "rse_expression")
+    default = None if has_own else listing_expression() or "OpenData=True"
+    return str(config_get(SECTION, "rse_expression", raise_exception=False, default=default, check_config_table=False))
 
 
 def listing_expression() -> Optional[str]:

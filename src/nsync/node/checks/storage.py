@@ -7,7 +7,8 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Optional
 
-from rucio.common.constants import SCHEME_MAP, RseAttr
+from rucio.common import constants, utils
+from rucio.common.constants import RseAttr
 from sqlalchemy import Row, bindparam, text
 from sqlalchemy.orm import Session
 
@@ -65,7 +66,8 @@ def _why_no_source(
             "no local RSE at a distance has the attribute fts; run 'rucio rse attribute set RSE --key fts --value URL'"
         )
     taken = {row.scheme for one in with_fts for row in targets[one.id] if row.third_party_copy_write is not None}
-    if offered.isdisjoint(taken.union(*(SCHEME_MAP.get(scheme, ()) for scheme in taken))):
+    alike = vars(constants).get("SCHEME_MAP") or vars(utils)["get_transfer_schemas"]()  # the latter in Rucio 40
+    if offered.isdisjoint(taken.union(*(alike.get(scheme, ()) for scheme in taken))):
         return f"no local RSE takes third-party copies by {' or '.join(sorted(offered))}; add such a protocol to one"
     return None
 
