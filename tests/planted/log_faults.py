@@ -15,7 +15,7 @@ from nsync.core.log.heads import Head, Receipt
 from nsync.core.namespace import codec
 from nsync.crdt.clock import Stamp
 from nsync.rucio_bridge.materialise.inserts import Inserts
-from nsync.rucio_bridge.materialise.materialise import Materialise
+from nsync.rucio_bridge.materialise.removals import Removal
 from nsync.store import transaction
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.catalogue.did_names import DidNames
@@ -179,7 +179,7 @@ LOG_FAULTS = (
     ),
     Fault(
         "a peer can detach what users have attached here",
-        method(Materialise, "_own_links", lambda self, gone: []),
+        method(Removal, "own_links", lambda *_: set()),
         f"{RESTORED}::test_what_arrives_deletes_nothing_that_was_made_here",
     ),
     Fault(
