@@ -72,9 +72,10 @@ def play(story: Story, tmp_path: Path) -> None:
     assert cms.query("SELECT scope, name FROM locks ORDER BY scope, name") == [
         ("atlas.shared", "f1"),
         ("atlas.shared", "f2"),
+        ("atlas.shared", "f3"),
         ("belle2", "f1"),
         ("belle2", "f2"),
-    ], "the judge locks the files that were attached, and unlocks the one that was detached"
+    ], "the judge locks the files that were attached, and the one that was detached is kept"
     for waited in ("updated_dids", "updated_rse_counters", "updated_col_rep"):
         assert cms.query(f"SELECT count(*) FROM {waited}") == [(0,)], (
             f"{waited}: the judge and abacus have processed every row"

@@ -16,6 +16,7 @@ from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.log.segment import decode_frame
 from nsync.core.namespace.keys import Attachment, Did, Fact, Rse, fact_of
 from nsync.core.namespace.ops import Assert, Retract, decode_op
+from nsync.rucio_bridge.keeping.containers import KEPT_SCOPE
 from nsync.rucio_bridge.tables.rows import matches
 from nsync.store import schema
 from nsync.store.sql.long_keys import key_in
@@ -82,7 +83,8 @@ def check_rows_are_the_catalogue(story: Story) -> None:
                 excused = fact in changes.changed | changes.added and not _decides(story, name, fact)
                 assert excused, f"{name}: {fact} is {written[fact]}, not {entry}"
         for fact in rows_of(instance).keys() - catalogue.keys() - parked.keys():
-            assert fact in changes.added and not _decides(story, name, fact), f"{name} still has {fact}"
+            is_local = fact[1] == KEPT_SCOPE or (fact in changes.added and not _decides(story, name, fact))
+            assert is_local, f"{name} still has {fact}"
 
 
 def check_shared_rows_are_equal(story: Story) -> None:

@@ -257,8 +257,11 @@ def test_a_rule_on_a_container_keeps_a_dataset_that_leaves_and_ignores_a_move(ei
     assert place_of(cms, rule) == C and leftovers(cms) == []
 
 
-def test_a_locked_rule_still_holds_off_the_undertaker(mirrored):
-    atlas, cms, rule = mirrored
+def test_a_locked_rule_still_holds_off_the_undertaker(either):
+    atlas, cms, _ = either
+    atlas.publish_dataset(*D[1:], files=2)
+    settle(either)
+    rule = mirror(cms)
     with cms.session() as session:
         core_did.set_metadata(**key(D), key="lifetime", value=-86_400, session=session)
     detaches(atlas)
