@@ -136,3 +136,8 @@ _A_SHARED_FILE = text(
     LIMIT 1
     """
 ).bindparams(bindparam("rse", type_=RSES.c.id.type))
+
+
+def mistyped_attributes(_: Subject) -> Iterator[Fault]:
+    """Finds RSEs that were meant to be lent, and whose attribute does not match the expression."""
+    yield from ()

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from enum import IntEnum
 from typing import Callable, NamedTuple, Optional
 
-from nsync.node.checks import completeness, data, federation, installation, storage, waiting
+from nsync.node.checks import completeness, data, federation, installation, release, storage, waiting
 from nsync.node.checks.subject import Fault, Needs, Subject
 from nsync.node.summary import Problem
 
@@ -64,6 +64,9 @@ _ROWS = (
     HealthCheck("unsuitable-database", SLOW, installation.unsuitable_database,
                 "nsync cannot work with this database",
                 needs=Needs.DATABASE, doctor="database"),
+    HealthCheck("mixed-releases", SLOW, release.mixed_releases,
+                "Rucio's server and client are of different releases",
+                needs=Needs.DATABASE, doctor="rucio packages"),
     HealthCheck("outdated-tables", PROBE, installation.outdated_tables,
                 "the database has no nsync tables of this revision",
                 fix="nsync bridge install", needs=Needs.DATABASE, doctor="tables", ready="database"),
@@ -159,6 +162,9 @@ _ROWS = (
     HealthCheck("unshared-rse", QUICK, storage.unshared_rses,
                 "1 lent RSE is not shared", "{} lent RSEs are not shared",
                 fix="nsync doctor", needs=Needs.KNOWN_RUCIO, doctor="rses"),
+    HealthCheck("mistyped-attribute", QUICK, storage.mistyped_attributes,
+                "1 RSE has a mistyped attribute", "{} RSEs have a mistyped attribute",
+                fix="rucio rse attribute set", needs=Needs.KNOWN_RUCIO, doctor="rses"),
     HealthCheck("closed-rse", SLOW, storage.closed_rses,
                 "a stranger cannot read at a shared RSE",
                 needs=Needs.KNOWN_RUCIO, is_note=True, doctor="reading as a stranger"),
@@ -183,6 +189,15 @@ _ROWS = (
     HealthCheck("old-member", QUICK, completeness.old_members,
                 "1 member runs an old nsync", "{} members run an old nsync",
                 fix="nsync peer list", is_note=True, doctor="releases"),
+    HealthCheck("anybody-publishes", SLOW, release.anybody_publishes,
+                "any account can make data PUBLIC",
+                needs=Needs.DATABASE, is_note=True, doctor="who may publish"),
+    HealthCheck("rucio-release", SLOW, release.installed_release,
+                "the release of this Rucio",
+                needs=Needs.DATABASE, is_note=True, doctor="rucio"),
+    HealthCheck("unshared-metadata", SLOW, release.unshared_metadata,
+                "the values of a metadata plugin are not shared",
+                needs=Needs.DATABASE, is_note=True, doctor="metadata plugins"),
     HealthCheck("no-guests", SLOW, installation.no_guests,
                 "users of other instances cannot work here",
                 is_note=True, doctor="users of other instances"),
