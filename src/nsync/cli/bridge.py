@@ -16,6 +16,7 @@ from nsync.rucio_bridge.capture import audit as audits
 from nsync.rucio_bridge.capture import triggers
 from nsync.rucio_bridge.host.schema_version import unknown_schema
 from nsync.store import migrations
+from nsync.store.migrations import rights
 from nsync.store.reports import running_nodes
 from nsync.store.sql.transactions import writing
 from nsync.transport.clocks import wall_ms
@@ -26,12 +27,12 @@ if TYPE_CHECKING:
     from nsync.rucio_bridge.brought_data import Removed
 
 _FOR_A_DBA = """\
--- Run this on the database {database}, as the role of [database] default ({role}), which then owns the nsync
--- tables. It needs CREATE on the schema {schema}, and TRIGGER on Rucio's tables there. To drop or renew triggers it
--- must own Rucio's tables. The functions run with its rights (SECURITY DEFINER), so other roles that write Rucio's
--- tables need no right on nsync's. CREATE TRIGGER waits for the transactions that write its table, and later ones wait
--- for it. Keep that short: run one table at a time, with SET lock_timeout = '2s' and another try, as 'nsync bridge
--- install' does by itself.
+-- Run this on the database {database}, as the role that owns Rucio's tables in the schema {schema}. The role of
+-- [database] default ({role}) needs to own nothing: the GRANTs give it what it needs.
+-- The functions run with the rights of whoever makes them (SECURITY DEFINER), so other roles that write Rucio's tables
+-- need no right on nsync's. CREATE TRIGGER waits for the transactions that write its table, and later ones wait for it.
+-- Keep that short: run one table at a time, with SET lock_timeout = '2s' and another try, as 'nsync bridge install'
+-- does by itself.
 """
 
 
@@ -65,6 +66,8 @@ def install(dry_run: bool, json_: bool) -> None:
             _print_sql(_installation(connection, config.is_polled()), json_)
             return
     migrations.upgrade(engine)
+    with engine.connect() as connection:
+        migrations.require_current(connection)  # tables that somebody else has made may lack their GRANTs
     made = triggers.install_live(engine, not config.is_polled())
     url = engine.url.render_as_string()
     if json_:
@@ -74,7 +77,11 @@ def install(dry_run: bool, json_: bool) -> None:
 
 
 def _installation(connection: Connection, polls: bool) -> list[str]:
-    sql, tables = [migrations.upgrade_sql(connection).strip()], triggers.installation(connection, not polls)
+    """Returns the script that brings tables, rights and triggers up to date, if they are not."""
+    lacking, tables = rights.lacking(connection), triggers.installation(connection, not polls)
+    sql = ["" if migrations.VERSION_TABLE in lacking else migrations.upgrade_sql(connection).strip()]
+    if lacking or sql[0]:
+        sql += [f"{statement};" for statement in rights.grants(connection)]
     for statements in tables.values():
         sql += ["BEGIN;", *(f"{statement};" for statement in statements), "COMMIT;"]
     if tables:

@@ -171,6 +171,11 @@ def user_text(error: Exception) -> Optional[str]:
         return "the Rucio server does not answer; does it run, and is rucio_host in rucio.cfg right?"
     if isinstance(error, configparser.Error) or "ConfigLoadingError" in names:
         return f"{text}; correct this file, or set RUCIO_CONFIG to another one"
+    if "InsufficientPrivilege" in names:
+        return (
+            f"the database refused this: {text.partition(' LINE ')[0]}. If the tables belong to another role, its"
+            " administrator must run the SQL that 'nsync bridge install --dry-run' prints (or 'remove --dry-run')"
+        )
     if names & _OF_THE_DATABASE:
         return f"the database refused this: {text}; 'nsync doctor' says whether it is as it should be"
     if isinstance(error, OSError) and error.filename is not None:
@@ -178,7 +183,7 @@ def user_text(error: Exception) -> Optional[str]:
     return text if names & {"OSError", "RucioException"} else None
 
 
-_OF_THE_DATABASE = {"OperationalError", "InternalError", "InsufficientPrivilege", "UndefinedTable", "DatabaseException"}
+_OF_THE_DATABASE = {"OperationalError", "InternalError", "UndefinedTable", "DatabaseException"}
 """The errors of a database that does not answer, is full, may not be written, or lacks tables.
 Other errors mean that a statement of nsync is wrong."""
 

@@ -24,6 +24,7 @@ from sqlalchemy.exc import ArgumentError, DBAPIError, NoSuchModuleError
 
 from nsync.errors import ConfigError
 from nsync.rucio_bridge.host.server_file import not_set
+from nsync.store.sql import pooler
 
 OLDEST = 14
 """The oldest PostgreSQL that the tests run with."""
@@ -50,6 +51,9 @@ def any_engine() -> Engine:
     except (ArgumentError, NoSuchModuleError) as error:
         raise ConfigError(f"[database] default is no URL of a database: {error}") from error
     search_schema(engine)
+    pooler.allow_for(engine)
+    if engine.dialect.name == "postgresql" and not event.contains(engine, "begin", _lift_time_limit):
+        event.listen(engine, "begin", _lift_time_limit)
     try:
         engine.connect().close()
     except RucioException as error:  # Rucio prepares each connection to PostgreSQL, and knows only one driver
@@ -60,6 +64,12 @@ def any_engine() -> Engine:
             f"[database] default: the database cannot be opened: {reason}; does it run there, and is the URL right?"
         ) from error
     return engine
+
+
+def _lift_time_limit(connection: Connection) -> None:
+    """Switches the role's `statement_timeout` off for this transaction, as pg_dump does. It is
+    meant for requests of users. A changeset that exceeds it would fail at each try."""
+    connection.exec_driver_sql("SET LOCAL statement_timeout = 0")
 
 
 def _wrong_driver(name: str) -> str:

@@ -21,6 +21,7 @@ from sqlalchemy import Connection, Engine, inspect, text
 
 from nsync.errors import ConfigError
 from nsync.store import schema
+from nsync.store.migrations import rights
 from nsync.store.migrations.unreleased import is_unreleased
 from nsync.store.sql.transactions import writing
 
@@ -170,6 +171,8 @@ def schema_of(connection: Connection) -> Optional[str]:
 def outdated(connection: Connection) -> Optional[str]:
     """Returns why nsync cannot work with the tables of this database, and what to do; None if it
     can."""
+    if (refused := rights.problem(connection)) is not None:
+        return refused
     found, wanted = current(connection), newest()
     if found == wanted:
         return None

@@ -53,6 +53,7 @@ from sqlalchemy.pool import StaticPool
 
 from nsync.errors import ConfigError
 from nsync.store import schema
+from nsync.store.sql import pooler
 
 CHUNK = 400
 """How many keys one statement may ask for. This is below the limit of bound parameters of every
@@ -265,6 +266,7 @@ def open_store(url: str, *, only_writer: bool = WAL_RESET_BUG) -> Engine:
         )
     try:
         engine = create_engine(parsed, **_options(parsed, only_writer))
+        pooler.allow_for(engine)
         engine.connect().close()
     except (ImportError, NoSuchModuleError) as error:
         raise ConfigError(f"the driver of {parsed.drivername} is not installed: {error}") from error

@@ -1,0 +1,64 @@
+"""Says which rights nsync needs in PostgreSQL where its tables belong to another role."""
+
+from __future__ import annotations
+
+from typing import Optional
+
+from sqlalchemy import Connection, text
+
+from nsync.store import schema
+
+_ROWS = "SELECT, INSERT, UPDATE, DELETE"
+_NAMES_MAX = 3
+
+_LACKING = text(
+    """
+    SELECT t.relname FROM pg_class t JOIN pg_namespace n ON n.oid = t.relnamespace
+    WHERE n.nspname = current_schema() AND t.relname >= 'nsync_' AND t.relname < 'nsync`' AND NOT CASE
+      WHEN t.relkind = 'S' THEN has_sequence_privilege(t.oid, 'USAGE')
+      WHEN t.relkind NOT IN ('r', 'p', 'v') THEN TRUE
+      WHEN t.relkind = 'v' OR t.relname = 'nsync_alembic_version' THEN has_table_privilege(t.oid, 'SELECT')
+      ELSE has_table_privilege(t.oid, 'SELECT') AND has_table_privilege(t.oid, 'INSERT')
+        AND has_table_privilege(t.oid, 'UPDATE') AND has_table_privilege(t.oid, 'DELETE') END
+    UNION ALL
+    SELECT 'temporary tables' WHERE NOT has_database_privilege(current_database(), 'TEMPORARY')
+    ORDER BY 1
+    """
+)
+_WHO = text(
+    "SELECT quote_ident(current_user), quote_ident(current_database()),"
+    " has_database_privilege(current_database(), 'TEMPORARY')"
+)
+
+
+def lacking(connection: Connection) -> list[str]:
+    """Returns the names of all that nsync needs and the role of this connection may not use."""
+    return list(connection.execute(_LACKING).scalars()) if connection.dialect.name == "postgresql" else []
+
+
+def problem(connection: Connection) -> Optional[str]:
+    """Says which rights the role of this connection lacks, and what to do; None if it has all."""
+    if not (names := lacking(connection)):
+        return None
+    more = f" and {len(names) - _NAMES_MAX} more" if len(names) > _NAMES_MAX else ""
+    return (
+        f"the database role {connection.execute(_WHO).scalar()} lacks rights on {', '.join(names[:_NAMES_MAX])}{more};"
+        " 'nsync bridge install --dry-run' prints the GRANTs, which the owner of the tables must run"
+    )
+
+
+def grants(connection: Connection) -> list[str]:
+    """Returns the statements that give the role of this connection all that nsync needs, and no
+    more. They name the tables without their schema."""
+    if connection.dialect.name != "postgresql":
+        return []
+    role, database, makes_temporary = connection.execute(_WHO).one()
+    tables = sorted(schema.metadata.tables.values(), key=lambda table: table.name)
+    counted = ((table, table.autoincrement_column) for table in tables)
+    sequences = [f"{table.name}_{column.name}_seq" for table, column in counted if column is not None]
+    return [
+        f"GRANT {_ROWS} ON {', '.join(table.name for table in tables)} TO {role}",
+        f"GRANT SELECT ON nsync_alembic_version, {schema.shared.name} TO {role}",
+        f"GRANT USAGE ON SEQUENCE {', '.join(sequences)} TO {role}",
+        *([] if makes_temporary else [f"GRANT TEMPORARY ON DATABASE {database} TO {role}"]),
+    ]
