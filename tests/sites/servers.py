@@ -1,0 +1,161 @@
+"""Starts the programs around a production Rucio, from Debian's packages: Apache with mod_wsgi,
+nginx, PgBouncer, and Tinyproxy for the way out. Each listens on loopback, and ends with the process
+that started it."""
+
+from __future__ import annotations
+
+import os
+import socket
+import subprocess
+import sys
+import sysconfig
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager, suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from tests.support import left_out
+from tests.support.nodes import LOOPBACK, wait_until
+
+MODULES = Path("/usr/lib/apache2/modules")
+PROCESSES, THREADS = 2, 4
+"""Rucio's image has four processes of four threads. Each one takes seconds to import Rucio."""
+
+_UNTIL_EOF = '"$@" & cat; kill $!; wait'
+_NOT_ROOT = ("--reuid=65534", "--regid=65534", "--clear-groups", "--inh-caps=+dac_override")
+"""Apache and PgBouncer refuse to work as root. So root starts them as nobody, who keeps the right
+to use the files of the tests and of this Python."""
+
+
+class Certificates(NamedTuple):
+    """Names the certificate of an authority, and one that it has signed for this host."""
+
+    authority: Path
+    host: Path
+    key: Path
+
+
+def certificates(directory: Path) -> Certificates:
+    made = Certificates(directory / "ca.pem", directory / "host.pem", directory / "host.key")
+    new = [left_out.program("openssl", "openssl"), "req", "-x509", "-nodes", "-newkey", "rsa:2048", "-days", "2"]
+    authority = ["-subj", "/CN=authority", "-addext", "keyUsage=keyCertSign", "-keyout", directory / "ca.key"]
+    host = ["-subj", "/CN=host", "-addext", f"subjectAltName=IP:{LOOPBACK}", "-addext", "basicConstraints=CA:FALSE"]
+    signed = ["-CA", made.authority, "-CAkey", directory / "ca.key", "-keyout", made.key]
+    subprocess.run([*new, *authority, "-out", made.authority], check=True, capture_output=True)
+    subprocess.run([*new, *host, *signed, "-out", made.host], check=True, capture_output=True)
+    return made
+
+
+def apache(
+    home: Path, port: int, tls: Certificates, environment: Mapping[str, str], slashes: str = "NoDecode"
+) -> AbstractContextManager[None]:
+    """Serves Rucio as its image does. `slashes` is the value of AllowEncodedSlashes."""
+    program = left_out.program("apache2", "apache2-bin")
+    wsgi = MODULES / f"mod_wsgi.so-{sys.version_info.major}.{sys.version_info.minor}"
+    if not wsgi.exists():
+        left_out.without(wsgi.name, "apt: libapache2-mod-wsgi-py3")
+    packages = sysconfig.get_path("purelib")
+    python = f"home={home} python-home=/usr python-path={packages}"
+    modules = ("mpm_event", "authz_core", "authn_core", "ssl", "socache_shmcb", "headers", "cache", "cache_disk")
+    (home / "cache").mkdir(exist_ok=True)
+    config = "".join(f"LoadModule {name}_module {MODULES}/mod_{name}.so\n" for name in modules)
+    config += f"""
+        LoadModule wsgi_module {wsgi}
+        ServerName {LOOPBACK}
+        ServerRoot {home}
+        DefaultRuntimeDir {home}
+        PidFile {home}/apache.pid
+        ErrorLog {home}/log/apache.log
+        Listen {LOOPBACK}:{port}
+        StartServers 1
+        CacheEnable disk /
+        CacheRoot {home}/cache
+        WSGISocketPrefix {home}/wsgi
+        WSGIRestrictEmbedded On
+        WSGIDaemonProcess rucio processes={PROCESSES} threads={THREADS} {python}
+        WSGIApplicationGroup rucio
+        <VirtualHost {LOOPBACK}:{port}>
+          SSLEngine on
+          SSLCertificateFile {tls.host}
+          SSLCertificateKeyFile {tls.key}
+          SSLCACertificateFile {tls.authority}
+          SSLVerifyClient optional_no_ca
+          SSLOptions +StdEnvVars
+          AllowEncodedSlashes {slashes}
+          WSGIScriptAlias / {packages}/rucio/web/rest/flaskapi/v1/main.py process-group=rucio application-group=rucio
+        </VirtualHost>
+        """
+    (home / "etc/httpd.conf").write_text(config)
+    flag = {"RUCIO_HTTPD_ENCODED_SLASHES_NO_DECODE": "True"} if slashes == "NoDecode" else {}
+    command = ["setsid", program, "-f", home / "etc/httpd.conf", "-DFOREGROUND"]  # it ends its whole process group
+    return _serving(command, port, home / "log/apache.log", {**environment, **flag})
+
+
+def nginx(home: Path, port: int, tls: Certificates, path: str, node_port: int) -> AbstractContextManager[None]:
+    """Ends TLS for a node, which it serves below `path`. All else is as nginx has it by default."""
+    program, log = left_out.program("nginx", "nginx-light"), home / "log/nginx.log"
+    kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
+    (home / "etc/nginx.conf").write_text(
+        f"""
+        daemon off; pid {home}/nginx.pid; error_log {log}; events {{}}
+        http {{
+          access_log off; {" ".join(f"{kind}_temp_path {home}/tmp/{kind};" for kind in kinds)}
+          server {{
+            listen {LOOPBACK}:{port} ssl; ssl_certificate {tls.host}; ssl_certificate_key {tls.key};
+            location {path}/ {{ proxy_pass http://{LOOPBACK}:{node_port}/; }}
+          }}
+        }}
+        """
+    )
+    return _serving([program, "-e", log, "-c", home / "etc/nginx.conf"], port, log)
+
+
+def pgbouncer(home: Path, port: int, sockets: str, role: str) -> AbstractContextManager[None]:
+    """Pools transactions to the PostgreSQL whose socket is in the directory `sockets`. Each
+    transaction gets another session than the one before."""
+    program = left_out.program("pgbouncer", "pgbouncer")
+    (home / "etc/roles.txt").write_text(f'"{role}" ""\n')
+    (home / "etc/pgbouncer.ini").write_text(
+        f"[databases]\n* = host={sockets}\n"
+        f"[pgbouncer]\nlisten_addr = {LOOPBACK}\nlisten_port = {port}\nunix_socket_dir =\n"
+        f"auth_type = trust\nauth_file = {home}/etc/roles.txt\nlog_connections = 0\nlog_disconnections = 0\n"
+        "pool_mode = transaction\ndefault_pool_size = 10\nserver_round_robin = 1\nserver_login_retry = 1\n"
+    )
+    return _serving([program, home / "etc/pgbouncer.ini"], port, home / "log/pgbouncer.log")
+
+
+def egress_proxy(home: Path, port: int) -> AbstractContextManager[None]:
+    """Lets the user `site` with the password `secret` connect to other hosts. Its log names each
+    connection."""
+    program = left_out.program("tinyproxy", "tinyproxy-bin")
+    (home / "etc/tinyproxy.conf").write_text(
+        f"Listen {LOOPBACK}\nPort {port}\nAllow {LOOPBACK}\nBasicAuth site secret\nLogLevel Connect\n"
+        f'LogFile "{home}/log/egress.log"\n'
+    )
+    return _serving([program, "-d", "-c", home / "etc/tinyproxy.conf"], port, home / "log/tinyproxy.log")
+
+
+@contextmanager
+def _serving(
+    command: Sequence[object], port: int, log: Path, environment: Mapping[str, str] = os.environ
+) -> Iterator[None]:
+    user = ("setpriv", *_NOT_ROOT, "--ambient-caps=+dac_override") if os.geteuid() == 0 else ()
+    with (
+        log.open("ab") as output,
+        subprocess.Popen(
+            ["sh", "-c", _UNTIL_EOF, "sh", *user, *map(str, command)],
+            stdin=subprocess.PIPE,
+            stdout=output,
+            stderr=output,
+            env=environment,
+            start_new_session=True,
+        ),
+    ):
+        wait_until(lambda: listens(port), log.read_text, 30)
+        yield
+
+
+def listens(port: int) -> bool:
+    with suppress(OSError), socket.create_connection((LOOPBACK, port), timeout=1):
+        return True
+    return False
