@@ -13,6 +13,7 @@ from pathlib import Path
 from nacl import signing
 from nacl.exceptions import BadSignatureError
 
+from nsync.core.charter.saved_text import decoded
 from nsync.errors import ConfigError
 
 PUBLIC_BYTES = 32
@@ -38,8 +39,7 @@ class SigningKey:
         malformed, or if other users can read it."""
         try:
             mode = path.stat().st_mode
-            text = path.read_text(encoding="ascii").strip()
-            seed = bytes.fromhex(text)
+            seed = bytes.fromhex(decoded(path.read_bytes()).strip())
         except FileNotFoundError as error:
             raise ConfigError(
                 f"key file {path} does not exist; 'nsync init' makes it, and 'nsync charter keygen' a root key"

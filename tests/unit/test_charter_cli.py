@@ -23,11 +23,16 @@ def test_keys_are_private_and_never_overwritten(tmp_path: Path) -> None:
     assert again.returncode == 1 and "never overwritten" in again.stderr
 
 
-def test_what_is_signed_is_shown_whole(tmp_path: Path) -> None:
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-be"])
+def test_what_is_signed_is_shown_whole_however_it_was_saved(encoding: str, tmp_path: Path) -> None:
     root, file = tmp_path / "root.key", tmp_path / "to-sign.json"
     public = cli.run("charter", "keygen", str(root)).stdout.strip()
     made = new_charter("opendata", [{"name": "ska", "roots": [public], "threshold": 1, "scopes": ["ska."]}])
-    file.write_text(json.dumps({"known": [], "to_sign": [made.plain()]}))
+    for path, text in (
+        (file, json.dumps({"known": [], "to_sign": [made.plain()]}, indent=1)),
+        (root, root.read_text()),
+    ):
+        path.write_bytes(text.replace("\n", "\r\n").encode(encoding))
     done = cli.run("charter", "sign", str(file), "--root", str(root), "--yes")
     assert done.returncode == 0, done.stderr
     assert f'+    "{public}"' in done.stderr and '+    "ska."' in done.stderr
@@ -37,7 +42,15 @@ def test_what_is_signed_is_shown_whole(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    "content", ["", "{", "{}", "[1]", '{"known": [], "to_sign": [{"charter": null, "signatures": {}}]}']
+    "content",
+    [
+        "",
+        "{",
+        "{}",
+        "[1]",
+        '{"known": [], "to_sign": 1}',
+        '{"known": [], "to_sign": [{"charter": null, "signatures": {}}]}',
+    ],
 )
 def test_a_file_that_was_not_exported_is_1_with_one_text(content: str, tmp_path: Path) -> None:
     path = tmp_path / "to-sign.json"

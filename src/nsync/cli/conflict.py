@@ -18,9 +18,10 @@ from typing import TYPE_CHECKING, Any, Callable, Optional
 import click
 from sqlalchemy.orm import Session
 
-from nsync.cli.output import as_json, fail, settings_in_force, stream_json
+from nsync.cli.inputs import forms, names
+from nsync.cli.output import as_json, fail, public_settings, settings_in_force, stream_json, warn
 from nsync.core.catalogue.entries import Conflict, DidEntry, Entry
-from nsync.core.namespace.keys import Key, Rse, ends_of, fact_of
+from nsync.core.namespace.keys import Did, Key, Rse, ends_of, fact_of
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.parked import ParkedBatch, ParkedFact
 from nsync.rucio_bridge.tables import scope_names
@@ -84,7 +85,7 @@ def list_(all_: bool, json_: bool) -> None:
 
 
 @conflict.command()
-@click.argument("what")
+@click.argument("what", type=forms.NAME)
 @click.option("--json", "json_", is_flag=True, help="Print everything as JSON.")
 def show(what: str, json_: bool) -> None:
     """Show conflicts and parked facts about WHAT in detail.
@@ -108,6 +109,8 @@ def show(what: str, json_: bool) -> None:
 
         counts = Counter({what: batches[what].facts}) if what in batches else Counter(one.batch for one in about())
         its = {batch: _batch(session, batch, summary) for batch, summary in batches.items() if batch in counts}
+        if not conflicts and not counts:
+            warn(_unknown(session, what, batches))
         if json_:
             rows = _with_rows(session, about())
             stream_json({"conflicts": list(map(_conflict_json, conflicts)), "batches": its}, "parked", rows)
@@ -122,7 +125,7 @@ def show(what: str, json_: bool) -> None:
 
 
 @conflict.command()
-@click.argument("batch")
+@click.argument("batch", type=forms.NAME)
 @click.option(
     "--partial",
     is_flag=True,
@@ -166,7 +169,7 @@ def accept(batch: str, partial: bool, dry_run: bool, yes: bool, json_: bool) -> 
 
 
 @conflict.command()
-@click.argument("batch")
+@click.argument("batch", type=forms.NAME)
 @click.option("--yes", is_flag=True, help="Do not ask.")
 @click.option("--json", "json_", is_flag=True, help="Print JSON.")
 def publish(batch: str, yes: bool, json_: bool) -> None:
@@ -197,6 +200,18 @@ def _names(key: Key) -> set[str]:
     that it links, and their scopes."""
     nodes = _nodes(key)
     return {*map(_name, nodes), *(str(node[1]) for node in nodes if not isinstance(node, Rse))}
+
+
+def _unknown(session: Session, what: str, batches: Iterable[str]) -> Optional[str]:
+    """Says that `what` names nothing here; None if it does."""
+    from nsync.rucio_bridge.tables.rows import Rows
+
+    settings, (scope, _, name) = public_settings(), what.partition(":")
+    if scope and name:
+        return names.no_did(session.connection(), settings.charter, Did(scope, name))
+    rses = [_name(one.fact) for one in Rows(session, settings.me.name).all_rses()]
+    known = {*batches, *rses, *names.scopes(session.connection(), settings.charter)}
+    return None if what in known else f"there is no batch, scope or RSE {what!r} here{names.hint(what, known)}"
 
 
 def _nodes(key: Key) -> tuple[Key, ...]:

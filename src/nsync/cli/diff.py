@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Optional
 
 import click
 
+from nsync.cli.inputs import forms, names
 from nsync.cli.output import as_json, fail, public_settings, settings_in_force
 from nsync.core.catalogue.readings import shown
 from nsync.transport.clocks import wall_ms
@@ -40,7 +41,7 @@ class _Findings(NamedTuple):
 
 
 @click.command()
-@click.argument("scope", required=False)
+@click.argument("scope", type=forms.NAME, required=False)
 @click.option(
     "--repair", is_flag=True, help="Write the catalogue's entries back into the rows of other instances' data."
 )
@@ -105,6 +106,7 @@ def _compare(settings: PublicSettings, scope: Optional[str], listed_max: Optiona
         if scope is not None and not finder.compared:
             fail(
                 f"the catalogue shows nothing in scope {scope!r}; 'nsync status --json' lists the scopes that it shows"
+                + names.hint(scope, names.scopes(tx.connection, settings.charter) - {scope})
             )
         return _Findings(finder.compared, {standing: finder.counts[standing] for standing in STANDINGS}, listed)
 

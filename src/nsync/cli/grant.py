@@ -6,6 +6,7 @@ What needs Rucio is imported when a command runs.
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from datetime import datetime, timezone
 from typing import TYPE_CHECKING, Any, Optional
 
@@ -13,7 +14,8 @@ import click
 from rich.console import Console
 from rich.table import Table
 
-from nsync.cli.output import add_row, as_json, fail, public_settings, settings_in_force
+from nsync.cli.inputs import forms, names
+from nsync.cli.output import add_row, as_json, fail, public_settings, settings_in_force, warn
 from nsync.core.charter.permissions import RecordedGrant
 from nsync.core.charter.verbs import VERB_SETS
 from nsync.core.namespace.ops import VERBS, Grant, encode_grant, encode_revoke
@@ -53,30 +55,47 @@ def _open_to_read() -> RucioDatabase:
 
 
 @grant.command()
-@click.argument("instance")
-@click.argument("scope")
+@click.argument("instance", type=forms.NAME)
+@click.argument("scope", type=forms.NAME)
 @click.argument("what", nargs=-1, required=True, type=click.Choice([*VERB_SETS, *VERBS]))
-@click.option("--prefix", default="", help="Only for DIDs whose names begin with this text.")
-@click.option("--until", type=click.DateTime(), help="When the node revokes the grant, in UTC.")
+@click.option("--prefix", type=forms.NAME_PREFIX, default="", help="Only for DIDs whose names begin with this text.")
+@click.option(
+    "--until", type=forms.FUTURE, help="When the grant ends: YYYY-MM-DD[THH:MM[:SS]], in UTC unless +HH:MM follows."
+)
+@click.option("--new-scope", is_flag=True, help="SCOPE does not exist yet, and is no slip.")
 @JSON
-def add(instance: str, scope: str, what: tuple[str, ...], prefix: str, until: Optional[datetime], json_: bool) -> None:
+def add(
+    instance: str,
+    scope: str,
+    what: tuple[str, ...],
+    prefix: str,
+    until: Optional[datetime],
+    new_scope: bool,
+    json_: bool,
+) -> None:
     """Give INSTANCE a right in SCOPE.
 
     The right is to read, write, publish or remove, or a single verb. Exit codes: 0 done, 1 failed,
     2 wrong usage.
     """
+    if prefix.startswith(f"{scope}:"):
+        raise click.UsageError(f"--prefix is the beginning of names without their scope: {prefix.partition(':')[2]!r}")
     settings, bridge = _open_bridge()
     charter, me = settings.charter, settings.me
+    with bridge.engine.connect() as connection:
+        known = names.scopes(connection, charter)
     home = charter.home(scope)
     if home is None or home.name != me.organisation:
         whose = "delegated to nobody" if home is None else f"{home.name}'s"
-        fail(f"scope {scope!r} is {whose}; only its home grants there")
-    if charter.by_name(instance) is None:
-        fail(
-            f"no manifest lists an instance {instance!r}; they list {', '.join(one.name for one in charter.instances)}"
-        )
+        own = [one for one in known if charter.is_home(me, one)]
+        fail(f"scope {scope!r} is {whose}; only its home grants there{names.hint(scope, own)}")
+    to = names.instance(charter, instance)
+    if scope not in known and not new_scope:
+        _question_scope(scope, known)
+    if to.is_closed:
+        warn(f"the key of {instance} is closed, so nothing that it writes counts; see 'nsync charter show'")
     verbs = tuple(sorted({verb for word in what for verb in VERB_SETS.get(word, (word,))}))
-    end_ms = None if until is None else int(until.replace(tzinfo=timezone.utc).timestamp() * 1000)
+    end_ms = None if until is None else int(until.timestamp() * 1000)
     (changeset,) = bridge.publish_ops([encode_grant(Grant(instance, scope, prefix, verbs, end_ms))], wall_ms()).applied
     (recorded,) = [
         one
@@ -87,7 +106,20 @@ def add(instance: str, scope: str, what: tuple[str, ...], prefix: str, until: Op
         as_json({"grant": recorded.name, "verbs": verbs})
     else:
         where = f"{scope}, names that begin with {prefix}" if prefix else scope
-        click.echo(f"grant {recorded.name}: {instance} may {', '.join(verbs)} in {where}")
+        end = "" if until is None else f", until {until:%Y-%m-%d %H:%M:%S} UTC"
+        click.echo(f"grant {recorded.name}: {instance} may {', '.join(verbs)} in {where}{end}")
+
+
+def _question_scope(scope: str, known: Collection[str]) -> None:
+    """Ends the command if a scope that does not exist is probably mistyped, and warns otherwise: a
+    grant may come before its scope."""
+    from nsync.rucio_bridge.host.naming_rules import name_problem
+
+    if (right := names.slip_of(scope, known)) is not None:
+        fail(f"there is no scope {scope!r} here. Did you mean {right!r}? If it is still to be made, add --new-scope")
+    if (problem := name_problem("scope", scope)) is not None:
+        fail(f"there is no scope {scope!r} here, and there can be none: {problem}")
+    warn(f"there is no scope {scope!r} here yet; the grant is for exactly this name{names.hint(scope, known)}")
 
 
 def _recorded_grants(database: RucioDatabase, organisation: str) -> list[RecordedGrant]:
@@ -125,23 +157,17 @@ def _grant_json(home: str, one: RecordedGrant) -> dict[str, Any]:
 
 
 @grant.command()
-@click.argument("grant")
+@click.argument("grant", type=forms.NAME)
 @JSON
 def revoke(grant: str, json_: bool) -> None:
     """Revoke GRANT, as 'grant list' names it. Exit codes: 0 done, 1 failed."""
     settings, bridge = _open_bridge()
-    given = next(
-        (
-            one
-            for one in _recorded_grants(bridge.database, settings.me.organisation)
-            if one.name == grant and not one.revocations
-        ),
-        None,
-    )
-    if given is None:
+    organisation = settings.me.organisation
+    in_force = {one.name: one for one in _recorded_grants(bridge.database, organisation) if not one.revocations}
+    if (given := in_force.get(grant)) is None:
         fail(
-            f"{settings.me.organisation} has made no grant {grant}, or has revoked it; 'nsync grant list' shows all"
-            " grants"
+            f"{organisation} has made no grant {grant}, or has revoked it; 'nsync grant list' shows all grants. In"
+            f" force: {names.choices(grant, in_force)}"
         )
     bridge.publish_ops([encode_revoke(given.revoke)], wall_ms())
     if json_:
@@ -154,8 +180,8 @@ def revoke(grant: str, json_: bool) -> None:
 
 
 @grant.command()
-@click.argument("instance")
-@click.argument("did")
+@click.argument("instance", type=forms.NAME)
+@click.argument("did", type=forms.NAME)
 @click.argument("verb", type=click.Choice(VERBS))
 @JSON
 def test(instance: str, did: str, verb: str, json_: bool) -> None:
@@ -164,13 +190,9 @@ def test(instance: str, did: str, verb: str, json_: bool) -> None:
     DID is SCOPE:NAME, or SCOPE. Exit codes: 0 yes, 1 failed, 4 no.
     """
     database = _open_to_read()
-    who, (scope, _, name) = database.charter.by_name(instance), did.partition(":")
-    if who is None:
-        fail(
-            f"no manifest lists an instance {instance!r}; they list"
-            f" {', '.join(one.name for one in database.charter.instances)}"
-        )
+    who, (scope, _, name) = names.instance(database.charter, instance), did.partition(":")
     with database.quick_read() as tx:
+        warn(names.no_scope(tx.connection, database.charter, scope))
         ruling = tx.catalogue.rulings.may(who, scope, name or None, verb)
     if json_:
         as_json({"allowed": ruling.effective, "reason": ruling.reason})

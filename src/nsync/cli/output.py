@@ -1,5 +1,4 @@
-"""Prints answers, errors and logs in the same way for all commands, and reads and writes their
-files."""
+"""Prints answers, errors and logs in the same way for all commands."""
 
 from __future__ import annotations
 
@@ -16,7 +15,6 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -63,6 +61,12 @@ def fail(text: str, code: int = 1) -> NoReturn:
     """Prints an error and ends the program with `code`."""
     click.echo(f"Error: {text}", err=True)
     sys.exit(code)
+
+
+def warn(text: Optional[str]) -> None:
+    """Prints a warning, if there is one."""
+    if text is not None:
+        click.echo(f"Warning: {text}", err=True)
 
 
 def setup_logging(verbose: bool) -> None:
@@ -112,40 +116,3 @@ def public_settings() -> PublicSettings:
 
     serve_no_metrics()
     return config.read_public()
-
-
-def did_named(name: str) -> Did:
-    """Returns the DID `name`, written SCOPE:NAME. Otherwise ends the command."""
-    scope, colon, rest = name.partition(":")
-    if not (scope and colon and rest):
-        raise click.UsageError(f"{name!r} is no DID: write SCOPE:NAME")
-    return Did(scope, rest)
-
-
-def read_text(path: Path) -> str:
-    """Returns the text of a file. Raises ConfigError."""
-    try:
-        return path.read_text(encoding="utf-8")
-    except (OSError, ValueError) as error:
-        raise ConfigError(f"{path} cannot be read: {error}") from error
-
-
-def read_object(path: Path) -> dict[str, Any]:
-    """Returns the JSON object in a file. Raises ConfigError."""
-    try:
-        found = json.loads(read_text(path))
-    except ValueError as error:
-        raise ConfigError(f"{path} cannot be read as JSON: {error}") from error
-    if not isinstance(found, dict):
-        raise ConfigError(f"{path} holds no JSON object")
-    return found
-
-
-def replace_text(path: Path, text: str) -> None:
-    """Writes a file as a whole, or not at all. Raises ConfigError."""
-    fresh = path.with_name(path.name + ".new")
-    try:
-        fresh.write_text(text, encoding="utf-8")
-        fresh.replace(path)
-    except OSError as error:
-        raise ConfigError(f"{path} cannot be written: {error.strerror}") from error

@@ -16,6 +16,7 @@ from rich.box import SIMPLE
 from rich.console import Console
 from rich.table import Table
 
+from nsync.cli.inputs import forms, names
 from nsync.cli.output import add_row, as_json, fail, public_settings, settings_in_force
 from nsync.core.charter.charter import Instance
 from nsync.core.log.heads import Head, PeerRecord
@@ -55,7 +56,7 @@ class LocalInstance(NamedTuple):
     def peer(self, name: str) -> Instance:
         """Returns the peer `name`. Ends the command if there is none."""
         if name not in self.peers:
-            fail(f"the charter names no peer {name!r}; it names {', '.join(self.peers) or 'none'}")
+            fail(f"the charter names no peer {name!r}; it names {names.choices(name, self.peers)}")
         return self.peers[name]
 
     def records(self) -> dict[str, PeerRecord]:
@@ -107,7 +108,7 @@ def list_(json_: bool) -> None:
 
 
 @peer.command()
-@click.argument("name")
+@click.argument("name", type=forms.NAME)
 @click.option("--json", "json_", is_flag=True, help="Print JSON.")
 def show(name: str, json_: bool) -> None:
     """Show all that is known about the peer NAME.
@@ -143,7 +144,7 @@ def show(name: str, json_: bool) -> None:
 
 
 @peer.command()
-@click.argument("name")
+@click.argument("name", type=forms.NAME)
 @click.option("--json", "json_", is_flag=True, help="Print JSON.")
 def ping(name: str, json_: bool) -> None:
     """Ask the peer NAME now.
@@ -183,7 +184,7 @@ def ping(name: str, json_: bool) -> None:
 
 
 @peer.command()
-@click.argument("name")
+@click.argument("name", type=forms.NAME)
 def reset(name: str) -> None:
     """Let the node try the peer NAME again.
 

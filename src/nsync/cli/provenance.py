@@ -15,7 +15,8 @@ import click
 
 from nsync.cli.data.did_lists import list_, withheld_
 from nsync.cli.data.taking_back import kept, release, withdraw, withdrawn_
-from nsync.cli.output import TextTable, as_json, did_named, fail, public_settings, settings_in_force
+from nsync.cli.inputs import forms, names
+from nsync.cli.output import TextTable, as_json, fail, public_settings, settings_in_force
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.catalogue.readings import shown
 from nsync.core.log.heads import Head
@@ -58,7 +59,7 @@ _as_json = click.option("--json", "json_", is_flag=True, help="Print JSON.")
 @contextmanager
 def _open_did(name: str) -> Iterator[_DidReader]:
     """Opens the DID `name`, written SCOPE:NAME. Otherwise ends the command."""
-    wanted = did_named(name)
+    wanted = forms.did_named(name)
     settings = public_settings()
     from nsync.rucio_bridge.database import RucioDatabase
     from nsync.rucio_bridge.host.engine import get_engine
@@ -72,9 +73,10 @@ def _unknown(did_reader: _DidReader) -> click.ClickException:
     whose = "the charter delegates its scope to nobody" if home is None else f"its home is {home.name}"
     for one in withheld.of(did_reader.tx.connection, [did_reader.did]):
         return click.ClickException(f"it is withheld: {one}; {one.fix}")
+    missing = names.no_did(did_reader.tx.connection, did_reader.tx.charter, did_reader.did)
     return click.ClickException(
         f"no statement about {did_reader.did} is applied here; {whose}. 'nsync status' shows what is not here yet, "
-        "and 'nsync diff' what is not published"
+        f"and 'nsync diff' what is not published{f'; {missing}' if missing else ''}"
     )
 
 
@@ -86,7 +88,7 @@ def _history(did_reader: _DidReader, newest: int) -> DidHistory:
 
 
 @click.command()
-@click.argument("did")
+@click.argument("did", type=forms.DID)
 @_limit
 @_as_json
 def log(did: str, limit: int, json_: bool) -> None:
@@ -120,8 +122,8 @@ def _statement_text(one: StatementReport) -> str:
 
 
 @click.command()
-@click.argument("did")
-@click.argument("field", required=False)
+@click.argument("did", type=forms.DID)
+@click.argument("field", type=forms.NAME, required=False)
 @_limit
 @_as_json
 def explain(did: str, field: Optional[str], limit: int, json_: bool) -> None:
@@ -139,6 +141,7 @@ def explain(did: str, field: Optional[str], limit: int, json_: bool) -> None:
             fail(
                 f"there is no statement about the field {field!r} of {did}"
                 + (f"; there are statements about {', '.join(said)}" if said else "")
+                + names.hint(field or "", said)
             )
         reasons = _parked(did_reader, history)
     if json_:
@@ -188,7 +191,7 @@ did.add_command(release)
 
 
 @did.command()
-@click.argument("did")
+@click.argument("did", type=forms.DID)
 @_as_json
 def hide(did: str, json_: bool) -> None:
     """Take DID (SCOPE:NAME) of another organisation out of this Rucio.
@@ -197,7 +200,7 @@ def hide(did: str, json_: bool) -> None:
     stays. Other instances notice nothing. If local rules or users need the DID, nothing changes.
     Exit codes: 0 done, 1 failed.
     """
-    _open_bridge().hide(did_named(did), wall_ms())
+    _open_bridge(did).hide(forms.did_named(did), wall_ms())
     if json_:
         as_json({"did": did, "hidden": True})
     else:
@@ -205,29 +208,30 @@ def hide(did: str, json_: bool) -> None:
 
 
 @did.command()
-@click.argument("did")
+@click.argument("did", type=forms.DID)
 @_as_json
 def unhide(did: str, json_: bool) -> None:
     """Show DID (SCOPE:NAME) in this Rucio again, as the shared namespace has it now.
 
     The node writes it within 30 s. Exit codes: 0 done, 1 failed.
     """
-    _open_bridge().unhide(did_named(did))
+    _open_bridge(did).unhide(forms.did_named(did))
     if json_:
         as_json({"did": did, "hidden": False})
     else:
         click.echo(f"the node shows {did} again within 30 s")
 
 
-def _open_bridge() -> Bridge:
+def _open_bridge(did: str) -> Bridge:
     settings = settings_in_force()
+    names.warn_of_dids(settings.charter, forms.did_named(did))
     from nsync.node.node import bridge_of
 
     return bridge_of(settings)
 
 
 @did.command("status")
-@click.argument("did")
+@click.argument("did", type=forms.DID)
 @_limit
 @_as_json
 def did_status(did: str, limit: int, json_: bool) -> None:

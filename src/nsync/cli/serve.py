@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Optional
 import click
 
 from nsync import daemon
+from nsync.cli.inputs import forms
 from nsync.cli.output import as_json, fail, serve_no_metrics, setup_logging
 
 if TYPE_CHECKING:
@@ -38,7 +39,7 @@ SECONDS_MAX, BULK_MAX = 86_400, 100_000
 )
 @click.option(
     "--sleep-time",
-    type=click.FloatRange(0, SECONDS_MAX, min_open=True),
+    type=forms.Seconds(0, SECONDS_MAX, min_open=True),
     metavar="S",
     help="Use this in place of [nsync] sleep_time.",
 )

@@ -8,35 +8,16 @@ from __future__ import annotations
 
 import configparser
 import datetime
+import io
 import os
-import shutil
-import sys
-from collections.abc import Mapping
-from contextlib import suppress
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple, Optional
 
 from nsync.errors import ConfigError
+from nsync.node import files, service
 from nsync.signing import SigningKey
 from nsync.transport.http import tls
-
-_UNIT = """\
-# Written by nsync. 'systemctl enable --now {path}' starts the node now and at each boot.
-[Unit]
-Description=nsync, shared open data of Rucio instances
-After=network-online.target
-Wants=network-online.target
-
-[Service]
-ExecStart={python} -m nsync serve
-Environment="RUCIO_CONFIG={config}"
-User={user}
-Restart=on-failure
-RestartSec=10
-
-[Install]
-WantedBy=multi-user.target
-"""
 
 
 class InstanceFiles(NamedTuple):
@@ -60,7 +41,7 @@ class InstanceFiles(NamedTuple):
     @property
     def unit(self) -> Path:
         """Returns the unit for systemd."""
-        return self.directory / "nsync.service"
+        return self.directory / service.NAME
 
     def make_key(self) -> SigningKey:
         """Returns the key of the node. Makes it if there is none."""
@@ -78,9 +59,8 @@ class InstanceFiles(NamedTuple):
         return tls.pin(self.directory / "tls.pem")
 
     def write_unit(self) -> None:
-        """Writes the unit. The node runs as the owner of its key."""
-        text = _UNIT.format(path=self.unit, python=sys.executable, config=self.config, user=self.key.owner())
-        self.unit.write_text(text, encoding="utf-8")
+        """Writes the unit, for an operator who installs it himself. Raises OSError."""
+        service.write_unit(self.unit, service.unit_text(self.config, self.key))
 
 
 def files_of(config: Path, key: Optional[Path] = None) -> InstanceFiles:
@@ -97,37 +77,39 @@ def files_of(config: Path, key: Optional[Path] = None) -> InstanceFiles:
 
 
 def add_options(path: Path, wanted: Mapping[str, Mapping[str, str]]) -> list[str]:
-    """Adds the options `wanted` to the ini file at `path`, by section. All lines that are there
+    """Adds the options `wanted` to the ini file at `path`, by section. All bytes that are there
     stay as they are. Returns the wanted options that have another value there. Raises ConfigError
     if the file cannot be written."""
-    text = path.read_text(encoding="utf-8")
-    present = configparser.ConfigParser(interpolation=None, strict=False)
-    present.read_string(text)
-    lines, others = text.splitlines(), list[str]()
+    text = os.fsdecode(path.read_bytes())
+    before = list(io.StringIO(text, newline=""))
+    present = configparser.ConfigParser(strict=False)
+    present.read_file(before)
+    end = next((one for one in ("\r\n", "\r") if one in text), "\n")
+    lines, others = [*before], list[str]()
     for section, options in wanted.items():
-        new = [f"{name} = {value}" for name, value in options.items() if not present.has_option(section, name)]
+        written = {name: f"{name} = {value.replace('%', '%%')}" for name, value in options.items()}
         others += [
-            f"[{section}] {name} = {value}"
+            f"[{section}] {written[name]}"
             for name, value in options.items()
             if present.get(section, name, fallback=value) != value
         ]
-        if present.has_section(section):
-            at = next(number for number, line in enumerate(lines, 1) if line.strip().startswith(f"[{section}]"))
-            lines[at:at] = new
-        else:
-            lines += ["", f"[{section}]", *new]
-    fresh = path.with_name(f"{path.name}.new")
-    try:
-        fresh.write_text("\n".join(lines) + "\n", encoding="utf-8")
-        shutil.copymode(path, fresh)
-        owner = path.stat()
-        os.chown(fresh, owner.st_uid, owner.st_gid)
-        fresh.replace(path)
-    except OSError as error:
-        with suppress(OSError):
-            fresh.unlink()
-        raise ConfigError(f"{path} cannot be written: {error.strerror}") from error
+        if new := [line for name, line in written.items() if not present.has_option(section, name)]:
+            lines = _with_lines(lines, section, new, end)
+    if lines != before:
+        files.replace(path, os.fsencode("".join(lines)))
     return others
+
+
+def _with_lines(lines: Sequence[str], section: str, new: Sequence[str], end: str) -> list[str]:
+    """Puts lines at the top of a section. They are indented like the next one, which would
+    otherwise continue the value of the last."""
+    found = [line if line.endswith(("\n", "\r")) else line + end for line in lines]
+    at = next((number for number, line in enumerate(found, 1) if line.lstrip().startswith(f"[{section}]")), None)
+    if at is None:
+        return [*found, *(line + end for line in ("", f"[{section}]", *new))]
+    following = next((line for line in found[at:] if line.strip() and line.lstrip()[0] not in "#;"), "")
+    indent = following.removesuffix(following.lstrip())
+    return [*found[:at], *(indent + line + end for line in new), *found[at:]]
 
 
 def as_text(wanted: Mapping[str, Mapping[str, str]]) -> str:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import logging
 from pathlib import Path
 
+from nsync.errors import ConfigError
+from nsync.node import files
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.capture import triggers
 from nsync.store import documents, migrations
@@ -31,9 +33,7 @@ def copy_documents(bridge: Bridge, path: Path) -> None:
     with bridge.engine.connect() as connection:
         text = documents.known(connection).text()
     try:
-        if not path.exists() or path.read_text(encoding="utf-8") != text:
-            fresh = path.with_name(f"{path.name}.new")
-            fresh.write_text(text, encoding="utf-8")
-            fresh.replace(path)
-    except OSError as error:
+        if not path.exists() or path.read_bytes() != text.encode():
+            files.replace(path, text.encode())
+    except (OSError, ConfigError) as error:
         LOG.info("no copy of the documents is kept beside the key: %s", error)

@@ -24,8 +24,9 @@ from aiohttp.typedefs import Handler, Middleware
 from sqlalchemy.orm import Session
 
 from nsync.cli.conflict import open_decisions
+from nsync.cli.inputs import forms
 from nsync.cli.main import user_text
-from nsync.cli.output import TextTable, public_settings
+from nsync.cli.output import TextTable, fail, public_settings
 from nsync.cli.peer import COLUMNS, LocalInstance, peer_row
 from nsync.cli.provenance import did_page
 from nsync.cli.status import homes_table, status_json
@@ -49,24 +50,8 @@ DECISIONS_MAX = 20
 """How many conflicts, and how many parked facts, the page shows one by one."""
 
 
-def _parse(address: str) -> tuple[str, int]:
-    """Returns the host and the port in `address`; "" and 0 if there are none."""
-    try:
-        found = urlsplit(f"//{address}")
-        return found.hostname or "", found.port or 0
-    except ValueError:
-        return "", 0
-
-
-def _address(_: click.Context, __: click.Parameter, value: str) -> tuple[str, int]:
-    host, port = _parse(value)
-    if not (host and port):
-        raise click.BadParameter(f"{value!r} should be ADDRESS:PORT, as 127.0.0.1:8480")
-    return host, port
-
-
 @click.command()
-@click.option("--listen", metavar="ADDRESS:PORT", default="127.0.0.1:8480", show_default=True, callback=_address)
+@click.option("--listen", type=forms.ADDRESS, default="127.0.0.1:8480", show_default=True)
 def dashboard(listen: tuple[str, int]) -> None:
     """Show in a browser how this instance and its peers are, and what needs a decision.
 
@@ -77,7 +62,10 @@ def dashboard(listen: tuple[str, int]) -> None:
     public_settings()  # so that a wrong configuration ends the command
     host, port = listen
     url = f"http://{f'[{host}]' if ':' in host else host}:{port}"
-    web.run_app(_app(host), host=host, port=port, access_log=None, print=lambda _: click.echo(f"open {url}"))
+    try:
+        web.run_app(_app(host), host=host, port=port, access_log=None, print=lambda _: click.echo(f"open {url}"))
+    except OSError as error:
+        fail(f"nothing can listen on {host}:{port}: {error.strerror}; choose another address or port with --listen")
 
 
 def _app(listen: str) -> web.Application:
@@ -142,12 +130,19 @@ def _refuse_foreign_names(listen: str) -> Middleware:
 
     @web.middleware
     async def refuse(request: web.Request, handler: Handler) -> web.StreamResponse:
-        name, _ = _parse(request.host)
-        if name not in ("localhost", listen) and not _is_ip_address(name):
+        name = _host_in(request.host)
+        if name not in ("localhost", listen.lower()) and not _is_ip_address(name):
             raise web.HTTPMisdirectedRequest(text=f"open this page as {listen}, as localhost, or by an IP address")
         return await handler(request)
 
     return refuse
+
+
+def _host_in(header: str) -> str:
+    try:
+        return urlsplit(f"//{header}").hostname or ""
+    except ValueError:
+        return ""
 
 
 def _is_ip_address(name: str) -> bool:

@@ -6,7 +6,8 @@ from typing import Optional
 
 import click
 
-from nsync.cli.output import public_settings, stream_json
+from nsync.cli.inputs import forms, names
+from nsync.cli.output import public_settings, stream_json, warn
 from nsync.core.namespace.keys import PUBLIC, SUSPENDED
 from nsync.node.summary import EXIT_ATTENTION
 from nsync.store import withheld
@@ -20,8 +21,8 @@ _as_json = click.option("--json", "json_", is_flag=True, help="Print JSON.")
 
 
 @click.command("list")
-@click.option("--home", help="Only the scopes of this organisation.")
-@click.option("--scope", help="Only this scope.")
+@click.option("--home", type=forms.NAME, help="Only the scopes of this organisation.")
+@click.option("--scope", type=forms.NAME, help="Only this scope.")
 @click.option("--state", type=click.Choice(("public", "suspended")), help="Only open data in this state.")
 @click.option("--here", type=click.Choice(did_list.HERE), help="Only what is here in this way.")
 @click.option("--all", "all_", is_flag=True, help="Also files, and data that are shared and not open.")
@@ -47,6 +48,8 @@ def list_(
         RucioDatabase(get_engine(), settings.charter, settings.me),
     )
     with database.reading() as tx:
+        warn(None if home is None else names.no_member(settings.charter, home))
+        warn(None if scope is None else names.no_scope(tx.connection, settings.charter, scope))
         verdicts: did_list.Verdicts = CurrentVerdicts(tx) if database.is_known(tx) else lambda _: {}
         found = did_list.dids(tx.connection, settings.charter, wanted, verdicts)
         if json_:

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Optional
 
 import click
 
-from nsync.cli.output import as_json, did_named, public_settings, settings_in_force, stream_json
+from nsync.cli.inputs import forms, names
+from nsync.cli.output import as_json, public_settings, settings_in_force, stream_json
 from nsync.core.catalogue.entries import time_of
 from nsync.crdt.clock import Stamp
 from nsync.node.summary import EXIT_ATTENTION
@@ -25,7 +26,7 @@ _as_json = click.option("--json", "json_", is_flag=True, help="Print JSON.")
 
 
 @click.command()
-@click.argument("did")
+@click.argument("did", type=forms.DID)
 @click.option("--undo", is_flag=True, help="End the withdrawal, so that DID is shared like any other.")
 @_as_json
 def withdraw(did: str, undo: bool, json_: bool) -> None:
@@ -35,7 +36,8 @@ def withdraw(did: str, undo: bool, json_: bool) -> None:
     leaves too. Members that have a copy, or have attached it, keep their rows and are told. What
     was signed stays in the logs. Exit codes: 0 done, 1 failed.
     """
-    named, settings = did_named(did), settings_in_force()
+    named, settings = forms.did_named(did), settings_in_force()
+    names.warn_of_dids(settings.charter, named)
     from nsync.node.node import bridge_of
     from nsync.rucio_bridge.operations import withdrawing
 
@@ -56,8 +58,8 @@ def _print_withdrawn(did: str, result: Withdrawn) -> None:
     if result.holds_shared:
         click.echo("some of its content stays shared: it is in a shared scope, or in other open data")
     if result.open_here:
-        names = ", ".join(map(str, result.open_here))
-        click.echo(f"the open-data listing of this Rucio still shows it, through {names}: suspend that, or detach it")
+        holders = ", ".join(map(str, result.open_here))
+        click.echo(f"the open-data listing of this Rucio still shows it, through {holders}: suspend that, or detach it")
 
 
 @click.command("withdrawn")
@@ -77,7 +79,7 @@ def withdrawn_(json_: bool) -> None:
 
 
 @click.command()
-@click.argument("did", required=False)
+@click.argument("did", type=forms.DID, required=False)
 @_as_json
 def kept(did: Optional[str], json_: bool) -> None:
     """List the local copies that rules keep although another instance took the files out of their
@@ -86,9 +88,9 @@ def kept(did: Optional[str], json_: bool) -> None:
     A copy stays until the owner ends the rule, or until 'nsync did release'. Exit codes: 0 done, 1
     failed, 4 a listed copy may be the last one in the federation.
     """
-    if did is not None:
-        did_named(did)
     settings = public_settings()
+    if did is not None:
+        names.warn_of_dids(settings.charter, forms.did_named(did))
     from nsync.rucio_bridge.host.engine import get_engine
     from nsync.rucio_bridge.keeping import kept_copies
 
@@ -122,7 +124,7 @@ def _print_kept(found: Iterable[KeptFile]) -> None:
 
 
 @click.command()
-@click.argument("dids", nargs=-1, required=True)
+@click.argument("dids", type=forms.DID, nargs=-1, required=True)
 @click.option("--last-copies", is_flag=True, help="Also let go what may be the last copy in the federation.")
 @_as_json
 def release(dids: tuple[str, ...], last_copies: bool, json_: bool) -> None:
@@ -133,6 +135,7 @@ def release(dids: tuple[str, ...], last_copies: bool, json_: bool) -> None:
     them. Exit codes: 0 done, 1 failed and nothing is released.
     """
     settings = public_settings()
+    names.warn_of_dids(settings.charter, *map(forms.did_named, dids))
     from nsync.rucio_bridge.database import RucioDatabase
     from nsync.rucio_bridge.host.engine import get_engine
     from nsync.rucio_bridge.keeping import kept_copies

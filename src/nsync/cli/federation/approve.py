@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple, Optional
 import click
 
 from nsync.cli.federation.signing import JSON, Signing, known_here, print_states, save, sign, signs
+from nsync.cli.inputs import forms, names
 from nsync.cli.output import as_json, serve_no_metrics, settings_in_force
 from nsync.core.charter import amendments, prefixes
 from nsync.core.charter.documents import CHARTER, Document
@@ -44,8 +45,10 @@ class Asked(NamedTuple):
 
 
 @click.command()
-@click.argument("organisations", nargs=-1)
-@click.option("--proposal", metavar="ID", help="Which one to sign, if several change the same organisation.")
+@click.argument("organisations", type=forms.NAME, nargs=-1)
+@click.option(
+    "--proposal", type=forms.NAME, metavar="ID", help="Which one to sign, if several change the same organisation."
+)
 @signs
 @JSON
 def approve(organisations: Sequence[str], proposal: Optional[str], signing: Signing, json_: bool) -> None:
@@ -54,6 +57,8 @@ def approve(organisations: Sequence[str], proposal: Optional[str], signing: Sign
     Shows what you sign, and asks. More than half of the members must approve. Without a name, it
     lists who waits. Exit codes: 0 done, 1 failed.
     """
+    if proposal is not None and not organisations:
+        raise click.UsageError("--proposal needs the name of the organisation; 'nsync approve' lists both")
     serve_no_metrics()
     root_key = settings_in_force().root_key if organisations else None  # the list needs no key
     from nsync.rucio_bridge.host.engine import get_engine
@@ -94,8 +99,10 @@ def _chosen(waiting: Sequence[Asked], name: str, proposal: Optional[str]) -> Ask
     clear."""
     its = [one for one in waiting if one.entry["name"] == name]
     if not its:
-        names = dict.fromkeys(one.entry["name"] for one in waiting)
-        raise ConfigError(f"{name} asks for nothing; those who do: {', '.join(names) or 'nobody'}")
+        asking = dict.fromkeys(one.entry["name"] for one in waiting)
+        raise ConfigError(
+            f"{name} asks for nothing; those who do: {names.choices(name, asking) if asking else 'nobody'}"
+        )
     chosen = [one for one in its if proposal in (None, one.proposal)]
     if len(chosen) != 1:
         ways = "; ".join(

@@ -26,7 +26,8 @@ from nsync.cli.federation.signing import (
     signs,
     write_export,
 )
-from nsync.cli.output import FILE, as_json, settings_in_force
+from nsync.cli.inputs import forms, names
+from nsync.cli.output import FILE, as_json, fail, settings_in_force
 from nsync.core.charter import amendments
 from nsync.core.charter.charter import Charter, Instance, Place
 from nsync.signing import SigningKey
@@ -70,7 +71,7 @@ def sign_file(path: Path, roots: Sequence[Path], yes: bool) -> None:
 
 
 @charter.command("put-out")
-@click.argument("organisation")
+@click.argument("organisation", type=forms.NAME)
 @signs
 @JSON
 def put_out(organisation: str, signing: Signing, json_: bool) -> None:
@@ -87,6 +88,8 @@ def put_out(organisation: str, signing: Signing, json_: bool) -> None:
     with engine.connect() as connection:
         ends = applied_ends(connection, settings.charter)
     known = known_here(engine)
+    if (unknown := names.no_member(known.charter(), organisation)) is not None:
+        fail(unknown)
     made = [amendments.charter_with(known, [amendments.leaving(known, organisation, ends)])]
     print_states(save(engine, sign(known, made, signing, settings.root_key)), made, json_)
 

@@ -5,9 +5,8 @@ from __future__ import annotations
 
 import os
 import re
-import subprocess
 import sys
-from collections.abc import Mapping
+from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, Optional
 from urllib.parse import urlsplit
@@ -15,11 +14,14 @@ from urllib.parse import urlsplit
 import click
 
 from nsync.cli.federation.signing import Signing, is_public_half
+from nsync.cli.inputs import forms, names
+from nsync.cli.output import warn
 from nsync.core.charter import documents
-from nsync.core.charter.charter import FederationId, organisation_of
+from nsync.core.charter.charter import FederationId, Instance, organisation_of
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
+from nsync.node import service as services
 from nsync.signing import SigningKey
 from nsync.transport.http import tls
 
@@ -51,7 +53,7 @@ def wishes(
     known: KnownDocuments,
     name: Optional[str],
     url: Optional[str],
-    listen: Optional[str],
+    listen: Optional[tuple[str, int]],
     by_proxy: bool,
     certificate: Optional[Path],
     rucio: Optional[str],
@@ -62,29 +64,48 @@ def wishes(
     ConfigError."""
     from rucio.common.config import config_get
 
-    name = name or config_get("nsync", "instance", raise_exception=False, default=None)
+    configured_name = config_get("nsync", "instance", raise_exception=False, default=None)
+    name = name or configured_name
     if name is None and scopes:
         name = re.sub(r"[^a-z0-9].*", "", scopes[0].lower())
-    if name is None or not documents.INSTANCE_NAME.fullmatch(name):
+    if name is None or not documents.INSTANCE_NAME.fullmatch(name) or len(name) > documents.NAME_LENGTH_MAX:
         raise ConfigError(f"{name or 'this instance'} needs a name such as ska or ska-test; give it with --name")
     charter = known.charter() if len(known) else None
+    if configured_name not in (None, name) and charter is not None and charter.by_name(configured_name):
+        raise ConfigError(
+            f"--name {name}: this Rucio is the instance {configured_name!r} already, by [nsync] instance, and keeps"
+            " its name; leave out --name. If rucio.cfg is the copy of another Rucio's, remove its section [nsync]"
+        )
     member = charter.by_name(name) if charter is not None else None
     organisation = charter.organisation(organisation_of(name)) if charter is not None else None
     url = url or (member.url if member is not None else None)
     scopes = scopes or (organisation.scopes if organisation is not None else ())
     if url is None or not scopes:
         raise ConfigError("give --url https://HOST, where other instances reach your node, and --scope PREFIX")
-    parts = urlsplit(url)
-    if parts.scheme not in ("http", "https") or not parts.hostname:
-        raise ConfigError(f"--url {url}: it should be https://HOST or https://HOST:PORT")
     configured = config_get("nsync", "listen", raise_exception=False, default=None)
-    listen = listen or configured
+    address = configured if listen is None else "{}:{}".format(*listen)
     if configured is not None and config_get("nsync", "tls_cert", raise_exception=False, default=None) is None:
         by_proxy = True
-    if listen is None:
-        port = parts.port or {"http": 80, "https": 443}[parts.scheme]
-        listen = "127.0.0.1:8440" if by_proxy else f"{'127.0.0.1' if parts.scheme == 'http' else '0.0.0.0'}:{port}"  # noqa: S104 - peers call it
-    return Wishes(name, url.rstrip("/"), listen, by_proxy, certificate, rucio, scopes, dois)
+    if address is None:
+        host = "127.0.0.1" if url.startswith("http:") else "0.0.0.0"  # noqa: S104 - peers call it
+        address = "127.0.0.1:8440" if by_proxy else f"{host}:{_port_of(url)}"
+    return Wishes(name, url, address, by_proxy, certificate, rucio, scopes, dois)
+
+
+def _port_of(url: str) -> int:
+    parts = urlsplit(forms.URL.convert(url, None, None))  # an older nsync may have signed it
+    return parts.port or {"http": 80, "https": 443}[parts.scheme]
+
+
+def _idle_prefixes(prefixes: Collection[str], scopes: Collection[str]) -> Iterator[str]:
+    """Warns of each prefix with which no scope begins. The scopes may still be made."""
+    for prefix in prefixes:
+        if not any(one.startswith(prefix) for one in scopes):
+            beginnings = {one[: len(prefix)] for one in scopes} | {"".join(one.partition(".")[:2]) for one in scopes}
+            yield (
+                f"no scope of this Rucio begins with {prefix!r}, and a prefix cannot be removed"
+                f" later{names.hint(prefix, sorted(beginnings))}"
+            )
 
 
 class InstanceSetup:
@@ -101,7 +122,7 @@ class InstanceSetup:
         self.engine: Engine = get_engine()
         key = config_get("nsync", "key", raise_exception=False, default=None)
         if directory is not None:
-            key = directory / "nsync.key"
+            key = directory.absolute() / "nsync.key"
         self.files: InstanceFiles = files_of(Path(Config().configfile), Path(key) if key else None)
 
     def known(self) -> KnownDocuments:
@@ -121,6 +142,8 @@ class InstanceSetup:
         from sqlalchemy.orm import Session
 
         from nsync.node import config
+        from nsync.node.checks import release
+        from nsync.rucio_bridge.capture import lent_rses
         from nsync.rucio_bridge.capture.outgoing import outgoing
 
         members = known.charter().organisations if len(known) else ()
@@ -131,6 +154,9 @@ class InstanceSetup:
         with Session(self.engine) as session:
             found = outgoing(session, (*has, *self.wanted.scopes), config.rse_expression())
             at_once = outgoing(session, has, config.rse_expression()) if waits else found
+            mistyped = lent_rses.mistyped(session, config.rse_expression())
+            new = [one for one in self.wanted.scopes if one not in has]
+            idle = list(_idle_prefixes(new, names.rucio_scopes(session.connection())))
         click.echo(f"This Rucio will share: {at_once}", err=True)
         if found != at_once:
             click.echo(f"When more than half of the members have approved, it will share: {found}", err=True)
@@ -141,6 +167,21 @@ class InstanceSetup:
                 err=True,
             )
         click.echo("What becomes public later is shared too. What was published cannot be recalled.", err=True)
+        for text in (
+            *idle,
+            *(f"{one}; run '{one.fix}'" for one in mistyped),
+            *self._unreachable(),
+            *release.warnings(),
+        ):
+            warn(text)
+
+    def _unreachable(self) -> Iterator[str]:
+        """Says why peers may not reach the node at its URL."""
+        url, listen = self.wanted.url, self.wanted.listen
+        if (reason := tls.why_not_called(Instance(self.wanted.name, url, ()))) is not None:
+            yield f"no peer will call this node: {reason}"
+        if self.does_tls and listen.rpartition(":")[2] != str(_port_of(url)):
+            yield f"peers call port {_port_of(url)}, and the node listens on {listen}; forward it, or use the same port"
 
     def root_keys(self, signing: Signing) -> list[str]:
         """Returns the public halves of the organisation's root keys. Makes one if none is given."""
@@ -202,28 +243,35 @@ class InstanceSetup:
         migrations.upgrade(self.engine)
         triggers.install_live(self.engine, not config.is_polled())
         failpoint("setup-tables")
+        before = self.files.config.read_bytes()
         try:
             for option in setup.add_options(self.files.config, self.options):
                 click.echo(f"{self.files.config} has another value; if it is old, write {option}", err=True)
         except ConfigError as error:
             click.echo(f"{error}. Add this section to it, or set these variables in its container:", err=True)
             click.echo(setup.as_text(self.options))
+        if self.files.config.is_symlink() and self.files.config.read_bytes() != before:
+            warn(
+                f"{self.files.config} is a link, so [nsync] was written to {self.files.config.resolve()}. If a tool"
+                " manages that file, give it this section too"
+            )
         self.files.write_unit()
         failpoint("setup-files")
 
     def start(self, serve: bool, service: bool) -> None:
         """Starts the node here, or as a service. With neither, says how to start it."""
-        unit = str(self.files.unit)
         if serve:
             sys.stdout.flush()
             os.execv(sys.executable, [sys.executable, "-m", "nsync", "serve"])  # noqa: S606 - this program
+        by_hand = f"'nsync serve', or as a service, with this line as root:\n  {services.commands(self.files.unit)}"
         if not service:
-            click.echo(
-                f"unless the node runs, start it: 'nsync serve', or as a service: 'systemctl enable --now {unit}'",
-                err=True,
-            )
+            click.echo(f"unless the node runs, start it: {by_hand}", err=True)
             return
+        if self.files.key.stat().st_uid == 0:
+            warn(
+                f"the node runs as root, who owns its key; give {self.files.directory} to another user, and repeat this"
+            )
         try:
-            subprocess.run(["systemctl", "enable", "--now", unit], check=True)  # noqa: S603, S607 - a file of ours
-        except (OSError, subprocess.CalledProcessError) as error:
-            raise ConfigError(f"the service is not started ({error}); start the node with 'nsync serve'") from error
+            services.install(services.unit_text(self.files.config, self.files.key))
+        except ConfigError as error:
+            raise ConfigError(f"{error}; start the node with {by_hand}") from error

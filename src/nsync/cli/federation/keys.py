@@ -13,13 +13,15 @@ from typing import TYPE_CHECKING, Optional
 import click
 
 from nsync.cli.federation.signing import JSON, Signing, known_here, print_states, save, sign, signs
-from nsync.cli.output import settings_in_force
+from nsync.cli.inputs import forms
+from nsync.cli.output import settings_in_force, warn
 from nsync.core.charter import amendments, documents
 from nsync.core.charter.amendments import Ends
 from nsync.core.charter.charter import Place, author_id
 from nsync.core.charter.documents import Document
 from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
+from nsync.node import files
 from nsync.signing import SigningKey
 
 if TYPE_CHECKING:
@@ -43,13 +45,13 @@ def key() -> None:
 @click.option(
     "--keep",
     "kept",
-    metavar="SEQ:HASH",
+    type=forms.PLACE,
     multiple=True,
     help="Another end up to which the old key is valid; may be repeated.",
 )
 @signs
 @JSON
-def rotate(stolen: bool, kept: tuple[str, ...], signing: Signing, json_: bool) -> None:
+def rotate(stolen: bool, kept: tuple[Place, ...], signing: Signing, json_: bool) -> None:
     """Make a new key for this instance, and close the old one.
 
     The running node uses the new key within seconds. The old one is closed when every peer has all
@@ -62,10 +64,12 @@ def rotate(stolen: bool, kept: tuple[str, ...], signing: Signing, json_: bool) -
     from nsync.rucio_bridge.host.engine import get_engine
 
     engine, me = get_engine(), settings.me
+    _warn_of_unknown(engine, kept)
     if kept and not stolen:
-        _keep(engine, settings, _places(kept), signing, json_)
+        _keep(engine, settings, kept, signing, json_)
         return
-    fresh_file = settings.key_file.with_name(f"{settings.key_file.name}.new")
+    key_file = files.behind_links(settings.key_file)
+    fresh_file = key_file.with_name(f"{key_file.name}.new")
     old = [one.key for one in me.keys if one.ends is None and one.key != settings.key.public]
     if stolen or fresh_file.exists() or not old:
         if not fresh_file.exists():
@@ -78,10 +82,10 @@ def rotate(stolen: bool, kept: tuple[str, ...], signing: Signing, json_: bool) -
         entry["keys"] = [*(one for one in entry["keys"] if one["key"] != new["key"]), new]
         if stolen:
             _show_branches(engine, settings, old)
-            amendments.close_keys(entry, old, _ends(engine, settings, old, signed_here=True), _places(kept))
+            amendments.close_keys(entry, old, _ends(engine, settings, old, signed_here=True), kept)
         made = amendments.manifest_with(known, me.organisation, entry)
         print_states(save(engine, sign(known, [made], signing, settings.root_key)), [made], json_)
-        fresh_file.replace(settings.key_file)
+        files.take_place(fresh_file, key_file)
         failpoint("key-replaced")
         click.echo(f"{settings.key_file} is the new key; nodes on other machines need this file too", err=True)
         if signing.imported is not None and not stolen:
@@ -168,8 +172,13 @@ def _ends(engine: Engine, settings: Settings, keys: Sequence[bytes], signed_here
     return {author: ends.get(author, []) for author in map(author_id, keys)}
 
 
-def _places(texts: Sequence[str]) -> list[Place]:
-    try:
-        return [Place(int(seq), bytes.fromhex(hash_)) for seq, _, hash_ in (text.partition(":") for text in texts)]
-    except ValueError as error:
-        raise ConfigError(f"--keep {' '.join(texts)}: it should be SEQ:HASH, as this command prints it") from error
+def _warn_of_unknown(engine: Engine, places: Sequence[Place]) -> None:
+    """Warns of each place where no stored segment ends. One may still arrive from a peer."""
+    from sqlalchemy import select
+
+    from nsync.store.schema import segment
+
+    with engine.connect() as connection:
+        for seq, hash_ in places:
+            if not connection.execute(select(1).where(segment.c.last == seq, segment.c.hash == hash_)).first():
+                warn(f"no segment here ends at {seq}:{hash_.hex()}; if that is mistyped, --keep keeps nothing")

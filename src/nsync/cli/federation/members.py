@@ -7,10 +7,12 @@ What needs Rucio is imported when a command runs. Rucio reads its configuration 
 from __future__ import annotations
 
 import asyncio
+import re
 import secrets
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from itertools import takewhile
 from pathlib import Path
 from typing import Any, Optional, TypeVar
 
@@ -18,7 +20,8 @@ import click
 
 from nsync.cli.federation.instance_setup import InstanceSetup, Wishes, wishes
 from nsync.cli.federation.signing import JSON, Signing, print_states, save, sign, signs, tell
-from nsync.cli.output import FILE, as_json, settings_in_force
+from nsync.cli.inputs import forms
+from nsync.cli.output import FILE, as_json, settings_in_force, warn
 from nsync.core.charter import amendments, documents, prefixes
 from nsync.core.charter.charter import Organisation
 from nsync.core.charter.documents import CHARTER, Document
@@ -32,22 +35,26 @@ POLL_S = 2.0
 TRIES = 3
 """How often a newcomer asks a node that does not answer. It may be restarting."""
 
+_OPTION = re.compile(r"--[a-z]{2,}(=.*)?")
+"""A word that is an option, although perhaps a mistyped one."""
+
 T = TypeVar("T")
 
 
-def _well_formed(_: click.Context, option: click.Parameter, values: tuple[str, ...]) -> tuple[str, ...]:
-    """Refuses a pattern or a list in place of a prefix. It would be taken literally."""
-    flag = option.opts[0]
-    for value in values:
-        if (meant := prefixes.meant_prefixes(value)) != [value]:
-            right = (
-                " ".join(f"{flag} {one}" for one in meant) or f"{flag} {'ska.' if flag == '--scope' else '10.5072/'}"
-            )
-            raise click.BadParameter(
-                f"{value!r} is no prefix. A prefix is the plain beginning of a name, without '*', ',' and white space."
-                f" Repeat the option for several. Write{'' if meant else ', for example'}: {right}"
-            )
-    return values
+class _JoinCommand(click.Command):
+    """Takes the pieces of an invitation as one argument. A shell splits it where a mail has wrapped
+    it, and a piece may begin with a hyphen."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        options = [one for one in self.get_params(ctx) if isinstance(one, click.Option)]
+        has_value = {flag: not one.is_flag for one in options for flag in one.opts}
+        first = 0
+        while first < len(args) and args[first].startswith("-"):
+            first += 2 if has_value.get(args[first]) else 1
+        pieces = list(takewhile(lambda one: one not in has_value and not _OPTION.fullmatch(one), args[first:]))
+        if pieces:
+            args = [*args[:first], " ".join(pieces), *args[first + len(pieces) :]]
+        return super().parse_args(ctx, args)
 
 
 def _describes_site(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -61,20 +68,28 @@ def _describes_site(command: Callable[..., Any]) -> Callable[..., Any]:
             type=click.Path(file_okay=False, path_type=Path),
             help="Where the keys are kept. Default: the directory nsync beside rucio.cfg.",
         ),
-        click.option("--rucio", metavar="URL", help="The address of your Rucio server, for users of other instances."),
+        click.option("--rucio", type=forms.URL, help="The address of your Rucio server, for users of other instances."),
         click.option(
             "--certificate", type=FILE, help="With --proxy: its certificate in PEM, if no authority has signed it."
         ),
         click.option("--proxy", "by_proxy", is_flag=True, help="Your web proxy answers at --url, and does TLS."),
-        click.option("--listen", metavar="ADDRESS:PORT", help="Where the node listens. Default: the port of --url."),
-        click.option("--name", help="The name of this instance. Default: the first scope, without its dot."),
+        click.option("--listen", type=forms.ADDRESS, help="Where the node listens. Default: the port of --url."),
         click.option(
-            "--doi", "dois", multiple=True, callback=_well_formed, help="A prefix of your DOIs; may be repeated."
+            "--name",
+            type=forms.NEW_INSTANCE,
+            help="The name of this instance. Default: the first scope, without its dot.",
         ),
         click.option(
-            "--scope", "scopes", multiple=True, callback=_well_formed, help="A prefix of your scopes; may be repeated."
+            "--doi", "dois", multiple=True, type=forms.DOI_PREFIX, help="A prefix of your DOIs; may be repeated."
         ),
-        click.option("--url", help="Where other instances reach your node: https://HOST[:PORT]."),
+        click.option(
+            "--scope",
+            "scopes",
+            multiple=True,
+            type=forms.SCOPE_PREFIX,
+            help="A prefix of your scopes; may be repeated.",
+        ),
+        click.option("--url", type=forms.URL, help="Where other instances reach your node: https://HOST[:PORT]."),
     ):
         command = option(command)
     return command
@@ -82,8 +97,12 @@ def _describes_site(command: Callable[..., Any]) -> Callable[..., Any]:
 
 @click.command()
 @_describes_site
-@click.option("--federation", default="opendata", show_default=True, help="The name of the new federation.")
-@click.option("--remove-doi", "removed_dois", multiple=True, help="A prefix of DOIs to give up; may be repeated.")
+@click.option(
+    "--federation", type=forms.TITLE, default="opendata", show_default=True, help="The name of the new federation."
+)
+@click.option(
+    "--remove-doi", "removed_dois", type=forms.NAME, multiple=True, help="A prefix of DOIs to give up; may be repeated."
+)
 @signs
 @JSON
 def init(
@@ -115,6 +134,8 @@ def init(
         made.append(documents.new_charter(federation, [site.organisation(signing)]))
     elif known.charter().organisation(organisation) is None:
         raise ConfigError(f"this Rucio belongs to the federation {known.charter().name!r}, without {organisation}")
+    elif federation != known.charter().name and _was_given("federation"):
+        warn(f"the federation stays {known.charter().name!r}: --federation only names a new one")
     amended = _other_prefixes(known, site.wanted, removed_dois) if len(known) else []
     made += [*amended, *_manifest(known, site, made)]
     site.preview(known, bool(amended))
@@ -142,16 +163,16 @@ def invite(json_: bool) -> None:
 
     with writing(get_engine()) as connection:
         newest = stored.known(connection).charter_chain()[-1]
-        line = str(Invitation(settings.me.url, newest, secrets.token_bytes(SECRET_BYTES), settings.me.tls))
-        join_requests.invite(connection, Invitation.read(line).secret, wall_ms())
+        line = Invitation(settings.me.url, newest, secrets.token_bytes(SECRET_BYTES), settings.me.tls)
+        join_requests.invite(connection, line.secret, wall_ms())
     if json_:
-        as_json({"invitation": line})
+        as_json({"invitation": str(line)})
     else:
         click.echo(f"nsync join '{line}' --url https://YOUR-HOST --scope YOUR-PREFIX.")
 
 
-@click.command()
-@click.argument("invitation")
+@click.command(cls=_JoinCommand)
+@click.argument("invitation", type=forms.NAME)
 @_describes_site
 @signs
 @JSON
@@ -167,8 +188,8 @@ def join(
     """Join the federation that INVITATION names, with this Rucio.
 
     Sets up this Rucio as 'nsync init' does, asks the member who invited you, and waits until enough
-    members have approved. You can stop it meanwhile, and run it again. Exit codes: 0 done, 1
-    failed.
+    members have approved. You can stop it meanwhile, and run it again. Copy INVITATION as it stands
+    in the mail, also if it is wrapped or quoted. Exit codes: 0 done, 1 failed.
     """
     invited, site = Invitation.read(invitation), InstanceSetup(directory)
     theirs = _fetch(invited)
@@ -197,6 +218,10 @@ def join(
 # ---- the steps
 
 
+def _was_given(option: str) -> bool:
+    return click.get_current_context().get_parameter_source(option) is not click.core.ParameterSource.DEFAULT
+
+
 def _other_prefixes(known: KnownDocuments, wanted: Wishes, removed_dois: Sequence[str] = ()) -> list[Document]:
     """Returns the next charter, without signatures, if a member wants other prefixes; none
     otherwise. Raises ConfigError if it could never count."""
@@ -217,12 +242,18 @@ def _manifest(known: KnownDocuments, site: InstanceSetup, charter: Sequence[Docu
     wanted, before = site.wanted, None
     if charter:
         federation = documents.charter_body(charter[0]).federation
-        return [documents.new_manifest(federation, wanted.organisation, 1, [site.instance(federation)])]
+        return [_checked(documents.new_manifest(federation, wanted.organisation, 1, [site.instance(federation)]))]
     manifest = known.manifest(wanted.organisation)
     if manifest is not None:
         before = next((one for one in manifest.body["instances"] if one["name"] == wanted.name), None)
     entry = site.instance(known.federation, before)
-    return [] if entry == before else [amendments.manifest_with(known, wanted.organisation, entry)]
+    return [] if entry == before else [_checked(amendments.manifest_with(known, wanted.organisation, entry))]
+
+
+def _checked(manifest: Document) -> Document:
+    """Raises ConfigError if a manifest could never count, before anybody is asked to sign it."""
+    documents.manifest_body(manifest)
+    return manifest
 
 
 def _finish(site: InstanceSetup, known: KnownDocuments, made: Sequence[Document], json_: bool) -> None:

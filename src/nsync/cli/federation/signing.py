@@ -15,13 +15,15 @@ from typing import TYPE_CHECKING, Any, Callable, NamedTuple, Optional, TypeVar
 
 import click
 
-from nsync.cli.output import FILE, as_json, read_object, replace_text
+from nsync.cli.inputs import forms
+from nsync.cli.output import FILE, as_json
 from nsync.core.charter import amendments
 from nsync.core.charter.charter import Instance
 from nsync.core.charter.documents import Document, plain_document
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.errors import ConfigError, NsyncError, TransportError
 from nsync.failpoints import failpoint
+from nsync.node import files
 from nsync.signing import SigningKey, verify
 
 if TYPE_CHECKING:
@@ -29,6 +31,8 @@ if TYPE_CHECKING:
 
 JSON = click.option("--json", "json_", is_flag=True, help="Print JSON.")
 YES = click.option("--yes", is_flag=True, help="Do not ask.")
+
+_EXPORTED = {"known": list, "to_sign": list}
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 
@@ -60,6 +64,8 @@ def signs(command: Command) -> Command:
     @wraps(command)
     def wrapped(*args: Any, roots: tuple[str, ...], **options: Any) -> Any:
         signing = Signing(roots, options.pop("export"), options.pop("imported"), options.pop("yes"))
+        if signing.export is not None and signing.imported is not None:
+            raise click.UsageError("give --export first, and --import in its place when the file is signed")
         return command(*args, signing=signing, **options)
 
     for option in (
@@ -70,7 +76,7 @@ def signs(command: Command) -> Command:
             "--root",
             "roots",
             multiple=True,
-            metavar="FILE|KEY",
+            type=forms.ROOT,
             help="A root key: its file, or its public half if it is elsewhere. Default: root.key beside nsync.key.",
         ),
     ):
@@ -131,17 +137,32 @@ def _signed(document: Document, keys: Iterable[SigningKey]) -> Document:
 def read_export(path: Path) -> tuple[KnownDocuments, list[Document]]:
     """Returns what a file of --export holds: all known documents, and those to sign. Raises
     ConfigError."""
-    found = read_object(path)
-    if found.keys() != {"known", "to_sign"}:
-        raise ConfigError(f"{path} was not written by --export")
+    found = _exported(path)
     known = KnownDocuments.read(json.dumps(found["known"]), verify)
     return known, [plain_document(one) for one in found["to_sign"]]
 
 
+def _exported(path: Path) -> dict[str, list[Any]]:
+    try:
+        found = json.loads(files.read_text(path))
+    except (ValueError, RecursionError) as error:
+        raise ConfigError(
+            f"{path} cannot be read as JSON: {error}; use the file as --export wrote it, and mail it as an attachment"
+        ) from error
+    if not isinstance(found, dict) or {name: type(one) for name, one in found.items()} != _EXPORTED:
+        raise ConfigError(f"{path} was not written by --export")
+    return found
+
+
 def write_export(path: Path, known: KnownDocuments, to_sign: Iterable[Document]) -> None:
-    """Writes such a file. Raises ConfigError."""
+    """Writes such a file. Raises ConfigError, also if it would replace a key or any other file."""
+    if path.is_file() and path.stat().st_size:
+        try:
+            _exported(path)
+        except ConfigError as error:
+            raise ConfigError(f"{path} exists, and is no earlier export; name another file, or remove it") from error
     value = {"known": [one.plain() for one in known], "to_sign": [one.plain() for one in to_sign]}
-    replace_text(path, json.dumps(value, indent=1) + "\n")
+    files.replace(path, f"{json.dumps(value, indent=1)}\n".encode())
 
 
 # ---- documents in the database

@@ -10,13 +10,26 @@ join. Whether he does is for the members to decide.
 from __future__ import annotations
 
 import base64
+import math
+import re
+import unicodedata
 from typing import NamedTuple
+from urllib.parse import urlsplit
 
 from nsync.core.charter.charter import ID_BYTES
 from nsync.core.charter.documents import PIN_BYTES, PINS_MAX
 from nsync.errors import ConfigError
 
 SECRET_BYTES = 16
+
+_CODE_CHARS = [math.ceil((ID_BYTES + SECRET_BYTES + pins * PIN_BYTES) * 4 / 3) for pins in range(PINS_MAX + 1)]
+"""The length of a code, for each number of pins."""
+_LINE = re.compile(r"(?P<scheme>https?)(?P<url>://(?:(?!://)[^#<>])+?)/?(?:#|%23)(?P<code>[\w-]*)", re.ASCII | re.I)
+_MARKS = re.compile(r"(?<!\S)[>|]+|[=\\](?=\r?\n)")
+"""What mail programs put before a quoted line, and what they and shells put before a line break."""
+_AFTER = re.compile(r"\n\s*\n|\s--(?:url|scope)\b")
+"""What ends a code although no punctuation does: an empty line, or the rest of the command."""
+_ADVICE = "If a mail has wrapped it, copy all of its lines, and put them within one pair of quotation marks"
 
 
 class Invitation(NamedTuple):
@@ -32,20 +45,23 @@ class Invitation(NamedTuple):
     """The TLS pins of the node; none if authorities vouch for it."""
 
     @classmethod
-    def read(cls, line: str) -> Invitation:
-        """Reads the line that `str` makes. Raises ConfigError."""
-        url, _, code = line.strip().partition("/#")
-        try:
-            data = base64.b64decode(code + "=" * (-len(code) % 4), altchars=b"-_", validate=True)
-        except ValueError:
-            data = b""
-        pins = data[ID_BYTES + SECRET_BYTES :]
-        is_whole = len(data) >= ID_BYTES + SECRET_BYTES and len(pins) % PIN_BYTES == 0
-        if not url.startswith(("http://", "https://")) or not is_whole or len(pins) > PINS_MAX * PIN_BYTES:
+    def read(cls, mailed: str) -> Invitation:
+        """Reads the line that `str` makes, also as it stands in a mail: wrapped, quoted, in
+        brackets, or within a sentence or the whole command. Raises ConfigError."""
+        found = _LINE.search(_unwrapped(mailed))
+        if found is None or not _has_host(found["url"]):
             raise ConfigError(
-                f"{line!r} is no whole invitation; it is https://HOST/#CODE, as 'nsync invite' of a member prints it."
-                " Put it in quotation marks"
+                f"{mailed!r} is no whole invitation; it is https://HOST/#CODE, as 'nsync invite' of a member prints"
+                f" it. {_ADVICE}"
             )
+        url, code = f"{found['scheme'].lower()}{found['url']}", found["code"]
+        if len(code) not in _CODE_CHARS:
+            raise ConfigError(
+                f"{mailed!r} is no whole invitation: its code after '#' has {len(code)} characters, and should have"
+                f" {_CODE_CHARS[0]}, {_CODE_CHARS[1]} or {_CODE_CHARS[2]}, or more for more certificates. {_ADVICE}"
+            )
+        data = base64.urlsafe_b64decode(code + "=" * (-len(code) % 4))
+        pins = data[ID_BYTES + SECRET_BYTES :]
         return cls(
             url,
             data[:ID_BYTES],
@@ -56,3 +72,18 @@ class Invitation(NamedTuple):
     def __str__(self) -> str:
         code = base64.urlsafe_b64encode(self.charter + self.secret + b"".join(self.pins)).decode("ascii")
         return f"{self.url}/#{code.rstrip('=')}"
+
+
+def _unwrapped(mailed: str) -> str:
+    """Returns the text without the marks of a mail, white space and invisible characters."""
+    before, mark, code = _MARKS.sub("", mailed).rpartition("#")
+    text = before + mark + _AFTER.split(code)[0]
+    return "".join(one for one in text if not one.isspace() and unicodedata.category(one) != "Cf")
+
+
+def _has_host(url: str) -> bool:
+    try:
+        parts = urlsplit(f"https{url}")
+        return bool(parts.hostname) and parts.port != 0
+    except ValueError:
+        return False

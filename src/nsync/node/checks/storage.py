@@ -34,6 +34,12 @@ def unshared_rses(subject: Subject) -> Iterator[Fault]:
             yield Fault(f"RSE {one.name} is not shared: {one.reason}")
 
 
+def mistyped_attributes(subject: Subject) -> Iterator[Fault]:
+    """Finds RSEs that were meant to be lent, and whose attribute does not match the expression."""
+    for one in lent_rses.mistyped(Session(bind=subject.connection), subject.settings.rse_expression):
+        yield Fault(str(one), one.fix)
+
+
 def sourceless_rses(subject: Subject) -> Iterator[Fault]:
     """Finds the foreign RSEs from which no rule here could copy."""
     rows = _rows(subject)
@@ -136,8 +142,3 @@ _A_SHARED_FILE = text(
     LIMIT 1
     """
 ).bindparams(bindparam("rse", type_=RSES.c.id.type))
-
-
-def mistyped_attributes(_: Subject) -> Iterator[Fault]:
-    """Finds RSEs that were meant to be lent, and whose attribute does not match the expression."""
-    yield from ()

@@ -10,10 +10,13 @@ not lent, although it is selected (`storage.lending`).
 from __future__ import annotations
 
 import logging
+import re
+from collections import defaultdict
 from collections.abc import Collection, Mapping
+from difflib import SequenceMatcher
 from functools import lru_cache, partial
 from importlib.util import find_spec, module_from_spec
-from typing import Any, Optional
+from typing import Any, NamedTuple, Optional
 
 from dogpile.cache.region import make_region
 from rucio.common.exception import InvalidRSEExpression, RucioException
@@ -40,6 +43,12 @@ name of this one and a `_` before it."""
 _ATTRIBUTES = models.RSEAttrAssociation.__table__
 _NONE_SELECTED = "empty set"
 """What Rucio's parser says about a correct expression that selects nothing."""
+_TERM = re.compile(r"(?<![\w.<>=-])([\w.-]+)(?:=([\w-]+))?(?![\w.<>=-])")
+"""KEY=VALUE in an expression, or KEY for KEY=True."""
+_EXCLUDED = re.compile(r"\\(?:\([^)]*\)|[^|&\\]*)")
+_NO = ("false", "no", "n", "0", "off", "none")
+_ALIKE = 0.85
+"""From which likeness (difflib) a key is a slip of another: one letter of `OpenData`."""
 
 
 def request_renewal(connection: Connection) -> None:
@@ -141,6 +150,66 @@ def misnamed(chosen: Mapping[str, str]) -> Optional[str]:
         f" {NAME_CHARS_MAX} characters, so the replicas there are not shared; rename it: 'rucio rse update RSE --key"
         " name --value NEW'"
     )
+
+
+class MistypedAttribute(NamedTuple):
+    """Describes an attribute that looks like one in the expression, and does not match it."""
+
+    rse: str
+    key: str
+    value: str
+    wanted_key: str
+    wanted_value: str
+
+    def __str__(self) -> str:
+        return (
+            f"RSE {self.rse} is not lent: it has the attribute {self.key}={self.value}, and only"
+            f" {self.wanted_key}={self.wanted_value} counts (if it should not be lent, remove the attribute)"
+        )
+
+    @property
+    def fix(self) -> str:
+        """Returns the command that lends the RSE."""
+        return f"rucio rse attribute set {self.rse} --key {self.wanted_key} --value {self.wanted_value}"
+
+
+def mistyped(session: Session, expression: str) -> list[MistypedAttribute]:
+    """Returns the attributes by which somebody has probably tried to lend an RSE that is not lent.
+
+    They are not taken for what they mean: Rucio's open-data listing would not show such an RSE.
+    """
+    own: dict[str, dict[str, str]] = defaultdict(dict)
+    query = select(RSES.c.rse, _ATTRIBUTES.c.key, _ATTRIBUTES.c.value).join(RSES, RSES.c.id == _ATTRIBUTES.c.rse_id)
+    for rse, key, value in session.execute(query.where(RSES.c.deleted == false())):
+        if key != rse:  # Rucio gives each RSE its name as an attribute
+            own[rse][key] = str(value)
+    found = [
+        MistypedAttribute(rse, key, value, wanted_key, wanted or "True")
+        for wanted_key, wanted in dict.fromkeys(_TERM.findall(_EXCLUDED.sub("", expression)))
+        for rse, its in sorted(own.items())
+        if ORIGIN not in its and its.get(wanted_key, "").lower() not in _NO
+        for key, value in its.items()
+        if _is_meant_as(key, wanted_key) and _is_near_miss(value, wanted or "True", key == wanted_key)
+    ]
+    try:
+        lent = set(selected(session, expression).values()) if found else set()
+    except ConfigError:  # another check names that
+        return []
+    return [one for one in found if one.rse not in lent]
+
+
+@lru_cache(maxsize=4096)
+def _is_meant_as(key: str, wanted: str) -> bool:
+    """Tells whether two keys differ only in case, in punctuation, or by a slip in a letter."""
+    one, other = (re.sub(r"[\W_]", "", text).lower() for text in (key, wanted))
+    return re.findall(r"\d", one) == re.findall(r"\d", other) and SequenceMatcher(None, one, other).ratio() >= _ALIKE
+
+
+def _is_near_miss(value: str, wanted: str, has_right_key: bool) -> bool:
+    plain = value.strip("'\" ").lower()
+    if wanted.lower() == "true":
+        return plain not in _NO and not (has_right_key and value == "True")
+    return plain == wanted.lower() and not (has_right_key and value == wanted)
 
 
 def _existing(session: Session) -> set[str]:

@@ -8,10 +8,13 @@ Rucio only when something is missing, because Rucio reads its file during the im
 
 from __future__ import annotations
 
+import locale
 import os
 import re
 from pathlib import Path
+from typing import Optional
 
+from nsync.core.charter.saved_text import encoding_of
 from nsync.errors import ConfigError
 
 _DATABASE = re.compile(r"^\[database\]", re.MULTILINE)
@@ -37,9 +40,36 @@ def _places() -> list[Path]:
 
 def _names_database(path: Path) -> bool:
     try:
-        return _DATABASE.search(path.read_text(encoding="utf-8", errors="replace")) is not None
+        data = path.read_bytes()
     except OSError:
         return False
+    return _DATABASE.search(data.decode(encoding_of(data), errors="replace")) is not None
+
+
+def why_unreadable() -> Optional[str]:
+    """Says why Rucio cannot read its file as text, and what to do; None if it can.
+
+    nsync does not read such a file in Rucio's place: the server and the daemons need it too.
+    """
+    named = os.environ.get("RUCIO_CONFIG")
+    path = next(filter(Path.exists, _places()), None) if named is None else Path(named)
+    if path is None:
+        return None
+    try:
+        data = path.read_bytes()
+        if (encoding := encoding_of(data)) != "utf-8":
+            form = "begins with a byte order mark (BOM)" if encoding == "utf-8-sig" else f"is in {encoding.upper()}"
+            return f"{path} {form}, which Rucio cannot read; save it as UTF-8 without a BOM"
+        data.decode(locale.getpreferredencoding(False))
+    except OSError as error:
+        return f"{path} cannot be read: {error.strerror}; set RUCIO_CONFIG to a rucio.cfg that this user may read"
+    except UnicodeDecodeError as error:
+        line = error.object.count(b"\n", 0, error.start) + 1
+        return (
+            f"{path}, line {line}, has a character that is not {error.encoding.upper()}, as Rucio expects in this"
+            " locale; remove it, or save the file as UTF-8 and set LC_ALL=C.UTF-8"
+        )
+    return None
 
 
 def not_set(option: str) -> ConfigError:

@@ -1,0 +1,232 @@
+"""Defines the types of the arguments of commands. Each understands the usual ways to write a value,
+and refuses the others with the right form. This needs no Rucio.
+
+No argument of an operator's command is of click's plain type: tests/integration/test_mistakes.py
+walks all of them.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import datetime, timezone
+from ipaddress import IPv6Address
+from itertools import product
+from typing import Any, Optional
+from urllib.parse import urlsplit
+
+import click
+
+from nsync.core.charter import documents, prefixes
+from nsync.core.charter.charter import ID_BYTES, Place
+from nsync.core.namespace.keys import Did
+
+PORT_MAX = 65535
+CHARS_MAX = 4096
+"""The length of a path on Linux. No name of Rucio or nsync is as long."""
+
+_HOST = re.compile(r"(?:[A-Za-z0-9_-]{1,63}\.)*[A-Za-z0-9_-]{1,63}\.?")
+_TIMES = [
+    "%Y-%m-%d",
+    *map("".join, product(["%Y-%m-%d"], "T ", ["%H:%M", "%H:%M:%S", "%H:%M:%S.%f"], ["", "%z", " %z"])),
+]
+
+
+class Form(click.ParamType):  # type: ignore[type-arg]
+    """Reads one kind of value by a function, which raises ValueError with the cause."""
+
+    def __init__(self, name: str, read: Callable[[str], Any]) -> None:
+        self.name, self._read = name, read
+
+    def convert(self, value: Any, param: Optional[click.Parameter], ctx: Optional[click.Context]) -> Any:
+        if not isinstance(value, str):
+            return value
+        if len(value) > CHARS_MAX:
+            self.fail(f"it has {len(value)} characters, and can have {CHARS_MAX}", param, ctx)
+        try:
+            return self._read(_text(value))
+        except ValueError as error:
+            self.fail(f"{value!r} {error}", param, ctx)
+
+
+class Seconds(click.FloatRange):
+    """Reads a number within a range. click lets "nan" pass."""
+
+    def convert(self, value: Any, param: Optional[click.Parameter], ctx: Optional[click.Context]) -> Any:
+        if math.isnan(found := super().convert(value, param, ctx)):
+            self.fail(f"{value!r} is no number of seconds", param, ctx)
+        return found
+
+
+def _text(text: str) -> str:
+    if re.search("[\0\ud800-\udfff]", text):
+        raise ValueError("has bytes that are no text in UTF-8; type it again, or check the locale of this terminal")
+    return text
+
+
+def did_named(text: str) -> Did:
+    """Returns the DID that is written SCOPE:NAME. Otherwise ends the command."""
+    return Did(*DID.convert(text, None, None).split(":", 1))
+
+
+def _did(text: str) -> str:
+    scope, colon, name = text.partition(":")
+    if not (scope and colon and name):
+        raise ValueError("is no DID: write SCOPE:NAME")
+    return text
+
+
+# ---- addresses
+
+
+def _url(text: str) -> str:
+    text = text.strip().removeprefix("<").removesuffix(">")
+    if "://" not in text:
+        raise ValueError(f"has no scheme; write https://{re.sub('(?i)^https?[:/]+', '', text) or 'HOST'}")
+    try:
+        parts = urlsplit(text)
+    except ValueError:
+        parts = urlsplit("")
+    if parts.scheme not in ("http", "https") or re.search(r"[?#@\s]", text) or not parts.path.isascii():
+        raise ValueError("should be https://HOST[:PORT][/PATH], without white space, a user, '?' or '#'")
+    host, port = re.fullmatch(r"(\[.*\]|[^:]*)(?::(.*))?", parts.netloc).groups()  # type: ignore[union-attr]
+    if host == "YOUR-HOST":
+        raise ValueError("is the placeholder of 'nsync invite'; write the name of your host")
+    _check_host(host.strip("[]"))
+    if port is not None:
+        _port(port)
+    return f"{parts.scheme}://{parts.netloc}{parts.path.rstrip('/')}"
+
+
+def _address(text: str) -> tuple[str, int]:
+    host, _, port = text.strip().rpartition(":")
+    if not host or "/" in text:
+        raise ValueError("should be ADDRESS:PORT, as 127.0.0.1:8440, or 0.0.0.0:8440 for all addresses of this host")
+    _check_host(host := host.strip("[]"))
+    return host, _port(port)
+
+
+def _check_host(host: str) -> None:
+    with suppress(ValueError):
+        IPv6Address(host)
+        return
+    if not _HOST.fullmatch(host):
+        raise ValueError(f"has {host!r} in place of an IP address or a host name in ASCII")
+
+
+def _port(text: str) -> int:
+    if not (re.fullmatch("[0-9]{1,5}", text) and 1 <= int(text) <= PORT_MAX):
+        raise ValueError(f"has the port {text!r}; a port is a number from 1 to {PORT_MAX}")
+    return int(text)
+
+
+# ---- times
+
+
+def _future(text: str) -> datetime:
+    """Reads a time of ISO 8601. Other orders of day and month are ambiguous, and so are names of
+    time zones."""
+    written, now = re.sub(r"\s*(UTC|GMT)$", "Z", text.strip().upper()), datetime.now(timezone.utc)
+    for form in _TIMES:
+        try:
+            found = datetime.strptime(written, form)
+            found = found.replace(tzinfo=found.tzinfo or timezone.utc).astimezone(timezone.utc)
+        except (ValueError, OverflowError):
+            continue
+        if found <= now:
+            raise ValueError(
+                f"is in the past: it is {found:%Y-%m-%d %H:%M:%S} UTC, and now it is {now:%Y-%m-%d %H:%M:%S} UTC"
+            )
+        return found
+    year = now.year + 1
+    raise ValueError(
+        f"is no time; write YEAR-MONTH-DAY as {year}-01-31 or {year}-01-31T18:00, which are in UTC, or with a time zone"
+        f" as {year}-01-31T18:00+01:00"
+    )
+
+
+# ---- prefixes and new names
+
+
+def _plain_prefix(text: str, flag: str, example: str) -> str:
+    """Refuses a pattern or a list. It would be taken literally."""
+    if (meant := prefixes.meant_prefixes(text)) != [text]:
+        right = " ".join(f"{flag} {one}" for one in meant or [example])
+        raise ValueError(
+            "is no prefix. A prefix is the plain beginning of a name, without '*', ',' and white space. Repeat the"
+            f" option for several. Write{'' if meant else ', for example'}: {right}"
+        )
+    return text
+
+
+def _scope_prefix(text: str) -> str:
+    if text.startswith("YOUR-PREFIX"):
+        raise ValueError("is the placeholder of 'nsync invite'; write how your scopes begin, as --scope ska.")
+    if wrong := re.search("[:'\"]|[^!-~]", _plain_prefix(text, "--scope", "ska.")):
+        raise ValueError(f"has {wrong[0]!r}, which no scope has; write how your scopes begin, as --scope ska.")
+    return text
+
+
+def _doi_prefix(text: str) -> str:
+    bare = re.sub(r"(?i)^(doi:|(https?://)?(dx\.)?doi\.org/)", "", _plain_prefix(text, "--doi", "10.5072/"))
+    if not bare.startswith("10."):
+        raise ValueError("is no prefix of DOIs, which begin with '10.'; write it as --doi 10.5072/")
+    return bare
+
+
+def _name_prefix(text: str) -> str:
+    if "*" in text:
+        raise ValueError(f"is a pattern; write the plain beginning of the names: {text.partition('*')[0]!r}")
+    return text
+
+
+def _new_instance(text: str) -> str:
+    if not documents.INSTANCE_NAME.fullmatch(text) or len(text) > documents.NAME_LENGTH_MAX:
+        raise ValueError(
+            f"should be a name such as ska or ska-test: up to {documents.NAME_LENGTH_MAX} small letters, digits and"
+            " hyphens, with a letter first"
+        )
+    return text
+
+
+def _title(text: str) -> str:
+    if not text.strip() or not text.isprintable():
+        raise ValueError("should be a name in one line, such as opendata")
+    return text
+
+
+# ---- keys
+
+
+def _root(text: str) -> str:
+    """Reads the file of a key, or its public half as a mail may have changed it."""
+    digits = re.sub(r"[\s>]|\.$", "", text).lower()
+    if not re.fullmatch("[0-9a-f]{48,}", digits):
+        return text
+    if len(digits) != 2 * documents.KEY_BYTES:
+        raise ValueError(f"has {len(digits)} digits, and the public half of a key has {2 * documents.KEY_BYTES}")
+    return digits
+
+
+def _place(text: str) -> Place:
+    found = re.fullmatch(rf"([1-9][0-9]{{0,17}}):([0-9a-fA-F]{{{2 * ID_BYTES}}}),?", text.strip())
+    if found is None:
+        raise ValueError(f"should be SEQ:HASH with {2 * ID_BYTES} digits, as 'nsync key rotate --stolen' prints it")
+    return Place(int(found[1]), bytes.fromhex(found[2]))
+
+
+NAME = Form("name", str)
+"""A name of something that exists. The command looks it up, with `names`."""
+DID = Form("did", _did)
+URL = Form("url", _url)
+ADDRESS = Form("address:port", _address)
+FUTURE = Form("time", _future)
+SCOPE_PREFIX = Form("prefix", _scope_prefix)
+DOI_PREFIX = Form("prefix", _doi_prefix)
+NAME_PREFIX = Form("prefix", _name_prefix)
+NEW_INSTANCE = Form("name", _new_instance)
+TITLE = Form("name", _title)
+ROOT = Form("file|key", _root)
+PLACE = Form("seq:hash", _place)

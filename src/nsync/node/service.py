@@ -1,0 +1,96 @@
+"""Writes the unit by which systemd runs the node, and installs it.
+
+systemd reads a copy in its own directory. A link to the directory of the keys would let the user of
+the node choose `User=root`, and would lead nowhere at boot while that file system is not mounted.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+
+from nsync.errors import ConfigError
+from nsync.node import files
+
+NAME = "nsync.service"
+UNITS = Path("/etc/systemd/system")
+
+_UNIT = """\
+# Written by nsync. Copy it to {units}; do not link it.
+[Unit]
+Description=nsync, shared open data of Rucio instances
+After=network-online.target postgresql.service
+Wants=network-online.target
+RequiresMountsFor={mounts}
+
+[Service]
+ExecStart={python} -m nsync serve
+ExecReload=/bin/sh -c 'kill -HUP "$$MAINPID"'
+Environment={environment}
+User={user}
+# so that it can listen on a port below 1024, such as 443
+AmbientCapabilities=CAP_NET_BIND_SERVICE
+NoNewPrivileges=yes
+Restart=always
+RestartSec=10
+
+[Install]
+WantedBy=multi-user.target
+"""
+
+_INHERITED = ("PYTHONPATH", "RUCIO_HOME", "RUCIO_POLICY_PACKAGE", "SSL_CERT_DIR", "SSL_CERT_FILE")
+"""The variables by which the node finds the same policy package and authorities as the command."""
+
+_START = (("daemon-reload",), ("reenable", NAME), ("restart", NAME))
+"""`reenable` also removes the links that nsync 0.2.0 has made."""
+
+
+def user_of(key: Path) -> str:
+    """Returns who runs the node: the owner of its key. In a container he may have no name."""
+    try:
+        return key.owner()
+    except KeyError:
+        return str(key.stat().st_uid)
+
+
+def unit_text(config: Path, key: Path) -> str:
+    """Returns the unit of the node with this rucio.cfg and key."""
+    variables = {"RUCIO_CONFIG": config.absolute(), **{one: os.environ[one] for one in _INHERITED if one in os.environ}}
+    places = (Path(sys.executable), config.absolute(), files.behind_links(config), key.absolute())
+    return _UNIT.format(
+        units=UNITS,
+        mounts=" ".join(dict.fromkeys(_quoted(one.parent) for one in places)),
+        python=_quoted(sys.executable),
+        environment=" ".join(_quoted(f"{name}={value}") for name, value in variables.items()),
+        user=user_of(key),
+    )
+
+
+def write_unit(path: Path, text: str) -> None:
+    """Writes a unit as a file of its own, also where a link was. Raises OSError."""
+    path.unlink(missing_ok=True)
+    files.write_new(path, os.fsencode(text), 0o644)
+
+
+def commands(unit: Path) -> str:
+    """Returns the shell commands by which root does what `install` does."""
+    copy = f"install -m 644 {shlex.quote(str(unit))} {UNITS}"
+    return " && ".join([copy, *(" ".join(("systemctl", *one)) for one in _START)])
+
+
+def install(text: str, units: Path = UNITS) -> None:
+    """Starts the node now and at each boot. Raises ConfigError."""
+    try:
+        write_unit(units / NAME, text)
+        for arguments in _START:
+            subprocess.run(["systemctl", *arguments], check=True)  # noqa: S603, S607 - constants
+    except (OSError, subprocess.CalledProcessError) as error:
+        raise ConfigError(f"the service is not started ({error})") from error
+
+
+def _quoted(value: object) -> str:
+    """Returns one word of a unit. systemd reads `%` and `\\` within quotes too."""
+    return '"{}"'.format(str(value).replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%"))
