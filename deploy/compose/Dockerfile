@@ -1,10 +1,21 @@
-# The image of Rucio's daemons, with nsync in it. Build it from the root of the checkout.
+# Rucio's images with nsync in them. Build them from the root of the checkout, with --target server
+# or --target node. RELEASE is that of your Rucio. If you have images of your own, name them.
 ARG RELEASE=41.5.1
-FROM rucio/rucio-daemons:release-${RELEASE}
-ARG RELEASE
-COPY pyproject.toml README.md LICENSE /nsync/
-COPY deploy/compose/federate.sh /nsync/
+ARG SERVER_IMAGE=rucio/rucio-server:release-${RELEASE}
+ARG DAEMONS_IMAGE=rucio/rucio-daemons:release-${RELEASE}
+
+FROM ${SERVER_IMAGE} AS server
+COPY pyproject.toml README.md LICENSE deploy/compose/install.sh deploy/compose/server.cfg /nsync/
 COPY src /nsync/src
-# Rucio's client has the same files as its server, so both must have one version.
-RUN python3 -m pip install --no-cache-dir '/nsync[rucio]' "rucio==${RELEASE}" "rucio-clients==${RELEASE}"
+RUN sh /nsync/install.sh
+# These are the image's defaults, so the configuration of a site overrides them.
+RUN python3 /usr/local/rucio/tools/merge_rucio_configs.py \
+    --source /tmp/rucio.config.default.cfg /nsync/server.cfg --destination /tmp/rucio.config.default.cfg
+# Apache and Rucio must both know that %2F is a slash within a name.
+ENV RUCIO_HTTPD_ENCODED_SLASHES_NO_DECODE=True
+
+FROM ${DAEMONS_IMAGE} AS node
+COPY pyproject.toml README.md LICENSE deploy/compose/install.sh deploy/compose/federate.sh /nsync/
+COPY src /nsync/src
+RUN sh /nsync/install.sh
 ENV RUCIO_DAEMON=nsync

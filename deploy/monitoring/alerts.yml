@@ -10,6 +10,29 @@ groups:
           summary: The node {{ $labels.instance }} does not run, so nothing is shared there.
           description: Start it, and read the end of its log. 'nsync doctor' finds what keeps it from starting.
 
+      # Prometheus forgets a target whose pod is gone. So 'up' is not 0 then: there is none.
+      - alert: NsyncNodeAbsent
+        expr: >-
+          (group by (namespace, service) (last_over_time(up{job="nsync"}[1d]))
+          unless group by (namespace, service) (up{job="nsync"}))
+          or on () absent(up{job="nsync"})
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: Prometheus finds no node{{ with $labels.service }} of the service {{ . }}{{ end }}.
+          description: Its pod may be pending, or scaled to 0. If it runs, let Prometheus scrape it as the job nsync.
+
+      # A node reports no nsync_problems while its database does not answer.
+      - alert: NsyncNodeNotReady
+        expr: >-
+          group by (instance) (nsync_problems{code=~"outdated-tables|rolled-back|unknown-schema|clock"} > 0)
+          or group by (instance) (up{job="nsync"} == 1 unless on (instance) nsync_problems)
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: The node {{ $labels.instance }} runs, and cannot do all its work.
+          description: "'nsync doctor' has the reason, and what to do."
+
       - alert: NsyncPeerSilent
         expr: nsync_peer_failures > 0
         for: 15m

@@ -1,33 +1,32 @@
-"""Checks the files in deploy/ and .github/ with the programs that will read them. None is started.
-
-Each program is used where it is installed. docker-compose, helm and promtool come from conda-forge
-or Debian, and hadolint from PyPI (.ci/run).
-"""
+"""Checks the files in deploy/ and .github/ with the programs that will read them. None is
+started."""
 
 from __future__ import annotations
 
-import os
+import json
 import re
 import shlex
 import shutil
-import subprocess
-import sys
 from pathlib import Path
 from typing import Callable
 
 import click
+import kubernetes_validate
 import pytest
+import yaml
 from prometheus_client import REGISTRY
 
 import nsync
 from nsync import metrics
 from nsync.cli.main import cli
+from nsync.errors import ConfigError
+from nsync.node import service
+from nsync.node.checks.table import CHECKS, Cost
 from nsync.node.setup import files_of
 from nsync.rucio_bridge.host import database_metrics
+from tests.deploy.programs import ROOT, output, rendered, run
+from tests.support import left_out
 
-yaml = pytest.importorskip("yaml")
-
-ROOT = Path(__file__).parents[2]
 FILES = [path for path in (ROOT / "deploy").rglob("*") if path.is_file()]
 RUCIO_DEV = """\
 name: dev
@@ -45,16 +44,6 @@ networks:
 """What has a fixed name in Rucio's etc/docker/dev/docker-compose.yml, and starts by default."""
 
 
-def output(program: str, *arguments: object) -> str:
-    """Runs a program, and returns what it prints. Fails with what it says."""
-    found = shutil.which(program, path=f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}")
-    if found is None:
-        pytest.skip(f"{program} is not installed here")
-    done = subprocess.run([found, *map(str, arguments)], capture_output=True, text=True)
-    assert done.returncode == 0, done.stdout + done.stderr
-    return done.stdout
-
-
 def check_compose(deploy: Path) -> None:
     output("docker-compose", "--file", deploy / "compose/compose.yml", "config", "--quiet")
 
@@ -67,22 +56,22 @@ def check_rucio_dev(deploy: Path) -> None:
     assert "dev-" not in both
 
 
-def check_image(deploy: Path) -> None:
-    output("hadolint", deploy / "compose/Dockerfile")
-
-
 def check_chart(deploy: Path) -> None:
-    schemas = pytest.importorskip("kubernetes_validate")
     chart = deploy / "helm/nsync"
     output("helm", "lint", "--strict", chart)
-    rendered = output("helm", "template", "ska", chart, "--set", "monitoring.serviceMonitorEnabled=true")
-    for manifest in yaml.safe_load_all(rendered):
-        if manifest["kind"] != "ServiceMonitor":  # no part of Kubernetes itself
-            schemas.validate(manifest, "1.30", strict=True)
+    policy = {"enabled": True, "packages": [{"requirement": "a>=1"}]}
+    for kind, manifest in rendered(
+        {"monitoring": {"serviceMonitorEnabled": True}, "policyPackages": policy}, chart
+    ).items():
+        if kind != "ServiceMonitor":  # no part of Kubernetes itself
+            kubernetes_validate.validate(manifest, "1.30", strict=True)
 
 
 def check_alerts(deploy: Path) -> None:
-    output("promtool", "check", "rules", deploy / "monitoring/alerts.yml")
+    cases = deploy.parent / "tests/deploy/alert_cases.yml"
+    cases.parent.mkdir(parents=True, exist_ok=True)
+    shutil.copy(Path(__file__).with_name(cases.name), cases)
+    output("promtool", "test", "rules", cases)
 
 
 def check_workflow(deploy: Path) -> None:
@@ -90,7 +79,10 @@ def check_workflow(deploy: Path) -> None:
 
 
 def check_unit(deploy: Path) -> None:
-    output("systemd-analyze", "verify", deploy / "nsync.service")
+    said = run(
+        "sh", "-c", '"$0" verify "$1" 2>&1', left_out.program("systemd-analyze", "systemd"), deploy / service.NAME
+    )
+    assert service.NAME not in said, "it ends with 0 also if it ignores a line"
 
 
 @pytest.mark.parametrize(
@@ -98,17 +90,16 @@ def check_unit(deploy: Path) -> None:
     [
         (check_compose, "compose/compose.yml", "service_healthy", "healthy"),
         (check_rucio_dev, "rucio-dev/many.yml", "!reset null", "null"),
-        (check_image, "compose/Dockerfile", "--no-cache-dir", ""),
         (check_chart, "helm/nsync/templates/deployment.yaml", "containerPort", "containerport"),
-        (check_alerts, "monitoring/alerts.yml", "== 0", "= 0"),
+        (check_alerts, "monitoring/alerts.yml", "absent(", "count("),
         (check_workflow, "workflows/tests.yml", "matrix.python }}", "matrix.pythn }}"),
-        (check_unit, "nsync.service", "ExecStart=", "ExecStart=no/"),
+        (check_unit, "nsync.service", "AmbientCapabilities=", "AmbientCapability="),
     ],
 )
 def test_a_file_is_right_and_a_mistake_would_be_found(
     check: Callable[[Path], None], file: str, right: str, wrong: str, tmp_path: Path
 ) -> None:
-    deploy = tmp_path / "deploy"
+    deploy = tmp_path / "100% of it" / "deploy"
     shutil.copytree(ROOT / "deploy", deploy)
     shutil.copytree(ROOT / ".github/workflows", deploy / "workflows")
     files = files_of(deploy / "rucio.cfg", deploy / "nsync.key")  # 'nsync init' makes the unit of systemd
@@ -120,6 +111,38 @@ def test_a_file_is_right_and_a_mistake_would_be_found(
     (deploy / file).write_text(text.replace(right, wrong))
     with pytest.raises(Exception):  # noqa: B017 - each program has its own
         check(deploy)
+
+
+def test_compose_builds_each_image_once_and_servers_have_nsync() -> None:
+    text = output("docker-compose", "--file", ROOT / "deploy/compose/compose.yml", "config", "--format", "json")
+    services = json.loads(text)["services"]
+    built = {one["build"]["target"]: one["image"] for one in services.values() if "build" in one}
+    assert sum("build" in one for one in services.values()) == len(set(built.values())) == 2
+    assert sorted(built) == sorted(
+        re.findall(r"^FROM .* AS (\w+)", (ROOT / "deploy/compose/Dockerfile").read_text(), re.M)
+    )
+    for name in ("atlas", "cms", "belle2"):
+        assert (services[name]["image"], services[f"{name}-nsync"]["image"]) == (built["server"], built["node"])
+    assert {one["pull_policy"] for one in services.values() if one["image"] in built.values()} == {"never"}
+
+
+def test_the_service_is_a_file_of_its_own_also_where_a_link_was(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    units, linked, systemctl = tmp_path / "system", tmp_path / service.NAME, tmp_path / "systemctl"
+    units.mkdir()
+    linked.write_text("of 0.2.0")
+    (units / service.NAME).symlink_to(linked)
+    monkeypatch.setenv("PATH", str(tmp_path))  # so that no systemd is asked
+    with pytest.raises(ConfigError, match="the service is not started"):
+        service.install("new", units)
+    systemctl.write_text(f'#!/bin/sh\necho "$@" >> {tmp_path}/asked\n')
+    systemctl.chmod(0o700)
+    service.install("new", units)
+    assert ((units / service.NAME).read_text(), linked.read_text()) == ("new", "of 0.2.0")
+    assert not (units / service.NAME).lstat().st_mode & 0o022
+    asked = (tmp_path / "asked").read_text().splitlines()
+    assert [f"systemctl {one}" for one in asked] == service.commands(linked).split(" && ")[1:]
 
 
 # ---- what the files name exists in nsync
@@ -137,6 +160,12 @@ def test_metrics_exist() -> None:
     assert metrics.LIMIT_HITS and database_metrics.PARKED_FACTS, "all metrics are registered by these two modules"
     families = [one for one in REGISTRY.collect() if one.name.startswith("nsync_")]
     assert named(r"\bnsync_[a-z_]+") <= {f"{one.name}{suffix}" for one in families for suffix in suffixes[one.type]}
+
+
+def test_an_alert_has_each_check_of_readiness() -> None:
+    codes = [set(one.split("|")) for one in named(r'code=~"(.*?)"')]
+    assert {one.code for one in CHECKS.values() if one.cost == Cost.PROBE and not one.is_note} in codes
+    assert set().union(*codes) <= CHECKS.keys()
 
 
 def test_the_chart_installs_this_release() -> None:

@@ -2,14 +2,23 @@
 replicaCount: 1
 
 image:
-  repository: rucio-nsync  # built from deploy/compose/Dockerfile
+  repository: rucio-nsync  # built from deploy/compose/Dockerfile, with the release of your Rucio
   tag: latest
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
+# The node computes paths and checks names as the server does. So [policy], [database] and [opendata]
+# must be the server's. This is the Secret in which the chart rucio-server keeps its 'config':
+# 'kubectl get secrets | grep config.common'. With "", write these sections below.
+serverConfigSecret: rucio-server.config.common
+
+# These options override those of the server.
 config:
-  database:
-    default: postgresql+psycopg://rucio:secret@rucio-db/rucio
+  # database: {default: "postgresql+psycopg://rucio:secret@rucio-db/rucio", schema: rucio}
+  # policy: {package: ska_rucio_policy, lfn2pfn_algorithm_default: hash}
+  # opendata: {rse_expression: OpenData=True}
+  common:
+    loglevel: INFO  # with DEBUG, the default of Rucio's images, all libraries log too
   nsync:
     instance: ska
     key: /opt/nsync/nsync.key
@@ -25,11 +34,20 @@ secretMounts:
     mountPath: /opt/nsync
     defaultMode: 0400
 
-additionalEnvs: []
+# Copy this block from the values of rucio-server. Each new pod installs the packages into a volume of its own.
+policyPackages:
+  enabled: false
+  mountPath: /opt/policy_packages/
+  packages: []
+    # - {moduleName: ska_rucio_policy, requirement: ska-rucio-policy==1.4.0, version: 1.4.0}
+
+additionalEnvs: []  # also those by which the server gets options, such as RUCIO_CFG_DATABASE_DEFAULT
 podAnnotations: {}
 
+# The node uses a whole core while it publishes or catches up, and Rucio's writers wait for its
+# transactions. A limit on the CPU would make them wait longer. A million replicas at once need 450 MiB.
 resources:
-  requests: {memory: 300Mi, cpu: 100m}
+  requests: {memory: 512Mi, cpu: "1"}
   limits: {memory: 1Gi}
 
 monitoring:

@@ -1,4 +1,9 @@
 {{- $scheme := empty .Values.config.nsync.tls_cert | ternary "HTTP" "HTTPS" }}
+{{- $image := printf "%s:%s" .Values.image.repository (toString .Values.image.tag) }}
+{{- $policy := .Values.policyPackages }}
+{{- if not (or .Values.serverConfigSecret .Values.config.policy) }}
+{{- fail "the node would sign wrong paths without the server's [policy]: set serverConfigSecret, or copy it to config.policy" }}
+{{- end }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -18,27 +23,65 @@ spec:
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets: {{- toYaml . | nindent 8 }}
       {{- end }}
+      {{- if $policy.enabled }}
+      initContainers:
+        - name: install-policy-packages
+          image: {{ $image | quote }}
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          command:
+            - sh
+            - -ec
+            - |
+              case "$*" in *git+*) command -v git || dnf install --assumeyes git ;; esac
+              # Only what the image lacks. With --target, pip would bring other versions of Rucio's libraries.
+              prefix=$(mktemp -d)
+              python3 -m pip install --no-cache-dir --constraint /nsync/constraints.txt --prefix "$prefix" rucio "$@"
+              mkdir -p "$0"
+              find "$prefix" -name site-packages -prune -exec cp -r {}/. "$0" ';'
+              rm -rf "$prefix" "$0/rucio"  # the files of rucio-clients would hide those of the server
+            - {{ $policy.mountPath | quote }}
+            {{- range $policy.packages | default (list dict) }}
+            - {{ required "each of policyPackages.packages needs a requirement, and there must be one" .requirement | quote }}
+            {{- end }}
+          {{- with .Values.additionalEnvs }}
+          env: {{- toYaml . | nindent 12 }}
+          {{- end }}
+          resources: {{- toYaml .Values.resources | nindent 12 }}
+          volumeMounts:
+            - {name: policy-packages, mountPath: {{ $policy.mountPath | quote }}}
+      {{- end }}
       containers:
         - name: nsync
-          image: "{{ .Values.image.repository }}:{{ .Values.image.tag }}"
+          image: {{ $image | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           env:
             - {name: RUCIO_DAEMON, value: nsync}
             - {name: RUCIO_OVERRIDE_CONFIGS, value: /opt/rucio/etc/conf.d/}
+            {{- if $policy.enabled }}
+            - {name: PYTHONPATH, value: {{ $policy.mountPath | quote }}}
+            {{- end }}
             {{- with .Values.additionalEnvs }}{{ toYaml . | nindent 12 }}{{ end }}
           ports:
             - {name: peers, containerPort: {{ include "nsync.port" .Values.config.nsync.listen }}}
             - {name: metrics, containerPort: {{ include "nsync.port" .Values.config.nsync.metrics }}}
-          readinessProbe:
-            httpGet: {path: /health/ready, port: peers, scheme: {{ $scheme }}}
-            timeoutSeconds: 6  # the node answers within 5 s
-          livenessProbe:
-            httpGet: {path: /health/live, port: peers, scheme: {{ $scheme }}}
-            initialDelaySeconds: 60
+          # No probe asks /health/ready. A node that cannot write into Rucio still exchanges logs, so peers
+          # must reach it. The alert NsyncNodeNotReady tells the operator.
+          startupProbe:
+            httpGet: &live {path: /health/live, port: peers, scheme: {{ $scheme }}}
+            periodSeconds: 5
             timeoutSeconds: 10
+            failureThreshold: 60
+          readinessProbe: {httpGet: *live, timeoutSeconds: 10}
+          livenessProbe: {httpGet: *live, timeoutSeconds: 10, failureThreshold: 6}
           resources: {{- toYaml .Values.resources | nindent 12 }}
           volumeMounts:
-            - {name: config, mountPath: /opt/rucio/etc/conf.d}
+            {{- if .Values.serverConfigSecret }}
+            - {name: server-config, mountPath: /opt/rucio/etc/conf.d/10_server.json, subPath: common.json}
+            {{- end }}
+            - {name: config, mountPath: /opt/rucio/etc/conf.d/20_nsync.json, subPath: nsync.json}
+            {{- if $policy.enabled }}
+            - {name: policy-packages, mountPath: {{ $policy.mountPath | quote }}}
+            {{- end }}
             {{- range .Values.secretMounts }}
             - name: {{ .secretFullName }}
               mountPath: {{ .mountPath }}
@@ -47,6 +90,13 @@ spec:
               {{- end }}
             {{- end }}
       volumes:
+        {{- with .Values.serverConfigSecret }}
+        - name: server-config
+          secret: {secretName: {{ . | quote }}}
+        {{- end }}
+        {{- if $policy.enabled }}
+        - {name: policy-packages, emptyDir: {}}
+        {{- end }}
         - name: config
           secret: {secretName: {{ .Release.Name }}-config}
         {{- range .Values.secretMounts }}

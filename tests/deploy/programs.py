@@ -1,0 +1,39 @@
+"""Runs the programs that read the files in deploy/."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+from tests.support import left_out
+
+ROOT = Path(__file__).parents[2]
+PACKAGES = {
+    "actionlint": ("actionlint", "conda-forge"),
+    "docker-compose": ("docker-compose", "conda-forge"),
+    "helm": ("kubernetes-helm", "conda-forge"),
+    "promtool": ("prometheus", "apt"),
+    "systemd-analyze": ("systemd", "apt"),
+}
+
+
+def run(*command: object, **options: Any) -> str:
+    """Runs a command, and returns what it prints. Fails with what it says."""
+    done = subprocess.run([*map(str, command)], capture_output=True, text=True, **options)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+def output(program: str, *arguments: object, **options: Any) -> str:
+    """Does the same with one of PACKAGES. Without it, the test is left out."""
+    return run(left_out.program(program, *PACKAGES[program]), *arguments, **options)
+
+
+def rendered(values: dict[str, Any], chart: Path = ROOT / "deploy/helm/nsync") -> dict[str, Any]:
+    """Returns the manifests that the chart makes of `values`, by their kind."""
+    text = output("helm", "template", "ska", chart, "--values", "-", input=json.dumps(values))
+    return {one["kind"]: one for one in yaml.safe_load_all(text)}

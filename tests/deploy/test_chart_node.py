@@ -1,0 +1,105 @@
+"""Starts a node as the chart's pod would, without a container: with its mounts below a directory,
+its variables, and the rucio.cfg that Rucio's own tool makes of them."""
+
+from __future__ import annotations
+
+import configparser
+import json
+import os
+import sys
+from pathlib import Path
+from typing import Any
+from urllib.error import HTTPError
+from urllib.request import ProxyHandler, build_opener
+
+import pytest
+
+from nsync.testbed.layout import free_ports
+from tests.deploy.programs import rendered, run
+from tests.support.nodes import Federation, Process, wait_until
+
+POLICY = """\
+SUPPORTED_VERSION = ">=38"
+def get_algorithms():
+    return {"lfn2pfn": {"ska_flat": lambda scope, name, *_, **__: f"flat/{name}"}}
+"""
+
+
+def status_of(url: str) -> int:
+    try:
+        with build_opener(ProxyHandler({})).open(url, timeout=10) as answer:
+            return int(answer.status)
+    except HTTPError as error:
+        with error:
+            return error.code
+
+
+def start_pod(manifests: dict[str, Any], secrets: dict[str, dict[str, str]], root: Path, url: str) -> Process:
+    secrets = {**secrets, manifests["Secret"]["metadata"]["name"]: manifests["Secret"]["stringData"]}
+    pod = manifests["Deployment"]["spec"]["template"]["spec"]
+    (container,), volumes = pod["containers"], {one["name"]: one for one in pod["volumes"]}
+    for mount in (one for one in container["volumeMounts"] if "subPath" in one):
+        path = Path(f"{root}{mount['mountPath']}")
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(secrets[volumes[mount["name"]]["secret"]["secretName"]][mount["subPath"]])
+    own = {one["name"]: f"{root}{one['value']}" if one["value"][0] == "/" else one["value"] for one in container["env"]}
+    merge = Path(sys.prefix, "rucio/tools/merge_rucio_configs.py")
+    run(sys.executable, merge, "-s", own["RUCIO_OVERRIDE_CONFIGS"], "-d", root / "rucio.cfg")
+    environment = {"PATH": os.environ["PATH"], **own, "RUCIO_CONFIG": str(root / "rucio.cfg")}
+    return Process([f"rucio-{own['RUCIO_DAEMON']}"], root / "node.log", environment, url, starts_warm=False)
+
+
+def test_the_node_has_the_servers_policy_and_stays_reachable(template_database: Path, tmp_path: Path) -> None:
+    bed = Federation(template_database, tmp_path)
+    atlas, root = bed.site("atlas"), tmp_path / "pod"
+    atlas.add_scope("atlas.open")
+    atlas.publish_dataset("atlas.open", "one")
+    server = {
+        "common": {"loglevel": "DEBUG"},
+        "database": {"default": atlas.database_url},
+        "policy": {"package": "ska_policy", "lfn2pfn_algorithm_default": "ska_flat"},
+        "opendata": {"rse_expression": "OpenData"},
+    }
+    own = {name: atlas.options[name] for name in ("instance", "key", "listen")}
+    manifests = rendered(
+        {
+            "config": {"nsync": {**own, "metrics": f"127.0.0.1:{free_ports(1)[0]}"}},
+            "policyPackages": {"enabled": True, "packages": [{"requirement": "ska-policy"}]},
+        }
+    )
+    (container,) = manifests["Deployment"]["spec"]["template"]["spec"]["containers"]
+    package = root / "opt/policy_packages/ska_policy/__init__.py"  # test_images.py runs the container that installs it
+    package.parent.mkdir(parents=True)
+    package.write_text(POLICY)
+    node = start_pod(manifests, {"rucio-server.config.common": {"common.json": json.dumps(server)}}, root, atlas.url)
+    bed.processes.append(node)
+    try:
+        node.wait_for_ping()
+        merged = configparser.ConfigParser()
+        merged.read(root / "rucio.cfg")
+        assert (merged["common"]["loglevel"], merged["opendata"]["rse_expression"]) == ("INFO", "OpenData")
+        wait_until(lambda: atlas.query("SELECT 1 FROM nsync_did WHERE name = 'one'"), node.said)
+        environment = {"RUCIO_CONFIG": str(root / "rucio.cfg"), "PYTHONPATH": str(package.parents[1])}
+        said = run(sys.executable, "-m", "nsync", "log", "atlas.open:one.f0", env=environment)
+        assert "flat/one.f0" in said, "the path is that of the server's algorithm"
+        node.stop()
+
+        with atlas.engine.begin() as connection:
+            connection.exec_driver_sql("ALTER TABLE dids RENAME COLUMN campaign TO unknown")
+        node = start_pod(
+            manifests, {"rucio-server.config.common": {"common.json": json.dumps(server)}}, root, atlas.url
+        )
+        bed.processes.append(node)
+        node.wait_for_ping()
+        assert status_of(f"{atlas.url}/health/ready") == 503
+        for probe in ("startupProbe", "readinessProbe", "livenessProbe"):
+            assert status_of(atlas.url + container[probe]["httpGet"]["path"]) == 200
+    finally:
+        bed.close()
+
+
+def test_the_chart_refuses_a_node_without_the_servers_policy() -> None:
+    with pytest.raises(AssertionError, match="set serverConfigSecret, or copy it"):
+        rendered({"serverConfigSecret": ""})
+    manifests = rendered({"serverConfigSecret": "", "config": {"policy": {"schema": "generic"}}})
+    assert "server-config" not in json.dumps(manifests)
