@@ -3,13 +3,17 @@ there."""
 
 from __future__ import annotations
 
+import copy
 import json
 import stat
+from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
-from nsync.core.charter.documents import new_charter, plain_document
+from nsync.core.charter.amendments import charter_with
+from nsync.core.charter.documents import key_entry, new_charter, new_manifest, plain_document
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.signing import verify
 from tests.support import cli
@@ -59,3 +63,33 @@ def test_a_file_that_was_not_exported_is_1_with_one_text(content: str, tmp_path:
     failed = cli.run("charter", "sign", str(path), "--root", str(tmp_path / "key"), "--yes")
     assert failed.returncode == 1 and failed.stderr.startswith("Error: ") and len(failed.stderr.splitlines()) == 1
     assert path.read_text() == content
+
+
+def changed(value: Any) -> Iterator[Any]:
+    """Yields copies of a JSON value, in each of which one part is missing or is another."""
+    yield from (None, "x")
+    for key in value if isinstance(value, dict) else range(len(value)) if isinstance(value, list) else ():
+        rest = copy.copy(value)
+        del rest[key]
+        yield rest
+        for part in changed(value[key]):
+            other = copy.copy(value)
+            other[key] = part
+            yield other
+
+
+def test_an_export_that_was_changed_is_refused_or_shown(tmp_path: Path) -> None:
+    key, path = ROOTS["cms"], tmp_path / "to-sign.json"
+    key.save(tmp_path / "key")
+    first = new_charter("opendata", [{"name": "cms", "roots": [key.public.hex()], "threshold": 1, "scopes": ["cms."]}])
+    known, _ = KnownDocuments().with_documents([first.with_signature(key)], verify)
+    entry = {"name": "cms", "url": "https://cms.invalid", "keys": [key_entry(known.federation, "cms", key)]}
+    made = [charter_with(known, []).plain(), new_manifest(known.federation, "cms", 1, [entry]).plain()]
+    for export in changed({"known": [one.plain() for one in known], "to_sign": made}):
+        path.write_text(json.dumps(export))
+        done = cli.run("charter", "sign", path, "--root", tmp_path / "key", "--yes")
+        assert done.stderr.startswith("Error: " if done.returncode else ("version 2", "manifest 1")), export
+
+    renamed = {"charter": {**first.body, "name": "OpenData"}, "signatures": {}}
+    path.write_text(json.dumps({"known": [], "to_sign": [renamed, made[1]]}))
+    assert "was changed after --export" in cli.run("charter", "sign", path, "--root", tmp_path / "key").stderr

@@ -86,7 +86,9 @@ def setup_logging(verbose: bool) -> None:
     try:
         handler.setFormatter(rucio_log_formatter(process_name="rucio-nsync"))
     except (configparser.Error, ValueError) as error:
-        raise ConfigError(f"[common] logformat or logjson: {error}") from error
+        raise ConfigError(
+            f"[common] logformat or logjson: {error}; if they are right, check [policy] package"
+        ) from error
     logging.basicConfig(level=level if level <= logging.DEBUG else max(level, logging.WARNING), handlers=[handler])
     for ours in ("nsync", "rucio-nsync"):
         logging.getLogger(ours).setLevel(logging.DEBUG if verbose else level)

@@ -19,7 +19,7 @@ from nsync.cli.inputs import forms
 from nsync.cli.output import FILE, as_json
 from nsync.core.charter import amendments
 from nsync.core.charter.charter import Instance
-from nsync.core.charter.documents import Document, plain_document
+from nsync.core.charter.documents import CHARTER, Document, charter_body, manifest_body, plain_document
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.errors import ConfigError, NsyncError, TransportError
 from nsync.failpoints import failpoint
@@ -138,8 +138,24 @@ def read_export(path: Path) -> tuple[KnownDocuments, list[Document]]:
     """Returns what a file of --export holds: all known documents, and those to sign. Raises
     ConfigError."""
     found = _exported(path)
-    known = KnownDocuments.read(json.dumps(found["known"]), verify)
-    return known, [plain_document(one) for one in found["to_sign"]]
+    try:
+        known = KnownDocuments.read(json.dumps(found["known"]), verify)
+        to_sign = [plain_document(one) for one in found["to_sign"]]
+        if not to_sign or not all(_fits(one, known, to_sign[0]) for one in to_sign):
+            raise ConfigError("its documents do not fit together")
+    except ConfigError as error:
+        raise ConfigError(f"{path} was changed after --export, or is of a newer nsync: {error}") from error
+    return known, to_sign
+
+
+def _fits(document: Document, known: KnownDocuments, first: Document) -> bool:
+    """Tells whether a document is of the federation in its file, which `first` founds if no other
+    document is known. Raises ConfigError if it is malformed."""
+    federation = known.federation if len(known) else first.hash
+    if document.kind != CHARTER:
+        return manifest_body(document).federation == federation
+    body = charter_body(document)
+    return body.federation == federation and body.previous in (None, *(one.hash for one in known))
 
 
 def _exported(path: Path) -> dict[str, list[Any]]:
