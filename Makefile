@@ -10,11 +10,11 @@ unexport PYTHONDONTWRITEBYTECODE
 demo: .venv/testbed.stamp  ## three Rucio instances that share open data, start to end
 	$(BIN)/nsync demo
 
-test: .venv/dev.stamp  ## the whole suite, real Rucio servers included
-	$(BIN)/python -m pytest --numprocesses 2 --dist loadfile --no-loadscope-reorder
+test: .venv/dev.stamp  ## the whole suite, real Rucio servers included; its last line names the programs that are missing
+	$(BIN)/python -m pytest --numprocesses 2 --dist loadfile --no-loadscope-reorder -rfE
 
 test-long: .venv/dev.stamp  ## full numbers, random kills, planted faults; started again it goes on after what passed at this commit
-	NSYNC_LONG=1 $(BIN)/python -m pytest --numprocesses 2 --dist loadfile --no-loadscope-reorder
+	NSYNC_LONG=1 $(BIN)/python -m pytest --numprocesses 2 --dist loadfile --no-loadscope-reorder -rfE
 
 check: .venv/dev.stamp  ## the gates that every commit passes
 	$(BIN)/ruff check src tests benchmarks examples

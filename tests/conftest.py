@@ -24,7 +24,7 @@ from sqlalchemy import Engine
 from nsync.store.sql.transactions import create_tables, open_store
 from tests.support import memcached, postgres
 
-pytest_plugins = ["tests.support.amount"]
+pytest_plugins = ["tests.support.amount", "tests.support.whole_run"]
 
 _HOME = Path(tempfile.mkdtemp(prefix="nsync-tests-"))
 _SQLITE_CONFIG = _HOME / "sqlite.cfg"
@@ -97,13 +97,9 @@ def template_database() -> Iterator[Path]:
 
 @pytest.fixture(scope="session")
 def postgres_server() -> Iterator[postgres.Server]:
-    """Provides one PostgreSQL server for all tests of this process. If there can be none, the tests
-    fail, because CI must run them."""
-    try:
-        with postgres.serve() as server:
-            yield server
-    except postgres.NoServer as error:
-        pytest.fail(str(error), pytrace=False)
+    """Provides one PostgreSQL server for all tests of this process."""
+    with postgres.serve() as server:
+        yield server
 
 
 @pytest.fixture(scope="session")
@@ -119,16 +115,9 @@ def rucio_on_postgres(postgres_server: postgres.Server, tmp_path_factory: pytest
 @pytest.fixture
 def cache() -> Iterator[Callable[[], str]]:
     """Provides a function that starts a memcached and returns its address. Each instance needs its
-    own. If memcached is not installed, the test is skipped; in CI it fails."""
+    own."""
     with ExitStack() as servers:
-
-        def start() -> str:
-            try:
-                return servers.enter_context(memcached.serve())
-            except memcached.NoMemcached as error:
-                (pytest.fail if "CI" in os.environ else pytest.skip)(str(error))
-
-        yield start
+        yield lambda: servers.enter_context(memcached.serve())
 
 
 @pytest.fixture

@@ -28,12 +28,25 @@ jobs:
         with: {python-version: "${{ matrix.python }}"}
       - name: Install PostgreSQL ${{ matrix.postgresql }}
         run: |
-          sudo apt-get install --yes postgresql-common memcached
+          sudo apt-get install --yes postgresql-common memcached nginx-light pgbouncer tinyproxy-bin
           sudo /usr/share/postgresql-common/pgdg/apt.postgresql.org.sh -y
           sudo apt-get install --yes postgresql-${{ matrix.postgresql }}
       - run: make check
       - run: make ${{ github.event_name == 'schedule' && 'test-long' || 'test' }}
-        env: {NSYNC_PG_BIN: "/usr/lib/postgresql/${{ matrix.postgresql }}/bin"}
+        env:
+          NSYNC_PG_BIN: "/usr/lib/postgresql/${{ matrix.postgresql }}/bin"
+          CI: ""  # mod_wsgi is built for one Python, so some tests are left out here; `whole` runs them
+
+  whole:
+    runs-on: ubuntu-24.04
+    container: debian:12
+    timeout-minutes: 90
+    steps:
+      - run: apt-get update && apt-get install --yes git make curl bzip2 python3-venv python3-dev gcc
+      - uses: actions/checkout@v4
+        with: {fetch-depth: 0}
+      - uses: mamba-org/setup-micromamba@v2
+      - run: git config --global safe.directory "$PWD" && .ci/run
 
   wheel:
     runs-on: ubuntu-24.04

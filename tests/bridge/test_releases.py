@@ -43,6 +43,7 @@ def dumped(instance: Instance) -> bytes:
     return b"".join(line for line in sql.splitlines(keepends=True) if not line.startswith(b"\\"))  # psql's commands
 
 
+@pytest.mark.long
 @pytest.mark.skipif(".dev" in nsync.__version__, reason="a version in development is no release")
 def test_this_release_is_stored(cms: Instance) -> None:
     path = STORED / f"{nsync.__version__}{SUFFIXES[cms.engine.name]}"

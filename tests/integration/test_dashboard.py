@@ -9,7 +9,6 @@ from __future__ import annotations
 import json
 import os
 import re
-import shutil
 import signal
 import time
 from collections.abc import Iterator
@@ -24,6 +23,7 @@ from playwright.sync_api import Browser, Page, sync_playwright
 from nsync.core.log.heads import PeerRecord
 from nsync.store.reports.peer_table import PeerTable
 from nsync.testbed.layout import free_ports
+from tests.support import left_out
 from tests.support.federation import NAMES
 from tests.support.instances import settle
 from tests.support.nodes import LOOPBACK, Federation, Site, nsync, wait_until
@@ -36,9 +36,7 @@ PICTURE = os.environ.get("NSYNC_PICTURE")
 
 @pytest.fixture(scope="module")
 def browser() -> Iterator[Browser]:
-    program = shutil.which("chromium")
-    if program is None:
-        (pytest.fail if "CI" in os.environ else pytest.skip)("a browser is needed: install Debian's package chromium")
+    program = left_out.program("chromium", "chromium")
     with sync_playwright() as playwright, closing(playwright.chromium.launch(executable_path=program)) as started:
         yield started
 

@@ -11,14 +11,16 @@ import pytest
 from nsync.producer.profiles import release
 from nsync.testbed import control, layout, stock
 from tests.integration.test_testbed import nsync
+from tests.support import left_out
 
 pytestmark = [pytest.mark.servers, pytest.mark.long, pytest.mark.timeout(600)]
 
 ARRIVAL_S = 60
 
 
-@pytest.mark.skipif(shutil.which("xrootd") is None, reason="XRootD is not installed")
 def test_a_foreign_file_is_downloaded_by_xrootd() -> None:
+    left_out.program("xrootd", "xrootd-server")
+    left_out.program("xrdcp", "xrootd-client")
     directory = Path("/tmp", f"nsync-xrootd-{time.time_ns()}")  # the server's user must be able to enter it
     try:
         done = nsync("testbed", "up", "--dir", directory, "--detach", "--instances", 2, "--storage", "xrootd")

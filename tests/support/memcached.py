@@ -8,32 +8,26 @@ reads `[cache] url` when it is imported. So only separate processes can use it
 from __future__ import annotations
 
 import os
-import shutil
 import socket
 import subprocess
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from tests.support import left_out
+
 LOOPBACK = "127.0.0.1"
 START_S_MAX = 20.0
-WAY_OUT = "the tests beside a memcached need one: install Debian's package memcached"
 
 _UNTIL_EOF = '"$@" & cat; kill $!; wait'
 """This shell script ends the program when its standard input is closed. That also happens when the
 process of the tests dies."""
 
 
-class NoMemcached(Exception):
-    """Reports that memcached is not installed here, and says what to do."""
-
-
 @contextmanager
 def serve() -> Iterator[str]:
-    """Starts a memcached, and yields its address. Raises NoMemcached."""
-    program = shutil.which("memcached")
-    if program is None:
-        raise NoMemcached(WAY_OUT)
+    """Starts a memcached, and yields its address."""
+    program = left_out.program("memcached", "memcached")
     with socket.create_server((LOOPBACK, 0)) as free:
         port = free.getsockname()[1]
     command = [

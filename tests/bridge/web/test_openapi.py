@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -56,10 +57,19 @@ def test_every_path_of_nsync_is_in_the_document() -> None:
     assert served == documented
 
 
-@schema.parametrize()
-@settings(max_examples=times(20, 300), deadline=None)
-def test_the_server_answers_as_the_document_says(case: Any, url: str) -> None:
-    answer = case.call(base_url=url, headers={"X-Rucio-Auth-Token": guest_token("cms", "atlas")})
-    case.validate_response(answer, excluded_checks=[positive_data_acceptance])  # no schema describes a filter
-    if answer.status_code == 200 and "Nsync-Instances" in answer.headers:
-        assert all(isinstance(one, dict) for one in json.loads(answer.headers["Nsync-Instances"]).values())
+def checking(operation: str) -> Any:
+    """Returns the test of one operation. In one test for all, schemathesis gives them one id."""
+
+    @schema.include(name=operation).parametrize()
+    @settings(max_examples=times(20, 300), deadline=None)
+    def test(case: Any, url: str) -> None:
+        answer = case.call(base_url=url, headers={"X-Rucio-Auth-Token": guest_token("cms", "atlas")})
+        case.validate_response(answer, excluded_checks=[positive_data_acceptance])  # no schema describes a filter
+        if answer.status_code == 200 and "Nsync-Instances" in answer.headers:
+            assert all(isinstance(one, dict) for one in json.loads(answer.headers["Nsync-Instances"]).values())
+
+    return test
+
+
+for label in (found.ok().label for found in schema.get_all_operations()):
+    globals()["test_the_server_answers_as_the_document_says_" + re.sub(r"\W+", "_", label)] = checking(label)
