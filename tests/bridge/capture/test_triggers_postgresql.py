@@ -131,7 +131,7 @@ def test_nothing_is_written_over_what_an_audit_waits_to_see(atlas: PostgresInsta
         assert not dry_run(atlas.bridge, ["atlas"], {}, atlas.now_ms).is_all
         with atlas.engine.connect() as connection:
             (waits,) = audit.pending(connection)
-        assert waits.startswith("asked for by a test: when transactions of this database before ")
+        assert waits.startswith("asked for by a test: it waits for a transaction that is open in this database")
     atlas.work()
     assert atlas.query("SELECT name FROM dids WHERE scope = 'cms'") == [("d1",)]
 

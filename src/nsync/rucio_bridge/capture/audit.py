@@ -20,8 +20,8 @@ order of an index. The column `place` of the mark says where the next part begin
 survives a restart.
 
 On PostgreSQL, a transaction may have changed rows before its triggers knew the reason for the mark.
-Others see these changes only after its commit. So an audit begins when all transactions have ended
-that were running when the mark was first seen.
+Others see these changes only after its commit. So an audit begins when all transactions of this
+database have ended that were running when the mark was first seen.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ from nsync.rucio_bridge.capture.captured_tables import (
 from nsync.rucio_bridge.tables.scope_names import swapped
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
-from nsync.store.sql import named_values
+from nsync.store.sql import named_values, running_transactions
 from nsync.store.sql.long_keys import key_in
 from nsync.store.sql.transactions import chunks, using_indexes
 
@@ -135,13 +135,15 @@ def pending(connection: Connection) -> list[str]:
     for mark in connection.execute(select(schema.audit).order_by(schema.audit.c.id)):
         progress, scope = _progress_of(mark), "" if mark.scope is None else f" (scope {mark.scope})"
         begun = "" if progress.unit is None else ": begun"
-        waits = (
-            ""
-            if progress.transaction is None
-            else f": when transactions of this database before {progress.transaction} have ended"
-        )
+        waits = "" if progress.transaction is None else _waits_for(connection, progress.transaction)
         found.append(f"{mark.reason}{scope}{begun}{waits}")
     return found
+
+
+def _waits_for(connection: Connection, transaction: int) -> str:
+    if sessions := running_transactions.sessions_before(connection, transaction):
+        return f": it waits for a transaction that is open in this database: {'; '.join(sessions)}"
+    return ": when the transactions that ran then have ended"
 
 
 def ended_ms(connection: Connection) -> Optional[bytes]:
@@ -223,14 +225,15 @@ def _begin(connection: Connection, mark: Row[Any], progress: _Progress) -> bool:
     """Tells whether all transactions have ended that were running when the mark was first seen. One
     full audit answers all marks that there are.
 
-    These transactions have smaller numbers than this one. The end of this transaction's snapshot
-    may be smaller than theirs.
+    These transactions have smaller numbers than this one. A stored number that is greater comes
+    from another cluster, with a dump.
     """
     if connection.dialect.name == "postgresql":
-        oldest, own = connection.execute(_RUNNING).one()
-        if oldest < (own if progress.transaction is None else progress.transaction):
-            if progress.transaction is None:
-                _save_progress(connection, mark, _Progress(transaction=own))
+        own = running_transactions.own_number(connection)
+        first = min(own, progress.transaction or own)
+        if not running_transactions.sees_all_before(connection, first):
+            if first != progress.transaction:
+                _save_progress(connection, mark, _Progress(transaction=first))
                 LOG.info("an audit waits until the transactions that run now have ended: %s", mark.reason)
             return False
     if _is_full(mark):
@@ -240,9 +243,6 @@ def _begin(connection: Connection, mark: Row[Any], progress: _Progress) -> bool:
             connection.execute(update(schema.audit).where(schema.audit.c.id == mark.id).values(reason=reason))
         connection.execute(delete(schema.audit).where(schema.audit.c.id != mark.id))
     return True
-
-
-_RUNNING = text("SELECT pg_snapshot_xmin(pg_current_snapshot())::text::bigint, pg_current_xact_id()::text::bigint")
 
 
 def _save_progress(connection: Connection, mark: Row[Any], progress: _Progress) -> None:
