@@ -6,7 +6,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from concurrent.futures import Executor
 from functools import partial
 
@@ -14,10 +14,13 @@ from sqlalchemy import Connection
 
 from nsync.core.charter.charter import Charter
 from nsync.core.log.heads import EXAMPLES_MAX, PeerWord, heads_digest
+from nsync.core.namespace.keys import Did
 from nsync.errors import CharterChanged
 from nsync.rucio_bridge import failures, parked
 from nsync.rucio_bridge.bridge import Bridge, WorkReport
 from nsync.rucio_bridge.capture import audit
+from nsync.rucio_bridge.host import listing_cache
+from nsync.rucio_bridge.tables.scope_names import swapped
 from nsync.store import comparisons
 from nsync.store.reports import status
 from nsync.store.sql.transactions import reading
@@ -48,6 +51,7 @@ class Comparing:
     def __init__(self, bridge: Bridge, gossip: Gossip, reader: Executor, run_job: RunJob) -> None:
         self._bridge, self._gossip, self._reader, self._run_job = bridge, gossip, reader, run_job
         self._changed = asyncio.Event()
+        self._cache_fails = False
 
     def wake(self) -> None:
         """Notes that the bridge has worked. What peers were told may not hold any more."""
@@ -76,6 +80,8 @@ class Comparing:
         loop, bridge = asyncio.get_running_loop(), self._bridge
         results = await loop.run_in_executor(self._reader, bridge.read_due)
         done = bool(results) and not (await self._run_job(partial(bridge.record_compared, results, wall_ms()))).idle
+        if listing_cache.is_in_use():
+            await loop.run_in_executor(self._reader, self._refresh_listings, [one.did for one in results])
         was_changed = self._changed.is_set()
         self._changed.clear()
         word = await loop.run_in_executor(self._reader, self._read_word)
@@ -83,6 +89,17 @@ class Comparing:
         if was_changed and word.pending:
             self._changed.set()
         return done
+
+    def _refresh_listings(self, dids: Sequence[Did]) -> None:
+        try:
+            with self._bridge.database.reading() as tx:
+                listing_cache.refresh(tx.connection, [Did(swapped(did.scope), did.name) for did in dids])
+        except Exception as error:  # a memcached that is away must not stop the comparisons
+            if not self._cache_fails:
+                LOG.warning("Rucio's listing of open data may be up to two hours old: %s", error)
+            self._cache_fails = True
+        else:
+            self._cache_fails = False
 
     def _read_word(self) -> PeerWord:
         with reading(self._bridge.engine) as connection:
