@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from nsync.cli import serve as commands
-from nsync.node import config
+from nsync.node import options
 from nsync.testbed.layout import free_ports
 from tests.integration.test_node import RUCIO_NSYNC
 from tests.support.nodes import LOOPBACK, Federation, Site, applied, ask, everything, nsync, reports, wait_until
@@ -104,7 +104,7 @@ def test_the_command_line_stands_above_the_configuration(bed: Federation) -> Non
     node = atlas.start("--sleep-time", "0.2")
     wait_until(lambda: node.said().count("everything that may be shared was looked at") >= 2, node.said)
     node.stop()
-    assert (commands.SECONDS_MAX, commands.BULK_MAX) == (config.SECONDS_MAX, config.BULK_MAX)
+    assert (commands.SECONDS_MAX, commands.BULK_MAX) == (options.SECONDS_MAX, options.BULK_MAX)
 
 
 def test_a_node_is_seen_in_rucios_heartbeats_until_it_stops(bed: Federation) -> None:

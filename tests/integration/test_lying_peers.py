@@ -17,6 +17,7 @@ import pytest
 
 from nsync.core.log.heads import Head
 from nsync.transport import gossip, pull_claims
+from nsync.transport.http import answers
 from nsync.transport.http import client as transport_client
 from nsync.transport.protocol import messages
 from tests.integration.test_transport import MemoryLog, Node, frame, members, on_a_loop, until
@@ -76,8 +77,9 @@ def heads(*announced: Head) -> bytes:
 async def test_a_stream_that_is_not_http_ends(rest: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
     """One good chunk comes first, and is kept. If the length of the next chunk is wrong, aiohttp
     reports no error. Then the exchange ends as if the peer were silent."""
+    monkeypatch.setattr(answers, "IDLE_S_MAX", 1.0)
     monkeypatch.setattr(transport_client, "IDLE_S_MAX", 1.0)
-    monkeypatch.setattr(transport_client, "BATCH_MS_MAX", 0)
+    monkeypatch.setattr(answers, "BATCH_MS_MAX", 0)
 
     async def respond(verb: str, writer: asyncio.StreamWriter) -> None:
         if verb == "hello":
@@ -105,7 +107,7 @@ async def test_who_sends_its_own_log_slowly_holds_back_nobody_elses(monkeypatch:
     time."""
     for module in (pull_claims, gossip):
         monkeypatch.setattr(module, "CLAIM_MS", 500)
-    monkeypatch.setattr(transport_client, "BATCH_MS_MAX", 0)
+    monkeypatch.setattr(answers, "BATCH_MS_MAX", 0)
     asked = asyncio.Event()
 
     async def respond(verb: str, writer: asyncio.StreamWriter) -> None:

@@ -16,31 +16,28 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, NamedTuple, Optional
 
-from rucio.common.config import config_get, config_get_list, get_config
+from rucio.common.config import config_get, get_config
 from sqlalchemy import Connection
 
 from nsync.core.charter.charter import Charter, Instance
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.errors import ConfigError
+from nsync.node import options
+from nsync.node.options import PORT_MAX, SECTION
 from nsync.rucio_bridge.capture.polling import PollingSettings
 from nsync.rucio_bridge.host import config_table
-from nsync.rucio_bridge.host.server_file import not_set
 from nsync.rucio_bridge.storage.settings import DISTANCE, StorageSettings
 from nsync.signing import SigningKey, verify
 from nsync.store import documents, migrations
 from nsync.store.sql.transactions import writing
 from nsync.transport.http import tls
+from nsync.transport.http.egress import DIRECT, EgressProxy, read_proxy
 
 LOG = logging.getLogger(__name__)
 
-SECTION = "nsync"
-PORT_MAX = 65535
-BULK, BULK_MAX = 8192, 100_000
-"""How many rows a full audit reads in one transaction, by default and at most. More rows make it no
+BULK = 8192
+"""How many rows a full audit reads in one transaction by default. More rows make it no
 faster, and keep Rucio's writers waiting."""
-SECONDS_MAX = 86_400
-"""The greatest interval of all options: one day. Anything longer would mean that nsync is switched
-off."""
 DISTANCE_MAX = 1_000_000
 ATTRIBUTE_CHARS_MAX = 255
 _STORAGE_URL = re.compile(
@@ -83,6 +80,7 @@ class Settings:
     private_metadata: tuple[str, ...] = ()
     """The keys of metadata that never leave this Rucio."""
     storage: StorageSettings = StorageSettings()  # noqa: RUF009 - a tuple
+    egress: EgressProxy = DIRECT
 
     @property
     def documents_copy(self) -> Path:
@@ -120,7 +118,7 @@ def read(charter: Optional[Charter] = None) -> Settings:
 
     If a restored database does not know the key yet, the documents beside the key are added to it.
     """
-    name, key_path = _option("instance"), Path(_option("key"))
+    name, key_path = options.text("instance"), Path(options.text("key"))
     key = SigningKey.load(key_path)
     charter, newest = (charter, charter) if charter is not None else _charters(name, key, _copy_beside(key_path))
     me = _myself(charter, name, key.public) or _signer(newest, name, key)
@@ -134,11 +132,11 @@ def read_public() -> PublicSettings:
     Only the key file tells which of the instance's keys this host signs with. Without it, the
     newest key stands for the instance.
     """
-    name = _option("instance")
+    name = options.text("instance")
     charter, newest = _stored_charters()
     me = charter.by_name(name) or _listed(newest, name)
     with suppress(ConfigError):
-        public = SigningKey.load(Path(_option("key"))).public
+        public = SigningKey.load(Path(options.text("key"))).public
         me = me.with_key(public) or _myself(newest, name, public) or me
     found = {"me": me, "charter": charter, **_options(charter, me)}
     return PublicSettings(*(found[name] for name in PublicSettings._fields))
@@ -146,7 +144,7 @@ def read_public() -> PublicSettings:
 
 def require_key(connection: Connection) -> None:
     """Raises ConfigError unless the node could start with its key file. Writes nothing."""
-    name, path = _option("instance"), Path(_option("key"))
+    name, path = options.text("instance"), Path(options.text("key"))
     key, newest = SigningKey.load(path), documents.newest(connection)
     if _myself(newest, name, key.public) is None and _copy_beside(path).exists():
         copied = KnownDocuments.read(_copy_beside(path).read_text(encoding="utf-8"), verify)
@@ -157,35 +155,42 @@ def require_key(connection: Connection) -> None:
 def tls_context(me: Instance) -> Optional[ssl.SSLContext]:
     """Loads the TLS certificate of the node with its key; None if it has none. Raises
     ConfigError."""
-    return tls.listener_context(me, _path("tls_cert"), _path("tls_key"))
+    return tls.listener_context(me, options.path("tls_cert"), options.path("tls_key"))
 
 
 def _options(charter: Charter, me: Instance) -> dict[str, Any]:
     """Returns the fields of `Settings` that need no file but rucio.cfg."""
-    host, port = _address("listen", _option("listen"))
-    polling = PollingSettings(_seconds("poll_interval", "10"), _seconds("poll_overlap", "120"))
-    metrics = _option("metrics", "")
+    host, port = options.address("listen", options.text("listen"))
+    polling = PollingSettings(options.seconds("poll_interval", "10"), options.seconds("poll_overlap", "120"))
+    metrics = options.text("metrics", "")
     return {
         "host": host,
         "port": port,
-        "source_address": _source_address(_option("source_address", "")),
-        "shared_scopes": _list("shared_scopes"),
+        "source_address": _source_address(options.text("source_address", "")),
+        "shared_scopes": options.words("shared_scopes"),
         "scope_map": _scope_map(charter, me),
         "rse_expression": rse_expression(),
         "polling": polling if is_polled() else None,
-        "audit_interval_s": _seconds("audit_interval", "3600" if is_polled() else "0", zero=True),
-        "sleep_time_s": _seconds("sleep_time", "0.5"),
-        "gossip_interval_s": _seconds("gossip_interval", "5.0"),
-        "metrics": _address("metrics", metrics) if metrics else None,
-        "is_new": _flag("is_new"),
+        "audit_interval_s": options.seconds("audit_interval", "3600" if is_polled() else "0", zero=True),
+        "sleep_time_s": options.seconds("sleep_time", "0.5"),
+        "gossip_interval_s": options.seconds("gossip_interval", "5.0"),
+        "metrics": options.address("metrics", metrics) if metrics else None,
+        "is_new": options.flag("is_new"),
         "private_metadata": _private_metadata(),
-        "bulk": _rows("bulk", str(BULK)),
+        "bulk": options.rows("bulk", str(BULK)),
         "storage": StorageSettings(_fts(), _distance(), _allowed_storage()),
+        "egress": egress_proxy(),
     }
 
 
+def egress_proxy() -> EgressProxy:
+    """Returns the proxy through which other instances are called. It needs no other option. Raises
+    ConfigError."""
+    return read_proxy(lambda name: options.text(name, ""))
+
+
 def _fts() -> Optional[str]:
-    value = _option("fts", "")
+    value = options.text("fts", "")
     if value and (len(value) > ATTRIBUTE_CHARS_MAX or not all(map(_FTS_URL.fullmatch, value.split(",")))):
         raise ConfigError(
             f"[nsync] fts = {value}: it should be the URL of an FTS server, as https://fts.example.org:8446, or several"
@@ -195,7 +200,7 @@ def _fts() -> Optional[str]:
 
 
 def _allowed_storage() -> tuple[str, ...]:
-    urls = _list("allow_storage")
+    urls = options.words("allow_storage")
     for url in urls:
         found = _STORAGE_URL.fullmatch(url)
         if found is None or int(found["port"] or 0) > PORT_MAX:
@@ -207,7 +212,7 @@ def _allowed_storage() -> tuple[str, ...]:
 
 
 def _distance() -> int:
-    value = _option("distance", str(DISTANCE))
+    value = options.text("distance", str(DISTANCE))
     if not (value.isdecimal() and len(value) <= len(str(DISTANCE_MAX)) and 1 <= int(value) <= DISTANCE_MAX):
         raise ConfigError(f"[nsync] distance = {value}: it should be a whole number from 1 to {DISTANCE_MAX}")
     return int(value)
@@ -217,7 +222,7 @@ def _scope_map(charter: Charter, me: Instance) -> Mapping[str, str]:
     from nsync.rucio_bridge.host.naming_rules import name_problem
 
     found: dict[str, str] = {}
-    for part in _list("scope_map"):
+    for part in options.words("scope_map"):
         foreign, colon, local = part.partition(":")
         home = charter.home(foreign)
         wrong = None
@@ -238,7 +243,7 @@ def _scope_map(charter: Charter, me: Instance) -> Mapping[str, str]:
         if wrong is not None:
             raise ConfigError(f"[nsync] scope_map, {part!r}: {wrong}")
         found[foreign] = local
-    shared = sorted(found.keys() & set(_list("shared_scopes")))
+    shared = sorted(found.keys() & set(options.words("shared_scopes")))
     if shared:
         raise ConfigError(
             f"[nsync] scope_map: a scope that has another name here cannot be shared from here; remove {shared[0]} from"
@@ -249,7 +254,7 @@ def _scope_map(charter: Charter, me: Instance) -> Mapping[str, str]:
 
 def _private_metadata() -> tuple[str, ...]:
     """Reads keys that are separated by commas or line breaks. A key that is misread would leave."""
-    keys = tuple(filter(None, (one.strip() for one in re.split("[,\n]", _option("private_metadata", "")))))
+    keys = tuple(filter(None, (one.strip() for one in re.split("[,\n]", options.text("private_metadata", "")))))
     for key in keys:
         if re.search(r"""[\s"';#\[\]]""", key):
             raise ConfigError(
@@ -259,18 +264,11 @@ def _private_metadata() -> tuple[str, ...]:
     return keys
 
 
-def _list(name: str) -> tuple[str, ...]:
-    _ASKED.add(name)
-    parts = config_get_list(SECTION, name, raise_exception=False, default=[], check_config_table=False)
-    return tuple(part for part in (str(part).strip() for part in parts) if part)
-
-
 def rse_expression() -> str:
     """Returns the expression that selects the RSEs that are lent."""
-    _ASKED.add("rse_expression")
     has_own = get_config().has_option(SECTION, "rse_expression")
     default = None if has_own else listing_expression() or "OpenData=True"
-    return str(config_get(SECTION, "rse_expression", raise_exception=False, default=default, check_config_table=False))
+    return options.text("rse_expression", default)
 
 
 def listing_expression() -> Optional[str]:
@@ -283,7 +281,7 @@ def listing_expression() -> Optional[str]:
 def is_polled() -> bool:
     """Tells whether changes are captured by polling, without triggers. 'nsync doctor' needs
     only this option. Raises ConfigError."""
-    value = _option("capture", "triggers")
+    value = options.text("capture", "triggers")
     if value not in ("triggers", "poll"):
         raise ConfigError(f"[nsync] capture = {value}: it should be triggers or poll")
     return value == "poll"
@@ -309,8 +307,8 @@ def _signer(charter: Charter, name: str, key: SigningKey) -> Instance:
     me = listed.with_key(key.public)
     if me is None:
         raise ConfigError(
-            f"[nsync] key: the key in {_option('key')} is {key.public.hex()[:12]}…, which no manifest names for {name};"
-            f" they name {', '.join(f'{one.key.hex()[:12]}…' for one in listed.keys)}"
+            f"[nsync] key: the key in {options.text('key')} is {key.public.hex()[:12]}…, which no manifest names for"
+            f" {name}; they name {', '.join(f'{one.key.hex()[:12]}…' for one in listed.keys)}"
         )
     return me
 
@@ -348,15 +346,6 @@ def _charters(name: str, key: SigningKey, copy: Path) -> tuple[Charter, Charter]
     return _stored_charters()
 
 
-def _address(name: str, value: str) -> tuple[str, int]:
-    host, colon, port = value.rpartition(":")
-    if not colon or not host or not (port.isdecimal() and len(port) <= 5 and 1 <= int(port) <= PORT_MAX):
-        raise ConfigError(
-            f"[nsync] {name} = {value}: it should be ADDRESS:PORT with a port from 1 to {PORT_MAX}, as 127.0.0.1:8440"
-        )
-    return host, int(port)
-
-
 def _source_address(value: str) -> Optional[str]:
     try:
         return str(ip_address(value)) if value else None
@@ -366,52 +355,6 @@ def _source_address(value: str) -> Optional[str]:
         ) from error
 
 
-def _seconds(name: str, default: str, zero: bool = False) -> float:
-    value = _option(name, default)
-    try:
-        seconds = float(value)
-    except ValueError:
-        seconds = -1.0
-    if not 0 < seconds <= SECONDS_MAX and not (zero and seconds == 0):  # this is also true for NaN
-        least = "0" if zero else "more than 0"
-        raise ConfigError(
-            f"[nsync] {name} = {value}: it should be a number of seconds, {least} and at most {SECONDS_MAX}"
-        )
-    return seconds
-
-
-def _rows(name: str, default: str) -> int:
-    value = _option(name, default)
-    if not (value.isdecimal() and len(value) <= len(str(BULK_MAX)) and 1 <= int(value) <= BULK_MAX):
-        raise ConfigError(f"[nsync] {name} = {value}: it should be a number of rows, from 1 to {BULK_MAX}")
-    return int(value)
-
-
-def _flag(name: str) -> bool:
-    value = _option(name, "false")
-    if value.lower() not in ("true", "false"):
-        raise ConfigError(f"[nsync] {name} = {value}: it should be true or false")
-    return value.lower() == "true"
-
-
-def _path(name: str) -> Optional[Path]:
-    value = _option(name, "")
-    return Path(value) if value else None
-
-
-_ASKED = {"key", "tls_cert", "tls_key"}
-"""The names of the options for key files, and of all others that were looked for."""
-
-
 def unknown_options() -> list[str]:
     """Returns the options in [nsync] that nothing reads. Call it after `read_public`."""
-    present = get_config().options(SECTION) if get_config().has_section(SECTION) else []
-    return sorted(set(present) - set(get_config().defaults()) - _ASKED)
-
-
-def _option(name: str, default: Optional[str] = None) -> str:
-    _ASKED.add(name)
-    value = config_get(SECTION, name, raise_exception=False, default=default, check_config_table=False)
-    if value is None:
-        raise not_set(f"[nsync] {name}")
-    return str(value)
+    return options.unknown()

@@ -360,7 +360,7 @@ class Gossip:
                 error = str(failure)
             except Exception as failure:  # whatever the store raises must not end the gossip
                 logger.exception("exchange with %s failed here", client.name)
-                error = f"{type(failure).__name__}: {failure}"
+                error = f"{type(failure).__name__}: {failure}".partition("\n")[0]
             link.exchange = None
             self._note(link, exchange, error)
             if exchange.postponed:

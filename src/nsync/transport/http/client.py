@@ -1,7 +1,7 @@
 """Sends the requests of this instance to one peer: hello, tell, pull, push, documents.
 
-The client calls the URL that the peer's manifest gives, and nothing else: it uses no proxies from
-the environment, no redirects, and no cookies. Every wait and every length is bounded. A failure
+The client calls the URL that the peer's manifest gives, and nothing else: it uses no proxy but the
+configured one, no redirects, and no cookies. Every wait and every length is bounded. A failure
 becomes one of these errors:
 
     TransportError   the peer is not reached, too slow, or busy    try again later
@@ -17,10 +17,10 @@ import asyncio
 import io
 import os
 import secrets
-from collections.abc import AsyncIterator, Awaitable, Collection, Iterator, Sequence
+from collections.abc import AsyncIterator, Collection, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
-from typing import Callable, Optional, TypeVar, Union
+from typing import Callable, Optional, TypeVar
 
 import aiohttp
 
@@ -29,6 +29,8 @@ from nsync.core.charter.charter import Charter, Instance
 from nsync.core.log.heads import Head, Receipt
 from nsync.errors import ConfigError, NotAuthorised, NsyncError, ProtocolError, TransportError
 from nsync.transport.clocks import monotonic_ms, wall_ms
+from nsync.transport.http.answers import IDLE_S_MAX, FrameBatch, read_body, read_frames
+from nsync.transport.http.egress import DIRECT, EgressProxy
 from nsync.transport.http.tls import client_context, why_not_called
 from nsync.transport.peer_state import CLOCK_HEADER, Meter
 from nsync.transport.ports import OnBatch
@@ -36,23 +38,15 @@ from nsync.transport.protocol import headers, messages
 from nsync.transport.protocol.author_numbers import Roster
 from nsync.transport.protocol.request_signature import NONCE_BYTES, Signer, authorization
 from nsync.transport.protocol.sync_plan import Have
-from nsync.transport.threads import OFFLOAD_BYTES_MIN, offload
+from nsync.transport.threads import offload
 
 CONNECT_S_MAX = 10.0
 """The time to connect to a peer."""
-IDLE_S_MAX = 30.0
-"""The time between two reads. The peer may be waiting for its database."""
 
 REQUEST_S_MAX = 30.0
 """The time for a whole request with one message as its answer."""
 TELL_S_MAX = 10.0
 """The time for a tell. A slower peer learns of new segments from others."""
-PIECE_BYTES_MIN = 1 << 20
-"""How much of a stream is decompressed at once. A piece is at most one frame longer."""
-AHEAD_PIECES_MAX = 2
-"""How many pieces are decompressed while a batch is being stored. So a pull holds some 8 MiB."""
-BATCH_MS_MAX = 1000
-"""How often frames are stored at least, however slowly they come."""
 KEEPALIVE_S = 20.0
 """How long an idle connection stays open. It is shorter than the server's time, so that no request
 meets a connection that is being closed."""
@@ -83,6 +77,10 @@ def open_session(source_address: Optional[str] = None) -> aiohttp.ClientSession:
 def connection_problem(error: Exception) -> str:
     """Says in a few words why a connection failed. The texts of aiohttp name the address again, and
     Python's object for TLS."""
+    if isinstance(error, aiohttp.ClientHttpProxyError):
+        return f"the proxy of [nsync] egress_proxy answers {error.status} {messages.printable(error.message)}"
+    if isinstance(error, aiohttp.ClientProxyConnectionError):
+        return f"the proxy of [nsync] egress_proxy cannot be reached ({error.strerror})"
     if not isinstance(error, aiohttp.ClientConnectorError):
         return str(error) or type(error).__name__
     if error.errno and type(error) is aiohttp.ClientConnectorError:  # the others have no number of the system
@@ -90,14 +88,16 @@ def connection_problem(error: Exception) -> str:
     return error.strerror or str(error.os_error)
 
 
-async def fetch_documents(url: str, pins: tuple[bytes, ...] = ()) -> Sequence[str]:
+async def fetch_documents(url: str, pins: tuple[bytes, ...] = (), proxy: EgressProxy = DIRECT) -> Sequence[str]:
     """Returns the documents that the node at `url` knows. The node need not know who asks. Raises
     the errors of `ask_as_stranger`."""
-    answer = await ask_as_stranger(url, pins, "documents", messages.encode_documents((), ()))
+    answer = await ask_as_stranger(url, pins, "documents", messages.encode_documents((), ()), proxy)
     return messages.decode_documents(answer).texts
 
 
-async def ask_as_stranger(url: str, pins: tuple[bytes, ...], verb: str, body: bytes) -> bytes:
+async def ask_as_stranger(
+    url: str, pins: tuple[bytes, ...], verb: str, body: bytes, proxy: EgressProxy = DIRECT
+) -> bytes:
     """Sends a request that anybody may make to the node at `url`, and returns the answer. Raises
     ConfigError if the node refuses it, and TransportError if it can be tried again."""
     peer = Instance("somebody", url, (), pins)
@@ -105,26 +105,32 @@ async def ask_as_stranger(url: str, pins: tuple[bytes, ...], verb: str, body: by
         raise ConfigError(reason)
     try:
         async with open_session() as http:
-            answer = http.post(url + messages.PATH + verb, data=body, allow_redirects=False, ssl=client_context(peer))
+            answer = http.post(
+                url + messages.PATH + verb,
+                data=body,
+                allow_redirects=False,
+                ssl=client_context(peer),
+                proxy=proxy.for_url(url),
+            )
             async with answer as response:
                 if response.status in (400, 401):
-                    text = (await _read(response, messages.TEXT_BYTES_MAX)).decode("utf-8", "replace")
+                    text = (await read_body(response, messages.TEXT_BYTES_MAX)).decode("utf-8", "replace")
                     raise ConfigError(f"{url} refuses it: {messages.printable(text) or 'it does not know the secret'}")
                 response.raise_for_status()
-                return await _read(response, messages.DOCUMENTS_BYTES_MAX)
+                return await read_body(response, messages.DOCUMENTS_BYTES_MAX)
     except (aiohttp.ClientError, asyncio.TimeoutError, ProtocolError) as error:
         raise TransportError(f"{url} does not answer as a node ({connection_problem(error)})") from error
 
 
 def over_http(
-    charter: Charter, me: Instance, signer: Signer, source_address: Optional[str] = None
+    charter: Charter, me: Instance, signer: Signer, source_address: Optional[str] = None, proxy: EgressProxy = DIRECT
 ) -> Callable[[], AbstractAsyncContextManager[Callable[[Instance, Meter], PeerClient]]]:
     """Returns a function that connects `Gossip` to its peers over HTTP (gossip.Connect)."""
 
     @asynccontextmanager
     async def connect() -> AsyncIterator[Callable[[Instance, Meter], PeerClient]]:
         async with open_session(source_address) as http:
-            yield lambda peer, meter: PeerClient(http, charter, me, peer, signer, meter)
+            yield lambda peer, meter: PeerClient(http, charter, me, peer, signer, meter, proxy)
 
     return connect
 
@@ -140,6 +146,7 @@ class PeerClient:
         peer: Instance,
         signer: Signer,
         meter: Optional[Meter] = None,
+        proxy: EgressProxy = DIRECT,
     ) -> None:
         self.name = peer.name
         self._meter = meter or Meter()
@@ -149,6 +156,7 @@ class PeerClient:
         self._peer = peer
         self._signer = signer
         self._tls = client_context(peer)
+        self._proxy = proxy.for_url(peer.url)
         self._roster = Roster(charter)
         self._why_not_called = why_not_called(peer)
         self.documents: Optional[bytes] = None
@@ -159,7 +167,7 @@ class PeerClient:
         returns the peer's heads, or the changes since they had the digest `since`."""
         hello = messages.encode_hello(digest, self._roster.digest, since)
         async with self._post("hello", hello, REQUEST_S_MAX) as response:
-            answer = await _read(response, messages.HEADS_BYTES_MAX)
+            answer = await read_body(response, messages.HEADS_BYTES_MAX)
             reply = await offload(len(answer), partial(messages.decode_hello_reply, answer, self._roster))
         # Only now: the error page of a web proxy has no headers either, and is no answer of 0.2.0.
         self._meter.version = headers.decode_version(response.headers.get(headers.VERSION_HEADER, ""))
@@ -186,9 +194,9 @@ class PeerClient:
         """Pulls what follows `have` in the logs that it names, until `on_batch` wants no more. If
         the stream breaks, `on_batch` still gets every frame that came whole."""
         async with self._post("pull", messages.encode_have(have), messages.PULL_S_MAX) as response:
-            batch = _Batch(on_batch)
+            batch = FrameBatch(on_batch)
             try:
-                await _read_frames(response, batch)
+                await read_frames(response, batch)
             except (NsyncError, aiohttp.ClientError, asyncio.TimeoutError):
                 await batch.end()
                 raise
@@ -206,7 +214,7 @@ class PeerClient:
     ) -> T:
         """Sends a request, and returns its decoded answer: one message of at most `bytes_max`."""
         async with self._post(verb, body, s_max) as response:
-            answer = await _read(response, bytes_max)
+            answer = await read_body(response, bytes_max)
             return await offload(len(answer), partial(decode, answer))
 
     @asynccontextmanager
@@ -238,6 +246,7 @@ class PeerClient:
                 headers={"Authorization": header},
                 allow_redirects=False,
                 ssl=self._tls,
+                proxy=self._proxy,
                 timeout=aiohttp.ClientTimeout(total=total_s_max, sock_connect=CONNECT_S_MAX, sock_read=IDLE_S_MAX),
             ) as response:
                 if verb == "hello":
@@ -270,126 +279,7 @@ class PeerClient:
                 f"{self.name} ({response.url}) does not accept our requests; compare 'nsync charter show', our key and"
                 " the clocks (its log says why)"
             )
-        text = messages.printable((await _read(response, messages.HEADS_BYTES_MAX)).decode("ascii", "replace"))
+        text = messages.printable((await read_body(response, messages.HEADS_BYTES_MAX)).decode("ascii", "replace"))
         if response.status in (408, 429) or response.status >= 500:
             raise TransportError(f"{self.name} ({response.url}) is not able to answer now: {response.status} {text}")
         raise ProtocolError(f"unexpected answer {response.status}: {text}")
-
-
-class _Batch:
-    """Gathers the frames of a stream into batches."""
-
-    def __init__(self, on_batch: OnBatch) -> None:
-        self._on_batch = on_batch
-        self._frames: list[bytes] = []
-        self._bytes = 0
-        self._begun_ms = monotonic_ms()
-
-    async def add(self, frames: Sequence[bytes]) -> bool:
-        """Adds frames, and tells whether more are wanted."""
-        for frame in frames:
-            is_full = (
-                self._bytes + len(frame) > messages.BATCH_BYTES_MAX or len(self._frames) >= messages.BATCH_FRAMES_MAX
-            )
-            if is_full and not await self.end():
-                return False
-            self._frames.append(frame)
-            self._bytes += len(frame)
-        return monotonic_ms() - self._begun_ms < BATCH_MS_MAX or await self.end()
-
-    async def end(self) -> bool:
-        """Passes the batch on, begins a new one, and tells whether more frames are wanted."""
-        frames, self._frames, self._bytes = self._frames, [], 0
-        is_more_wanted = await self._on_batch(frames) if frames else True
-        self._begun_ms = monotonic_ms()
-        return is_more_wanted
-
-
-async def _read(response: aiohttp.ClientResponse, bytes_max: int) -> bytes:
-    """Returns the whole body. Raises ProtocolError if it is longer than `bytes_max`."""
-    body = bytearray()
-    while chunk := await _chunk(response):
-        body += chunk
-        if len(body) > bytes_max:
-            raise ProtocolError(f"answered more than {bytes_max} bytes")
-    return bytes(body)
-
-
-async def _chunk(response: aiohttp.ClientResponse) -> bytes:
-    """Returns the bytes that have arrived, at least one; nothing at the end of the body.
-
-    This has a timer of its own, because the timer of aiohttp stops without an error when a chunk
-    has no length.
-    """
-    timer = asyncio.get_running_loop().call_later(IDLE_S_MAX, response.content.set_exception, asyncio.TimeoutError())
-    try:
-        return await response.content.readany()
-    finally:
-        timer.cancel()
-
-
-async def _read_frames(response: aiohttp.ClientResponse, batch: _Batch) -> None:
-    async with _arriving(response) as next_frames:
-        while (frames := await next_frames()) is not None:
-            if not await batch.add(frames):
-                return
-
-
-@asynccontextmanager
-async def _arriving(response: aiohttp.ClientResponse) -> AsyncIterator[Callable[[], Awaitable[Optional[list[bytes]]]]]:
-    """Gives a function that returns the next frames, or None at the end. A thread decompresses
-    them, at most AHEAD_PIECES_MAX pieces ahead.
-
-    Everything that was received must be used, even if the connection breaks right after it. But
-    aiohttp then drops what nobody has read. So each read takes everything that has arrived, and
-    nothing more is received before this is decompressed.
-    """
-    queue: asyncio.Queue[Union[list[bytes], Exception, None]] = asyncio.Queue(AHEAD_PIECES_MAX)
-    reader = messages.FrameReader(messages.PULL_BYTES_MAX)
-
-    async def read() -> None:
-        try:
-            while chunk := await _chunk(response):
-                protocol = response.connection.protocol if response.connection is not None else None
-                if protocol is not None:
-                    protocol.pause_reading()
-                arriving, is_last = reader.feed(chunk), False
-                while not is_last:
-                    frames, is_last = await offload(OFFLOAD_BYTES_MIN, partial(_next_piece, arriving))
-                    await queue.put(frames)
-                if protocol is not None:
-                    protocol.resume_reading()
-            reader.close()
-            await queue.put(None)
-        except Exception as error:  # any error: otherwise the reader of the queue waits for ever
-            await queue.put(error)
-
-    async def next_frames() -> Optional[list[bytes]]:
-        item = await queue.get()
-        if isinstance(item, (NsyncError, aiohttp.ClientError, asyncio.TimeoutError)):
-            raise item
-        if isinstance(item, Exception):
-            raise TransportError(
-                f"the answer of {response.url} ends in bytes that are not HTTP ({type(item).__name__}); try again"
-            ) from item
-        return item
-
-    reading = asyncio.ensure_future(read())
-    try:
-        yield next_frames
-    finally:
-        reading.cancel()
-        await asyncio.gather(reading, return_exceptions=True)
-
-
-def _next_piece(arriving: Iterator[bytes]) -> tuple[list[bytes], bool]:
-    """Returns the next frames, about PIECE_BYTES_MIN, and whether these are all that have
-    arrived."""
-    frames: list[bytes] = []
-    size = 0
-    for frame in arriving:
-        frames.append(frame)
-        size += len(frame)
-        if size >= PIECE_BYTES_MIN:
-            return frames, False
-    return frames, True

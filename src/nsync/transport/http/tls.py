@@ -33,6 +33,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 
 from nsync.core.charter.charter import Instance
+from nsync.core.charter.saved_text import decoded
 from nsync.errors import ConfigError
 
 CERTIFICATE_DAYS = 36_500
@@ -78,7 +79,7 @@ def server_context(certificate: Path, key: Path) -> ssl.SSLContext:
 def pin(certificate: Path) -> bytes:
     """Returns the pin of the first certificate in a PEM file. Raises ConfigError."""
     try:
-        return _pin(x509.load_pem_x509_certificate(certificate.read_bytes()))
+        return _pin(x509.load_pem_x509_certificate(decoded(certificate.read_bytes()).encode()))
     except OSError as error:
         raise ConfigError(f"{certificate} cannot be read: {error.strerror}") from error
     except ValueError as error:

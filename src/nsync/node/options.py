@@ -1,0 +1,93 @@
+"""Reads single options of `[nsync]` by their kind, and remembers which ones were looked for.
+
+Each function raises a ConfigError that names the option, its value, and what it should be.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Optional
+
+from rucio.common.config import config_get, config_get_list, get_config
+
+from nsync.errors import ConfigError
+from nsync.rucio_bridge.host.server_file import not_set
+
+SECTION = "nsync"
+PORT_MAX = 65535
+BULK_MAX = 100_000
+SECONDS_MAX = 86_400
+"""The greatest interval of all options: one day. Anything longer would mean that nsync is switched
+off."""
+
+_ASKED = {"key", "tls_cert", "tls_key"}
+"""The names of the options for key files, and of all others that were looked for."""
+
+
+def address(name: str, value: str) -> tuple[str, int]:
+    """Reads `value` as a host and a port."""
+    host, colon, port = value.rpartition(":")
+    if not colon or not host or not (port.isdecimal() and len(port) <= 5 and 1 <= int(port) <= PORT_MAX):
+        raise ConfigError(
+            f"[nsync] {name} = {value}: it should be ADDRESS:PORT with a port from 1 to {PORT_MAX}, as 127.0.0.1:8440"
+        )
+    return host.strip("[]"), int(port)
+
+
+def seconds(name: str, default: str, zero: bool = False) -> float:
+    """Reads an interval. With `zero` it may be 0."""
+    value = text(name, default)
+    try:
+        found = float(value)
+    except ValueError:
+        found = -1.0
+    if not 0 < found <= SECONDS_MAX and not (zero and found == 0):  # this is also true for NaN
+        least = "0" if zero else "more than 0"
+        raise ConfigError(
+            f"[nsync] {name} = {value}: it should be a number of seconds, {least} and at most {SECONDS_MAX}"
+        )
+    return found
+
+
+def rows(name: str, default: str) -> int:
+    """Reads a number of rows."""
+    value = text(name, default)
+    if not (value.isdecimal() and len(value) <= len(str(BULK_MAX)) and 1 <= int(value) <= BULK_MAX):
+        raise ConfigError(f"[nsync] {name} = {value}: it should be a number of rows, from 1 to {BULK_MAX}")
+    return int(value)
+
+
+def flag(name: str) -> bool:
+    """Reads true or false, which is the default."""
+    value = text(name, "false")
+    if value.lower() not in ("true", "false"):
+        raise ConfigError(f"[nsync] {name} = {value}: it should be true or false")
+    return value.lower() == "true"
+
+
+def path(name: str) -> Optional[Path]:
+    """Reads the path of a file; None if it is not set."""
+    value = text(name, "")
+    return Path(value) if value else None
+
+
+def unknown() -> list[str]:
+    """Returns the options in [nsync] that nothing reads."""
+    present = get_config().options(SECTION) if get_config().has_section(SECTION) else []
+    return sorted(set(present) - set(get_config().defaults()) - _ASKED)
+
+
+def text(name: str, default: Optional[str] = None) -> str:
+    """Reads an option. Without a default it must be set."""
+    _ASKED.add(name)
+    value = config_get(SECTION, name, raise_exception=False, default=default, check_config_table=False)
+    if value is None:
+        raise not_set(f"[nsync] {name}")
+    return str(value)
+
+
+def words(name: str) -> tuple[str, ...]:
+    """Reads a list that is separated by commas."""
+    _ASKED.add(name)
+    parts = config_get_list(SECTION, name, raise_exception=False, default=[], check_config_table=False)
+    return tuple(part for part in (str(part).strip() for part in parts) if part)
