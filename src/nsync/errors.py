@@ -12,6 +12,8 @@ NsyncError
 Every text says what happened, to which object, and what to do.
 """
 
+from collections.abc import Sequence
+
 
 class NsyncError(Exception):
     """Is the base class of all errors that nsync raises on purpose."""
@@ -53,3 +55,8 @@ class CharterChanged(NsyncError):
 
 class ConfigError(NsyncError):
     """Reports a configuration, a key file or a charter that cannot be used."""
+
+
+def some_of(names: Sequence[str], most: int = 3) -> str:
+    """Lists the first names for a message, and counts the others."""
+    return ", ".join(names[:most]) + (f" and {len(names) - most} more" if len(names) > most else "")

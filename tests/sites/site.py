@@ -1,11 +1,7 @@
 """Sets up a Rucio as production sites have it, and nsync beside it as the manual says.
 
-    users ── TLS ──► Apache, mod_wsgi ──┬──► PgBouncer, transaction mode ──► PostgreSQL
-                       └─► memcached    │
-    peers ── TLS ──► nginx ──► node ────┘
-
-The tables belong to the role `owner`. The role of rucio.cfg may only read and write rows, and has a
-`statement_timeout`. The server's memcached is its own, as in Rucio's images.
+docs/developer/testing.md draws it. The tables belong to the role `owner`, and the role of rucio.cfg
+may only read and write rows. The server's memcached is its own, as in Rucio's images.
 """
 
 from __future__ import annotations
@@ -158,6 +154,14 @@ class ProductionSite(Instance):
         with self.planned.log(log).open("ab") as output:
             return warm.WarmProcess([*NSYNC, *arguments], self.environment(), output, output)
 
+    def shares(self, name: str) -> bool:
+        """Tells whether the catalogue shows a DID of this name."""
+        return bool(self.query("SELECT 1 FROM nsync_did WHERE name = :name", name=name))
+
+    def problems(self) -> dict[str, str]:
+        """Returns the texts of `nsync status`, by their codes."""
+        return {one["code"]: one["text"] for one in self.json("status")["problems"]}
+
     def logs(self) -> str:
         """Returns the end of each log."""
         return "".join(f"\n---- {path}\n{path.read_text()[-3000:]}" for path in sorted((self.home / "log").iterdir()))
@@ -186,7 +190,8 @@ class ProductionSite(Instance):
 
     def description(self) -> list[str]:
         """Returns the options of `nsync init` and `nsync join`."""
-        where = ["--url", self.url, "--proxy", "--listen", f"{LOOPBACK}:{self.planned.node_port}"]
+        listen = f"{LOOPBACK}:{self.planned.node_port}"
+        where = ["--url", self.url, "--listen", listen, *([] if listen in self.url else ["--proxy"])]
         return [*where, "--rucio", self.rucio_url, "--scope", f"{self.name}.", "--doi", f"10.5072/{self.name}", "--yes"]
 
     def found(self) -> None:

@@ -2,7 +2,16 @@
 
 from __future__ import annotations
 
-from tests.sites.site import wait_for
+import subprocess
+import sys
+
+from rucio.common.types import InternalScope
+from rucio.core import replica, rse
+
+from nsync.testbed.site import disk_protocol
+from tests.sites.servers import PROCESSES
+from tests.sites.site import NSYNC, OWNER, configure, url, wait_for
+from tests.support.instances import ROOT
 
 
 def test_data_go_both_ways_and_the_stock_client_downloads_them(sites, tmp_path):
@@ -21,3 +30,66 @@ def test_data_go_both_ways_and_the_stock_client_downloads_them(sites, tmp_path):
     for site in sites:
         assert "rolled back" not in site.planned.log("node").read_text()
         assert "prepared statement" not in site.planned.log("apache").read_text()
+
+
+def addresses(site, scope: str, name: str) -> tuple[set[str], bool]:
+    """Returns the addresses in the public listing of a DID, and whether it came from the cache."""
+    answer = site.get(f"/opendata/public/dids/{scope}/{name}?files=1").json()
+    return {uri for file in answer["files"] for uri in file["uris"]}, answer["files_summary"]["request_cache_hit"]
+
+
+def add_lent_replica(site, name: str, prefix: str) -> None:
+    with site.session() as session:
+        made = rse.add_rse(prefix.strip("/").upper(), session=session)
+        rse.add_protocol(made, disk_protocol(prefix), session=session)
+        rse.add_rse_attribute(made, "OpenData", True, session=session)
+        replica.add_replica(made, InternalScope(site.scope), name, 10, ROOT, adler32="00000001", session=session)
+
+
+def test_the_public_listing_has_new_addresses_at_once_and_is_still_cached(sites):
+    ska, dune = sites
+    ska.publish_dataset(ska.scope, "listed", files=1)
+    wait_for(lambda: "listed" in dune.names(ska.scope), *sites)
+    wait_for(lambda: all(addresses(dune, ska.scope, "listed")[1] for _ in range(2 * PROCESSES)), *sites)
+    assert len(addresses(dune, ska.scope, "listed")[0]) == 1
+    add_lent_replica(ska, "listed.f0", "/second/")
+    wait_for(lambda: len(dune.query("SELECT 1 FROM replicas WHERE name = 'listed.f0'")) == 2, *sites)
+    assert len(addresses(dune, ska.scope, "listed")[0]) == len(addresses(ska, ska.scope, "listed")[0]) == 2
+    ska.edit("UPDATE rse_protocols SET prefix = '/moved/', updated_at = now() WHERE prefix = '/second/'")
+    wait_for(lambda: dune.query("SELECT 1 FROM rse_protocols WHERE prefix = '/moved/'"), *sites)
+    assert any("/moved/" in one for one in addresses(dune, ska.scope, "listed")[0])
+    ska.delete_replicas(ska.scope, ["listed.f0"])
+    wait_for(lambda: len(dune.query("SELECT 1 FROM replicas WHERE name = 'listed.f0'")) == 1, *sites)
+    assert len(addresses(dune, ska.scope, "listed")[0]) == 1
+
+
+LISTING = """
+import sys
+from rucio.common.types import InternalScope
+from rucio.core.opendata import get_opendata_did_files
+from rucio.db.sqla.session import get_session
+for line in sys.stdin:
+    with get_session()() as session:
+        found = get_opendata_did_files(scope=InternalScope("ska.open"), name="own", use_cache=True, session=session)
+    print(len(found["files"][0]["uris"]), flush=True)
+"""
+
+
+def test_the_node_clears_a_memcached_that_it_shares_with_a_server_without_nsync(new_site, cache):
+    site = new_site("ska")
+    direct = url(site.server, site.database, OWNER)
+    configure(site.config, cache={"url": cache()}, database={"default": direct})
+    site.publish_dataset(site.scope, "own", files=1)
+    site.says("init", *site.description())
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True, "bufsize": 1}
+    with subprocess.Popen([sys.executable, "-c", LISTING], env=site.environment(), **pipes) as server:
+
+        def listed() -> int:
+            server.stdin.write("\n")
+            return int(server.stdout.readline())
+
+        assert listed() == 1
+        add_lent_replica(site, "own.f0", "/second/")
+        assert listed() == 1, "Rucio has cached it"
+        subprocess.run([*NSYNC, "serve", "--run-once"], env=site.environment(), check=True, capture_output=True)
+        assert listed() == 2

@@ -18,7 +18,7 @@ import click
 
 import nsync
 from nsync.errors import NsyncError
-from nsync.rucio_bridge.host.server_file import use_server_file
+from nsync.rucio_bridge.host.server_file import use_server_file, why_unreadable
 
 EXIT_FAILURE = 1
 CONNECT_S_MAX = 10
@@ -169,6 +169,10 @@ def user_text(error: Exception) -> Optional[str]:
         return "no rucio.cfg was found; set RUCIO_CONFIG to its path"
     if "ServerConnectionException" in names:
         return "the Rucio server does not answer; does it run, and is rucio_host in rucio.cfg right?"
+    if (isinstance(error, (configparser.Error, UnicodeError)) or "ConfigLoadingError" in names) and (
+        why := why_unreadable()
+    ):
+        return why
     if isinstance(error, configparser.Error) or "ConfigLoadingError" in names:
         return f"{text}; correct this file, or set RUCIO_CONFIG to another one"
     if "InsufficientPrivilege" in names:

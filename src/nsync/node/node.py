@@ -27,19 +27,20 @@ from nsync.node.checks import outputs
 from nsync.node.checks.subject import LiveNode, Subject
 from nsync.node.comparing import Comparing
 from nsync.node.config import PublicSettings, Settings
+from nsync.node.outage import OutageLog
+from nsync.node.presence import Presence
 from nsync.node.start import check_installed, copy_documents
 from nsync.rucio_bridge import left_uploads
 from nsync.rucio_bridge.applier import HOLD_MS_MAX
 from nsync.rucio_bridge.bridge import Bridge, WorkReport
+from nsync.rucio_bridge.capture import partitions
 from nsync.rucio_bridge.capture.outbox_watch import Watch
 from nsync.rucio_bridge.host import database_metrics
 from nsync.rucio_bridge.host.engine import get_engine
-from nsync.rucio_bridge.host.heartbeat import BEAT_S, Heartbeats
 from nsync.signing import verify
 from nsync.store import comparisons, migrations, token_key
-from nsync.store.reports import peer_table, running_nodes, status
+from nsync.store.reports import peer_table, status
 from nsync.store.reports.peer_table import PeerTable
-from nsync.store.reports.running_nodes import NodeRecord, this_process
 from nsync.transport.clocks import wait_for_event, wall_ms
 from nsync.transport.gossip import Gossip, SyncReport
 from nsync.transport.http.client import over_http
@@ -81,18 +82,16 @@ class Node:
         self._status_reader = ThreadPoolExecutor(1, "nsync-look")
         self._watcher = ThreadPoolExecutor(1, "nsync-watch")
         self._comparer = ThreadPoolExecutor(1, "nsync-compare")
-        self._heartbeat_thread = ThreadPoolExecutor(1, "nsync-beat")
-        self._heartbeats = Heartbeats(f"{settings.me.name} at {settings.host}:{settings.port}")
-        self._failure = ""
-        """Why the last transaction was rolled back; empty if it was not."""
-        self._failure_changed = asyncio.Event()
+        where = f"{settings.me.name} at {settings.host}:{settings.port}"
+        self._presence = Presence(self.bridge.engine, self._status_reader, where)
+        self._outage = OutageLog()
         self._wake = asyncio.Event()
         self._watch = Watch(self.bridge.engine, self._watcher)
         self.gossip = Gossip(
             settings.charter,
             settings.me,
             AsyncLog(self.bridge.peer_log, self._reader, self._wake.set),
-            over_http(settings.charter, settings.me, settings.key, settings.source_address),
+            over_http(settings.charter, settings.me, settings.key, settings.source_address, settings.egress),
             random.Random(),  # noqa: S311 - jitter, not a secret
             settings.gossip_interval_s,
         )
@@ -106,7 +105,8 @@ class Node:
         """Runs until `stop` is set."""
         with self._shutting_down():
             await self._prepare()
-            await self._serve(stop)
+            with self._outage.in_force():
+                await self._serve(stop)
         LOG.info("%s stopped", self.settings.me.name)
 
     async def _serve(self, stop: asyncio.Event) -> None:
@@ -129,7 +129,7 @@ class Node:
             self.settings.charter.name,
         )
         work = (self.gossip.run(), self._keep_working(), self.peer_table_writer.run(), self._tell_progress())
-        background = [self._keep_beating(), self._keep_noted(), self._keep_comparing()]
+        background = [self._presence.keep_beating(), self._presence.keep_noted(), self._keep_comparing()]
         if not self.settings.polling:  # a poll fills the outbox itself
             background.append(self._watch.run(self._wake.set))
         if self.settings.metrics is not None:
@@ -147,7 +147,7 @@ class Node:
             await listener.stop()
             with suppress(DBAPIError):
                 await self.peer_table_writer.write()
-                self._note_running(ended=True)
+                self._presence.note_running(ended=True)
 
     async def run_once(self) -> list[SyncReport]:
         """Exchanges with every peer, publishes, applies what came, and exchanges again. Returns how
@@ -156,7 +156,9 @@ class Node:
             background: list[asyncio.Future[None]] = []
             try:
                 await self._prepare()
-                background = [asyncio.ensure_future(one) for one in (self._tell_progress(), self._keep_beating())]
+                background = [
+                    asyncio.ensure_future(one) for one in (self._tell_progress(), self._presence.keep_beating())
+                ]
                 return await self._once()
             finally:
                 for task in background:
@@ -220,6 +222,7 @@ class Node:
         await self._write(lambda: self.bridge.map_scopes(self.settings.scope_map))
         await self._write(lambda: self.bridge.share(self.settings.shared_scopes))
         await self._write(self._renew_token_key)
+        await self._write(self._note_partitions)
         await self.peer_table_writer.restore()
 
     def _renew_token_key(self) -> None:
@@ -227,6 +230,10 @@ class Node:
         instance."""
         with self.bridge.database.writing() as tx:
             token_key.renew(tx.connection, self.settings.me.author, self.settings.key.sign, wall_ms() // 1000)
+
+    def _note_partitions(self) -> None:
+        with self.bridge.database.writing() as tx:
+            partitions.audit_if_gone(tx.connection)
 
     def _end_left_uploads(self) -> None:
         with self.bridge.database.writing() as tx:
@@ -241,9 +248,9 @@ class Node:
             yield
         finally:
             readers = (self._watcher, self._status_reader, self._reader, self._comparer)
-            for executor in (*readers, self._writer, self._heartbeat_thread):
+            for executor in (*readers, self._writer):
                 executor.shutdown(cancel_futures=True)
-            self._heartbeats.die()
+            self._presence.close()
             self.bridge.engine.dispose()
 
     async def _keep_working(self) -> None:
@@ -262,6 +269,7 @@ class Node:
                     database_metrics.PARKED_FACTS.set(await self._write(self.bridge.count_parked))
                     await self._write(self._renew_token_key)
                     await self._write(self._end_left_uploads)
+                    await self._write(self._note_partitions)
             except CharterChanged:
                 raise  # the whole node restarts
             except Exception as error:  # rolled back; the gossip continues, and so do publications of local users
@@ -273,12 +281,13 @@ class Node:
                     exc_info=not known,
                 )
                 database_metrics.FAILED_TRANSACTIONS.inc()
-                self._note_failure(str(error))
+                self._presence.note_failure(str(error))
                 await asyncio.sleep(FAILED_PAUSE_S)
                 publish_only = not publish_only
                 continue
             publish_only = False
-            self._note_failure("")
+            self._presence.note_failure("")
+            self._outage.end()
             await asyncio.sleep(worked.held_ms / 1000)
             if all(one.author == self.bridge.me.author for one in worked.applied):  # all captured rows are published
                 await self._wait_for_work()
@@ -329,31 +338,6 @@ class Node:
         self._record_work(worked)
         return worked
 
-    async def _keep_beating(self) -> None:
-        """Keeps the node visible in Rucio's table of heartbeats."""
-        while True:
-            await asyncio.get_running_loop().run_in_executor(self._heartbeat_thread, self._heartbeats.beat)
-            await asyncio.sleep(BEAT_S)
-
-    async def _keep_noted(self) -> None:
-        """Keeps it known in the nsync tables that this node runs, and whether it can work."""
-        while True:
-            try:
-                await asyncio.get_running_loop().run_in_executor(self._status_reader, self._note_running)
-            except Exception as error:  # the next round tries again
-                LOG.debug("nobody can see that this node runs: %s", error)
-            await wait_for_event(self._failure_changed, BEAT_S)
-            self._failure_changed.clear()
-
-    def _note_running(self, ended: bool = False) -> None:
-        running_nodes.write(self.bridge.engine, NodeRecord(this_process(), wall_ms(), ended, self._failure))
-
-    def _note_failure(self, failure: str) -> None:
-        """Notes why a transaction was rolled back, or that the next one worked."""
-        if failure != self._failure:
-            self._failure = failure
-            self._failure_changed.set()
-
     async def _tell_progress(self) -> None:
         """Logs how far this node is, while it lacks something."""
         before: Optional[status.Progress] = None
@@ -390,7 +374,7 @@ class Node:
 
     async def _check(self, output: Callable[[Subject], T]) -> T:
         """Runs the checks of one output, with what this node knows about itself."""
-        live = LiveNode(self._failure, clock_problem(self.gossip.clock_ahead_ms()))
+        live = LiveNode(self._presence.failure, clock_problem(self.gossip.clock_ahead_ms()))
 
         def run() -> T:
             with self.bridge.engine.connect() as connection:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from pathlib import Path
 
-from nsync.errors import ConfigError
+from nsync.errors import ConfigError, some_of
 from nsync.node import files
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.capture import triggers
@@ -23,7 +23,7 @@ def check_installed(bridge: Bridge, triggered: bool) -> None:
     if missing:
         LOG.warning(
             "changes of this Rucio are not captured, because triggers are missing (%s); run 'nsync bridge install'",
-            ", ".join(missing),
+            some_of(missing),
         )
 
 

@@ -7,10 +7,11 @@ from collections.abc import Iterator
 
 from rucio.common.config import config_get_list
 
-from nsync.errors import ConfigError, NsyncError
+from nsync.errors import ConfigError, NsyncError, some_of
 from nsync.node import config
 from nsync.node.checks.subject import Fault, Needs, Subject
-from nsync.rucio_bridge.capture import triggers
+from nsync.rucio_bridge.capture import partitions, triggers
+from nsync.store.sql import pooler
 from nsync.transport.http.client import fetch_documents
 
 # ---- the database
@@ -39,7 +40,28 @@ def missing_triggers(subject: Subject) -> Iterator[Fault]:
     if not _is_polled(subject) and (missing := triggers.missing(subject.connection)):
         yield Fault(
             f"what users of this Rucio change is not captured, as {len(missing)} triggers are missing or switched off:"
-            f" {', '.join(missing)}"
+            f" {some_of(missing)}"
+        )
+
+
+def bare_partitions(subject: Subject) -> Iterator[Fault]:
+    """Finds partitions that were made after the triggers."""
+    if _is_polled(subject) or triggers.missing(subject.connection):
+        return
+    lacking = partitions.installation(subject.connection, triggers.wanted(subject.connection))
+    if names := sorted({name for name, _ in lacking}):
+        yield Fault(
+            f"a statement that names one of these partitions is not captured, as they lack triggers: {some_of(names)}",
+            things=len(names),
+        )
+
+
+def behind_pooler(subject: Subject) -> Iterator[Fault]:
+    """Finds a connection pooler, behind which Rucio's own daemons may fail."""
+    if pooler.is_pooled(subject.connection):
+        yield Fault(
+            "a connection pooler stands before the database, so nsync prepares no statements. Rucio's daemons do: in"
+            " transaction mode they need PgBouncer 1.21 or newer, with max_prepared_statements"
         )
 
 
@@ -47,7 +69,7 @@ def wrong_triggers(subject: Subject) -> Iterator[Fault]:
     """Finds triggers of another nsync, and triggers that polling does not need."""
     if not _is_polled(subject):
         if outdated := triggers.outdated(subject.connection):
-            yield Fault(f"different from those of this nsync: {', '.join(outdated)}")
+            yield Fault(f"different from those of this nsync: {some_of(outdated)}")
     elif installed := triggers.installed(subject.connection):
         yield Fault(
             f"{len(installed)} are installed, although [nsync] capture = poll; run 'nsync bridge install' to drop them"
@@ -87,7 +109,7 @@ def silent_address(subject: Subject) -> Iterator[Fault]:
     """Calls the own node as a peer would, and finds what prevents it."""
     me = subject.settings.me
     try:
-        asyncio.run(fetch_documents(me.url, me.tls))
+        asyncio.run(fetch_documents(me.url, me.tls, config.egress_proxy()))
     except NsyncError as error:
         yield Fault(
             f"{error}. Start the node with 'nsync serve'. If peers should call another address: 'nsync init --url URL'"

@@ -4,10 +4,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState, ReplicaState
-from sqlalchemy import and_, func, select
+from sqlalchemy import Column, Label, Text, and_, cast, func, select
 from sqlalchemy.orm import Session
 
 from nsync.rucio_bridge.capture import lent_rses
@@ -42,10 +42,16 @@ class Outgoing(NamedTuple):
         return f"{what}{where}; replicas at {', '.join(self.lent) or 'no RSE, because none is lent'}"
 
 
+def _any_width(column: Column[Any]) -> Label[str]:
+    """Returns a column as text. A recursive query fails if its parts have columns of different
+    widths, and sites widen the columns of names."""
+    return cast(column, Text).label(column.name)
+
+
 def outgoing(session: Session, prefixes: Sequence[str], expression: str) -> Outgoing:
     """Returns what is public in the scopes that begin with one of `prefixes`, with everything in
     it. `expression` selects the RSEs that are lent."""
-    top = select(OPEN.c.scope, OPEN.c.name).where(OPEN.c.state == OpenDataDIDState.PUBLIC)
+    top = select(_any_width(OPEN.c.scope), _any_width(OPEN.c.name)).where(OPEN.c.state == OpenDataDIDState.PUBLIC)
     public = top.cte("public", recursive=True)
     held = select(CONTENTS.c.child_scope, CONTENTS.c.child_name)
     public = public.union(held.join(public, and_(CONTENTS.c.scope == public.c.scope, CONTENTS.c.name == public.c.name)))

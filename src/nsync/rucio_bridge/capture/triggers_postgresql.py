@@ -58,6 +58,12 @@ class Trigger(NamedTuple):
     statements: Sequence[str]
     text: str
 
+    def statement_for(self, partition: str) -> str:
+        """Returns the statement that gives a partition of its table the same trigger."""
+        when, _, on_table = self.statements[-1].partition(" ON ")
+        rest = on_table.partition(f".{self.table} ")[2]
+        return f"{when.replace('CREATE', 'CREATE OR REPLACE', 1)} ON {partition} {rest}"
+
 
 def schema_of(connection: Connection) -> str:
     """Returns the schema of the tables of nsync and Rucio, quoted for SQL: the first one that this
@@ -108,8 +114,11 @@ def _source(one: CapturedTable, event: str) -> str:
 
 def installed(connection: Connection, prefix: str) -> Mapping[str, str]:
     """Returns the texts of the functions whose names begin with `prefix`, by name. The text is
-    empty if no trigger calls the function."""
-    is_called = "EXISTS (SELECT 1 FROM pg_trigger t WHERE t.tgfoid = p.oid AND t.tgenabled IN ('O', 'A'))"
+    empty if no trigger of the table itself calls the function."""
+    is_called = (
+        "EXISTS (SELECT 1 FROM pg_trigger t JOIN pg_class c ON c.oid = t.tgrelid WHERE t.tgfoid = p.oid"
+        " AND t.tgenabled IN ('O', 'A') AND regexp_replace(p.proname, '_[a-z]+$', '') = :prefix || c.relname)"
+    )
     query = text(
         f"""
         SELECT p.proname, CASE WHEN {is_called} THEN p.prosrc ELSE '' END

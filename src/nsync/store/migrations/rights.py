@@ -6,10 +6,10 @@ from typing import Optional
 
 from sqlalchemy import Connection, text
 
+from nsync.errors import some_of
 from nsync.store import schema
 
 _ROWS = "SELECT, INSERT, UPDATE, DELETE"
-_NAMES_MAX = 3
 
 _LACKING = text(
     """
@@ -40,9 +40,8 @@ def problem(connection: Connection) -> Optional[str]:
     """Says which rights the role of this connection lacks, and what to do; None if it has all."""
     if not (names := lacking(connection)):
         return None
-    more = f" and {len(names) - _NAMES_MAX} more" if len(names) > _NAMES_MAX else ""
     return (
-        f"the database role {connection.execute(_WHO).scalar()} lacks rights on {', '.join(names[:_NAMES_MAX])}{more};"
+        f"the database role {connection.execute(_WHO).scalar()} lacks rights on {some_of(names)};"
         " 'nsync bridge install --dry-run' prints the GRANTs, which the owner of the tables must run"
     )
 

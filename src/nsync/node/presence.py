@@ -1,0 +1,61 @@
+"""Shows others that a node runs: Rucio in its table of heartbeats, and the commands in the nsync
+tables, with the reason if it cannot work."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from concurrent.futures import Executor, ThreadPoolExecutor
+
+from sqlalchemy import Engine
+
+from nsync.rucio_bridge.host.heartbeat import BEAT_S, Heartbeats
+from nsync.store.reports import running_nodes
+from nsync.store.reports.running_nodes import NodeRecord, this_process
+from nsync.transport.clocks import wait_for_event, wall_ms
+
+LOG = logging.getLogger(__name__)
+
+
+class Presence:
+    """Writes both records of one node again and again."""
+
+    def __init__(self, engine: Engine, executor: Executor, payload: str) -> None:
+        """`executor` writes the record in the nsync tables. `payload` is shown in Rucio's."""
+        self._engine, self._executor = engine, executor
+        self._heartbeat_thread = ThreadPoolExecutor(1, "nsync-beat")
+        self._heartbeats = Heartbeats(payload)
+        self.failure = ""
+        """Why the last transaction was rolled back; empty if it was not."""
+        self._failure_changed = asyncio.Event()
+
+    async def keep_beating(self) -> None:
+        """Keeps the node visible in Rucio's table of heartbeats."""
+        while True:
+            await asyncio.get_running_loop().run_in_executor(self._heartbeat_thread, self._heartbeats.beat)
+            await asyncio.sleep(BEAT_S)
+
+    async def keep_noted(self) -> None:
+        """Keeps it known in the nsync tables that this node runs, and whether it can work."""
+        while True:
+            try:
+                await asyncio.get_running_loop().run_in_executor(self._executor, self.note_running)
+            except Exception as error:  # the next round tries again
+                LOG.debug("nobody can see that this node runs: %s", error)
+            await wait_for_event(self._failure_changed, BEAT_S)
+            self._failure_changed.clear()
+
+    def note_running(self, ended: bool = False) -> None:
+        """Writes the record in the nsync tables."""
+        running_nodes.write(self._engine, NodeRecord(this_process(), wall_ms(), ended, self.failure))
+
+    def note_failure(self, failure: str) -> None:
+        """Notes why a transaction was rolled back, or that the next one worked."""
+        if failure != self.failure:
+            self.failure = failure
+            self._failure_changed.set()
+
+    def close(self) -> None:
+        """Takes the node out of Rucio's table."""
+        self._heartbeat_thread.shutdown(cancel_futures=True)
+        self._heartbeats.die()

@@ -1,0 +1,220 @@
+"""Tests nsync in a PostgreSQL that an administrator runs in his own way."""
+
+from __future__ import annotations
+
+import subprocess
+import time
+from contextlib import ExitStack
+
+import pytest
+from rucio.common.types import InternalScope
+from rucio.core import replica, rse
+from sqlalchemy import create_engine
+from sqlalchemy.pool import NullPool
+
+from nsync.store.sql.transactions import open_store
+from nsync.testbed.site import disk_protocol
+from tests.sites.site import ANY_STATE, OWNER, ROLE, add_roles, client_program, configure, url, wait_for
+from tests.support import postgres
+from tests.support.instances import ROOT
+
+
+def opened(held: ExitStack, address: str, sql: str = "SELECT pg_current_xact_id(), pg_backend_pid()"):
+    """Begins a transaction that writes, and leaves it open. Returns the row of `sql`."""
+    engine = create_engine(address, poolclass=NullPool, connect_args={"application_name": "report"})
+    return held.enter_context(engine.connect()).exec_driver_sql(sql).one()
+
+
+def lend_another_rse(site, name: str) -> None:
+    """Gives a file a replica at a new RSE, and then lends this. Only an audit finds the replica."""
+    with site.session() as session:
+        made = rse.add_rse("DISK2", session=session)
+        rse.add_protocol(made, disk_protocol(f"{site.home}/rse/DISK2/"), session=session)
+        replica.add_replica(made, InternalScope(site.scope), name, 10, ROOT, adler32="00000001", session=session)
+    wait_for(lambda: not site.query("SELECT 1 FROM nsync_outbox"), site)
+    with site.session() as session:
+        rse.add_rse_attribute(made, "OpenData", True, session=session)
+
+
+def test_each_missing_right_is_named_and_the_printed_sql_grants_it(new_site):
+    site = new_site("ska")
+    assert "'nsync bridge install --dry-run' prints" in site.says("init", *site.description(), codes=(1,))
+    site.install()
+    site.says("init", *site.description())
+    assert site.says("bridge", "install", "--dry-run").strip() == ""
+    for right, named in (
+        ("USAGE ON SEQUENCE nsync_audit_id_seq", "nsync_audit_id_seq"),
+        ("ALL ON ALL SEQUENCES IN SCHEMA dev", "more"),
+        ("DELETE ON nsync_outbox", "nsync_outbox"),
+        ("SELECT ON nsync_alembic_version", "nsync_alembic_version"),
+    ):
+        site.as_owner(f"REVOKE {right} FROM {ROLE}")
+        for command in (["doctor"], ["serve", "--run-once"]):
+            said = " ".join(site.says(*command, codes=(1, 4)).split())
+            assert f"role {ROLE} lacks rights on" in said and named in said
+        site.install()
+    site.publish_dataset(site.scope, "d1")
+    site.says("serve", "--run-once")
+    assert site.shares("d1")
+    assert "connection pooler stands before" in " ".join(site.says("doctor", codes=(1, *ANY_STATE)).split())
+    assert "remove --dry-run" in site.says("bridge", "remove", "--yes", codes=(1,))
+
+
+def test_a_pooler_is_told_from_a_direct_connection(new_site):
+    site = new_site("ska")
+    pooled = f"postgresql+psycopg://{ROLE}@127.0.0.1:{site.pooler_port}/{site.database}"
+    for address, prepares in ((url(site.server, site.database, ROLE), True), (pooled, False)):
+        engine = open_store(address)
+        with engine.connect() as one, engine.connect() as other:
+            for number in range(20):
+                for connection, sql in ((one, "SELECT %s + 1"), (other, "SELECT 1 + %s")):
+                    assert connection.exec_driver_sql(sql, (number,)).scalar() == number + 1
+                    connection.commit()
+            assert bool(one.exec_driver_sql("SELECT count(*) FROM pg_prepared_statements").scalar()) == prepares
+        engine.dispose()
+
+
+def test_a_statement_may_take_longer_than_the_role_allows(new_site):
+    site = new_site("ska")
+    site.server.execute(f"ALTER ROLE {ROLE} IN DATABASE {site.database} SET statement_timeout = '400ms'")
+    site.install()
+    site.says("init", *site.description())
+    site.as_owner(
+        "CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(0.5); RETURN NULL; END';"
+        "CREATE TRIGGER slow AFTER INSERT ON nsync_segment EXECUTE FUNCTION slow()"
+    )
+    site.publish_dataset(site.scope, "d1")
+    site.says("serve", "--run-once")
+    assert site.shares("d1")
+
+
+def test_an_audit_waits_only_for_this_database_and_status_names_the_session(new_site):
+    site = new_site("ska")
+    with ExitStack() as elsewhere:
+        opened(elsewhere, site.server.url())
+        with ExitStack() as here:
+            _, session = opened(here, site.server.url(site.database))
+            site.found()
+            wait_for(lambda: "waits for a transaction" in str(site.json("status")["audits"]), site)
+            assert site.json("status")["audits"][0].endswith(f"database: session {session} of role postgres (report)")
+        site.publish_dataset(site.scope, "d1")
+        wait_for(lambda: site.shares("d1"), site)
+        lend_another_rse(site, "d1.f0")
+        wait_for(lambda: "DISK2" in site.says("log", f"{site.scope}:d1.f0"), site)
+        wait_for(lambda: not site.json("status")["audits"], site)
+
+
+def test_a_dump_with_a_waiting_audit_works_in_a_new_cluster(new_site, tmp_path):
+    site = new_site("ska")
+    site.server.execute("DO $$ BEGIN FOR i IN 1..50000 LOOP PERFORM pg_current_xact_id(); COMMIT; END LOOP; END $$")
+    site.found()
+    wait_for(lambda: not site.json("status")["audits"], site)
+    with ExitStack() as held:
+        opened(held, site.server.url(site.database))
+        site.publish_dataset(site.scope, "d1")
+        wait_for(lambda: site.query("SELECT 1 FROM nsync_audit WHERE place IS NOT NULL"), site)
+        site.stop_node()
+        dump = client_program(site.server, "pg_dump", site.database, "postgres")
+        subprocess.run([*dump, "-Fc", "-f", tmp_path / "dump"], check=True)
+    site.engine.dispose()
+    site.server = site.running.enter_context(postgres.serve())
+    add_roles(site.server)
+    site.server.execute(f"CREATE DATABASE {site.database} OWNER {OWNER}")
+    restore = client_program(site.server, "pg_restore", site.database, "postgres")
+    subprocess.run([*restore, tmp_path / "dump"], check=True)
+    configure(site.config, database={"default": url(site.server, site.database, ROLE)})
+    site.connect()
+    site.serve()
+    lend_another_rse(site, "d1.f0")
+    wait_for(lambda: "DISK2" in site.says("log", f"{site.scope}:d1.f0"), site)
+    wait_for(lambda: "nothing to do" in site.json("status")["summary"], site)
+
+
+PARTITIONED = """
+    ALTER TABLE replicas RENAME TO unpartitioned;
+    CREATE TABLE replicas (LIKE unpartitioned INCLUDING ALL) PARTITION BY RANGE (name);
+    DROP TABLE unpartitioned CASCADE;
+    GRANT SELECT, INSERT, UPDATE, DELETE ON replicas TO rucio;
+    CREATE TABLE "Replicas of a" PARTITION OF replicas FOR VALUES FROM ('a') TO ('b');
+    CREATE TABLE replicas_b PARTITION OF replicas FOR VALUES FROM ('b') TO ('c') PARTITION BY HASH (name);
+    CREATE TABLE replicas_b0 PARTITION OF replicas_b FOR VALUES WITH (MODULUS 1, REMAINDER 0);
+    CREATE TABLE replicas_c PARTITION OF replicas FOR VALUES FROM ('c') TO ('d');
+    """
+
+
+def test_what_leaves_a_partition_directly_leaves_the_namespace(new_site):
+    site = new_site("ska")
+    site.as_owner(PARTITIONED)
+    site.install()
+    site.says("init", *site.description())
+    site.as_owner("CREATE TABLE replicas_d PARTITION OF replicas FOR VALUES FROM ('d') TO ('e')")
+    assert site.problems()["bare-partition"].endswith("dev.replicas_d")
+    site.install()
+    assert "bare-partition" not in site.problems()
+    for name in "abcd":
+        site.publish_dataset(site.scope, name, files=1)
+    site.says("serve", "--run-once")
+    changes = {
+        "a": 'DELETE FROM "Replicas of a"',
+        "b": "TRUNCATE replicas_b0",
+        "c": "ALTER TABLE replicas DETACH PARTITION replicas_c",
+        "d": "DROP TABLE replicas_d",
+    }
+    for name, sql in changes.items():
+        assert site.says("log", f"{site.scope}:{name}.f0").count("DISK") == 1
+        site.as_owner(f"{sql}; DELETE FROM nsync_kept WHERE name = 'audited'")  # as if the last audit were long ago
+        site.says("serve", "--run-once")
+        assert site.says("log", f"{site.scope}:{name}.f0").count("DISK") == 2, sql
+    assert "no difference" in site.says("diff")
+
+
+@pytest.mark.parametrize(
+    "columns",
+    [
+        {"contents": ["child_name", "child_scope"]},
+        pytest.param({"dids": ["name", "scope"]}, marks=pytest.mark.long),
+        pytest.param({"dids_opendata": ["name"], "contents": ["name"], "replicas": ["name"]}, marks=pytest.mark.long),
+    ],
+    ids=str,
+)
+def test_columns_of_names_may_have_any_width(new_site, columns):
+    ska, dune = new_site("ska"), new_site("dune")
+    for site in (ska, dune):
+        for table, names in columns.items():
+            site.as_owner(f"ALTER TABLE {table} {', '.join(f'ALTER {name} TYPE varchar(500)' for name in names)}")
+    ska.publish_dataset(ska.scope, "d1")
+    ska.found()
+    dune.join(ska)
+    wait_for(lambda: len(dune.children(ska.scope, "d1")) == 3, ska, dune)
+    dune.add_files(ska.scope, ["d1.f0", "d1.f1", "d1.f2"])
+    dune.add_rule(ska.scope, "d1")
+    ska.delete_did(ska.scope, "d1")
+    wait_for(lambda: "d1.f0" in dune.says("did", "kept", codes=ANY_STATE), ska, dune)
+    dune.says("did", "release", f"{ska.scope}:d1", "--yes")
+    for site in (ska, dune):
+        site.says("doctor", codes=(1, *ANY_STATE))
+        assert "rolled back" not in site.planned.log("node").read_text()
+
+
+def test_an_outage_of_the_database_takes_a_few_lines_of_the_log(new_site):
+    ska, dune = new_site("ska"), new_site("dune")
+    for site in (ska, dune):
+        configure(site.config, nsync={"gossip_interval": "0.5", "metrics": ""})
+    configure(dune.config, database={"default": url(dune.server, dune.database, ROLE)})  # without the pooler
+    ska.found()
+    dune.join(ska)
+    wait_for(lambda: "1 of 1 peer" in ska.json("status")["summary"], ska, dune)
+    before = {site: len(site.planned.log("node").read_text()) for site in (ska, dune)}
+    for site in (ska, dune):
+        site.server.execute(f"ALTER DATABASE {site.database} ALLOW_CONNECTIONS false")
+    ska.server.crash()
+    time.sleep(7)
+    for site in (ska, dune):
+        site.server.execute(f"ALTER DATABASE {site.database} ALLOW_CONNECTIONS true")
+        site.engine.dispose()
+    ska.publish_dataset(ska.scope, "d1")
+    wait_for(lambda: "d1" in dune.names(ska.scope), ska, dune)
+    for site, length in before.items():
+        said = site.planned.log("node").read_text()[length:]
+        warned = [line for line in said.splitlines() if "\tINFO\t" not in line]
+        assert "does not answer" in said and "answers again" in said and len(warned) <= 8, said
