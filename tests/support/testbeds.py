@@ -14,25 +14,29 @@ import time
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
-from typing import cast
+from pathlib import Path
+from typing import Optional, cast
 
 from nsync.testbed import layout, stock
 from nsync.testbed.instance import client_environment, server_environment
 from nsync.testbed.layout import Layout, RucioInstance
-from nsync.testbed.process import Child
+from nsync.testbed.process import Child, spawn
 from nsync.testbed.supervisor import POLL_S, Supervisor
 from tests.support import warm
 
 NSYNC = (sys.executable, "-m", "nsync")
 
+Rucios = Mapping[str, Path]
+"""The instances that run another release of Rucio, each with its folder (tests.support.rucios)."""
+
 
 @contextmanager
-def running(planned: Layout, with_nodes: bool = True) -> Iterator[Layout]:
+def running(planned: Layout, with_nodes: bool = True, rucios: Optional[Rucios] = None) -> Iterator[Layout]:
     """Makes the testbed `planned`, and runs it. It ends with the block."""
     planned.directory.mkdir(parents=True, exist_ok=True)
     ended = threading.Event()
     with ThreadPoolExecutor(1) as pool:
-        life = pool.submit(asyncio.run, _live(planned, with_nodes, ended))
+        life = pool.submit(asyncio.run, _live(WarmSupervisor(planned, with_nodes, rucios), ended))
         try:
             while not _is_ready(planned):
                 if life.done():
@@ -44,8 +48,8 @@ def running(planned: Layout, with_nodes: bool = True) -> Iterator[Layout]:
             life.result()
 
 
-async def _live(planned: Layout, with_nodes: bool, ended: threading.Event) -> None:
-    life = asyncio.create_task(WarmSupervisor(planned, with_nodes, print).live())
+async def _live(supervisor: Supervisor, ended: threading.Event) -> None:
+    life = asyncio.create_task(supervisor.live())
     while not ended.is_set() and not life.done():
         await asyncio.sleep(POLL_S)
     life.cancel()
@@ -59,10 +63,18 @@ def _is_ready(planned: Layout) -> bool:
 
 
 class WarmSupervisor(Supervisor):
-    """Forks the processes of a testbed from warm ones."""
+    """Forks the processes of a testbed from warm ones, except those of another Rucio."""
+
+    def __init__(self, planned: Layout, with_nodes: bool, rucios: Optional[Rucios]) -> None:
+        super().__init__(planned, with_nodes, print)
+        self._rucios = {} if rucios is None else rucios
 
     def _spawn(self, role: str, instance: RucioInstance, arguments: list[str]) -> Child:
         log = instance.log(role)
+        if instance.name in self._rucios:
+            environment = {**server_environment(instance), "PYTHONPATH": str(self._rucios[instance.name])}
+            self._children.append(spawn(instance.name, role, log, [sys.executable, *arguments], environment))
+            return self._children[-1]
         with log.open("ab") as output:
             process = warm.WarmProcess([sys.executable, *arguments], server_environment(instance), output, output)
         child = Child(instance.name, role, log, cast("subprocess.Popen[bytes]", process), process.id)

@@ -7,12 +7,13 @@ What needs Rucio is imported when the command runs. Rucio reads its configuratio
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from nsync.cli.output import as_json, serve_no_metrics
 from nsync.node.summary import EXIT_ATTENTION
+from nsync.rucio_bridge.host import release
 from nsync.transport.clocks import wall_ms
 
 if TYPE_CHECKING:
@@ -25,8 +26,9 @@ if TYPE_CHECKING:
 def doctor(segments: bool, json_: bool) -> None:
     """Check the installation, and say what mends each problem.
 
-    This checks all that 'nsync status' does, and also the configuration, the key files, the
-    triggers, the address and TLS of the node, and whether others can read your public files.
+    This checks all that 'nsync status' does, and also Rucio's release, the configuration, the key
+    files, the triggers, the address and TLS of the node, and whether others can read your public
+    files.
 
     With --segments it also checks whether the logs are as their authors signed them, and records
     what is damaged. This takes a minute for 5 million ops, and the node may run.
@@ -34,18 +36,32 @@ def doctor(segments: bool, json_: bool) -> None:
     Exit codes: 0 all in order, 1 failed, 4 something needs attention.
     """
     serve_no_metrics()
-    from nsync.node.checks.outputs import diagnose
-    from nsync.rucio_bridge.host.engine import any_engine
-
-    found = diagnose(any_engine(), wall_ms(), _progress() if segments else None)
+    found = _findings(segments)
     if json_:
-        as_json([one._asdict() for one in found])
+        as_json(found)
     else:
         for one in found:
-            mark = "ok" if one.problem is None else "note" if one.is_note else "PROBLEM"
-            click.echo(f"{mark:8}{one.check}{f': {one.problem}' if one.problem else ''}")
-    if any(one.problem and not one.is_note for one in found):
+            mark = "ok" if one["problem"] is None else "note" if one["is_note"] else "PROBLEM"
+            text = one["problem"] or ("release" in one and f"release {one['release']}")
+            click.echo(f"{mark:8}{one['check']}{f': {text}' if text else ''}")
+    if any(one["problem"] and not one["is_note"] for one in found):
         raise SystemExit(EXIT_ATTENTION)
+
+
+def _findings(segments: bool) -> list[dict[str, Any]]:
+    """Returns the lines as JSON has them. That of the check `rucio` also has the release."""
+    release.require_supported()
+    try:
+        from nsync.node.checks.outputs import diagnose
+        from nsync.rucio_bridge.host.engine import any_engine
+
+        found = [one._asdict() for one in diagnose(any_engine(), wall_ms(), _progress() if segments else None)]
+    except (ImportError, AttributeError) as error:  # Rucio's modules are of two releases, and do not fit together
+        if (mixed := release.mixed()) is None:
+            raise
+        problem = f"{mixed}. Until then nothing else can be checked: {error}"
+        found = [{"check": "rucio packages", "problem": problem, "is_note": False}]
+    return [{**one, "release": release.installed()} if one["check"] == "rucio" else one for one in found]
 
 
 def _progress() -> OnProgress:

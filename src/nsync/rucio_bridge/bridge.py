@@ -32,10 +32,11 @@ from nsync.rucio_bridge.drain.drain import outbox_is_empty
 from nsync.rucio_bridge.drift import repair
 from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.rucio_bridge.drift.repair import Repair, RepairResult
+from nsync.rucio_bridge.host import rows_release
 from nsync.rucio_bridge.keeping import containers
 from nsync.rucio_bridge.materialise import hiding, prerequisites
 from nsync.rucio_bridge.materialise.changed_fields import without_their_number
-from nsync.rucio_bridge.operations import commands
+from nsync.rucio_bridge.operations import commands, release_change
 from nsync.rucio_bridge.operations.commands import KEEPINGS, RECORD_IDS, Accepted, Commands, InspectDryRun
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.row_writer import RowWriter
@@ -142,7 +143,8 @@ class Bridge:
         self._verify = verify
         self._large_datasets = dataset_replicas.LargeDatasets()
         self._may_be_outdated = True
-        """Whether an earlier nsync may have derived the catalogue, or written foreign RSEs."""
+        """Whether an earlier nsync may have derived the catalogue, or rows may have been written by
+        it or beside another release of Rucio."""
         self._retried = ""
         """The parked batch that was tried last."""
         self._stuck = (0, 0)
@@ -297,6 +299,8 @@ class Bridge:
                 return IDLE
             began = time.monotonic()
             failpoint("work-locked")
+            if release_change.list_again(tx, self._may_be_outdated, poll is not None):
+                self._writer.write(tx, release_change.BATCH, now_ms)
             sweeps = poll is not None and poll.is_due(now_ms) and self.publisher.may_sign()
             goes_on = poll is not None and sweeps and poll.sweep(tx.connection, now_ms)
             mine = self.publisher.publish(tx, now_ms)
@@ -459,7 +463,9 @@ class Bridge:
 
 
 def _is_outdated(tx: Transaction) -> bool:
-    return rules_version.is_outdated(tx.connection) or released_rows.may_exist(tx.connection)
+    return any(
+        finds(tx.connection) for finds in (rules_version.is_outdated, released_rows.may_exist, rows_release.is_another)
+    )
 
 
 def _newest_waiting(tx: Transaction) -> int:

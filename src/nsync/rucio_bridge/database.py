@@ -7,7 +7,7 @@ kept in memory between two transactions, so the process may end at any moment.
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from functools import cached_property
 from typing import Optional
@@ -15,8 +15,11 @@ from typing import Optional
 from sqlalchemy import Engine
 from sqlalchemy.orm import Session, sessionmaker
 
+from nsync.core.catalogue.entries import DidEntry
 from nsync.core.charter.charter import Charter, Instance
+from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
+from nsync.rucio_bridge.host import release, rows_release
 from nsync.rucio_bridge.host.schema_version import unknown_schema
 from nsync.rucio_bridge.tables import private_values, scope_names
 from nsync.rucio_bridge.tables.private_values import PrivateKeys
@@ -39,7 +42,16 @@ class RucioTransaction(Transaction):
     @cached_property
     def rows(self) -> Rows:
         """Reads Rucio's rows as catalogue entries."""
-        return Rows(self.session, self.me.name)
+        return Rows(self.session, self.me.name, self.shared_records)
+
+    def shared_records(self, dids: Collection[Did]) -> dict[Did, int]:
+        """Returns the shared record ids of `dids` while this Rucio cannot tell its own (R7.10)."""
+        if release.keeps_record_ids() and not rows_release.is_marked(self.connection):
+            return {}
+        entries = self.catalogue.entries(dids)
+        return {
+            did: one.record for did in dids if isinstance(one := entries.get(did), DidEntry) and one.record is not None
+        }
 
     @cached_property
     def private(self) -> PrivateKeys:

@@ -7,6 +7,7 @@ import logging
 from nsync.rucio_bridge import failures
 from nsync.rucio_bridge.capture import polling, triggers
 from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.host import rows_release
 from nsync.rucio_bridge.materialise.materialise import Materialise
 from nsync.store.sql.transactions import StaleSnapshot
 
@@ -34,6 +35,7 @@ class RowWriter:
         each batch, if rows that Rucio committed since this transaction began may prevent it, or if
         an error has made this transaction useless.
         """
+        rows_release.note_writing(tx.connection)
         sees_all = batch in self._clashed
         materialise = Materialise(tx, self._is_new, sees_all, is_captured)
         with triggers.not_captured(tx.connection):

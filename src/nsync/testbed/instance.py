@@ -11,12 +11,12 @@ from __future__ import annotations
 import configparser
 import os
 from collections.abc import Mapping
-from importlib.util import find_spec
 from pathlib import Path
 
 from nsync.producer.release import Site
 from nsync.testbed.federation import client_certificate, files, make_certificates
 from nsync.testbed.layout import LOOPBACK, RucioInstance, replace_text
+from nsync.testbed.policies.server import NO_DECODE
 from nsync.testbed.site import ACCOUNTS, PASSWORD, rse_names
 
 NSYNC_PLUGIN = "nsync.rucio_bridge.plugin.NsyncDidMeta"
@@ -58,7 +58,8 @@ def write_files(instance: RucioInstance) -> None:
     _write(_alembic_config(instance), _alembic_sections(instance))
     replace_text(
         gunicorn_config(instance),
-        _GUNICORN.format(bind=f"{LOOPBACK}:{instance.server_port}", tmp=str(instance.home / "tmp")),
+        _GUNICORN.format(bind=f"{LOOPBACK}:{instance.server_port}", tmp=str(instance.home / "tmp"))
+        + (NO_DECODE if instance.policy else ""),
     )
 
 
@@ -166,11 +167,8 @@ def _alembic_config(instance: RucioInstance) -> Path:
 
 
 def _alembic_sections(instance: RucioInstance) -> Sections:
-    rucio = find_spec("rucio")
-    assert rucio is not None and rucio.origin is not None, "the preflight found it"
-    migrations = Path(rucio.origin).parent / "db" / "sqla" / "migrate_repo"
     return {
-        "alembic": {"script_location": str(migrations), "sqlalchemy.url": instance.database_url},
+        "alembic": {"script_location": "rucio.db.sqla:migrate_repo", "sqlalchemy.url": instance.database_url},
         **_ALEMBIC_LOGGING,
     }
 

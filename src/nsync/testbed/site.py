@@ -21,9 +21,9 @@ _STYLES = {
 _OTHERS = ("DISK", "SCRATCH", "TAPE")
 
 _READ_WRITE_DELETE = {"read": 1, "write": 1, "delete": 1}
-_TRANSFERS = {"third_party_copy_read": 0, "third_party_copy_write": 0}
-"""The priorities of a protocol. Every operation is on: 0 is the best priority, and only None turns
-an operation off. The conveyor uses the last two."""
+_TRANSFERS = {"third_party_copy_read": 1, "third_party_copy_write": 1}
+"""The priorities of a protocol. Every operation is on, also in Rucio 38, where 0 would turn it
+off. The conveyor uses the last two."""
 
 
 def rse_names(instance: str) -> tuple[str, str, str]:

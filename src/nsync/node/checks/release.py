@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from rucio.common.config import config_get
+from rucio.common.config import config_get, config_has_section
+from sqlalchemy.orm import Session
 
-from nsync.node.checks.subject import Fault, Subject
+from nsync.node.checks.subject import Fault, Needs, Subject
 from nsync.rucio_bridge.host import release
+from nsync.rucio_bridge.storage.rse_rows import with_wan_priority_zero
+from nsync.rucio_bridge.tables.rows import Rows
 
 _SHARED_PLUGINS = (
     "rucio.core.did_meta_plugins.did_column_meta.DidColumnMeta",
@@ -34,14 +37,29 @@ def anybody_publishes(_: Subject) -> Iterator[Fault]:
         yield Fault(text)
 
 
-def installed_release(_: Subject) -> Iterator[Fault]:
-    """Finds a release with which nsync is not tested."""
-    if release.line_of(release.installed()) > release.line_of(release.TESTED[-1]):
-        yield Fault(f"release {release.installed()} is newer than {release.TESTED[-1]}, with which nsync is tested")
+def installed_release(subject: Subject) -> Iterator[Fault]:
+    """Finds what this release of Rucio cannot do, and what an upgrade of it would change."""
+    name = f"release {release.installed()}"
+    if release.is_untested():
+        yield Fault(
+            f"{name} is newer than {release.TESTED[-1]}, the last one with which nsync is tested; nsync works with it"
+            " as long as its tables have the same columns"
+        )
+    if not release.keeps_record_ids():
+        yield Fault(f"{name} has no record ids; those of other instances are filled in after Rucio is upgraded")
+    if release.zero_is_off() and subject.has(Needs.KNOWN_RUCIO):
+        session = Session(bind=subject.connection)
+        if names := with_wan_priority_zero(session, Rows(session, subject.settings.me.name).lent()):
+            yield Fault(
+                f"protocols of {', '.join(names)} are off for the WAN by priority 0, which later releases take for the"
+                " best one; turn them off for good before an upgrade (docs/operator/installing.md)"
+            )
 
 
 def unshared_metadata(_: Subject) -> Iterator[Fault]:
     """Finds metadata plugins that keep their values outside Rucio's tables."""
+    if not config_has_section("metadata"):  # as Rucio asks
+        return
     listed = config_get("metadata", "plugins", raise_exception=False, default="")
     if others := [one for one in map(str.strip, listed.split(",")) if one and one not in _SHARED_PLUGINS]:
         yield Fault(

@@ -7,7 +7,6 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Optional
 
-from rucio.common import constants, utils
 from rucio.common.constants import RseAttr
 from sqlalchemy import Row, bindparam, text
 from sqlalchemy.orm import Session
@@ -17,6 +16,7 @@ from nsync.errors import ConfigError
 from nsync.node import config
 from nsync.node.checks.subject import Fault, Subject
 from nsync.rucio_bridge.capture import lent_rses
+from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.storage import lending, rse_rows, stranger
 from nsync.rucio_bridge.tables.lookup import external
 from nsync.rucio_bridge.tables.rows import RSES, LocalRse, Rows
@@ -72,7 +72,7 @@ def _why_no_source(
             "no local RSE at a distance has the attribute fts; run 'rucio rse attribute set RSE --key fts --value URL'"
         )
     taken = {row.scheme for one in with_fts for row in targets[one.id] if row.third_party_copy_write is not None}
-    alike = vars(constants).get("SCHEME_MAP") or vars(utils)["get_transfer_schemas"]()  # the latter in Rucio 40
+    alike = release.similar_schemes()
     if offered.isdisjoint(taken.union(*(alike.get(scheme, ()) for scheme in taken))):
         return f"no local RSE takes third-party copies by {' or '.join(sorted(offered))}; add such a protocol to one"
     return None

@@ -18,6 +18,7 @@ from sqlalchemy import Connection, text
 
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replica, Scope
+from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.tables.rse_names import FORMER
 
 DID, ATTACHMENT, REPLICA, RSE, SCOPE, CONSTITUENT = "did", "attachment", "replica", "rse", "scope", "constituent"
@@ -129,7 +130,7 @@ _SHOWN = (
 _SHARED = f"({_IN_SHARED_SCOPE} OR {_SHOWN})"
 _ALL = "1 = 1"
 
-CAPTURED = (
+_TABLES = (
     CapturedTable("scopes", SCOPE, ("scope",), (), _IN_SHARED_SCOPE),
     CapturedTable("dids", DID, _DID, (*_IDENTITY, *_FLAGS, *fields.METADATA), _SHARED),
     CapturedTable("did_meta", DID, _DID, ("meta",), _SHARED),
@@ -138,9 +139,10 @@ CAPTURED = (
     CapturedTable("replicas", REPLICA, (*_DID, "rse_id"), ("state", "path", "bytes"), _SHARED),
     CapturedTable("dids_opendata", DID, _DID, ("state",), _ALL),
     CapturedTable("dids_opendata_doi", DID, _DID, ("doi",), _ALL),
-    CapturedTable("dids_opendata_record", DID, _DID, ("record_id",), _ALL),
+    CapturedTable(release.RECORD_TABLE, DID, _DID, ("record_id",), _ALL),
     CapturedTable("dids_opendata_meta", DID, _DID, ("meta",), _ALL),
     CapturedTable("rses", RSE, ("id",), _RSE, _ALL),
     CapturedTable("rse_protocols", RSE, ("rse_id",), _PROTOCOL, _ALL),
     CapturedTable("rse_attr_map", RSE, ("rse_id",), ("value",), _ALL),
 )
+CAPTURED = tuple(one for one in _TABLES if release.has_table(one.table))

@@ -118,6 +118,18 @@ def install(connection: Connection) -> None:
     audit.request(connection, "triggers were installed")
 
 
+def install_at(connection: Connection, table: str) -> None:
+    """Brings the triggers of one table up to date. Raises OperationalError if it is locked for
+    long."""
+    is_postgresql = connection.dialect.name == "postgresql"
+    if is_postgresql:
+        before = connection.exec_driver_sql("SHOW lock_timeout").scalar_one()
+        connection.exec_driver_sql(f"SET LOCAL lock_timeout = {LOCK_WAIT_MS_MAX}")
+    _execute(connection, installation(connection).get(table, ()))
+    if is_postgresql:
+        connection.execute(select(func.set_config("lock_timeout", before, True)))
+
+
 def remove(connection: Connection) -> None:
     """Drops the triggers in one transaction."""
     _execute(connection, removal(connection))

@@ -14,6 +14,7 @@ from nsync.core.charter.charter import Charter
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Constituent, Did, Fact, Replica, Rse, Scope
 from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
 from nsync.rucio_bridge.tables.rse_names import ORIGIN
 from nsync.store import comparisons, schema
@@ -123,14 +124,15 @@ _PUBLIC = text(
     WHERE o.state = 'P' AND d.did_type <> 'F'
     """
 )
+_WAN, _LAN = release.priority_sql("p.read_wan"), release.priority_sql("p.read_lan")
 _READABLE_RSES = text(
     f"""
     SELECT replace(CAST(s.id AS VARCHAR(36)), '-', ''),
         EXISTS (SELECT 1 FROM rse_attr_map a WHERE a.rse_id = s.id AND a.key = '{ORIGIN}'),
-        EXISTS (SELECT 1 FROM rse_protocols w WHERE w.rse_id = s.id AND w.read_wan IS NOT NULL)
+        EXISTS (SELECT 1 FROM rse_protocols p WHERE p.rse_id = s.id AND {_WAN} IS NOT NULL)
     FROM rses s
     WHERE NOT s.deleted AND s.availability_read AND EXISTS (
-        SELECT 1 FROM rse_protocols p WHERE p.rse_id = s.id AND coalesce(p.read_wan, p.read_lan) IS NOT NULL
+        SELECT 1 FROM rse_protocols p WHERE p.rse_id = s.id AND coalesce({_WAN}, {_LAN}) IS NOT NULL
     )
     """
 )

@@ -41,7 +41,7 @@ def members(
 ) -> Iterator[Member]:
     """Yields what is attached to `collections`, and what is in the archives among that. Only
     replicas at `rse_ids` can be read. `for_others`: only shared archives can."""
-    reader, readable = DidRows(tx.session), _readable(rse_ids, for_others)
+    reader, readable = DidRows(tx.session, tx.shared_records), _readable(rse_ids, for_others)
     columns = (
         f"{reader.columns}, c.scope AS in_scope, c.name AS in_name, {readable} AS readable, {_IS_ARCHIVE} AS holds"
     )
@@ -51,8 +51,7 @@ def members(
         while holders:
             source = f"{table} c JOIN dids d ON d.scope = c.child_scope AND d.name = c.child_name{reader.joins}"
             wanted, holders = list(map(names_of, holders)), set()
-            for row in look_up(tx.session, columns, source, _PARENT, wanted, many=True):
-                did, entry = reader.entry(row)
+            for row, did, entry in reader.entries(look_up(tx.session, columns, source, _PARENT, wanted, many=True)):
                 scope, name, is_readable, is_archive = row[-4:]
                 if is_archive and did not in seen:
                     holders.add(did)
@@ -63,10 +62,10 @@ def members(
 
 def files(tx: RucioTransaction, dids: Collection[Did], rse_ids: Collection[str]) -> dict[Did, Member]:
     """Returns those of these files that have a row."""
-    reader = DidRows(tx.session)
+    reader = DidRows(tx.session, tx.shared_records)
     columns = f"{reader.columns}, {_readable(rse_ids)} AS readable"
     rows = look_up(tx.session, columns, reader.source, ("d.scope", "d.name"), list(map(names_of, dids)))
-    return {one.did: one for one in (Member(None, *reader.entry(row), bool(row[-1])) for row in rows)}
+    return {did: Member(None, did, entry, bool(row[-1])) for row, did, entry in reader.entries(rows)}
 
 
 def _readable(rse_ids: Collection[str], for_others: bool = False) -> str:

@@ -44,6 +44,7 @@ from nsync.rucio_bridge.drain.drain import facts_in
 from nsync.rucio_bridge.drain.sharing import Sharing, named_dids
 from nsync.rucio_bridge.drain.statements import StatementMaker
 from nsync.rucio_bridge.drift.unexpected_rows import RowGroup, UnexpectedRows, group_of
+from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.materialise import changed_fields
 from nsync.rucio_bridge.materialise.checks import EntryChecks
 from nsync.rucio_bridge.tables import metadata
@@ -138,8 +139,8 @@ def compare(entry: Entry, row: Entry) -> list[Field]:
         ours = metadata.stated_fields(entry)
         return found + [Field(name, ours.get(name), value) for name, value in metadata.differences(row, entry).items()]
     if isinstance(entry, RseEntry) and isinstance(row, RseEntry):
-        wanted = shared_attributes(dict(entry.attributes))
-        both = ((fields.PROTOCOLS, entry.protocols, row.protocols), (fields.ATTRIBUTES, wanted, row.attributes))
+        protocols, wanted = release.as_stored(entry.protocols), shared_attributes(dict(entry.attributes))
+        both = ((fields.PROTOCOLS, protocols, row.protocols), (fields.ATTRIBUTES, wanted, row.attributes))
         return [Field(*one) for one in both if one[1] != one[2]]
     if isinstance(entry, ReplicaEntry) and isinstance(row, ReplicaEntry):
         values = (("path", entry.path, row.path), (fields.STATE, entry.state, row.state))

@@ -1,16 +1,31 @@
 """Knows what differs between the releases of Rucio. No other module compares a release.
 
-It imports nothing of Rucio, so it also answers where Rucio is too old or broken.
+| what                             | 38                     | 39 and later            |
+|----------------------------------|------------------------|-------------------------|
+| record ids of open data          | no table               | `dids_opendata_record`  |
+| priority 0 of a protocol         | off, and the default   | the best; None is off   |
+| `rules.deleted_at`               | no column              | Rucio's core needs it   |
+| open data need a permission      | since 38.6.3           | since 41.5.0            |
+
+The installed package decides, since its code gives the rows their meaning. A newer release is taken
+for the last one that is tested, as long as it has the columns (`schema_version`).
+
+This module imports only Rucio's version, so it also answers where Rucio is too old or broken.
 """
 
 from __future__ import annotations
 
 import re
+import sys
+from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from importlib import metadata
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Optional
+from typing import Any, Optional
+
+from nsync.core.namespace.storage import PRIORITY_MAX, StorageProtocol
+from nsync.errors import ConfigError
 
 TESTED = ("38.6.4", "39.4.2", "40.4.2", "41.5.1")
 """The releases with which the tests run, one of each line."""
@@ -18,45 +33,76 @@ TESTED = ("38.6.4", "39.4.2", "40.4.2", "41.5.1")
 _ASKS_PERMISSION_SINCE = ("38.6.3", "41.5.0")
 """The releases that first ask who may change open data. The lines 39 and 40 have none."""
 
+_SERVER, _CLIENT = "rucio", "rucio-clients"
 
-def line_of(release: str) -> int:
-    """Returns the first number of a release: 38 for 38.6.4."""
-    return _numbers(release)[0]
+
+# ---- which release it is
+
+
+@lru_cache
+def installed() -> str:
+    """Returns the release of the Rucio that this process imports."""
+    if mixed() is not None:  # rucio-clients has overwritten the file with the version
+        return _recorded()[_SERVER]
+    from rucio.version import version_string
+
+    return str(version_string())
+
+
+def _recorded() -> dict[str, str]:
+    """Returns the releases that pip has recorded. What comes after the server in Python's path is
+    never imported."""
+    found: dict[str, str] = {}
+    for folder in sys.path:
+        for name in (_SERVER, _CLIENT):
+            for package in metadata.distributions(name=name, path=[folder]):
+                found.setdefault(name, package.version)
+        if _SERVER in found:
+            break
+    return found
 
 
 def _numbers(release: str) -> tuple[int, ...]:
     return tuple(int(number) for number in re.findall(r"\d+", release)[:3])
 
 
-@lru_cache
-def installed() -> str:
-    """Returns the release of Rucio's server. The package's record counts before `rucio.version`,
-    which rucio-clients overwrites."""
-    recorded = _recorded("rucio")
-    if recorded is not None:
-        return recorded
-    from rucio.version import version_string  # a checkout of Rucio has no record
-
-    return str(version_string())
+def _line(release: str) -> int:
+    return _numbers(release)[0]
 
 
-def _recorded(package: str) -> Optional[str]:
-    try:
-        return metadata.version(package)
-    except metadata.PackageNotFoundError:
-        return None
+def is_untested() -> bool:
+    """Tells whether this Rucio is of a later line than the tests know."""
+    return _line(installed()) > _line(TESTED[-1])
+
+
+def require_supported() -> None:
+    """Raises ConfigError if this Rucio is older than its open data."""
+    if _line(installed()) < _line(TESTED[0]):
+        raise ConfigError(
+            f"Rucio {installed()} is installed, and has no open data; nsync needs Rucio {_line(TESTED[0])} or later."
+            " Upgrade Rucio and its database first"
+        )
 
 
 def mixed() -> Optional[str]:
     """Says that rucio and rucio-clients are of different releases, and how to mend it; None if
     they are not."""
-    server, client = _recorded("rucio"), _recorded("rucio-clients")
-    if server is None or client is None or server == client:
+    found = _recorded()
+    if len(set(found.values())) < 2:
         return None
+    server = found[_SERVER]
     return (
-        f"rucio {server} and rucio-clients {client} are installed together, and have overwritten each other's files;"
+        f"rucio {server} and rucio-clients {found[_CLIENT]} are installed together, and have files of the same names;"
         f" run 'pip install --force-reinstall --no-deps rucio=={server} rucio-clients=={server}', and restart Rucio"
     )
+
+
+def pins() -> list[str]:
+    """Returns the arguments with which pip keeps the installed Rucio whole, whatever extra of nsync
+    it installs."""
+    found = _recorded()
+    release = found.get(_SERVER) or found.get(_CLIENT)
+    return [f"{name}=={release}" for name in ((_SERVER, _CLIENT) if _SERVER in found else found)]
 
 
 def anybody_publishes() -> Optional[str]:
@@ -67,9 +113,97 @@ def anybody_publishes() -> Optional[str]:
     gateway = Path(package.origin).parent / "gateway" / "opendata.py"
     if not gateway.exists() or "has_permission" in gateway.read_text(encoding="utf-8"):
         return None
-    fixed = [one for one in _ASKS_PERMISSION_SINCE if _numbers(one) > _numbers(installed())]
+    fixed = next((one for one in _ASKS_PERMISSION_SINCE if _numbers(one) > _numbers(installed())), TESTED[-1])
     return (
         f"Rucio {installed()} lets any account make any closed dataset PUBLIC, also a private one of somebody else,"
-        " and nsync then shares it with all members for ever;"
-        f" Rucio {(fixed or _ASKS_PERMISSION_SINCE[-1:])[0]} fixes this"
+        f" and nsync then shares it with all members for ever; Rucio {fixed} fixes this"
     )
+
+
+# ---- tables
+
+
+RECORD_TABLE = "dids_opendata_record"
+
+
+def keeps_record_ids() -> bool:
+    """Tells whether open data can have a record id in this Rucio."""
+    return _line(installed()) >= 39
+
+
+def has_table(table: str) -> bool:
+    """Tells whether this release has one of the tables that nsync uses."""
+    return table != RECORD_TABLE or keeps_record_ids()
+
+
+def own_columns(columns: Mapping[str, str]) -> dict[str, str]:
+    """Returns those of `columns`, by table, that this release has."""
+    found = {table: names for table, names in columns.items() if has_table(table)}
+    return found if keeps_record_ids() else {**found, "rules": found["rules"].replace(" deleted_at", "")}
+
+
+# ---- priorities of protocols. nsync means them as Rucio 39 does.
+
+
+def zero_is_off(release: Optional[str] = None) -> bool:
+    """Tells whether priority 0 turns an operation off: in `release`, or in this Rucio."""
+    return _line(release or installed()) < 39
+
+
+def priority(stored: Optional[int]) -> Optional[int]:
+    """Returns what a priority of this Rucio means: 0 is the best, and None is off."""
+    return None if stored == 0 and zero_is_off() else stored
+
+
+def priority_sql(column: str) -> str:
+    """Returns the same as SQL, for a column of `rse_protocols`."""
+    return f"NULLIF({column}, 0)" if zero_is_off() else column
+
+
+def without_zero(priorities: Sequence[Optional[int]]) -> list[Optional[int]]:
+    """Returns priorities of the same order that mean the same in every release."""
+    step = 0 in priorities
+    return [None if one is None else min(one + step, PRIORITY_MAX) for one in priorities]
+
+
+def as_stored(protocols: tuple[StorageProtocol, ...]) -> tuple[StorageProtocol, ...]:
+    """Returns the shared protocols of an RSE with the priorities that this Rucio needs for them."""
+    if not zero_is_off():
+        return protocols
+    lan, wan, tpc = (without_zero([getattr(one, name) for one in protocols]) for name in ("lan", "wan", "tpc"))
+    return tuple(one._replace(lan=lan[i], wan=wan[i], tpc=tpc[i]) for i, one in enumerate(protocols))
+
+
+def for_client(settings: Mapping[str, Any], user_agent: str) -> dict[str, Any]:
+    """Returns what `get_rse_protocols` has returned, so that a client of any release reads it as
+    this Rucio means it. None is off. A client that names a release before 39 gets no 0."""
+    named = re.match(r"rucio[\w-]*/(\d[\w.]*)", user_agent)
+    protocols = [
+        {**one, "domains": {domain: dict(uses) for domain, uses in one["domains"].items()}}
+        for one in settings["protocols"]
+    ]
+    for domain, use in {(domain, use) for one in protocols for domain, uses in one["domains"].items() for use in uses}:
+        meant = [priority(one["domains"][domain][use]) for one in protocols]
+        for one, value in zip(protocols, without_zero(meant) if named and zero_is_off(named[1]) else meant):
+            one["domains"][domain][use] = value
+    return {**settings, "protocols": protocols}
+
+
+# ---- names that have moved
+
+
+def similar_schemes() -> Mapping[str, Sequence[str]]:
+    """Returns the schemes between which Rucio's conveyor copies."""
+    from rucio.common import constants, utils
+
+    found: Mapping[str, Sequence[str]] = vars(constants).get("SCHEME_MAP") or vars(utils)["get_transfer_schemas"]()
+    return found
+
+
+def http_method(name: str) -> dict[str, Any]:
+    """Returns the argument by which `BaseClient._send_request` is told a method, such as GET. It
+    has changed in 38.4."""
+    from rucio.common import constants
+
+    methods = vars(constants).get("HTTPMethod")
+    return {"type_": name} if methods is None else {"method": methods[name]}

@@ -12,8 +12,7 @@ from typing import Optional
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
-TESTED = "41.5.1"
-"""The release of Rucio that the tests run with. It has these columns."""
+from nsync.rucio_bridge.host import release
 
 COLUMNS = {
     "account_map": "account identity identity_type",
@@ -56,16 +55,18 @@ COLUMNS = {
         " third_party_copy_read third_party_copy_write updated_at write_lan write_wan"
     ),
     "rses": "availability_read deleted deterministic id rse rse_type staging_area updated_at volatile",
-    "rules": "account expires_at id locked name scope",
+    "rules": "account deleted_at expires_at id locked name scope",
     "scopes": "account scope updated_at",
     "sources": "name rse_id scope",
     "updated_dids": "created_at id name rule_evaluation_action scope updated_at",
     "virtual_placements": "name scope",
 }
-"""All columns of Rucio that nsync names in its own SQL, by table."""
+"""All columns of Rucio that nsync names in its own SQL, by table. `rules.deleted_at` is for Rucio's
+core: it shows that the database was migrated to the installed release."""
 
 _NAMED = " OR ".join(
-    f"EXISTS (SELECT {columns.replace(' ', ', ')} FROM {table} WHERE FALSE)" for table, columns in COLUMNS.items()
+    f"EXISTS (SELECT {columns.replace(' ', ', ')} FROM {table} WHERE FALSE)"
+    for table, columns in release.own_columns(COLUMNS).items()
 )
 """Names all columns and reads no row, so it fails if one is missing. It is ten times faster than a
 query of the database's own catalogue."""
@@ -84,8 +85,13 @@ def unknown_schema(connection: Connection) -> Optional[str]:
         problem = str(error.orig).partition("\n")[0]
         if not str(getattr(error.orig, "sqlstate", problem)).startswith(_NO_SUCH):
             raise
+        if release.is_untested():
+            tested, fix = release.TESTED[-1], f"install an nsync that knows Rucio {release.installed()}"
+        else:
+            tested = release.installed()
+            fix = "after an upgrade of Rucio run its 'alembic upgrade head', or else correct [database] in rucio.cfg"
         return (
-            f"Rucio's tables are not those of release {TESTED}, with which nsync is tested ({problem}); [database] in"
-            " rucio.cfg must lead to a database that has them. Until then nsync gossips, and writes no rows"
+            f"Rucio's tables are not those of release {tested}, as nsync knows them ({problem}); {fix}. Until then"
+            " nsync gossips, and writes no rows"
         )
     return None

@@ -151,7 +151,6 @@ class EntryChecks:
     def taken_names(self, wanted: Mapping[Fact, Entry], field: str) -> dict[Fact, str]:
         """Returns the DIDs whose DOI or record id, as `field` says, another DID has here. Call it
         after all names that change in this transaction are released."""
-        (column,) = (one for one in UNIQUE_COLUMNS if one.field == field)
         asked = {getattr(e, field): fact for fact, e in wanted.items() if getattr(e, field, None) is not None}
         what = "DOI" if field == fields.DOI else "record id"
         return {
@@ -159,6 +158,8 @@ class EntryChecks:
                 f"{what} {value} is {asked[value]} in the shared namespace, and belongs to {bearer} here; "
                 f"give {bearer} another {what}"
             )
+            for column in UNIQUE_COLUMNS
+            if column.field == field
             for value, bearer in dids_with(self.session, column, asked).items()
             if bearer != asked[value]
         }

@@ -10,14 +10,15 @@ from typing import Any, Optional
 
 from rucio.core.rse import add_protocol, add_rse, add_rse_attribute, del_rse_attribute, update_rse
 from rucio.db.sqla.constants import RSEType
-from sqlalchemy import delete
+from sqlalchemy import delete, func, update
 from sqlalchemy.orm import Session
 
 from nsync.core.catalogue.entries import RseEntry
 from nsync.core.namespace import storage
 from nsync.core.namespace.keys import Rse
 from nsync.core.namespace.storage import StorageProtocol
-from nsync.rucio_bridge.storage.rse_rows import DOWNTIME, PROTOCOLS, SHARED_ATTRIBUTES, LocalRse
+from nsync.rucio_bridge.host import release
+from nsync.rucio_bridge.storage.rse_rows import DOWNTIME, PRIORITIES, PROTOCOLS, SHARED_ATTRIBUTES, LocalRse
 from nsync.rucio_bridge.tables.rse_names import ORIGIN, rse_name
 
 _FOREIGN = {
@@ -40,8 +41,11 @@ def write(session: Session, fact: Rse, entry: RseEntry, local: Optional[LocalRse
         update_rse(local.id, dict(_FOREIGN), session=session)
         local = local._replace(columns=())
     session.execute(delete(PROTOCOLS).where(PROTOCOLS.c.rse_id == local.id))
-    for protocol in entry.protocols:
+    for protocol in release.as_stored(entry.protocols):
         add_protocol(local.id, _parameters(protocol), session=session)
+    if release.zero_is_off():  # the columns' default would turn everything on when Rucio is upgraded
+        off = {name: func.nullif(PROTOCOLS.c[name], 0) for name in PRIORITIES}
+        session.execute(update(PROTOCOLS).where(PROTOCOLS.c.rse_id == local.id).values(off))
     stated = dict(entry.attributes)
     columns: dict[str, Any] = {name: stated.get(name) == "True" for name in ("volatile", "staging_area")}
     columns["rse_type"] = RSEType.TAPE if storage.TAPE in entry.attributes else RSEType.DISK

@@ -16,6 +16,7 @@ from rucio.core.rse import get_rse_protocols
 from rucio.rse.translation import RSEDeterministicTranslation
 from sqlalchemy.orm import Session
 
+from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.storage.rse_rows import LocalRse, protocol_rows
 from nsync.rucio_bridge.tables.scope_names import swapped
 
@@ -102,7 +103,9 @@ class PathRule:
         outside = [
             one
             for one in protocols
-            if any(one["domains"]["wan"][use] is not None for use in ("read", "third_party_copy_read"))
+            if any(
+                release.priority(one["domains"]["wan"][use]) is not None for use in ("read", "third_party_copy_read")
+            )
         ]
         return [self._maker(self._settings, one) for one in outside or protocols[:1] or [{}]]
 

@@ -7,13 +7,14 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import Any, NamedTuple, Optional
 
 from rucio.db.sqla import models
-from sqlalchemy import Row, select
+from sqlalchemy import Row, literal_column, select
 from sqlalchemy.orm import Session
 
 from nsync.core.catalogue.entries import RseEntry
 from nsync.core.namespace import storage
 from nsync.core.namespace.keys import Rse
 from nsync.core.namespace.storage import Attributes, StorageProtocol
+from nsync.rucio_bridge.host import release
 from nsync.store.sql.transactions import chunks
 
 SHARED_ATTRIBUTES = (
@@ -34,6 +35,11 @@ NOT_LENT = RseEntry((), ())
 
 PROTOCOLS = models.RSEProtocol.__table__
 _WRITING = ("write_lan", "write_wan", "delete_lan", "delete_wan", "third_party_copy_write")
+PRIORITIES = ("read_lan", "read_wan", "third_party_copy_read", *_WRITING)
+_MEANT = [
+    literal_column(release.priority_sql(column.name)).label(column.name) if column.name in PRIORITIES else column
+    for column in PROTOCOLS.c
+]
 
 
 class LocalRse(NamedTuple):
@@ -64,12 +70,23 @@ def shared_attributes(stated: Mapping[str, Any]) -> Attributes:
 
 
 def protocol_rows(session: Session, rse_ids: Collection[str]) -> dict[str, list[Row[Any]]]:
-    """Returns the rows of the protocols of each of these RSEs."""
+    """Returns the rows of the protocols of each of these RSEs. Priority 0 is the best one there,
+    and None is off, whatever the release of Rucio."""
     found: dict[str, list[Row[Any]]] = {rse_id: [] for rse_id in rse_ids}
     for some in chunks(sorted(found)):
-        for row in session.execute(select(PROTOCOLS).where(PROTOCOLS.c.rse_id.in_(some))):
+        for row in session.execute(select(*_MEANT).where(PROTOCOLS.c.rse_id.in_(some))):
             found[row.rse_id].append(row)
     return found
+
+
+def with_wan_priority_zero(session: Session, rse_ids: Collection[str]) -> list[str]:
+    """Returns the names of those RSEs that have a protocol whose stored priority for reading over
+    the WAN is 0."""
+    rses = models.RSE.__table__
+    query = select(rses.c.id, rses.c.rse).join(PROTOCOLS, PROTOCOLS.c.rse_id == rses.c.id)
+    return sorted(
+        {name for rse_id, name in session.execute(query.where(PROTOCOLS.c.read_wan == 0)) if rse_id in rse_ids}
+    )
 
 
 def protocol_of(row: Row[Any]) -> StorageProtocol:

@@ -1,51 +1,75 @@
-"""Reads all that Rucio has about a DID as one entry: its row, its open data and its JSON."""
+"""Reads all that Rucio has about a DID as one entry: its row, its open data and its JSON.
+
+Rucio 38 cannot tell the record id of a DID. There a row counts as having the shared one. So nothing
+that compares rows with the catalogue finds a difference, and none is published (R7.10).
+"""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Any
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from itertools import islice
+from typing import Any, Optional, TypeVar
 
-from sqlalchemy import Table
 from sqlalchemy.orm import Session
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
 from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Did
+from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.tables import metadata
-from nsync.rucio_bridge.tables.lookup import external
+from nsync.rucio_bridge.tables.lookup import ROWS, external
 from nsync.rucio_bridge.tables.metadata import DID_META, DIDS, NoJsonEntry, holds_json
-from nsync.rucio_bridge.tables.opendata import DOCUMENTS, DOIS, OPEN, RECORDS, STATES
+from nsync.rucio_bridge.tables.opendata import DOCUMENTS, DOIS, OPEN, STATES
 
 AT_DID = ("d.scope", "d.name")
 
 
-def _left_join(table: Table, alias: str, on: str) -> str:
-    return f" LEFT JOIN {table.name} {alias} ON {alias}.scope = {on}.scope AND {alias}.name = {on}.name"
+SharedRecords = Callable[[Collection[Did]], Mapping[Did, int]]
+"""Returns the shared record ids of those DIDs whose rows cannot tell theirs."""
+
+Found = TypeVar("Found", bound=Sequence[Any])
 
 
-_STATE = "d.scope, d.name, d.did_type, d.is_open, d.bytes, d.adler32, d.md5, o.state, n.doi, r.record_id"
+def _left_join(table: str, alias: str, on: str) -> str:
+    return f" LEFT JOIN {table} {alias} ON {alias}.scope = {on}.scope AND {alias}.name = {on}.name"
+
+
+_RECORD, _RECORDS = (
+    ("r.record_id", _left_join(release.RECORD_TABLE, "r", "o")) if release.keeps_record_ids() else ("NULL", "")
+)
+_STATE = f"d.scope, d.name, d.did_type, d.is_open, d.bytes, d.adler32, d.md5, o.state, n.doi, {_RECORD}"
+_STATE_AT, _RECORD_AT = 7, 9
 _PLAIN = 13
 """How many columns come before those of the metadata."""
 _JSON_AT = _PLAIN + len(metadata.COLUMNS)
 _COLUMNS = ", ".join((_STATE, *(f"d.{name}" for name in (*metadata.FLAGS, *metadata.COLUMNS))))
 _JSON_COLUMNS = ", CAST(w.meta AS text) AS document, CAST(m.meta AS text) AS keys"
-_OPEN_DATA = _left_join(OPEN, "o", "d") + _left_join(DOIS, "n", "o") + _left_join(RECORDS, "r", "o")
-_JSON = _left_join(DOCUMENTS, "w", "o") + _left_join(DID_META, "m", "d")
+_OPEN_DATA = _left_join(OPEN.name, "o", "d") + _left_join(DOIS.name, "n", "o") + _RECORDS
+_JSON = _left_join(DOCUMENTS.name, "w", "o") + _left_join(DID_META.name, "m", "d")
 
 
 class DidRows:
     """Has the SQL for DIDs `d` in this database, and makes entries of its rows."""
 
-    def __init__(self, session: Session) -> None:
-        self._session = session
+    def __init__(self, session: Session, shared_records: Optional[SharedRecords]) -> None:
+        self._session, self._shared_records = session, shared_records
         self._has_json = holds_json(session)
         self.columns = _COLUMNS + _JSON_COLUMNS if self._has_json else _COLUMNS
         self.joins = _OPEN_DATA + _JSON if self._has_json else _OPEN_DATA
         self.source = f"{DIDS.name} d{self.joins}"
 
-    def entry(self, row: Sequence[Any]) -> tuple[Did, DidEntry]:
-        """Returns the DID and the entry of a row that begins with `columns`."""
+    def entries(self, rows: Iterable[Found]) -> Iterator[tuple[Found, Did, DidEntry]]:
+        """Yields rows that begin with `columns`, each with its DID and its entry."""
+        rest = iter(rows)
+        while part := list(islice(rest, ROWS)):
+            lacking = [Did(external(row[0]), row[1]) for row in part if row[_STATE_AT] and row[_RECORD_AT] is None]
+            records = self._shared_records(lacking) if lacking and self._shared_records else {}
+            for row in part:
+                did, entry = self._entry(row)
+                yield row, did, entry._replace(record=records[did]) if did in records else entry
+
+    def _entry(self, row: Sequence[Any]) -> tuple[Did, DidEntry]:
         scope, name, kind, is_open, size, adler32, md5, state, doi, record, monotonic, hidden, obsolete = row[:_PLAIN]
         is_file = kind == fields.FILE
         identity = (

@@ -12,19 +12,19 @@ from typing import Any, Callable, NamedTuple, Optional
 
 from rucio.db.sqla import models
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
-from sqlalchemy import Connection, DateTime, Table, bindparam, func, select, text
+from sqlalchemy import Connection, DateTime, bindparam, func, select, text
 from sqlalchemy.orm import Session
 
 from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.namespace import fields, keys
 from nsync.core.namespace.keys import Did, Fact
+from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.tables.lookup import external, internal, utc_now
 from nsync.rucio_bridge.tables.metadata import DIDS, differences, holds_json
 from nsync.store.sql.transactions import chunks
 
 OPEN = models.OpenDataDid.__table__
 DOIS = models.OpenDataDOI.__table__
-RECORDS = models.OpenDataRecord.__table__
 DOCUMENTS = models.OpenDataMeta.__table__
 
 STATES = {OpenDataDIDState.PUBLIC.value: keys.PUBLIC, OpenDataDIDState.SUSPENDED.value: keys.SUSPENDED}
@@ -44,11 +44,13 @@ class UniqueColumn(NamedTuple):
     """Names a field whose values only one DID may have, and the column in which Rucio keeps it."""
 
     field: str
-    table: Table
+    table: str
     column: str
 
 
-UNIQUE_COLUMNS = (UniqueColumn(fields.DOI, DOIS, "doi"), UniqueColumn(fields.RECORD, RECORDS, "record_id"))
+_UNIQUE = (UniqueColumn(fields.DOI, DOIS.name, "doi"), UniqueColumn(fields.RECORD, release.RECORD_TABLE, "record_id"))
+UNIQUE_COLUMNS = tuple(one for one in _UNIQUE if release.has_table(one.table))
+"""Those that this Rucio has."""
 
 
 def changed(wanted: Mapping[Fact, Optional[Entry]], gone: Collection[Fact], actual: Mapping[Fact, Entry]) -> list[Fact]:
@@ -81,7 +83,7 @@ def release_names(
             if getattr(row, column.field, None) not in (None, getattr(entry, column.field, None)) and not is_home(did)
         ]
         if gone:
-            session.execute(text(f"DELETE FROM {column.table.name} WHERE scope = :scope AND name = :name"), gone)
+            session.execute(text(f"DELETE FROM {column.table} WHERE scope = :scope AND name = :name"), gone)
 
 
 def write(session: Session, desired: Mapping[Fact, Optional[Entry]], actual: Mapping[Fact, Entry]) -> None:
@@ -97,9 +99,9 @@ def write(session: Session, desired: Mapping[Fact, Optional[Entry]], actual: Map
         for did, entry, _ in moved
         if entry.opendata is None and _open(entry) != _NOTHING
     ]
-    _put(session, OPEN, "state", stated)
+    _put(session, OPEN.name, "state", stated)
     if drafts:  # Rucio cannot turn open data into a draft again
-        session.execute(_insert(OPEN, "state", "NOTHING"), drafts)
+        session.execute(_insert(OPEN.name, "state", "NOTHING"), drafts)
     for column in UNIQUE_COLUMNS:
         names = [(did, getattr(entry, column.field), getattr(row, column.field, None)) for did, entry, row in moved]
         _put(
@@ -118,21 +120,23 @@ def _put_documents(session: Session, moved: Collection[tuple[Did, DidEntry, Opti
     gone = [_at(did) for did, entry in changed if entry.opendata_meta is None]
     if kept:
         session.execute(
-            _insert(DOCUMENTS, "meta", "UPDATE SET meta = excluded.meta, updated_at = :now", "CAST(:value AS jsonb)"),
+            _insert(
+                DOCUMENTS.name, "meta", "UPDATE SET meta = excluded.meta, updated_at = :now", "CAST(:value AS jsonb)"
+            ),
             kept,
         )
     if gone:
         session.execute(text(f"DELETE FROM {DOCUMENTS.name} WHERE scope = :scope AND name = :name"), gone)
 
 
-def _put(session: Session, table: Table, column: str, rows: list[dict[str, Any]]) -> None:
+def _put(session: Session, table: str, column: str, rows: list[dict[str, Any]]) -> None:
     if rows:
         session.execute(_insert(table, column, f"UPDATE SET {column} = excluded.{column}, updated_at = :now"), rows)
 
 
-def _insert(table: Table, column: str, otherwise: str, value: str = ":value") -> Any:
+def _insert(table: str, column: str, otherwise: str, value: str = ":value") -> Any:
     query = f"""
-        INSERT INTO {table.name} (scope, name, {column}, created_at, updated_at)
+        INSERT INTO {table} (scope, name, {column}, created_at, updated_at)
         VALUES (:scope, :name, {value}, :now, :now)
         ON CONFLICT (scope, name) DO {otherwise}
         """
@@ -143,7 +147,7 @@ def dids_with(session: Session, column: UniqueColumn, values: Collection[Any]) -
     """Returns the DIDs that have the `values` in this Rucio, by value."""
     found = {}
     for chunk in chunks(sorted(values)):
-        query = text(f"SELECT {column.column}, scope, name FROM {column.table.name} WHERE {column.column} IN :chunk")
+        query = text(f"SELECT {column.column}, scope, name FROM {column.table} WHERE {column.column} IN :chunk")
         for value, scope, of in session.execute(query.bindparams(bindparam("chunk", expanding=True)), {"chunk": chunk}):
             found[value] = Did(external(scope), of)
     return found

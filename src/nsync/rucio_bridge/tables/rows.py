@@ -25,6 +25,7 @@ from nsync.core.catalogue.entries import (
 )
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replica, Rse, Scope
+from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.storage import rse_rows
 from nsync.rucio_bridge.storage.paths import PathRule
 from nsync.rucio_bridge.storage.rse_rows import NOT_LENT, SHARED_COLUMNS
@@ -33,7 +34,7 @@ from nsync.rucio_bridge.storage.rse_rows import LocalRse as LocalRse
 from nsync.rucio_bridge.storage.rse_rows import shared_attributes as shared_attributes
 from nsync.rucio_bridge.tables import metadata
 from nsync.rucio_bridge.tables.archives import ARCHIVES
-from nsync.rucio_bridge.tables.did_rows import AT_DID, DidRows
+from nsync.rucio_bridge.tables.did_rows import AT_DID, DidRows, SharedRecords
 from nsync.rucio_bridge.tables.lookup import Names, external, internal, look_up, names_of
 from nsync.rucio_bridge.tables.metadata import CONTENTS as CONTENTS
 from nsync.rucio_bridge.tables.metadata import DIDS as DIDS
@@ -84,8 +85,9 @@ def foreign_state(state: str) -> str:
 class Rows:
     """Reads the rows of one Rucio database within one transaction."""
 
-    def __init__(self, session: Session, instance: str) -> None:
+    def __init__(self, session: Session, instance: str, shared_records: Optional[SharedRecords] = None) -> None:
         self.session = session
+        self.shared_records = shared_records
         self.instance = instance
         self._rses: dict[str, LocalRse] = {}
         self._by_fact: dict[Rse, Optional[LocalRse]] = {}
@@ -186,8 +188,9 @@ class Rows:
         return dict(self._dids(facts))
 
     def _dids(self, facts: Collection[Did]) -> Iterable[tuple[Did, DidEntry]]:
-        reader = DidRows(self.session)
-        return map(reader.entry, self._look_up(reader.columns, reader.source, AT_DID, list(map(names_of, facts))))
+        reader = DidRows(self.session, self.shared_records)
+        rows = self._look_up(reader.columns, reader.source, AT_DID, list(map(names_of, facts)))
+        return ((did, entry) for _, did, entry in reader.entries(rows))
 
     def _edges(
         self, table: Table, kind: type[Edge], entry: Entry, facts: Collection[Edge]
@@ -327,7 +330,7 @@ def matches(entry: Optional[Entry], row: Optional[Entry]) -> bool:
     if isinstance(entry, DidEntry) and isinstance(row, DidEntry):
         return row.identity.agrees(entry.identity) and row[2:6] == entry[2:6] and not metadata.differences(entry, row)
     if isinstance(entry, RseEntry) and isinstance(row, RseEntry):
-        return entry.protocols == row.protocols and shared_attributes(dict(entry.attributes)) == row.attributes
+        return (release.as_stored(entry.protocols), shared_attributes(dict(entry.attributes))) == row
     if isinstance(entry, ReplicaEntry) and isinstance(row, ForeignReplicaRow):
         return (entry.path, foreign_state(entry.state)) == row
     return isinstance(entry, ScopeEntry) or entry == row

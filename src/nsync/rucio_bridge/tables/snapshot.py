@@ -22,6 +22,7 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did, Replica, Rse
 from nsync.core.namespace.ops import is_sheet, stored_op
 from nsync.core.namespace.sheets import read_sheet
+from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.tables import scope_names
 from nsync.rucio_bridge.tables.rse_names import shared_rse
 from nsync.store.sql.long_keys import key_column
@@ -68,7 +69,7 @@ _QUERIES = {
         """,
     "dids_opendata": f"SELECT o.scope, o.name, o.state FROM dids_opendata o {_shown('o')} WHERE o.state <> 'D'",
     "dids_opendata_doi": f"SELECT o.scope, o.name, o.doi FROM dids_opendata_doi o {_OPEN}",
-    "dids_opendata_record": f"SELECT o.scope, o.name, o.record_id FROM dids_opendata_record o {_OPEN}",
+    release.RECORD_TABLE: f"SELECT o.scope, o.name, o.record_id FROM {release.RECORD_TABLE} o {_OPEN}",
 }
 
 _JSON = {
@@ -92,10 +93,10 @@ _RSES = f"""
     WHERE NOT s.deleted
         AND (a.value IS NOT NULL OR replace(CAST(s.id AS VARCHAR(36)), '-', '') IN (SELECT rse_id FROM nsync_lent))
     """
-_PROTOCOLS = """
+_PROTOCOLS = f"""
     SELECT rse_id, scheme, hostname, port, coalesce(prefix, ''), impl, read_wan
     FROM rse_protocols
-    WHERE read_wan IS NOT NULL
+    WHERE {release.priority_sql("read_wan")} IS NOT NULL
     """
 _ATTRIBUTES = "SELECT rse_id, key, value FROM rse_attr_map WHERE key = 'OpenData'"
 
@@ -111,6 +112,7 @@ def _shared_rows(connection: Connection, instance: str) -> SharedRows:
     rows = {
         table: frozenset(map(tuple, connection.execute(_in_catalogue_names(query))))
         for table, query in _QUERIES.items()
+        if release.has_table(table)
     }
     if connection.dialect.name == "postgresql":
         rows.update((table, frozenset(_documents(connection, table, query))) for table, query in _JSON.items())
@@ -144,7 +146,9 @@ def _rses(connection: Connection, instance: str) -> Iterator[tuple[Any, ...]]:
     protocols, attributes = connection.execute(text(_PROTOCOLS)).all(), connection.execute(text(_ATTRIBUTES)).all()
     for rse_id, rse, origin, shared_name, kind in connection.execute(text(_RSES)):
         place = shared_rse(instance, rse, origin, shared_name)
-        its_protocols = sorted(tuple(protocol[1:]) for protocol in protocols if protocol.rse_id == rse_id)
+        own = [protocol for protocol in protocols if protocol.rse_id == rse_id]
+        priorities = release.without_zero([protocol.read_wan for protocol in own])
+        its_protocols = sorted((*protocol[1:-1], priority) for protocol, priority in zip(own, priorities))
         if key_column(place) in shared and its_protocols:
             its_attributes = sorted((key, str(value)) for at, key, value in attributes if at == rse_id)
             yield (place.instance, place.rse, tuple(its_protocols), tuple(its_attributes), kind)

@@ -1,0 +1,103 @@
+"""Adapts the rows to the installed release, after Rucio was upgraded from 38 or set back to it
+(R7.10).
+
+Rucio's migrations add an empty table for record ids, and rewrite no priority. So this fills in the
+shared record ids before anything is published, and writes the protocols of foreign RSEs again. An
+audit then publishes what the own rows mean now.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+
+from sqlalchemy import text
+from sqlalchemy.exc import DBAPIError
+
+from nsync.core.catalogue.entries import DidEntry
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import Did
+from nsync.rucio_bridge import parked
+from nsync.rucio_bridge.capture import audit, lent_rses, triggers
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.host import release, rows_release
+from nsync.rucio_bridge.materialise.changed_fields import ChangedFields, fields_of
+from nsync.rucio_bridge.storage import rse_rows
+from nsync.rucio_bridge.tables.lookup import ROWS, external
+from nsync.rucio_bridge.tables.opendata import OPEN
+
+LOG = logging.getLogger(__name__)
+
+BATCH = "another release of Rucio"
+"""How reasons and the table of parked facts name what is written again."""
+
+
+def list_again(tx: RucioTransaction, is_starting: bool, is_polled: bool) -> bool:
+    """Adds the facts whose rows depend on the release to the changes of the catalogue, which the
+    caller must write. Tells whether the release is another one.
+
+    Beside Rucio 38 only a node that `is_starting` does so. Otherwise an old and a new node of one
+    database would undo each other's work for ever.
+    """
+    if not (is_starting or release.keeps_record_ids()) or not rows_release.is_another(tx.connection):
+        return False
+    rows_release.note_adapted(tx.connection)
+    tx.catalogue.changes.add(
+        rse.fact for rse in tx.rows.all_rses() if rse.fact.instance != tx.me.name and not rse.deleted
+    )
+    if release.keeps_record_ids():
+        LOG.info("Rucio is release %s now, so the record ids of open data are filled in", release.installed())
+        if not is_polled:
+            _add_triggers(tx)
+        for dids in _open_data(tx):
+            _list_record_ids(tx, dids)
+        if names := rse_rows.with_wan_priority_zero(tx.session, tx.rows.lent()):
+            LOG.warning(
+                "%s had protocols that were off for the WAN (priority 0). Rucio %s takes them for the best ones, so"
+                " they are shared now; docs/operator/installing.md says how to turn them off",
+                ", ".join(names),
+                release.installed(),
+            )
+    lent_rses.request_renewal(tx.connection)
+    audit.request(tx.connection, f"Rucio is release {release.installed()} now")
+    return True
+
+
+def _add_triggers(tx: RucioTransaction) -> None:
+    """Adds the triggers of the new table. If the database refuses, `nsync status` says that they
+    are missing."""
+    try:
+        with tx.connection.begin_nested():
+            triggers.install_at(tx.connection, release.RECORD_TABLE)
+    except DBAPIError as error:
+        reason = str(error.orig).partition("\n")[0]
+        LOG.warning("record ids are not captured (%s); run 'nsync bridge install'", reason)
+
+
+def _open_data(tx: RucioTransaction) -> Iterator[list[Did]]:
+    """Yields all DIDs that have a row of open data, part by part."""
+    query = text(
+        f"SELECT scope, name FROM {OPEN.name} WHERE (scope, name) > (:scope, :name) ORDER BY 1, 2 LIMIT {ROWS}"
+    )
+    after = {"scope": "", "name": ""}
+    while part := tx.session.execute(query, after).all():
+        yield [Did(external(scope), name) for scope, name in part]
+        after = part[-1]._asdict()
+
+
+def _list_record_ids(tx: RucioTransaction, dids: list[Did]) -> None:
+    """Lists the record id, and no other field, of each DID whose row lacks the shared one. An own
+    DID keeps a number that local users have given it since the upgrade."""
+    rows, entries = tx.rows.read_dids(dids), tx.catalogue.entries(dids)
+    wrong = [
+        did
+        for did, row in rows.items()
+        if isinstance(entry := entries.get(did), DidEntry) and entry.record not in (None, row.record)
+        if row.record is None or not tx.charter.is_home(tx.me, did.scope)
+    ]
+    changed, unwritten = ChangedFields(tx, False, None), fields_of(tx.connection, wrong)
+    waiting = parked.among(tx.session, wrong)
+    for did in wrong:
+        if did not in waiting or did in unwritten:  # otherwise all its fields are written when it fits
+            changed.note(did, {**unwritten.get(did, {}), fields.RECORD: None})
+    tx.catalogue.changes.add(did for did in wrong if did not in waiting)
