@@ -106,7 +106,7 @@ class Member:
         self.program(PUBLISH, [self.scope, name, self.rse, str(self.instance.home / "tmp"), values])
 
     def wan_schemes(self, home: Member) -> list[str]:
-        """Returns the schemes of the addresses that Rucio lists for a file of `home`, best first."""
+        """Returns the schemes that Rucio lists for a file of `home`, the best one first."""
         return list(json.loads(self.program(WAN_SCHEMES, {"scope": home.scope, "name": "first.txt"})))
 
     def sql(self, statement: str) -> list[tuple[Any, ...]]:
@@ -147,7 +147,7 @@ def wait(members: Sequence[Member], read: Callable[[Member], Any], wanted: Any) 
 
 
 def wait_until_complete(members: Sequence[Member], count: int) -> None:
-    wait(members, lambda one: one.sql("SELECT state FROM nsync_comparison"), [("complete",)] * count)
+    wait(members, lambda one: one.sql("SELECT state FROM nsync_comparison WHERE due = 0"), [("complete",)] * count)
     for member in members:
         assert not json.loads(member.operate("diff", "--json"))["differences"]
 

@@ -28,7 +28,7 @@ AT_DID = ("d.scope", "d.name")
 SharedRecords = Callable[[Collection[Did]], Mapping[Did, int]]
 """Returns the shared record ids of those DIDs whose rows cannot tell theirs."""
 
-Found = TypeVar("Found", bound=Sequence[Any])
+ReadRow = TypeVar("ReadRow", bound=Sequence[Any])
 
 
 def _left_join(table: str, alias: str, on: str) -> str:
@@ -59,7 +59,7 @@ class DidRows:
         self.joins = _OPEN_DATA + _JSON if self._has_json else _OPEN_DATA
         self.source = f"{DIDS.name} d{self.joins}"
 
-    def entries(self, rows: Iterable[Found]) -> Iterator[tuple[Found, Did, DidEntry]]:
+    def entries(self, rows: Iterable[ReadRow]) -> Iterator[tuple[ReadRow, Did, DidEntry]]:
         """Yields rows that begin with `columns`, each with its DID and its entry."""
         rest = iter(rows)
         while part := list(islice(rest, ROWS)):
