@@ -76,9 +76,11 @@ def test_a_pooler_is_told_from_a_direct_connection(new_site):
 
 def test_a_statement_may_take_longer_than_the_role_allows(new_site):
     site = new_site("ska")
-    site.server.execute(f"ALTER ROLE {ROLE} IN DATABASE {site.database} SET statement_timeout = '400ms'")
+    configure(site.config, database={"default": url(site.server, site.database, ROLE)})  # no session is older
     site.install()
     site.says("init", *site.description())
+    for (limit,) in site.query("SELECT name FROM pg_settings WHERE name ~ '^(statement|transaction)_timeout'"):
+        site.server.execute(f"ALTER ROLE {ROLE} IN DATABASE {site.database} SET {limit} = '400ms'")
     site.as_owner(
         "CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(0.5); RETURN NULL; END';"
         "CREATE TRIGGER slow AFTER INSERT ON nsync_segment EXECUTE FUNCTION slow()"
@@ -194,6 +196,26 @@ def test_columns_of_names_may_have_any_width(new_site, columns):
     for site in (ska, dune):
         site.says("doctor", codes=(1, *ANY_STATE))
         assert "rolled back" not in site.planned.log("node").read_text()
+
+
+@pytest.mark.long
+def test_a_name_that_is_too_long_for_a_peer_is_named_at_both_sites(new_site):
+    ska, dune = new_site("ska"), new_site("dune")
+    for name in ("long", "longer"):
+        ska.publish_dataset(ska.scope, name, files=1)
+    longer = "repeat('x', CASE {0} WHEN 'long.f0' THEN 400 ELSE 1500 END)"
+    sql = ["SET session_replication_role = replica"]  # no foreign keys
+    for table, column in (("dids", "name"), ("replicas", "name"), ("contents", "child_name")):
+        ska.as_owner(f"ALTER TABLE {table} ALTER {column} TYPE varchar(2000)")
+        sql.append(f"UPDATE dev.{table} SET {column} = {longer.format(column)} WHERE {column} ~ '^long.*f0'")
+    subprocess.run([*client_program(ska.server, "psql", ska.database, "postgres"), "-c", "; ".join(sql)], check=True)
+    ska.found()
+    dune.join(ska)
+    wait_for(lambda: "has 400 characters" in dune.problems().get("parked", ""), ska, dune)
+    wait_for(lambda: "has 400 characters" in ska.problems().get("parked-at-peer", ""), ska, dune)
+    assert "1 to 1024 characters" in ska.problems()["withheld"]
+    ska.publish_dataset(ska.scope, "later")
+    wait_for(lambda: "later" in dune.names(ska.scope), ska, dune)
 
 
 def test_an_outage_of_the_database_takes_a_few_lines_of_the_log(new_site):

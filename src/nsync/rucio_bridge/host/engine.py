@@ -67,9 +67,10 @@ def any_engine() -> Engine:
 
 
 def _lift_time_limit(connection: Connection) -> None:
-    """Switches the role's `statement_timeout` off for this transaction, as pg_dump does. It is
-    meant for requests of users. A changeset that exceeds it would fail at each try."""
-    connection.exec_driver_sql("SET LOCAL statement_timeout = 0")
+    """Switches the role's time limits off for this transaction, as pg_dump does. They are meant for
+    requests of users. A changeset that exceeds one would fail at each try."""
+    has_both = (connection.dialect.server_version_info or ()) >= (17,)
+    connection.exec_driver_sql("SET LOCAL statement_timeout = 0" + has_both * "; SET LOCAL transaction_timeout = 0")
 
 
 def _wrong_driver(name: str) -> str:
