@@ -19,6 +19,7 @@ from nsync.node.checks.subject import Needs, Subject
 from nsync.node.checks.table import Cost, HealthCheck, run_checks
 from nsync.node.status_report import StatusReport
 from nsync.node.summary import Problem
+from nsync.rucio_bridge.host import release
 from nsync.signing import verify
 from nsync.store import comparisons, documents
 from nsync.store.logs import damage
@@ -49,7 +50,7 @@ def readiness(subject: Subject) -> Reasons:
 
 def checked_report(subject: Subject) -> StatusReport:
     """Returns the report of `nsync status`, with its problems and notes."""
-    found = run_checks(subject, Cost.QUICK)
+    found = _worded(run_checks(subject, Cost.QUICK))
     problems = tuple(one for check, its in found.items() if not check.is_note for one in its)
     notes = tuple(one for check, its in found.items() if check.is_note for one in its)
     return subject.report._replace(summary=subject.summary._replace(problems=problems, notes=notes))
@@ -80,11 +81,19 @@ def diagnose(engine: Engine, now_ms: int, read_segments: Optional[damage.OnProgr
     with engine.connect() as connection:
         subject = Subject(connection, now_ms)
         subject.corrected = corrected
-        found = run_checks(subject, Cost.SLOW)
+        found = _worded(run_checks(subject, Cost.SLOW))
     named: dict[str, dict[HealthCheck, list[Problem]]] = {}
     for check, problems in found.items():
         named.setdefault(check.doctor or check.code, {})[check] = problems
     return [finding for name, its in named.items() for finding in _findings(name, its)]
+
+
+def _worded(found: dict[HealthCheck, list[Problem]]) -> dict[HealthCheck, list[Problem]]:
+    """Returns the problems with the commands of the installed Rucio."""
+    return {
+        check: [one._replace(text=release.worded(one.text), command=release.worded(one.command)) for one in its]
+        for check, its in found.items()
+    }
 
 
 def _findings(name: str, found: dict[HealthCheck, list[Problem]]) -> list[Finding]:

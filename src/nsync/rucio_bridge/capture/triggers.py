@@ -21,7 +21,7 @@ from sqlalchemy import Connection, Engine, delete, func, insert, select, text
 from sqlalchemy.exc import OperationalError
 
 from nsync.errors import ConfigError
-from nsync.rucio_bridge.capture import audit, triggers_postgresql
+from nsync.rucio_bridge.capture import audit, partitions, triggers_postgresql
 from nsync.rucio_bridge.capture.captured_tables import CAPTURED as CAPTURED
 from nsync.rucio_bridge.capture.captured_tables import CapturedTable
 from nsync.rucio_bridge.capture.triggers_postgresql import Trigger
@@ -99,6 +99,9 @@ def installation(connection: Connection, capturing: bool = True) -> dict[str, li
         if there.get(one.name) != one.text:
             sql.setdefault(one.table, []).extend([_drop(connection, one.name)] if one.name in there else [])
             sql[one.table].extend(one.statements)
+    renewed = {one.name for one in made if there.get(one.name) != one.text}
+    for partition, statement in partitions.installation(connection, made, renewed):
+        sql.setdefault(partition, []).append(statement)
     return {table: statements for table, statements in sql.items() if statements}
 
 

@@ -20,11 +20,12 @@ from typing import Any
 from rucio import rse
 from rucio.common import cache as memcached
 from rucio.common.config import config_get
-from rucio.core import opendata, rse_expression_parser
+from rucio.core import rse_expression_parser
 from rucio.db.sqla import models
 from sqlalchemy import Connection, select, text
 
 from nsync.core.namespace.keys import Did
+from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.tables.scope_names import stored_swaps
 
 STAMP_S = 86_400
@@ -77,10 +78,8 @@ def _forget_rses(connection: Connection) -> None:
 
 
 def _forget_listing(did: Did) -> None:
-    region = getattr(opendata, "REGION", None)  # Rucio 38 caches no listing
-    keys = [f"opendata_did_files_{did.scope}_{did.name}{end}" for end in ("", "_dl_False", "_dl_True")]
-    if region is not None:
-        region.delete_multi([key for key in keys if _KEY.fullmatch(key)])
+    if (region := release.listing_region()) is not None:
+        region.delete_multi([key for key in release.listing_keys(did.scope, did.name) if _KEY.fullmatch(key)])
 
 
 @cache

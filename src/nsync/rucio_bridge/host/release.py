@@ -5,6 +5,7 @@
 | record ids of open data          | no table               | `dids_opendata_record`  |
 | priority 0 of a protocol         | off, and the default   | the best; None is off   |
 | `rules.deleted_at`               | no column              | Rucio's core needs it   |
+| `rucio rse attribute set`        | `… add`                | `… add` until 40        |
 | open data need a permission      | since 38.6.3           | since 41.5.0            |
 
 The installed package decides, since its code gives the rows their meaning. A newer release is taken
@@ -198,6 +199,31 @@ def similar_schemes() -> Mapping[str, Sequence[str]]:
 
     found: Mapping[str, Sequence[str]] = vars(constants).get("SCHEME_MAP") or vars(utils)["get_transfer_schemas"]()
     return found
+
+
+def listing_region() -> Any:
+    """Returns the cache of the files in listings of open data; None if this Rucio has none, as in
+    38 and 39.0."""
+    from rucio.core import opendata
+
+    return vars(opendata).get("REGION")
+
+
+def listing_keys(scope: str, name: str) -> list[str]:
+    """Returns the keys of one DID in that cache. From 41 on they say whether the listing has
+    addresses for a download."""
+    return [f"opendata_did_files_{scope}_{name}{end}" for end in ("", "_dl_False", "_dl_True")]
+
+
+def worded(text: str) -> str:
+    """Returns a message with the commands that it names as this release's `rucio` has them.
+    Messages are written for 41, which says set and unset in place of add and remove."""
+    if _line(installed()) >= 41:
+        return text
+    return _SETS.sub(lambda found: f"{found[1]} {'remove' if found[2] else 'add'}", text)
+
+
+_SETS = re.compile(r"\b(rucio (?:rse|account|did) (?:attribute|limit|distance|metadata)) (un)?set\b")
 
 
 def http_method(name: str) -> dict[str, Any]:

@@ -140,7 +140,7 @@ _IS_BELOW = """
         SELECT 1 FROM contents c
         WHERE c.child_scope = {scope} AND c.child_name = {name} AND ((c.scope, c.name) IN (
             WITH RECURSIVE held (scope, name) AS (
-                SELECT scope, name FROM dids WHERE scope = :scope AND name = :name
+                SELECT CAST(scope AS TEXT), CAST(name AS TEXT) FROM dids WHERE scope = :scope AND name = :name
                 UNION
                 SELECT i.child_scope, i.child_name
                 FROM held h JOIN dids d ON d.scope = h.scope AND d.name = h.name AND d.did_type = 'C'
