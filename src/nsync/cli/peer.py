@@ -205,7 +205,8 @@ async def _ask(local: LocalInstance, instance: Instance, meter: Meter, heads: li
     settings = settings_in_force()  # with the key, since the request is signed
     me = settings.me
     async with open_session(settings.source_address) as http:
-        await PeerClient(http, local.settings.charter, me, instance, settings.key, meter).hello(sync_plan.digest(heads))
+        client = PeerClient(http, local.settings.charter, me, instance, settings.key, meter, settings.egress)
+        await client.hello(sync_plan.digest(heads))
 
 
 async def _offset(meter: Meter) -> Optional[int]:

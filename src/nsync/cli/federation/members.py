@@ -289,9 +289,10 @@ async def ask(request: Callable[[], Awaitable[T]]) -> T:
 def _fetch(invited: Invitation) -> KnownDocuments:
     """Returns the documents that the inviting member has. Raises ConfigError if they are of another
     federation than the invitation."""
+    from nsync.node.config import egress_proxy
     from nsync.transport.http.client import fetch_documents
 
-    texts = asyncio.run(ask(lambda: fetch_documents(invited.url, invited.pins)))
+    texts = asyncio.run(ask(lambda: fetch_documents(invited.url, invited.pins, egress_proxy())))
     found, _ = KnownDocuments().with_documents(map(documents.decode, texts), verify)
     if not len(found) or invited.charter not in found.charter_chain():
         raise ConfigError(f"{invited.url} is not in the federation of this invitation; ask for a new one")
@@ -321,12 +322,13 @@ def _leave_own_federation(site: InstanceSetup, theirs: KnownDocuments) -> None:
 
 def _ask_to_join(invited: Invitation, theirs: KnownDocuments, entry: dict[str, Any], wanted: Wishes) -> None:
     """Asks the inviting member to admit this organisation, unless it is a member already."""
+    from nsync.node.config import egress_proxy
     from nsync.store.join_requests import JoinRequest, encode
     from nsync.transport.http.client import ask_as_stranger
 
     if _member(theirs, entry) is None:
         request = encode(invited.secret, JoinRequest(entry, wanted.url))
-        asyncio.run(ask(lambda: ask_as_stranger(invited.url, invited.pins, "join", request)))
+        asyncio.run(ask(lambda: ask_as_stranger(invited.url, invited.pins, "join", request, egress_proxy())))
         click.echo(
             f"{entry['name']} has asked to join. A member approves with 'nsync approve {entry['name']}', and should"
             f" compare your root key by another way: {', '.join(entry['roots'])}",

@@ -213,6 +213,7 @@ def save(engine: Engine, new: Iterable[Document]) -> KnownDocuments:
 def tell(known: KnownDocuments, peers: Iterable[Instance]) -> None:
     """Sends the documents to `peers` without waiting for the node. One answer is enough, because a
     peer passes them on. Raises TransportError if nobody answers."""
+    from nsync.node.config import egress_proxy
     from nsync.transport.http.client import ask_as_stranger
     from nsync.transport.protocol import messages
 
@@ -220,7 +221,7 @@ def tell(known: KnownDocuments, peers: Iterable[Instance]) -> None:
     answered, failures = False, []
     for peer in peers:
         try:
-            asyncio.run(ask_as_stranger(peer.url, peer.tls, "documents", body))
+            asyncio.run(ask_as_stranger(peer.url, peer.tls, "documents", body, egress_proxy()))
             answered = True
         except NsyncError as error:
             failures.append(str(error))
