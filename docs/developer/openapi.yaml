@@ -5,7 +5,9 @@ info:
   description: |
     These paths are below the address of a Rucio server that has nsync. Errors have the form of
     Rucio's own: the headers `ExceptionClass` and `ExceptionMessage`, and the same as JSON.
-    [QUERY](QUERY.md) explains the questions, and [GUESTS](GUESTS.md) the tokens.
+    A guest above her limit gets 429, and a question that finds no free thread gets 503. Both have
+    `Retry-After`. docs/user/finding_data.md explains the questions, and docs/operator/guests.md the
+    tokens and the limits.
 security:
   - token: []
 paths:
@@ -35,6 +37,22 @@ paths:
           content: {application/x-json-stream: {schema: {type: string}}}
         '408': {$ref: '#/components/responses/error'}
         default: {$ref: '#/components/responses/error'}
+  /nsync/did:
+    get:
+      operationId: show_did
+      summary: Shows a DID or a part of it, as the paths below do. No web server changes a name in the query.
+      parameters:
+        - {name: scope, in: query, required: true, schema: {type: string, minLength: 1}}
+        - {name: name, in: query, required: true, schema: {type: string, minLength: 1}}
+        - {name: part, in: query, schema: {type: string, enum: ['', dids, files, meta, replicas]}}
+        - {$ref: '#/components/parameters/instance'}
+        - {$ref: '#/components/parameters/common_names'}
+      responses: &lines
+        '200':
+          description: What Rucio's path of the same name answers, one object on each line.
+          headers: {Nsync-Instances: {$ref: '#/components/headers/instances'}}
+          content: {application/x-json-stream: {schema: {type: string}}}
+        default: {$ref: '#/components/responses/error'}
   /nsync/dids/{scope}/{name}:
     parameters: &did
       - {$ref: '#/components/parameters/scope'}
@@ -44,12 +62,7 @@ paths:
     get:
       operationId: get_did
       summary: Shows the type and size of a DID.
-      responses: &lines
-        '200':
-          description: What Rucio's path of the same name answers, one object on each line.
-          headers: {Nsync-Instances: {$ref: '#/components/headers/instances'}}
-          content: {application/x-json-stream: {schema: {type: string}}}
-        default: {$ref: '#/components/responses/error'}
+      responses: *lines
   /nsync/dids/{scope}/{name}/dids:
     parameters: *did
     get: {operationId: list_content, summary: Lists what is directly in a collection., responses: *lines}
@@ -141,7 +154,7 @@ components:
     token: {type: apiKey, in: header, name: X-Rucio-Auth-Token}
   parameters:
     scope: {name: scope, in: path, required: true, schema: {type: string, minLength: 1}}
-    name: {name: name, in: path, required: true, schema: {type: string, minLength: 1}}
+    name: {name: name, in: path, required: true, schema: {type: string, minLength: 1}, description: 'Percent-encoded once, slashes too.'}
     instance:
       name: instance
       in: query
@@ -187,6 +200,7 @@ components:
       headers:
         ExceptionClass: {schema: {type: string}}
         ExceptionMessage: {schema: {type: string}}
+        Retry-After: {schema: {type: integer}, description: After how many seconds a busy server can be asked again.}
       content:
         application/octet-stream: {schema: {type: string}}
         text/html: {schema: {type: string}}  # there is no such path

@@ -8,21 +8,25 @@ works at atlas, and the other way round.
 from __future__ import annotations
 
 import json
+import random
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
+import requests
 from sqlalchemy import create_engine, text
 
 from nsync.testbed import control, layout, stock
 from nsync.testbed.instance import client_environment, server_environment
 from nsync.testbed.layout import Layout, RucioInstance
-from nsync.testbed.site import lent_rse, rse_names
+from nsync.testbed.site import PASSWORD, lent_rse, rse_names
 from tests.integration.test_stock_tools import DOMAINS
 from tests.integration.test_testbed import nsync
 from tests.support.amount import times
@@ -303,6 +307,49 @@ def test_a_ban_ends_her_next_command_and_nobody_elses(alice: Guest) -> None:
 
 def test_nobody_else_can_read_what_login_has_written(alice: Guest) -> None:
     assert {path.stat().st_mode & 0o777 for path in (alice.directory / "nsync").iterdir()} == {0o600}
+
+
+def test_two_shells_of_one_unix_user_keep_their_accounts(alice: Guest, tmp_path: Path) -> None:
+    shells = {}
+    for account in ("alice", "prod"):
+        own = {**client_environment(alice.home, account), "XDG_CONFIG_HOME": str(tmp_path / "100%")}
+        shells[account] = {**own, **json.loads(succeed(own, *NSYNC, "login", alice.host.name, "--json"))}
+    for account, there in shells.items():
+        assert json.loads(succeed(there, *NSYNC, "login", "--json"))["RUCIO_ACCOUNT"] == account
+    succeed(shells["alice"], stock.RUCIO, "whoami")
+    assert "prod@" not in operate(alice.host, "guest", "list", "--json")
+
+
+def test_two_busy_instances_answer_each_other(alice: Guest) -> None:
+    """Each has four threads, and six users who ask all instances again and again."""
+
+    def problems(at: RucioInstance) -> list[str]:
+        login = {"X-Rucio-Account": "alice", "X-Rucio-Username": "alice", "X-Rucio-Password": PASSWORD}
+        with requests.Session() as http:
+            http.trust_env = False
+            token = http.get(f"{at.server_url}/auth/userpass", headers=login).headers["X-Rucio-Auth-Token"]
+            http.headers["X-Rucio-Auth-Token"], found = token, []
+            together.wait()
+            while len(found) < 2:
+                answer = http.get(f"{at.server_url}/nsync/dids?name=none&instance=all")
+                if answer.status_code == 503:
+                    time.sleep(int(answer.headers["Retry-After"]) * random.random())
+                else:
+                    found.append(answer.headers["Nsync-Instances"])
+        return [one for one in found if "problem" in one]
+
+    together = threading.Barrier(12, timeout=ARRIVAL_S)
+    with ThreadPoolExecutor(12) as pool:
+        assert list(pool.map(problems, [alice.home, alice.host] * 6)) == [[]] * 12
+
+
+@pytest.mark.long
+def test_her_stock_client_moves_many_files_within_the_limits(alice: Guest, tmp_path: Path) -> None:
+    """The upload needs some 400 requests, which is far above her burst."""
+    files, dataset = [alice.file(f"many.{number}") for number in range(60)], f"{alice.scope}:many"
+    alice.says("upload", "--rse", lent_rse(alice.host), "--scope", alice.scope, dataset, *files)
+    alice.says("download", dataset, "--dir", str(tmp_path), "--ndownloader", "5")
+    assert len(list(tmp_path.rglob("many.*"))) == len(files)
 
 
 def test_one_question_reaches_every_instance(alice: Guest) -> None:

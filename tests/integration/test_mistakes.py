@@ -64,6 +64,8 @@ MISTAKES = [
         for one in ("hide", "release", "status", "unhide", "withdraw")
     ),
     ("did kept {}", "atlas.comon:first", 0, NO_SCOPE),
+    ("guest ban {}", "alice@bele2", 1, NO_INSTANCE),
+    ("guest unban {}", "alcie@cms", 0, "has not worked here"),
     ("did list --home {}", "bele2", 0, NO_INSTANCE),
     ("did list --scope {}", "atlas.comon", 0, NO_SCOPE),
     ("diff {}", "atlas.comon", 1, "Did you mean 'atlas.common'?"),
@@ -78,7 +80,6 @@ MISTAKES = [
 
 SHARED = {"url", "rucio", "listen", "scopes", "dois", "name", "certificate", "directory", "roots", "export", "imported"}
 """The options that one decorator gives to several commands. One row tests all of them."""
-OF_OTHER_TESTS = ("nsync guest ",)
 ODD = ["", " ", "\udcff", "é\n:é", "x" * 3000, "atlas.common:" + "x" * 3000, "%s%(a)s:\\", "[", "https://[", "9" * 30]
 
 
@@ -86,7 +87,7 @@ def arguments() -> Iterator[tuple[str, click.Parameter]]:
     """Yields what operators type freely. Of flags, choices and whole numbers, click takes care."""
     for name, command in commands():
         is_of_operators = name != "nsync" and COMMANDS[name.split()[1]].extra == "rucio"
-        for one in command.params if is_of_operators and not name.startswith(OF_OTHER_TESTS) else ():
+        for one in command.params if is_of_operators else ():
             if not getattr(one, "is_flag", False) and not isinstance(one.type, (click.Choice, click.IntRange)):
                 yield name, one
 

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from nsync.producer import profiles
 from nsync.testbed import control, layout, stock
 from nsync.testbed.instance import client_environment, server_environment
 from nsync.testbed.layout import Layout, RucioInstance
@@ -19,7 +20,7 @@ from nsync.testbed.site import lent_rse
 from nsync.testbed.stock import rucio
 from tests.integration.test_guests import log_in
 from tests.integration.test_testbed import nsync
-from tests.support.testbeds import operate, run
+from tests.support.testbeds import NSYNC, operate, run
 
 pytestmark = [pytest.mark.servers, pytest.mark.long, pytest.mark.timeout(900)]
 
@@ -120,12 +121,22 @@ def test_cms_refuses_foreign_scopes_and_is_told_which_rule_does(bed: Layout) -> 
     assert all(rule in reasons[f"{scope}:{dataset}"] for rule in ("R_SCOPE", "R_NAME")), "both lines must change"
 
 
-def test_the_producer_fills_atlas_and_says_why_it_cannot_fill_the_others(bed: Layout) -> None:
-    done = nsync("produce", "--testbed", bed.directory, "--count", 1, "--files", 2, "--no-bytes", "--rate", 100)
-    assert done.returncode == 1, done.stdout + done.stderr
-    assert "atlas: 1 of 1" in done.stdout
+def test_the_producer_fills_each_instance_with_the_names_of_its_experiment(bed: Layout) -> None:
+    """The servers behave as Apache does with NoDecode, so a name with slashes can be PUBLIC."""
+    command = ("produce", "--testbed", bed.directory, "--count", 1, "--files", 2, "--rate", 100)
+    done, again = nsync(*command), nsync(*command)
+    assert done.returncode == again.returncode == 0, done.stdout + done.stderr + again.stderr
+    assert done.stdout.count("added 2 files") == again.stdout.count("added 0 files") == 3
+    atlas = client_environment(bed.instance("atlas"), "alice")
     for name in ("cms", "belle2"):
-        assert f"the policy package of {name} refuses a name of this release" in done.stderr
+        release = profiles.release(name, name, 1, 1, 2, is_flat=False)
+        assert release.record.startswith("/") and f"{release.did} is public" in done.stdout
+        until = time.monotonic() + ARRIVAL_S
+        query = (*NSYNC, "query", release.did, "--show", "files", "--instance", f"atlas,{name}", "--json")
+        while (found := run(atlas, *query)).stdout.count('"atlas"') < 3 and time.monotonic() < until:
+            time.sleep(1)
+        said = {one["name"]: one["instances"] for one in json.loads(found.stdout)["dids"]}
+        assert said == {file: ["atlas", name] for file in release.files}, found.stderr
 
 
 def test_the_policy_of_atlas_does_not_concern_its_guests(bed: Layout, tmp_path: Path) -> None:

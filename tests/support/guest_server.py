@@ -22,8 +22,13 @@ from nsync.store import documents, token_key
 from nsync.store.sql.transactions import writing
 from nsync.store.token_key import LIFETIME_S, TokenKey
 from nsync.web import guests, tokens
+from nsync.web.limits import turns
+from nsync.web.limits.options import NUMBER_MAX, ServerLimits
+from nsync.web.limits.shares import ThreadShares
 from tests.support.federation import AUTHOR, KEYS, learn_documents
 from tests.support.instances import Instance
+
+NO_LIMITS = ServerLimits(NUMBER_MAX, NUMBER_MAX, NUMBER_MAX)
 
 
 def application() -> Any:
@@ -34,7 +39,7 @@ def application() -> Any:
 
 
 @contextmanager
-def serving(instance: Instance) -> Iterator[FlaskClient]:
+def serving(instance: Instance, limits: ServerLimits = NO_LIMITS) -> Iterator[FlaskClient]:
     """Connects Rucio's server with the database of `instance`, and yields a client."""
     learn_documents(instance.engine)
     with writing(instance.engine) as connection:
@@ -43,9 +48,13 @@ def serving(instance: Instance) -> Iterator[FlaskClient]:
     before = rucio_session._ENGINE, rucio_session._MAKER
     rucio_session._ENGINE, rucio_session._MAKER = instance.engine, None
     TOKENREGION.invalidate()
+    shares, counted = turns.shares, ThreadShares(limits)
     try:
-        yield application().test_client()
+        client = application().test_client()
+        turns.shares = lambda: counted  # type: ignore[assignment]
+        yield client
     finally:
+        turns.shares = shares
         guests._own_pool(instance.engine.url).dispose()
         rucio_session._ENGINE, rucio_session._MAKER = before
 

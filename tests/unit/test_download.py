@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from rucio.common.exception import InputValidationError
 
-from nsync.client.download import check_place
+from nsync.client.local_names import check_place
 
 
 @pytest.mark.parametrize("name", ["..", "../x", "a/../../x", "/store/../../etc/passwd", "a\\b", "a\nb", "\x1b[2J"])

@@ -14,6 +14,9 @@ from typing import Callable
 import pytest
 
 from nsync.web.inner import ANSWER_BYTES_MAX
+from nsync.web.limits import silence
+from nsync.web.limits.silence import SilentServers
+from nsync.web.query import other_instances
 from nsync.web.query.other_instances import ANSWER_S_MAX, Question, ask
 
 GOOD = b'{"scope": "atlas.open", "name": "d1"}\n'
@@ -24,7 +27,7 @@ class Handler(BaseHTTPRequestHandler):
 
     def do_GET(self) -> None:
         with suppress(OSError):  # the client gives up
-            WAYS[self.path.strip("/")][0](self)
+            WAYS[self.path.split("/")[1]][0](self)
 
     def log_message(self, format: str, *args: object) -> None:
         pass
@@ -51,13 +54,22 @@ WAYS: dict[str, tuple[Callable[[Handler], None], str]] = {
 }
 
 
+def question(server: str) -> Question:
+    return Question(server, "token", lambda get: get("/question"))
+
+
 @pytest.fixture
-def url() -> Iterator[str]:
+def url(monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
+    """Provides a server on the loopback address. Nothing watches it after the test."""
+    is_over = threading.Event()
+    silent = SilentServers(lambda server: is_over.is_set() or other_instances._answers(server))
+    monkeypatch.setattr(other_instances, "_silent", silent)
     server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
     server.daemon_threads = True
-    thread = threading.Thread(target=server.serve_forever)
+    thread = threading.Thread(target=server.serve_forever, args=(0.02,))
     thread.start()
     yield f"http://127.0.0.1:{server.server_port}"
+    is_over.set()
     server.shutdown()
     thread.join()
     server.server_close()
@@ -69,9 +81,9 @@ def test_the_others_answer_in_time(url: str, monkeypatch: pytest.MonkeyPatch) ->
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         port = closed.getsockname()[1]
-        questions = {name: Question(f"{url}/{name}", "token") for name in WAYS}
+        questions = {name: question(f"{url}/{name}") for name in WAYS}
         began = time.monotonic()
-        replies = ask({**questions, "is-down": Question(f"http://127.0.0.1:{port}", "token")})
+        replies = ask({**questions, "is-down": question(f"http://127.0.0.1:{port}")})
         assert time.monotonic() - began < ANSWER_S_MAX + 1
     assert [line["name"] for line in replies["good"].lines] == ["d1"]
     assert replies["has-none"].is_absent and replies["has-none"].problem is None
@@ -80,3 +92,47 @@ def test_the_others_answer_in_time(url: str, monkeypatch: pytest.MonkeyPatch) ->
         assert problem in (replies[name].problem or ""), name
         assert problem == "" or not replies[name].lines
         assert len(replies[name].problem or "") < 300
+
+
+def test_a_silent_instance_is_waited_for_once(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    for module, name, value in ((other_instances, "ANSWER_S_MAX", 0.6), (other_instances, "SLOW_S", 0.5)):
+        monkeypatch.setattr(module, name, value)
+    monkeypatch.setattr(silence, "PAUSE_S", 0.05)
+    is_back, tokens = threading.Event(), []
+
+    def answer(it: Handler) -> None:
+        tokens.append(it.headers.get("X-Rucio-Auth-Token"))
+        is_back.wait(10)
+        it.send(GOOD)
+
+    monkeypatch.setitem(WAYS, "ill", (answer, ""))
+    asked = {"ill": question(f"{url}/ill")}
+    assert "no answer" in str(ask(asked)["ill"].problem)
+    until = time.monotonic() + 1
+    while time.monotonic() < until:
+        assert "asked again when its server answers" in str(ask(asked)["ill"].problem)
+        assert other_instances.ask_instances(f"{url}/ill").problem is not None, "a login does not wait either"
+        time.sleep(0.05)
+    assert tokens.count("token") == 1
+    is_back.set()
+    until = time.monotonic() + 10
+    while ask(asked)["ill"].problem is not None:
+        assert time.monotonic() < until
+        time.sleep(0.05)
+
+
+def test_a_busy_instance_is_asked_again_when_it_says(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    times: dict[str, list[float]] = {"1": [], "3600": []}
+
+    def answer(it: Handler) -> None:
+        wait = it.path.split("/")[1]
+        times[wait].append(time.monotonic())
+        it.send(GOOD) if times[wait][1:] else it.send(status=429, **{"Retry-After": wait})
+
+    for wait in times:
+        monkeypatch.setitem(WAYS, wait, (answer, ""))
+    asked = {wait: question(f"{url}/{wait}") for wait in times}
+    replies = ask(asked)
+    assert replies["1"].lines and times["1"][1] - times["1"][0] >= 1
+    assert "HTTP 429" in str(replies["3600"].problem) and "HTTP 429" in str(ask(asked)["3600"].problem)
+    assert len(times["3600"]) == 1

@@ -11,14 +11,10 @@ import click
 from rich.console import Console
 from rich.table import Table
 
-from nsync.cli.output import add_row, as_json, fail
+from nsync.cli.inputs import forms, names
+from nsync.cli.output import add_row, as_json, fail, public_settings, warn
 
 JSON = click.option("--json", "json_", is_flag=True, help="Print JSON.")
-
-_TOKEN = "X-Rucio-Auth-Token"  # noqa: S105 - the name of a header
-_SAVED = "nsync"
-"""The section of a configuration from `nsync login`. It names the user's own configuration and
-account."""
 
 
 @click.group()
@@ -34,23 +30,14 @@ def guest() -> None:
 @JSON
 def list_(json_: bool) -> None:
     """List who has worked here with a token that is still valid, and who is banned."""
-    from rucio.db.sqla import models
-    from sqlalchemy import select
-
     from nsync.rucio_bridge.host.engine import get_engine
     from nsync.store.sql.transactions import reading
     from nsync.web import guests
 
-    token, attribute = models.Token, models.AccountAttrAssociation
+    now = datetime.now(timezone.utc).replace(tzinfo=None)
     with reading(get_engine()) as connection:
-        banned = guests.banned(connection)
-        found = connection.execute(
-            select(token.identity, token.account, token.expired_at)
-            .join(attribute, (attribute.account == token.account) & (attribute.key == guests.ATTRIBUTE))
-            .where(token.expired_at > datetime.now(timezone.utc).replace(tzinfo=None))
-            .order_by(token.identity, token.expired_at)
-        ).all()
-    until = {row.identity: row.expired_at.isoformat(timespec="seconds") for row in found}
+        banned, ends = guests.banned(connection), guests.last_tokens(connection)
+    until = {name: end.isoformat(timespec="seconds") for name, end in ends.items() if end > now}
     rows = [{"guest": one, "until": until.get(one), "banned": one in banned} for one in sorted({*until, *banned})]
     if json_:
         as_json(rows)
@@ -62,7 +49,7 @@ def list_(json_: bool) -> None:
 
 
 @guest.command()
-@click.argument("guest")
+@click.argument("guest", type=forms.NAME)
 @JSON
 def ban(guest: str, json_: bool) -> None:
     """Refuse all requests of GUEST from now on."""
@@ -70,7 +57,7 @@ def ban(guest: str, json_: bool) -> None:
 
 
 @guest.command()
-@click.argument("guest")
+@click.argument("guest", type=forms.NAME)
 @JSON
 def unban(guest: str, json_: bool) -> None:
     """End the ban of GUEST."""
@@ -85,8 +72,13 @@ def _change(name: str, is_banned: bool, json_: bool) -> None:
     account, at, instance = name.partition("@")
     if not (account and at and instance):
         fail(f"{name!r} should be ACCOUNT@INSTANCE, as 'nsync guest list' prints it", code=2)
+    if is_banned:
+        names.instance(public_settings().charter, instance)
     with writing(get_engine()) as connection:
+        known = {*guests.banned(connection), *guests.last_tokens(connection)}
         changed = guests.ban(connection, name, is_banned)
+    if name not in known:  # a ban can come before the first visit
+        warn(f"{name} has not worked here lately{names.hint(name, known)}")
     if json_:
         as_json({"guest": name, "banned": is_banned, "changed": changed})
     else:

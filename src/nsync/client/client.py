@@ -12,21 +12,22 @@ from typing import Any, Optional, Union
 from urllib.parse import quote, urljoin
 
 from rucio.client.baseclient import BaseClient
-from rucio.common.constants import HTTPMethod
 from rucio.common.utils import render_json
 
 from nsync.client.credentials import is_for_storage
+from nsync.client.patience import Patient
 from nsync.client.upload import AT_ONCE, OnStored, UploadTarget, describe, store
 from nsync.core.charter.charter import organisation_of
 from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
+from nsync.rucio_bridge.host import release
 
 INSTANCES = "Nsync-Instances"
 ORIGIN = "nsync_origin"
 """The attribute of a foreign RSE that names its instance."""
 
 
-class NsyncClient(BaseClient):  # type: ignore[misc]  # Rucio has no types
+class NsyncClient(Patient, BaseClient):  # type: ignore[misc]  # Rucio has no types
     """Asks the Rucio server in the user's configuration, with the verbs of Rucio's own client.
 
     `instance` is the name of an instance, several names with commas, or "all". Without it, the
@@ -53,23 +54,23 @@ class NsyncClient(BaseClient):  # type: ignore[misc]  # Rucio has no types
 
     def get_did(self, scope: str, name: str, instance: Optional[str] = None) -> Found:
         """Returns the type and size of a DID, as each instance knows it."""
-        return self._about("dids", scope, name, instance)
+        return self._about(scope, name, instance)
 
     def list_content(self, scope: str, name: str, instance: Optional[str] = None) -> Found:
         """Lists what is directly in a collection."""
-        return self._about("dids", scope, name, instance, "/dids")
+        return self._about(scope, name, instance, "dids")
 
     def list_files(self, scope: str, name: str, instance: Optional[str] = None) -> Found:
         """Lists all files in a collection."""
-        return self._about("dids", scope, name, instance, "/files")
+        return self._about(scope, name, instance, "files")
 
     def get_metadata(self, scope: str, name: str, instance: Optional[str] = None) -> Found:
         """Returns the metadata of a DID, as each instance knows them."""
-        return self._about("dids", scope, name, instance, "/meta")
+        return self._about(scope, name, instance, "meta")
 
     def list_replicas(self, scope: str, name: str, instance: Optional[str] = None) -> Found:
         """Lists the replicas of a file, or of all files in a collection."""
-        return self._about("replicas", scope, name, instance)
+        return self._about(scope, name, instance, "replicas")
 
     def upload(
         self,
@@ -93,14 +94,14 @@ class NsyncClient(BaseClient):  # type: ignore[misc]  # Rucio has no types
         def reserve() -> set[str]:
             """Returns the files that are not at the RSE yet. Raises an error if they must not be
             stored there."""
-            answer = self._checked(self._send_request(url, method=HTTPMethod.POST, data=wanted)).json()
+            answer = self._checked(self._send_request(url, data=wanted, **release.http_method("POST"))).json()
             return {f"{one['scope']}:{one['name']}" for one in answer.get("missing", ())}
 
         missing = reserve()
         failpoint("upload-reserved")
         store(UploadTarget(rse, self.vo, self._storage_token(rse), reserve), files, places, missing, report)
         failpoint("upload-stored")
-        self._checked(self._send_request(url, method=HTTPMethod.PUT, data=wanted))
+        self._checked(self._send_request(url, data=wanted, **release.http_method("PUT")))
         failpoint("upload-registered")
 
     def _storage_token(self, rse: str) -> Optional[str]:
@@ -114,11 +115,15 @@ class NsyncClient(BaseClient):  # type: ignore[misc]  # Rucio has no types
                 return None
         return str(self.auth_token)
 
-    def _about(self, path: str, scope: str, name: str, instance: Optional[str], part: str = "") -> Found:
-        return Found(self, f"{path}/{quote(scope)}/{quote(name, safe='')}{part}", {"instance": instance})
+    def _about(self, scope: str, name: str, instance: Optional[str], part: str = "") -> Found:
+        try:
+            return Found(self, "did", {"scope": scope, "name": name, "part": part or None, "instance": instance})
+        except ConfigError:  # a server of release 0.2.0 wants the name in the path
+            kind, after = ("replicas", "") if part == "replicas" else ("dids", f"/{part}" if part else "")
+            return Found(self, f"{kind}/{quote(scope)}/{quote(name, safe='')}{after}", {"instance": instance})
 
     def _read(self, url: str, params: Optional[dict[str, Optional[str]]] = None) -> Any:
-        return self._checked(self._send_request(url, method=HTTPMethod.GET, params=params))
+        return self._checked(self._send_request(url, params=params, **release.http_method("GET")))
 
     def _checked(self, answer: Any) -> Any:
         """Returns an answer that is no error."""

@@ -9,26 +9,29 @@ from __future__ import annotations
 
 import json
 import logging
+from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from copy import copy
 from functools import cache
 from itertools import groupby
-from pathlib import PurePosixPath
+from pathlib import Path
 from typing import Any, Callable, Optional
 
 from rucio.client import Client
 from rucio.client.downloadclient import DownloadClient, FileDownloadState
-from rucio.common.exception import InputValidationError, InvalidRSEExpression, RucioException
+from rucio.common.exception import InvalidRSEExpression, RucioException
 from rucio.common.utils import parse_replicas_from_string
 
 from nsync.client.client import ORIGIN, NsyncClient
 from nsync.client.credentials import allow_anonymous, token_hidden
+from nsync.client.local_names import LocalNames, check_place
+from nsync.client.patience import Patient
 
 Listed = dict[str, Any]
 """A file as Rucio's download client knows it: `did`, `bytes`, checksums, and `sources`."""
 
 
-class SelectingClient(Client):  # type: ignore[misc]  # Rucio has no types
+class SelectingClient(Patient, Client):  # type: ignore[misc]  # Rucio has no types
     """Shows only wanted files to Rucio's `DownloadClient`.
 
     Replicas at the user's own instance come first. The others follow in the order that Rucio gives
@@ -40,26 +43,48 @@ class SelectingClient(Client):  # type: ignore[misc]  # Rucio has no types
         the download client compares what is there, and fetches nothing."""
         super().__init__()
         self._is_wanted, self._only_check = is_wanted, only_check
-        self._far = _far_rses(self)
+        self._far, self.names = _far_rses(self), LocalNames()
+
+    def list_dids(self, scope: str, filters: dict[str, str], **options: Any) -> Iterator[dict[str, str]]:
+        """Yields the DIDs that a name with `*` stands for, by their local names.
+
+        For any other name it yields nothing, and the download client takes the name as it is:
+        Rucio's search would read a `%` as `*`. Without a type, it does not ask for sizes either,
+        which would put the name into a path.
+        """
+        name = self.names.real(scope, filters["name"])
+        if "*" in name:
+            for did in super().list_dids(scope, {**filters, "name": name}, **options):
+                yield {"scope": scope, "name": _name(self.names.local(f"{scope}:{did['name']}"))}
 
     def list_replicas(self, dids: Sequence[dict[str, str]], *args: Any, **options: Any) -> Any:
-        """Returns the wanted files. Raises InputValidationError for a name that leads out of the
-        directory where files are stored."""
-        found = super().list_replicas(dids, *args, **options)
+        """Returns the wanted files of DIDs, all by their local names. Raises InputValidationError
+        for a name that leads out of the directory where files are stored."""
+        real = [{**did, "name": self.names.real(did["scope"], did["name"])} for did in dids]
+        found = super().list_replicas(real, *args, **options)
         if not options.get("metalink"):
             return found
-        files = [file for file in parse_replicas_from_string(found) if self._is_wanted(_name(file["did"]))]
-        for name in [*(did["name"] for did in dids), *(_name(file["did"]) for file in files)]:
-            check_place(name)
+        asked, listed = {f"{did['scope']}:{did['name']}" for did in real}, parse_replicas_from_string(found)
+        taken = Counter(place for file in listed for place in _places(file, asked))
+        files = self._wanted(listed)
         for file in files:
-            near_first = sorted(file["sources"], key=lambda source: source["rse"] in self._far)
-            file.update(sources=[] if self._only_check else near_first, parent_dids=sorted(file["parent_dids"]))
+            keeps_path = file["did"] not in asked and any(taken[place] > 1 for place in _places(file, asked))
+            parents = sorted(map(self.names.local, asked.intersection(file["parent_dids"])))
+            file.update(did=self.names.local(file["did"], keeps_path), parent_dids=parents)
         return json.dumps(files)
 
     def files(self, dids: Sequence[dict[str, str]]) -> list[Listed]:
         """Returns what would be fetched."""
-        found = self.list_replicas(dids, ignore_availability=False, resolve_parents=True, metalink=True)
-        return list(json.loads(found))
+        found = super().list_replicas(dids, ignore_availability=False, metalink=True)
+        return self._wanted(parse_replicas_from_string(found))
+
+    def _wanted(self, listed: Sequence[Listed]) -> list[Listed]:
+        files = [file for file in listed if self._is_wanted(_name(file["did"]))]
+        for file in files:
+            check_place(_name(file["did"]))
+            near_first = sorted(file["sources"], key=lambda source: source["rse"] in self._far)
+            file["sources"] = [] if self._only_check else near_first
+        return files
 
 
 class Downloader(DownloadClient):  # type: ignore[misc]  # Rucio has no types
@@ -70,16 +95,19 @@ class Downloader(DownloadClient):  # type: ignore[misc]  # Rucio has no types
     storage gets no token.
     """
 
-    def __init__(self, client: Client, logger: Callable[..., None]) -> None:
+    def __init__(self, client: SelectingClient, logger: Callable[..., None]) -> None:
         super().__init__(client, logger=logger)
         self.auth_token: Optional[str] = None
         self._server = NsyncClient()
         self._token_for = cache(self._ask_for_token)
 
-    def download_dids(self, *args: Any, **options: Any) -> Any:
+    def download_dids(self, items: Sequence[dict[str, Any]], *args: Any, **options: Any) -> Any:
         """Downloads while the libraries of the protocols cannot find the user's token."""
+        names: LocalNames = self.client.names
+        local = [{**item, "did": names.local(item["did"])} for item in items]
         with token_hidden(self.client):
-            return super().download_dids(*args, **options)
+            done = super().download_dids(local, *args, **options)
+        return [{**one, "name": names.real(one["scope"], one["name"])} for one in done]
 
     def preferred_impl(self, sources: Sequence[Listed]) -> Optional[str]:
         """Returns the preferred implementation that works. Rucio connects to each storage for
@@ -89,6 +117,8 @@ class Downloader(DownloadClient):  # type: ignore[misc]  # Rucio has no types
 
     def _download_item(self, item: Listed, trace: dict[str, Any], *args: Any, **options: Any) -> Any:
         """Tries the sources of a file or an archive in their order, until one works."""
+        for path in item["dest_file_paths"] if item.get("sources") else ():
+            Path(path).parent.mkdir(parents=True, exist_ok=True)  # the name of a file can have slashes
         for worker, part in list(self._by_token(item.get("sources") or ())) or [(self, [])]:
             done = DownloadClient._download_item(worker, {**item, "sources": part}, dict(trace), *args, **options)
             if done["clientState"] != FileDownloadState.FAILED:
@@ -125,7 +155,8 @@ def _name(did: str) -> str:
     return did.partition(":")[2]
 
 
-def check_place(name: str) -> None:
-    """Raises InputValidationError if a file with this name could be written somewhere else."""
-    if ".." in PurePosixPath(name).parts or "\\" in name or not name.isprintable():
-        raise InputValidationError(f"{name!r} is no name for a file in a directory; it is not downloaded")
+def _places(file: Listed, asked: set[str]) -> list[tuple[str, str]]:
+    """Returns the collections in whose directories Rucio stores a file, with its name there."""
+    name = _name(file["did"])
+    short = name.rpartition("/")[2] if name.startswith("/") else name
+    return [(parent, short) for parent in asked.intersection(file["parent_dids"])]

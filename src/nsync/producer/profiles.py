@@ -19,8 +19,9 @@ RELEASES_MAX = 999_999
 class Release:
     """Describes one release: a record with a DOI, which holds a container, which holds a dataset.
 
-    The record has a flat name, since Rucio's REST interface for open data does not accept names
-    with a slash. `container` is None if the experiment has no containers.
+    The record has a flat name, since Rucio's REST interface for open data accepts a name with a
+    slash only behind `AllowEncodedSlashes NoDecode`. `container` is None if the experiment has no
+    containers, or if the container itself is the record.
     """
 
     scope: str
@@ -52,6 +53,9 @@ class Profile:
     """The name of the dataset, which may refer to the `{container}`."""
     file: str
     metadata: Mapping[str, object] = field(default_factory=dict)
+    own_dataset: Optional[str] = None
+    """The name of the dataset where the experiment's own policy refuses flat names. There the
+    container is the record."""
 
     @property
     def suffix(self) -> str:
@@ -73,6 +77,7 @@ PROFILES = {
         dataset="{container}/{uuid}",  # CMS has a # here, which Rucio's generic schema refuses
         file="/store/data/Run2016G/DoubleMuon/NANOAOD/UL2016_MiniAODv2_NanoAODv9-v{id}/130000/{uuid}.root",
         metadata={"datatype": "NANOAOD", "stream_name": "DoubleMuon", "run_number": 280385},
+        own_dataset="{container}#{uuid}",
     ),
     "belle2": Profile(
         # At home these are `mc` and `data`. In a charter, ATLAS's mc20_13TeV would lie within them.
@@ -82,6 +87,7 @@ PROFILES = {
         file="/belle/MC/release-08-00-10/MC16/prod{id}/s00/e1003/4S/r00000/mixed/mdst/sub00"
         "/mdst_{file:06d}_prod{id}.root",
         metadata={"datatype": "mdst", "campaign": "MC16"},
+        own_dataset="{container}/sub00",
     ),
     "dune": Profile(
         scopes=("hd-protodune",),
@@ -119,8 +125,11 @@ def doi_prefix(instance: str) -> str:
     return f"10.5072/{instance.upper()}."
 
 
-def release(instance: str, profile: str, seed: int, number: int, file_count: int) -> Release:
-    """Returns the names of release `number`, which are the same in each run with this `seed`."""
+def release(instance: str, profile: str, seed: int, number: int, file_count: int, is_flat: bool = True) -> Release:
+    """Returns the names of release `number`, which are the same in each run with this `seed`.
+
+    Unless the record `is_flat`, all names are those that the experiment's own policy demands.
+    """
     names, id_ = PROFILES[profile], f"{seed}{number:06d}"
 
     def uuid_of(what: str) -> str:
@@ -128,12 +137,15 @@ def release(instance: str, profile: str, seed: int, number: int, file_count: int
 
     record = f"opendata-{profile}-{id_}"
     container = names.container.format(id=id_) if names.container else None
+    doi, dataset = f"{doi_prefix(instance)}{record.upper()}", names.dataset
+    if not is_flat and container and names.own_dataset:
+        record, dataset = container, names.own_dataset
     return Release(
         scope=scopes(instance, profile)[0],
         record=record,
-        doi=f"{doi_prefix(instance)}{record.upper()}",
-        container=container,
-        dataset=names.dataset.format(id=id_, container=container, uuid=uuid_of("dataset")),
+        doi=doi,
+        container=None if container == record else container,
+        dataset=dataset.format(id=id_, container=container, uuid=uuid_of("dataset")),
         files=tuple(
             names.file.format(id=id_, file=file, uuid=uuid_of(f"file {file}")) for file in range(1, file_count + 1)
         ),

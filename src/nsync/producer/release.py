@@ -14,7 +14,7 @@ import warnings
 import zlib
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from hashlib import md5
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -65,10 +65,12 @@ class ReleaseOrder:
     file_count: int
     events: int
     via: str = BULK
+    is_flat: bool = True
+    """Whether the record has a flat name. The policies of CMS and Belle II refuse it."""
 
     @property
     def release(self) -> Release:
-        return profiles.release(self.site.name, self.profile, self.seed, self.number, self.file_count)
+        return profiles.release(self.site.name, self.profile, self.seed, self.number, self.file_count, self.is_flat)
 
 
 @dataclass(frozen=True)
@@ -88,9 +90,34 @@ def make(order: ReleaseOrder) -> Made:
             return _publish(client, order, order.release)
         except InvalidObject as error:
             raise NsyncError(
-                f"the policy package of {order.site.name} refuses a name of this release. Releases have names for"
-                " Rucio's generic policy, because its interface for open data accepts no name with a slash"
+                f"the policy package of {order.site.name} refuses a name of this release; choose another --profile"
             ) from error
+
+
+def takes_flat_names(order: ReleaseOrder) -> bool:
+    """Tells whether the site accepts the flat name of the record, and makes the record if so.
+
+    Raises NsyncError if it does not, and its server cannot publish the experiment's own names.
+    """
+    own = replace(order, is_flat=False).release
+    if own == order.release:
+        return True
+    with _client_of(order.site) as client:
+        from rucio.common import exception
+
+        with suppress(exception.InvalidObject):
+            with suppress(exception.DataIdentifierAlreadyExists):
+                client.add_container(own.scope, order.release.record)
+            return True
+        try:
+            with suppress(exception.OpenDataDataIdentifierNotFound):
+                client.get_opendata_did(scope=own.scope, name=own.record)
+        except exception.RucioException as error:
+            raise NsyncError(
+                "its policy demands names with slashes, and its server cannot publish them; that needs"
+                " 'AllowEncodedSlashes NoDecode' and RUCIO_HTTPD_ENCODED_SLASHES_NO_DECODE=True"
+            ) from error
+        return False
 
 
 def _publish(client: Client, order: ReleaseOrder, release: Release) -> Made:

@@ -29,6 +29,9 @@ from werkzeug.wsgi import get_input_stream
 from nsync.errors import ConfigError, NotAuthorised
 from nsync.web import guests, tokens
 from nsync.web.guests import Guest, reading
+from nsync.web.limits import turns
+from nsync.web.limits.shares import OverLimit
+from nsync.web.paths import names
 from nsync.web.rights import Call, NotSeen, Rights
 from nsync.web.routes import ROUTES, Route
 
@@ -56,12 +59,18 @@ def enter() -> Optional[flask.Response]:
 
     Requests of this instance's own users are not checked.
     """
-    token, rule = flask.request.headers.get("X-Rucio-Auth-Token", ""), flask.request.url_rule
+    token = flask.request.headers.get("X-Rucio-Auth-Token", "")
+    is_guest = tokens.is_from_elsewhere(token)
+    if is_guest or flask.request.path.startswith("/nsync/"):
+        names.route_exactly()
+    rule = flask.request.url_rule
     route = None if rule is None else ROUTES.get((flask.request.method, rule.rule))
-    if not tokens.is_from_elsewhere(token) or (route is None and flask.request.path.startswith(_UNCHECKED)):
+    if not is_guest or (route is None and flask.request.path.startswith(_UNCHECKED)):
         return None
     try:
         guest, own_token = guests.admit(token)
+    except OverLimit as error:
+        return turns.try_again(error, is_guest=True)
     except (NotAuthorised, ConfigError) as error:
         LOG.info("a token from another instance was refused: %s", error)
         return refusal(401, CannotAuthenticate("Cannot authenticate with given credentials"))
@@ -117,15 +126,14 @@ def may_write(session: Session) -> bool:
 def leave(response: flask.Response) -> flask.Response:
     """Removes from an answer what the guest may not see. Logs who sent a request that writes."""
     visit: Optional[Visit] = flask.g.get("nsync_visit")
-    if visit is None:
-        return response
-    if visit.route.writes:
+    if visit is not None and visit.route.writes:
         request = flask.request
         LOG.info("%s: %s %r: %d", visit.guest.visitor.name, request.method, request.path, response.status_code)
-    elif visit.route.filters and response.status_code == 200:
+    elif visit is not None and visit.route.filters and response.status_code == 200:
         filter_ = visit.route.filters[response.mimetype or ""]
         response.response = filter_(visit.guest, response.iter_encoded())
         response.headers.pop("Content-Length", None)
+    turns.hold_while_sent(response)
     return response
 
 

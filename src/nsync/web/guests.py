@@ -33,9 +33,11 @@ from nsync.core.charter.charter import Charter, Instance
 from nsync.errors import ConfigError, NotAuthorised
 from nsync.rucio_bridge.host.engine import searching_schema
 from nsync.store import documents, migrations, token_key
-from nsync.store.sql import named_values
+from nsync.store.sql import named_values, pooler
 from nsync.store.token_key import TokenKey
 from nsync.web import tokens
+from nsync.web.limits import turns
+from nsync.web.limits.shares import GuestName
 from nsync.web.tokens import Visitor
 
 LOG = logging.getLogger(__name__)
@@ -106,8 +108,9 @@ def admit(token: str) -> tuple[Guest, str]:
     """Checks a token from another instance, and makes the user's account if it is missing.
 
     Returns the user, and the token by which Rucio knows this user. Raises NotAuthorised; its text
-    is for the log only.
+    is for the log only. Raises OverLimit if she or her instance sends too many requests.
     """
+    turns.check(tokens.claimed(token))
     with reading() as session:
         here = host(session.connection())
         visitor = tokens.check(here.charter, here.me, token)
@@ -115,6 +118,7 @@ def admit(token: str) -> tuple[Guest, str]:
             raise NotAuthorised(f"{visitor.name} is banned ('nsync guest unban' ends that)")
         account = InternalAccount(account_of(visitor.instance.name))
         is_known = _is_usable(session, account, visitor.instance.name)
+    turns.begin(GuestName(visitor.instance.name, visitor.account))
     if not is_known:
         _make_account(account, visitor.instance.name)
     own = f"nsync-{blake2b(token.encode(), key=here.key.seed).hexdigest()}"
@@ -126,7 +130,9 @@ def admit(token: str) -> tuple[Guest, str]:
 def _own_pool(url: URL) -> Engine:
     """Returns an engine with connections of its own. A stream of Rucio keeps its connection until
     the end, and a filter needs another one meanwhile. So guests never take those of own users."""
-    return create_engine(url, pool_size=CONNECTIONS_MAX, max_overflow=0, pool_pre_ping=True)
+    engine = create_engine(url, pool_size=CONNECTIONS_MAX, max_overflow=0, pool_pre_ping=True)
+    pooler.allow_for(engine)
+    return engine
 
 
 @contextmanager
@@ -182,6 +188,13 @@ def _store_token(token: str, account: InternalAccount, identity: str, until_s: i
         session.execute(delete(_TOKENS).where(_TOKENS.account == account, _TOKENS.expired_at < now))
         if not session.execute(select(exists().where(_TOKENS.token == token))).scalar():
             session.add(_TOKENS(token=token, account=account, identity=identity, expired_at=until))
+
+
+def last_tokens(connection: Connection) -> dict[str, datetime]:
+    """Returns who has worked here lately, as ACCOUNT@INSTANCE, and when her token ends (UTC)."""
+    is_guests = (_ATTRIBUTES.account == _TOKENS.account) & (_ATTRIBUTES.key == ATTRIBUTE)
+    found = select(_TOKENS.identity, _TOKENS.expired_at).join(_ATTRIBUTES, is_guests).order_by(_TOKENS.expired_at)
+    return {row.identity: row.expired_at for row in connection.execute(found)}
 
 
 # ---- bans

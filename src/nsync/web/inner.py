@@ -18,7 +18,7 @@ ANSWER_BYTES_MAX, ANSWER_S_MAX = 16 << 20, 5.0
 never in memory."""
 
 
-def ask_rucio(path: str, body: Optional[Any] = None, **changes: str) -> flask.Response:
+def ask_rucio(path: str, body: Optional[Any] = None, **changes: Any) -> flask.Response:
     """Returns the whole answer of `path` to a GET, or to a POST of the JSON `body`.
 
     `changes` are values of the WSGI environment that differ from those of the present request.
@@ -29,6 +29,7 @@ def ask_rucio(path: str, body: Optional[Any] = None, **changes: str) -> flask.Re
         **flask.request.environ,
         "REQUEST_METHOD": "GET" if body is None else "POST",
         "PATH_INFO": path.encode().decode("latin-1"),  # as WSGI wants it
+        "RAW_URI": path,
         "wsgi.input": io.BytesIO(sent),
         "CONTENT_LENGTH": str(len(sent)),
         "HTTP_ACCEPT": "*/*",

@@ -19,6 +19,8 @@ from nsync.web import tokens
 from nsync.web.door import refusal
 from nsync.web.guests import account_of, host, reading
 from nsync.web.inner import ask_rucio
+from nsync.web.limits import turns
+from nsync.web.limits.shares import OverLimit
 from nsync.web.storage import token_forms
 
 TOKEN, EXPIRES, ACCOUNT = "X-Rucio-Auth-Token", "X-Rucio-Auth-Token-Expires", "X-Rucio-Auth-Account"
@@ -84,7 +86,10 @@ def _exchanged(own: str, instance: str, account: str, answer: flask.Response) ->
         return refusal(404, RucioException(f"there is no other instance {instance!r}; there are {others}"))
     token, until_s = tokens.issue(key, me.name, account, instance)
     until = datetime.fromtimestamp(until_s, timezone.utc).replace(tzinfo=None)
-    why = token_forms.why_jwt(other)
+    try:
+        why = token_forms.why_jwt(other)
+    except OverLimit as error:
+        return turns.try_again(error)
     if why is not None:
         answer.headers[WHY_JWT] = why.encode("unicode_escape").decode()
     answer.headers[TOKEN] = tokens.opaque(token) if why is None else token

@@ -12,6 +12,7 @@ permissions, which let everybody add rules.
 from __future__ import annotations
 
 import logging
+import time
 from collections.abc import Iterator, Mapping
 from types import ModuleType
 from typing import Any, Optional, Union
@@ -106,11 +107,11 @@ def _is_granted_here(session: Session, issuer: InternalAccount, action: str, kwa
         with searching_schema(session.connection()), scope_names.in_force(session.connection()):
             charter, me, _ = guests.host(session.connection())
             rulings = Transaction(session.connection(), charter).catalogue.rulings
-            dids = list(_dids(kwargs))
+            dids, now_ms = list(_dids(kwargs)), time.time_ns() // 1_000_000
             return bool(dids) and all(
                 (home := charter.home(scope)) is not None
                 and home.name != me.organisation
-                and rulings.granted(me, scope, name, VERBS[action], home).effective
+                and rulings.granted(me, scope, name, VERBS[action], home, now_ms).effective
                 for scope, name in dids
             )
     except Exception:

@@ -4,11 +4,13 @@
             same instance have made here, and what a grant with `query` covers
     do      what this organisation has granted to the user's instance, in its own scopes only
 
-Use `Rights` in the transaction that reads or writes, so that a revoked grant never counts.
+Use `Rights` in the transaction that reads or writes, so that a revoked grant never counts. A
+grant ends at its time, also if the node is down and has not revoked it.
 """
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
@@ -16,7 +18,6 @@ from itertools import groupby
 from typing import Any, NamedTuple, Optional
 
 import flask
-from rucio.common.constants import DEFAULT_VO
 from rucio.common.exception import (
     AccessDenied,
     DataIdentifierNotFound,
@@ -28,7 +29,6 @@ from rucio.common.exception import (
 from rucio.common.types import InternalScope
 from rucio.core.rse_expression_parser import parse_expression
 from rucio.db.sqla import models
-from rucio.web.rest.flaskapi.v1.common import parse_scope_name
 from sqlalchemy import ColumnElement, Row, exists, or_, select
 from sqlalchemy.orm import Session
 
@@ -39,6 +39,7 @@ from nsync.store import schema
 from nsync.store.sql.transactions import CHUNK
 from nsync.store.transaction import Transaction
 from nsync.web.guests import Guest
+from nsync.web.paths.names import did_in
 
 _DIDS, _SHARED = models.DataIdentifier, schema.shared.c
 
@@ -65,6 +66,7 @@ class Rights:
         self.charter = guest.host.charter
         self._home = self.charter.organisation(guest.host.me.organisation)
         self._rulings = Transaction(session.connection(), self.charter).catalogue.rulings
+        self._now_ms = time.time_ns() // 1_000_000
 
     def may(self, verb: str, did: DidName) -> bool:
         """Tells whether this organisation has granted the guest's instance a verb for `did`.
@@ -74,7 +76,7 @@ class Rights:
         instance, home = self.guest.visitor.instance, self.charter.home(did.scope)
         if home is None or home != self._home:
             return False
-        return self._rulings.granted(instance, did.scope, did.name, verb, home).effective
+        return self._rulings.granted(instance, did.scope, did.name, verb, home, self._now_ms).effective
 
     def seen(self, dids: Iterable[DidName], by_grants: bool = True) -> set[DidName]:
         """Returns those of `dids` that the guest may see, with or without those that only a grant
@@ -138,7 +140,8 @@ class Rights:
         return [
             one.grant
             for one in self._rulings.past.grants_of(self._home)
-            if one.grant.to == name and not one.revocations and self.charter.home(one.grant.scope) == self._home
+            if one.grant.to == name and self.charter.home(one.grant.scope) == self._home
+            if not one.revocations and not one.has_ended(self._now_ms)
         ]
 
     @cached_property
@@ -175,12 +178,7 @@ class Call:
     @property
     def did(self) -> DidName:
         """Returns the DID in the path."""
-        if "scope_name" not in self.args:
-            return DidName(self.args["scope"], self.args["name"])
-        try:
-            return DidName(*parse_scope_name(self.args["scope_name"], DEFAULT_VO))
-        except ValueError as error:
-            raise InvalidObject(str(error)) from error
+        return DidName(*did_in(self.args["scope_name"]))
 
     @property
     def me(self) -> str:

@@ -4,10 +4,15 @@ from __future__ import annotations
 
 from flask import Blueprint
 from rucio.common.constants import DEFAULT_VO
+from rucio.db.sqla.session import get_engine
 from rucio.web.rest.flaskapi.v1.common import response_headers
 
+from nsync.store.sql import pooler
 from nsync.web import door, login, permission
+from nsync.web.limits import turns
+from nsync.web.paths import names
 from nsync.web.query import views
+from nsync.web.storage import listing
 from nsync.web.uploads import views as uploads
 
 METHODS = ("userpass", "gss", "x509", "x509_proxy", "ssh", "ssh_challenge_token", "oidc", "oidc_redirect")
@@ -20,15 +25,21 @@ def blueprint() -> Blueprint:
     It has the paths for logging in at other instances, and for questions about the shared
     namespace. It also checks each request of the server.
     """
+    pooler.allow_for(get_engine())
     permission.guard(DEFAULT_VO)
+    names.tell_rucio()
+    turns.shares()  # a wrong option is logged at the start
     made = Blueprint("nsync", __name__, url_prefix="/nsync")
     made.before_app_request(door.enter)
+    made.before_app_request(listing.refresh)
     made.after_app_request(door.leave)
+    made.teardown_app_request(turns.end)
     made.after_request(response_headers)  # for pages in browsers
     made.add_url_rule("/instances", view_func=login.instances)
     made.add_url_rule(f"/at/<instance>/<account>/auth/<any({', '.join(METHODS)}):method>", view_func=login.log_in)
     made.add_url_rule("/at/<instance>/<account>/token", view_func=login.exchange)
     made.add_url_rule("/dids", view_func=views.find)
+    made.add_url_rule("/did", view_func=views.show_named)
     made.add_url_rule("/dids/<path:scope_name>", view_func=views.show)
     made.add_url_rule(f"/dids/<path:scope_name>/<any({', '.join(views.PARTS)}):part>", view_func=views.show)
     made.add_url_rule("/replicas/<path:scope_name>", view_func=views.replicas)

@@ -10,11 +10,12 @@ which has a prefix, and `~` in place of each dot. Both forms are accepted.
 
 from __future__ import annotations
 
+import json
 import re
 import time
 import uuid
 from base64 import urlsafe_b64decode, urlsafe_b64encode
-from typing import NamedTuple
+from typing import NamedTuple, Optional
 
 import jwt
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
@@ -22,6 +23,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey,
 from nsync.core.charter.charter import Charter, Instance
 from nsync.errors import NotAuthorised
 from nsync.store.token_key import TokenKey, read_certificate
+from nsync.web.limits.shares import GuestName
 
 LIFETIME_S = 3600
 """How long a token is valid."""
@@ -81,6 +83,15 @@ def is_from_elsewhere(token: str) -> bool:
         return jwt.get_unverified_header(token).get("typ") == _TYPE
     except jwt.PyJWTError:
         return False
+
+
+def claimed(token: str) -> Optional[GuestName]:
+    """Returns whom a token names, without any check; None if it names nobody."""
+    try:
+        claims = json.loads(urlsafe_b64decode(_as_jwt(token[:TOKEN_CHARS_MAX]).split(".")[1] + "=="))
+        return GuestName(str(claims["iss"]), str(claims["sub"]))
+    except (ValueError, LookupError, TypeError, RecursionError):
+        return None
 
 
 def check(charter: Charter, me: Instance, token: str) -> Visitor:

@@ -14,6 +14,7 @@ from rucio.db.sqla import models
 from rucio.db.sqla.constants import DIDType, ReplicaState
 from sqlalchemy import exists, select
 
+from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.host.naming_rules import name_problem
 from nsync.rucio_bridge.tables.metadata import DIDS
 from nsync.web.query.filters import FILTERS
@@ -33,7 +34,7 @@ OWN_COLUMNS = {"lifetime", "guid", *DIDS.c.keys()} - (FILTERS - {"name", "length
 
 
 def add_did(call: Call) -> None:
-    _check_names([call.did])
+    _check_names([call.did], are_files=False)
     call.need("create", [call.did])
     _check_owner(call, call.body)
     _check_metadata(call.body.get("meta") or ())
@@ -69,10 +70,11 @@ def set_metadata(call: Call) -> None:
     _check_metadata([key] if key is not None else dict(call.body["meta"]))
 
 
-def _check_names(dids: Iterable[DidName]) -> None:
-    """Refuses names that lead to the path of another file. Rucio's generic schema accepts them."""
+def _check_names(dids: Iterable[DidName], are_files: bool = True) -> None:
+    """Refuses names that lead to the path of another file. Rucio's generic schema accepts them. A
+    storage takes two slashes for one, which does no harm to collections."""
     for did in dids:
-        if name_problem("name", did.name) is not None or "//" in did.name:
+        if name_problem("name", did.name) is not None or (are_files and "//" in did.name):
             raise InvalidObject(f"users of other instances cannot create {did}: its name is no plain path")
 
 
@@ -131,7 +133,7 @@ def _checked_rule(call: Call, rule: Mapping[str, Any]) -> Mapping[str, Any]:
 
 def no_quota(call: Call, rse: str) -> AccessDenied:
     """Returns the error that tells a guest how she can get a quota at an RSE."""
-    limit = f"rucio account limit set {call.me} --rse {rse} --bytes N"
+    limit = release.worded(f"rucio account limit set {call.me} --rse {rse} --bytes N")
     return AccessDenied(f"{call.me} has no quota at {rse}; ask for: {limit}")
 
 

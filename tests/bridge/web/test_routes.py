@@ -21,7 +21,13 @@ from tests.support.instances import Instance
 WRITTEN = [
     line.split(maxsplit=2) for line in Path(__file__).with_name("routes.txt").read_text(encoding="utf-8").splitlines()
 ]
-ARGUMENTS = {"account": "root", "scope_name": "atlas.private/f", "scope": "atlas.private", "rse": "DISK"}
+ARGUMENTS = {
+    "account": "root",
+    "scope_name": "atlas.private/f",
+    "scope": "atlas.private",
+    "rse": "DISK",
+    "guid": "0" * 32,
+}
 
 
 @pytest.fixture(scope="module")

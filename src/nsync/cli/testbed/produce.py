@@ -16,10 +16,11 @@ from typing import Any, Callable, Optional
 
 import click
 
+from nsync.cli.inputs import forms
 from nsync.cli.main import EXIT_FAILURE
 from nsync.errors import ConfigError, NsyncError
 from nsync.producer import profiles
-from nsync.producer.release import BULK, NO_BYTES, UPLOAD, ReleaseOrder, Site, prepare
+from nsync.producer.release import BULK, NO_BYTES, UPLOAD, ReleaseOrder, Site, prepare, takes_flat_names
 from nsync.producer.schedule import Producer, SiteProgress
 
 INTERRUPTED = 130
@@ -55,7 +56,7 @@ def _number(name: str, type_: click.ParamType[Any], default: float, help_: str) 
 @_number("--count", click.IntRange(1, profiles.RELEASES_MAX), 10, "Releases at each instance.")
 @_number("--files", click.IntRange(1, 100_000), 10, "Files in each release.")
 @_number("--events", click.IntRange(1, 10_000_000), 1000, "Collisions in each file.")
-@_number("--rate", click.FloatRange(0, min_open=True), 5.0, "Files a second at each instance, at most.")
+@_number("--rate", forms.Seconds(0, min_open=True), 5.0, "Files a second at each instance, at most.")
 @_number("--seed", click.IntRange(0), 1, "Another seed makes other releases.")
 @_number("--workers", click.IntRange(1, 64), 2, "Processes on this machine.")
 @click.option(
@@ -98,11 +99,9 @@ def produce(
     places = [_site(text) for text in sites] or _testbed_sites(directory)
     profile_of = {site.name: profile or profiles.profile_of(site.name) for site in places}
     way = NO_BYTES if no_bytes else via
-    orders = (
-        ReleaseOrder(site, profile_of[site.name], seed, number, files, events, way)
-        for number in range(1, count + 1)
-        for site in places
-    )
+
+    def order_of(site: Site, number: int, is_flat: bool = True) -> ReleaseOrder:
+        return ReleaseOrder(site, profile_of[site.name], seed, number, files, events, way, is_flat)
 
     def report(progress: SiteProgress, order: ReleaseOrder, error: Optional[BaseException]) -> None:
         if as_json:
@@ -114,13 +113,17 @@ def produce(
         sys.stdout.flush()
 
     with _executor(workers, dask) as (executor, worker_count):
+        is_flat = {}
         for site in places:
             try:
                 executor.submit(prepare, site, profile_of[site.name]).result()
+                is_flat[site.name] = executor.submit(takes_flat_names, order_of(site, 1)).result()
             except Exception as error:  # whatever Rucio's client raises
                 raise NsyncError(f"{site.name} cannot be filled: {_first_line(error)}") from error
         producer = Producer(executor, worker_count, rate, report)
-        is_complete = producer.run(orders)
+        is_complete = producer.run(
+            order_of(site, number, is_flat[site.name]) for number in range(1, count + 1) for site in places
+        )
     for progress in producer.sites.values():
         _print_json(asdict(progress)) if as_json else click.echo(_summary(progress))
     if no_bytes:

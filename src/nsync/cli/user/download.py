@@ -12,6 +12,7 @@ from typing import Optional
 
 import click
 
+from nsync.cli.inputs import forms
 from nsync.cli.output import as_json, fail
 
 AT_ONCE = 4
@@ -19,8 +20,8 @@ AT_ONCE = 4
 
 
 @click.command()
-@click.argument("dids", nargs=-1)
-@click.option("--doi", help="Download the open data with this DOI.")
+@click.argument("dids", type=forms.NAME, nargs=-1)
+@click.option("--doi", type=forms.NAME, help="Download the open data with this DOI.")
 @click.option("--dir", "directory", type=click.Path(file_okay=False, path_type=Path), default=".", show_default=True)
 @click.option("--filter-name", help="Only files whose names match this pattern, such as '*.root'.")
 @click.option("--filter-regexp", help="Only files whose names contain this regular expression.")
@@ -45,6 +46,9 @@ def download(
     """
     if bool(dids) == bool(doi):
         fail("name DIDs, or a DOI", code=2)
+    for did in dids if dry_run else ():
+        if ":" not in did:
+            fail(f"{did!r} should be SCOPE:NAME", code=2)
     warnings.filterwarnings("ignore", "Unverified HTTPS request")  # as the command 'rucio' does
     from rucio.client.downloadclient import FileDownloadState
 

@@ -8,11 +8,14 @@ import json
 import os
 import shlex
 import sys
+from hashlib import blake2b
 from pathlib import Path
+from tempfile import NamedTemporaryFile
 from typing import Any, Optional
 
 import click
 
+from nsync.cli.inputs import forms, names
 from nsync.cli.output import as_json
 from nsync.errors import ConfigError, NotAuthorised
 
@@ -26,7 +29,7 @@ account."""
 
 
 @click.command()
-@click.argument("instance", required=False)
+@click.argument("instance", type=forms.NAME, required=False)
 @click.option("--json", "json_", is_flag=True, help="Print JSON in place of commands for the shell.")
 def login(instance: Optional[str], json_: bool) -> None:
     """Work at INSTANCE with the command 'rucio'. You need an account only at your own instance.
@@ -56,7 +59,12 @@ def log_in(instance: str) -> dict[str, Optional[str]]:
     from rucio.client import Client
     from rucio.common.config import Config
 
-    return _log_in(Client(), Path(Config().configfile).resolve(), instance)
+    from nsync.client.patience import Patient
+
+    class PatientClient(Patient, Client):  # type: ignore[misc]  # Rucio has no types
+        """Waits while the server is busy."""
+
+    return _log_in(PatientClient(), Path(Config().configfile).resolve(), instance)
 
 
 def _return_to_own_configuration() -> dict[str, Optional[str]]:
@@ -82,7 +90,7 @@ def _log_in(client: Any, config: Path, instance: str) -> dict[str, Optional[str]
     account = client.whoami()["account"]
     listed = {one["name"]: one for one in _get(client, "nsync/instances").json()}
     if instance not in listed or listed[instance]["me"]:
-        others = ", ".join(name for name, one in listed.items() if not one["me"])
+        others = names.choices(instance, [name for name, one in listed.items() if not one["me"]])
         raise ConfigError(f"{instance!r} is no other instance of the federation; there are {others}")
     other = listed[instance]
     if other["rucio"] is None:
@@ -94,12 +102,14 @@ def _log_in(client: Any, config: Path, instance: str) -> dict[str, Optional[str]
     token = _get_token(client, place, instance)
     directory = Path(click.get_app_dir("nsync"))
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-    written, token_file = directory / f"{instance}.cfg", directory / f"{instance}.token"
+    # Otherwise a client with OIDC finds and sends the bearer token for the user's own instance.
+    hiding = no_discovery(directory) if client.auth_type == "oidc" else {}
+    own_environment = json.dumps({name: os.environ.get(name) for name in ("RUCIO_CONFIG", "RUCIO_ACCOUNT", *hiding)})
+    # Shells share the files only if they are the same user, and return to the same environment.
+    origin = json.dumps([str(config), client.auth_host, client.auth_type, own_environment])
+    stem = f"{instance}.{account}.{blake2b(origin.encode(), digest_size=6).hexdigest()}"
+    written, token_file = directory / f"{stem}.cfg", directory / f"{stem}.token"
     _write_private(token_file, token)
-    variables: dict[str, Optional[str]] = {"RUCIO_CONFIG": str(written), "RUCIO_ACCOUNT": other["account"]}
-    if client.auth_type == "oidc":
-        # otherwise the client finds and sends the bearer token for the user's own instance
-        variables.update(no_discovery(directory))
     text = io.StringIO()
     parser = configparser.ConfigParser(interpolation=None)
     parser.read(config)
@@ -111,16 +121,17 @@ def _log_in(client: Any, config: Path, instance: str) -> dict[str, Optional[str]
         "oidc_polling": "False",  # polling gets a token for the user's own instance
         "auth_oidc_refresh_active": "False",  # only her own instance could refresh a token
     }
+    escaped = {name: value.replace("%", "%%") for name, value in changed.items()}  # as Rucio's parser wants it
     mine = configparser.ConfigParser(interpolation=None)
     mine.read_dict(
         {
-            "client": {**parser["client"], "auth_type": client.auth_type, **changed},
-            _SAVED: {"own_environment": json.dumps({name: os.environ.get(name) for name in variables})},
+            "client": {**parser["client"], "auth_type": client.auth_type, **escaped},
+            _SAVED: {"own_environment": own_environment},
         }
     )
     mine.write(text)
     _write_private(written, text.getvalue())
-    return variables
+    return {"RUCIO_CONFIG": str(written), "RUCIO_ACCOUNT": other["account"], **hiding}
 
 
 def _get_token(client: Any, place: str, instance: str) -> str:
@@ -153,7 +164,7 @@ def _get(client: Any, path: str) -> Any:
 
 
 def _write_private(path: Path, text: str) -> None:
-    """Writes a file that only its owner can read."""
-    path.unlink(missing_ok=True)
-    with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="utf-8") as file:
+    """Writes a file that only its owner can read. Another shell never finds it half written."""
+    with NamedTemporaryFile("w", encoding="utf-8", dir=path.parent, delete=False) as file:
         file.write(text)
+    Path(file.name).replace(path)

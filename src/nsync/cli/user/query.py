@@ -12,6 +12,7 @@ from typing import Any, Optional
 
 import click
 
+from nsync.cli.inputs import forms
 from nsync.cli.output import fail, stream_json
 
 EXIT_NOT_ANSWERED = 5
@@ -28,13 +29,17 @@ SHOW = {
 
 
 @click.command()
-@click.argument("pattern", default="*")
-@click.option("--scope", help="Find only DIDs in this scope.")
+@click.argument("pattern", type=forms.NAME, default="*")
+@click.option("--scope", type=forms.NAME, help="Find only DIDs in this scope.")
 @click.option("--type", "did_type", type=click.Choice(TYPES), default="all", show_default=True)
 @click.option("--filter", "filters", default="", help="As for 'rucio did list': 'datatype=AOD,run_number>=3000'.")
 @click.option("--show", type=click.Choice(tuple(SHOW)), help="Show this of the one DID that PATTERN names.")
 @click.option(
-    "--instance", "instances", multiple=True, help="Ask this instance now; 'all' asks each one. Can be repeated."
+    "--instance",
+    "instances",
+    type=forms.NAME,
+    multiple=True,
+    help="Ask this instance now; 'all' asks each one. Can be repeated.",
 )
 @click.option("--json", "json_", is_flag=True, help="Print JSON.")
 def query(

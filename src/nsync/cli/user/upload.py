@@ -12,14 +12,15 @@ import click
 from rich.console import Console
 from rich.progress import Progress
 
-from nsync.cli.output import FILE, as_json, fail
+from nsync.cli.inputs import forms
+from nsync.cli.output import FILE, as_json
 
 
 @click.command()
-@click.option("--rse", required=True, help="Where to store the files.")
-@click.option("--instance", help="Store the files at this instance, as 'nsync login INSTANCE' does.")
+@click.option("--rse", type=forms.NAME, required=True, help="Where to store the files.")
+@click.option("--instance", type=forms.NAME, help="Store the files at this instance, as 'nsync login INSTANCE' does.")
 @click.option("--json", "json_", is_flag=True, help="Print JSON.")
-@click.argument("dataset")
+@click.argument("dataset", type=forms.DID)
 @click.argument("files", nargs=-1, required=True, type=FILE)
 def upload(rse: str, instance: Optional[str], json_: bool, dataset: str, files: tuple[Path, ...]) -> None:
     """Upload FILES into DATASET (SCOPE:NAME), which may be one of another instance.
@@ -28,8 +29,6 @@ def upload(rse: str, instance: Optional[str], json_: bool, dataset: str, files: 
     again: it continues. Exit codes: 0 done, 1 failed, 2 wrong usage.
     """
     scope, _, name = dataset.partition(":")
-    if not name:
-        fail(f"{dataset!r} should be SCOPE:NAME", code=2)
     if instance is not None:
         _run_at(instance, rse, json_, dataset, files)
     warnings.filterwarnings("ignore", "Unverified HTTPS request")  # as the command 'rucio' does

@@ -58,6 +58,10 @@ class RecordedGrant(NamedTuple):
         """Returns the name by which people refer to the grant."""
         return f"{self.segment.hex()[:8]}.{self.dot.seq}"
 
+    def has_ended(self, now_ms: Optional[int]) -> bool:
+        """Tells whether the time of the grant is over. Its home may not have revoked it yet."""
+        return now_ms is not None and self.grant.not_after_ms is not None and self.grant.not_after_ms <= now_ms
+
     @property
     def revoke(self) -> Revoke:
         """Returns the revocation that takes the grant back."""
@@ -129,25 +133,42 @@ class Rulings:
             else granted
         )
 
-    def may(self, instance: Instance, scope: str, name: Optional[str], verb: str) -> Ruling:
+    def may(
+        self, instance: Instance, scope: str, name: Optional[str], verb: str, now_ms: Optional[int] = None
+    ) -> Ruling:
         """Decides whether `instance` may use `verb` in `scope`, on the DID `name` or on the scope
-        itself, by all that is known here (R5.2)."""
+        itself, by all that is known here (R5.2).
+
+        Pass `now_ms` to decide about a request: then a grant ends at its time. Whether a statement
+        counts never depends on a clock.
+        """
         home = self.charter.home(scope)
         if home is None:
             return Ruling(VOID, f"the charter delegates scope {scope} to nobody")
         if home.name == instance.organisation:
             return _by_home(home.name, scope)
-        return self.granted(instance, scope, name, verb, home)
+        return self.granted(instance, scope, name, verb, home, now_ms)
 
-    def granted(self, instance: Instance, scope: str, name: Optional[str], verb: str, home: Organisation) -> Ruling:
+    def granted(
+        self,
+        instance: Instance,
+        scope: str,
+        name: Optional[str],
+        verb: str,
+        home: Organisation,
+        now_ms: Optional[int] = None,
+    ) -> Ruling:
         """Decides the same by the grants of `home` alone. So it holds also for the users of
         `instance`, who work at `home` and are not its own (R9.2)."""
         refused = f"{home.name} has not granted {instance.name} the verb {verb} there"
         for given in self.past.grants_of(home):
             if _covers(given.grant, instance, scope, name, (verb,)):
-                if not given.revocations:
+                if given.revocations:
+                    refused = f"{home.name} has revoked its grant {given.name}"
+                elif given.has_ended(now_ms):
+                    refused = f"the grant {given.name} of {home.name} has ended"
+                else:
                     return Ruling(EFFECTIVE, f"granted by {home.name}, {given.name}")
-                refused = f"{home.name} has revoked its grant {given.name}"
         return Ruling(VOID, refused)
 
     def may_say(self, instance: Instance, key: Key, retract: bool, value: Any) -> bool:

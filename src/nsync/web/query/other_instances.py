@@ -1,56 +1,130 @@
 """Asks the Rucio servers of other instances, for a user of this one.
 
 All of them are asked at the same time. Whatever one of them does, the others' answers are there
-after `ANSWER_S_MAX`.
+after `ANSWER_S_MAX`. Each call to another server goes through `_call`, which keeps the limits of
+web.limits.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine, Mapping
-from typing import Any, NamedTuple, Optional, TypeVar, Union
+import random
+import time
+from collections.abc import Awaitable, Coroutine, Mapping
+from typing import Any, Callable, NamedTuple, Optional, TypeVar
 
 import aiohttp
 from yarl import URL
 
+from nsync.errors import ConfigError
 from nsync.transport.http.client import connection_problem
+from nsync.transport.http.egress import read_proxy
 from nsync.web.inner import ANSWER_BYTES_MAX
+from nsync.web.limits import options, turns
+from nsync.web.limits.silence import SilentServers
 from nsync.web.query.replies import Reply, read_lines
 
 ANSWER_S_MAX = 4.0
-"""How long an answer may take, from the connection to its last byte."""
+"""How long an answer may take, from the first connection to its last byte."""
+SLOW_S = 1.0
+"""An instance that fails later than this counts as silent. A quick failure holds no thread."""
+SPREAD_S = 0.2
+"""How much later than `Retry-After` a question can be repeated, so that not all come together."""
 LINES_MAX = 100_000
 PROBLEM_CHARS_MAX = 200
 
-Raw = tuple[bytes, bool]
-"""An answer as it came, and whether more DIDs follow."""
 _T = TypeVar("_T")
 
 
-class Told(NamedTuple):
-    """Holds a header of another instance's answer, or why there is no answer."""
+class Heard(NamedTuple):
+    """Holds an answer as it came, or why there is none."""
 
-    value: str = ""
+    status: int = 0
+    """0 if no answer came."""
     problem: Optional[str] = None
+    """None if the status is 200."""
+    headers: Mapping[str, str] = {}
+    body: bytes = b""
+    has_more: bool = False
+
+    @property
+    def is_of_rucio(self) -> bool:
+        """Tells whether Rucio or nsync has refused, and not a proxy or the web server."""
+        return "ExceptionClass" in self.headers
+
+    @property
+    def is_absent(self) -> bool:
+        return self.status == 404 and self.is_of_rucio
+
+    @property
+    def wait_s(self) -> Optional[int]:
+        """Returns after how many seconds a busy server wants to be asked again."""
+        text = self.headers.get("Retry-After", "")
+        return int(text[:9]) if self.status in (429, 503) and text.isascii() and text.isdecimal() else None
+
+
+Get = Callable[[str], Awaitable[Heard]]
+"""Sends a GET for a path with its query, encoded already, to one server."""
 
 
 class Question(NamedTuple):
-    """Holds a URL of another instance, and the user's token for it."""
+    """Holds the address of a Rucio server, the user's token for it, and what asks it."""
 
-    url: str
+    server: str
     token: str
+    asking: Callable[[Get], Awaitable[Heard]]
 
 
 def ask(questions: Mapping[str, Question]) -> dict[str, Reply]:
-    """Returns the answer of each instance."""
-    answers = _run(_ask_all(questions))
-    return {name: one if isinstance(one, Reply) else _read(*one) for name, one in answers.items()}
+    """Returns the answer of each instance. Raises OverLimit."""
+    return {name: reply_in(heard) for name, heard in _call(questions).items()}
 
 
-def ask_header(url: str, name: str) -> Told:
-    """Returns a header of the answer to a GET without a token. Its value is empty if it is
-    missing."""
-    return _run(_ask_header(url, name))
+def ask_instances(server: str) -> Heard:
+    """Returns the answer of `/nsync/instances`, which needs no token. Raises OverLimit."""
+    return _call({server: _for_instances(server)})[server]
+
+
+def reply_in(heard: Heard) -> Reply:
+    """Reads an answer. Do it when all have come, because a long one would delay the others."""
+    if heard.is_absent:
+        return Reply(is_absent=True)
+    if heard.problem is not None:
+        return Reply(problem=heard.problem)
+    if heard.body.count(b"\n") > LINES_MAX:
+        return Reply(problem=f"its answer has more than {LINES_MAX} lines")
+    try:
+        return Reply(read_lines(heard.body), has_more=heard.has_more)
+    except (ValueError, RecursionError) as error:
+        return Reply(problem=f"its answer cannot be read: {str(error)[:PROBLEM_CHARS_MAX]}")
+
+
+def _call(questions: Mapping[str, Question]) -> dict[str, Heard]:
+    problems = {name: _silent.problem(one.server) for name, one in questions.items()}
+    answers = {name: Heard(problem=problem) for name, problem in problems.items() if problem is not None}
+    asked = {name: one for name, one in questions.items() if name not in answers}
+    if asked:
+        with turns.question():
+            timed = _run(_ask_all(asked))
+        for name, (heard, took_s) in timed.items():
+            answers[name] = heard
+            if _is_silent(heard, took_s) or (heard.wait_s or 0) >= ANSWER_S_MAX:
+                _silent.leave_alone(asked[name].server, str(heard.problem), heard.wait_s or 0)
+            else:
+                _silent.has_answered(asked[name].server)
+    return answers
+
+
+def _is_silent(heard: Heard, took_s: float) -> bool:
+    return heard.status != 200 and not heard.is_of_rucio and took_s > SLOW_S
+
+
+def _answers(server: str) -> bool:
+    return not _is_silent(*_run(_ask_all({server: _for_instances(server)}))[server])
+
+
+def _for_instances(server: str) -> Question:
+    return Question(server, "", lambda get: get("/nsync/instances"))
 
 
 def _run(asking: Coroutine[Any, Any, _T]) -> _T:
@@ -61,60 +135,55 @@ def _run(asking: Coroutine[Any, Any, _T]) -> _T:
         loop.close()  # unlike asyncio.run, it does not wait for a name server that hangs
 
 
-def _read(raw: bytes, has_more: bool) -> Reply:
-    """Reads an answer when all have come, because a long one would delay the others."""
-    if raw.count(b"\n") > LINES_MAX:
-        return Reply(problem=f"its answer has more than {LINES_MAX} lines")
-    try:
-        return Reply(read_lines(raw), has_more=has_more)
-    except (ValueError, RecursionError) as error:
-        return Reply(problem=f"its answer cannot be read: {str(error)[:PROBLEM_CHARS_MAX]}")
-
-
 def _session() -> aiohttp.ClientSession:
     return aiohttp.ClientSession(
         cookie_jar=aiohttp.DummyCookieJar(),
         auto_decompress=False,  # a short answer could become a very long one
-        timeout=aiohttp.ClientTimeout(total=ANSWER_S_MAX),
     )
 
 
-async def _ask_header(url: str, name: str) -> Told:
-    try:
-        async with _session() as http, http.get(url, allow_redirects=False) as response:
-            if response.status != 200:
-                return Told(problem=f"HTTP {response.status}")
-            return Told(response.headers.get(name, ""))
-    except (asyncio.TimeoutError, aiohttp.ClientError, OSError) as error:
-        return Told(problem=_problem(error))
-
-
-async def _ask_all(questions: Mapping[str, Question]) -> dict[str, Union[Reply, Raw]]:
+async def _ask_all(questions: Mapping[str, Question]) -> dict[str, tuple[Heard, float]]:
     async with _session() as http:
         answers = await asyncio.gather(*(_ask(http, question) for question in questions.values()))
     return dict(zip(questions, answers))
 
 
-async def _ask(http: aiohttp.ClientSession, question: Question) -> Union[Reply, Raw]:
-    headers = {"X-Rucio-Auth-Token": question.token, "Accept-Encoding": "identity"}
+async def _ask(http: aiohttp.ClientSession, question: Question) -> tuple[Heard, float]:
+    """Returns the answer, and how many seconds it took."""
+    began_s = time.monotonic()
+
+    async def get(path: str) -> Heard:
+        while True:
+            heard = await _get(http, f"{question.server}{path}", question.token)
+            wait_s = max(1, heard.wait_s or 0) + random.uniform(0, SPREAD_S)  # noqa: S311 - no secret
+            if heard.wait_s is None or time.monotonic() - began_s + wait_s > ANSWER_S_MAX - SPREAD_S:
+                return heard
+            await asyncio.sleep(wait_s)
+
     try:
-        async with http.get(URL(question.url, encoded=True), headers=headers, allow_redirects=False) as response:
-            if response.status == 404 and "ExceptionClass" in response.headers:
-                return Reply(is_absent=True)
-            if response.status != 200:
-                said = response.headers.get("ExceptionMessage", response.reason or "")[:PROBLEM_CHARS_MAX]
-                return Reply(problem=f"HTTP {response.status}: {said}")
-            raw = bytearray()
-            async for chunk in response.content.iter_chunked(1 << 16):
-                raw += chunk
-                if len(raw) > ANSWER_BYTES_MAX:
-                    return Reply(problem=f"its answer has more than {ANSWER_BYTES_MAX >> 20} MiB; ask it with 'rucio'")
-            return bytes(raw), "next" in response.links
-    except (asyncio.TimeoutError, aiohttp.ClientError, OSError) as error:
-        return Reply(problem=_problem(error))
+        heard = await asyncio.wait_for(question.asking(get), ANSWER_S_MAX)
+    except asyncio.TimeoutError:
+        heard = Heard(problem=f"no answer in {ANSWER_S_MAX:.0f} s")
+    except ConfigError as error:
+        heard = Heard(problem=f"tell your operator: {error}")
+    except (aiohttp.ClientError, OSError) as error:
+        heard = Heard(problem=f"its Rucio server cannot be reached: {connection_problem(error)[:PROBLEM_CHARS_MAX]}")
+    return heard, time.monotonic() - began_s
 
 
-def _problem(error: Exception) -> str:
-    if isinstance(error, asyncio.TimeoutError):
-        return f"no answer in {ANSWER_S_MAX:.0f} s"
-    return f"its Rucio server cannot be reached: {connection_problem(error)[:PROBLEM_CHARS_MAX]}"
+async def _get(http: aiohttp.ClientSession, url: str, token: str) -> Heard:
+    headers = {"Accept-Encoding": "identity", **({"X-Rucio-Auth-Token": token} if token else {})}
+    proxy = read_proxy(options.text_of).for_url(url)
+    async with http.get(URL(url, encoded=True), headers=headers, allow_redirects=False, proxy=proxy) as response:
+        if response.status != 200:
+            said = response.headers.get("ExceptionMessage", response.reason or "")[:PROBLEM_CHARS_MAX]
+            return Heard(response.status, f"HTTP {response.status}: {said}", response.headers)
+        body = bytearray()
+        async for chunk in response.content.iter_chunked(1 << 16):
+            body += chunk
+            if len(body) > ANSWER_BYTES_MAX:
+                return Heard(200, f"its answer has more than {ANSWER_BYTES_MAX >> 20} MiB; ask it with 'rucio'")
+        return Heard(200, None, response.headers, bytes(body), "next" in response.links)
+
+
+_silent = SilentServers(_answers)

@@ -13,27 +13,23 @@ from __future__ import annotations
 
 import json
 import re
-import threading
 import time
-from collections.abc import Mapping, Sequence
-from functools import wraps
+from collections.abc import Awaitable, Mapping, Sequence
+from functools import partial, wraps
 from typing import Any, Callable, NamedTuple, Optional
-from urllib.parse import quote, urlencode
+from urllib.parse import urlencode
 
 import flask
-from rucio.common.constants import DEFAULT_VO
 from rucio.common.exception import (
     AccessDenied,
     CannotAuthenticate,
     DataIdentifierNotFound,
     InvalidObject,
     RucioException,
-    ServiceUnavailable,
 )
 from rucio.db.sqla import models
 from rucio.db.sqla.constants import OpenDataDIDState
 from rucio.gateway.authentication import validate_auth_token
-from rucio.web.rest.flaskapi.v1.common import parse_scope_name
 from sqlalchemy import select
 from sqlalchemy.exc import DBAPIError
 
@@ -46,17 +42,19 @@ from nsync.web import guests, tokens
 from nsync.web.door import refusal
 from nsync.web.guests import Guest, Host, host, reading
 from nsync.web.inner import ask_rucio
+from nsync.web.limits import turns
+from nsync.web.limits.shares import OverLimit
+from nsync.web.paths import names, released
 from nsync.web.query import filters, other_instances
-from nsync.web.query.other_instances import Question
+from nsync.web.query.other_instances import Get, Heard, Question
 from nsync.web.query.replies import Line, Reply, check_page, merge, merge_pages, read_lines
 from nsync.web.query.shared_dids import DIDS_MAX, Wanted, page
 from nsync.web.rights import DidName, Rights
 
+TOKEN = "X-Rucio-Auth-Token"  # noqa: S105 - the name of a header
+
 INSTANCES = "Nsync-Instances"
 """The header that tells for each instance how old its data are, or why it has not answered."""
-
-QUESTIONS_MAX = 4
-"""How many questions a server process asks others at a time. Each one occupies a thread."""
 
 PARTS = ("dids", "files", "meta")
 """What can be asked about a DID: its content, all files in it, and its metadata."""
@@ -65,7 +63,6 @@ ASKED = ("name", "type", "filters", "doi", "after")
 """The parameters of a search that other instances get too."""
 
 _DOI = models.OpenDataDOI
-_free = threading.BoundedSemaphore(QUESTIONS_MAX)
 
 
 class Asker(NamedTuple):
@@ -88,6 +85,8 @@ def answered(view: Callable[..., flask.Response]) -> Callable[..., flask.Respons
     def answer(**args: str) -> flask.Response:
         try:
             return view(**args)
+        except OverLimit as error:
+            return turns.try_again(error, tokens.is_from_elsewhere(flask.request.headers.get(TOKEN, "")))
         except RucioException as error:
             return refusal(_STATUS.get(type(error), 400), error)
         except ConfigError as error:
@@ -108,7 +107,8 @@ def find() -> flask.Response:
     given = {key: value for key, value in flask.request.args.items() if key in ASKED}
     if wanted.scope is not None:
         given["scope"] = wanted.scope
-    answers = _ask(asker, lambda: _find_here(asker, wanted), "dids", {**given, "limit": str(wanted.limit)})
+    query = urlencode({**given, "limit": wanted.limit, "common_names": "true"})
+    answers = _ask(asker, lambda: _find_here(asker, wanted), lambda get: get(f"/nsync/dids?{query}"))
     checked = {name: check_page(reply, wanted.after, wanted.limit) for name, reply in answers.items()}
     lines, last = merge_pages(checked, wanted.limit)
     response = _response(asker, lines, checked)
@@ -118,31 +118,42 @@ def find() -> flask.Response:
 
 
 @answered
+def show_named() -> flask.Response:
+    """Shows the DID that the query names, or a part of it. Any name gets through any server so."""
+    asker, args = _asker("scope", "name", "part"), flask.request.args
+    if not args.get("scope") or not args.get("name"):
+        raise InvalidObject("name the DID with the parameters scope and name")
+    if args.get("part", "") not in ("", *PARTS, "replicas"):
+        raise InvalidObject(f"part should be one of {', '.join(PARTS)}, replicas")
+    return _show(asker, DidName(args["scope"], args["name"]), args.get("part", ""))
+
+
+@answered
 def show(scope_name: str, part: str = "") -> flask.Response:
     """Shows a DID, or a part of it: its content, its files, or its metadata."""
-    path = f"/{part}" if part else ""
-    return _show(
-        scope_name, f"dids/{{}}{path}", lambda did: ask_rucio(f"/dids/{did.scope}/{did.name}{path}", QUERY_STRING="")
-    )
+    return _show(_asker(), DidName(*names.did_in(scope_name)), part)
 
 
 @answered
 def replicas(scope_name: str) -> flask.Response:
     """Shows the replicas of a file, or of all files in a collection."""
-    return _show(scope_name, "replicas/{}", lambda did: ask_rucio("/replicas/list", {"dids": [did._asdict()]}))
+    return _show(_asker(), DidName(*names.did_in(scope_name)), "replicas")
 
 
-def _show(scope_name: str, path: str, ask_here: Callable[[DidName], flask.Response]) -> flask.Response:
-    """Asks about one DID. This instance answers from the path of Rucio that `ask_here` calls."""
-    asker = _asker()
-    try:
-        given = DidName(*parse_scope_name(scope_name, DEFAULT_VO))
-    except ValueError as error:
-        raise InvalidObject(str(error)) from error
+def _ask_here(did: DidName, part: str) -> flask.Response:
+    """Returns the answer of Rucio's own path for a part of a DID."""
+    if part == "replicas":
+        return ask_rucio("/replicas/list", {"dids": [did._asdict()]})
+    path = f"/dids/{names.STAND_IN}/{part}".rstrip("/")
+    return ask_rucio(path, None, QUERY_STRING="", **{names.EXACT: did})
+
+
+def _show(asker: Asker, given: DidName, part: str) -> flask.Response:
+    """Asks the instances about one DID."""
     common = DidName(_common_name(asker, given.scope), given.name)
 
     def own() -> Reply:
-        answer = ask_here(DidName(asker.swaps.get(common.scope, common.scope), common.name))
+        answer = _ask_here(DidName(asker.swaps.get(common.scope, common.scope), common.name), part)
         if answer.status_code not in (200, 404):
             flask.abort(answer)
         if answer.status_code == 404:
@@ -153,7 +164,7 @@ def _show(scope_name: str, path: str, ask_here: Callable[[DidName], flask.Respon
             raise InvalidObject(f"{given} is no name that one can ask about here") from error
         return Reply([{**line, "scope": asker.swaps.get(line["scope"], line["scope"])} for line in lines])
 
-    answers = _ask(asker, own, path.format(quote("/".join(common))), {})
+    answers = _ask(asker, own, partial(released.ask_about, common, part))
     if all(answer.is_absent for answer in answers.values()):
         raise DataIdentifierNotFound(f"Data identifier '{given}' not found")
     return _response(asker, merge(answers), answers)
@@ -165,7 +176,7 @@ def _show(scope_name: str, path: str, ask_here: Callable[[DidName], flask.Respon
 def _asker(*parameters: str) -> Asker:
     """Finds out who asks whom. Raises InvalidObject if the request has others than the common
     parameters and `parameters`."""
-    token, args = flask.request.headers.get("X-Rucio-Auth-Token", ""), flask.request.args
+    token, args = flask.request.headers.get(TOKEN, ""), flask.request.args
     allowed = ("instance", "common_names", *parameters)
     if others := sorted(args.keys() - allowed):
         raise InvalidObject(f"there is no parameter {others[0]!r}; there are {', '.join(allowed)}")
@@ -196,8 +207,9 @@ def _asker(*parameters: str) -> Asker:
     return Asker(account, guest, here, swaps, asked)
 
 
-def _ask(asker: Asker, own: Callable[[], Reply], path: str, arguments: Mapping[str, str]) -> dict[str, Reply]:
-    """Returns the answer of each instance that is asked. `own` gives the one of this instance."""
+def _ask(asker: Asker, own: Callable[[], Reply], asking: Callable[[Get], Awaitable[Heard]]) -> dict[str, Reply]:
+    """Returns the answer of each instance that is asked. `own` gives the one of this instance,
+    and `asking` that of another."""
     me = asker.host.me.name
     asked = asker.instances or [me]
     answers, questions = {}, {}
@@ -209,15 +221,8 @@ def _ask(asker: Asker, own: Callable[[], Reply], path: str, arguments: Mapping[s
             answers[name] = Reply(problem="its operator has not published the address of its Rucio server")
         else:
             token, _ = tokens.issue(asker.host.key, me, asker.account, name)
-            query = urlencode({**arguments, "common_names": "true"})
-            questions[name] = Question(f"{instance.rucio}/nsync/{path}?{query}", token)
-    if questions:
-        if not _free.acquire(blocking=False):
-            raise ServiceUnavailable("too many users ask other instances at this moment; try again")
-        try:
-            answers.update(other_instances.ask(questions))
-        finally:
-            _free.release()
+            questions[name] = Question(instance.rucio, token, asking)
+    answers.update(other_instances.ask(questions))
     return {name: answers[name] for name in asked}
 
 
@@ -298,4 +303,4 @@ def _next_page(asker: Asker, answers: Mapping[str, Reply], last: DidName) -> str
     return f"?{urlencode(args)}"
 
 
-_STATUS = {AccessDenied: 403, CannotAuthenticate: 401, DataIdentifierNotFound: 404, ServiceUnavailable: 503}
+_STATUS = {AccessDenied: 403, CannotAuthenticate: 401, DataIdentifierNotFound: 404}

@@ -12,6 +12,7 @@ from rucio.db.sqla import models
 from sqlalchemy import select
 from werkzeug.datastructures import ImmutableMultiDict
 
+from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.tables.rows import SHARED_ATTRIBUTES
 from nsync.web.rights import Call, DidName, NotSeen, dids_in
 from nsync.web.storage import protocols
@@ -84,4 +85,4 @@ def _seen_rse(call: Call) -> str:
 def _settings(call: Call, rse: str) -> RseSettings:
     session = call.rights.session
     settings: RseSettings = get_rse_protocols(get_rse_id(rse, include_deleted=False, session=session), session=session)
-    return settings
+    return release.for_client(settings, flask.request.headers.get("User-Agent", ""))

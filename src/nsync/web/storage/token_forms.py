@@ -21,7 +21,9 @@ from nsync.core.charter.charter import Instance
 from nsync.rucio_bridge.host.engine import searching_schema
 from nsync.store.sql import named_values
 from nsync.web.guests import reading
+from nsync.web.limits.shares import OverLimit
 from nsync.web.query import other_instances
+from nsync.web.query.other_instances import Heard
 
 LOG = logging.getLogger(__name__)
 
@@ -31,15 +33,21 @@ JWT, OPAQUE = "jwt", "opaque"
 
 
 def why_jwt(host: Instance) -> Optional[str]:
-    """Returns why a token for `host` must be a JWT, and who can change that; or None."""
+    """Returns why a token for `host` must be a JWT, and who can change that; or None. Raises
+    OverLimit."""
     if host.rucio is None:
         return f"{host.name} has not published the address of its Rucio server"
     name = f"token form {blake2b(host.name.encode(), digest_size=8).hexdigest()}"  # at most 32 characters
     with reading() as session:
         known = named_values.read(session.connection(), name)
-    told = other_instances.ask_header(f"{host.rucio}/nsync/instances", FORMS)
+    try:
+        told = other_instances.ask_instances(host.rucio)
+    except OverLimit as error:
+        if known is None:
+            raise  # a busy server is no reason for a JWT
+        told = Heard(problem=str(error))
     if told.problem is None:
-        form = OPAQUE if OPAQUE in told.value.replace(",", " ").split() else JWT
+        form = OPAQUE if OPAQUE in told.headers.get(FORMS, "").replace(",", " ").split() else JWT
         if form.encode() != known:
             _remember(name, form)
     elif known is not None:

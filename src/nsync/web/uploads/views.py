@@ -51,6 +51,8 @@ from nsync.rucio_bridge.tables.lookup import look_up
 from nsync.store import schema
 from nsync.store.sql.transactions import chunks
 from nsync.web.door import refusal
+from nsync.web.rights import DidName
+from nsync.web.uploads import grants
 
 FILES_MAX = 1000
 RESERVED_S = 24 * 3600
@@ -172,6 +174,9 @@ def _read() -> Upload:
     rse, dataset, files = given.get("rse"), given.get("dataset"), given.get("files")
     if not isinstance(rse, str) or not isinstance(dataset, dict) or not isinstance(files, list):
         raise InvalidObject("the request should have an RSE, a dataset and files")
+    # The dataset exists, and may have a name that only the schema of another instance allows.
+    if not all(isinstance(text := dataset.get(key), str) and text and text.isprintable() for key in ("scope", "name")):
+        raise InvalidObject("the dataset should have a scope and a name")
     if not 0 < len(files) <= FILES_MAX:
         raise InvalidObject(f"one upload has 1 to {FILES_MAX} files")
     for file in files:
@@ -179,7 +184,7 @@ def _read() -> Upload:
         if not is_whole or file["bytes"] < 0 or not _CHECKSUMS.fullmatch(f"{file['adler32']} {file['md5']}"):
             raise InvalidObject(f"each file should have {', '.join(FIELDS)}")
     dids = [{"scope": one["scope"], "name": one["name"], "type": "FILE"} for one in files]
-    for part in chunks([*dids, {**dataset, "type": "DATASET"}]):  # Rucio checks at most 1000 at once
+    for part in chunks(dids):
         validate_schema("dids", part, vo=DEFAULT_VO)
     if len({(one["scope"], one["name"]) for one in files}) < len(files):
         raise InvalidObject("two files have the same name")
@@ -194,7 +199,7 @@ def _read() -> Upload:
 
 def _missing(session: Session, upload: Upload) -> Missing:
     """Compares the upload with Rucio's tables. Raises DataIdentifierAlreadyExists if a name has
-    other content."""
+    other content, and AccessDenied if a grant is missing."""
     rse_id = get_rse_id(upload.rse, vo=DEFAULT_VO, session=session)
     names = [(one["scope"], one["name"]) for one in upload.files]
     dids = {
@@ -222,6 +227,10 @@ def _missing(session: Session, upload: Upload) -> Missing:
             raise DataIdentifierAlreadyExists(f"{':'.join(name)} exists with other content")
         if replicas.get(name, AVAILABLE) != AVAILABLE:
             raise DataIdentifierAlreadyExists(f"{':'.join(name)} is just being copied to {upload.rse}")
+    if "nsync_visit" not in flask.g:  # the door checks the grants of guests
+        grants.check(
+            session, DidName(upload.scope, upload.dataset), [DidName(*one) for one in names if one not in dids]
+        )
     named = list(zip(names, upload.files))
     return Missing(
         rse_id,

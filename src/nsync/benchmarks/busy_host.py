@@ -1,0 +1,119 @@
+"""Measures how much longer own users wait while a guest is at her limit and a peer is silent.
+
+The host is a testbed's server: one process with four threads, on the loopback address. In place of
+its peer, a socket takes connections and says nothing. Quiet and busy turns alternate.
+"""
+
+from __future__ import annotations
+
+import socket
+import statistics
+import threading
+import time
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from http.client import HTTPConnection, HTTPResponse
+from pathlib import Path
+from typing import NamedTuple
+
+from benchmarks.rows import Row, say
+
+LOOPBACK, DID, TOKEN = "127.0.0.1", "/dids/atlas.common/d", "X-Rucio-Auth-Token"
+ROUNDS, TURN_S = 5, 4.0
+
+
+class Sender(NamedTuple):
+    """Sends one request again and again, with a pause after each, whatever the answer says."""
+
+    path: str
+    headers: Mapping[str, str]
+    pause_s: float
+
+
+GUESTS = {
+    "own_time_beside_guest": (4, "curl", 0.07, "4 connections that ignore Retry-After"),
+    "own_time_beside_stock_guest": (2, "rucio-clients", 0.0, "2 connections as the stock client, without a pause"),
+    "own_time_beside_flood": (8, "curl", 0.0, "8 connections without a pause"),
+}
+"""For each row: the guest's connections, her user agent, her pause, and this in words."""
+NAMES = tuple(GUESTS)
+
+
+def measure(directory: Path, entries: int) -> Iterator[Row]:
+    """Measures the rows. They do not depend on `entries`."""
+    from nsync.testbed import control, layout, stock
+    from nsync.testbed.status import answers
+
+    directory.chmod(0o711)  # the user of PostgreSQL has a directory below
+    control.start_detached(directory / "bed", ["--instances=2", "--share=atlas=atlas.common"], say)
+    try:
+        bed = layout.load(directory / "bed")
+        atlas, cms = bed.instances
+        stock.rucio(atlas, "scope", "add", "atlas.common", "--account", "root")
+        stock.rucio(atlas, "did", "add", "--type", "dataset", "atlas.common:d")
+        own, guest = _log_in(atlas.server_port, ""), _log_in(cms.server_port, "/nsync/at/atlas/alice")
+        control.kill(bed, cms.name, "server")
+        until = time.monotonic() + 120
+        while answers(cms.server_url) or _get(atlas.server_port, DID, guest).status != 200:
+            assert time.monotonic() < until, "the server of cms goes on, or atlas refuses its guest"
+            time.sleep(0.5)
+        with socket.create_server((LOOPBACK, cms.server_port), backlog=1000):
+            askers = [Sender("/nsync/dids?instance=cms", own, 1.0)] * 4
+            for name, (connections, agent, pause_s, what) in GUESTS.items():
+                guests = [Sender(DID, {**guest, "User-Agent": agent}, pause_s)] * connections
+                yield _row(name, what, atlas.server_port, Sender(DID, own, 0.02), guests, askers)
+    finally:
+        control.down(layout.load(directory / "bed"))
+
+
+def _row(name: str, what: str, port: int, user: Sender, guests: Sequence[Sender], askers: Sequence[Sender]) -> Row:
+    quiet: list[float] = []
+    busy: list[float] = []
+    statuses: Counter[int] = Counter()
+    for _ in range(ROUNDS):
+        for times, senders in ((quiet, [user]), (busy, [user, *guests, *askers])):
+            own, *others = _turn(port, senders)
+            assert {status for status, _ in own} == {200}
+            times += [spent_ms for _, spent_ms in own]
+            statuses.update(status for one in others[: len(guests)] for status, _ in one)
+    with_, without = statistics.median(busy), statistics.median(quiet)
+    rates = ", ".join(f"{count / ROUNDS / TURN_S:.0f} of {status}" for status, count in sorted(statuses.items()))
+    found = f"{with_:.1f} and {without:.1f} ms; she has {what}, and gets in a second {rates}"
+    return Row(name, with_ / without, f"times an own user's median without a guest and a silent peer: {found}")
+
+
+def _turn(port: int, senders: Sequence[Sender]) -> list[list[tuple[int, float]]]:
+    """Returns the status and the milliseconds of each request of each sender."""
+    is_over = threading.Event()
+
+    def send(sender: Sender) -> list[tuple[int, float]]:
+        found = []
+        while not is_over.wait(sender.pause_s):
+            began = time.perf_counter()
+            found.append((_get(port, sender.path, sender.headers).status, (time.perf_counter() - began) * 1000))
+        return found
+
+    with ThreadPoolExecutor(len(senders)) as pool:
+        sent = pool.map(send, senders)
+        try:
+            time.sleep(TURN_S)
+        finally:
+            is_over.set()
+        return list(sent)
+
+
+def _log_in(port: int, place: str) -> dict[str, str]:
+    from nsync.testbed.site import PASSWORD
+
+    login = {"X-Rucio-Account": "alice", "X-Rucio-Username": "alice", "X-Rucio-Password": PASSWORD}
+    return {TOKEN: _get(port, f"{place}/auth/userpass", login).headers[TOKEN]}
+
+
+def _get(port: int, path: str, headers: Mapping[str, str]) -> HTTPResponse:
+    with closing(HTTPConnection(LOOPBACK, port, timeout=60)) as connection:
+        connection.request("GET", path, headers=headers)
+        answer = connection.getresponse()
+        answer.read()
+        return answer

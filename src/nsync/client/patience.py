@@ -1,0 +1,58 @@
+"""Lets a client of Rucio wait and ask again when the server says `Retry-After`.
+
+Rucio's own client ends at a 429, and gives up after two seconds of 503.
+"""
+
+from __future__ import annotations
+
+import random
+from typing import Any, Optional
+
+from requests import PreparedRequest, Session  # type: ignore[import-untyped]
+from requests.adapters import HTTPAdapter  # type: ignore[import-untyped]
+from urllib3.util.retry import Retry  # type: ignore[import-untyped]
+
+from nsync import __version__
+
+TRIES_MAX = 20
+"""How often a request is repeated. A busy server asks for one second each time."""
+WAIT_S_MAX = 60
+"""A server that asks for a longer wait is not waited for: the user gets its error."""
+
+
+class _WhenTold(Retry):  # type: ignore[misc]  # urllib3 1 has no types
+    """Repeats only what the server has refused with `Retry-After`, and so has not carried out."""
+
+    def get_retry_after(self, response: Any) -> Optional[float]:
+        """Returns a little more than the server asks for, so that not all clients come together."""
+        return float(response.headers["Retry-After"]) + random.random()  # noqa: S311 - no secret
+
+    def increment(self, method: Any = None, url: Any = None, response: Any = None, *args: Any, **more: Any) -> Any:
+        """Counts a try. It is the last one unless the server has named a short wait."""
+        text = "" if response is None else response.headers.get("Retry-After", "")
+        is_short = text.isascii() and text.isdecimal() and float(text) <= WAIT_S_MAX
+        return Retry.increment(self if is_short else self.new(total=0), method, url, response, *args, **more)
+
+
+class _PatientAdapter(HTTPAdapter):  # type: ignore[misc]  # requests has no types
+    def __init__(self) -> None:
+        super().__init__(max_retries=_WhenTold(TRIES_MAX, read=False, allowed_methods=None, raise_on_status=False))
+
+    def add_headers(self, request: PreparedRequest, **options: Any) -> None:
+        """Tells the server that this is not the stock client, for which it would hold a thread."""
+        request.headers["User-Agent"] = f"{request.headers.get('User-Agent', '')} nsync/{__version__}"
+
+
+class Patient:
+    """Makes a client of Rucio honour `Retry-After`. Name it before Rucio's class."""
+
+    @property
+    def session(self) -> Session:
+        """Returns the session of the client, which makes a new one at each login."""
+        return self._session
+
+    @session.setter
+    def session(self, session: Session) -> None:
+        for scheme in ("http://", "https://"):
+            session.mount(scheme, _PatientAdapter())
+        self._session = session

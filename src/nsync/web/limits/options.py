@@ -1,0 +1,57 @@
+"""Reads the options of `[nsync]` that limit guests and questions (docs/operator/guests.md).
+
+Each limit holds for one process of the server. So it costs no database query, and it grows with the
+number of processes and pods.
+"""
+
+from __future__ import annotations
+
+import sys
+from typing import NamedTuple
+
+from rucio.common.config import config_get
+
+from nsync.errors import ConfigError
+
+THREADS = 4
+"""How many threads a process has in Rucio's image. mod_wsgi tells the real number."""
+REQUESTS_PER_S = 10
+"""A guest's request takes some 10 ms of CPU, so this is a tenth of what a process can do."""
+NUMBER_MAX = 100_000
+
+
+class ServerLimits(NamedTuple):
+    """Holds the limits of one process. Each field is an option of `[nsync]`."""
+
+    server_threads: int
+    guest_requests_per_s: int
+    """The rate of one guest. All guests of one instance together have twice as much."""
+    guest_requests_at_once: int
+    """How many threads the guests of one instance can take."""
+
+
+OPTIONS = ServerLimits._fields
+
+
+def defaults(threads: int = 0) -> ServerLimits:
+    """Returns the limits without options, for a process with `threads`, or else for this one."""
+    threads = threads or getattr(sys.modules.get("mod_wsgi"), "threads_per_process", THREADS)
+    return ServerLimits(threads, REQUESTS_PER_S, max(1, threads // 2))
+
+
+def text_of(name: str) -> str:
+    """Returns an option of `[nsync]` in rucio.cfg; "" if it is not set."""
+    return str(config_get("nsync", name, raise_exception=False, default="", check_config_table=False)).strip()
+
+
+def read() -> ServerLimits:
+    """Returns the limits that rucio.cfg sets. Raises ConfigError."""
+    given = {}
+    for name in OPTIONS:
+        text = text_of(name)
+        if not text:
+            continue
+        if not (text.isascii() and text.isdecimal() and len(text) < 10 and 1 <= int(text) <= NUMBER_MAX):
+            raise ConfigError(f"[nsync] {name} is {text!r}; it should be a whole number from 1 to {NUMBER_MAX}")
+        given[name] = int(text)
+    return defaults(given.get("server_threads", 0))._replace(**given)

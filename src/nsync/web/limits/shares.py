@@ -1,0 +1,103 @@
+"""Decides which requests get a thread of this process.
+
+    who                             at once                          in a second
+    one guest                                                        guest_requests_per_s
+    the guests of one instance      guest_requests_at_once           twice that
+    all guests                      all threads but one
+    questions to other instances    half of the threads
+
+A question waits for a thread of another server. If questions could take all threads, two servers
+would wait for each other. So they take the last free thread only if no other question has one.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import Counter
+from typing import NamedTuple
+
+from nsync.web.limits.options import ServerLimits
+
+BURST_S = 10
+"""After a pause, a guest can send the requests of so many seconds without one."""
+NAMES_MAX = 10_000
+"""Above this number, the guests whose requests no longer count are forgotten."""
+
+
+class GuestName(NamedTuple):
+    """Names a guest."""
+
+    instance: str
+    account: str
+
+
+class OverLimit(Exception):
+    """A request gets no thread now. It can be sent again after `wait_s`."""
+
+    def __init__(self, text: str, wait_s: float = 0) -> None:
+        super().__init__(text)
+        self.wait_s = wait_s
+
+
+class ThreadShares:
+    """Counts the requests of guests and the questions of one process. Threads can share it."""
+
+    def __init__(self, limits: ServerLimits) -> None:
+        self._limits, self._lock = limits, threading.Lock()
+        self._guests: Counter[str] = Counter()
+        self._questions = 0
+        self._paid_s: dict[GuestName, float] = {}
+        """When the requests so far would have ended at the allowed rate (the generic cell rate
+        algorithm). An instance as a whole has the account "*", which no user can have."""
+
+    def check(self, caller: GuestName, now_s: float, can_wait: bool) -> None:
+        """Raises OverLimit as `enter` would, and counts nothing."""
+        with self._lock:
+            self._wait_s(caller, now_s, can_wait)
+
+    def enter(self, caller: GuestName, now_s: float, can_wait: bool) -> float:
+        """Gives a thread to a guest until `leave`, or raises OverLimit.
+
+        A request that comes too early is admitted only if it `can_wait`. Returns for how long.
+        """
+        with self._lock:
+            wait_s = self._wait_s(caller, now_s, can_wait)
+            if len(self._paid_s) > NAMES_MAX:
+                self._paid_s = {who: paid_s for who, paid_s in self._paid_s.items() if paid_s > now_s}
+            for who, rate in self._rates(caller):
+                self._paid_s[who] = max(now_s, self._paid_s.get(who, now_s)) + 1 / rate
+            self._guests[caller.instance] += 1
+            return wait_s
+
+    def leave(self, caller: GuestName) -> None:
+        """Takes the thread of a guest back."""
+        with self._lock:
+            self._guests[caller.instance] -= 1
+
+    def begin_question(self) -> None:
+        """Gives a thread to a question until `end_question`, or raises OverLimit."""
+        threads = self._limits.server_threads
+        with self._lock:
+            is_last = self._questions + sum(self._guests.values()) >= threads - 1
+            if self._questions and (self._questions >= threads // 2 or is_last):
+                raise OverLimit("too many users ask other instances at this moment; try again")
+            self._questions += 1
+
+    def end_question(self) -> None:
+        """Takes the thread of a question back."""
+        with self._lock:
+            self._questions -= 1
+
+    def _rates(self, caller: GuestName) -> list[tuple[GuestName, int]]:
+        rate = self._limits.guest_requests_per_s
+        return [(caller, rate), (GuestName(caller.instance, "*"), 2 * rate)]
+
+    def _wait_s(self, caller: GuestName, now_s: float, can_wait: bool) -> float:
+        wait_s = max(0, *(self._paid_s.get(who, now_s) - now_s - BURST_S for who, _ in self._rates(caller)))
+        if wait_s and not can_wait:
+            raise OverLimit("you or other users of your instance send too many requests; try again", wait_s)
+        if self._guests[caller.instance] >= self._limits.guest_requests_at_once:
+            raise OverLimit("users of your instance send too many requests at once; try again", wait_s)
+        if sum(self._guests.values()) >= max(1, self._limits.server_threads - 1):
+            raise OverLimit("users of other instances send too many requests at once; try again", wait_s)
+        return wait_s

@@ -1,0 +1,126 @@
+"""Applies the limits of this process to the present request.
+
+A guest above her limit gets 429 with `Retry-After`. But Rucio's own client ends its command at a
+429, and one upload of many files is above every rate. So its requests wait for their turn, within
+the threads of their instance. If these are taken, it gets 503, which it tries twice more.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import time
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from functools import cache
+from typing import Optional
+
+import flask
+from rucio.web.rest.flaskapi.v1.common import generate_http_error_flask
+
+from nsync.errors import ConfigError
+from nsync.web.limits import options
+from nsync.web.limits.shares import GuestName, OverLimit, ThreadShares
+
+LOG = logging.getLogger(__name__)
+
+SHORT_BYTES_MAX = 16 << 10
+"""An answer of this size fits into the buffer of a socket, so a slow reader holds no thread."""
+
+_TURN = "nsync.turn"
+"""The key in the WSGI environment. An inner request inherits it, and is not counted again."""
+
+
+class GuestTurn:
+    """Holds a thread for one request of a guest."""
+
+    def __init__(self, caller: GuestName) -> None:
+        self._shares, self._caller, self._has_ended = shares(), caller, False
+        self.environ: Optional[object] = flask.request.environ
+        """The request whose end ends the turn; None if the end of its answer does."""
+
+    def end(self) -> None:
+        """Gives the thread back. Does nothing the second time."""
+        if not self._has_ended:
+            self._has_ended = True
+            self._shares.leave(self._caller)
+
+    def end_after(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
+        """Yields an answer, and then gives the thread back."""
+        try:
+            yield from chunks
+        finally:
+            self.end()
+
+
+@cache
+def shares() -> ThreadShares:
+    """Returns the counters of this process. A wrong option does not stop Rucio's server."""
+    try:
+        return ThreadShares(options.read())
+    except ConfigError as error:
+        LOG.error("%s; until the next restart, guests have the default limits", error)
+        return ThreadShares(options.defaults())
+
+
+def is_stock_client() -> bool:
+    """Tells whether Rucio's own client has sent the request. Programs can give it another name, and
+    it always names their script. The client of nsync adds its own name."""
+    agent = flask.request.headers.get("User-Agent", "")
+    return (agent.startswith("rucio-clients") or "X-Rucio-Script" in flask.request.headers) and " nsync/" not in agent
+
+
+def check(claimed: Optional[GuestName]) -> None:
+    """Raises OverLimit before a token is verified, so that a refusal costs no signature and no
+    query. It counts nothing: a forged token must not use up the limit of others."""
+    if claimed is not None and _TURN not in flask.request.environ:
+        shares().check(claimed, time.monotonic(), is_stock_client())
+
+
+def begin(caller: GuestName) -> None:
+    """Counts a request of a guest, and waits for its turn. Raises OverLimit."""
+    if _TURN not in flask.request.environ:
+        wait_s = shares().enter(caller, time.monotonic(), is_stock_client())
+        flask.request.environ[_TURN] = GuestTurn(caller)
+        if wait_s:
+            time.sleep(wait_s)
+
+
+def hold_while_sent(response: flask.Response) -> None:
+    """Lets the turn last until a long answer is sent. A stream does most of its work then."""
+    turn = _own_turn()
+    if turn is not None and (response.is_streamed or (response.content_length or 0) > SHORT_BYTES_MAX):
+        turn.environ = None
+        response.response = turn.end_after(response.iter_encoded())
+        response.call_on_close(turn.end)  # if the stream never begins
+
+
+def end(error: Optional[BaseException]) -> None:
+    """Ends the turn with its request, also after an error."""
+    turn = _own_turn()
+    if turn is not None:
+        turn.end()
+
+
+def _own_turn() -> Optional[GuestTurn]:
+    turn: Optional[GuestTurn] = flask.request.environ.get(_TURN)
+    return turn if turn is not None and turn.environ is flask.request.environ else None
+
+
+@contextmanager
+def question() -> Iterator[None]:
+    """Lets this thread wait for other instances. Raises OverLimit."""
+    counted = shares()
+    counted.begin_question()
+    try:
+        yield
+    finally:
+        counted.end_question()
+
+
+def try_again(error: OverLimit, is_guest: bool = False) -> flask.Response:
+    """Returns the answer to a request that gets no thread."""
+    status = 429 if is_guest and not is_stock_client() else 503
+    headers = {"Retry-After": str(max(1, math.ceil(error.wait_s))), "Access-Control-Expose-Headers": "Retry-After"}
+    response: flask.Response = generate_http_error_flask(status, "ServiceUnavailable", str(error), headers)
+    return response
