@@ -8,6 +8,7 @@ all are made at the same time.
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -19,7 +20,7 @@ from typing import Optional
 import pytest
 
 ROOT = Path(__file__).parents[2]
-RUCIO = ("rucio==41.5.1", "rucio-clients==41.5.1")
+RUCIO = ("rucio==41.5.1",)
 VERSIONS = ("3.9", "3.12")
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]  # other Pythons run whole suites
 
@@ -82,6 +83,78 @@ def beside_rucio(directory: Path) -> None:
     assert run(
         python, "-c", "from nsync.store import migrations; print(migrations.newest())", cwd=directory
     ).strip() not in ("", "None")
+
+
+def documented() -> list[str]:
+    """Returns what the README and the manual let pip install from a checkout, beside a server."""
+    pages = [ROOT / "README.md", *sorted((ROOT / "docs" / "operator").glob("*.md")), ROOT / "docs/developer/testbed.md"]
+    found = {one for page in pages for one in re.findall(r"pip install '?(\.[^'` ]*)", page.read_text())}
+    assert {".[rucio]", ".[rucio,events]", ".[testbed]"} <= found
+    return sorted(found)
+
+
+@pytest.mark.parametrize("release", ["37.7.1", "38.6.1", "40.4.2"])
+def test_the_manual_leaves_an_installed_rucio_as_it_is(release: str, tmp_path: Path) -> None:
+    python = fresh(sys.executable, tmp_path / "venv", f"rucio[postgresql]=={release}")
+    before = set(run(python, "-m", "pip", "freeze").split())
+    for wanted in documented():
+        run(python, "-m", "pip", "install", "--quiet", "--no-compile", wanted)
+        after = run(python, "-m", "pip", "freeze")
+        assert before <= set(after.split()) and not re.search("rucio.clients", after), wanted
+    assert "No broken requirements" in run(python, "-m", "pip", "check")
+    config = tmp_path / "rucio.cfg"
+    config.write_text(f"[database]\ndefault = sqlite://\n[policy]\n[common]\n[cache]\nurl = {tmp_path}/none\n")
+    run("env", f"RUCIO_CONFIG={config}", python, "-c", "import rucio.web.rest.flaskapi.v1.main", cwd=tmp_path)
+
+
+def test_the_extras_for_users_keep_an_installed_client(tmp_path: Path) -> None:
+    python = fresh(sys.executable, tmp_path / "venv", "rucio-clients==38.5.5")
+    run(python, "-m", "pip", "install", "--quiet", "--no-compile", ".[client,producer]")
+    assert re.findall(r"^rucio(?:.clients)?==.*", run(python, "-m", "pip", "freeze"), re.M)[0].endswith("s==38.5.5")
+    assert "No broken requirements" in run(python, "-m", "pip", "check")
+
+
+def test_doctor_names_two_releases_and_its_command_mends_them(tmp_path: Path) -> None:
+    python = fresh(sys.executable, tmp_path / "venv", "rucio==38.6.4", f"{ROOT}[rucio]")
+    run(python, "-m", "pip", "install", "--quiet", "--no-compile", "rucio-clients==41.5.1")
+    config = tmp_path / "rucio.cfg"
+    config.write_text(f"[database]\ndefault = sqlite+nsync://\n[policy]\n[common]\n[cache]\nurl = {tmp_path}/none\n")
+
+    def doctor() -> str:
+        environment = {**clean(), "RUCIO_CONFIG": str(config)}
+        done = subprocess.run([python, "-m", "nsync", "doctor"], env=environment, capture_output=True, text=True)
+        assert done.returncode == 4 and "Traceback" not in done.stderr, done.stderr
+        return done.stdout
+
+    (mends,) = re.findall("PROBLEM rucio packages: rucio 38.6.4 and rucio-clients 41.5.1 .*? run '(.*?)'", doctor())
+    run(python, "-m", *mends.split())
+    assert "ok      rucio packages" in doctor()
+
+
+WITH_FLOORS = (
+    *PURE,
+    *(f"tests/integration/test_{name}.py" for name in ("tls", "headers", "limits", "transport")),
+    *("tests/unit/test_migrations.py", "tests/bridge/web/test_login.py", "tests/bridge/test_two_nodes.py"),
+)
+"""Tests that use each dependency, most of all aiohttp."""
+
+
+def test_the_oldest_dependencies_that_are_allowed_work(tmp_path: Path) -> None:
+    """Python 3.9 has wheels of all of them."""
+    listed = (ROOT / "pyproject.toml").read_text().partition("\ndependencies = [")[2].partition("\n]")[0]
+    floors = [f"{name}=={floor}" for name, floor in re.findall(r'^ +"([\w-]+)>=([\d.]+)', listed, re.M)]
+    assert len(floors) == len(listed.strip().splitlines())
+    tools = ("pytest", "hypothesis", "pytest-timeout", "psutil", "gunicorn")
+    python = fresh(
+        interpreter("3.9") or sys.executable,
+        tmp_path / "venv",
+        f"{ROOT}[rucio]",
+        *RUCIO,
+        *floors,
+        *tools,
+        "rucio[postgresql]",
+    )
+    assert " passed" in run(python, "-m", "pytest", "-q", "-m", "not postgres", *WITH_FLOORS, timeout=850)
 
 
 def without_rucio(interpreter: str, directory: Path) -> None:

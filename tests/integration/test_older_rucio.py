@@ -1,33 +1,39 @@
 """Tests federations in which cms runs an older Rucio than atlas: with real servers and nodes on
-PostgreSQL, and with the stock client of each release (R7.10)."""
+PostgreSQL, and with the stock client of each release (R7.11)."""
 
 from __future__ import annotations
 
 import json
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import replace
 from pathlib import Path
 from typing import Any, Optional
 
 import pytest
 from sqlalchemy import NullPool, create_engine, text
 
+from nsync.core.namespace.storage import PRIORITY_MAX
 from nsync.rucio_bridge.host.release import TESTED
 from nsync.testbed import control, layout, stock
 from nsync.testbed.instance import client_environment, server_environment
 from nsync.testbed.layout import Layout
 from nsync.testbed.site import lent_rse
 from tests.support import rucios
-from tests.support.postgres import Server
 from tests.support.testbeds import NSYNC, run, running
 
-pytestmark = [pytest.mark.servers, pytest.mark.postgres, pytest.mark.timeout(900)]
+pytestmark = [
+    pytest.mark.servers,
+    pytest.mark.postgres,
+    pytest.mark.usefixtures("postgres_server"),
+    pytest.mark.timeout(900),
+]
 
 OLDEST, WAIT_S = TESTED[0], 90
+MANUAL = Path(__file__).parents[2] / "docs" / "operator" / "installing.md"
 
 PUBLISH = """
 import json, pathlib, sys
@@ -85,7 +91,10 @@ class Member:
 
     def run(self, environment: dict[str, str], *command: str, codes: Sequence[int] = (0,)) -> str:
         if self.name in self._folders:
-            environment = {**environment, "PYTHONPATH": str(self._folders[self.name])}
+            folder = self._folders[self.name]
+            environment = {**environment, "PYTHONPATH": str(folder)}
+            if command[0] == stock.RUCIO:
+                command = (sys.executable, str(folder / "bin" / "rucio"), *command[1:])
             done = subprocess.run(command, env=environment, capture_output=True, text=True)
         else:
             done = run(environment, *command)
@@ -130,11 +139,11 @@ class Member:
 
 
 @contextmanager
-def federation(server: Server, directory: Path, folders: dict[str, Path]) -> Iterator[tuple[Member, Member]]:
-    planned = layout.plan(directory, 2).sharing({name: (f"{name}.common",) for name in ("atlas", "cms")})
-    with server.database() as one, server.database() as other:
-        instances = tuple(replace(i, database=url) for i, url in zip(planned.instances, (one, other)))
-        with running(replace(planned, instances=instances), rucios=folders) as bed:
+def federation(folders: dict[str, Path]) -> Iterator[tuple[Member, Member]]:
+    with tempfile.TemporaryDirectory(prefix="nsync-releases-") as name:
+        Path(name).chmod(0o755)  # for PostgreSQL's user
+        shares = {one: (f"{one}.common",) for one in ("atlas", "cms")}
+        with running(layout.plan(Path(name), 2, "postgresql").sharing(shares), rucios=folders) as bed:
             yield Member(bed, "atlas", folders), Member(bed, "cms", folders)
 
 
@@ -171,13 +180,14 @@ LONG = [pytest.param(one, True, marks=pytest.mark.long) for one in ("38.5.5", "3
 
 
 @pytest.mark.parametrize(("release", "with_dependencies"), [(OLDEST, False), *LONG])
-def test_two_releases_federate(release: str, with_dependencies: bool, postgres_server: Server, tmp_path: Path) -> None:
+def test_two_releases_federate(release: str, with_dependencies: bool) -> None:
     folders = {"cms": rucios.installed(release, with_dependencies)}
-    with federation(postgres_server, tmp_path, folders) as (atlas, cms):
+    with federation(folders) as (atlas, cms):
         publish_both_ways(atlas, cms)
         for here, there in ((atlas, cms), (cms, atlas)):
-            here.run(here.user(), stock.RUCIO, "download", "--dir", str(here.instance.home), f"{there.scope}:first")
-            assert (here.instance.home / "first" / "first.txt").read_text() == f"{there.scope}:first"
+            folder = here.instance.home / "downloaded"
+            here.run(here.user(), stock.RUCIO, "download", "--dir", str(folder), f"{there.scope}:first")
+            assert [file.read_text() for file in folder.rglob("*.txt")] == [f"{there.scope}:first"]
             found = json.loads(here.run(here.user("alice"), *NSYNC, "query", "first", "--instance", "all", "--json"))
             assert {one["scope"] for one in found["dids"]} == {atlas.scope, cms.scope} and len(found["instances"]) == 2
         add_protocols(atlas, cms)
@@ -232,9 +242,9 @@ def migrate(cms: Member) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("first", ["database", "package"])
-def test_rucio_is_upgraded_under_nsync(first: str, postgres_server: Server, tmp_path: Path) -> None:
+def test_rucio_is_upgraded_under_nsync(first: str) -> None:
     folders = {"cms": rucios.installed(OLDEST, with_dependencies=True)}
-    with federation(postgres_server, tmp_path, folders) as (atlas, cms):
+    with federation(folders) as (atlas, cms):
         publish_both_ways(atlas, cms)
         add_protocols(atlas, cms)
         # atlas gives a number to a dataset of cms, which cms cannot hold. Then cms changes it.
@@ -251,6 +261,7 @@ def test_rucio_is_upgraded_under_nsync(first: str, postgres_server: Server, tmp_
 
         if first == "database":
             migrate(cms)
+            cms.sql(MANUAL.read_text().partition("```sql")[2].partition("```")[0])
             atlas.publish("second", record_id=9)
             wait_until_complete((atlas, cms), 3)
             cms.stop()
@@ -274,6 +285,10 @@ def test_rucio_is_upgraded_under_nsync(first: str, postgres_server: Server, tmp_
         wait((cms, atlas), Member.record_ids, {**numbers, "cms.open:third": 10})
         wait_until_complete((atlas, cms), 4)
         assert cms.wan_schemes(atlas) == ["root", "file"]
-        assert cms.wan_schemes(cms) == ["davs", "file", "root"] == atlas.wan_schemes(cms)
-        assert f"{cms.rse} had protocols that were off" in cms.instance.log("node").read_text()
-        assert [name for name, one in cms.doctor().items() if one["problem"] and not one["is_note"]] == []
+        is_mended, said = first == "database", cms.doctor()  # by the manual's SQL
+        assert cms.wan_schemes(cms) == ["davs"] * (not is_mended) + ["file", "root"] == atlas.wan_schemes(cms)
+        assert (f"{cms.rse} had protocols that were off" in cms.instance.log("node").read_text()) != is_mended
+        assert ("NOT NULL" in (said["rucio"]["problem"] or "")) != is_mended
+        assert [name for name, one in said.items() if one["problem"] and not one["is_note"]] == []
+        foreign = "SELECT DISTINCT write_wan FROM rse_protocols p JOIN rses s ON s.id = p.rse_id AND rse LIKE 'ATLAS%'"
+        assert cms.sql(foreign) == [(None if is_mended else PRIORITY_MAX,)], "0 would be the best for writing"

@@ -45,7 +45,7 @@ class RucioTransaction(Transaction):
         return Rows(self.session, self.me.name, self.shared_records)
 
     def shared_records(self, dids: Collection[Did]) -> dict[Did, int]:
-        """Returns the shared record ids of `dids` while this Rucio cannot tell its own (R7.10)."""
+        """Returns the shared record ids of `dids` while this Rucio cannot tell its own (R7.11)."""
         if release.keeps_record_ids() and not rows_release.is_marked(self.connection):
             return {}
         entries = self.catalogue.entries(dids)

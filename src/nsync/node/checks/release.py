@@ -9,7 +9,7 @@ from sqlalchemy.orm import Session
 
 from nsync.node.checks.subject import Fault, Needs, Subject
 from nsync.rucio_bridge.host import release
-from nsync.rucio_bridge.storage.rse_rows import with_wan_priority_zero
+from nsync.rucio_bridge.storage.rse_rows import with_wan_priority_zero, without_null
 from nsync.rucio_bridge.tables.rows import Rows
 
 _SHARED_PLUGINS = (
@@ -47,13 +47,22 @@ def installed_release(subject: Subject) -> Iterator[Fault]:
         )
     if not release.keeps_record_ids():
         yield Fault(f"{name} has no record ids; those of other instances are filled in after Rucio is upgraded")
-    if release.zero_is_off() and subject.has(Needs.KNOWN_RUCIO):
-        session = Session(bind=subject.connection)
-        if names := with_wan_priority_zero(session, Rows(session, subject.settings.me.name).lent()):
+    if subject.has(Needs.KNOWN_RUCIO):
+        yield from _priorities(Rows(Session(bind=subject.connection), subject.settings.me.name))
+
+
+def _priorities(rows: Rows) -> Iterator[Fault]:
+    if not release.zero_is_off():
+        if without_null(rows.session):
             yield Fault(
-                f"protocols of {', '.join(names)} are off for the WAN by priority 0, which later releases take for the"
-                " best one; turn them off for good before an upgrade (docs/operator/installing.md)"
+                f"release {release.installed()} can turn no operation of a protocol off, as the priorities in"
+                " rse_protocols are NOT NULL since Rucio 38; docs/operator/installing.md has the SQL that mends it"
             )
+    elif names := with_wan_priority_zero(rows.session, rows.lent()):
+        yield Fault(
+            f"protocols of {', '.join(names)} are off for the WAN by priority 0, which later releases take for the"
+            " best one; turn them off for good before an upgrade (docs/operator/installing.md)"
+        )
 
 
 def unshared_metadata(_: Subject) -> Iterator[Fault]:

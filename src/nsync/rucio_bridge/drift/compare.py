@@ -139,7 +139,8 @@ def compare(entry: Entry, row: Entry) -> list[Field]:
         ours = metadata.stated_fields(entry)
         return found + [Field(name, ours.get(name), value) for name, value in metadata.differences(row, entry).items()]
     if isinstance(entry, RseEntry) and isinstance(row, RseEntry):
-        protocols, wanted = release.as_stored(entry.protocols), shared_attributes(dict(entry.attributes))
+        protocols = row.protocols if release.same_protocols(entry.protocols, row.protocols) else entry.protocols
+        wanted = shared_attributes(dict(entry.attributes))
         both = ((fields.PROTOCOLS, protocols, row.protocols), (fields.ATTRIBUTES, wanted, row.attributes))
         return [Field(*one) for one in both if one[1] != one[2]]
     if isinstance(entry, ReplicaEntry) and isinstance(row, ReplicaEntry):

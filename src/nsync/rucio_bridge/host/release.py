@@ -4,8 +4,10 @@
 |----------------------------------|------------------------|-------------------------|
 | record ids of open data          | no table               | `dids_opendata_record`  |
 | priority 0 of a protocol         | off, and the default   | the best; None is off   |
+| its columns, in a new database   | NOT NULL               | may be NULL             |
 | `rules.deleted_at`               | no column              | Rucio's core needs it   |
-| `rucio rse attribute set`        | `… add`                | `… add` until 40        |
+| `rucio rse attribute set`        | `… add`                | since 41                |
+| `rucio scope update`             | missing                | since 40                |
 | open data need a permission      | since 38.6.3           | since 41.5.0            |
 
 The installed package decides, since its code gives the rows their meaning. A newer release is taken
@@ -145,6 +147,8 @@ def own_columns(columns: Mapping[str, str]) -> dict[str, str]:
 
 # ---- priorities of protocols. nsync means them as Rucio 39 does.
 
+_USES = ("lan", "wan", "tpc")
+
 
 def zero_is_off(release: Optional[str] = None) -> bool:
     """Tells whether priority 0 turns an operation off: in `release`, or in this Rucio."""
@@ -171,8 +175,29 @@ def as_stored(protocols: tuple[StorageProtocol, ...]) -> tuple[StorageProtocol, 
     """Returns the shared protocols of an RSE with the priorities that this Rucio needs for them."""
     if not zero_is_off():
         return protocols
-    lan, wan, tpc = (without_zero([getattr(one, name) for one in protocols]) for name in ("lan", "wan", "tpc"))
+    lan, wan, tpc = (without_zero([getattr(one, name) for one in protocols]) for name in _USES)
     return tuple(one._replace(lan=lan[i], wan=wan[i], tpc=tpc[i]) for i, one in enumerate(protocols))
+
+
+def off(is_nullable: bool) -> Optional[int]:
+    """Returns what is written for an operation that is off. A database that Rucio 38 has made takes
+    no NULL, also after its migration. Later releases can then turn nothing off, so the worst
+    priority stands for it."""
+    return None if is_nullable else 0 if zero_is_off() else PRIORITY_MAX
+
+
+def is_off(meant: Optional[int]) -> bool:
+    """Tells whether a priority of a foreign protocol stands for off."""
+    return meant in (None, PRIORITY_MAX)
+
+
+def same_protocols(shared: tuple[StorageProtocol, ...], rows: tuple[StorageProtocol, ...]) -> bool:
+    """Tells whether the protocols in this Rucio are the shared ones."""
+
+    def plain(protocols: tuple[StorageProtocol, ...]) -> list[StorageProtocol]:
+        return [one._replace(**{use: None for use in _USES if is_off(getattr(one, use))}) for one in protocols]
+
+    return plain(as_stored(shared)) == plain(rows)
 
 
 def for_client(settings: Mapping[str, Any], user_agent: str) -> dict[str, Any]:
@@ -220,6 +245,8 @@ def worded(text: str) -> str:
     Messages are written for 41, which says set and unset in place of add and remove."""
     if _line(installed()) >= 41:
         return text
+    if _line(installed()) < 40:
+        text = text.replace("'rucio scope update'", "in the table scopes, as this Rucio has no command for it")
     return _SETS.sub(lambda found: f"{found[1]} {'remove' if found[2] else 'add'}", text)
 
 

@@ -22,6 +22,7 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did, Fact, Rse
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.host.naming_rules import is_valid, name_problem
 from nsync.rucio_bridge.materialise import accounts
 from nsync.rucio_bridge.materialise.accounts import account_of
@@ -103,7 +104,7 @@ class EntryChecks:
         owner = self.session.execute(select(SCOPES.c.account).where(SCOPES.c.scope == InternalScope(local))).scalar()
         if owner is None or owner.external == account_of(home.name) or scope in self._shared_scopes:
             return None
-        return (
+        return release.worded(
             f"scope {local!r} of {home.name} exists here too, and belongs to account {owner.external!r}: a private"
             f" scope of the same name; if it is meant to be {home.name}'s, give it to account {account_of(home.name)!r}"
             f" ('rucio scope update'), else show that of {home.name} under another name: '[nsync] scope_map ="

@@ -1,5 +1,5 @@
 """Adapts the rows to the installed release, after Rucio was upgraded from 38 or set back to it
-(R7.10).
+(R7.11).
 
 Rucio's migrations add an empty table for record ids, and rewrite no priority. So this fills in the
 shared record ids before anything is published, and writes the protocols of foreign RSEs again. An

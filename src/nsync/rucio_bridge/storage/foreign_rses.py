@@ -18,7 +18,14 @@ from nsync.core.namespace import storage
 from nsync.core.namespace.keys import Rse
 from nsync.core.namespace.storage import StorageProtocol
 from nsync.rucio_bridge.host import release
-from nsync.rucio_bridge.storage.rse_rows import DOWNTIME, PRIORITIES, PROTOCOLS, SHARED_ATTRIBUTES, LocalRse
+from nsync.rucio_bridge.storage.rse_rows import (
+    DOWNTIME,
+    PRIORITIES,
+    PROTOCOLS,
+    SHARED_ATTRIBUTES,
+    LocalRse,
+    without_null,
+)
 from nsync.rucio_bridge.tables.rse_names import ORIGIN, rse_name
 
 _FOREIGN = {
@@ -41,11 +48,12 @@ def write(session: Session, fact: Rse, entry: RseEntry, local: Optional[LocalRse
         update_rse(local.id, dict(_FOREIGN), session=session)
         local = local._replace(columns=())
     session.execute(delete(PROTOCOLS).where(PROTOCOLS.c.rse_id == local.id))
+    off = release.off(is_nullable=not without_null(session))
     for protocol in release.as_stored(entry.protocols):
-        add_protocol(local.id, _parameters(protocol), session=session)
-    if release.zero_is_off():  # the columns' default would turn everything on when Rucio is upgraded
-        off = {name: func.nullif(PROTOCOLS.c[name], 0) for name in PRIORITIES}
-        session.execute(update(PROTOCOLS).where(PROTOCOLS.c.rse_id == local.id).values(off))
+        add_protocol(local.id, _parameters(protocol, off), session=session)
+    if off is None and release.zero_is_off():  # the columns' default, which an upgrade would turn on
+        nulls = {name: func.nullif(PROTOCOLS.c[name], 0) for name in PRIORITIES}
+        session.execute(update(PROTOCOLS).where(PROTOCOLS.c.rse_id == local.id).values(nulls))
     stated = dict(entry.attributes)
     columns: dict[str, Any] = {name: stated.get(name) == "True" for name in ("volatile", "staging_area")}
     columns["rse_type"] = RSEType.TAPE if storage.TAPE in entry.attributes else RSEType.DISK
@@ -56,14 +64,16 @@ def write(session: Session, fact: Rse, entry: RseEntry, local: Optional[LocalRse
     _set_attributes(session, local, wanted)
 
 
-def _parameters(protocol: StorageProtocol) -> dict[str, Any]:
-    """Returns a protocol as Rucio takes it. What is not named there is off."""
+def _parameters(protocol: StorageProtocol, off: Optional[int]) -> dict[str, Any]:
+    """Returns a protocol as Rucio takes it. `off` is the priority of what it does not offer."""
+    lan, wan, tpc = (off if one is None else one for one in (protocol.lan, protocol.wan, protocol.tpc))
+    writing = {"write": off, "delete": off}
     extended = {"web_service_path": protocol.web_service_path, "user": protocol.user}
     return {
         **{name: getattr(protocol, name) for name in ("scheme", "hostname", "port", "prefix", "impl")},
         "domains": {
-            "lan": {"read": protocol.lan},
-            "wan": {"read": protocol.wan, "third_party_copy_read": protocol.tpc},
+            "lan": {"read": lan, **writing},
+            "wan": {"read": wan, **writing, "third_party_copy_read": tpc, "third_party_copy_write": off},
         },
         "extended_attributes": {key: value for key, value in extended.items() if value is not None} or None,
     }

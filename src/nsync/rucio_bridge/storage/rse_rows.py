@@ -7,7 +7,7 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import Any, NamedTuple, Optional
 
 from rucio.db.sqla import models
-from sqlalchemy import Row, literal_column, select
+from sqlalchemy import Row, inspect, literal_column, select
 from sqlalchemy.orm import Session
 
 from nsync.core.catalogue.entries import RseEntry
@@ -79,6 +79,12 @@ def protocol_rows(session: Session, rse_ids: Collection[str]) -> dict[str, list[
     return found
 
 
+def without_null(session: Session) -> list[str]:
+    """Returns the columns of priorities that cannot be NULL in this database."""
+    columns = inspect(session.connection()).get_columns(PROTOCOLS.name)
+    return [one["name"] for one in columns if one["name"] in PRIORITIES and not one["nullable"]]
+
+
 def with_wan_priority_zero(session: Session, rse_ids: Collection[str]) -> list[str]:
     """Returns the names of those RSEs that have a protocol whose stored priority for reading over
     the WAN is 0."""
@@ -115,7 +121,7 @@ def foreign_entry(rse: LocalRse, protocols: Sequence[Row[Any]]) -> RseEntry:
     """Returns what the rows of a foreign RSE say. If they allow writing, they agree with no
     entry."""
     columns = [pair for pair in rse.columns if pair != storage.DOWN or DOWNTIME in rse.attributes]
-    if any(getattr(row, name) is not None for row in protocols for name in _WRITING):
+    if any(not release.is_off(getattr(row, name)) for row in protocols for name in _WRITING):
         columns.append(("writable", "True"))
     return RseEntry(storage.in_order(map(protocol_of, protocols)), _attributes(rse, columns))
 

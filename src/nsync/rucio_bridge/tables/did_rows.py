@@ -1,7 +1,7 @@
 """Reads all that Rucio has about a DID as one entry: its row, its open data and its JSON.
 
 Rucio 38 cannot tell the record id of a DID. There a row counts as having the shared one. So nothing
-that compares rows with the catalogue finds a difference, and none is published (R7.10).
+that compares rows with the catalogue finds a difference, and none is published (R7.11).
 """
 
 from __future__ import annotations

@@ -330,7 +330,8 @@ def matches(entry: Optional[Entry], row: Optional[Entry]) -> bool:
     if isinstance(entry, DidEntry) and isinstance(row, DidEntry):
         return row.identity.agrees(entry.identity) and row[2:6] == entry[2:6] and not metadata.differences(entry, row)
     if isinstance(entry, RseEntry) and isinstance(row, RseEntry):
-        return (release.as_stored(entry.protocols), shared_attributes(dict(entry.attributes))) == row
+        is_same = release.same_protocols(entry.protocols, row.protocols)
+        return is_same and shared_attributes(dict(entry.attributes)) == row.attributes
     if isinstance(entry, ReplicaEntry) and isinstance(row, ForeignReplicaRow):
         return (entry.path, foreign_state(entry.state)) == row
     return isinstance(entry, ScopeEntry) or entry == row
