@@ -56,7 +56,10 @@ def test_each_missing_right_is_named_and_the_printed_sql_grants_it(new_site):
     site.publish_dataset(site.scope, "d1")
     site.says("serve", "--run-once")
     assert site.shares("d1")
-    assert "connection pooler stands before" in " ".join(site.says("doctor", codes=(1, *ANY_STATE)).split())
+    configure(site.config, nsync={"shared_scopes": "ska.opne", "guest_requests_per_s": "5"})
+    said = " ".join(site.says("doctor", codes=(1, *ANY_STATE)).split())
+    assert "connection pooler stands before" in said and "names ska.opne, and this Rucio has no such scope" in said
+    assert "unknown options" not in said
     assert "remove --dry-run" in site.says("bridge", "remove", "--yes", codes=(1,))
 
 
@@ -192,7 +195,7 @@ def test_columns_of_names_may_have_any_width(new_site, columns):
     dune.add_rule(ska.scope, "d1")
     ska.delete_did(ska.scope, "d1")
     wait_for(lambda: "d1.f0" in dune.says("did", "kept", codes=ANY_STATE), ska, dune)
-    dune.says("did", "release", f"{ska.scope}:d1", "--yes")
+    dune.says("did", "release", f"{ska.scope}:d1")
     for site in (ska, dune):
         site.says("doctor", codes=(1, *ANY_STATE))
         assert "rolled back" not in site.planned.log("node").read_text()

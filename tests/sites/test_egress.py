@@ -50,7 +50,7 @@ def test_joining_and_gossip_go_through_the_proxy(new_site):
         assert f"CONNECT 127.0.0.1:{ska.planned.node_port}" in (dune.home / "log/egress.log").read_text()
         dune.says("peer", "ping", "ska")
         configure(dune.config, nsync={"egress_proxy": f"http://site:mistyped@127.0.0.1:{port}"})
-        said = dune.says("peer", "ping", "ska", codes=(1, 4))
+        said = dune.says("peer", "ping", "ska", codes=(5,))
         assert "egress_proxy answers 40" in said and "mistyped" not in said
     wait_for(lambda: "egress_proxy cannot be reached" in str(dune.problems()), dune)
     assert "egress_proxy cannot be reached" in dune.says("join", ska.json("invite")["invitation"], "--yes", codes=(1,))

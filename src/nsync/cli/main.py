@@ -12,12 +12,13 @@ import gc
 import os
 import sys
 from importlib import import_module
-from typing import NamedTuple, Optional
+from typing import Callable, NamedTuple, Optional
 
 import click
 
 import nsync
 from nsync.errors import NsyncError
+from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.host.server_file import use_server_file, why_unreadable
 
 EXIT_FAILURE = 1
@@ -112,10 +113,11 @@ class LazyGroup(click.Group):
 
 
 def _load(name: str, row: LazyCommand) -> click.Command:
-    if row.extra == "rucio":
-        use_server_file()
     module, attribute = row.target.split(":")
     try:
+        if row.extra == "rucio":
+            use_server_file()
+            release.require_supported()
         command: click.Command = getattr(import_module(module), attribute)
     except ModuleNotFoundError as error:
         raise _missing_package(name, row, error) from error
@@ -127,7 +129,7 @@ def _missing_package(name: str, row: LazyCommand, error: ModuleNotFoundError) ->
     own, this is a bug, and the original error is returned."""
     if error.name is None or error.name.split(".")[0] == "nsync":
         return error
-    install = f"{sys.executable} -m pip install 'rucio-nsync[{row.extra}]'"
+    install = " ".join([f"{sys.executable} -m pip install 'rucio-nsync[{row.extra}]'", *release.pins()])
     return click.ClickException(f"'nsync {name}' needs the package {error.name}; run: {install}")
 
 
@@ -142,7 +144,7 @@ def cli() -> None:
     """Share one OpenData namespace between independent Rucio instances."""
 
 
-def call(command: click.Command, name: str) -> None:
+def call(command: Callable[..., object], name: str) -> None:
     """Runs `command` as the program `name`. An error that its user can resolve is printed as one
     text, and the exit code is 1. Any other error is a bug, and shows where it is."""
     os.environ.setdefault("PGCONNECT_TIMEOUT", str(CONNECT_S_MAX))
@@ -163,6 +165,8 @@ def user_text(error: Exception) -> Optional[str]:
     databases are known by their names, because their packages are not imported here."""
     if isinstance(error, NsyncError):
         return str(error)
+    if isinstance(error, (ImportError, AttributeError)) and (mixed := release.mixed()):
+        return f"{error}: {mixed}"
     cause = getattr(error, "orig", None) or error  # the driver's error within one of SQLAlchemy
     names, text = {one.__name__ for one in type(cause).__mro__}, " ".join(str(cause).split())
     if "ConfigNotFound" in names:
@@ -200,7 +204,4 @@ def main() -> None:
 def daemon() -> None:
     """Runs the `rucio-nsync` program: `nsync serve` under the name by which Rucio's daemon images
     start it."""
-    use_server_file()
-    from nsync.cli.serve import serve
-
-    call(serve, "rucio-nsync")
+    call(lambda prog_name: _load("serve", COMMANDS["serve"])(prog_name=prog_name), "rucio-nsync")

@@ -32,6 +32,7 @@ from nsync.store import documents, migrations
 from nsync.store.sql.transactions import writing
 from nsync.transport.http import tls
 from nsync.transport.http.egress import DIRECT, EgressProxy, read_proxy
+from nsync.web.limits import options as server_limits
 
 LOG = logging.getLogger(__name__)
 
@@ -163,6 +164,7 @@ def _options(charter: Charter, me: Instance) -> dict[str, Any]:
     host, port = options.address("listen", options.text("listen"))
     polling = PollingSettings(options.seconds("poll_interval", "10"), options.seconds("poll_overlap", "120"))
     metrics = options.text("metrics", "")
+    server_limits.read()  # Rucio's server reads them, where a mistake would show only in its log
     return {
         "host": host,
         "port": port,
@@ -357,4 +359,4 @@ def _source_address(value: str) -> Optional[str]:
 
 def unknown_options() -> list[str]:
     """Returns the options in [nsync] that nothing reads. Call it after `read_public`."""
-    return options.unknown()
+    return [name for name in options.unknown() if name not in server_limits.OPTIONS]

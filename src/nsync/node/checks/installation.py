@@ -93,6 +93,17 @@ def wrong_options(subject: Subject) -> Iterator[Fault]:
         )
 
 
+def absent_scopes(subject: Subject) -> Iterator[Fault]:
+    """Finds names in `shared_scopes` that no scope of this Rucio has."""
+    present = set(subject.connection.exec_driver_sql("SELECT scope FROM scopes").scalars())
+    if absent := [scope for scope in subject.settings.shared_scopes if scope not in present]:
+        yield Fault(
+            f"[nsync] shared_scopes names {some_of(absent)}, and this Rucio has no such scope; correct the name, or add"
+            " the scope",
+            things=len(absent),
+        )
+
+
 def unusable_key_files(subject: Subject) -> Iterator[Fault]:
     """Finds a signing key or a TLS key with which the node cannot start on this host."""
     try:
