@@ -142,9 +142,10 @@ class InstanceSetup:
         from sqlalchemy.orm import Session
 
         from nsync.node import config
-        from nsync.node.checks import release
+        from nsync.node.checks.release import warnings
         from nsync.rucio_bridge.capture import lent_rses
         from nsync.rucio_bridge.capture.outgoing import outgoing
+        from nsync.rucio_bridge.host.release import worded
 
         members = known.charter().organisations if len(known) else ()
         has = next((one.scopes for one in members if one.name == self.wanted.organisation), ())
@@ -161,25 +162,26 @@ class InstanceSetup:
         if found != at_once:
             click.echo(f"When more than half of the members have approved, it will share: {found}", err=True)
         for one in found.not_lent:
+            lend = worded(f"rucio rse attribute set {one.rse} --key OpenData --value True")
             click.echo(
-                f"Nobody else can read {one.files} of the files, which are at {one.rse}; to lend it: 'rucio rse"
-                f" attribute set {one.rse} --key OpenData --value True'",
-                err=True,
+                f"Nobody else can read {one.files} of the files, which are at {one.rse}; to lend it: '{lend}'", err=True
             )
         click.echo("What becomes public later is shared too. What was published cannot be recalled.", err=True)
         for text in (
             *idle,
             *(f"{one}; run '{one.fix}'" for one in mistyped),
             *self._unreachable(),
-            *release.warnings(),
+            *warnings(),
         ):
-            warn(text)
+            warn(worded(text))
 
     def _unreachable(self) -> Iterator[str]:
         """Says why peers may not reach the node at its URL."""
         url, listen = self.wanted.url, self.wanted.listen
         if (reason := tls.why_not_called(Instance(self.wanted.name, url, ()))) is not None:
             yield f"no peer will call this node: {reason}"
+        if self.does_tls and self.wanted.certificate and not (self.files.directory / "tls.pem").exists():
+            yield "--certificate is that of a proxy, and the node has none of its own; add --proxy, or leave it out"
         if self.does_tls and listen.rpartition(":")[2] != str(_port_of(url)):
             yield f"peers call port {_port_of(url)}, and the node listens on {listen}; forward it, or use the same port"
 
