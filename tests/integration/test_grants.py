@@ -74,7 +74,7 @@ def test_who_was_granted_a_scope_writes_in_it_until_it_is_revoked(bed: Federatio
 def test_a_grant_ends_in_time(bed: Federation) -> None:
     atlas = bed.site("atlas", [JOINT])
     atlas.add_scope(JOINT)
-    soon = datetime.fromtimestamp(time.time() + 4, timezone.utc).strftime("%Y-%m-%dT%H:%M:%S")
+    soon = datetime.fromtimestamp(time.time() + 8, timezone.utc).strftime("%Y-%m-%dT%H:%M:%S")
     said(atlas, "add", "cms", JOINT, "read", "publish", "--until", soon)
     (listed,) = json.loads(said(atlas, "list", "--json"))
     assert (listed["to"], listed["verbs"], listed["revoked"]) == (
@@ -82,6 +82,8 @@ def test_a_grant_ends_in_time(bed: Federation) -> None:
         ["download", "publish", "query", "suspend"],
         False,
     )
+    wait_until(lambda: "ended" in said(atlas, "list"), lambda: said(atlas, "list"))
+    assert "has ended" in said(atlas, "test", "cms", JOINT, "publish", code=4), "also while no node runs"
     node = atlas.serve()
     wait_until(lambda: json.loads(said(atlas, "list", "--json"))[0]["revoked"], node.said)
     assert "revoked" in said(atlas, "list")

@@ -143,7 +143,8 @@ def list_(json_: bool) -> None:
     for home, its in found.items():
         for one in its:
             row = _grant_json(home, one)
-            state, verbs = "revoked" if one.revocations else "", ", ".join(one.grant.verbs)
+            state = "revoked" if one.revocations else "ended" if one.has_ended(wall_ms()) else ""
+            verbs = ", ".join(one.grant.verbs)
             add_row(
                 table, home, one.name, one.grant.to, one.grant.scope, one.grant.prefix, verbs, row["until"] or "", state
             )
@@ -193,7 +194,7 @@ def test(instance: str, did: str, verb: str, json_: bool) -> None:
     who, (scope, _, name) = names.instance(database.charter, instance), did.partition(":")
     with database.quick_read() as tx:
         warn(names.no_scope(tx.connection, database.charter, scope))
-        ruling = tx.catalogue.rulings.may(who, scope, name or None, verb)
+        ruling = tx.catalogue.rulings.may(who, scope, name or None, verb, wall_ms())
     if json_:
         as_json({"allowed": ruling.effective, "reason": ruling.reason})
     else:
