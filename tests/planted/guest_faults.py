@@ -10,10 +10,14 @@ from typing import Any
 import pytest
 
 from nsync.client import NsyncClient, credentials, download, upload
+from nsync.core.charter.permissions import RecordedGrant
 from nsync.web import answers, routes, tokens, writes
+from nsync.web.limits import turns
+from nsync.web.paths import names
 from nsync.web.query import replies
 from nsync.web.rights import Rights
 from nsync.web.storage import checks, protocols, token_forms
+from nsync.web.uploads import grants
 from tests.planted.faults import Fault, function, method, wrapped
 
 REQUESTS, TOKENS = "bridge.web.test_requests", "unit.test_guest_tokens"
@@ -28,6 +32,7 @@ UPLOAD = f"{STORAGE}::test_an_upload_gives_storage_only_a_token_of_an_identity_p
 HOME_TOKEN = f"{STORAGE}::test_a_home_token_reaches_only_the_storage_of_its_organisation"
 NO_PROXY = f"{STORAGE}::test_a_user_without_a_proxy_reads_foreign_storage_anonymously"
 FORMS = f"{STORAGE}::test_a_token_is_opaque_if_the_host_last_said_that_it_reads_it"
+LIMITS = "bridge.web.test_limits"
 NO_LAN = f"{PROTOCOLS}::test_no_route_tells_the_lan_or_a_secret"
 
 
@@ -133,6 +138,26 @@ STORAGE_FAULTS = [
 
 GUEST_FAULTS = [
     *STORAGE_FAULTS,
+    Fault(
+        "a grant outlives its end",
+        method(RecordedGrant, "has_ended", lambda self, now_ms: False),
+        f"{LIMITS}::test_a_grant_ends_at_its_time_without_a_node",
+    ),
+    Fault(
+        "an admin uploads without a grant",
+        function(grants.check, lambda *_: None),
+        f"{LIMITS}::test_at_her_own_instance_even_an_admin_uploads_only_by_a_grant",
+    ),
+    Fault(
+        "a stream is not counted",
+        function(turns.hold_while_sent, lambda response: None),
+        f"{LIMITS}::test_a_thread_is_held_until_the_answer_is_sent_however_it_ends",
+    ),
+    Fault(
+        "the path is read after it was decoded",
+        function(names.route_exactly, lambda: None),
+        "bridge.web.test_names::test_the_door_checks_the_did_that_rucio_shows",
+    ),
     Fault("a guest sees every DID", method(Rights, "seen", lambda self, dids, by_grants=True: set(dids)), READS),
     Fault("a guest sees who owns a DID", method(answers, "PRIVATE", frozenset()), READS),
     Fault("a guest sees private parents", function(answers._without_private, lambda one, *_: one), READS),

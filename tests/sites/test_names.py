@@ -13,7 +13,7 @@ from tests.sites.site import wait_for
 from tests.support import odd_names
 from tests.support.odd_names import asked
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 
 CMS = "/DoubleMu/Run2012B-v1/AOD"
 
@@ -36,13 +36,13 @@ def test_a_dataset_of_cms_becomes_public_under_its_own_name(filled, tmp_path):
     ska.user("prod", "rucio", "opendata", "did", "add", did)
     ska.user("prod", "rucio", "opendata", "did", "update", did, "--state", "public")
     wait_for(lambda: CMS in dune.names(ska.scope), ska, dune)
-    assert "muons.txt  5 bytes  ska, dune" in dune.user(
-        "alice", "nsync", "query", did, "--show", "files", "--instance", "all"
-    ).replace("dune, ska", "ska, dune")
+    found = dune.user("alice", "nsync", "query", did, "--show", "files", "--instance", "all", "--json")
+    assert [(one["name"], {*one["instances"]}) for one in json.loads(found)["dids"]] == [(path.name, {"ska", "dune"})]
     dune.user("alice", "nsync", "download", did, "--dir", str(tmp_path / "got"))
     assert (tmp_path / "got" / CMS[1:] / "muons.txt").read_text() == "muons"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("at_ska", "at_dune"), [("NoDecode", "On"), ("On", "NoDecode")])
 def test_own_users_guests_and_other_instances_ask_about_every_name(filled, at_ska, at_dune):
     ska, dune = filled

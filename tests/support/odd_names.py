@@ -6,8 +6,10 @@ Run as a program, it asks with the configuration of its environment, and prints 
 from __future__ import annotations
 
 import json
+import subprocess
 import sys
 from collections.abc import Callable, Iterable, Mapping
+from pathlib import Path
 from typing import Any
 
 NAMES = (
@@ -98,9 +100,10 @@ def by_nsync(scope: str, instance: str = "") -> Callable[[str, str], Any]:
 
 def asked(environment: Mapping[str, str], client: str, *arguments: str) -> dict[tuple[str, str], Any]:
     """Returns the wrong answers that `by_stock_client` or `by_nsync` gets in another process."""
-    from tests.support.testbeds import succeed
-
-    return wrong(json.loads(succeed(environment, sys.executable, __file__, client, *arguments)))
+    command = [sys.executable, "-m", __name__, client, *arguments]
+    done = subprocess.run(command, env=environment, cwd=Path(__file__).parents[2], capture_output=True, text=True)
+    assert done.returncode == 0, done.stderr
+    return wrong(json.loads(done.stdout))
 
 
 if __name__ == "__main__":

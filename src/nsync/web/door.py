@@ -14,6 +14,7 @@ from __future__ import annotations
 import io
 import json
 import logging
+import math
 from collections.abc import Mapping
 from typing import Any, NamedTuple, Optional
 from urllib.parse import urlencode
@@ -70,7 +71,7 @@ def enter() -> Optional[flask.Response]:
     try:
         guest, own_token = guests.admit(token)
     except OverLimit as error:
-        return turns.try_again(error, is_guest=True)
+        return try_again(error, is_guest=True)
     except (NotAuthorised, ConfigError) as error:
         LOG.info("a token from another instance was refused: %s", error)
         return refusal(401, CannotAuthenticate("Cannot authenticate with given credentials"))
@@ -176,4 +177,12 @@ def refusal(status: int, error: RucioException) -> flask.Response:
     """Returns an error as Rucio does. The text is ASCII, because it also goes into a header."""
     text = str(error.args[0]).encode("ascii", "backslashreplace").decode()
     response: flask.Response = generate_http_error_flask(status, type(error).__name__, text)
+    return response
+
+
+def try_again(error: OverLimit, is_guest: bool = False) -> flask.Response:
+    """Returns the answer to a request that gets no thread."""
+    status = 429 if is_guest and not turns.is_stock_client() else 503
+    headers = {"Retry-After": str(max(1, math.ceil(error.wait_s))), "Access-Control-Expose-Headers": "Retry-After"}
+    response: flask.Response = generate_http_error_flask(status, "ServiceUnavailable", str(error), headers)
     return response

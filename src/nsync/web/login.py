@@ -16,10 +16,9 @@ from rucio.gateway.authentication import validate_auth_token
 
 from nsync.errors import ConfigError
 from nsync.web import tokens
-from nsync.web.door import refusal
+from nsync.web.door import refusal, try_again
 from nsync.web.guests import account_of, host, reading
 from nsync.web.inner import ask_rucio
-from nsync.web.limits import turns
 from nsync.web.limits.shares import OverLimit
 from nsync.web.storage import token_forms
 
@@ -89,7 +88,7 @@ def _exchanged(own: str, instance: str, account: str, answer: flask.Response) ->
     try:
         why = token_forms.why_jwt(other)
     except OverLimit as error:
-        return turns.try_again(error)
+        return try_again(error)
     if why is not None:
         answer.headers[WHY_JWT] = why.encode("unicode_escape").decode()
     answer.headers[TOKEN] = tokens.opaque(token) if why is None else token

@@ -86,8 +86,8 @@ def test_the_stock_client_is_slowed_and_that_of_nsync_comes_again(site: Site, mo
     assert [stock.get_did(SCOPE, "d")["name"] for _ in range(8)] == ["d"] * 8
     assert time.monotonic() - began >= 0.7
     limit(monkeypatch, 1)
-    statuses, refuse = [], turns.try_again
-    monkeypatch.setattr(turns, "try_again", lambda *args: statuses.append((it := refuse(*args)).status_code) or it)
+    statuses, refuse = [], views.try_again
+    monkeypatch.setattr(views, "try_again", lambda *args: statuses.append((it := refuse(*args)).status_code) or it)
     assert [one["name"] for _ in range(2) for one in ours.get_did(SCOPE, "d")] == ["d"] * 2
     assert statuses == [429]
 

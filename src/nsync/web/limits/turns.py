@@ -8,7 +8,6 @@ the threads of their instance. If these are taken, it gets 503, which it tries t
 from __future__ import annotations
 
 import logging
-import math
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
@@ -16,11 +15,10 @@ from functools import cache
 from typing import Optional
 
 import flask
-from rucio.web.rest.flaskapi.v1.common import generate_http_error_flask
 
 from nsync.errors import ConfigError
 from nsync.web.limits import options
-from nsync.web.limits.shares import GuestName, OverLimit, ThreadShares
+from nsync.web.limits.shares import GuestName, ThreadShares
 
 LOG = logging.getLogger(__name__)
 
@@ -116,11 +114,3 @@ def question() -> Iterator[None]:
         yield
     finally:
         counted.end_question()
-
-
-def try_again(error: OverLimit, is_guest: bool = False) -> flask.Response:
-    """Returns the answer to a request that gets no thread."""
-    status = 429 if is_guest and not is_stock_client() else 503
-    headers = {"Retry-After": str(max(1, math.ceil(error.wait_s))), "Access-Control-Expose-Headers": "Retry-After"}
-    response: flask.Response = generate_http_error_flask(status, "ServiceUnavailable", str(error), headers)
-    return response

@@ -18,7 +18,7 @@ MISREAD = "it runs nsync 0.2.0, which cannot be asked about this name; ask its o
 
 _WORDS = r"(?:dids|files|meta|status|rules|parents|associated_rules|follow|guid|dids/history|dids/search)"
 _ENDS_AS_A_PATH = re.compile(rf"(?:.*/)?{_WORDS}")
-_PLAIN = re.compile(r"[\w.-]+")
+_PLAIN = re.compile(r"[\w.-]+", re.ASCII)
 
 
 async def ask_about(did: DidName, part: str, get: Get) -> Heard:
@@ -28,34 +28,33 @@ async def ask_about(did: DidName, part: str, get: Get) -> Heard:
         return heard
     if _PLAIN.fullmatch(did.name) and not _ENDS_AS_A_PATH.fullmatch(did.name):
         return await get(_path(did, part, did.name))
-    found = await get(f"/nsync/dids?{_query(**did._asdict())}")
-    listed = reply_in(found)
-    if listed.problem is not None:
-        return found
-    if did not in map(did_in, listed.lines) and not listed.has_more:
-        return Heard(404, headers={"ExceptionClass": "DataIdentifierNotFound"})
     if part or not _ENDS_AS_A_PATH.fullmatch(did.name):
-        for name in _spellings(did.name, part):
-            heard = await get(_path(did, part, name))
-            if heard.status not in (308, 400, 404):
-                return heard if _is_about(did, part, heard) else Heard(200, MISREAD)
-    return Heard(200, MISREAD)
+        for times in (0, 3):
+            heard = await get(_path(did, "meta", _encoded(did.name, times)))  # this part names its DID
+            if _names(heard, did):
+                name = _encoded(did.name, 2 if times and part == "replicas" else times)
+                return heard if part == "meta" else await get(_path(did, part, name))
+    found = await get(f"/nsync/dids?{_query(**did._asdict())}")
+    if found.problem is not None:
+        return found
+    if _names(found, did) or found.has_more:
+        return Heard(200, MISREAD)
+    return Heard(404, headers={"ExceptionClass": "DataIdentifierNotFound"})
 
 
-def _spellings(name: str, part: str) -> tuple[str, str]:
-    """Returns the name for each kind of server, in the order in which to try them.
+def _encoded(name: str, times: int) -> str:
+    """Returns a name for a path, with its slashes encoded so many `times`.
 
-    With NoDecode, Apache and nsync each decode it. So does Rucio, unless it gets the name as JSON.
-    Any other server finds no DID by this spelling. The second one is for them.
+    With NoDecode, the web server and nsync each decode a name. So does Rucio, unless it gets the
+    name as JSON, as for replicas. Any other server needs bare slashes.
     """
-    once = quote(name, safe="")
-    twice = quote(once, safe="")
-    return twice if part == "replicas" else quote(twice, safe=""), quote(name)
+    for _ in range(times):
+        name = quote(name, safe="")
+    return name if times else quote(name)
 
 
-def _is_about(did: DidName, part: str, heard: Heard) -> bool:
-    """Tells whether an answer can be about `did`. Only some parts name their DID."""
-    return part not in ("", "meta") or all(did_in(line) == did for line in reply_in(heard).lines)
+def _names(heard: Heard, did: DidName) -> bool:
+    return did in map(did_in, reply_in(heard).lines)
 
 
 def _path(did: DidName, part: str, name: str) -> str:

@@ -39,10 +39,9 @@ from nsync.rucio_bridge.tables.opendata import OPEN
 from nsync.rucio_bridge.tables.scope_names import stored_swaps
 from nsync.store.reports.freshness import ages_s
 from nsync.web import guests, tokens
-from nsync.web.door import refusal
+from nsync.web.door import refusal, try_again
 from nsync.web.guests import Guest, Host, host, reading
 from nsync.web.inner import ask_rucio
-from nsync.web.limits import turns
 from nsync.web.limits.shares import OverLimit
 from nsync.web.paths import names, released
 from nsync.web.query import filters, other_instances
@@ -86,7 +85,7 @@ def answered(view: Callable[..., flask.Response]) -> Callable[..., flask.Respons
         try:
             return view(**args)
         except OverLimit as error:
-            return turns.try_again(error, tokens.is_from_elsewhere(flask.request.headers.get(TOKEN, "")))
+            return try_again(error, tokens.is_from_elsewhere(flask.request.headers.get(TOKEN, "")))
         except RucioException as error:
             return refusal(_STATUS.get(type(error), 400), error)
         except ConfigError as error:
