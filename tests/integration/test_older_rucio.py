@@ -38,14 +38,16 @@ MANUAL = Path(__file__).parents[2] / "docs" / "operator" / "installing.md"
 PUBLISH = """
 import json, pathlib, sys
 from rucio.client import Client
-from rucio.client.uploadclient import UploadClient
-client, (scope, name, rse, folder, values) = Client(), json.loads(sys.argv[1])
+from rucio.common.checksum import adler32
+client, (scope, name, rse, values) = Client(), json.loads(sys.argv[1])
 if name == "first":
     client.add_scope("root", scope)
-file = pathlib.Path(folder, f"{name}.txt")
+(url,) = client.lfns2pfns(rse, [f"{scope}:{name}.txt"], scheme="file").values()
+file = pathlib.Path(url.removeprefix("file://").removeprefix("localhost"))
+file.parent.mkdir(parents=True, exist_ok=True)
 file.write_text(f"{scope}:{name}")
 client.add_dataset(scope, name)
-UploadClient(client).upload([{"path": str(file), "rse": rse, "did_scope": scope}])
+client.add_replica(rse, scope, file.name, file.stat().st_size, adler32(file))
 client.attach_dids(scope, name, [{"scope": scope, "name": file.name}])
 client.close(scope, name)
 client.add_opendata_did(scope=scope, name=name)
@@ -58,7 +60,7 @@ import json, sys
 from rucio.client import Client
 client, (rse, priorities) = Client(), json.loads(sys.argv[1])
 for scheme, (lan, wan) in priorities.items():
-    where = {"scheme": scheme, "hostname": f"{rse[:2].lower()}.example.org", "port": 1094, "prefix": "/data/"}
+    where = {"scheme": scheme, "hostname": "127.0.0.1", "port": 9, "prefix": f"/{rse}/"}
     domains = {"lan": {"read": lan}, "wan": {"read": wan}}
     client.add_protocol(rse, {**where, "impl": "rucio.rse.protocols.gfal.Default", "domains": domains})
 """
@@ -112,7 +114,7 @@ class Member:
         return self.run(environment or self.user(), sys.executable, "-c", source, json.dumps(value))
 
     def publish(self, name: str, **values: Any) -> None:
-        self.program(PUBLISH, [self.scope, name, self.rse, str(self.instance.home / "tmp"), values])
+        self.program(PUBLISH, [self.scope, name, self.rse, values])
 
     def wan_schemes(self, home: Member) -> list[str]:
         """Returns the schemes that Rucio lists for a file of `home`, the best one first."""
@@ -223,6 +225,7 @@ def _try_what_the_warning_says(cms: Member, is_allowed: bool) -> None:
 
 def _upload_as_guests(atlas: Member, cms: Member) -> None:
     for host, home in ((atlas, cms), (cms, atlas)):
+        host.sql(f"DELETE FROM rse_protocols WHERE prefix = '/{host.rse}/'")  # nothing listens there
         scope, file = f"{host.name}.common", home.instance.home / "tmp" / f"of-{home.name}.txt"
         file.write_text(home.name)
         host.run(host.user(), stock.RUCIO, "scope", "add", scope, "--account", "root")
