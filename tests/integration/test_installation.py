@@ -140,13 +140,12 @@ WITH_FLOORS = (
 
 
 def test_the_oldest_dependencies_that_are_allowed_work(tmp_path: Path) -> None:
-    """Python 3.9 has wheels of all of them."""
     listed = (ROOT / "pyproject.toml").read_text().partition("\ndependencies = [")[2].partition("\n]")[0]
     floors = [f"{name}=={floor}" for name, floor in re.findall(r'^ +"([\w-]+)>=([\d.]+)', listed, re.M)]
     assert len(floors) == len(listed.strip().splitlines())
     tools = ("pytest", "hypothesis", "pytest-timeout", "psutil", "gunicorn")
     python = fresh(
-        interpreter("3.9") or sys.executable,
+        sys.executable,
         tmp_path / "venv",
         f"{ROOT}[rucio]",
         *RUCIO,
