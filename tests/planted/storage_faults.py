@@ -23,8 +23,8 @@ def _read_as(change):
 
 
 def _writes_zero(parameters):
-    def zero(protocol):
-        found = parameters(protocol)
+    def zero(protocol, off):
+        found = parameters(protocol, off)
         found["domains"]["wan"].update(write=0, delete=0)
         return found
 

@@ -147,8 +147,6 @@ def own_columns(columns: Mapping[str, str]) -> dict[str, str]:
 
 # ---- priorities of protocols. nsync means them as Rucio 39 does.
 
-_USES = ("lan", "wan", "tpc")
-
 
 def zero_is_off(release: Optional[str] = None) -> bool:
     """Tells whether priority 0 turns an operation off: in `release`, or in this Rucio."""
@@ -175,7 +173,7 @@ def as_stored(protocols: tuple[StorageProtocol, ...]) -> tuple[StorageProtocol, 
     """Returns the shared protocols of an RSE with the priorities that this Rucio needs for them."""
     if not zero_is_off():
         return protocols
-    lan, wan, tpc = (without_zero([getattr(one, name) for one in protocols]) for name in _USES)
+    lan, wan, tpc = (without_zero([getattr(one, name) for one in protocols]) for name in ("lan", "wan", "tpc"))
     return tuple(one._replace(lan=lan[i], wan=wan[i], tpc=tpc[i]) for i, one in enumerate(protocols))
 
 
@@ -194,10 +192,11 @@ def is_off(meant: Optional[int]) -> bool:
 def same_protocols(shared: tuple[StorageProtocol, ...], rows: tuple[StorageProtocol, ...]) -> bool:
     """Tells whether the protocols in this Rucio are the shared ones."""
 
-    def plain(protocols: tuple[StorageProtocol, ...]) -> list[StorageProtocol]:
-        return [one._replace(**{use: None for use in _USES if is_off(getattr(one, use))}) for one in protocols]
+    def plain(one: StorageProtocol) -> StorageProtocol:
+        lan, wan, tpc = (None if is_off(meant) else meant for meant in (one.lan, one.wan, one.tpc))
+        return one._replace(lan=lan, wan=wan, tpc=tpc)
 
-    return plain(as_stored(shared)) == plain(rows)
+    return list(map(plain, as_stored(shared))) == list(map(plain, rows))
 
 
 def for_client(settings: Mapping[str, Any], user_agent: str) -> dict[str, Any]:
