@@ -21,7 +21,7 @@ from typing import NamedTuple
 from benchmarks.rows import Row, say
 
 LOOPBACK, DID, TOKEN = "127.0.0.1", "/dids/atlas.common/d", "X-Rucio-Auth-Token"
-ROUNDS, TURN_S = 5, 4.0
+ROUNDS, TURN_S, REQUESTS_MAX = 5, 4.0, 2000
 
 
 class Sender(NamedTuple):
@@ -74,6 +74,8 @@ def _row(name: str, what: str, port: int, user: Sender, guests: Sequence[Sender]
     statuses: Counter[int] = Counter()
     for _ in range(ROUNDS):
         for times, senders in ((quiet, [user]), (busy, [user, *guests, *askers])):
+            if times is busy:
+                _reach_the_limit(port, guests[0])
             own, *others = _turn(port, senders)
             assert {status for status, _ in own} == {200}
             times += [spent_ms for _, spent_ms in own]
@@ -82,6 +84,14 @@ def _row(name: str, what: str, port: int, user: Sender, guests: Sequence[Sender]
     rates = ", ".join(f"{count / ROUNDS / TURN_S:.0f} of {status}" for status, count in sorted(statuses.items()))
     found = f"{with_:.1f} and {without:.1f} ms; she has {what}, and gets in a second {rates}"
     return Row(name, with_ / without, f"times an own user's median without a guest and a silent peer: {found}")
+
+
+def _reach_the_limit(port: int, guest: Sender) -> None:
+    """Uses up what the guest has saved during a quiet turn."""
+    for _ in range(REQUESTS_MAX):
+        if _get(port, guest.path, {TOKEN: guest.headers[TOKEN]}).status == 429:
+            return
+    raise AssertionError(f"{REQUESTS_MAX} requests in a row were admitted")
 
 
 def _turn(port: int, senders: Sequence[Sender]) -> list[list[tuple[int, float]]]:

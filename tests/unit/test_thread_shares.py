@@ -52,6 +52,15 @@ def test_a_client_that_waits_keeps_the_rate_and_is_never_refused() -> None:
     assert now_s == pytest.approx(1000 / RATE - BURST_S, abs=1)
 
 
+@pytest.mark.parametrize(("took_s", "counts"), [(0.01, 1), (0.1, 4), (60, shares.COUNTS_MAX)])
+def test_a_long_request_counts_more(took_s: float, counts: int) -> None:
+    counted = ThreadShares(LIMITS)
+    for _ in range(200):
+        counted.enter(ALICE, 0, can_wait=True)
+        counted.leave(ALICE, took_s)
+    assert counted.enter(ALICE, 0, can_wait=True) == pytest.approx(200 * counts / RATE - BURST_S)
+
+
 def test_an_instance_has_half_of_the_threads_and_one_is_never_for_guests() -> None:
     counted = ThreadShares(LIMITS)
     for who, is_admitted in ((ALICE, True), (ALICE, True), (BOB, False), (FAR, True), (FAR, False)):

@@ -81,7 +81,8 @@ def metalink(guest: Guest, chunks: Chunks) -> Iterator[bytes]:
 
 
 def _without_private(one: dict[str, Any], seen: set[DidName], private: PrivateKeys) -> dict[str, Any]:
-    shown = {key: None if key in PRIVATE else value for key, value in one.items()}
+    """Returns a line as a guest may see it. Rucio 38 adds a protocol's space token to replicas."""
+    shown = {key: None if key in PRIVATE else value for key, value in one.items() if key != "space_token"}
     for key in filter(private.has, one.keys() & set(COLUMNS)):
         shown[key] = None
     parents = shown.get("parents")

@@ -41,6 +41,7 @@ def limit(patch: Patch, per_s: int, burst_s: float = 0) -> None:
     counted = ThreadShares(ServerLimits(4, per_s, 2))
     patch.setattr(turns, "shares", lambda: counted)
     patch.setattr(shares, "BURST_S", burst_s)
+    patch.setattr(shares, "COUNTS_MAX", 1)  # so that this machine may be slow
 
 
 @pytest.mark.parametrize("path", [DID, "/nsync/dids", f"/nsync{DID}", "/rses/NONE", "/no/such/path"])

@@ -16,7 +16,7 @@ from nsync.errors import ConfigError
 THREADS = 4
 """How many threads a process has in Rucio's image. mod_wsgi tells the real number."""
 REQUESTS_PER_S = 10
-"""A guest's request takes some 10 ms of CPU, so this is a tenth of what a process can do."""
+"""At this rate a process works for one guest a quarter of its time (web.limits.shares)."""
 NUMBER_MAX = 100_000
 
 

@@ -20,6 +20,9 @@ from nsync.web.limits.options import ServerLimits
 
 BURST_S = 10
 """After a pause, a guest can send the requests of so many seconds without one."""
+REQUEST_S, COUNTS_MAX = 0.025, 10
+"""A long request counts once for each REQUEST_S, up to COUNTS_MAX times. So guests get less when
+their requests are expensive, and when the server is slow."""
 NAMES_MAX = 10_000
 """Above this number, the guests whose requests no longer count are forgotten."""
 
@@ -69,9 +72,13 @@ class ThreadShares:
             self._guests[caller.instance] += 1
             return wait_s
 
-    def leave(self, caller: GuestName) -> None:
-        """Takes the thread of a guest back."""
+    def leave(self, caller: GuestName, took_s: float = 0) -> None:
+        """Takes the thread of a guest back. `took_s` is the time of the work, without the wait."""
+        more = min(max(took_s / REQUEST_S, 1), COUNTS_MAX) - 1
         with self._lock:
+            for who, rate in self._rates(caller):
+                if who in self._paid_s:
+                    self._paid_s[who] += more / rate
             self._guests[caller.instance] -= 1
 
     def begin_question(self) -> None:

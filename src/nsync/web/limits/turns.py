@@ -32,8 +32,9 @@ _TURN = "nsync.turn"
 class GuestTurn:
     """Holds a thread for one request of a guest."""
 
-    def __init__(self, caller: GuestName) -> None:
+    def __init__(self, caller: GuestName, begins_s: float) -> None:
         self._shares, self._caller, self._has_ended = shares(), caller, False
+        self._begins_s = begins_s
         self.environ: Optional[object] = flask.request.environ
         """The request whose end ends the turn; None if the end of its answer does."""
 
@@ -41,7 +42,7 @@ class GuestTurn:
         """Gives the thread back. Does nothing the second time."""
         if not self._has_ended:
             self._has_ended = True
-            self._shares.leave(self._caller)
+            self._shares.leave(self._caller, time.monotonic() - self._begins_s)
 
     def end_after(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
         """Yields an answer, and then gives the thread back."""
@@ -79,7 +80,7 @@ def begin(caller: GuestName) -> None:
     """Counts a request of a guest, and waits for its turn. Raises OverLimit."""
     if _TURN not in flask.request.environ:
         wait_s = shares().enter(caller, time.monotonic(), is_stock_client())
-        flask.request.environ[_TURN] = GuestTurn(caller)
+        flask.request.environ[_TURN] = GuestTurn(caller, time.monotonic() + wait_s)
         if wait_s:
             time.sleep(wait_s)
 
