@@ -7,8 +7,9 @@ import asyncio
 import hashlib
 import ssl
 import subprocess
+import sys
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from dataclasses import replace
 from datetime import datetime, timedelta, timezone
 from pathlib import Path
@@ -150,7 +151,7 @@ async def test_a_peer_that_is_down_is_told_in_a_few_words() -> None:
 async def test_old_tls_is_refused_by_both_ends(tmp_path: Path) -> None:
     mine = Identity(tmp_path / "mine")
     old = mine.context
-    with pytest.warns(DeprecationWarning):
+    with pytest.warns(DeprecationWarning) if sys.version_info >= (3, 10) else nullcontext():
         old.minimum_version, old.maximum_version = ssl.TLSVersion.TLSv1, ssl.TLSVersion.TLSv1_1
     old.set_ciphers("ALL:@SECLEVEL=0")
     async with calling(old, mine.pin) as (client, _, _):
@@ -160,7 +161,7 @@ async def test_old_tls_is_refused_by_both_ends(tmp_path: Path) -> None:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
         context.set_ciphers("ALL:@SECLEVEL=0")
-        with pytest.warns(DeprecationWarning):
+        with pytest.warns(DeprecationWarning) if sys.version_info >= (3, 10) else nullcontext():
             context.minimum_version, context.maximum_version = ssl.TLSVersion.TLSv1, ssl.TLSVersion.TLSv1_1
         with pytest.raises((ssl.SSLError, ConnectionError)):
             await asyncio.open_connection("127.0.0.1", int(peer.url.rsplit(":", 1)[1]), ssl=context)

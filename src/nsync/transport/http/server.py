@@ -90,7 +90,8 @@ class Server:
         app.on_response_prepare.append(self._add_headers)
         app.router.add_get("/ping", self._ping, allow_head=False)
         for verb in self._verbs:
-            app.router.add_post(messages.PATH + verb.name, partial(self._serve, verb))
+            # Python 3.9 takes the partial of a bound method for no coroutine function.
+            app.router.add_post(messages.PATH + verb.name, partial(type(self)._serve, self, verb))
         app.router.add_post(messages.PATH + "documents", self._documents)
         app.router.add_post(messages.PATH + "join", self._join)
         return app
