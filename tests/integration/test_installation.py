@@ -86,11 +86,14 @@ def beside_rucio(directory: Path) -> None:
 
 
 def documented() -> list[str]:
-    """Returns what the README and the manual let pip install from a checkout, beside a server."""
+    """Returns the commands by which the README and the manual install nsync beside a server."""
     pages = [ROOT / "README.md", *sorted((ROOT / "docs" / "operator").glob("*.md")), ROOT / "docs/developer/testbed.md"]
-    found = {one for page in pages for one in re.findall(r"pip install '?(\.[^'` ]*)", page.read_text())}
-    assert {".[rucio]", ".[rucio,events]", ".[testbed]"} <= found
-    return sorted(found)
+    found = [one for page in pages for one in re.findall(r"`(pip install '?\.[^`]*)`", page.read_text())]
+    reference = (ROOT / "docs" / "operator" / "reference.md").read_text()
+    (form,) = re.findall("`(pip install .*?)`", reference)
+    extras = re.findall(r"^\|[^|]+\| `(\.\[.*?\])` \|", reference, re.M)
+    assert {".[rucio]", ".[testbed]"} <= set(extras)
+    return list(dict.fromkeys([*found, *(form.replace(".[rucio]", one) for one in extras)]))
 
 
 @pytest.mark.parametrize("release", ["37.7.1", "38.6.1", "40.4.2"])
@@ -98,7 +101,7 @@ def test_the_manual_leaves_an_installed_rucio_as_it_is(release: str, tmp_path: P
     python = fresh(sys.executable, tmp_path / "venv", f"rucio[postgresql]=={release}")
     before = set(run(python, "-m", "pip", "freeze").split())
     for wanted in documented():
-        run(python, "-m", "pip", "install", "--quiet", "--no-compile", wanted)
+        run("env", f"PATH={python.parent}:{os.environ['PATH']}", "sh", "-c", f"{wanted} --quiet --no-compile")
         after = run(python, "-m", "pip", "freeze")
         assert before <= set(after.split()) and not re.search("rucio.clients", after), wanted
     assert "No broken requirements" in run(python, "-m", "pip", "check")

@@ -7,6 +7,7 @@ from importlib.util import find_spec
 from typing import Optional
 
 from nsync.errors import ConfigError
+from nsync.rucio_bridge.host import release
 
 _PACKAGES = ("rucio", "gunicorn", "psutil")
 
@@ -20,8 +21,7 @@ def check(policy_package: Optional[str] = None) -> None:
     # nsync installs a file below `rucio`, so this folder can be there without the package.
     missing = [name for name in _PACKAGES if (found := find_spec(name)) is None or found.origin is None]
     if missing:
-        raise ConfigError(
-            f"the testbed needs {', '.join(missing)}; run: {sys.executable} -m pip install 'rucio-nsync[testbed]'"
-        )
+        install = " ".join([f"{sys.executable} -m pip install 'rucio-nsync[testbed]'", *release.pins()])
+        raise ConfigError(f"the testbed needs {', '.join(missing)}; run: {install}")
     if policy_package is not None and find_spec(policy_package) is None:
         raise ConfigError(f"the policy of ATLAS is missing; run: {sys.executable} -m pip install {policy_package}")
