@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from urllib.parse import quote
 
@@ -32,10 +33,14 @@ PRIVATE = "atlas.private"
 
 @pytest.fixture(scope="module")
 def site(template_database: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    with (
-        pytest.MonkeyPatch.context() as patch,
-        running(template_database, tmp_path_factory.mktemp("names"), patch) as made,
-    ):
+    with filled(template_database, tmp_path_factory.mktemp("names")) as made:
+        yield made
+
+
+@contextmanager
+def filled(template: Path, directory: Path) -> Iterator[Site]:
+    """Runs atlas with the odd names. cms may do everything with them, and see one private DID."""
+    with pytest.MonkeyPatch.context() as patch, running(template, directory, patch) as made:
         made.atlas.add_scope(PRIVATE)
         made.atlas.add_did(PRIVATE, "a/files")
         made.atlas.add_did(PRIVATE, "a")
