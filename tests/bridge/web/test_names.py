@@ -89,7 +89,7 @@ def test_a_guest_writes_exactly_the_did_that_she_names(site: Site) -> None:
 def test_the_door_checks_the_did_that_rucio_shows(site: Site) -> None:
     """cms may see `a/files`, and not `a`."""
     client, token = application().test_client(), guest_token("cms", "atlas")
-    assert ask(client, token, "GET", f"/dids/{PRIVATE}/a%2Ffiles").json["name"] == "a/files"
+    assert json.loads(ask(client, token, "GET", f"/dids/{PRIVATE}/a%2Ffiles").text).get("name") == "a/files"
     for path in ("a/files", "a", "a%252Ffiles"):
         assert ask(client, token, "GET", f"/dids/{PRIVATE}/{path}").status_code == 404
 
