@@ -37,7 +37,7 @@ LOOK_S = 5.0
 
 REASON_CHARS_MAX = 300
 """How much of the reason of a parked batch a peer is told."""
-_FOR_AUTHORS = ("must change it", "must correct the replica")
+_FOR_AUTHORS = ("must change it", "must correct the replica", "the schema here must allow it")
 """How the reasons end that ask the author to act."""
 
 RunJob = Callable[[Callable[[], WorkReport]], Awaitable[WorkReport]]
