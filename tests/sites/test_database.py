@@ -195,7 +195,7 @@ def test_columns_of_names_may_have_any_width(new_site, columns):
     dune.add_rule(ska.scope, "d1")
     ska.delete_did(ska.scope, "d1")
     wait_for(lambda: "d1.f0" in dune.says("did", "kept", codes=ANY_STATE), ska, dune)
-    dune.says("did", "release", f"{ska.scope}:d1")
+    dune.says("did", "release", f"{ska.scope}:d1", "--last-copies")
     for site in (ska, dune):
         site.says("doctor", codes=(1, *ANY_STATE))
         assert "rolled back" not in site.planned.log("node").read_text()

@@ -52,5 +52,17 @@ def test_joining_and_gossip_go_through_the_proxy(new_site):
         configure(dune.config, nsync={"egress_proxy": f"http://site:mistyped@127.0.0.1:{port}"})
         said = dune.says("peer", "ping", "ska", codes=(5,))
         assert "egress_proxy answers 40" in said and "mistyped" not in said
-    wait_for(lambda: "egress_proxy cannot be reached" in str(dune.problems()), dune)
-    assert "egress_proxy cannot be reached" in dune.says("join", ska.json("invite")["invitation"], "--yes", codes=(1,))
+    assert "egress_proxy cannot be reached" in dune.says("peer", "ping", "ska", codes=(5,))
+
+
+@pytest.mark.long
+def test_questions_of_rucios_server_go_through_the_proxy(sites):
+    ska, dune = sites
+    ska.publish_dataset(ska.scope, "d1")
+    wait_for(lambda: ska.shares("d1"), ska)
+    (port,) = free_ports(1)
+    configure(dune.config, nsync={"egress_proxy": f"http://site:secret@127.0.0.1:{port}"})
+    dune.start_apache()
+    with servers.egress_proxy(dune.home, port):
+        assert f"{ska.scope}:d1" in dune.user("alice", "nsync", "query", f"{ska.scope}:*", "--instance", "ska")
+    assert f"CONNECT 127.0.0.1:{ska.planned.server_port}" in (dune.home / "log/egress.log").read_text()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import subprocess
 import sys
 
@@ -30,6 +31,25 @@ def test_data_go_both_ways_and_the_stock_client_downloads_them(sites, tmp_path):
     for site in sites:
         assert "rolled back" not in site.planned.log("node").read_text()
         assert "prepared statement" not in site.planned.log("apache").read_text()
+
+
+CMS = "/DoubleMu/Run2012B-v1/AOD"
+
+
+def test_a_dataset_of_cms_becomes_public_under_its_own_name(sites, tmp_path):
+    ska, dune = sites
+    did, path = f"{ska.scope}:{CMS}", tmp_path / "muons.txt"
+    path.write_text("muons")
+    ska.user("prod", "rucio", "did", "add", "--type", "dataset", did)
+    ska.user("prod", "nsync", "upload", "--rse", "DISK", did, str(path))
+    ska.user("prod", "rucio", "did", "update", "--close", did)
+    ska.user("prod", "rucio", "opendata", "did", "add", did)
+    ska.user("prod", "rucio", "opendata", "did", "update", did, "--state", "public")
+    wait_for(lambda: CMS in dune.names(ska.scope), ska, dune)
+    found = dune.user("alice", "nsync", "query", did, "--show", "files", "--instance", "all", "--json")
+    assert [(one["name"], {*one["instances"]}) for one in json.loads(found)["dids"]] == [(path.name, {"ska", "dune"})]
+    dune.user("alice", "nsync", "download", did, "--dir", str(tmp_path / "got"))
+    assert (tmp_path / "got" / CMS[1:] / "muons.txt").read_text() == "muons"
 
 
 def addresses(site, scope: str, name: str) -> tuple[set[str], bool]:

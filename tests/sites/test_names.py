@@ -9,13 +9,10 @@ import json
 
 import pytest
 
-from tests.sites.site import wait_for
 from tests.support import odd_names
 from tests.support.odd_names import asked
 
 pytestmark = pytest.mark.timeout(900)
-
-CMS = "/DoubleMu/Run2012B-v1/AOD"
 
 
 @pytest.fixture(scope="module")
@@ -24,22 +21,6 @@ def filled(sites):
     odd_names.fill(ska, ska.scope)
     ska.says("grant", "add", "dune", ska.scope, "read")
     return sites
-
-
-def test_a_dataset_of_cms_becomes_public_under_its_own_name(filled, tmp_path):
-    ska, dune = filled
-    did, path = f"{ska.scope}:{CMS}", tmp_path / "muons.txt"
-    path.write_text("muons")
-    ska.user("prod", "rucio", "did", "add", "--type", "dataset", did)
-    ska.user("prod", "nsync", "upload", "--rse", "DISK", did, str(path))
-    ska.user("prod", "rucio", "did", "update", "--close", did)
-    ska.user("prod", "rucio", "opendata", "did", "add", did)
-    ska.user("prod", "rucio", "opendata", "did", "update", did, "--state", "public")
-    wait_for(lambda: CMS in dune.names(ska.scope), ska, dune)
-    found = dune.user("alice", "nsync", "query", did, "--show", "files", "--instance", "all", "--json")
-    assert [(one["name"], {*one["instances"]}) for one in json.loads(found)["dids"]] == [(path.name, {"ska", "dune"})]
-    dune.user("alice", "nsync", "download", did, "--dir", str(tmp_path / "got"))
-    assert (tmp_path / "got" / CMS[1:] / "muons.txt").read_text() == "muons"
 
 
 @pytest.mark.long
