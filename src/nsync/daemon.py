@@ -4,7 +4,7 @@
     daemon.run(once=False, sleep_time=10)    # blocks; SIGTERM, SIGINT or daemon.stop() ends it
 
 All other settings are read from the [nsync] section of rucio.cfg. After SIGHUP the node reads
-rucio.cfg, its key and its TLS files again. If one of them cannot be read, this is logged, and
+these options, its key and its TLS files again. If one of them cannot be read, this is logged, and
 nothing changes. The caller sets up the logging.
 
 Rucio reads its configuration when it is imported. So Rucio and the database are imported only when
@@ -14,6 +14,7 @@ the node runs.
 from __future__ import annotations
 
 import asyncio
+import configparser
 import gc
 import logging
 import signal
@@ -77,6 +78,8 @@ def __getattr__(name: str) -> Any:
 
 
 _RUNNING: set[_Daemon] = set()
+_READING = threading.Lock()
+"""Lets one thread at a time read the settings of a running node."""
 
 
 @contextmanager
@@ -150,7 +153,11 @@ class _Daemon:
     async def _use_new_charter(self, error: CharterChanged) -> None:
         """Reads the settings again, now with the charter that is in force."""
         LOG.info("%s", error)
-        self.settings = await asyncio.get_running_loop().run_in_executor(None, lambda: settings(**self.given))
+        self.settings = await asyncio.get_running_loop().run_in_executor(None, self._read)
+
+    def _read(self) -> Settings:
+        with _READING:
+            return settings(**self.given)
 
     # ---- new settings
 
@@ -158,14 +165,20 @@ class _Daemon:
         self._reloads.add(task := asyncio.get_running_loop().create_task(self._reload()))
         task.add_done_callback(self._reloads.discard)
 
+    def _read_again(self) -> Settings:
+        from nsync.node import options
+
+        with _READING, options.read_again():
+            return settings(**self.given)
+
     async def _reload(self) -> None:
         try:
-            found = await asyncio.get_running_loop().run_in_executor(None, lambda: settings(**self.given))
+            found = await asyncio.get_running_loop().run_in_executor(None, self._read_again)
         except Exception as error:
             LOG.error(
                 "the new settings cannot be read, so the node keeps the old ones: %s",
                 error,
-                exc_info=not isinstance(error, NsyncError),
+                exc_info=not isinstance(error, (NsyncError, configparser.Error)),
             )
             return
         LOG.info("the node restarts with new settings")

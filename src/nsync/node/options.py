@@ -5,10 +5,13 @@ Each function raises a ConfigError that names the option, its value, and what it
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Mapping
+from configparser import ConfigParser
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Optional
 
-from rucio.common.config import config_get, config_get_list, get_config
+from rucio.common.config import Config, config_get, config_get_list, get_config
 
 from nsync.errors import ConfigError
 from nsync.rucio_bridge.host.server_file import not_set
@@ -91,3 +94,31 @@ def words(name: str) -> tuple[str, ...]:
     _ASKED.add(name)
     parts = config_get_list(SECTION, name, raise_exception=False, default=[], check_config_table=False)
     return tuple(part for part in (str(part).strip() for part in parts) if part)
+
+
+@contextmanager
+def read_again() -> Iterator[None]:
+    """Takes [nsync] and [opendata] from the file as it is now. Rucio keeps what it has read first.
+    If the block fails, the options stay as they were."""
+    kept, fresh = get_config(), Config().parser
+    before = _sections(kept)
+    try:
+        _replace(kept, _sections(fresh))
+        yield
+    except BaseException:
+        _replace(kept, before)
+        raise
+
+
+_RENEWED = (SECTION, "opendata")
+"""The other sections are Rucio's, which has built its engine and its policy from them."""
+
+
+def _sections(parser: ConfigParser) -> dict[str, dict[str, str]]:
+    return {name: dict(parser.items(name, raw=True)) for name in _RENEWED if parser.has_section(name)}
+
+
+def _replace(parser: ConfigParser, sections: Mapping[str, Mapping[str, str]]) -> None:
+    for name in _RENEWED:
+        parser.remove_section(name)
+    parser.read_dict(sections)
