@@ -85,8 +85,7 @@ def _installation(connection: Connection, polls: bool) -> list[str]:
     for statements in tables.values():
         sql += ["BEGIN;", *(f"{statement};" for statement in statements), "COMMIT;"]
     if tables:
-        audits = triggers.qualified(connection, "nsync_audit")
-        sql.append(f"INSERT INTO {audits} (reason) VALUES ('triggers were installed');")  # noqa: S608 - a constant
+        sql += [f"{statement};" for statement in audits.request_sql("triggers were installed")]
     return [_dba_comment(connection), *filter(None, sql)] if any(sql) else []
 
 
@@ -168,7 +167,10 @@ def remove(tables: bool, data: bool, dry_run: bool, yes: bool, json_: bool) -> N
     codes: 0 done, 1 failed.
     """
     if data and dry_run:
-        raise click.UsageError("--dry-run prints SQL, and --data needs more than that")
+        raise click.UsageError(
+            "--dry-run prints SQL, and --data needs more than that. Let the owner of the tables run the SQL of"
+            " 'nsync bridge remove --dry-run', then run 'nsync bridge remove --data', and give --tables last"
+        )
     from nsync.rucio_bridge.host.engine import any_engine
 
     engine = any_engine()

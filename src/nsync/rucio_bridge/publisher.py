@@ -154,7 +154,7 @@ class Publisher:
         tx.rows.forget_rses()
         wrong = lent_rses.renew(tx.rows, self._rse_expression)
         if wrong is not None and wrong != self._misselects:
-            LOG.warning("[nsync] rse_expression = %s %s", self._rse_expression, wrong)
+            LOG.warning("%s", wrong)
         self._misselects = wrong
         tx.rows.forget_rses()
         due.note_rses(tx)
@@ -188,6 +188,7 @@ class Publisher:
             lambda scope: scope in granted or tx.charter.is_home(tx.me, scope),
             now_ms,
             self._audit_rows,
+            lending.stored(tx.connection).keys() - tx.rows.lent(),
         )
         if audit.ended_ms(tx.connection) != ended:
             self._after_full_audit(tx)

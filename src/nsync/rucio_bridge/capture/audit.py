@@ -8,6 +8,7 @@ names
 - every row in the shared scopes, all open data, and all RSEs,
 - every row elsewhere that belongs to a DID which the catalogue shows and this instance may write
   about,
+- the replicas at RSEs that are no longer lent,
 - everything in these scopes that the catalogue shows and that has no row here.
 
 So it finds changes and deletions that were not reported. When other RSEs are lent than before, an
@@ -106,6 +107,14 @@ def request(connection: Connection, reason: str, scope: Optional[str] = None) ->
         connection.execute(delete(schema.kept).where(schema.kept.c.name == _AUDITED))
 
 
+def request_sql(reason: str) -> list[str]:
+    """Returns the statements by which an administrator requests a full audit."""
+    return [
+        f"INSERT INTO nsync_audit (reason) VALUES ('{reason}')",
+        f"DELETE FROM nsync_kept WHERE name = '{_AUDITED}'",
+    ]
+
+
 def request_for_dids(connection: Connection, dids: Collection[Did]) -> None:
     """Requests an audit of `dids` and all that is in them, after the transactions that are running
     now.
@@ -136,6 +145,8 @@ def pending(connection: Connection) -> list[str]:
         progress, scope = _progress_of(mark), "" if mark.scope is None else f" (scope {mark.scope})"
         begun = "" if progress.unit is None else ": begun"
         waits = "" if progress.transaction is None else _waits_for(connection, progress.transaction)
+        if _can_pause(mark) and ended_ms(connection) is not None:
+            waits = f": within {PAUSE_MS // 60_000} min after the last one; 'nsync bridge audit' begins it now"
         found.append(f"{mark.reason}{scope}{begun}{waits}")
     return found
 
@@ -184,20 +195,28 @@ def _is_full(mark: Row[Any]) -> bool:
 
 def _pauses(connection: Connection, mark: Row[Any], now_ms: int) -> bool:
     """Tells whether this mark requests a full audit too soon after the last one."""
-    if mark.place is not None or not _is_full(mark) or mark.reason in (PERIODIC, MOVED):
-        return False
-    ended = named_values.read(connection, _AUDITED)
+    ended = ended_ms(connection) if _can_pause(mark) else None
     return ended is not None and 0 <= now_ms - int(ended) < PAUSE_MS
+
+
+def _can_pause(mark: Row[Any]) -> bool:
+    return mark.place is None and _is_full(mark) and mark.reason not in (PERIODIC, MOVED)
 
 
 # ---- the audit
 
 
 def fill_outbox(
-    catalogue: Catalogue, instance: str, may_write_in: MayWriteIn, now_ms: int, rows_max: int = ROWS_MAX
+    catalogue: Catalogue,
+    instance: str,
+    may_write_in: MayWriteIn,
+    now_ms: int,
+    rows_max: int = ROWS_MAX,
+    once_lent: Collection[str] = (),
 ) -> bool:
     """Puts the next part of an audit, `rows_max` rows, into the outbox. Returns False if there is
-    none, or if it waits for other transactions."""
+    none, or if it waits for other transactions. `once_lent` has the ids of the RSEs that are no
+    longer lent."""
     connection = catalogue.connection
     mark = _next(connection, now_ms)
     if mark is None:
@@ -206,7 +225,7 @@ def fill_outbox(
     if progress.unit is None and not _begin(connection, mark, progress):
         return False
     if mark.roots is None:
-        _Audit(catalogue, instance, may_write_in, mark).run(progress, now_ms, rows_max)
+        _Audit(catalogue, instance, may_write_in, mark, once_lent).run(progress, now_ms, rows_max)
         return True
     rows = [{"kind": CLOSURE, "a": scope, "b": name} for scope, name in json.loads(mark.roots)]
     connection.execute(insert(schema.outbox), rows)
@@ -252,11 +271,15 @@ def _save_progress(connection: Connection, mark: Row[Any], progress: _Progress) 
 class _Audit:
     """Puts one part of an audit into the outbox."""
 
-    def __init__(self, catalogue: Catalogue, instance: str, may_write_in: MayWriteIn, mark: Row[Any]) -> None:
+    def __init__(
+        self, catalogue: Catalogue, instance: str, may_write_in: MayWriteIn, mark: Row[Any], once_lent: Collection[str]
+    ) -> None:
         self.catalogue, self.connection = catalogue, catalogue.connection
         self.instance = instance
         self.may_write_in = may_write_in
         self.mark = mark
+        self._rses = sorted(once_lent) if mark.rses is None else json.loads(mark.rses)
+        """The RSEs whose replicas are named one by one."""
         self._shared = set(self.connection.execute(select(schema.shared_scope.c.scope)).scalars())
 
     def run(self, progress: _Progress, now_ms: int, rows_max: int) -> None:
@@ -287,6 +310,7 @@ class _Audit:
             return
         yield from (("rses", None), ("dids_opendata", None))
         yield from ((table, scope) for scope in self._scopes() for table in _IN_A_SCOPE)
+        yield from (("replicas", scope) for scope in self._scopes() if self._rses)
         yield (_SHOWN, None)
         yield from ((_PACKED, scope) for scope in self._scopes())
 
@@ -305,9 +329,9 @@ class _Audit:
         one, order = _BY_TABLE[table], _ORDER.get(table, "name")
         wanted, where = one.shared.format(row="r", schema=""), "1 = 1" if scope is None else "r.scope = :scope"
         values: dict[str, Any] = {"scope": scope, **{f"after{i}": value for i, value in enumerate(after)}}
-        if self.mark.rses is not None:
+        if self.mark.rses is not None or table == "replicas":
             # As text, so that PostgreSQL does not read all replicas of these RSEs for each part.
-            ids = ", ".join(map(repr, json.loads(self.mark.rses))).replace("-", "")
+            ids = ", ".join(map(repr, self._rses)).replace("-", "")
             wanted += f" AND replace(CAST(r.{one.names[-1]} AS VARCHAR(36)), '-', '') IN ({ids})"
         if after:
             where += f" AND ({order}) > ({', '.join(f':after{i}' for i in range(len(after)))})"

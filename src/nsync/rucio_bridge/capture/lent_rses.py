@@ -78,7 +78,8 @@ def renew(rows: Rows, expression: str) -> Optional[str]:
         _lend(rows, (rows.lent() | unshared) & _existing(rows.session))
         return str(error)
     _lend(rows, {rse_id for rse_id, name in chosen.items() if _is_nameable(name)})
-    return misnamed(chosen) if chosen else "selects no RSE, so no replica is shared"
+    wrong = misnamed(chosen) if chosen else "selects no RSE, so no replica is shared"
+    return wrong and f"[nsync] rse_expression = {expression} {wrong}"
 
 
 def _lend(rows: Rows, wanted: Collection[str]) -> None:
@@ -135,7 +136,8 @@ def matching(session: Session, expression: str) -> dict[str, str]:
         if isinstance(error, InvalidRSEExpression) and _NONE_SELECTED in str(error):
             return {}
         raise ConfigError(
-            f"is none that Rucio understands, so the RSEs that were lent stay lent: {' '.join(map(str, error.args))}"
+            f"[nsync] rse_expression = {expression} is none that Rucio understands, so the RSEs that were lent stay"
+            f" lent: {' '.join(map(str, error.args))}"
         ) from error
     return {str(rse["id"]): str(rse["rse"]) for rse in found}
 
@@ -171,6 +173,12 @@ class MistypedAttribute(NamedTuple):
     def fix(self) -> str:
         """Returns the command that lends the RSE."""
         return f"rucio rse attribute set {self.rse} --key {self.wanted_key} --value {self.wanted_value}"
+
+
+def how_to_lend(rse: str, expression: str) -> str:
+    """Returns the command that gives an RSE the first attribute for which the expression asks."""
+    key, value = next(iter(_TERM.findall(_EXCLUDED.sub("", expression))), ("OpenData", ""))
+    return f"rucio rse attribute set {rse} --key {key} --value {value or 'True'}"
 
 
 def mistyped(session: Session, expression: str) -> list[MistypedAttribute]:

@@ -218,11 +218,6 @@ def share(connection: Connection, scopes: set[str]) -> None:
         audit.request(connection, f"scope {scope} is shared", scope)
 
 
-def qualified(connection: Connection, table: str) -> str:
-    """Returns the name of an nsync table for SQL that somebody else runs."""
-    return f"{triggers_postgresql.schema_of(connection)}.{table}" if connection.dialect.name == "postgresql" else table
-
-
 def _dialect(connection: Connection) -> str:
     if connection.dialect.name not in ("sqlite", "postgresql"):
         raise ConfigError(
