@@ -104,7 +104,6 @@ def test_the_demonstration_ends_well(bed: Layout) -> None:
     assert report.downloaded_files == 4
 
 
-@pytest.mark.long
 def test_a_producer_that_is_killed_goes_on_where_it_was(bed: Layout) -> None:
     options = ("--count", 4, "--seed", 5)
     with begin(bed, *options) as producer:

@@ -9,17 +9,24 @@ from pathlib import Path
 
 import pytest
 
+from nsync.testbed.programs import postgresql
 from tests.sites import servers
 from tests.sites.servers import Certificates
 from tests.sites.site import ProductionSite, make_template, wait_for
-from tests.support import postgres
+from tests.support import left_out, postgres
 
 NewSite = Callable[[str], ProductionSite]
+PACKAGES = {**servers.PACKAGES, "memcached": "memcached"}
 
 
 @pytest.fixture(scope="session")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[postgres.Server]:
     """Provides the PostgreSQL server of the sites. A test may restart it."""
+    try:
+        postgresql.find_binaries()
+    except postgres.NoServer:  # no test gets as far as the other programs, so they are named here
+        missing = [package for name, package in PACKAGES.items() if left_out.find(name) is None]
+        left_out.without("PostgreSQL", f"apt: {' '.join(['postgresql', *missing])}")
     with postgres.serve(settings={"max_connections": "80", "max_prepared_transactions": "2"}) as server:
         make_template(server, tmp_path_factory.mktemp("template"))
         yield server

@@ -17,6 +17,13 @@ from typing import NamedTuple
 from tests.support import left_out
 from tests.support.nodes import LOOPBACK, wait_until
 
+PACKAGES = {
+    "apache2": "apache2-bin libapache2-mod-wsgi-py3",
+    "nginx": "nginx-light",
+    "openssl": "openssl",
+    "pgbouncer": "pgbouncer",
+    "tinyproxy": "tinyproxy-bin",
+}
 MODULES = Path("/usr/lib/apache2/modules")
 PROCESSES, THREADS = 2, 4
 """Rucio's image has four processes of four threads. Each one takes seconds to import Rucio."""
@@ -37,7 +44,7 @@ class Certificates(NamedTuple):
 
 def certificates(directory: Path) -> Certificates:
     made = Certificates(directory / "ca.pem", directory / "host.pem", directory / "host.key")
-    new = [left_out.program("openssl", "openssl"), "req", "-x509", "-nodes", "-newkey", "rsa:2048", "-days", "2"]
+    new = [_program("openssl"), "req", "-x509", "-nodes", "-newkey", "rsa:2048", "-days", "2"]
     authority = ["-subj", "/CN=authority", "-addext", "keyUsage=keyCertSign", "-keyout", directory / "ca.key"]
     host = ["-subj", "/CN=host", "-addext", f"subjectAltName=IP:{LOOPBACK}", "-addext", "basicConstraints=CA:FALSE"]
     signed = ["-CA", made.authority, "-CAkey", directory / "ca.key", "-keyout", made.key]
@@ -50,7 +57,7 @@ def apache(
     home: Path, port: int, tls: Certificates, environment: Mapping[str, str], slashes: str = "NoDecode"
 ) -> AbstractContextManager[None]:
     """Serves Rucio as its image does. `slashes` is the value of AllowEncodedSlashes."""
-    program = left_out.program("apache2", "apache2-bin")
+    program = _program("apache2")
     wsgi = MODULES / f"mod_wsgi.so-{sys.version_info.major}.{sys.version_info.minor}"
     if not wsgi.exists():
         left_out.without(wsgi.name, "apt: libapache2-mod-wsgi-py3")
@@ -93,7 +100,7 @@ def apache(
 
 def nginx(home: Path, port: int, tls: Certificates, path: str, node_port: int) -> AbstractContextManager[None]:
     """Ends TLS for a node, which it serves below `path`. All else is as nginx has it by default."""
-    program, log = left_out.program("nginx", "nginx-light"), home / "log/nginx.log"
+    program, log = _program("nginx"), home / "log/nginx.log"
     kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
     (home / "etc/nginx.conf").write_text(
         f"""
@@ -113,7 +120,7 @@ def nginx(home: Path, port: int, tls: Certificates, path: str, node_port: int) -
 def pgbouncer(home: Path, port: int, sockets: str, role: str) -> AbstractContextManager[None]:
     """Pools transactions to the PostgreSQL whose socket is in the directory `sockets`. Each
     transaction gets another session than the one before."""
-    program = left_out.program("pgbouncer", "pgbouncer")
+    program = _program("pgbouncer")
     (home / "etc/roles.txt").write_text(f'"{role}" ""\n')
     (home / "etc/pgbouncer.ini").write_text(
         f"[databases]\n* = host={sockets}\n"
@@ -127,12 +134,16 @@ def pgbouncer(home: Path, port: int, sockets: str, role: str) -> AbstractContext
 def egress_proxy(home: Path, port: int) -> AbstractContextManager[None]:
     """Lets the user `site` with the password `secret` connect to other hosts. Its log names each
     connection."""
-    program = left_out.program("tinyproxy", "tinyproxy-bin")
+    program = _program("tinyproxy")
     (home / "etc/tinyproxy.conf").write_text(
         f"Listen {LOOPBACK}\nPort {port}\nAllow {LOOPBACK}\nBasicAuth site secret\nLogLevel Connect\n"
         f'LogFile "{home}/log/egress.log"\n'
     )
     return _serving([program, "-d", "-c", home / "etc/tinyproxy.conf"], port, home / "log/tinyproxy.log")
+
+
+def _program(name: str) -> str:
+    return left_out.program(name, PACKAGES[name])
 
 
 @contextmanager

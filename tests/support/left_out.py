@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
-from typing import NoReturn
+from typing import NoReturn, Optional
 
 import pytest
 
@@ -17,5 +17,8 @@ def without(what: str, source: str) -> NoReturn:
 def program(name: str, package: str, index: str = "apt") -> str:
     """Returns the path of a program, or ends the test. `package` has it, in Debian ("apt") or in
     "conda-forge"."""
-    path = os.pathsep.join([os.environ.get("PATH", ""), "/usr/sbin"])
-    return shutil.which(name, path=path) or without(name, f"{index}: {package}")
+    return find(name) or without(name, f"{index}: {package}")
+
+
+def find(name: str) -> Optional[str]:
+    return shutil.which(name, path=os.pathsep.join([os.environ.get("PATH", ""), "/usr/sbin"]))

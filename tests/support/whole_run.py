@@ -28,7 +28,7 @@ def last_line(reasons: Sequence[str]) -> str:
     packages, others = defaultdict(set), set()
     for reason in reasons:
         if found := _NEEDS.fullmatch(reason):
-            packages[found["index"]].add(found["package"])
+            packages[found["index"]].update(found["package"].split())
         else:
             others.add(" ".join(reason.split()))
     commands = [f"'{_INSTALL[index]} {' '.join(sorted(names))}'" for index, names in sorted(packages.items())]

@@ -42,6 +42,7 @@ def is_running(pid: int) -> bool:
 
 @pytest.mark.postgres
 def test_a_killed_test_run_leaves_neither_server_nor_directory() -> None:
+    postgresql.find_binaries()  # without them the test is left out
     holder = subprocess.Popen(
         [sys.executable, "-c", HOLD], cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
     )
