@@ -182,7 +182,7 @@ class _Operator(NewMember):
 def _found(ska: _Operator, dune: _Operator) -> None:
     for scope in ("ska.open", "ska.shared"):
         ska.add_scope(scope)
-    ska.json("init", *ska.described, "--doi", "10.5072/SKA", "--rucio", "https://rucio.ska.example.org")
+    ska.json("init", *ska.described, "--doi", "10.5072/SKA", "--rucio", "https://127.0.0.1:1")
     ska.serve()
     joining = dune.start("join", ska.json("invite")["invitation"], *dune.described, "--json")
     wait_until(lambda: "has asked to join" in joining.said(), joining.said)

@@ -11,7 +11,7 @@ from rucio.core import replica, rse
 
 from nsync.testbed.site import disk_protocol
 from tests.sites.servers import PROCESSES
-from tests.sites.site import NSYNC, OWNER, configure, url, wait_for
+from tests.sites.site import ANY_STATE, NSYNC, OWNER, configure, url, wait_for
 from tests.support.instances import ROOT
 
 
@@ -29,6 +29,7 @@ def test_data_go_both_ways_and_the_stock_client_downloads_them(sites, tmp_path):
         assert (tmp_path / "got" / "both-ways" / f"{home.name}.txt").read_text() == f"of {home.name}"
         assert did in other.user("alice", "nsync", "query", did, "--instance", home.name)
     for site in sites:
+        assert "cannot work at" not in site.says("doctor", codes=ANY_STATE)
         assert "rolled back" not in site.planned.log("node").read_text()
         assert "prepared statement" not in site.planned.log("apache").read_text()
 
@@ -48,7 +49,9 @@ def test_a_dataset_of_cms_becomes_public_under_its_own_name(sites, tmp_path):
     wait_for(lambda: CMS in dune.names(ska.scope), ska, dune)
     found = dune.user("alice", "nsync", "query", did, "--show", "files", "--instance", "all", "--json")
     assert [(one["name"], {*one["instances"]}) for one in json.loads(found)["dids"]] == [(path.name, {"ska", "dune"})]
-    dune.user("alice", "nsync", "download", did, "--dir", str(tmp_path / "got"))
+    ska.user("prod", "rucio", "opendata", "did", "update", did, "--doi", "10.5072/ska.1")
+    wait_for(lambda: dune.query("SELECT 1 FROM dids_opendata_doi"), ska, dune)
+    dune.user("alice", "nsync", "download", "--doi", "10.5072/SKA.1", "--dir", str(tmp_path / "got"))
     assert (tmp_path / "got" / CMS[1:] / "muons.txt").read_text() == "muons"
 
 

@@ -19,6 +19,7 @@ from nsync.cli.output import add_row, as_json, fail, public_settings, settings_i
 from nsync.core.charter.permissions import RecordedGrant
 from nsync.core.charter.verbs import VERB_SETS
 from nsync.core.namespace.ops import VERBS, Grant, encode_grant, encode_revoke
+from nsync.store.transaction import Transaction
 from nsync.transport.clocks import wall_ms
 
 if TYPE_CHECKING:
@@ -84,6 +85,7 @@ def add(
     charter, me = settings.charter, settings.me
     with bridge.engine.connect() as connection:
         known = names.scopes(connection, charter)
+        is_shared = scope in {*settings.shared_scopes, *Transaction(connection, charter).catalogue.names.scopes()}
     home = charter.home(scope)
     if home is None or home.name != me.organisation:
         whose = "delegated to nobody" if home is None else f"{home.name}'s"
@@ -92,6 +94,11 @@ def add(
     to = names.instance(charter, instance)
     if scope not in known and not new_scope:
         _question_scope(scope, known)
+    if scope in known and not is_shared:
+        warn(
+            f"nothing of {scope} is shared, so the Rucio of {instance} does not have this scope, and its users can use"
+            " the grant only as guests here; to share the scope, add it to [nsync] shared_scopes"
+        )
     if to.is_closed:
         warn(f"the key of {instance} is closed, so nothing that it writes counts; see 'nsync charter show'")
     verbs = tuple(sorted({verb for word in what for verb in VERB_SETS.get(word, (word,))}))

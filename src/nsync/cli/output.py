@@ -39,8 +39,8 @@ def stream_json(value: Mapping[str, Any], name: str, rows: Iterable[Any]) -> Non
 
 def add_row(table: Table, *cells: str, style: Optional[str] = None) -> None:
     """Adds a row to `table` that shows texts unchanged. Text from peers must not be read as
-    markup."""
-    table.add_row(*map(Text, cells), style=style)
+    markup. What is too wide goes on in the next line."""
+    table.add_row(*(Text(cell, overflow="fold") for cell in cells), style=style)
 
 
 class TextTable(NamedTuple):

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import logging
+
 from flask import Blueprint
+from rucio.common.config import config_get
 from rucio.common.constants import DEFAULT_VO
 from rucio.db.sqla.session import get_engine
 from rucio.web.rest.flaskapi.v1.common import response_headers
@@ -19,12 +22,20 @@ METHODS = ("userpass", "gss", "x509", "x509_proxy", "ssh", "ssh_challenge_token"
 """Rucio's ways to log in from a command line."""
 
 
+def _set_log_level() -> None:
+    """Gives nsync's log the level of [common]. If Rucio warns while it is imported, as it does
+    without [policy], it never sets one itself, and no line would name a guest."""
+    name = config_get("common", "loglevel", raise_exception=False, default="INFO", check_config_table=False)
+    logging.getLogger("nsync").setLevel(getattr(logging, str(name).upper(), logging.INFO))
+
+
 def blueprint() -> Blueprint:
     """Returns the Flask blueprint that Rucio's server registers.
 
     It has the paths for logging in at other instances, and for questions about the shared
     namespace. It also checks each request of the server.
     """
+    _set_log_level()
     pooler.allow_for(get_engine())
     permission.guard(DEFAULT_VO)
     names.tell_rucio()

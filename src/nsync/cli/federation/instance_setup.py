@@ -162,7 +162,7 @@ class InstanceSetup:
         if found != at_once:
             click.echo(f"When more than half of the members have approved, it will share: {found}", err=True)
         for one in found.not_lent:
-            lend = worded(f"rucio rse attribute set {one.rse} --key OpenData --value True")
+            lend = worded(lent_rses.how_to_lend(one.rse, config.rse_expression()))
             click.echo(
                 f"Nobody else can read {one.files} of the files, which are at {one.rse}; to lend it: '{lend}'", err=True
             )

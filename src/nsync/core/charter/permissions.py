@@ -163,10 +163,10 @@ class Rulings:
         refused = f"{home.name} has not granted {instance.name} the verb {verb} there"
         for given in self.past.grants_of(home):
             if _covers(given.grant, instance, scope, name, (verb,)):
-                if given.revocations:
-                    refused = f"{home.name} has revoked its grant {given.name}"
-                elif given.has_ended(now_ms):
+                if given.has_ended(now_ms):  # its home revokes it then, too
                     refused = f"the grant {given.name} of {home.name} has ended"
+                elif given.revocations:
+                    refused = f"{home.name} has revoked its grant {given.name}"
                 else:
                     return Ruling(EFFECTIVE, f"granted by {home.name}, {given.name}")
         return Ruling(VOID, refused)

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from sqlalchemy.orm import Session
 
+from nsync.errors import ConfigError
 from nsync.node.checks.subject import Fault, Needs, Subject
 from nsync.rucio_bridge.capture import lent_rses
 from nsync.rucio_bridge.capture.outgoing import outgoing
@@ -65,9 +66,15 @@ def unprotected_replicas(subject: Subject) -> Iterator[Fault]:
 
 
 def misnamed_rses(subject: Subject) -> Iterator[Fault]:
-    """Finds lent RSEs whose names other instances cannot take."""
+    """Finds lent RSEs whose names other instances cannot take, or that Rucio cannot read the
+    expression."""
     expression = subject.settings.rse_expression
-    if wrong := lent_rses.misnamed(lent_rses.selected(Session(bind=subject.connection), expression)):
+    try:
+        chosen = lent_rses.selected(Session(bind=subject.connection), expression)
+    except ConfigError as error:
+        yield Fault(str(error))
+        return
+    if wrong := lent_rses.misnamed(chosen):
         yield Fault(f"[nsync] rse_expression = {expression} {wrong}")
 
 
@@ -76,10 +83,15 @@ def unreadable_files(subject: Subject) -> Iterator[Fault]:
     settings = subject.settings
     organisation = settings.charter.organisation(settings.me.organisation)
     prefixes = () if organisation is None else organisation.scopes
-    for one in outgoing(Session(bind=subject.connection), prefixes, settings.rse_expression).not_lent:
+    try:
+        found = outgoing(Session(bind=subject.connection), prefixes, settings.rse_expression)
+    except ConfigError as error:
+        yield Fault(f"they were not looked at: {error}", "nsync doctor")
+        return
+    for one in found.not_lent:
         yield Fault(
             f"others cannot read {one.files} of the public files, which are only at {one.rse}:"
             f" '{settings.rse_expression}' does not select it",
-            f"rucio rse attribute set {one.rse} --key OpenData --value True",
+            lent_rses.how_to_lend(one.rse, settings.rse_expression),
             one.files,
         )

@@ -131,11 +131,19 @@ def silent_address(subject: Subject) -> Iterator[Fault]:
 
 
 def no_guests(subject: Subject) -> Iterator[Fault]:
-    """Finds why users of other instances cannot work at this Rucio."""
+    """Finds why users of other instances cannot work at this Rucio. It calls the server as another
+    instance would."""
+    from nsync.web.query import other_instances  # it loads Rucio's web modules, which a node does not need
+
     if "nsync" not in (*_api("endpoints_add"), *_api("endpoints")):
         yield Fault("cannot work here; '[api] endpoints_add = nsync' lets them in (docs/operator/guests.md)")
-    elif subject.settings.me.rucio is None:
+    elif (url := subject.settings.me.rucio) is None:
         yield Fault("cannot find this Rucio server; 'nsync init --rucio URL' publishes its address")
+    elif (problem := other_instances.ask_instances(url).problem) is not None:
+        yield Fault(
+            f"cannot work at {url}, as this host sees it: {problem}. Start or restart the server. If it has another"
+            " address: 'nsync init --rucio URL'"
+        )
 
 
 def open_redirect(_: Subject) -> Iterator[Fault]:

@@ -81,7 +81,7 @@ def _why_no_source(
 def unlisted_rses(subject: Subject) -> Iterator[Fault]:
     """Finds the foreign RSEs that the open-data listing here leaves out. It never lists a tape."""
     rows = _rows(subject)
-    disks = [rse for rse in _foreign(rows)[0] if storage.TAPE not in rse.columns]
+    disks = [rse for rse in _foreign(rows)[0] if storage.TAPE not in rse.columns and release.filters_listing()]
     expression = config.listing_expression() if disks else None
     try:
         listed = lent_rses.matching(rows.session, expression) if expression else {}
@@ -90,10 +90,10 @@ def unlisted_rses(subject: Subject) -> Iterator[Fault]:
     if missed := [rse for rse in disks if rse.id not in listed]:
         more = [f"nsync_origin={instance}" for instance in sorted({rse.fact.instance for rse in missed})]
         wanted = "|".join([f"({expression})", *more] if expression else ["OpenData=True", *more])
+        effect = "lists no address of the open data there" if expression else "fails to list the files of any open data"
         yield Fault(
             f"[opendata] rse_expression = {expression or '(not set)'} does not select"
-            f" {', '.join(rse.name for rse in missed)}, so Rucio lists no address of the open data there; set it to"
-            f" '{wanted}'",
+            f" {', '.join(rse.name for rse in missed)}, so Rucio {effect}; set it to '{wanted}'",
             things=len(missed),
         )
 

@@ -225,6 +225,12 @@ def similar_schemes() -> Mapping[str, Sequence[str]]:
     return found
 
 
+def filters_listing() -> bool:
+    """Tells whether listings of open data show only the RSEs of `[opendata] rse_expression`, and
+    fail without it."""
+    return _line(installed()) >= 39
+
+
 def listing_region() -> Any:
     """Returns the cache of the files in listings of open data; None if this Rucio has none, as in
     38 and 39.0."""

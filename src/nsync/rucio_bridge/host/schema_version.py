@@ -85,6 +85,12 @@ def unknown_schema(connection: Connection) -> Optional[str]:
         problem = str(error.orig).partition("\n")[0]
         if not str(getattr(error.orig, "sqlstate", problem)).startswith(_NO_SUCH):
             raise
+        if getattr(error.orig, "sqlstate", None) == "42501":
+            return (
+                f"the database role lacks a right on Rucio's own tables ({problem}); their owner must run 'GRANT"
+                " SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA … TO …' again. Until then nsync gossips, and"
+                " writes no rows"
+            )
         if release.is_untested():
             tested, fix = release.TESTED[-1], f"install an nsync that knows Rucio {release.installed()}"
         else:

@@ -264,8 +264,9 @@ class PeerClient:
                 f"{self.name} ({url}) did not answer in time; is it overloaded, or the network slow?"
             ) from error
         except aiohttp.ClientError as error:
+            hint = "is it running?" if self._proxy is None else "is it running, and is egress_proxy right?"
             raise TransportError(
-                f"{self.name} ({url}) could not be reached: {connection_problem(error)}; is it running?"
+                f"{self.name} ({url}) could not be reached: {connection_problem(error)}; {hint}"
             ) from error
         except ProtocolError as error:
             raise ProtocolError(f"{self.name} ({url}): {error}") from error

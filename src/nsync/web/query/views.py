@@ -30,7 +30,7 @@ from rucio.common.exception import (
 from rucio.db.sqla import models
 from rucio.db.sqla.constants import OpenDataDIDState
 from rucio.gateway.authentication import validate_auth_token
-from sqlalchemy import select
+from sqlalchemy import func, select
 from sqlalchemy.exc import DBAPIError
 
 from nsync.errors import ConfigError, NotAuthorised
@@ -255,7 +255,7 @@ def _uses_common_names() -> bool:
 def _find_here(asker: Asker, wanted: Wanted) -> Reply:
     with reading() as session:
         if doi := flask.request.args.get("doi"):
-            named = select(_DOI.scope, _DOI.name).where(_DOI.doi == doi)
+            named = select(_DOI.scope, _DOI.name).where(func.upper(_DOI.doi) == doi.upper()).order_by(_DOI.doi != doi)
             is_open = (
                 (OPEN.c.scope == _DOI.scope) & (OPEN.c.name == _DOI.name) & (OPEN.c.state != OpenDataDIDState.DRAFT)
             )
