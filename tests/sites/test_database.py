@@ -99,9 +99,13 @@ def test_an_audit_waits_only_for_this_database_and_status_names_the_session(new_
         opened(elsewhere, site.server.url())
         with ExitStack() as here:
             _, session = opened(here, site.server.url(site.database))
+            site.as_owner("BEGIN; SELECT pg_current_xact_id(); PREPARE TRANSACTION 'nightly'")
+            here.callback(site.as_owner, "ROLLBACK PREPARED 'nightly'")
             site.found()
             wait_for(lambda: "waits for a transaction" in str(site.json("status")["audits"]), site)
-            assert site.json("status")["audits"][0].endswith(f"database: session {session} of role postgres (report)")
+            assert site.json("status")["audits"][0].endswith(
+                f"database: session {session} of role postgres (report); the prepared transaction 'nightly'"
+            )
         site.publish_dataset(site.scope, "d1")
         wait_for(lambda: site.shares("d1"), site)
         lend_another_rse(site, "d1.f0")

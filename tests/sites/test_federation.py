@@ -11,7 +11,7 @@ from rucio.core import replica, rse
 
 from nsync.testbed.site import disk_protocol
 from tests.sites.servers import PROCESSES
-from tests.sites.site import ANY_STATE, NSYNC, OWNER, configure, url, wait_for
+from tests.sites.site import NSYNC, OWNER, configure, url, wait_for
 from tests.support.instances import ROOT
 
 
@@ -29,9 +29,11 @@ def test_data_go_both_ways_and_the_stock_client_downloads_them(sites, tmp_path):
         assert (tmp_path / "got" / "both-ways" / f"{home.name}.txt").read_text() == f"of {home.name}"
         assert did in other.user("alice", "nsync", "query", did, "--instance", home.name)
     for site in sites:
-        assert "cannot work at" not in site.says("doctor", codes=ANY_STATE)
         assert "rolled back" not in site.planned.log("node").read_text()
         assert "prepared statement" not in site.planned.log("apache").read_text()
+    # Not from a warm process: aiohttp reads SSL_CERT_FILE when it is imported.
+    doctor = subprocess.run([*NSYNC, "doctor"], env=sites[0].environment(), capture_output=True, text=True)
+    assert "ok      users of other instances" in doctor.stdout
 
 
 CMS = "/DoubleMu/Run2012B-v1/AOD"

@@ -5,12 +5,12 @@ from __future__ import annotations
 import logging
 
 import flask
-from rucio.common.constants import DEFAULT_VO
-from rucio.web.rest.flaskapi.v1.common import parse_scope_name
+from rucio.common.exception import InvalidObject
 
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.host import listing_cache
 from nsync.web.guests import reading
+from nsync.web.paths import names
 
 LOG = logging.getLogger(__name__)
 
@@ -22,8 +22,8 @@ def refresh() -> None:
     if not (is_listing and "name" in named and listing_cache.is_in_use()):
         return
     try:
-        did = Did(*parse_scope_name(f"{named['scope']}/{named['name']}", DEFAULT_VO))
-    except ValueError:
+        did = Did(*names.did_in(f"{named['scope']}/{named['name']}"))
+    except InvalidObject:
         return  # Rucio refuses this name
     try:
         with reading() as session:
