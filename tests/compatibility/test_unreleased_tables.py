@@ -46,7 +46,7 @@ grow(*made)
 """Lets atlas and cms share data of every kind, with the old nsync."""
 
 
-@pytest.fixture(params=[pytest.param("sqlite", marks=pytest.mark.long), "postgresql"])
+@pytest.fixture(params=["sqlite", "postgresql"])
 def members(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[list[NewMember]]:
     """Provides atlas and cms with the tables, triggers, key and options of the old nsync."""
     with ExitStack() as opened:
@@ -105,6 +105,7 @@ def difference(one: NewMember, other: NewMember) -> set[object]:
     return {row for table, rows in one.rows().items() if table != "archive_contents" for row in rows ^ theirs[table]}
 
 
+@pytest.mark.long
 def test_the_steps_of_the_message_keep_the_rows_and_publish_them_anew(members: list[NewMember]) -> None:
     atlas, cms = members
     assert cms.query(f"SELECT version_num FROM {migrations.VERSION_TABLE}") == [("0001",)], "as those of 0.2.0 do"

@@ -46,6 +46,7 @@ def killed_at(points: list[str], member: NewMember, *command: str) -> str:
     return member.says(*command)
 
 
+@pytest.mark.long
 def test_each_command_can_be_killed_at_each_step_and_run_again(member: Callable[[str], NewMember]) -> None:
     ska, dune = member("ska"), member("dune")
     killed_at([*SETUP, *SAVE], ska, "init", *ska.described)

@@ -104,6 +104,7 @@ def test_the_demonstration_ends_well(bed: Layout) -> None:
     assert report.downloaded_files == 4
 
 
+@pytest.mark.long
 def test_a_producer_that_is_killed_goes_on_where_it_was(bed: Layout) -> None:
     options = ("--count", 4, "--seed", 5)
     with begin(bed, *options) as producer:
@@ -135,6 +136,7 @@ def test_files_are_uploaded_one_by_one_on_request(bed: Layout) -> None:
     check_releases(bed, seed=3, count=1)
 
 
+@pytest.mark.long
 def test_files_are_out_of_reach_while_their_storage_is_down(bed: Layout, tmp_path: Path) -> None:
     atlas, one = bed.instances[0], release("atlas", "atlas", 5, 1, 3)
     download = ["download", "--dir", str(tmp_path), f"{one.scope}:{one.files[0]}"]

@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
+
 from tests.bridge.drift.test_drift import diff
 from tests.support.instances import Instance, settle
 from tests.support.process import ask
@@ -25,6 +27,7 @@ print(json.dumps({{replica["name"]: list(replica["pfns"]) for replica in found}}
 """
 
 
+@pytest.mark.long
 def test_they_are_shared_with_their_replicas_and_found_at_the_same_place(
     either: list[Instance], cache: Callable[[], str], tmp_path: Path
 ) -> None:
