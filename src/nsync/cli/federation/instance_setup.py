@@ -267,7 +267,7 @@ class InstanceSetup:
             os.execv(sys.executable, [sys.executable, "-m", "nsync", "serve"])  # noqa: S606 - this program
         by_hand = f"'nsync serve', or as a service, with this line as root:\n  {services.commands(self.files.unit)}"
         if not service:
-            click.echo(f"unless the node runs, start it: {by_hand}", err=True)
+            click.echo(f"unless it runs, start the node: {by_hand}", err=True)
             return
         if self.files.key.stat().st_uid == 0:
             warn(
