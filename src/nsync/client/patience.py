@@ -15,7 +15,7 @@ from urllib3.util.retry import Retry  # type: ignore[import-untyped]
 from nsync import __version__
 
 TRIES_MAX = 20
-"""How often a request is repeated. A busy server asks for one second each time."""
+"""Limits the repetitions of a request. A busy server asks for one second each time."""
 WAIT_S_MAX = 60
 """A server that asks for a longer wait is not waited for: the user gets its error."""
 

@@ -37,7 +37,7 @@ from nsync.web.limits import options as server_limits
 LOG = logging.getLogger(__name__)
 
 BULK = 8192
-"""How many rows a full audit reads in one transaction by default. More rows make it no
+"""Limits the rows that an audit reads in one transaction by default. More rows make it no
 faster, and keep Rucio's writers waiting."""
 DISTANCE_MAX = 1_000_000
 ATTRIBUTE_CHARS_MAX = 255

@@ -22,7 +22,7 @@ REMIND_S = 300.0
 
 _LOGGERS = ("nsync.", "sqlalchemy.pool.")
 _NO_CONNECTION = ("08", "57P")
-"""How the SQLSTATEs begin of a connection that has failed, and of a server that stops or starts."""
+"""Begins the SQLSTATEs of a connection that has failed, and of a server that stops or starts."""
 
 
 class OutageLog(logging.Filter):

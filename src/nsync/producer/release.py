@@ -66,7 +66,7 @@ class ReleaseOrder:
     events: int
     via: str = BULK
     is_flat: bool = True
-    """Whether the record has a flat name. The policies of CMS and Belle II refuse it."""
+    """Gives the record a flat name. The policies of CMS and Belle II refuse it."""
 
     @property
     def release(self) -> Release:

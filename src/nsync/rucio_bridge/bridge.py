@@ -143,7 +143,7 @@ class Bridge:
         self._verify = verify
         self._large_datasets = dataset_replicas.LargeDatasets()
         self._may_be_outdated = True
-        """Whether an earlier nsync may have derived the catalogue, or rows may have been written by
+        """Notes that an earlier nsync may have derived the catalogue, or rows may be written by
         it or beside another release of Rucio."""
         self._retried = ""
         """The parked batch that was tried last."""

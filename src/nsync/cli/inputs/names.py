@@ -30,7 +30,7 @@ ALIKE, MISTYPED = 0.7, 0.9
 """From which likeness (difflib) a name is suggested, and from which a new one is taken for a slip:
 one letter in ten."""
 NEIGHBOURS = 50
-"""How many DIDs before and after a mistyped name are compared with it."""
+"""Limits the DIDs before and after a mistyped name that are compared with it."""
 
 
 def meant(typed: str, known: Iterable[str], likeness: float = ALIKE) -> Optional[str]:

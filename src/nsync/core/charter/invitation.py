@@ -26,9 +26,9 @@ _CODE_CHARS = [math.ceil((ID_BYTES + SECRET_BYTES + pins * PIN_BYTES) * 4 / 3) f
 """The length of a code, for each number of pins."""
 _LINE = re.compile(r"(?P<scheme>https?)(?P<url>://(?:(?!://)[^#<>])+?)/?(?:#|%23)(?P<code>[\w-]*)", re.ASCII | re.I)
 _MARKS = re.compile(r"(?<!\S)[>|]+|[=\\](?=\r?\n)")
-"""What mail programs put before a quoted line, and what they and shells put before a line break."""
+"""Matches the marks of a quoted line, and what mailers and shells put before a line break."""
 _AFTER = re.compile(r"\n\s*\n|\s--(?:url|scope)\b")
-"""What ends a code although no punctuation does: an empty line, or the rest of the command."""
+"""Matches the end of a code without punctuation: an empty line, or the rest of the command."""
 _ADVICE = "If a mail has wrapped it, copy all of its lines, and put them within one pair of quotation marks"
 
 

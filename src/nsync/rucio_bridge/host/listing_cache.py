@@ -29,7 +29,7 @@ from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.tables.scope_names import stored_swaps
 
 STAMP_S = 86_400
-"""How long a stamp is kept. Without one, the entries are deleted once more."""
+"""Limits the life of a stamp. Without one, the entries are deleted once more."""
 
 _KEY = re.compile("[!-~]{1,250}")
 """The keys that memcached takes. Nothing is stored under others."""

@@ -53,7 +53,7 @@ class Released(NamedTuple):
 
     files: int
     last: int
-    """How many of them may be the last copies, and have no other rule that lasts."""
+    """Counts those that may be the last copies, and have no other rule that lasts."""
 
 
 def listing(connection: Connection) -> Iterator[KeptFile]:

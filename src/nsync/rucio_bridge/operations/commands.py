@@ -34,7 +34,7 @@ KEEPINGS = " containers of kept copies"
 KEPT_ROWS_MAX = 1000
 """Up to how many rows that only stay a batch is tried each time."""
 REST_MS = 30
-"""How long a larger one is left alone, for each row. So it takes about 1 % of the time."""
+"""Sets the pause for a larger one, for each row. So it takes about 1 % of the time."""
 
 
 class Accepted(NamedTuple):

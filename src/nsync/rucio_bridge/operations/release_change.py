@@ -29,7 +29,7 @@ from nsync.rucio_bridge.tables.opendata import OPEN
 LOG = logging.getLogger(__name__)
 
 BATCH = "another release of Rucio"
-"""How reasons and the table of parked facts name what is written again."""
+"""Names what is written again, in reasons and in the table of parked facts."""
 
 
 def list_again(tx: RucioTransaction, is_starting: bool, is_polled: bool) -> bool:

@@ -16,7 +16,7 @@ from nsync.rucio_bridge.tables.rse_names import ORIGIN
 from nsync.store.sql import named_values
 
 BATCH = "storage written by nsync 0.2.0"
-"""How reasons and the table of parked facts name what is written again."""
+"""Names what is written again, in reasons and in the table of parked facts."""
 
 _DONE = "foreign storage"
 _ATTRIBUTES = models.RSEAttrAssociation.__table__
