@@ -34,8 +34,8 @@ if TYPE_CHECKING:
     )
     from nsync.namespace import Namespace, attach, container, dataset, detach, file, grant
     from nsync.signing import SigningKey
+    from nsync.store.logs.progress import Progress
     from nsync.store.peer_log import PeerLog
-    from nsync.store.reports.status import Progress
 
 __version__ = "0.3.0.dev0"
 
@@ -60,7 +60,7 @@ _NAMES_IN = {
     "nsync.namespace": ("Namespace", "attach", "container", "dataset", "detach", "file", "grant"),
     "nsync.signing": ("SigningKey",),
     "nsync.store.peer_log": ("PeerLog",),
-    "nsync.store.reports.status": ("Progress",),
+    "nsync.store.logs.progress": ("Progress",),
 }
 _MODULE_OF = {name: module for module, names in _NAMES_IN.items() for name in names}
 

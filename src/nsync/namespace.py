@@ -26,8 +26,9 @@ from nsync.errors import ConfigError, RejectedSegment
 from nsync.signing import SigningKey, verify
 from nsync.store import migrations, schema
 from nsync.store.catalogue import rules_version
+from nsync.store.logs import progress
 from nsync.store.peer_log import PeerLog
-from nsync.store.reports import peer_table, status
+from nsync.store.peers import peer_table
 from nsync.store.sql.name_patterns import matches_later, parameters
 from nsync.store.sql.transactions import chunks, open_store, writing
 from nsync.store.transaction import Transaction
@@ -206,13 +207,13 @@ class Namespace:
         """Returns the statements that a rule has overruled, each with what resolves the
         conflict."""
         with self._reading() as tx:
-            return status.conflicts(tx.connection)
+            return progress.conflicts(tx.connection)
 
-    def progress(self) -> status.Progress:
+    def progress(self) -> progress.Progress:
         """Returns how much this database has of all that this instance and its peers have."""
         with self._reading() as tx:
-            theirs = status.believed_heads(peer_table.load(tx.connection), self.log.charter)
-            return status.progress(tx.connection, theirs)
+            theirs = progress.believed_heads(peer_table.load(tx.connection), self.log.charter)
+            return progress.progress(tx.connection, theirs)
 
 
 # ---- statements

@@ -29,7 +29,7 @@ from nsync.crdt.clock import AHEAD_MS_MAX, STAMP_MAX, Stamp
 from nsync.rucio_bridge import parked
 from nsync.signing import SigningKey
 from nsync.store import peer_log
-from nsync.store.reports.status import status
+from nsync.store.logs.progress import status
 from nsync.store.transaction import Transaction
 from tests.conformance.make import sealed
 from tests.support.federation import AUTHOR, CHARTER, Writer

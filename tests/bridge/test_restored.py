@@ -24,7 +24,7 @@ from nsync.rucio_bridge.capture import audit, triggers
 from nsync.rucio_bridge.drift.compare import KEPT
 from nsync.signing import SigningKey, verify
 from nsync.store import migrations
-from nsync.store.reports.status import branched_logs
+from nsync.store.logs.progress import branched_logs
 from nsync.store.sql.transactions import writing
 from tests.bridge.drift.test_drift import diff
 from tests.simulator.federation import documents_of

@@ -18,7 +18,7 @@ from rucio.db.sqla.constants import AccountType
 from sqlalchemy import text
 from sqlalchemy.exc import DBAPIError
 
-from nsync.rucio_bridge.dry_run import dry_run
+from nsync.rucio_bridge.operations.dry_run import dry_run
 from nsync.store.sql import transactions
 from nsync.store.sql.transactions import begin_writing
 from tests.support.instances import Instance, common_rows

@@ -18,11 +18,11 @@ from prometheus_client import REGISTRY
 
 import nsync
 from nsync import metrics
+from nsync.admin.instance_files import files_of
 from nsync.cli.main import cli
 from nsync.errors import ConfigError
 from nsync.node import service
 from nsync.node.checks.table import CHECKS, Cost
-from nsync.node.setup import files_of
 from nsync.rucio_bridge.host import database_metrics
 from tests.deploy.programs import ROOT, output, rendered, run
 from tests.support import left_out

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 from sqlalchemy import create_engine
 
-from nsync.rucio_bridge.tables.snapshot import shared_rows
 from nsync.testbed import control, layout, site
 from nsync.testbed.layout import Layout, RucioInstance
+from nsync.testbed.snapshot import shared_rows
 from tests.integration.test_sqlite_locking import add_scope, hammer
 
 pytestmark = pytest.mark.servers

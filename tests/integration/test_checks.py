@@ -12,15 +12,15 @@ from typing import Any
 import pytest
 from sqlalchemy import event
 
+from nsync.clocks import wall_ms
 from nsync.core.log.heads import PeerRecord
 from nsync.node.checks import outputs
 from nsync.node.checks.subject import LiveNode, Subject
 from nsync.node.checks.table import CHECKS, Cost
 from nsync.node.config import PublicSettings
 from nsync.rucio_bridge.capture import triggers
-from nsync.store.reports.peer_table import PeerTable
+from nsync.store.peers.peer_table import PeerTable
 from nsync.testbed.layout import free_ports
-from nsync.transport.clocks import wall_ms
 from tests.integration.test_peers_cli import URLS, health, said
 from tests.support.federation import ROOTS
 from tests.support.nodes import LOOPBACK, Federation, Site, nsync, wait_until

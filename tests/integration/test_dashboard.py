@@ -21,7 +21,7 @@ import pytest
 from playwright.sync_api import Browser, Page, sync_playwright
 
 from nsync.core.log.heads import PeerRecord
-from nsync.store.reports.peer_table import PeerTable
+from nsync.store.peers.peer_table import PeerTable
 from nsync.testbed.layout import free_ports
 from tests.support import left_out
 from tests.support.federation import NAMES

@@ -12,7 +12,7 @@ from aiohttp import web
 import nsync
 from nsync.core.log.heads import PeerWord
 from nsync.errors import TransportError
-from nsync.store.reports.peer_table import PeerTable
+from nsync.store.peers.peer_table import PeerTable
 from nsync.store.sql.transactions import create_tables, open_store
 from nsync.transport.http.listener import Listener
 from nsync.transport.peer_state import Meter

@@ -12,7 +12,7 @@ import pytest
 from sqlalchemy import create_engine
 from sqlalchemy.exc import OperationalError
 
-from nsync.store.reports import peer_table
+from nsync.store.peers import peer_table
 from nsync.store.sql.transactions import create_tables, writing
 from nsync.transport.gossip import Gossip
 from nsync.transport.http.client import over_http

@@ -17,7 +17,7 @@ import pytest
 
 from nsync import __version__
 from nsync.core.log.heads import PeerRecord, PeerWord
-from nsync.store.reports.peer_table import PeerTable
+from nsync.store.peers.peer_table import PeerTable
 from tests.support.nodes import Federation, Site, applied, ask, nsync, wait_until
 from tests.support.played import Behaviour, played
 

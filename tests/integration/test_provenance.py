@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from nsync.core.log.heads import PeerRecord
-from nsync.store.reports.peer_table import PeerTable
+from nsync.store.peers.peer_table import PeerTable
 from tests.support.federation import GRANTS
 from tests.support.instances import settle
 from tests.support.nodes import Federation, Site, nsync

@@ -21,7 +21,7 @@ import pytest
 from nsync.testbed import control, layout
 from nsync.testbed.layout import Layout, RucioInstance
 from nsync.testbed.process import ProcessId
-from nsync.testbed.proxy import POLL_S, Network, write_cut
+from nsync.testbed.programs.proxy import POLL_S, Network, write_cut
 from nsync.testbed.site import rse_names
 from tests.support.testbeds import rucio
 

@@ -25,13 +25,13 @@ from typing import Any, Callable, Generic, Optional, TypeVar
 import aiohttp
 import pytest
 
+from nsync.clocks import monotonic_ms
 from nsync.core.charter.charter import AuthorId, Charter, Instance, InstanceKey, Place
 from nsync.core.log.heads import BEGINNING, Head, PeerRecord, Receipt, Refusal, RefusalCode, StoredSegment
 from nsync.core.log.segment import NO_HASH
 from nsync.errors import NotAuthorised, NsyncError, ProtocolError, TransportError
 from nsync.signing import SigningKey
 from nsync.testbed.layout import free_ports
-from nsync.transport.clocks import monotonic_ms
 from nsync.transport.exchange import Peer
 from nsync.transport.gossip import RELAY_S_MAX, Gossip
 from nsync.transport.http.client import PeerClient, open_session, over_http

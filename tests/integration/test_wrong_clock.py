@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
+from nsync.clocks import wall_ms
 from nsync.core.log.heads import PeerRecord
 from nsync.rucio_bridge.capture import triggers
-from nsync.store.reports.peer_table import PeerTable
-from nsync.transport.clocks import wall_ms
+from nsync.store.peers.peer_table import PeerTable
 from tests.integration.test_node import rename_column
 from tests.support.federation import ROOTS
 from tests.support.nodes import Federation, Site, everything, nsync

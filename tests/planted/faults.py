@@ -19,7 +19,6 @@ from nsync.core.catalogue.readings import SlotReader
 from nsync.core.charter.permissions import EFFECTIVE, WAITING, Ruling, Rulings
 from nsync.core.namespace import keys
 from nsync.core.namespace.keys import Attribute
-from nsync.core.reference.state import MemoryState
 from nsync.crdt import Slot
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.applier import Applier
@@ -44,6 +43,7 @@ from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.store.catalogue.statements import Statements
 from nsync.store.logs.branches import Branches
 from nsync.store.transaction import Transaction
+from tests.reference.state import MemoryState
 
 Patch = pytest.MonkeyPatch
 

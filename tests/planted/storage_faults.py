@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from nsync.core.namespace import storage
-from nsync.rucio_bridge.capture import audit, lent_rses
+from nsync.rucio_bridge.capture import audit, shared_rses
 from nsync.rucio_bridge.materialise import inserts
 from nsync.rucio_bridge.publisher import Publisher
-from nsync.rucio_bridge.storage import dataset_replicas, foreign_rses, lending, limits, rse_rows, transfers
+from nsync.rucio_bridge.storage import dataset_replicas, foreign_rses, limits, offers, rse_rows, transfers
 from nsync.rucio_bridge.storage.own_storage import OwnStorage
 from nsync.rucio_bridge.storage.paths import PathRule
 from tests.planted.faults import Fault, function, method, wrapped
@@ -61,12 +61,12 @@ STORAGE_FAULTS = [
     ),
     Fault(
         "paths that differ are not listed",
-        function(lending.note_misfits, lambda _: False),
+        function(offers.note_misfits, lambda _: False),
         f"{KNOWN}[paths by protocol]",
     ),
     Fault("a stored path is ignored", wrapped(PathRule, "path", _ignores_the_row), f"{KNOWN}[stored paths]"),
     Fault("new paths are not published", wrapped(audit, "request", _no_audit_of_paths), f"{KNOWN}[another algorithm]"),
-    Fault("a new name is not published", function(lent_rses._publish_changes, lambda *_: None), f"{KNOWN}[renamed]"),
+    Fault("a new name is not published", function(shared_rses._publish_changes, lambda *_: None), f"{KNOWN}[renamed]"),
     Fault("no dataset replicas", function(dataset_replicas.update, lambda *_: None), f"{KNOWN}[deleted]"),
     Fault(
         "signed URLs are shared without their signature",

@@ -11,8 +11,8 @@ from nsync.core.catalogue.entries import DidEntry, ScopeEntry
 from nsync.core.catalogue.readings import SlotReader
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Attribute, Did, Key, Scope
-from nsync.core.reference.state import MemoryNamespace
 from nsync.crdt import Slot
+from tests.reference.state import MemoryNamespace
 
 FITS = {("D", "F"), ("C", "D"), ("C", "C")}
 

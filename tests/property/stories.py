@@ -31,8 +31,8 @@ from nsync.core.namespace.ops import (
     encode_revoke,
 )
 from nsync.core.namespace.sheets import Holder, Location, Sheet, encode_sheet
-from nsync.core.reference.instance import MemoryInstance
 from nsync.signing import SigningKey
+from tests.reference.instance import MemoryInstance
 
 NAMES = ("atlas", "belle2", "cms", "ska")
 UNOWNED = "lhcb"

@@ -10,12 +10,12 @@ from typing import Any, Union
 
 import pytest
 
+from nsync.admin.reports.provenance import did_history, statement_reports
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import DATASET, FILE, Attachment, Attribute, Constituent, Did, Identity, Key, Rse, Scope
 from nsync.core.namespace.ops import Assert, Retract, Statement, decode_ops, encode_op
 from nsync.core.namespace.sheets import Holder, Location, encode_sheet, make_sheet
 from nsync.store.catalogue import catalogue
-from nsync.store.reports.provenance import did_history, statement_reports
 from nsync.store.transaction import Transaction
 from tests.property.stories import UNOWNED, play
 from tests.property.test_stories import check, check_rebuilt, deliver

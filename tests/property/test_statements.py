@@ -12,8 +12,8 @@ from nsync.core.log.segment import EMPTY, FORMAT, Header, Segment, Tip, body_has
 from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Attribute, Did
 from nsync.core.namespace.ops import Assert, Statement, encode_op
-from nsync.core.reference.state import MemoryNamespace
 from nsync.crdt.clock import Stamp
+from tests.reference.state import MemoryNamespace
 from tests.support.database import apply_all, contents, disposed, memory_engine, receive, reference_contents
 from tests.support.federation import AUTHOR, CHARTER, KEYS, Writer
 

@@ -13,7 +13,7 @@ from sqlalchemy import Engine
 from nsync.core.namespace import fields, keys
 from nsync.core.namespace.keys import Attachment, Attribute, Did, Identity, Replica, Rse, Scope
 from nsync.core.namespace.ops import Assert, Retract
-from nsync.store.reports.status import conflicts
+from nsync.store.logs.progress import conflicts
 from nsync.store.sql import long_keys
 from nsync.store.sql.transactions import create_tables, open_store
 from tests.property.histories import HISTORIES

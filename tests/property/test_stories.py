@@ -23,7 +23,6 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Attachment, Attribute, Did, Replica, Rse, Scope, scope_of
 from nsync.core.namespace.ops import VERBS, Assert, Retract, Statement, encode_op
-from nsync.core.reference.state import MemoryNamespace
 from nsync.store import transaction as logs
 from nsync.store.catalogue import rebuild
 from nsync.store.sql.transactions import writing
@@ -39,6 +38,7 @@ from tests.property.stories import (
     play,
     signing_key,
 )
+from tests.reference.state import MemoryNamespace
 from tests.support.amount import times
 from tests.support.database import apply_all, contents, disposed, empty, memory_engine, receive, reference_contents
 

@@ -1,7 +1,7 @@
 """Computes what must be shown in the most obvious way: from whole logs, without slots, and not
 incrementally.
 
-`core.reference.world` decides which statements count. Their result is not read from slots, as
+`tests.reference.world` decides which statements count. Their result is not read from slots, as
 everywhere else, but from all statements that were ever made. The model does not compute every
 entry. It tells what no correct catalogue may show or leave out:
 
@@ -22,7 +22,7 @@ from typing import Any
 from nsync.core.catalogue.entries import Conflict, DidEntry, Entry
 from nsync.core.namespace import keys
 from nsync.core.namespace.keys import Attachment, Attribute, Did, Fact, Key, Replica, Rse, Scope, ends_of
-from nsync.core.reference.world import History, LoggedStatement
+from tests.reference.world import History, LoggedStatement
 from tests.simulator.ledger import require
 
 

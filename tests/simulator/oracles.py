@@ -14,7 +14,7 @@ from collections.abc import Mapping, Sequence
 
 from nsync.core.log.segment import segment_name
 from nsync.core.namespace.keys import Fact
-from nsync.core.reference.state import MemoryNamespace
+from tests.reference.state import MemoryNamespace
 from tests.simulator import model
 from tests.simulator.host import Host
 from tests.simulator.ledger import Ledger, require

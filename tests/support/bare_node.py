@@ -29,6 +29,7 @@ from typing import Any, Callable, NamedTuple, Optional, TypeVar
 
 from sqlalchemy import Connection, Engine
 
+from nsync.clocks import wait_for_event, wall_ms
 from nsync.core.charter.charter import Charter, Instance, Place
 from nsync.core.log.heads import Head, Receipt, StoredSegment
 from nsync.core.namespace import fields, keys
@@ -40,7 +41,6 @@ from nsync.signing import SigningKey, verify
 from nsync.store.catalogue.acknowledgements import owes_acknowledgement
 from nsync.store.sql.transactions import create_tables, open_store, writing
 from nsync.store.transaction import Applied, Transaction, decode_batch
-from nsync.transport.clocks import wait_for_event, wall_ms
 from nsync.transport.gossip import Gossip
 from nsync.transport.http.client import over_http
 from nsync.transport.http.listener import Listener

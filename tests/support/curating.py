@@ -25,7 +25,7 @@ from nsync.node.config import PublicSettings
 from nsync.node.summary import InstanceSummary
 from nsync.store import comparisons, documents, withheld
 from nsync.store.comparisons import Verdict
-from nsync.store.reports import peer_table
+from nsync.store.peers import peer_table
 from nsync.store.sql.transactions import writing
 from tests.support.federation import learn_documents
 from tests.support.instances import EXPRESSION, Instance, settle

@@ -15,7 +15,6 @@ from nsync.core.charter.permissions import EFFECTIVE
 from nsync.core.log.heads import Receipt
 from nsync.core.namespace.keys import Attribute, Did, Fact
 from nsync.core.namespace.ops import Assert, Retract, decode_op
-from nsync.core.reference.state import MemoryNamespace
 from nsync.crdt import Slot
 from nsync.signing import verify
 from nsync.store import schema
@@ -23,6 +22,7 @@ from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.sql.long_keys import keys_in
 from nsync.store.sql.transactions import create_tables, writing
 from nsync.store.transaction import Applied, Transaction, decode_batch
+from tests.reference.state import MemoryNamespace
 from tests.support.federation import CHARTER
 
 

@@ -11,10 +11,10 @@ from sqlalchemy import Engine
 from nsync.core.charter.charter import Charter, FederationId
 from nsync.core.charter.documents import Document, new_manifest
 from nsync.core.charter.known_documents import KnownDocuments
-from nsync.core.reference import instance
 from nsync.signing import SigningKey, verify
 from nsync.store import documents
 from nsync.store.sql.transactions import writing
+from tests.reference import instance
 from tests.simulator.federation import documents_of
 from tests.simulator.workload import sharing
 

@@ -34,13 +34,13 @@ from nsync.rucio_bridge.capture import triggers
 from nsync.rucio_bridge.host.sqlite_dialect import NsyncSQLiteDialect
 from nsync.rucio_bridge.tables import scope_names
 from nsync.rucio_bridge.tables.rows import Rows
-from nsync.rucio_bridge.tables.snapshot import shared_rows
 from nsync.signing import verify
 from nsync.store import migrations, schema
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.sql.long_keys import keys_in
 from nsync.store.sql.transactions import begin_writing, chunks, writing
 from nsync.store.transaction import Transaction
+from nsync.testbed.snapshot import shared_rows
 from tests.support.database import all_entries
 from tests.support.federation import CHARTER, KEYS
 

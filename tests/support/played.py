@@ -12,10 +12,10 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any, Optional
 
+from nsync.clocks import wall_ms
 from nsync.core.log.heads import PeerWord, StoredSegment
 from nsync.node.comparing import word_of
 from nsync.store.peer_log import PeerLog
-from nsync.transport.clocks import wall_ms
 from nsync.transport.http.listener import Listener
 from nsync.transport.http.server import Server
 from nsync.transport.ports import AsyncLog

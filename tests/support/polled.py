@@ -5,12 +5,12 @@ They use the real time, because polling compares it with the times that Rucio wr
 
 from __future__ import annotations
 
+from nsync.clocks import wall_ms
 from nsync.rucio_bridge.bridge import Bridge, WorkReport
 from nsync.rucio_bridge.capture import audit, triggers
 from nsync.rucio_bridge.capture.polling import PollingSettings
 from nsync.signing import verify
 from nsync.store.sql.transactions import writing
-from nsync.transport.clocks import wall_ms
 from tests.support.federation import CHARTER, KEYS
 from tests.support.instances import EXPRESSION, Instance
 

@@ -275,7 +275,7 @@ def test_status_names_what_is_damaged_and_who_can_bring_it_again(tmp_path: Path)
 
     from nsync.core.log.heads import Head, PeerRecord
     from nsync.store import migrations, schema
-    from nsync.store.reports import peer_table
+    from nsync.store.peers import peer_table
     from tests.support.federation import AUTHOR
 
     engine = create_engine(f"sqlite+nsync:///{tmp_path / 'rucio.db'}")

@@ -14,7 +14,7 @@ from nsync.core.catalogue.state import Link, LinkEnd
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Scope
 from nsync.core.namespace.ops import Assert, Retract
-from nsync.core.reference.state import MemoryState
+from tests.reference.state import MemoryState
 from tests.support.shared import SHARED, Federation, attach, close, detach, did, exists, is_in, publish
 
 # ---- mixed containers (R6.1)

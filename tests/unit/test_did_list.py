@@ -8,12 +8,12 @@ import pytest
 from sqlalchemy import insert
 
 from nsync import Did, Namespace, SigningKey, attach, dataset, file, trial_charter
+from nsync.admin.reports import did_list
+from nsync.admin.reports.did_list import HIDDEN, PARKED, DidFilter
 from nsync.core.namespace.keys import Attachment, Attribute, Fact
 from nsync.core.namespace.ops import Assert
 from nsync.store import schema
 from nsync.store.comparisons import COMPLETE, INCOMPLETE, NOT_COMPARED, Verdict
-from nsync.store.reports import did_list
-from nsync.store.reports.did_list import HIDDEN, PARKED, DidFilter
 from nsync.store.sql.long_keys import key_columns
 from nsync.store.sql.transactions import reading
 

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from sqlalchemy import Engine, create_engine
 
 from nsync.core.log.heads import Head, PeerRecord
-from nsync.store.reports import peer_table
+from nsync.store.peers import peer_table
 from nsync.store.sql.transactions import create_tables, writing
 from nsync.transport.peer_state import BACKOFF_MS_MAX, CLOCK_AGE_MS_MAX, SAMPLES, Meter, PeerState, median_ahead_ms
 

@@ -19,7 +19,7 @@ PURE = (
     "nsync.core.namespace.ops",
     "nsync.core.charter.permissions",
     "nsync.core.log.admission",
-    "nsync.core.reference.state",
+    "nsync.core.catalogue.derive",
 )
 
 

@@ -10,13 +10,13 @@ import pytest
 from sqlalchemy import Engine, create_engine
 from sqlalchemy.pool import StaticPool
 
+from nsync.admin.reports.branch_ends import applied_ends
 from nsync.core.log.heads import Head, PeerRecord
 from nsync.core.namespace.keys import DATASET, Did, Identity
 from nsync.core.namespace.ops import Assert, encode_op
 from nsync.signing import verify
-from nsync.store.reports.branch_ends import applied_ends
-from nsync.store.reports.peer_progress import PeerProgress, peer_progress
-from nsync.store.reports.status import believed_heads, progress
+from nsync.store.logs.progress import believed_heads, progress
+from nsync.store.peers.peer_progress import PeerProgress, peer_progress
 from nsync.store.sql.transactions import create_tables, writing
 from nsync.store.transaction import Transaction, decode_batch
 from tests.support.federation import AUTHOR, CHARTER, KEYS

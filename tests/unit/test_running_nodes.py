@@ -10,7 +10,7 @@ from collections.abc import Iterator
 import pytest
 from sqlalchemy import Engine, create_engine
 
-from nsync.store.reports.running_nodes import BUSY_MS_MAX, SILENT_MS_MAX, NodeRecord, load, this_process, write
+from nsync.store.peers.running_nodes import BUSY_MS_MAX, SILENT_MS_MAX, NodeRecord, load, this_process, write
 from nsync.store.sql.transactions import create_tables
 
 NOW_MS = 1_700_000_000_000
@@ -28,7 +28,7 @@ def engine(store_url: str) -> Iterator[Engine]:
 
 def killed() -> str:
     """Returns the name of a process that has ended."""
-    code = "from nsync.store.reports.running_nodes import this_process; print(this_process())"
+    code = "from nsync.store.peers.running_nodes import this_process; print(this_process())"
     return subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.strip()
 
 

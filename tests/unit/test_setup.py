@@ -9,9 +9,9 @@ from typing import Callable
 
 import pytest
 
+from nsync import files
+from nsync.admin.instance_files import add_options, as_text
 from nsync.errors import ConfigError
-from nsync.node import files
-from nsync.node.setup import add_options, as_text
 from nsync.rucio_bridge.host import server_file
 
 CONFIG = """\

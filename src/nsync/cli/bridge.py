@@ -12,19 +12,19 @@ from typing import TYPE_CHECKING
 import click
 
 from nsync.cli.output import as_json, fail, settings_in_force
+from nsync.clocks import wall_ms
 from nsync.rucio_bridge.capture import audit as audits
 from nsync.rucio_bridge.capture import triggers
 from nsync.rucio_bridge.host.schema_version import unknown_schema
 from nsync.store import migrations
 from nsync.store.migrations import rights
-from nsync.store.reports import running_nodes
+from nsync.store.peers import running_nodes
 from nsync.store.sql.transactions import writing
-from nsync.transport.clocks import wall_ms
 
 if TYPE_CHECKING:
     from sqlalchemy import Connection, Engine
 
-    from nsync.rucio_bridge.brought_data import Removed
+    from nsync.rucio_bridge.operations.foreign_data import Removed
 
 _FOR_A_DBA = """\
 -- Run this on the database {database}, as the role that owns Rucio's tables in the schema {schema}. The role of
@@ -216,7 +216,7 @@ def _require_no_node(engine: Engine) -> None:
 def _remove_data() -> Removed:
     settings = settings_in_force()
     from nsync.node.node import bridge_of
-    from nsync.rucio_bridge.brought_data import BroughtData
+    from nsync.rucio_bridge.operations.foreign_data import BroughtData
 
     return BroughtData(bridge_of(settings).database).remove()
 

@@ -20,6 +20,7 @@ from sqlalchemy.orm import Session
 
 from nsync.cli.inputs import forms, names
 from nsync.cli.output import as_json, fail, public_settings, settings_in_force, stream_json, warn
+from nsync.clocks import wall_ms
 from nsync.core.catalogue.entries import Conflict, DidEntry, Entry
 from nsync.core.namespace.keys import Did, Key, Rse, ends_of, fact_of
 from nsync.rucio_bridge import parked
@@ -27,10 +28,9 @@ from nsync.rucio_bridge.parked import ParkedBatch, ParkedFact
 from nsync.rucio_bridge.tables import scope_names
 from nsync.store import migrations
 from nsync.store.catalogue.changes import PART_FACTS
-from nsync.store.reports import status as store
+from nsync.store.logs import progress as store
 from nsync.store.sql.transactions import reading
 from nsync.store.transaction import Transaction
-from nsync.transport.clocks import wall_ms
 
 if TYPE_CHECKING:
     from nsync.rucio_bridge.bridge import Bridge

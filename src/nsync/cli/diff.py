@@ -14,8 +14,8 @@ import click
 
 from nsync.cli.inputs import forms, names
 from nsync.cli.output import as_json, fail, public_settings, settings_in_force
+from nsync.clocks import wall_ms
 from nsync.core.catalogue.readings import shown
-from nsync.transport.clocks import wall_ms
 
 if TYPE_CHECKING:
     from nsync.node.config import PublicSettings

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from nsync.cli.output import as_json, serve_no_metrics
+from nsync.clocks import wall_ms
 from nsync.node.summary import EXIT_ATTENTION
 from nsync.rucio_bridge.host import release
-from nsync.transport.clocks import wall_ms
 
 if TYPE_CHECKING:
     from nsync.store.logs.damage import OnProgress

@@ -16,11 +16,11 @@ from rich.table import Table
 
 from nsync.cli.inputs import forms, names
 from nsync.cli.output import add_row, as_json, fail, public_settings, settings_in_force, warn
+from nsync.clocks import wall_ms
 from nsync.core.charter.permissions import RecordedGrant
 from nsync.core.charter.verbs import VERB_SETS
 from nsync.core.namespace.ops import VERBS, Grant, encode_grant, encode_revoke
 from nsync.store.transaction import Transaction
-from nsync.transport.clocks import wall_ms
 
 if TYPE_CHECKING:
     from nsync.node.config import Settings

@@ -18,13 +18,13 @@ from rich.table import Table
 
 from nsync.cli.inputs import forms, names
 from nsync.cli.output import add_row, as_json, fail, public_settings, settings_in_force
+from nsync.clocks import monotonic_ms, wall_ms
 from nsync.core.charter.charter import Instance
 from nsync.core.log.heads import Head, PeerRecord
 from nsync.errors import NotAuthorised, NsyncError
-from nsync.store.reports import peer_table
+from nsync.store.peers import peer_table
 from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Transaction
-from nsync.transport.clocks import monotonic_ms, wall_ms
 from nsync.transport.http.client import PeerClient, open_session
 from nsync.transport.peer_state import SIGN_AHEAD_MS_MAX, Meter
 from nsync.transport.protocol import sync_plan

@@ -13,10 +13,12 @@ from typing import TYPE_CHECKING, NamedTuple, Optional
 
 import click
 
+from nsync.admin.reports import provenance
 from nsync.cli.data.did_lists import list_, withheld_
 from nsync.cli.data.taking_back import kept, release, withdraw, withdrawn_
 from nsync.cli.inputs import forms, names
 from nsync.cli.output import TextTable, as_json, fail, public_settings, settings_in_force
+from nsync.clocks import wall_ms
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.catalogue.readings import shown
 from nsync.core.log.heads import Head
@@ -24,15 +26,14 @@ from nsync.core.namespace.keys import Did, fact_of, key_bytes
 from nsync.rucio_bridge import parked
 from nsync.store import withheld
 from nsync.store.comparisons import Verdict
-from nsync.store.reports import peer_table, provenance
-from nsync.store.reports.status import believed_heads
-from nsync.transport.clocks import wall_ms
+from nsync.store.logs.progress import believed_heads
+from nsync.store.peers import peer_table
 
 if TYPE_CHECKING:
+    from nsync.admin.reports.provenance import DidHistory, DidProgress, StatementReport
     from nsync.rucio_bridge.bridge import Bridge
     from nsync.rucio_bridge.database import RucioTransaction
     from nsync.rucio_bridge.drift.compare import Difference
-    from nsync.store.reports.provenance import DidHistory, DidProgress, StatementReport
 
 NEWEST = 200
 """How many of the newest ops are shown without --limit."""

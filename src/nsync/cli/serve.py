@@ -80,9 +80,9 @@ def serve(
 
 def _print_dry_run(settings: Settings, json_: bool) -> None:
     serve_no_metrics()
+    from nsync.clocks import wall_ms
     from nsync.node.node import bridge_of
-    from nsync.rucio_bridge.dry_run import dry_run
-    from nsync.transport.clocks import wall_ms
+    from nsync.rucio_bridge.operations.dry_run import dry_run
 
     logging.getLogger("nsync").setLevel(logging.ERROR)  # the result is printed below
     bridge = bridge_of(settings)

@@ -14,9 +14,9 @@ from rich.console import Console
 from rich.table import Table
 
 from nsync.cli.output import TextTable, add_row, as_json, public_settings
-from nsync.store.reports.peer_progress import PeerProgress
-from nsync.store.reports.status import LogStatus
-from nsync.transport.clocks import wall_ms
+from nsync.clocks import wall_ms
+from nsync.store.logs.progress import LogStatus
+from nsync.store.peers.peer_progress import PeerProgress
 
 if TYPE_CHECKING:
     from nsync.node.config import PublicSettings

@@ -12,6 +12,7 @@ from functools import partial
 
 from sqlalchemy import Connection
 
+from nsync.clocks import wait_for_event, wall_ms
 from nsync.core.charter.charter import Charter
 from nsync.core.log.heads import EXAMPLES_MAX, PeerWord, heads_digest
 from nsync.core.namespace.keys import Did
@@ -22,10 +23,9 @@ from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.host import listing_cache
 from nsync.rucio_bridge.tables.scope_names import swapped
 from nsync.store import comparisons
-from nsync.store.reports import status
+from nsync.store.logs import progress
 from nsync.store.sql.transactions import reading
 from nsync.store.transaction import Transaction
-from nsync.transport.clocks import wait_for_event, wall_ms
 from nsync.transport.gossip import Gossip
 
 LOG = logging.getLogger(__name__)
@@ -108,7 +108,7 @@ class Comparing:
 
 def word_of(connection: Connection, charter: Charter) -> PeerWord:
     """Returns what this instance tells its peers. Call it within one snapshot."""
-    tally, is_busy = comparisons.tally(connection), status.has_work(connection) or bool(audit.pending(connection))
+    tally, is_busy = comparisons.tally(connection), progress.has_work(connection) or bool(audit.pending(connection))
     examples = comparisons.incomplete(connection, EXAMPLES_MAX) if tally.faulty else ()
     return PeerWord(
         applied=heads_digest(Transaction(connection, charter).stored_heads()),

@@ -21,6 +21,7 @@ from typing import Callable, Optional, TypeVar
 from sqlalchemy.exc import DBAPIError
 
 from nsync import metrics
+from nsync.clocks import wait_for_event, wall_ms
 from nsync.core.log.heads import Head
 from nsync.errors import CharterChanged, ConfigError
 from nsync.node.checks import outputs
@@ -30,18 +31,18 @@ from nsync.node.config import PublicSettings, Settings
 from nsync.node.outage import OutageLog
 from nsync.node.presence import Presence
 from nsync.node.start import check_installed, copy_documents
-from nsync.rucio_bridge import left_uploads
 from nsync.rucio_bridge.applier import HOLD_MS_MAX
 from nsync.rucio_bridge.bridge import Bridge, WorkReport
 from nsync.rucio_bridge.capture import partitions
 from nsync.rucio_bridge.capture.outbox_watch import Watch
 from nsync.rucio_bridge.host import database_metrics
 from nsync.rucio_bridge.host.engine import get_engine
+from nsync.rucio_bridge.tables import left_uploads
 from nsync.signing import verify
 from nsync.store import comparisons, migrations, token_key
-from nsync.store.reports import peer_table, status
-from nsync.store.reports.peer_table import PeerTable
-from nsync.transport.clocks import wait_for_event, wall_ms
+from nsync.store.logs import progress
+from nsync.store.peers import peer_table
+from nsync.store.peers.peer_table import PeerTable
 from nsync.transport.gossip import Gossip, SyncReport
 from nsync.transport.http.client import over_http
 from nsync.transport.http.health import NO_DATABASE, Health, Reasons
@@ -340,19 +341,19 @@ class Node:
 
     async def _tell_progress(self) -> None:
         """Logs how far this node is, while it lacks something."""
-        before: Optional[status.Progress] = None
+        before: Optional[progress.Progress] = None
         while True:
             await asyncio.sleep(PROGRESS_S)
             with suppress(DBAPIError):
-                heads = status.believed_heads(self.gossip.records(), self.settings.charter)
+                heads = progress.believed_heads(self.gossip.records(), self.settings.charter)
                 now = await asyncio.get_running_loop().run_in_executor(self._status_reader, self._progress, heads)
                 if before is not None and before.behind and now != before:
                     LOG.info("%s: %s", "catching up" if now.behind else "caught up", now)
                 before = now
 
-    def _progress(self, heads: Sequence[Head]) -> status.Progress:
+    def _progress(self, heads: Sequence[Head]) -> progress.Progress:
         with self.bridge.engine.connect() as connection:
-            return status.progress(connection, heads)
+            return progress.progress(connection, heads)
 
     async def _problems(self) -> Reasons:
         """Returns what this node cannot do at the moment, for GET /health/ready."""

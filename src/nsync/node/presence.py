@@ -9,10 +9,10 @@ from concurrent.futures import Executor, ThreadPoolExecutor
 
 from sqlalchemy import Engine
 
+from nsync.clocks import wait_for_event, wall_ms
 from nsync.rucio_bridge.host.heartbeat import BEAT_S, Heartbeats
-from nsync.store.reports import running_nodes
-from nsync.store.reports.running_nodes import NodeRecord, this_process
-from nsync.transport.clocks import wait_for_event, wall_ms
+from nsync.store.peers import running_nodes
+from nsync.store.peers.running_nodes import NodeRecord, this_process
 
 LOG = logging.getLogger(__name__)
 

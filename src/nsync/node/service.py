@@ -12,8 +12,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+from nsync import files
 from nsync.errors import ConfigError
-from nsync.node import files
 
 NAME = "nsync.service"
 UNITS = Path("/etc/systemd/system")

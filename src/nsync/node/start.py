@@ -5,8 +5,8 @@ from __future__ import annotations
 import logging
 from pathlib import Path
 
+from nsync import files
 from nsync.errors import ConfigError, some_of
-from nsync.node import files
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.capture import triggers
 from nsync.store import documents, migrations

@@ -17,9 +17,11 @@ from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.returned import Returned
 from nsync.rucio_bridge.tables import opendata
 from nsync.store import comparisons, documents
+from nsync.store.logs import progress
 from nsync.store.logs.damage import Damage, list_damage
-from nsync.store.reports import peer_table, running_nodes, status
-from nsync.store.reports.peer_progress import PeerProgress, local_progress, peer_progress
+from nsync.store.logs.progress import BranchedLog, Progress
+from nsync.store.peers import peer_table, running_nodes
+from nsync.store.peers.peer_progress import PeerProgress, local_progress, peer_progress
 from nsync.store.transaction import Transaction
 from nsync.transport.peer_state import clock_problem_from
 
@@ -37,18 +39,18 @@ class StatusReport(NamedTuple):
     """Holds what this database says at one moment."""
 
     summary: InstanceSummary
-    found: status.Status
-    logs: dict[str, status.LogStatus]
+    found: progress.Status
+    logs: dict[str, progress.LogStatus]
     waits: dict[bytes, str]
     clock: Optional[str]
     """Why the node signs nothing at the moment; None if it may sign."""
     homes: dict[str, HomeStatus]
-    progress: status.Progress
+    progress: Progress
     audits: Sequence[str]
     """The audits that are to be done."""
     damaged: Sequence[Damage]
     """The damaged segments that a peer has to send again."""
-    branched: Sequence[status.BranchedLog]
+    branched: Sequence[BranchedLog]
     returned: Sequence[Returned]
     """The replicas that a restored Rucio got back, and that no rule protects."""
     unsigned: Sequence[str]
@@ -66,12 +68,12 @@ def read_report(connection: Connection, settings: PublicSettings, now_ms: int, k
     """
     charter, records = settings.charter, peer_table.load(connection)
     log = Transaction(connection, charter)
-    found, peer_heads = status.status(connection), status.believed_heads(records, charter)
-    logs, progress, audits = _logs(charter, found), status.progress(connection, peer_heads), audit.pending(connection)
+    found, peer_heads = progress.status(connection), progress.believed_heads(records, charter)
+    logs, overall, audits = _logs(charter, found), progress.progress(connection, peer_heads), audit.pending(connection)
     known_peers = [record for record in records if charter.by_name(record.name) is not None]
     nodes = running_nodes.load(connection)
     running = [node for node in nodes if node.runs(now_ms)]
-    lacking = progress.known - min(progress.stored, progress.applied)
+    lacking = overall.known - min(overall.stored, overall.applied)
     summary = InstanceSummary(
         runs=bool(running),
         seen_s=(now_ms - nodes[0].seen_ms) // 1000 if nodes else None,
@@ -87,10 +89,10 @@ def read_report(connection: Connection, settings: PublicSettings, now_ms: int, k
         waits=log.waiting_reasons(now_ms),
         clock=clock_problem_from(records, now_ms),
         homes=_homes(connection, log, logs.values(), peer_heads, known_peers),
-        progress=progress,
+        progress=overall,
         audits=audits,
         damaged=list_damage(connection, charter),
-        branched=status.branched_logs(connection, charter),
+        branched=progress.branched_logs(connection, charter),
         returned=returned.listing(connection) if knows_rucio else (),
         unsigned=[
             f"{title(one.document)} still needs the signature of {' or '.join(one.asked)}"
@@ -102,11 +104,11 @@ def read_report(connection: Connection, settings: PublicSettings, now_ms: int, k
     )
 
 
-def _logs(charter: Charter, found: status.Status) -> dict[str, status.LogStatus]:
+def _logs(charter: Charter, found: progress.Status) -> dict[str, progress.LogStatus]:
     """Returns the status of each log by name, also of those that are empty here."""
     stored = {entry.author: entry for entry in found.logs}
     logs = {
-        name: stored.get(key.author, status.LogStatus(key.author, 0, 0, None))
+        name: stored.get(key.author, progress.LogStatus(key.author, 0, 0, None))
         for instance in charter.instances
         for name, key in zip(_names(instance), instance.keys)
     }
@@ -123,13 +125,13 @@ def _names(instance: Instance) -> list[str]:
 def _homes(
     connection: Connection,
     log: Transaction,
-    logs: Collection[status.LogStatus],
+    logs: Collection[progress.LogStatus],
     peer_heads: Sequence[Head],
     records: Sequence[PeerRecord],
 ) -> dict[str, HomeStatus]:
     """Returns the status of each organisation that has signed something, or has shown scopes."""
     scopes: dict[str, list[str]] = {}
-    for scope in status.scopes(connection):
+    for scope in progress.scopes(connection):
         home = log.charter.home(scope)
         if home is not None:
             scopes.setdefault(home.name, []).append(scope)
@@ -137,11 +139,9 @@ def _homes(
     for one in log.charter.organisations:
         authors = [key.author for key in one.keys]
         if one.name in scopes or any(log.branches.of(author) for author in authors):
-            progress = {
-                record.name: peer_progress(connection, log.branches, authors, record.heads) for record in records
-            }
+            peers = {record.name: peer_progress(connection, log.branches, authors, record.heads) for record in records}
             here = local_progress(logs, authors, peer_heads)
-            found[one.name] = HomeStatus(tuple(scopes.get(one.name, ())), here, progress)
+            found[one.name] = HomeStatus(tuple(scopes.get(one.name, ())), here, peers)
     return found
 
 

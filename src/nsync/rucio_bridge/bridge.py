@@ -24,7 +24,7 @@ from nsync.errors import ConfigError, DamagedSegment
 from nsync.failpoints import failpoint
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.applier import Applier
-from nsync.rucio_bridge.capture import audit, granted_scopes, lent_rses, polling, triggers, withdraw
+from nsync.rucio_bridge.capture import audit, granted_scopes, polling, shared_rses, triggers, withdraw
 from nsync.rucio_bridge.completeness import comparer
 from nsync.rucio_bridge.completeness.comparer import Compared
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
@@ -186,7 +186,7 @@ class Bridge:
                 released_rows.note_if_new(tx.connection)
                 self.publisher.renew_lent(tx)
             if not is_known or OwnStorage(tx.rows).reaching():
-                lent_rses.request_renewal(tx.connection)
+                shared_rses.request_renewal(tx.connection)
 
     def update_grants(self, shared_scopes: Sequence[str], now_ms: int) -> WorkReport:
         """Shares the scopes that were granted since the last call, stops sharing those that were

@@ -12,14 +12,14 @@ from nsync.core.log.segment import Sign
 from nsync.core.namespace.ops import ACKNOWLEDGE
 from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
-from nsync.rucio_bridge.capture import audit, lent_rses, polling
+from nsync.rucio_bridge.capture import audit, polling, shared_rses
 from nsync.rucio_bridge.capture.polling import Poller, PollingSettings
 from nsync.rucio_bridge.capture.withdraw import next_withdrawal
 from nsync.rucio_bridge.completeness import due
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.drain.drain import Capture, outbox_is_empty
 from nsync.rucio_bridge.row_writer import RowWriter
-from nsync.rucio_bridge.storage import dataset_replicas, lending, own_storage, settings, transfers
+from nsync.rucio_bridge.storage import dataset_replicas, offers, own_storage, settings, transfers
 from nsync.rucio_bridge.storage.own_storage import OwnStorage
 from nsync.rucio_bridge.storage.settings import StorageSettings
 from nsync.rucio_bridge.tables import private_values
@@ -128,7 +128,7 @@ class Publisher:
         if not self.may_sign() or outbox_is_empty(tx.session):
             return []
         self.keep_private(tx)
-        if lent_rses.is_renewal_requested(tx.connection):
+        if shared_rses.is_renewal_requested(tx.connection):
             self.renew_lent(tx)
             self._close_foreign_rses(tx, now_ms)
         capture = Capture(tx)
@@ -136,11 +136,11 @@ class Publisher:
         failpoint("publish-drained")
         if drained is None:
             return []
-        has_misfits = lending.note_misfits(tx.rows)
+        has_misfits = offers.note_misfits(tx.rows)
         published = self._publish(tx, drained.ops, now_ms, is_captured=True, catalogue=catalogue)
         capture.forget(drained.until)
         if has_misfits:
-            lent_rses.request_renewal(tx.connection)
+            shared_rses.request_renewal(tx.connection)
         if published and self.poll is None and tx.connection.dialect.name == "postgresql":
             audit.request_for_dids(tx.connection, capture.sharing.opened_unseen)
         return published
@@ -152,7 +152,7 @@ class Publisher:
             settings.store(tx.connection, self._storage)
         transfers.connect(tx.session)
         tx.rows.forget_rses()
-        wrong = lent_rses.renew(tx.rows, self._rse_expression)
+        wrong = shared_rses.renew(tx.rows, self._rse_expression)
         if wrong is not None and wrong != self._misselects:
             LOG.warning("%s", wrong)
         self._misselects = wrong
@@ -188,7 +188,7 @@ class Publisher:
             lambda scope: scope in granted or tx.charter.is_home(tx.me, scope),
             now_ms,
             self._audit_rows,
-            lending.stored(tx.connection).keys() - tx.rows.lent(),
+            offers.stored(tx.connection).keys() - tx.rows.lent(),
         )
         if audit.ended_ms(tx.connection) != ended:
             self._after_full_audit(tx)

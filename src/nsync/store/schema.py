@@ -248,7 +248,7 @@ scope_name = Table(
 
 lent = Table("nsync_lent", metadata, Column("rse_id", String(32), primary_key=True), sqlite_with_rowid=False)
 """The RSEs whose replicas this instance shares, by their ids without dashes
-(rucio_bridge.capture.lent_rses)."""
+(rucio_bridge.capture.shared_rses)."""
 
 upload = Table(
     "nsync_upload",

@@ -16,7 +16,7 @@ from nsync.errors import ConfigError, NsyncError
 from nsync.testbed import layout as layouts
 from nsync.testbed.layout import Layout
 from nsync.testbed.process import STOP_GRACE_S, ProcessId
-from nsync.testbed.proxy import POLL_S, read_cut, write_cut
+from nsync.testbed.programs.proxy import POLL_S, read_cut, write_cut
 from nsync.testbed.supervisor import AlreadyRunning, Say, StartFailed
 
 STOP_TIMEOUT_S = 2 * STOP_GRACE_S + 10

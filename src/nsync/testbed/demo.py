@@ -22,12 +22,12 @@ from sqlalchemy import Engine, create_engine, func, select, text
 from nsync.errors import NsyncError
 from nsync.producer.profiles import Release, profile_of
 from nsync.producer.release import Made, ReleaseOrder, make, prepare
-from nsync.rucio_bridge.tables.snapshot import shared_rows
 from nsync.store.schema import conflict
 from nsync.testbed import control, stock
 from nsync.testbed.instance import producer_site
 from nsync.testbed.layout import Layout, RucioInstance
 from nsync.testbed.site import lent_rse
+from nsync.testbed.snapshot import shared_rows
 from nsync.testbed.supervisor import Say
 
 VISIBLE_TIMEOUT_S = 90

@@ -6,7 +6,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from nsync.node.setup import InstanceFiles
+from nsync.admin.instance_files import InstanceFiles
 from nsync.producer.profiles import PROFILES, doi_prefix
 from nsync.testbed.layout import RucioInstance, replace_text
 

@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 
 from nsync.testbed.layout import Layout, RucioInstance
 from nsync.testbed.process import ProcessId
-from nsync.testbed.proxy import read_cut
+from nsync.testbed.programs.proxy import read_cut
 
 PING_TIMEOUT_S = 2
 

@@ -29,7 +29,7 @@ from nsync.testbed.instance import gunicorn_config, server_environment, write_fi
 from nsync.testbed.layout import Layout, RucioInstance, Run
 from nsync.testbed.process import Child, ProcessId, spawn, stop
 from nsync.testbed.programs import postgresql
-from nsync.testbed.proxy import Network
+from nsync.testbed.programs.proxy import Network
 from nsync.testbed.status import answers
 
 STEP_TIMEOUT_S = 120

@@ -20,9 +20,9 @@ from __future__ import annotations
 from collections.abc import Awaitable, Collection, Sequence
 from typing import Callable, Optional, Protocol
 
+from nsync.clocks import monotonic_ms
 from nsync.core.log.heads import Head, Receipt
 from nsync.errors import NotAuthorised, NsyncError, ProtocolError, RejectedSegment
-from nsync.transport.clocks import monotonic_ms
 from nsync.transport.ports import AsyncLog, OnBatch
 from nsync.transport.protocol import messages, sync_plan
 from nsync.transport.pull_claims import PullClaims

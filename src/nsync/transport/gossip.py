@@ -33,10 +33,10 @@ from typing import Callable, NamedTuple, Optional
 
 from aiohttp import web
 
+from nsync.clocks import monotonic_ms, wait_for_event, wall_ms
 from nsync.core.charter.charter import Charter, Instance
 from nsync.core.log.heads import Head, PeerRecord, PeerWord
 from nsync.errors import NsyncError
-from nsync.transport.clocks import monotonic_ms, wait_for_event, wall_ms
 from nsync.transport.exchange import Exchange, Peer
 from nsync.transport.flood import Flood
 from nsync.transport.http.server import Server, Verb

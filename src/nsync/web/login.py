@@ -16,10 +16,10 @@ from rucio.gateway.authentication import validate_auth_token
 
 from nsync.errors import ConfigError
 from nsync.web import tokens
-from nsync.web.door import refusal, try_again
 from nsync.web.guests import account_of, host, reading
 from nsync.web.inner import ask_rucio
 from nsync.web.limits.shares import OverLimit
+from nsync.web.request_filter import refusal, try_again
 from nsync.web.storage import token_forms
 
 TOKEN, EXPIRES, ACCOUNT = "X-Rucio-Auth-Token", "X-Rucio-Auth-Token-Expires", "X-Rucio-Auth-Account"

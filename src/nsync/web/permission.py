@@ -29,7 +29,7 @@ from nsync.rucio_bridge.host.engine import searching_schema
 from nsync.rucio_bridge.tables import scope_names
 from nsync.rucio_bridge.tables.scope_names import swapped
 from nsync.store.transaction import Transaction
-from nsync.web import door, guests
+from nsync.web import guests, request_filter
 
 LOG = logging.getLogger(__name__)
 
@@ -89,7 +89,7 @@ def guard(vo: str) -> None:
 def _guest_may(action: str, session: Session) -> bool:
     try:
         with searching_schema(session.connection()):
-            return action == _READS or (action not in _NEVER and door.may_write(session))
+            return action == _READS or (action not in _NEVER and request_filter.may_write(session))
     except Exception:
         LOG.exception("the permission of a user of another instance cannot be checked, so it is refused")
         return False

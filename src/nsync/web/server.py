@@ -11,7 +11,7 @@ from rucio.db.sqla.session import get_engine
 from rucio.web.rest.flaskapi.v1.common import response_headers
 
 from nsync.store.sql import pooler
-from nsync.web import door, login, permission
+from nsync.web import login, permission, request_filter
 from nsync.web.limits import turns
 from nsync.web.paths import names
 from nsync.web.query import views
@@ -41,9 +41,9 @@ def blueprint() -> Blueprint:
     names.tell_rucio()
     turns.shares()  # a wrong option is logged at the start
     made = Blueprint("nsync", __name__, url_prefix="/nsync")
-    made.before_app_request(door.enter)
+    made.before_app_request(request_filter.enter)
     made.before_app_request(listing.refresh)
-    made.after_app_request(door.leave)
+    made.after_app_request(request_filter.leave)
     made.teardown_app_request(turns.end)
     made.after_request(response_headers)  # for pages in browsers
     made.add_url_rule("/instances", view_func=login.instances)

@@ -21,7 +21,7 @@ from nsync.core.log.segment import decode_frame
 from nsync.core.namespace.keys import Replica, Rse
 from nsync.core.namespace.ops import Assert, Retract, decode_op
 from nsync.rucio_bridge.bridge import Bridge
-from nsync.rucio_bridge.capture.lent_rses import misnamed, selected
+from nsync.rucio_bridge.capture.shared_rses import misnamed, selected
 from nsync.rucio_bridge.tables.rows import Rows
 from nsync.signing import verify
 from tests.support.federation import CHARTER, KEYS

@@ -14,8 +14,8 @@ from contextlib import asynccontextmanager
 import pytest
 from sqlalchemy import Engine, text
 
+from nsync.clocks import wait_for_event
 from nsync.rucio_bridge.capture.outbox_watch import Watch
-from nsync.transport.clocks import wait_for_event
 from tests.support.instances import Instance
 
 SOON_S = 10.0

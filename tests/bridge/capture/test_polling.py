@@ -15,10 +15,10 @@ from rucio.db.sqla import models
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 from sqlalchemy import insert, text, update
 
+from nsync.clocks import wall_ms
 from nsync.core.namespace.keys import Attachment, Did
 from nsync.rucio_bridge.capture import polling as polls
 from nsync.rucio_bridge.capture import triggers
-from nsync.transport.clocks import wall_ms
 from tests.bridge.test_histories import EVERYTHING_ONCE
 from tests.support.amount import times
 from tests.support.federation import GRANTS

@@ -17,15 +17,15 @@ import pytest
 from rucio.db.sqla.constants import OpenDataDIDState
 from sqlalchemy import text
 
+from nsync.clocks import wait_for_event
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.capture import audit, triggers
 from nsync.rucio_bridge.capture.new_files import NewFiles
 from nsync.rucio_bridge.capture.outbox_watch import LOOK_S
 from nsync.rucio_bridge.drain.drain import Capture
-from nsync.rucio_bridge.dry_run import dry_run
 from nsync.rucio_bridge.materialise.materialise import Materialise
+from nsync.rucio_bridge.operations.dry_run import dry_run
 from nsync.store.sql.transactions import writing
-from nsync.transport.clocks import wait_for_event
 from tests.bridge.capture.test_outbox_watch import LONG_S, SOON_S, in_thread, watched
 from tests.bridge.materialise.test_partly_accepted import accept
 from tests.bridge.materialise.test_scope_map import check_mapped_scope

@@ -6,9 +6,9 @@ import pytest
 from rucio.db.sqla.constants import DIDType
 
 from nsync.failpoints import watched
-from nsync.rucio_bridge import brought_data
-from nsync.rucio_bridge.brought_data import BroughtData
 from nsync.rucio_bridge.capture import triggers
+from nsync.rucio_bridge.operations import foreign_data
+from nsync.rucio_bridge.operations.foreign_data import BroughtData
 from tests.support.instances import Instance, settle
 
 
@@ -36,7 +36,7 @@ def test_what_nsync_brought_goes_except_what_is_used_here(
     own = cms.names("cms")
     triggers.remove_live(cms.engine)
     for limit in ("COLLECTIONS_MAX", "DIDS_MAX", "LINKS_MAX"):
-        monkeypatch.setattr(brought_data, limit, 2)
+        monkeypatch.setattr(foreign_data, limit, 2)
 
     with watched(kill), pytest.raises(Killed):
         BroughtData(cms.bridge.database).remove()

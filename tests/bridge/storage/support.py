@@ -23,7 +23,7 @@ from nsync.node.checks.subject import Subject
 from nsync.node.config import PublicSettings
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.drift.compare import Comparison
-from nsync.rucio_bridge.storage import lending
+from nsync.rucio_bridge.storage import offers
 from nsync.rucio_bridge.storage.settings import StorageSettings
 from nsync.signing import verify
 from tests.support.daemons import as_rucio
@@ -143,7 +143,7 @@ def subject_of(at: Instance) -> Iterator[Subject]:
 
 def unshared(at: Instance) -> dict[str, str]:
     with at.engine.connect() as connection:
-        return {one.name: one.reason for one in lending.stored(connection).values() if one.reason}
+        return {one.name: one.reason for one in offers.stored(connection).values() if one.reason}
 
 
 def addresses(at: Instance, names: dict[str, str], **asked: Any) -> dict[str, Any]:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from rucio.core import rse as rucio_rse
 
-from nsync.rucio_bridge.capture import lent_rses
+from nsync.rucio_bridge.capture import shared_rses
 from tests.support.instances import Instance
 
 USUAL = "OpenData=True"
@@ -38,11 +38,11 @@ def test_what_was_meant_is_named_and_its_fix_lends_the_rse(template_database: Pa
                 rse_id = rucio_rse.add_rse("OPENDATA", session=session)
                 for key, value in attributes.items():
                     rucio_rse.add_rse_attribute(rse_id, key, value, session=session)
-                found = [one for one in lent_rses.mistyped(session, expression) if one.rse == "OPENDATA"]
+                found = [one for one in shared_rses.mistyped(session, expression) if one.rse == "OPENDATA"]
                 assert len(found) == is_named, (expression, attributes)
                 for one in found:
                     *_, key, _, value = one.fix.split()
                     rucio_rse.add_rse_attribute(rse_id, key, value, session=session)
-                    assert rse_id in lent_rses.selected(session, expression)
+                    assert rse_id in shared_rses.selected(session, expression)
     finally:
         atlas.close()

@@ -18,8 +18,8 @@ from rucio.core.rse import get_rse_id
 
 from nsync import failpoints
 from nsync.core.namespace.ops import VERBS, Grant, encode_grant, encode_revoke
-from nsync.rucio_bridge import left_uploads
 from nsync.rucio_bridge.host.engine import searching_schema
+from nsync.rucio_bridge.tables import left_uploads
 from nsync.store.transaction import Transaction
 from nsync.web import guests
 from tests.bridge.test_rucio_daemons import start_once

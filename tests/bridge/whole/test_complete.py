@@ -12,10 +12,10 @@ from rucio.core import replica, rse, rule
 from rucio.db.sqla.constants import BadFilesStatus, DIDType
 from sqlalchemy import event
 
+from nsync.admin.reports import did_list
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.completeness.causes import FIX_UNREADABLE_HERE
 from nsync.rucio_bridge.completeness.verdicts import CurrentVerdicts
-from nsync.store.reports import did_list
 from tests.support.curating import (
     PUBLIC,
     causes,

@@ -7,9 +7,9 @@ import logging
 import pytest
 from rucio.db.sqla.constants import OpenDataDIDState
 
+from nsync.admin.reports import provenance
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.drift.compare import Comparison
-from nsync.store.reports import provenance
 from tests.support.curating import (
     PUBLIC,
     authors,

@@ -30,8 +30,8 @@ from nsync.cli.output import TextTable, fail, public_settings
 from nsync.cli.peer import COLUMNS, LocalInstance, peer_row
 from nsync.cli.provenance import did_page
 from nsync.cli.status import homes_table, status_json
+from nsync.clocks import wall_ms
 from nsync.store.sql.transactions import reading
-from nsync.transport.clocks import wall_ms
 
 FILES = {"/": "index.html", "/script.js": "script.js", "/style.css": "style.css"}
 

@@ -6,13 +6,13 @@ from typing import Optional
 
 import click
 
+from nsync.admin.reports import did_list
 from nsync.cli.inputs import forms, names
 from nsync.cli.output import public_settings, stream_json, warn
 from nsync.core.namespace.keys import PUBLIC, SUSPENDED
 from nsync.node.summary import EXIT_ATTENTION
 from nsync.store import withheld
 from nsync.store.comparisons import INCOMPLETE
-from nsync.store.reports import did_list
 from nsync.store.sql.transactions import reading
 
 STATES = {"public": PUBLIC, "suspended": SUSPENDED}

@@ -11,12 +11,12 @@ import click
 
 from nsync.cli.inputs import forms, names
 from nsync.cli.output import as_json, public_settings, settings_in_force, stream_json
+from nsync.clocks import wall_ms
 from nsync.core.catalogue.entries import time_of
 from nsync.crdt.clock import Stamp
 from nsync.node.summary import EXIT_ATTENTION
 from nsync.store import withdrawn
 from nsync.store.sql.transactions import reading, retry_conflicts
-from nsync.transport.clocks import wall_ms
 
 if TYPE_CHECKING:
     from nsync.rucio_bridge.keeping.kept_copies import KeptFile, Released

@@ -61,9 +61,9 @@ def approve(organisations: Sequence[str], proposal: Optional[str], signing: Sign
         raise click.UsageError("--proposal needs the name of the organisation; 'nsync approve' lists both")
     serve_no_metrics()
     root_key = settings_in_force().root_key if organisations else None  # the list needs no key
+    from nsync.clocks import wall_ms
     from nsync.rucio_bridge.host.engine import get_engine
     from nsync.store import join_requests
-    from nsync.transport.clocks import wall_ms
 
     engine = get_engine()
     known = known_here(engine)

@@ -81,8 +81,8 @@ def put_out(organisation: str, signing: Signing, json_: bool) -> None:
     ORGANISATION that is here now stays.
     """
     settings = settings_in_force()
+    from nsync.admin.reports.branch_ends import applied_ends
     from nsync.rucio_bridge.host.engine import get_engine
-    from nsync.store.reports.branch_ends import applied_ends
 
     engine = get_engine()
     with engine.connect() as connection:

@@ -28,7 +28,7 @@ from nsync.transport.http import tls
 if TYPE_CHECKING:
     from sqlalchemy import Engine
 
-    from nsync.node.setup import InstanceFiles
+    from nsync.admin.instance_files import InstanceFiles
 
 
 class Wishes(NamedTuple):
@@ -116,7 +116,7 @@ class InstanceSetup:
     def __init__(self, directory: Optional[Path]) -> None:
         from rucio.common.config import Config, config_get
 
-        from nsync.node.setup import files_of
+        from nsync.admin.instance_files import files_of
         from nsync.rucio_bridge.host.engine import get_engine
 
         self.engine: Engine = get_engine()
@@ -143,7 +143,7 @@ class InstanceSetup:
 
         from nsync.node import config
         from nsync.node.checks.release import warnings
-        from nsync.rucio_bridge.capture import lent_rses
+        from nsync.rucio_bridge.capture import shared_rses
         from nsync.rucio_bridge.capture.outgoing import outgoing
         from nsync.rucio_bridge.host.release import worded
 
@@ -155,14 +155,14 @@ class InstanceSetup:
         with Session(self.engine) as session:
             found = outgoing(session, (*has, *self.wanted.scopes), config.rse_expression())
             at_once = outgoing(session, has, config.rse_expression()) if waits else found
-            mistyped = lent_rses.mistyped(session, config.rse_expression())
+            mistyped = shared_rses.mistyped(session, config.rse_expression())
             new = [one for one in self.wanted.scopes if one not in has]
             idle = list(_idle_prefixes(new, names.rucio_scopes(session.connection())))
         click.echo(f"This Rucio will share: {at_once}", err=True)
         if found != at_once:
             click.echo(f"When more than half of the members have approved, it will share: {found}", err=True)
         for one in found.not_lent:
-            lend = worded(lent_rses.how_to_lend(one.rse, config.rse_expression()))
+            lend = worded(shared_rses.how_to_lend(one.rse, config.rse_expression()))
             click.echo(
                 f"Nobody else can read {one.files} of the files, which are at {one.rse}; to lend it: '{lend}'", err=True
             )
@@ -232,7 +232,8 @@ class InstanceSetup:
     def install(self) -> None:
         """Makes the tables and triggers, and writes the configuration. Where it cannot be written,
         prints it."""
-        from nsync.node import config, setup
+        from nsync.admin import instance_files
+        from nsync.node import config
         from nsync.rucio_bridge.capture import triggers
         from nsync.rucio_bridge.host.schema_version import unknown_schema
         from nsync.store import migrations
@@ -247,11 +248,11 @@ class InstanceSetup:
         failpoint("setup-tables")
         before = self.files.config.read_bytes()
         try:
-            for option in setup.add_options(self.files.config, self.options):
+            for option in instance_files.add_options(self.files.config, self.options):
                 click.echo(f"{self.files.config} has another value; if it is old, write {option}", err=True)
         except ConfigError as error:
             click.echo(f"{error}. Add this section to it, or set these variables in its container:", err=True)
-            click.echo(setup.as_text(self.options))
+            click.echo(instance_files.as_text(self.options))
         if self.files.config.is_symlink() and self.files.config.read_bytes() != before:
             warn(
                 f"{self.files.config} is a link, so [nsync] was written to {self.files.config.resolve()}. If a tool"

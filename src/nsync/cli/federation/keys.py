@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Optional
 
 import click
 
+from nsync import files
 from nsync.cli.federation.signing import JSON, Signing, known_here, print_states, save, sign, signs
 from nsync.cli.inputs import forms
 from nsync.cli.output import settings_in_force, warn
@@ -21,7 +22,6 @@ from nsync.core.charter.charter import Place, author_id
 from nsync.core.charter.documents import Document
 from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
-from nsync.node import files
 from nsync.signing import SigningKey
 
 if TYPE_CHECKING:
@@ -119,8 +119,8 @@ def await_peers(engine: Engine, settings: Settings, authors: Collection[bytes]) 
     """Waits until every peer answers, and has reported the whole logs of `authors`. Returns who has
     not, or None."""
     from nsync.daemon import KEY_CHECK_S
-    from nsync.store.reports import peer_table
-    from nsync.store.reports.peer_progress import peer_progress
+    from nsync.store.peers import peer_table
+    from nsync.store.peers.peer_progress import peer_progress
     from nsync.store.transaction import Transaction
 
     time.sleep(KEY_CHECK_S)  # the node may still sign with the old key
@@ -154,7 +154,7 @@ def _keep(engine: Engine, settings: Settings, places: Sequence[Place], signing: 
 
 def _show_branches(engine: Engine, settings: Settings, keys: Sequence[bytes]) -> None:
     """Prints the branches of the logs that `keys` signed, and which of them stay valid."""
-    from nsync.store.reports.branch_ends import branch_ends
+    from nsync.admin.reports.branch_ends import branch_ends
 
     with engine.connect() as connection:
         for public in keys:
@@ -165,7 +165,7 @@ def _show_branches(engine: Engine, settings: Settings, keys: Sequence[bytes]) ->
 def _ends(engine: Engine, settings: Settings, keys: Sequence[bytes], signed_here: bool = False) -> Ends:
     """Returns the ends of the logs that `keys` signed; with `signed_here`, only those that this
     database has signed."""
-    from nsync.store.reports.branch_ends import applied_ends
+    from nsync.admin.reports.branch_ends import applied_ends
 
     with engine.connect() as connection:
         ends = applied_ends(connection, settings.charter, signed_here)

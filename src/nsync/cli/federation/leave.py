@@ -33,10 +33,10 @@ def leave(forget: bool, signing: Signing, json_: bool) -> None:
     Exit codes: 0 done, 1 failed.
     """
     settings = settings_in_force()
+    from nsync.admin.reports.branch_ends import applied_ends
+    from nsync.clocks import wall_ms
     from nsync.node.node import bridge_of
     from nsync.rucio_bridge.capture import triggers
-    from nsync.store.reports.branch_ends import applied_ends
-    from nsync.transport.clocks import wall_ms
 
     me, bridge = settings.me, bridge_of(settings)
     known = known_here(bridge.engine)

@@ -155,11 +155,11 @@ def invite(json_: bool) -> None:
     join. You decide with 'nsync approve'. Exit codes: 0 done, 1 failed.
     """
     settings = settings_in_force()
+    from nsync.clocks import wall_ms
     from nsync.rucio_bridge.host.engine import get_engine
     from nsync.store import documents as stored
     from nsync.store import join_requests
     from nsync.store.sql.transactions import writing
-    from nsync.transport.clocks import wall_ms
 
     with writing(get_engine()) as connection:
         newest = stored.known(connection).charter_chain()[-1]

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Callable, NamedTuple, Optional, TypeVar
 
 import click
 
+from nsync import files
 from nsync.cli.inputs import forms
 from nsync.cli.output import FILE, as_json
 from nsync.core.charter import amendments
@@ -23,7 +24,6 @@ from nsync.core.charter.documents import CHARTER, Document, charter_body, manife
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.errors import ConfigError, NsyncError, TransportError
 from nsync.failpoints import failpoint
-from nsync.node import files
 from nsync.signing import SigningKey, verify
 
 if TYPE_CHECKING:

@@ -22,7 +22,7 @@ NEWEST_RULE = "of concurrent values, the newest is shown"  # R3.5
 
 class ReadingContext(Protocol):
     """Tells who decides about statements, and what they had seen: `charter.permissions.Rulings`, or
-    `core.reference.world.History`."""
+    `tests.reference.world.History`."""
 
     charter: Charter
 

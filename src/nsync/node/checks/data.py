@@ -8,7 +8,7 @@ from sqlalchemy.orm import Session
 
 from nsync.errors import ConfigError
 from nsync.node.checks.subject import Fault, Needs, Subject
-from nsync.rucio_bridge.capture import lent_rses
+from nsync.rucio_bridge.capture import shared_rses
 from nsync.rucio_bridge.capture.outgoing import outgoing
 from nsync.store import documents
 from nsync.store.logs.damage import list_damage
@@ -70,11 +70,11 @@ def misnamed_rses(subject: Subject) -> Iterator[Fault]:
     expression."""
     expression = subject.settings.rse_expression
     try:
-        chosen = lent_rses.selected(Session(bind=subject.connection), expression)
+        chosen = shared_rses.selected(Session(bind=subject.connection), expression)
     except ConfigError as error:
         yield Fault(str(error))
         return
-    if wrong := lent_rses.misnamed(chosen):
+    if wrong := shared_rses.misnamed(chosen):
         yield Fault(f"[nsync] rse_expression = {expression} {wrong}")
 
 
@@ -92,6 +92,6 @@ def unreadable_files(subject: Subject) -> Iterator[Fault]:
         yield Fault(
             f"others cannot read {one.files} of the public files, which are only at {one.rse}:"
             f" '{settings.rse_expression}' does not select it",
-            lent_rses.how_to_lend(one.rse, settings.rse_expression),
+            shared_rses.how_to_lend(one.rse, settings.rse_expression),
             one.files,
         )

@@ -15,9 +15,9 @@ from nsync.core.namespace import storage
 from nsync.errors import ConfigError
 from nsync.node import config
 from nsync.node.checks.subject import Fault, Subject
-from nsync.rucio_bridge.capture import lent_rses
+from nsync.rucio_bridge.capture import shared_rses
 from nsync.rucio_bridge.host import release
-from nsync.rucio_bridge.storage import lending, rse_rows, stranger
+from nsync.rucio_bridge.storage import offers, rse_rows, stranger
 from nsync.rucio_bridge.tables.lookup import external
 from nsync.rucio_bridge.tables.rows import RSES, LocalRse, Rows
 
@@ -29,14 +29,14 @@ _Protocols = Mapping[str, Sequence[Row[Any]]]
 
 def unshared_rses(subject: Subject) -> Iterator[Fault]:
     """Finds the RSEs that the operator lends and that cannot be shared. The node has noted them."""
-    for one in sorted(lending.stored(subject.connection).values()):
+    for one in sorted(offers.stored(subject.connection).values()):
         if one.reason is not None:
             yield Fault(f"RSE {one.name} is not shared: {one.reason}")
 
 
 def mistyped_attributes(subject: Subject) -> Iterator[Fault]:
     """Finds RSEs that were meant to be lent, and whose attribute does not match the expression."""
-    for one in lent_rses.mistyped(Session(bind=subject.connection), subject.settings.rse_expression):
+    for one in shared_rses.mistyped(Session(bind=subject.connection), subject.settings.rse_expression):
         yield Fault(str(one), one.fix)
 
 
@@ -84,7 +84,7 @@ def unlisted_rses(subject: Subject) -> Iterator[Fault]:
     disks = [rse for rse in _foreign(rows)[0] if storage.TAPE not in rse.columns and release.filters_listing()]
     expression = config.listing_expression() if disks else None
     try:
-        listed = lent_rses.matching(rows.session, expression) if expression else {}
+        listed = shared_rses.matching(rows.session, expression) if expression else {}
     except ConfigError:
         listed = {}
     if missed := [rse for rse in disks if rse.id not in listed]:

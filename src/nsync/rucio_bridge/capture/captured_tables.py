@@ -35,7 +35,7 @@ CLOSURE, RANGE = "closure", "range"
   range        scope, two names: all DIDs after the first name, up to the second one
 
 A change of a DID's metadata or open data is captured as the DID. After a change of an RSE,
-`lent_rses` finds out which RSEs are lent.
+`shared_rses` finds out which RSEs are lent.
 """
 
 

@@ -10,7 +10,7 @@ from rucio.db.sqla.constants import DIDType, OpenDataDIDState, ReplicaState
 from sqlalchemy import Column, Label, Text, and_, cast, func, select
 from sqlalchemy.orm import Session
 
-from nsync.rucio_bridge.capture import lent_rses
+from nsync.rucio_bridge.capture import shared_rses
 from nsync.rucio_bridge.tables.lookup import external
 from nsync.rucio_bridge.tables.opendata import OPEN
 from nsync.rucio_bridge.tables.rows import CONTENTS, DIDS, REPLICAS, RSES
@@ -59,7 +59,7 @@ def outgoing(session: Session, prefixes: Sequence[str], expression: str) -> Outg
     kinds = (DIDS.c.scope, DIDS.c.did_type)
     counted = select(*kinds, func.count()).join(public, at).group_by(*kinds)
     rows = [row for row in session.execute(counted) if external(str(row[0])).startswith(tuple(prefixes))]
-    lent = list(lent_rses.selected(session, expression))
+    lent = list(shared_rses.selected(session, expression))
     stored = and_(
         REPLICAS.c.scope == public.c.scope,
         REPLICAS.c.name == public.c.name,

@@ -38,7 +38,7 @@ from sqlalchemy import Connection, DateTime, bindparam, column, insert, text
 
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Fact
-from nsync.rucio_bridge.capture import audit, lent_rses
+from nsync.rucio_bridge.capture import audit, shared_rses
 from nsync.rucio_bridge.capture.captured_tables import CAPTURED, CapturedTable, OutboxRow, outbox_row, rse_ids
 from nsync.store import schema
 from nsync.store.catalogue.changes import Changes
@@ -104,7 +104,7 @@ class Poller:
                 return True
             after, room = None, room - found
         _save_mark(connection, _Mark(began_ms))
-        lent_rses.request_renewal(connection)  # no stamp shows that an RSE has lost an attribute
+        shared_rses.request_renewal(connection)  # no stamp shows that an RSE has lost an attribute
         return False
 
 

@@ -13,7 +13,7 @@ from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.applier import Applier
-from nsync.rucio_bridge.capture import audit, lent_rses, polling, triggers
+from nsync.rucio_bridge.capture import audit, polling, shared_rses, triggers
 from nsync.rucio_bridge.completeness import due
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.keeping import containers
@@ -70,7 +70,7 @@ class Commands:
         """Does what there is to do for about `ms_max`, and lets `inspect` read the result."""
         poll = self.publisher.poll
         triggers.share(tx.connection, set(shared_scopes))
-        lent_rses.request_renewal(tx.connection)
+        shared_rses.request_renewal(tx.connection)
         prerequisites.map_scopes(tx, scope_map)
         done: list[Applied] = []
         began, is_all, sweeps = time.monotonic(), False, True

@@ -18,7 +18,7 @@ from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge import parked
-from nsync.rucio_bridge.capture import audit, lent_rses, triggers
+from nsync.rucio_bridge.capture import audit, shared_rses, triggers
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.host import release, rows_release
 from nsync.rucio_bridge.materialise.changed_fields import ChangedFields, fields_of
@@ -58,7 +58,7 @@ def list_again(tx: RucioTransaction, is_starting: bool, is_polled: bool) -> bool
                 ", ".join(names),
                 release.installed(),
             )
-    lent_rses.request_renewal(tx.connection)
+    shared_rses.request_renewal(tx.connection)
     audit.request(tx.connection, f"Rucio is release {release.installed()} now")
     return True
 

@@ -27,7 +27,7 @@ from nsync.store import schema
 from nsync.store.logs import read as read_log
 from nsync.store.logs.append import OP_COLUMNS, SEGMENT_COLUMNS, rows_of, tip_at
 from nsync.store.logs.branches import Branches, BranchRow
-from nsync.store.reports import peer_table
+from nsync.store.peers import peer_table
 from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.transactions import writing
 

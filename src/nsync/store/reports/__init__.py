@@ -1,1 +1,1 @@
-"""Tells operators what the database holds."""
+"""Keeps an import path of release 0.2.0."""

@@ -10,8 +10,8 @@ from typing import Callable, Optional, Union
 
 import aiohttp
 
+from nsync.clocks import monotonic_ms
 from nsync.errors import NsyncError, ProtocolError, TransportError
-from nsync.transport.clocks import monotonic_ms
 from nsync.transport.ports import OnBatch
 from nsync.transport.protocol import messages
 from nsync.transport.threads import OFFLOAD_BYTES_MIN, offload

@@ -34,7 +34,7 @@ from aiohttp.http_exceptions import HttpProcessingError
 from aiohttp.typedefs import Handler
 
 from nsync import metrics
-from nsync.transport.clocks import monotonic_ms
+from nsync.clocks import monotonic_ms
 from nsync.transport.http.quotas import Bucket, Budget, LimitReached
 
 HEADER_S_MAX = 5.0

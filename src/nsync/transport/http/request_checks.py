@@ -29,9 +29,9 @@ from typing import Callable
 from aiohttp import web
 
 from nsync import metrics
+from nsync.clocks import wall_ms
 from nsync.core.charter.charter import Charter, Instance
 from nsync.errors import NotAuthorised, ProtocolError, TransportError
-from nsync.transport.clocks import wall_ms
 from nsync.transport.http.listener import set_member
 from nsync.transport.http.quotas import (
     BODY_BYTES,

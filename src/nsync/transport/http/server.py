@@ -22,10 +22,10 @@ from typing import Callable, NamedTuple, Optional
 from aiohttp import web
 
 from nsync import __version__
+from nsync.clocks import wall_ms
 from nsync.core.charter.charter import Charter, Instance
 from nsync.core.log.heads import PeerWord
 from nsync.errors import ConfigError
-from nsync.transport.clocks import wall_ms
 from nsync.transport.http.request_checks import RequestChecks
 from nsync.transport.peer_state import CLOCK_HEADER, Meter
 from nsync.transport.ports import AsyncLog

@@ -37,9 +37,8 @@ from nsync.errors import ConfigError, NotAuthorised
 from nsync.rucio_bridge.tables import private_values
 from nsync.rucio_bridge.tables.opendata import OPEN
 from nsync.rucio_bridge.tables.scope_names import stored_swaps
-from nsync.store.reports.freshness import ages_s
+from nsync.store.peers.freshness import ages_s
 from nsync.web import guests, tokens
-from nsync.web.door import refusal, try_again
 from nsync.web.guests import Guest, Host, host, reading
 from nsync.web.inner import ask_rucio
 from nsync.web.limits.shares import OverLimit
@@ -48,6 +47,7 @@ from nsync.web.query import filters, other_instances
 from nsync.web.query.other_instances import Get, Heard, Question
 from nsync.web.query.replies import Line, Reply, check_page, merge, merge_pages, read_lines
 from nsync.web.query.shared_dids import DIDS_MAX, Wanted, page
+from nsync.web.request_filter import refusal, try_again
 from nsync.web.rights import DidName, Rights
 
 TOKEN = "X-Rucio-Auth-Token"  # noqa: S105 - the name of a header

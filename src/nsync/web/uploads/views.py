@@ -45,12 +45,12 @@ from sqlalchemy import bindparam, delete, insert, select
 from sqlalchemy.orm import Session
 
 from nsync.failpoints import failpoint
-from nsync.rucio_bridge import left_uploads
 from nsync.rucio_bridge.host.engine import searching_schema
+from nsync.rucio_bridge.tables import left_uploads
 from nsync.rucio_bridge.tables.lookup import look_up
 from nsync.store import schema
 from nsync.store.sql.transactions import chunks
-from nsync.web.door import refusal
+from nsync.web.request_filter import refusal
 from nsync.web.rights import DidName
 from nsync.web.uploads import grants
 

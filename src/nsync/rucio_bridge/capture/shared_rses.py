@@ -4,7 +4,7 @@ An operator selects them by an expression. It is evaluated when a node starts, a
 about RSEs have changed. The result is stored in `nsync_lent`, so that a drain does not need to look
 at all RSEs. When it changes, an audit reads the replicas at the RSEs that came or went, and
 publishes or withdraws them part by part. An RSE that others could not show as this Rucio does is
-not lent, although it is selected (`storage.lending`).
+not lent, although it is selected (`storage.offers`).
 """
 
 from __future__ import annotations
@@ -29,8 +29,8 @@ from nsync.errors import ConfigError
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.capture.captured_tables import RSE
 from nsync.rucio_bridge.host.naming_rules import is_valid
-from nsync.rucio_bridge.storage import lending
-from nsync.rucio_bridge.storage.lending import Lending
+from nsync.rucio_bridge.storage import offers
+from nsync.rucio_bridge.storage.offers import Lending
 from nsync.rucio_bridge.tables.rows import RSES, Rows
 from nsync.rucio_bridge.tables.rse_names import FORMER, ORIGIN
 from nsync.store import schema
@@ -74,7 +74,7 @@ def renew(rows: Rows, expression: str) -> Optional[str]:
     try:
         chosen = selected(rows.session, expression)
     except ConfigError as error:
-        unshared = {id_ for id_, one in lending.stored(rows.session.connection()).items() if one.reason}
+        unshared = {id_ for id_, one in offers.stored(rows.session.connection()).items() if one.reason}
         _lend(rows, (rows.lent() | unshared) & _existing(rows.session))
         return str(error)
     _lend(rows, {rse_id for rse_id, name in chosen.items() if _is_nameable(name)})
@@ -85,14 +85,14 @@ def renew(rows: Rows, expression: str) -> Optional[str]:
 def _lend(rows: Rows, wanted: Collection[str]) -> None:
     """Lends those of the `wanted` RSEs that can be shared, and lets the drain publish what has
     changed."""
-    session, before, kept = rows.session, lending.stored(rows.session.connection()), rows.lent()
+    session, before, kept = rows.session, offers.stored(rows.session.connection()), rows.lent()
     known = {*before, *kept}
     now = {id_: Lending(rse.name) for id_, rse in rows.rses(known).items() if id_ in known}
-    now |= lending.inspect(rows, wanted, before)
+    now |= offers.inspect(rows, wanted, before)
     lent = {rse_id for rse_id, one in now.items() if one.is_shared}
     came, gone = sorted(lent - kept), sorted(kept - lent)
     if now != before or came or gone:
-        lending.store(session.connection(), now)
+        offers.store(session.connection(), now)
         _publish_changes(session.connection(), kept, before, now)
     for rse_id, one in now.items():
         if one.reason is not None and one != before.get(rse_id):

@@ -13,10 +13,10 @@ from collections.abc import Iterable, Sequence
 from nsync.core.charter.charter import Charter
 from nsync.core.log.segment import EMPTY, NO_HASH, Dep, Segment, Sign, Tip, build_changeset
 from nsync.core.namespace.ops import Statement, encode_op
-from nsync.core.reference.state import MemoryNamespace
-from nsync.core.reference.world import SegmentNode, segment_node
 from nsync.crdt.clock import next_stamp
 from nsync.errors import ConfigError
+from tests.reference.state import MemoryNamespace
+from tests.reference.world import SegmentNode, segment_node
 
 
 class MemoryInstance:

@@ -18,7 +18,7 @@ from sqlalchemy import Connection
 from nsync.core.log.heads import Head
 from nsync.store.logs import read
 from nsync.store.logs.branches import Branches
-from nsync.store.reports.status import LogStatus
+from nsync.store.logs.progress import LogStatus
 
 
 class PeerProgress(NamedTuple):

@@ -11,7 +11,7 @@ from sqlalchemy import Connection, exists, select
 
 from nsync.core.charter.charter import Charter, Instance
 from nsync.store import schema
-from nsync.store.reports import peer_table
+from nsync.store.peers import peer_table
 
 _BRANCH = schema.branch.c
 

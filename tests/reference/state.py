@@ -1,6 +1,6 @@
 """Computes a whole namespace in memory, in the obvious way. Tests compare the SQL store with it.
 
-Which statements count is computed again for each segment (`core.reference.world`). `catalogue` is
+Which statements count is computed again for each segment (`tests.reference.world`). `catalogue` is
 kept up to date by `catalogue.derive`, as in a store. `recomputed` derives everything from nothing
 but the statements.
 """
@@ -19,8 +19,8 @@ from nsync.core.charter.charter import Charter
 from nsync.core.log.segment import Dep, Segment
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Attribute, Did, Fact, Key, anchor_of
-from nsync.core.reference.world import History
 from nsync.crdt import Slot
+from tests.reference.world import History
 
 EntriesByFact = dict[Fact, Entry]
 ConflictsByFact = dict[Fact, Sequence[Conflict]]

@@ -1,4 +1,4 @@
-"""Reads the clocks of the transport: the wall clock, which peers compare, and the clock of the
+"""Reads the clocks: the wall clock, which peers compare, and the clock of the
 event loop, by which this process waits."""
 
 from __future__ import annotations

@@ -14,8 +14,9 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple, Optional
 
+from nsync import files
 from nsync.errors import ConfigError
-from nsync.node import files, service
+from nsync.node import service
 from nsync.signing import SigningKey
 from nsync.transport.http import tls
 

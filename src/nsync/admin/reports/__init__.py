@@ -1,0 +1,1 @@
+"""Reads what operators ask about DIDs, logs and peers."""

@@ -1,0 +1,181 @@
+"""Counts what the nsync tables hold: for `nsync status`, logs and tests."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from typing import NamedTuple, Optional
+
+from sqlalchemy import Connection, exists, func, select
+
+from nsync.core.catalogue.entries import Conflict, time_of
+from nsync.core.charter.charter import Charter
+from nsync.core.log.heads import Head, PeerRecord
+from nsync.core.namespace.keys import Key
+from nsync.crdt.clock import Stamp
+from nsync.store import schema
+from nsync.store.logs.branches import BranchRow
+from nsync.store.sql.long_keys import key_in
+from nsync.store.transaction import Transaction
+
+_BRANCH, _OP = schema.branch.c, schema.op.c
+
+_PARKED_BY_NSYNC = select(schema.parked.c.key).where(~schema.parked.c.batch.startswith(schema.HIDDEN)).subquery()
+"""What this Rucio cannot take, without what its operator hides."""
+
+
+class LogStatus(NamedTuple):
+    """Tells how far the log of one author is stored and applied here."""
+
+    author: bytes
+    stored: int
+    """The seq of the last stored op."""
+    applied: int
+    """The seq of the last applied op."""
+    refused: Optional[str]
+    """Why nothing of the log is applied from some segment on; None in the normal case."""
+
+
+class Status(NamedTuple):
+    """Sums up one instance."""
+
+    logs: tuple[LogStatus, ...]
+    conflicts: int
+    parked: int
+    outbox: int
+    """How many changed rows are captured and not published yet."""
+
+
+def status(connection: Connection) -> Status:
+    """Counts everything, with a few queries."""
+    logs: dict[bytes, LogStatus] = {}
+    for row in connection.execute(
+        select(_BRANCH.author, _BRANCH.last, _BRANCH.applied, _BRANCH.refused).order_by(_BRANCH.author)
+    ):
+        held = logs.get(row.author, LogStatus(row.author, 0, 0, None))
+        logs[row.author] = LogStatus(
+            row.author, max(held.stored, row.last), max(held.applied, row.applied), held.refused or row.refused
+        )
+    return Status(
+        tuple(logs.values()),
+        *(
+            connection.execute(select(func.count()).select_from(rows)).scalar_one()
+            for rows in (schema.conflict, _PARKED_BY_NSYNC, schema.outbox)
+        ),
+    )
+
+
+def has_work(connection: Connection) -> bool:
+    """Tells whether anything waits to be published or applied."""
+    return bool(
+        connection.execute(
+            select(exists(schema.outbox.select()) | exists().where(_BRANCH.applied < _BRANCH.last))
+        ).scalar()
+    )
+
+
+class Progress(NamedTuple):
+    """Tells how much this instance has of all that it and its peers have."""
+
+    segments: int
+    """How many segments are stored here."""
+    stored: int
+    """How many ops are stored here."""
+    applied: int
+    """How many ops are applied here."""
+    known: int
+    """How many ops exist, as far as this instance or one of its peers knows."""
+
+    @property
+    def behind(self) -> bool:
+        """Tells whether ops are missing here, or wait to be applied."""
+        return min(self.stored, self.applied) < self.known
+
+    def __str__(self) -> str:
+        share = 100 / max(self.known, 1)
+        return (
+            f"{self.segments} segments, {self.stored} of {self.known} ops stored ({self.stored * share:.1f} %), "
+            f"{self.applied} applied ({self.applied * share:.1f} %)"
+        )
+
+
+def believed_heads(records: Iterable[PeerRecord], charter: Charter) -> list[Head]:
+    """Returns the heads that peers reported, of logs whose authors the charter knows.
+
+    If a peer answers, but every exchange with it fails, its heads are left out: they may not exist.
+    """
+    return [
+        head
+        for record in records
+        if not (record.failures and (record.contact_ms or 0) > (record.since_ms or 0))
+        for head in record.heads or ()
+        if charter.key_of(head.author) is not None
+    ]
+
+
+def progress(connection: Connection, theirs: Iterable[Head]) -> Progress:
+    """Compares the logs here with the heads that peers reported (`believed_heads`)."""
+    ends: dict[bytes, int] = {}
+    applied: dict[bytes, int] = {}
+    for row in connection.execute(select(_BRANCH.author, _BRANCH.last, _BRANCH.applied)):
+        ends[row.author] = max(ends.get(row.author, 0), row.last)
+        applied[row.author] = max(applied.get(row.author, 0), row.applied)
+    known = dict(ends)
+    for head in theirs:
+        known[head.author] = max(known.get(head.author, 0), head.seq)
+    segments = connection.execute(select(func.count()).select_from(schema.segment)).scalar_one()
+    return Progress(segments, sum(ends.values()), sum(applied.values()), sum(known.values()))
+
+
+class BranchedLog(NamedTuple):
+    """Describes a log that its instance has continued in several ways (R4.5)."""
+
+    instance: str
+    branches: int
+    since_ms: int
+    """The stamp of the first op on the second branch."""
+
+    def __str__(self) -> str:
+        return (
+            f"{self.instance} has continued its log in {self.branches} ways since"
+            f" {time_of(Stamp(self.since_ms, 0))}: a backup was restored, or a copy of its machine is running and"
+            f" should be stopped. All of them count. {self.instance} ends this with 'nsync key rotate', or, if somebody"
+            " else has the key, with 'nsync key rotate --stolen'"
+        )
+
+
+def branched_logs(connection: Connection, charter: Charter) -> list[BranchedLog]:
+    """Returns the logs that have several branches, and whose key is open."""
+    log = Transaction(connection, charter)
+    heads = Counter(head.author for head in log.stored_heads())
+    return [
+        BranchedLog(charter.name_of(key.author), heads[key.author], _since(connection, log.branches.of(key.author)))
+        for instance in charter.instances
+        for key in instance.keys
+        if key.ends is None and heads[key.author] > 1
+    ]
+
+
+def _since(connection: Connection, branches: Iterable[BranchRow]) -> int:
+    """Returns when the log branched: when there were two ops that continue the same place."""
+    beginnings: dict[tuple[Optional[int], int], set[int]] = {}
+    for branch in branches:
+        beginnings.setdefault((branch.parent, branch.first), set()).update({branch.id, branch.parent or branch.id})
+    stamps = [
+        sorted(connection.execute(select(_OP.stamp_ms).where(_OP.branch.in_(those), _OP.seq == first)).scalars())
+        for (_, first), those in beginnings.items()
+    ]
+    return min(int(its[1]) for its in stamps if len(its) > 1)
+
+
+def scopes(connection: Connection) -> list[str]:
+    """Returns the scopes that the catalogue shows."""
+    query = select(schema.entry.c.scope).where(schema.entry.c.scope.is_not(None)).order_by(schema.entry.c.scope)
+    return list(connection.execute(query).scalars())
+
+
+def conflicts(connection: Connection, count_max: Optional[int] = None) -> list[tuple[Key, Conflict]]:
+    """Returns the conflicts that the rules of the catalogue report, each with its key."""
+    query = select(schema.conflict).order_by(schema.conflict.c.key, schema.conflict.c.loser)
+    rows = connection.execute(query.limit(count_max))
+    return [(key_in(row), Conflict(*(getattr(row, name) for name in Conflict._fields))) for row in rows]
