@@ -1,9 +1,10 @@
-"""Reads and replaces the files that people keep too. It needs no Rucio."""
+"""Reads and replaces files: those that people keep too, and those that only nsync keeps."""
 
 from __future__ import annotations
 
 import errno
 import os
+import secrets
 import shutil
 from contextlib import suppress
 from pathlib import Path
@@ -63,6 +64,17 @@ def _replaced(target: Path, data: bytes) -> bool:
             raise
         return False
     return True
+
+
+def write_atomically(path: Path, text: str, mode: int = 0o666) -> None:
+    """Writes a file that only nsync keeps, in one step: a reader, or another writer, finds the old
+    content or the new one. Raises OSError."""
+    fresh = path.with_name(f"{path.name}.{secrets.token_hex(4)}.new")
+    try:
+        write_new(fresh, text.encode(), mode)
+        fresh.replace(path)
+    finally:
+        fresh.unlink(missing_ok=True)
 
 
 def write_new(path: Path, data: bytes, mode: int) -> None:

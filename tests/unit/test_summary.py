@@ -12,8 +12,9 @@ from nsync.core.log.heads import PeerWord
 from nsync.node.checks.sentence import sentence
 from nsync.node.checks.subject import Subject
 from nsync.node.checks.table import CHECKS, Cost
-from nsync.node.summary import InstanceSummary, PeerSummary, Problem, age
+from nsync.node.summary import InstanceSummary, PeerSummary, Problem
 from nsync.store.comparisons import Tally
+from nsync.wording import age
 
 WHOLE = PeerWord(b"", 0, 0, 0, ())
 ATLAS, CMS = PeerSummary("atlas", compared=WHOLE), PeerSummary("cms", compared=WHOLE)

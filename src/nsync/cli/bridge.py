@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from nsync.cli.options import json_option, yes_option
 from nsync.cli.output import as_json, fail, settings_in_force
 from nsync.clocks import wall_ms
 from nsync.rucio_bridge.capture import audit as audits
@@ -43,7 +44,7 @@ def bridge() -> None:
 
 @bridge.command()
 @click.option("--dry-run", is_flag=True, help="Print the SQL for this database, and change nothing.")
-@click.option("--json", "json_", is_flag=True, help="Print JSON.")
+@json_option()
 def install(dry_run: bool, json_: bool) -> None:
     """Create or update the nsync tables and triggers.
 
@@ -106,7 +107,7 @@ def _print_sql(sql: list[str], json_: bool) -> None:
 
 
 @bridge.command()
-@click.option("--json", "json_", is_flag=True, help="Print JSON.")
+@json_option()
 def audit(json_: bool) -> None:
     """Let the node check all data that may be shared.
 
@@ -126,7 +127,7 @@ def audit(json_: bool) -> None:
 
 
 @bridge.command()
-@click.option("--json", "json_", is_flag=True, help="Print JSON.")
+@json_option()
 def rebuild(json_: bool) -> None:
     """Derive the catalogue again from the logs.
 
@@ -155,8 +156,8 @@ def rebuild(json_: bool) -> None:
 )
 @click.option("--data", is_flag=True, help="Also remove what nsync brought from other organisations.")
 @click.option("--dry-run", is_flag=True, help="Print the SQL for this database, and change nothing.")
-@click.option("--yes", is_flag=True, help="Do not ask.")
-@click.option("--json", "json_", is_flag=True, help="Print JSON.")
+@yes_option()
+@json_option()
 def remove(tables: bool, data: bool, dry_run: bool, yes: bool, json_: bool) -> None:
     """Drop the triggers, and the tables and the data on request.
 

@@ -18,7 +18,9 @@ from typing import TYPE_CHECKING, Any, Callable, Optional
 import click
 from sqlalchemy.orm import Session
 
+from nsync import exit_codes
 from nsync.cli.inputs import forms, names
+from nsync.cli.options import json_option, yes_option
 from nsync.cli.output import as_json, fail, public_settings, settings_in_force, stream_json, warn
 from nsync.clocks import wall_ms
 from nsync.core.catalogue.entries import Conflict, DidEntry, Entry
@@ -35,7 +37,6 @@ from nsync.store.transaction import Transaction
 if TYPE_CHECKING:
     from nsync.rucio_bridge.bridge import Bridge
 
-EXIT_ATTENTION = 4
 EXAMPLES = 3
 """How many facts 'list' prints for each reason. --all prints all."""
 FACTS_MAX = 50
@@ -51,7 +52,7 @@ def conflict() -> None:
 @click.option(
     "--all", "all_", is_flag=True, help=f"List more than {EXAMPLES} facts for each reason, and those that only wait."
 )
-@click.option("--json", "json_", is_flag=True, help="Print everything as JSON.")
+@json_option("Print everything as JSON.")
 def list_(all_: bool, json_: bool) -> None:
     """List conflicts and parked facts by their reasons, with what resolves them.
 
@@ -81,12 +82,12 @@ def list_(all_: bool, json_: bool) -> None:
                     " part that fits"
                 )
     if conflicts or batches:
-        raise SystemExit(EXIT_ATTENTION)
+        raise SystemExit(exit_codes.ATTENTION)
 
 
 @conflict.command()
 @click.argument("what", type=forms.NAME)
-@click.option("--json", "json_", is_flag=True, help="Print everything as JSON.")
+@json_option("Print everything as JSON.")
 def show(what: str, json_: bool) -> None:
     """Show conflicts and parked facts about WHAT in detail.
 
@@ -121,7 +122,7 @@ def show(what: str, json_: bool) -> None:
                 conflicts, list(_with_rows(session, islice(_causes_first(about), FACTS_MAX))), sum(counts.values()), its
             )
     if conflicts or counts:
-        raise SystemExit(EXIT_ATTENTION)
+        raise SystemExit(exit_codes.ATTENTION)
 
 
 @conflict.command()
@@ -132,8 +133,8 @@ def show(what: str, json_: bool) -> None:
     help="Leave out what does not fit, and keep it parked. This option is required.",
 )
 @click.option("--dry-run", is_flag=True, help="Show what would be written, and change nothing.")
-@click.option("--yes", is_flag=True, help="Do not ask.")
-@click.option("--json", "json_", is_flag=True, help="Print JSON.")
+@yes_option()
+@json_option()
 def accept(batch: str, partial: bool, dry_run: bool, yes: bool, json_: bool) -> None:
     """Write the part of the parked BATCH that fits.
 
@@ -170,8 +171,8 @@ def accept(batch: str, partial: bool, dry_run: bool, yes: bool, json_: bool) -> 
 
 @conflict.command()
 @click.argument("batch", type=forms.NAME)
-@click.option("--yes", is_flag=True, help="Do not ask.")
-@click.option("--json", "json_", is_flag=True, help="Print JSON.")
+@yes_option()
+@json_option()
 def publish(batch: str, yes: bool, json_: bool) -> None:
     """Share data of local users again that others removed.
 

@@ -12,7 +12,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Optional
 
 import click
 
+from nsync import exit_codes
 from nsync.cli.inputs import forms, names
+from nsync.cli.options import json_option, yes_option
 from nsync.cli.output import as_json, fail, public_settings, settings_in_force
 from nsync.clocks import wall_ms
 from nsync.core.catalogue.readings import shown
@@ -22,7 +24,6 @@ if TYPE_CHECKING:
     from nsync.rucio_bridge.drift.compare import Difference
     from nsync.rucio_bridge.drift.repair import RepairResult
 
-EXIT_ATTENTION = 4
 LISTED_MAX = 1000
 """How many differences are listed without --all. All are counted."""
 
@@ -48,9 +49,9 @@ class _Findings(NamedTuple):
 @click.option(
     "--keep-local-keys", is_flag=True, help="Neither list nor delete metadata that users here added to foreign DIDs."
 )
-@click.option("--yes", is_flag=True, help="With --repair: do not ask.")
+@yes_option("With --repair: do not ask.")
 @click.option("--all", "all_", is_flag=True, help=f"List all differences, not only the first {LISTED_MAX}.")
-@click.option("--json", "json_", is_flag=True, help="Print JSON.")
+@json_option()
 def diff(scope: Optional[str], repair: bool, keep_local_keys: bool, yes: bool, all_: bool, json_: bool) -> None:
     """Compare the catalogue with Rucio's rows, everywhere or in SCOPE, entry by entry.
 
@@ -83,7 +84,7 @@ def diff(scope: Optional[str], repair: bool, keep_local_keys: bool, yes: bool, a
     else:
         _print(findings, repaired)
     if findings.drifts:
-        raise SystemExit(EXIT_ATTENTION)
+        raise SystemExit(exit_codes.ATTENTION)
 
 
 def _compare(settings: PublicSettings, scope: Optional[str], listed_max: Optional[int], keeps_keys: bool) -> _Findings:

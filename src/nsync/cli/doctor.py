@@ -11,9 +11,10 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from nsync import exit_codes
+from nsync.cli.options import json_option
 from nsync.cli.output import as_json, serve_no_metrics
 from nsync.clocks import wall_ms
-from nsync.node.summary import EXIT_ATTENTION
 from nsync.rucio_bridge.host import release
 
 if TYPE_CHECKING:
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
 
 @click.command()
 @click.option("--segments", is_flag=True, help="Read every stored segment, and check its author's signature.")
-@click.option("--json", "json_", is_flag=True, help="Print JSON.")
+@json_option()
 def doctor(segments: bool, json_: bool) -> None:
     """Check the installation, and say what mends each problem.
 
@@ -45,7 +46,7 @@ def doctor(segments: bool, json_: bool) -> None:
             text = one["problem"] or ("release" in one and f"release {one['release']}")
             click.echo(f"{mark:8}{one['check']}{f': {text}' if text else ''}")
     if any(one["problem"] and not one["is_note"] for one in found):
-        raise SystemExit(EXIT_ATTENTION)
+        raise SystemExit(exit_codes.ATTENTION)
 
 
 def _findings(segments: bool) -> list[dict[str, Any]]:

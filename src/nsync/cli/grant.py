@@ -14,7 +14,9 @@ import click
 from rich.console import Console
 from rich.table import Table
 
+from nsync import exit_codes
 from nsync.cli.inputs import forms, names
+from nsync.cli.options import json_option
 from nsync.cli.output import add_row, as_json, fail, public_settings, settings_in_force, warn
 from nsync.clocks import wall_ms
 from nsync.core.charter.permissions import RecordedGrant
@@ -27,8 +29,7 @@ if TYPE_CHECKING:
     from nsync.rucio_bridge.bridge import Bridge
     from nsync.rucio_bridge.database import RucioDatabase
 
-EXIT_NO = 4
-JSON = click.option("--json", "json_", is_flag=True, help="Print JSON.")
+JSON = json_option()
 
 
 @click.group()
@@ -207,4 +208,4 @@ def test(instance: str, did: str, verb: str, json_: bool) -> None:
     else:
         click.echo(f"{'yes' if ruling.effective else 'no'}: {ruling.reason}")
     if not ruling.effective:
-        raise SystemExit(EXIT_NO)
+        raise SystemExit(exit_codes.ATTENTION)

@@ -12,9 +12,10 @@ from rich.console import Console
 from rich.table import Table
 
 from nsync.cli.inputs import forms, names
+from nsync.cli.options import json_option
 from nsync.cli.output import add_row, as_json, fail, public_settings, warn
 
-JSON = click.option("--json", "json_", is_flag=True, help="Print JSON.")
+JSON = json_option()
 
 
 @click.group()

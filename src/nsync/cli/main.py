@@ -17,11 +17,11 @@ from typing import Callable, NamedTuple, Optional
 import click
 
 import nsync
+from nsync import exit_codes
 from nsync.errors import NsyncError
 from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.host.server_file import use_server_file, why_unreadable
 
-EXIT_FAILURE = 1
 CONNECT_S_MAX = 10
 """How long a command waits for a PostgreSQL server that does not answer, unless the URL says it.
 The driver's default is two minutes."""
@@ -157,7 +157,7 @@ def call(command: Callable[..., object], name: str) -> None:
         if text is None:
             raise
         click.echo(f"Error: {text}", err=True)
-        sys.exit(EXIT_FAILURE)
+        sys.exit(exit_codes.FAILED)
 
 
 def user_text(error: Exception) -> Optional[str]:

@@ -15,6 +15,7 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
+from nsync import exit_codes
 from nsync.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -57,7 +58,7 @@ class TextTable(NamedTuple):
         Console().print(table)
 
 
-def fail(text: str, code: int = 1) -> NoReturn:
+def fail(text: str, code: int = exit_codes.FAILED) -> NoReturn:
     """Prints an error and ends the program with `code`."""
     click.echo(f"Error: {text}", err=True)
     sys.exit(code)

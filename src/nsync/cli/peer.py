@@ -16,7 +16,9 @@ from rich.box import SIMPLE
 from rich.console import Console
 from rich.table import Table
 
+from nsync import exit_codes
 from nsync.cli.inputs import forms, names
+from nsync.cli.options import json_option
 from nsync.cli.output import add_row, as_json, fail, public_settings, settings_in_force
 from nsync.clocks import monotonic_ms, wall_ms
 from nsync.core.charter.charter import Instance
@@ -28,13 +30,13 @@ from nsync.store.transaction import Transaction
 from nsync.transport.http.client import PeerClient, open_session
 from nsync.transport.peer_state import SIGN_AHEAD_MS_MAX, Meter
 from nsync.transport.protocol import sync_plan
+from nsync.wording import age, size
 
 if TYPE_CHECKING:
     from sqlalchemy import Engine
 
     from nsync.node.config import PublicSettings
 
-EXIT_UNREACHABLE = 5
 
 UNTOLD_RELEASE = "0.2.0"
 """The release of a peer that answers and tells none."""
@@ -80,7 +82,7 @@ def peer() -> None:
 
 
 @peer.command("list")
-@click.option("--json", "json_", is_flag=True, help="Print JSON.")
+@json_option()
 def list_(json_: bool) -> None:
     """List all peers, and how the exchange with each one works.
 
@@ -104,12 +106,12 @@ def list_(json_: bool) -> None:
                 " NAME' lets the node try it again"
             )
     if any(record.failures or record.contact_ms is None for record in found.values()):
-        raise SystemExit(EXIT_UNREACHABLE)
+        raise SystemExit(exit_codes.UNREACHABLE)
 
 
 @peer.command()
 @click.argument("name", type=forms.NAME)
-@click.option("--json", "json_", is_flag=True, help="Print JSON.")
+@json_option()
 def show(name: str, json_: bool) -> None:
     """Show all that is known about the peer NAME.
 
@@ -126,7 +128,7 @@ def show(name: str, json_: bool) -> None:
             f"last answer {_ago(record.contact_ms, now_ms)}, round trip {_ms(record.round_trip_ms)}, clock"
             f" {_clock(record)}"
         )
-        click.echo(f"{_bytes(record.bytes_in)} came from it, {_bytes(record.bytes_out)} went to it")
+        click.echo(f"{size(record.bytes_in)} came from it, {size(record.bytes_out)} went to it")
         if record.version is not None:
             click.echo(f"it runs nsync {release(record)}")
         if record.failures:
@@ -140,12 +142,12 @@ def show(name: str, json_: bool) -> None:
         if record.contact_ms is None:
             click.echo("it has not answered yet: are both nodes running?")
     if record.failures or record.contact_ms is None:
-        raise SystemExit(EXIT_UNREACHABLE)
+        raise SystemExit(exit_codes.UNREACHABLE)
 
 
 @peer.command()
 @click.argument("name", type=forms.NAME)
-@click.option("--json", "json_", is_flag=True, help="Print JSON.")
+@json_option()
 def ping(name: str, json_: bool) -> None:
     """Ask the peer NAME now.
 
@@ -180,7 +182,7 @@ def ping(name: str, json_: bool) -> None:
             if isinstance(error, NotAuthorised) and offset_ms is not None
             else ""
         )
-        fail(f"{error}{hint}", EXIT_UNREACHABLE)
+        fail(f"{error}{hint}", exit_codes.UNREACHABLE)
 
 
 @peer.command()
@@ -254,8 +256,8 @@ def peer_row(record: PeerRecord, now_ms: int) -> tuple[str, ...]:
         _ago(record.contact_ms, now_ms),
         _ms(record.round_trip_ms),
         _clock(record).partition(":")[0],
-        _bytes(record.bytes_in),
-        _bytes(record.bytes_out),
+        size(record.bytes_in),
+        size(record.bytes_out),
         release(record),
     )
 
@@ -276,20 +278,8 @@ def _ms(value: Optional[int]) -> str:
 
 
 def _ago(then_ms: Optional[int], now_ms: int) -> str:
-    return "never" if then_ms is None else f"{_seconds(now_ms - then_ms)} ago"
+    return "never" if then_ms is None else f"{age((now_ms - then_ms) // 1000)} ago"
 
 
 def _in(then_ms: Optional[int], now_ms: int) -> str:
-    return "now" if then_ms is None or then_ms <= now_ms else f"in {_seconds(then_ms - now_ms)}"
-
-
-def _seconds(ms: int) -> str:
-    s = max(0, ms) // 1000
-    return f"{s} s" if s < 120 else f"{s // 60} min" if s < 7200 else f"{s // 3600} h"
-
-
-def _bytes(count: int) -> str:
-    size, units = float(count), ["B", "KiB", "MiB", "GiB", "TiB"]
-    while size >= 1024 and len(units) > 1:
-        size, units = size / 1024, units[1:]
-    return f"{size:.0f} {units[0]}" if units[0] == "B" else f"{size:.1f} {units[0]}"
+    return "now" if then_ms is None or then_ms <= now_ms else f"in {age((then_ms - now_ms) // 1000)}"

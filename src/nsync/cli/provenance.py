@@ -17,6 +17,7 @@ from nsync.admin.reports import provenance
 from nsync.cli.data.did_lists import list_, withheld_
 from nsync.cli.data.taking_back import kept, release, withdraw, withdrawn_
 from nsync.cli.inputs import forms, names
+from nsync.cli.options import json_option
 from nsync.cli.output import TextTable, as_json, fail, public_settings, settings_in_force
 from nsync.clocks import wall_ms
 from nsync.core.catalogue.entries import DidEntry
@@ -54,7 +55,7 @@ _limit = click.option(
     show_default=True,
     help="How many ops are read, the newest first.",
 )
-_as_json = click.option("--json", "json_", is_flag=True, help="Print JSON.")
+_as_json = json_option()
 
 
 @contextmanager

@@ -12,8 +12,9 @@ from typing import TYPE_CHECKING, Optional
 
 import click
 
-from nsync import daemon
+from nsync import daemon, exit_codes
 from nsync.cli.inputs import forms
+from nsync.cli.options import json_option
 from nsync.cli.output import as_json, fail, serve_no_metrics, setup_logging
 
 if TYPE_CHECKING:
@@ -21,7 +22,6 @@ if TYPE_CHECKING:
 
 LOG = logging.getLogger(__name__)
 
-EXIT_UNREACHABLE = 5
 
 SECONDS_MAX, BULK_MAX = 86_400, 100_000
 """The same limits as in `nsync.node.config`, which is not imported before the command runs."""
@@ -49,7 +49,7 @@ SECONDS_MAX, BULK_MAX = 86_400, 100_000
     is_flag=True,
     help="Show what would be published and applied now, change nothing, contact nobody, and end.",
 )
-@click.option("--json", "json_", is_flag=True, help="With --run-once or --dry-run: print JSON.")
+@json_option("With --run-once or --dry-run: print JSON.")
 @click.option("-v", "--verbose", is_flag=True, help="Log more.")
 def serve(
     run_once: bool, sleep_time: Optional[float], bulk: Optional[int], dry_run: bool, json_: bool, verbose: bool
@@ -75,7 +75,7 @@ def serve(
             click.echo(f"{one.peer}: {one.error or f'pulled {one.pulled} segments, pushed {one.pushed}'}")
     failed = [report for report in reports if report.error]
     if failed:
-        fail("; ".join(report.error for report in failed), EXIT_UNREACHABLE)
+        fail("; ".join(report.error for report in failed), exit_codes.UNREACHABLE)
 
 
 def _print_dry_run(settings: Settings, json_: bool) -> None:

@@ -13,6 +13,7 @@ import click
 from rich.console import Console
 from rich.table import Table
 
+from nsync.cli.options import json_option
 from nsync.cli.output import TextTable, add_row, as_json, public_settings
 from nsync.clocks import wall_ms
 from nsync.store.logs.progress import LogStatus
@@ -27,7 +28,7 @@ SCOPES_SHOWN = 3
 
 
 @click.command()
-@click.option("--json", "json_", is_flag=True, help="Print JSON.")
+@json_option()
 def status(json_: bool) -> None:
     """Say whether the node runs, whether the peers answer, whether the data are complete, and what
     is to be done.

@@ -7,11 +7,9 @@ from __future__ import annotations
 
 from typing import NamedTuple, Optional
 
+from nsync import exit_codes
 from nsync.core.log.heads import PeerWord
 from nsync.store.comparisons import Tally
-
-EXIT_BEHIND = 3
-EXIT_ATTENTION = 4
 
 
 class Problem(NamedTuple):
@@ -72,8 +70,8 @@ class InstanceSummary(NamedTuple):
     def exit_code(self) -> int:
         """Returns the exit code of 'nsync status'."""
         if self.problems:
-            return EXIT_ATTENTION
-        return EXIT_BEHIND if self.is_behind else 0
+            return exit_codes.ATTENTION
+        return exit_codes.UNFINISHED if self.is_behind else 0
 
     @property
     def is_behind(self) -> bool:
@@ -82,11 +80,3 @@ class InstanceSummary(NamedTuple):
         may_state = any(not peer.is_old and peer.compared is None for peer in heard)
         is_comparing = self.tally.due or (self.tally.unstated and may_state)
         return bool(self.waiting or is_comparing) or any(not peer.answers for peer in heard)
-
-
-def age(seconds: int) -> str:
-    """Returns a time in the greatest unit of which it has two."""
-    for unit, length_s in (("days", 86_400), ("h", 3600), ("min", 60)):
-        if seconds >= 2 * length_s:
-            return f"{seconds // length_s} {unit}"
-    return f"{max(0, seconds)} s"

@@ -7,8 +7,9 @@ import re
 from pathlib import Path
 
 from nsync.admin.instance_files import InstanceFiles
+from nsync.files import write_atomically
 from nsync.producer.profiles import PROFILES, doi_prefix
-from nsync.testbed.layout import RucioInstance, replace_text
+from nsync.testbed.layout import RucioInstance
 
 NSYNC = ["-m", "nsync"]
 
@@ -28,7 +29,7 @@ def make_certificates(instance: RucioInstance) -> None:
     made = files(instance)
     made.make_certificate()
     both = [(made.directory / name).read_text(encoding="utf-8") for name in ("tls.key", "tls.pem")]
-    replace_text(client_certificate(instance), "".join(both))
+    write_atomically(client_certificate(instance), "".join(both))
     client_certificate(instance).chmod(0o600)
 
 

@@ -13,9 +13,10 @@ import os
 from collections.abc import Mapping
 from pathlib import Path
 
+from nsync.files import write_atomically
 from nsync.producer.release import Site
 from nsync.testbed.federation import client_certificate, files, make_certificates
-from nsync.testbed.layout import LOOPBACK, RucioInstance, replace_text
+from nsync.testbed.layout import LOOPBACK, RucioInstance
 from nsync.testbed.policies.server import NO_DECODE
 from nsync.testbed.site import ACCOUNTS, PASSWORD, rse_names
 
@@ -56,7 +57,7 @@ def write_files(instance: RucioInstance) -> None:
         client = {"client": _client_section(instance, account), "policy": server["policy"]}
         _write(instance.account_config(account), client)
     _write(_alembic_config(instance), _alembic_sections(instance))
-    replace_text(
+    write_atomically(
         gunicorn_config(instance),
         _GUNICORN.format(bind=f"{LOOPBACK}:{instance.server_port}", tmp=str(instance.home / "tmp"))
         + (NO_DECODE if instance.policy else ""),

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any, Optional
 
 from nsync.errors import ConfigError
+from nsync.files import write_atomically
 from nsync.testbed.process import ProcessId
 from nsync.testbed.programs.postgresql import url
 
@@ -237,14 +238,7 @@ def exists(directory: Path) -> bool:
 def save(layout: Layout) -> None:
     """Writes `testbed.json` in one step, so that a reader sees the old state or the new one."""
     document = {"instances": [_entry(i) for i in layout.instances], "run": asdict(layout.run) if layout.run else None}
-    replace_text(_file(layout.directory), json.dumps(document, indent=2) + "\n")
-
-
-def replace_text(path: Path, text: str) -> None:
-    """Replaces the file at `path` by `text` in one step."""
-    fresh = path.with_name(path.name + ".new")
-    fresh.write_text(text, encoding="utf-8")
-    fresh.replace(path)
+    write_atomically(_file(layout.directory), json.dumps(document, indent=2) + "\n")
 
 
 def _file(directory: Path) -> Path:

@@ -6,18 +6,19 @@ from typing import Optional
 
 import click
 
+from nsync import exit_codes
 from nsync.admin.reports import did_list
 from nsync.cli.inputs import forms, names
+from nsync.cli.options import json_option
 from nsync.cli.output import public_settings, stream_json, warn
 from nsync.core.namespace.keys import PUBLIC, SUSPENDED
-from nsync.node.summary import EXIT_ATTENTION
 from nsync.store import withheld
 from nsync.store.comparisons import INCOMPLETE
 from nsync.store.sql.transactions import reading
 
 STATES = {"public": PUBLIC, "suspended": SUSPENDED}
 
-_as_json = click.option("--json", "json_", is_flag=True, help="Print JSON.")
+_as_json = json_option()
 
 
 @click.command("list")
@@ -85,4 +86,4 @@ def withheld_(json_: bool) -> None:
             for one in found:
                 click.echo(f"{one}\n  to do: {one.fix}")
     if has_any:
-        raise SystemExit(EXIT_ATTENTION)
+        raise SystemExit(exit_codes.ATTENTION)

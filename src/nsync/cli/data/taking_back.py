@@ -9,12 +9,13 @@ from typing import TYPE_CHECKING, Optional
 
 import click
 
+from nsync import exit_codes
 from nsync.cli.inputs import forms, names
+from nsync.cli.options import json_option
 from nsync.cli.output import as_json, public_settings, settings_in_force, stream_json
 from nsync.clocks import wall_ms
 from nsync.core.catalogue.entries import time_of
 from nsync.crdt.clock import Stamp
-from nsync.node.summary import EXIT_ATTENTION
 from nsync.store import withdrawn
 from nsync.store.sql.transactions import reading, retry_conflicts
 
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
     from nsync.rucio_bridge.keeping.kept_copies import KeptFile, Released
     from nsync.rucio_bridge.operations.withdrawing import Withdrawn
 
-_as_json = click.option("--json", "json_", is_flag=True, help="Print JSON.")
+_as_json = json_option()
 
 
 @click.command()
@@ -111,7 +112,7 @@ def kept(did: Optional[str], json_: bool) -> None:
     if not last and not json_:
         click.echo("nothing is kept" if did is None else f"nothing is kept for {did}")
     if any(last):
-        raise SystemExit(EXIT_ATTENTION)
+        raise SystemExit(exit_codes.ATTENTION)
 
 
 def _print_kept(found: Iterable[KeptFile]) -> None:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Optional
 
 import click
 
-from nsync import files
+from nsync import exit_codes, files
 from nsync.cli.federation.signing import JSON, Signing, known_here, print_states, save, sign, signs
 from nsync.cli.inputs import forms
 from nsync.cli.output import settings_in_force, warn
@@ -32,7 +32,6 @@ if TYPE_CHECKING:
 ANSWER_S_MAX = 60.0
 """How long to wait for the peers before an old key is closed."""
 POLL_S = 0.5
-EXIT_UNFINISHED = 3
 
 
 @click.group()
@@ -90,7 +89,7 @@ def rotate(stolen: bool, kept: tuple[Place, ...], signing: Signing, json_: bool)
         click.echo(f"{settings.key_file} is the new key; nodes on other machines need this file too", err=True)
         if signing.imported is not None and not stolen:
             click.echo("the old key is still open; close it with the same command, and --export again", err=True)
-            raise SystemExit(EXIT_UNFINISHED)
+            raise SystemExit(exit_codes.UNFINISHED)
         signing = signing._replace(yes=True)  # it was asked for above
     if not stolen:
         _close_when_silent(engine, settings, old, signing, json_)
@@ -103,7 +102,7 @@ def _close_when_silent(engine: Engine, settings: Settings, old: Sequence[bytes],
     silent = await_peers(engine, settings, {author_id(one) for one in old})
     if silent is not None:
         click.echo(f"the old key stays open: {silent}. Close it later with the same command", err=True)
-        raise SystemExit(EXIT_UNFINISHED)
+        raise SystemExit(exit_codes.UNFINISHED)
     closed: Optional[Ends] = None
     while (ends := _ends(engine, settings, old)) != closed:  # a node may have used the old key until now
         known = known_here(engine)

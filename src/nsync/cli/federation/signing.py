@@ -17,6 +17,7 @@ import click
 
 from nsync import files
 from nsync.cli.inputs import forms
+from nsync.cli.options import json_option, yes_option
 from nsync.cli.output import FILE, as_json
 from nsync.core.charter import amendments
 from nsync.core.charter.charter import Instance
@@ -29,8 +30,8 @@ from nsync.signing import SigningKey, verify
 if TYPE_CHECKING:
     from sqlalchemy import Engine
 
-JSON = click.option("--json", "json_", is_flag=True, help="Print JSON.")
-YES = click.option("--yes", is_flag=True, help="Do not ask.")
+JSON = json_option()
+YES = yes_option()
 
 _EXPORTED = {"known": list, "to_sign": list}
 

@@ -16,6 +16,7 @@ from rich.box import SIMPLE
 from rich.console import Console
 from rich.table import Table
 
+from nsync.cli.options import json_option
 from nsync.cli.testbed.testbed import EXIT_CODES, program
 from nsync.errors import NsyncError
 from nsync.testbed import control, layout, preflight
@@ -42,8 +43,8 @@ from nsync.testbed.supervisor import Say
     "--files", "file_count", type=click.IntRange(1, 1000), default=10, show_default=True, help="Files in each dataset."
 )
 @click.option("--keep", is_flag=True, help="Leave the testbed running.")
-@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON; progress goes to standard error.")
-def demo(directory: Optional[Path], count: int, file_count: int, keep: bool, as_json: bool) -> None:
+@json_option("Print the result as JSON; progress goes to standard error.")
+def demo(directory: Optional[Path], count: int, file_count: int, keep: bool, json_: bool) -> None:
     """Show on a new testbed how instances share open data.
 
     Each instance publishes a dataset with the stock client. All instances must show the same rows,
@@ -62,10 +63,10 @@ def demo(directory: Optional[Path], count: int, file_count: int, keep: bool, as_
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the testbed is always stopped
 
     def say(line: str) -> None:
-        click.echo(line, err=as_json)
+        click.echo(line, err=json_)
 
     report = _run_demo(place, count, file_count, keep, say)
-    if as_json:
+    if json_:
         click.echo(json.dumps(asdict(report), indent=2))
     else:
         Console().print(_table(report))

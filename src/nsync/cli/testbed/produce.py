@@ -16,14 +16,13 @@ from typing import Any, Callable, Optional
 
 import click
 
+from nsync import exit_codes
 from nsync.cli.inputs import forms
-from nsync.cli.main import EXIT_FAILURE
+from nsync.cli.options import json_option
 from nsync.errors import ConfigError, NsyncError
 from nsync.producer import profiles
 from nsync.producer.release import BULK, NO_BYTES, UPLOAD, ReleaseOrder, Site, prepare, takes_flat_names
 from nsync.producer.schedule import Producer, SiteProgress
-
-INTERRUPTED = 130
 
 
 def _number(name: str, type_: click.ParamType[Any], default: float, help_: str) -> Callable[..., Any]:
@@ -70,12 +69,7 @@ def _number(name: str, type_: click.ParamType[Any], default: float, help_: str) 
     help="Register whole datasets, or each file as 'rucio upload' does.",
 )
 @click.option("--no-bytes", is_flag=True, help="Register large files that exist nowhere, to test the load.")
-@click.option(
-    "--json",
-    "as_json",
-    is_flag=True,
-    help="Print a line of JSON for each release, and one for each instance at the end.",
-)
+@json_option("Print a line of JSON for each release, and one for each instance at the end.")
 def produce(
     directory: Path,
     sites: tuple[str, ...],
@@ -89,7 +83,7 @@ def produce(
     dask: Optional[str],
     via: str,
     no_bytes: bool,
-    as_json: bool,
+    json_: bool,
 ) -> None:
     """Publish releases of open data at several Rucio instances at once.
 
@@ -104,7 +98,7 @@ def produce(
         return ReleaseOrder(site, profile_of[site.name], seed, number, files, events, way, is_flat)
 
     def report(progress: SiteProgress, order: ReleaseOrder, error: Optional[BaseException]) -> None:
-        if as_json:
+        if json_:
             _print_json({"release": order.release.record, **asdict(progress), "error": error and _first_line(error)})
         elif error is not None:
             click.echo(f"{order.site.name}: {order.release.record} failed: {_first_line(error)}", err=True)
@@ -125,15 +119,15 @@ def produce(
             order_of(site, number, is_flat[site.name]) for number in range(1, count + 1) for site in places
         )
     for progress in producer.sites.values():
-        _print_json(asdict(progress)) if as_json else click.echo(_summary(progress))
+        _print_json(asdict(progress)) if json_ else click.echo(_summary(progress))
     if no_bytes:
         click.echo("These files exist only in Rucio: nobody can download them.", err=True)
     if not is_complete:
         click.echo(f"interrupted; go on with: {shlex.join(['nsync', *sys.argv[1:]])}", err=True)
-        sys.exit(INTERRUPTED)
+        sys.exit(exit_codes.INTERRUPTED)
     if any(progress.failed for progress in producer.sites.values()):
         click.echo("The same command tries again what failed.", err=True)
-        sys.exit(EXIT_FAILURE)
+        sys.exit(exit_codes.FAILED)
 
 
 def _site(text: str) -> Site:

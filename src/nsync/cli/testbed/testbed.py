@@ -15,7 +15,8 @@ from rich.box import SIMPLE
 from rich.console import Console
 from rich.table import Table
 
-from nsync.cli.main import EXIT_FAILURE
+from nsync import exit_codes
+from nsync.cli.options import json_option
 from nsync.testbed import control, layout, preflight, site, status, supervisor
 from nsync.testbed.instance import client_variables, server_variables
 from nsync.testbed.process import last_lines
@@ -139,18 +140,18 @@ def down(directory: Path) -> None:
 
 @testbed.command("status", epilog=EXIT_CODES)
 @_directory
-@click.option("--json", "as_json", is_flag=True, help="Print JSON for programs.")
-def show_status(directory: Path, as_json: bool) -> None:
+@json_option()
+def show_status(directory: Path, json_: bool) -> None:
     """Show what is running. The exit code is 1 unless everything that was started is up."""
     found = layout.load(directory)
     statuses = status.instance_statuses(found)
-    if as_json:
+    if json_:
         document = {"directory": str(directory), "running": found.running, "instances": [asdict(s) for s in statuses]}
         click.echo(json.dumps(document, indent=2))
     else:
         Console().print(_status_table(statuses))
     if not (found.running and all(status.healthy(s) for s in statuses)):
-        sys.exit(EXIT_FAILURE)
+        sys.exit(exit_codes.FAILED)
 
 
 @testbed.command(epilog=EXIT_CODES)

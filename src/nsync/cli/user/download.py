@@ -12,7 +12,9 @@ from typing import Optional
 
 import click
 
+from nsync import exit_codes
 from nsync.cli.inputs import forms
+from nsync.cli.options import json_option
 from nsync.cli.output import as_json, fail
 
 AT_ONCE = 4
@@ -27,7 +29,7 @@ AT_ONCE = 4
 @click.option("--filter-regexp", help="Only files whose names contain this regular expression.")
 @click.option("--dry-run", is_flag=True, help="Only list the files, and where they would come from.")
 @click.option("--verify", is_flag=True, help="Only compare the files that are here with their checksums.")
-@click.option("--json", "json_", is_flag=True, help="Print JSON.")
+@json_option()
 def download(
     dids: tuple[str, ...],
     doi: Optional[str],
@@ -92,4 +94,4 @@ def download(
         for one in shown:
             click.echo("  ".join(", ".join(value) if isinstance(value, list) else str(value) for value in one.values()))
     if any(one.get("state", "DONE") not in ("DONE", "ALREADY_DONE") for one in shown):
-        sys.exit(1)
+        sys.exit(exit_codes.FAILED)

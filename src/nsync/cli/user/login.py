@@ -10,16 +10,17 @@ import shlex
 import sys
 from hashlib import blake2b
 from pathlib import Path
-from tempfile import NamedTemporaryFile
 from typing import Any, Optional
 
 import click
 
 from nsync.cli.inputs import forms, names
+from nsync.cli.options import json_option
 from nsync.cli.output import as_json
 from nsync.errors import ConfigError, NotAuthorised
+from nsync.files import write_atomically
 
-JSON = click.option("--json", "json_", is_flag=True, help="Print JSON.")
+JSON = json_option()
 
 _TOKEN = "X-Rucio-Auth-Token"  # noqa: S105 - the name of a header
 _WHY_JWT = "Nsync-Why-Jwt"
@@ -30,7 +31,7 @@ account."""
 
 @click.command()
 @click.argument("instance", type=forms.NAME, required=False)
-@click.option("--json", "json_", is_flag=True, help="Print JSON in place of commands for the shell.")
+@json_option("Print JSON in place of commands for the shell.")
 def login(instance: Optional[str], json_: bool) -> None:
     """Work at INSTANCE with the command 'rucio'. You need an account only at your own instance.
 
@@ -109,7 +110,7 @@ def _log_in(client: Any, config: Path, instance: str) -> dict[str, Optional[str]
     origin = json.dumps([str(config), client.auth_host, client.auth_type, own_environment])
     stem = f"{instance}.{account}.{blake2b(origin.encode(), digest_size=6).hexdigest()}"
     written, token_file = directory / f"{stem}.cfg", directory / f"{stem}.token"
-    _write_private(token_file, token)
+    write_atomically(token_file, token, 0o600)
     text = io.StringIO()
     parser = configparser.ConfigParser(interpolation=None)
     parser.read(config)
@@ -130,7 +131,7 @@ def _log_in(client: Any, config: Path, instance: str) -> dict[str, Optional[str]
         }
     )
     mine.write(text)
-    _write_private(written, text.getvalue())
+    write_atomically(written, text.getvalue(), 0o600)
     return {"RUCIO_CONFIG": str(written), "RUCIO_ACCOUNT": other["account"], **hiding}
 
 
@@ -161,10 +162,3 @@ def _get(client: Any, path: str) -> Any:
     if answer.status_code != 200:
         raise NotAuthorised(f"{client.auth_host}: {answer.headers.get('ExceptionMessage', answer.status_code)}")
     return answer
-
-
-def _write_private(path: Path, text: str) -> None:
-    """Writes a file that only its owner can read. Another shell never finds it half written."""
-    with NamedTemporaryFile("w", encoding="utf-8", dir=path.parent, delete=False) as file:
-        file.write(text)
-    Path(file.name).replace(path)

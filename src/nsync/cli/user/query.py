@@ -7,15 +7,15 @@ runs.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from datetime import timedelta
 from typing import Any, Optional
 
 import click
 
+from nsync import exit_codes
 from nsync.cli.inputs import forms
+from nsync.cli.options import json_option
 from nsync.cli.output import fail, stream_json
-
-EXIT_NOT_ANSWERED = 5
+from nsync.wording import age
 
 TYPES = ("all", "collection", "container", "dataset", "file")
 SHOW = {
@@ -41,7 +41,7 @@ SHOW = {
     multiple=True,
     help="Ask this instance now; 'all' asks each one. Can be repeated.",
 )
-@click.option("--json", "json_", is_flag=True, help="Print JSON.")
+@json_option()
 def query(
     pattern: str,
     scope: Optional[str],
@@ -87,7 +87,7 @@ def query(
     for name, problem in found.problems.items():
         click.echo(_printable(f"{name} did not answer: {problem}"), err=True)
     if found.problems:
-        raise SystemExit(EXIT_NOT_ANSWERED)
+        raise SystemExit(exit_codes.UNREACHABLE)
 
 
 def _lines(did: dict[str, Any], show: Optional[str]) -> Iterable[Sequence[Any]]:
@@ -105,7 +105,7 @@ def _lines(did: dict[str, Any], show: Optional[str]) -> Iterable[Sequence[Any]]:
 def _ages(instances: Mapping[str, Mapping[str, Any]]) -> str:
     """Tells how old the data of each instance are."""
     ages = {name: one.get("age_s") for name, one in instances.items()}
-    return ", ".join(f"{name} {'unknown' if age is None else timedelta(seconds=age)}" for name, age in ages.items())
+    return ", ".join(f"{name} {'unknown' if s is None else age(s)}" for name, s in ages.items())
 
 
 def _printable(text: str) -> str:

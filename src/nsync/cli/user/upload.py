@@ -13,13 +13,14 @@ from rich.console import Console
 from rich.progress import Progress
 
 from nsync.cli.inputs import forms
+from nsync.cli.options import json_option
 from nsync.cli.output import FILE, as_json
 
 
 @click.command()
 @click.option("--rse", type=forms.NAME, required=True, help="Where to store the files.")
 @click.option("--instance", type=forms.NAME, help="Store the files at this instance, as 'nsync login INSTANCE' does.")
-@click.option("--json", "json_", is_flag=True, help="Print JSON.")
+@json_option()
 @click.argument("dataset", type=forms.DID)
 @click.argument("files", nargs=-1, required=True, type=FILE)
 def upload(rse: str, instance: Optional[str], json_: bool, dataset: str, files: tuple[Path, ...]) -> None:

@@ -6,8 +6,9 @@ from collections.abc import Iterator
 
 from nsync.core.charter.amendments import changed_in, open_proposals, title
 from nsync.node.checks.subject import Fault, Subject
-from nsync.node.summary import PeerSummary, age
+from nsync.node.summary import PeerSummary
 from nsync.store import documents, join_requests
+from nsync.wording import age
 
 # ---- the node
 

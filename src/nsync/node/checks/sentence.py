@@ -19,7 +19,8 @@ from collections.abc import Sequence
 from typing import Optional
 
 from nsync.node.checks.table import CHECKS
-from nsync.node.summary import InstanceSummary, PeerSummary, Problem, age
+from nsync.node.summary import InstanceSummary, PeerSummary, Problem
+from nsync.wording import age
 
 NAMES_MAX = 3
 """How many peers the sentence names one by one."""

@@ -151,7 +151,7 @@ class Rows:
         return self.path_rules[rse.id]
 
     def lent(self) -> set[str]:
-        """Returns the ids of this instance's RSEs whose replicas are shared (R7.2, `shared_rses`)."""
+        """Returns the ids of the own RSEs whose replicas are shared (R7.2, `shared_rses`)."""
         if self._lent is None:
             self._lent = set(self.session.execute(select(schema.lent.c.rse_id)).scalars())
         return self._lent

@@ -16,7 +16,8 @@ import struct
 from collections.abc import Iterable
 from pathlib import Path
 
-from nsync.testbed.layout import LOOPBACK, RucioInstance, replace_text
+from nsync.files import write_atomically
+from nsync.testbed.layout import LOOPBACK, RucioInstance
 
 POLL_S = 0.1
 BUFFER_BYTES = 1 << 16
@@ -26,7 +27,7 @@ network."""
 
 def write_cut(path: Path, names: Iterable[str]) -> None:
     """Cuts off exactly the instances `names`."""
-    replace_text(path, json.dumps(sorted(names)) + "\n")
+    write_atomically(path, json.dumps(sorted(names)) + "\n")
 
 
 def read_cut(path: Path) -> frozenset[str]:
