@@ -1,6 +1,17 @@
-"""Writes ages and sizes for people, in the same way everywhere."""
+"""Writes ages, sizes and suggested names for people, in the same way everywhere."""
 
 from __future__ import annotations
+
+import difflib
+import re
+from collections.abc import Collection, Iterable
+from typing import Optional
+
+LISTED_MAX = 12
+"""Limits the names that a message lists."""
+ALIKE, MISTYPED = 0.7, 0.9
+"""Set from which likeness (difflib) a name is suggested, and from which a new one is taken for a
+slip: one letter in ten."""
 
 
 def age(seconds: int) -> str:
@@ -17,3 +28,27 @@ def size(count: int) -> str:
     while value >= 1024 and len(units) > 1:
         value, units = value / 1024, units[1:]
     return f"{value:.0f} {units[0]}" if units[0] == "B" else f"{value:.1f} {units[0]}"
+
+
+def meant(typed: str, known: Iterable[str], likeness: float = ALIKE) -> Optional[str]:
+    """Returns the known name that is most like `typed`, whatever the case; None if none is."""
+    folded = {one.casefold(): one for one in known}
+    return next((folded[one] for one in difflib.get_close_matches(typed.casefold(), folded, 1, likeness)), None)
+
+
+def slip_of(typed: str, known: Iterable[str]) -> Optional[str]:
+    """Returns the known name of which `typed` is probably a slip. Names that differ only in their
+    digits are a series, such as run1 and run2."""
+    series = re.sub("[0-9]", "", typed)
+    return meant(typed, (one for one in known if re.sub("[0-9]", "", one) != series), MISTYPED)
+
+
+def hint(typed: str, known: Iterable[str]) -> str:
+    """Returns the end of a message that suggests a name; empty if none is alike."""
+    return "" if (found := meant(typed, known)) is None else f". Did you mean {found!r}?"
+
+
+def choices(typed: str, known: Collection[str]) -> str:
+    """Lists the first names that exist, and suggests one."""
+    more = f" and {len(known) - LISTED_MAX} more" if len(known) > LISTED_MAX else ""
+    return f"{', '.join([*known][:LISTED_MAX]) or 'none'}{more}{hint(typed, known)}"

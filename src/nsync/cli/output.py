@@ -16,6 +16,7 @@ from rich.table import Table
 from rich.text import Text
 
 from nsync import exit_codes
+from nsync.admin.dialogue import Dialogue
 from nsync.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -68,6 +69,25 @@ def warn(text: Optional[str]) -> None:
     """Prints a warning, if there is one."""
     if text is not None:
         click.echo(f"Warning: {text}", err=True)
+
+
+class Terminal(Dialogue):
+    """Prints what a procedure says, and asks the operator once. With `yes` it does not ask."""
+
+    def __init__(self, yes: bool = False) -> None:
+        self._has_agreed = yes
+
+    def note(self, text: str) -> None:
+        click.echo(text, err=True)
+
+    def warn(self, text: str) -> None:
+        warn(text)
+
+    def hand_over(self, text: str) -> None:
+        click.echo(text)
+
+    def confirm(self, question: str) -> None:
+        self._has_agreed = self._has_agreed or click.confirm(question, abort=True)
 
 
 def setup_logging(verbose: bool) -> None:

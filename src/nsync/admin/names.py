@@ -1,0 +1,77 @@
+"""Checks the names that operators type against what exists, and says which one they may have meant.
+
+A name that does not exist is
+
+    an error      if the command would change or test something that is not there
+    a warning     if it only selects what is listed, or if the thing can still be made or arrive
+"""
+
+from __future__ import annotations
+
+from typing import Optional
+
+from sqlalchemy import Connection, select
+from sqlalchemy.orm import Session
+
+from nsync.core.charter.charter import Charter, Instance
+from nsync.core.namespace.keys import Did
+from nsync.errors import ConfigError
+from nsync.rucio_bridge.tables import scope_names
+from nsync.rucio_bridge.tables.rows import SCOPES, Rows
+from nsync.store import schema
+from nsync.store.transaction import Transaction
+from nsync.wording import choices, hint
+
+NEIGHBOURS = 50
+"""Limits the DIDs before and after a mistyped name that are compared with it."""
+
+
+# ---- names in the charter
+
+
+def instance(charter: Charter, name: str) -> Instance:
+    """Returns the instance `name`. Raises ConfigError."""
+    if (found := charter.by_name(name)) is None:
+        known = [one.name for one in charter.instances]
+        raise ConfigError(f"no manifest lists an instance {name!r}; they list {choices(name, known)}")
+    return found
+
+
+def no_member(charter: Charter, name: str) -> Optional[str]:
+    """Says that the charter has no organisation `name`; None if it has."""
+    known = [one.name for one in charter.organisations]
+    return None if name in known else f"the charter has no member {name!r}; it has {choices(name, known)}"
+
+
+# ---- names in the database
+
+
+def rucio_scopes(connection: Connection) -> set[str]:
+    """Returns the scopes of this Rucio. It needs no nsync tables."""
+    return {one.external for one in connection.execute(select(SCOPES.c.scope)).scalars()}
+
+
+def scopes(connection: Connection, charter: Charter) -> set[str]:
+    """Returns the scopes of this Rucio, and those of the catalogue."""
+    shared = Transaction(connection, charter).catalogue.names.scopes()
+    return {*rucio_scopes(connection), *scope_names.stored_map(connection), *shared}
+
+
+def no_scope(connection: Connection, charter: Charter, scope: str) -> Optional[str]:
+    """Says that there is no such scope here; None if there is."""
+    known = scopes(connection, charter)
+    return None if scope in known else f"there is no scope {scope!r} here{hint(scope, known)}"
+
+
+def no_did(connection: Connection, charter: Charter, did: Did) -> Optional[str]:
+    """Says that neither the catalogue nor this Rucio has `did`; None if one of them has."""
+    name = schema.did.c.name
+    in_scope = select(name).where(schema.did.c.scope == did.scope).limit(NEIGHBOURS)
+    sides = (in_scope.where(name >= did.name).order_by(name), in_scope.where(name < did.name).order_by(name.desc()))
+    near = [one for side in sides for one in connection.execute(side).scalars()]
+    if did.name in near:
+        return None
+    if (text := no_scope(connection, charter, did.scope)) is not None:
+        return text
+    is_local = did in Rows(Session(bind=connection), "").read([did])
+    return None if is_local else f"there is no DID {str(did)!r} here{hint(did.name, near)}"
