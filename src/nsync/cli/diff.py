@@ -1,47 +1,30 @@
 """`nsync diff`: compares Rucio's rows with the catalogue, and repairs rows of other instances' data
-on request.
-
-What needs Rucio is imported when the command runs. Rucio reads its configuration at import, and
-`--help` needs none.
-"""
+on request."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple, Optional
+from typing import TYPE_CHECKING, Any, Optional
 
 import click
 
 from nsync import exit_codes
-from nsync.cli.inputs import forms, names
-from nsync.cli.options import json_option, yes_option
-from nsync.cli.output import as_json, fail, public_settings, settings_in_force
-from nsync.clocks import wall_ms
+from nsync.cli import library
+from nsync.cli.inputs import forms
+from nsync.cli.options import examples, json_option, yes_option
+from nsync.cli.output import as_json
 from nsync.core.catalogue.readings import shown
 
 if TYPE_CHECKING:
-    from nsync.node.config import PublicSettings
+    from nsync.admin.drift import Differences
     from nsync.rucio_bridge.drift.compare import Difference
     from nsync.rucio_bridge.drift.repair import RepairResult
 
 LISTED_MAX = 1000
-"""How many differences are listed without --all. All are counted."""
+"""Limits the differences that are listed without --all. All are counted."""
 
 
-class _Findings(NamedTuple):
-    """Holds the differences at one moment."""
-
-    compared: int
-    counts: dict[str, int]
-    listed: list[Difference]
-
-    @property
-    def drifts(self) -> bool:
-        """Tells whether somebody has to act."""
-        return bool(self.counts["drift"] or self.counts["unheard"])
-
-
-@click.command()
+@click.command(epilog=examples("nsync diff", "nsync diff cms.open --repair"))
 @click.argument("scope", type=forms.NAME, required=False)
 @click.option(
     "--repair", is_flag=True, help="Write the catalogue's entries back into the rows of other instances' data."
@@ -53,21 +36,26 @@ class _Findings(NamedTuple):
 @click.option("--all", "all_", is_flag=True, help=f"List all differences, not only the first {LISTED_MAX}.")
 @json_option()
 def diff(scope: Optional[str], repair: bool, keep_local_keys: bool, yes: bool, all_: bool, json_: bool) -> None:
-    """Compare the catalogue with Rucio's rows, everywhere or in SCOPE, entry by entry.
+    """Compare Rucio's tables with the shared namespace, everywhere or in SCOPE.
 
-    A difference is drift if no statement explains it. It is either a local change of another
-    instance's data, which --repair undoes, or a change of this instance's own data, which 'nsync
-    bridge audit' publishes. Other differences are counted separately: those that wait to be
-    published, wait for the home of the scope, lost against another statement, are parked, or stay
-    here although they left the namespace. Private rows are not compared. --repair removes no row
-    that local rules or locks need, or that a local account made.
+    Private rows are not compared. Each difference is of one kind, and the first two are drift:
+
+    \b
+    drift        another instance's data were changed here; --repair undoes that
+    unheard      changed without a trigger; 'nsync bridge audit' publishes it
+    unpublished  captured, and not published yet
+    outruled     lost a conflict, or waits for the home of the scope
+    withheld     cannot be shared; see 'nsync did withheld'
+    kept         removed from the namespace, and kept here; see 'nsync did kept'
+    parked       cannot be written into this Rucio; see 'nsync conflict list'
+
+    --repair removes no row that local rules or locks need, or that a local account made.
 
     Exit codes: 0 no drift (or all repaired), 1 failed, 4 drift found.
     """
     if (yes and not repair) or (json_ and repair and not yes):
         raise click.UsageError("--yes needs --repair, and --repair --json needs --yes")
-    settings = public_settings()
-    findings = _compare(settings, scope, None if all_ else LISTED_MAX, keep_local_keys)
+    findings = library.drift.compare(scope, None if all_ else LISTED_MAX, keep_local_keys)
     repaired: Optional[RepairResult] = None
     if repair and findings.counts["drift"]:
         if not yes:
@@ -77,8 +65,8 @@ def diff(scope: Optional[str], repair: bool, keep_local_keys: bool, yes: bool, a
                 f"{deletes}Write the catalogue's entries back where {findings.counts['drift']} fields or rows differ?",
                 abort=True,
             )
-        repaired = _repair(scope, keep_local_keys)
-        findings = _compare(settings, scope, None if all_ else LISTED_MAX, keep_local_keys)
+        repaired = library.drift.repair(scope, keep_local_keys)
+        findings = library.drift.compare(scope, None if all_ else LISTED_MAX, keep_local_keys)
     if json_:
         as_json(_json(findings, repaired))
     else:
@@ -87,42 +75,10 @@ def diff(scope: Optional[str], repair: bool, keep_local_keys: bool, yes: bool, a
         raise SystemExit(exit_codes.ATTENTION)
 
 
-def _compare(settings: PublicSettings, scope: Optional[str], listed_max: Optional[int], keeps_keys: bool) -> _Findings:
-    from nsync.rucio_bridge.database import RucioDatabase
-    from nsync.rucio_bridge.drift.compare import STANDINGS, Comparison
-    from nsync.rucio_bridge.host.engine import get_engine
-    from nsync.rucio_bridge.host.schema_version import unknown_schema
-
-    listed: list[Difference] = []
-    with RucioDatabase(get_engine(), settings.charter, settings.me).reading() as tx:
-        reason = unknown_schema(tx.connection)
-        if reason is not None:
-            fail(reason)
-        if tx.catalogue.is_behind:
-            fail("the catalogue is behind the logs; run 'nsync bridge rebuild'")
-        finder = Comparison(tx, keeps_keys)
-        for one in finder.differences(scope):
-            if listed_max is None or len(listed) < listed_max:
-                listed.append(one)
-        if scope is not None and not finder.compared:
-            fail(
-                f"the catalogue shows nothing in scope {scope!r}; 'nsync status --json' lists the scopes that it shows"
-                + names.hint(scope, names.scopes(tx.connection, settings.charter) - {scope})
-            )
-        return _Findings(finder.compared, {standing: finder.counts[standing] for standing in STANDINGS}, listed)
-
-
-def _repair(scope: Optional[str], keeps_keys: bool) -> RepairResult:
-    settings = settings_in_force()
-    from nsync.node.node import bridge_of
-
-    return bridge_of(settings).repair_drift(scope, wall_ms(), keeps_keys)
-
-
 # ---- output
 
 
-def _json(findings: _Findings, repaired: Optional[RepairResult]) -> dict[str, object]:
+def _json(findings: Differences, repaired: Optional[RepairResult]) -> dict[str, object]:
     found: dict[str, object] = {
         "compared": findings.compared,
         "counts": findings.counts,
@@ -156,7 +112,7 @@ def _plain(value: Any) -> Any:
     return [_plain(part) for part in value] if isinstance(value, (tuple, list)) else value
 
 
-def _print(findings: _Findings, repaired: Optional[RepairResult]) -> None:
+def _print(findings: Differences, repaired: Optional[RepairResult]) -> None:
     for one in findings.listed:
         click.echo("\n".join(_lines(one)))
     rest = sum(count for standing, count in findings.counts.items() if standing != "parked") - len(findings.listed)
@@ -191,9 +147,9 @@ def _repair_lines(repaired: RepairResult) -> Sequence[str]:
 
 _STANDING_TEXTS = {
     "drift": "changed here, although others decide about them",
-    "unheard": "own changes that were not captured",
+    "unheard": "changed here without a trigger",
     "unpublished": "not published yet",
-    "outruled": "waiting for their home, or overruled",
+    "outruled": "waiting for their home, or lost in a conflict",
     "withheld": "withheld",
     "kept": "kept here, although they left the namespace",
     "parked": "parked",

@@ -1,8 +1,4 @@
-"""`nsync serve`: runs the node of one Rucio instance until it is stopped.
-
-What needs Rucio is imported when the command runs. Rucio reads its configuration at import, and
-`--help` needs none.
-"""
+"""`nsync serve`: runs the node of one Rucio instance until it is stopped."""
 
 from __future__ import annotations
 
@@ -13,25 +9,19 @@ from typing import TYPE_CHECKING, Optional
 import click
 
 from nsync import daemon, exit_codes
+from nsync.cli import library
 from nsync.cli.inputs import forms
-from nsync.cli.options import json_option
-from nsync.cli.output import as_json, fail, serve_no_metrics, setup_logging
+from nsync.cli.options import examples, json_option
+from nsync.cli.output import Terminal, as_json, fail, setup_logging
 
 if TYPE_CHECKING:
     from nsync.node.config import Settings
 
-LOG = logging.getLogger(__name__)
-
-
 SECONDS_MAX, BULK_MAX = 86_400, 100_000
-"""The same limits as in `nsync.node.config`, which is not imported before the command runs."""
+"""Repeat the limits of `nsync.node.config`, which is not imported before the command runs."""
 
 
-@click.command(
-    epilog=(
-        "Exit codes: 0 stopped normally, 1 failed, 2 wrong usage, 5 (with --run-once) an exchange with a peer failed."
-    )
-)
+@click.command(epilog=examples("nsync serve", "nsync serve --dry-run"))
 @click.option(
     "--run-once",
     is_flag=True,
@@ -41,9 +31,14 @@ SECONDS_MAX, BULK_MAX = 86_400, 100_000
     "--sleep-time",
     type=forms.Seconds(0, SECONDS_MAX, min_open=True),
     metavar="S",
-    help="Use this in place of [nsync] sleep_time.",
+    help="Seconds after which an idle node checks for work in any case. Overrides [nsync] sleep_time.",
 )
-@click.option("--bulk", type=click.IntRange(1, BULK_MAX), metavar="N", help="Use this in place of [nsync] bulk.")
+@click.option(
+    "--bulk",
+    type=click.IntRange(1, BULK_MAX),
+    metavar="N",
+    help="Rows that an audit reads in one transaction. Overrides [nsync] bulk.",
+)
 @click.option(
     "--dry-run",
     is_flag=True,
@@ -60,6 +55,9 @@ def serve(
     [common] section says. SIGTERM and Ctrl-C stop it after the current transaction. SIGHUP makes it
     read rucio.cfg, its key and its TLS files again. If one cannot be read, this is logged and
     nothing changes.
+
+    Exit codes: 0 stopped normally, 1 failed, 2 wrong usage, 5 (with --run-once) an exchange with a
+    peer failed.
     """
     if json_ and not (run_once or dry_run):
         raise click.UsageError("--json needs --run-once or --dry-run")
@@ -79,16 +77,8 @@ def serve(
 
 
 def _print_dry_run(settings: Settings, json_: bool) -> None:
-    serve_no_metrics()
-    from nsync.clocks import wall_ms
-    from nsync.node.node import bridge_of
-    from nsync.rucio_bridge.operations.dry_run import dry_run
-
     logging.getLogger("nsync").setLevel(logging.ERROR)  # the result is printed below
-    bridge = bridge_of(settings)
-    if bridge.publisher.held_back is not None:
-        click.echo(f"nothing would be published: {bridge.publisher.held_back}", err=True)
-    found = dry_run(bridge, settings.shared_scopes, settings.scope_map, wall_ms())
+    found = library.installation.rehearse(settings, Terminal())
     if json_:
         as_json(found._asdict())
         return

@@ -30,24 +30,21 @@ from nsync.node.comparing import Comparing
 from nsync.node.config import PublicSettings, Settings
 from nsync.node.outage import OutageLog
 from nsync.node.presence import Presence
-from nsync.node.start import check_installed, copy_documents
+from nsync.node.start import bridge_of, check_installed, copy_documents
 from nsync.rucio_bridge.applier import HOLD_MS_MAX
-from nsync.rucio_bridge.bridge import Bridge, WorkReport
+from nsync.rucio_bridge.bridge import WorkReport
 from nsync.rucio_bridge.capture import partitions
 from nsync.rucio_bridge.capture.outbox_watch import Watch
 from nsync.rucio_bridge.host import database_metrics
-from nsync.rucio_bridge.host.engine import get_engine
 from nsync.rucio_bridge.tables import left_uploads
-from nsync.signing import verify
-from nsync.store import comparisons, migrations, token_key
+from nsync.store import comparisons, token_key
 from nsync.store.logs import progress
-from nsync.store.peers import peer_table
 from nsync.store.peers.peer_table import PeerTable
 from nsync.transport.gossip import Gossip, SyncReport
 from nsync.transport.http.client import over_http
 from nsync.transport.http.health import NO_DATABASE, Health, Reasons
 from nsync.transport.http.listener import Listener
-from nsync.transport.peer_state import clock_problem, clock_problem_from
+from nsync.transport.peer_state import clock_problem
 from nsync.transport.peer_table_writer import PeerTableWriter
 from nsync.transport.ports import AsyncLog
 
@@ -385,29 +382,3 @@ class Node:
 
     async def _write(self, job: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._writer, job)
-
-
-def bridge_of(settings: Settings) -> Bridge:
-    """Returns the bridge to the database in rucio.cfg. Raises ConfigError.
-
-    Everything that signs gets its bridge here. It signs nothing if the table of peers shows that
-    the clock here is wrong (R3.7). A node then keeps this up to date by its own measurements.
-    """
-    bridge = Bridge(
-        get_engine(),
-        settings.charter,
-        settings.me,
-        settings.key.sign,
-        verify,
-        settings.rse_expression,
-        is_new=settings.is_new,
-        bulk=settings.bulk,
-        polling=settings.polling,
-        audit_interval_s=settings.audit_interval_s,
-        private_metadata=settings.private_metadata,
-        storage=settings.storage,
-    )
-    with bridge.engine.connect() as connection:
-        migrations.require_current(connection)
-        bridge.publisher.held_back = clock_problem_from(peer_table.load(connection), wall_ms())
-    return bridge

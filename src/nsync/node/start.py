@@ -1,4 +1,5 @@
-"""Prepares the start of a node: looks at its tables, and copies the federation's documents."""
+"""Prepares the start of a node: makes its bridge, checks its tables, and copies the charter and
+the manifests."""
 
 from __future__ import annotations
 
@@ -6,10 +7,16 @@ import logging
 from pathlib import Path
 
 from nsync import files
+from nsync.clocks import wall_ms
 from nsync.errors import ConfigError, some_of
+from nsync.node.config import Settings
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.capture import triggers
+from nsync.rucio_bridge.host.engine import get_engine
+from nsync.signing import verify
 from nsync.store import documents, migrations
+from nsync.store.peers import peer_table
+from nsync.transport.peer_state import clock_problem_from
 
 LOG = logging.getLogger(__name__)
 
@@ -36,4 +43,30 @@ def copy_documents(bridge: Bridge, path: Path) -> None:
         if not path.exists() or path.read_bytes() != text.encode():
             files.replace(path, text.encode())
     except (OSError, ConfigError) as error:
-        LOG.info("no copy of the documents is kept beside the key: %s", error)
+        LOG.info("no copy of the charter and manifests is kept beside the key: %s", error)
+
+
+def bridge_of(settings: Settings) -> Bridge:
+    """Returns the bridge to the database in rucio.cfg. Raises ConfigError.
+
+    Everything that signs gets its bridge here. It signs nothing if the table of peers shows that
+    the clock here is wrong (R3.7). A node then keeps this up to date by its own measurements.
+    """
+    bridge = Bridge(
+        get_engine(),
+        settings.charter,
+        settings.me,
+        settings.key.sign,
+        verify,
+        settings.rse_expression,
+        is_new=settings.is_new,
+        bulk=settings.bulk,
+        polling=settings.polling,
+        audit_interval_s=settings.audit_interval_s,
+        private_metadata=settings.private_metadata,
+        storage=settings.storage,
+    )
+    with bridge.engine.connect() as connection:
+        migrations.require_current(connection)
+        bridge.publisher.held_back = clock_problem_from(peer_table.load(connection), wall_ms())
+    return bridge

@@ -1,110 +1,84 @@
-"""`nsync charter`: shows who is in the federation, signs elsewhere, and puts an organisation out
+"""`nsync charter`: shows who is in the federation, signs offline, and expels an organisation
 (docs/operator/members.md).
 
-What needs Rucio is imported when a command runs. `charter sign` needs none, for a machine that has
-root keys and no network.
+`keygen` and `sign` need no Rucio, for a machine that has root keys and no network.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from copy import copy
 from pathlib import Path
 from typing import Any
 
 import click
 
-from nsync.cli.federation.signing import (
-    JSON,
-    YES,
-    Signing,
-    known_here,
-    print_states,
-    read_export,
-    save,
-    show,
-    sign,
-    signs,
-    write_export,
-)
-from nsync.cli.inputs import forms, names
-from nsync.cli.output import FILE, as_json, fail, settings_in_force
+from nsync.admin.federation.signing import Signing, sign_file
+from nsync.cli import library
+from nsync.cli.federation.signing import print_states, signs
+from nsync.cli.inputs import forms
+from nsync.cli.options import examples, json_option, yes_option
+from nsync.cli.output import FILE, Terminal, as_json
 from nsync.core.charter import amendments
 from nsync.core.charter.charter import Charter, Instance, Place
 from nsync.signing import SigningKey
 
 
-@click.group()
+@click.group(epilog=examples("nsync charter show"))
 def charter() -> None:
-    """Show who is in the federation, and sign with root keys that lie elsewhere. Exit codes: 0
-    done, 1 failed, 2 wrong usage."""
+    """Show who is in the federation, sign with offline root keys, and expel a member.
+
+    Exit codes: 0 done, 1 failed, 2 wrong usage.
+    """
 
 
-@charter.command()
+@charter.command(epilog=examples("nsync charter keygen root.key"))
 @click.argument("path", type=FILE)
 def keygen(path: Path) -> None:
-    """Create a root key in the file PATH (mode 600), and print its public half.
+    """Create a root key in the file PATH (mode 600), and print its public key.
 
-    Do this on a machine without a network. Then use the public half as --root of other commands.
+    Do this on a machine without a network. Then give the public key as --root to other commands.
     """
     key = SigningKey.generate()
     key.save(path)
     click.echo(key.public.hex())
 
 
-@charter.command("sign")
+@charter.command(epilog=examples("nsync charter sign manifest.json --root root.key"))
 @click.argument("path", metavar="FILE", type=FILE)
-@click.option("--root", "roots", type=FILE, required=True, multiple=True, help="The file of a root key.")
-@YES
-def sign_file(path: Path, roots: Sequence[Path], yes: bool) -> None:
+@click.option("--root", "roots", type=FILE, required=True, multiple=True, help="The file of a private root key.")
+@yes_option()
+def sign(path: Path, roots: Sequence[Path], yes: bool) -> None:
     """Sign what another command has exported to FILE.
 
     Shows it as a whole, and asks. This needs no Rucio and no network.
     """
-    known, made = read_export(path)
-    show(known, made)
-    if not yes:
-        click.confirm("Sign this?", abort=True)
-    for root in roots:
-        made = [one.with_signature(SigningKey.load(root)) for one in made]
-    write_export(path, known, made)
+    sign_file(path, roots, Terminal(yes))
     click.echo(f"{path} is signed; run the command that exported it again, with --import")
 
 
-@charter.command("put-out")
+@charter.command(epilog=examples("nsync charter expel dune"))
 @click.argument("organisation", type=forms.NAME)
 @signs
-@JSON
-def put_out(organisation: str, signing: Signing, json_: bool) -> None:
-    """Propose that ORGANISATION leaves the federation.
+def expel(organisation: str, signing: Signing, terminal: Terminal, json_: bool) -> None:
+    """Propose to expel ORGANISATION from the federation.
 
     More than half of the members must approve, with 'nsync approve ORGANISATION'. The data of
-    ORGANISATION that is here now stays.
+    ORGANISATION that are here now stay. 'put-out' is another name of this command.
     """
-    settings = settings_in_force()
-    from nsync.admin.reports.branch_ends import applied_ends
-    from nsync.rucio_bridge.host.engine import get_engine
-
-    engine = get_engine()
-    with engine.connect() as connection:
-        ends = applied_ends(connection, settings.charter)
-    known = known_here(engine)
-    if (unknown := names.no_member(known.charter(), organisation)) is not None:
-        fail(unknown)
-    made = [amendments.charter_with(known, [amendments.leaving(known, organisation, ends)])]
-    print_states(save(engine, sign(known, made, signing, settings.root_key)), made, json_)
+    print_states(library.approval.expel(organisation, signing, terminal), json_)
 
 
-@charter.command("show")
-@JSON
+put_out = copy(expel)
+put_out.name, put_out.hidden = "put-out", True  # its name in release 0.2.0
+charter.add_command(put_out)
+
+
+@charter.command("show", epilog=examples("nsync charter show"))
+@json_option()
 def show_charter(json_: bool) -> None:
     """Show the members, their instances and keys, and what waits for signatures."""
-    from nsync.rucio_bridge.host.engine import get_engine
-    from nsync.store import documents
-
-    engine = get_engine()
-    known = known_here(engine)
-    with engine.connect() as connection:
-        current = documents.newest(connection)
+    current, known = library.stored.in_effect()
     if json_:
         proposals = [{"document": one.document.plain(), "missing": list(one.missing)} for one in known.proposals]
         as_json({**_content(current), "proposals": proposals})
@@ -116,7 +90,9 @@ def show_charter(json_: bool) -> None:
         for member in one.instances:
             click.echo(f"  {member.name} at {member.url}{f', Rucio at {member.rucio}' if member.rucio else ''}")
             for key in member.keys:
-                click.echo(f"    {key.key.hex()} {'signs' if key.ends is None else 'closed at ' + _up_to(key.ends)}")
+                click.echo(
+                    f"    {key.key.hex()} {'signs' if key.ends is None else 'revoked, valid up to ' + _up_to(key.ends)}"
+                )
     for proposal in known.proposals:
         click.echo(f"{amendments.title(proposal.document)} waits for signatures: {'; '.join(proposal.missing)}")
 

@@ -1,38 +1,59 @@
-"""Sets up this Rucio for nsync: files, configuration, tables and triggers. `nsync init` and `nsync
-join` both do it."""
+"""Sets up this Rucio for nsync: files, configuration, tables and triggers. Founding and joining
+both do it."""
 
 from __future__ import annotations
 
-import os
 import re
-import sys
 from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple, Optional
+from typing import Any, NamedTuple, Optional
 from urllib.parse import urlsplit
 
-import click
+from rucio.common.config import Config, config_get
+from sqlalchemy import Engine
+from sqlalchemy.orm import Session
 
-from nsync.cli.federation.signing import Signing, is_public_half
-from nsync.cli.inputs import forms, names
-from nsync.cli.output import warn
+from nsync.admin import instance_files, names
+from nsync.admin.dialogue import Dialogue
+from nsync.admin.federation.signing import Signing, is_public_key
+from nsync.admin.instance_files import InstanceFiles, files_of
 from nsync.core.charter import documents
 from nsync.core.charter.charter import FederationId, Instance, organisation_of
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
+from nsync.node import config
 from nsync.node import service as services
+from nsync.node.checks.release import warnings
+from nsync.rucio_bridge.capture import shared_rses, triggers
+from nsync.rucio_bridge.capture.outgoing import outgoing
+from nsync.rucio_bridge.host.engine import get_engine
+from nsync.rucio_bridge.host.release import worded
+from nsync.rucio_bridge.host.schema_version import unknown_schema
 from nsync.signing import SigningKey
+from nsync.store import documents as stored
+from nsync.store import migrations
 from nsync.transport.http import tls
+from nsync.wording import hint
 
-if TYPE_CHECKING:
-    from sqlalchemy import Engine
 
-    from nsync.admin.instance_files import InstanceFiles
+class SiteOptions(NamedTuple):
+    """Holds what the operator says about this instance. The fields are the options of `nsync
+    init`."""
+
+    url: Optional[str] = None
+    scopes: tuple[str, ...] = ()
+    dois: tuple[str, ...] = ()
+    name: Optional[str] = None
+    listen: Optional[tuple[str, int]] = None
+    by_proxy: bool = False
+    certificate: Optional[Path] = None
+    rucio: Optional[str] = None
+    directory: Optional[Path] = None
 
 
 class Wishes(NamedTuple):
-    """Holds what the operator wants for this instance."""
+    """Holds the same options, completed by rucio.cfg and the manifest."""
 
     name: str
     url: str
@@ -49,21 +70,10 @@ class Wishes(NamedTuple):
         return organisation_of(self.name)
 
 
-def wishes(
-    known: KnownDocuments,
-    name: Optional[str],
-    url: Optional[str],
-    listen: Optional[tuple[str, int]],
-    by_proxy: bool,
-    certificate: Optional[Path],
-    rucio: Optional[str],
-    scopes: tuple[str, ...],
-    dois: tuple[str, ...],
-) -> Wishes:
+def wishes(known: KnownDocuments, given: SiteOptions) -> Wishes:
     """Completes the options of a command, with what `known` says about this instance. Raises
     ConfigError."""
-    from rucio.common.config import config_get
-
+    url, scopes, dois, name, listen, by_proxy, certificate, rucio, _ = given
     configured_name = config_get("nsync", "instance", raise_exception=False, default=None)
     name = name or configured_name
     if name is None and scopes:
@@ -93,8 +103,11 @@ def wishes(
 
 
 def _port_of(url: str) -> int:
-    parts = urlsplit(forms.URL.convert(url, None, None))  # an older nsync may have signed it
-    return parts.port or {"http": 80, "https": 443}[parts.scheme]
+    try:
+        parts = urlsplit(url)
+        return parts.port or {"http": 80, "https": 443}[parts.scheme]
+    except (ValueError, KeyError) as error:  # an older nsync may have signed it
+        raise ConfigError(f"{url!r} is no address of a node; give --url https://HOST[:PORT]") from error
 
 
 def _idle_prefixes(prefixes: Collection[str], scopes: Collection[str]) -> Iterator[str]:
@@ -104,7 +117,7 @@ def _idle_prefixes(prefixes: Collection[str], scopes: Collection[str]) -> Iterat
             beginnings = {one[: len(prefix)] for one in scopes} | {"".join(one.partition(".")[:2]) for one in scopes}
             yield (
                 f"no scope of this Rucio begins with {prefix!r}, and a prefix cannot be removed"
-                f" later{names.hint(prefix, sorted(beginnings))}"
+                f" later{hint(prefix, sorted(beginnings))}"
             )
 
 
@@ -113,12 +126,8 @@ class InstanceSetup:
 
     wanted: Wishes
 
-    def __init__(self, directory: Optional[Path]) -> None:
-        from rucio.common.config import Config, config_get
-
-        from nsync.admin.instance_files import files_of
-        from nsync.rucio_bridge.host.engine import get_engine
-
+    def __init__(self, directory: Optional[Path], dialogue: Dialogue) -> None:
+        self.dialogue = dialogue
         self.engine: Engine = get_engine()
         key = config_get("nsync", "key", raise_exception=False, default=None)
         if directory is not None:
@@ -127,9 +136,6 @@ class InstanceSetup:
 
     def known(self) -> KnownDocuments:
         """Returns the documents in the database; none before there are nsync tables."""
-        from nsync.store import documents as stored
-        from nsync.store import migrations
-
         with self.engine.connect() as connection:
             if migrations.current(connection) is None:
                 return KnownDocuments()
@@ -137,43 +143,35 @@ class InstanceSetup:
             return stored.known(connection)
 
     def preview(self, known: KnownDocuments, changes_prefixes: bool) -> None:
-        """Prints what others will see as soon as the node runs. The charter decides that: a member
+        """Reports what others will see as soon as the node runs. The charter decides that: a member
         keeps its prefixes, and gets new ones only when enough members have signed."""
-        from sqlalchemy.orm import Session
-
-        from nsync.node import config
-        from nsync.node.checks.release import warnings
-        from nsync.rucio_bridge.capture import shared_rses
-        from nsync.rucio_bridge.capture.outgoing import outgoing
-        from nsync.rucio_bridge.host.release import worded
-
         members = known.charter().organisations if len(known) else ()
         has = next((one.scopes for one in members if one.name == self.wanted.organisation), ())
         waits = changes_prefixes and sum(not one.has_left for one in members) > 1
         if kept := [one for one in has if not one.startswith(self.wanted.scopes)]:
-            click.echo(f"{self.wanted.organisation} keeps {', '.join(kept)}: no scope prefix can be removed", err=True)
+            self.dialogue.note(f"{self.wanted.organisation} keeps {', '.join(kept)}: no scope prefix can be removed")
         with Session(self.engine) as session:
             found = outgoing(session, (*has, *self.wanted.scopes), config.rse_expression())
             at_once = outgoing(session, has, config.rse_expression()) if waits else found
             mistyped = shared_rses.mistyped(session, config.rse_expression())
             new = [one for one in self.wanted.scopes if one not in has]
             idle = list(_idle_prefixes(new, names.rucio_scopes(session.connection())))
-        click.echo(f"This Rucio will share: {at_once}", err=True)
+        self.dialogue.note(f"This Rucio will share: {at_once}")
         if found != at_once:
-            click.echo(f"When more than half of the members have approved, it will share: {found}", err=True)
+            self.dialogue.note(f"When more than half of the members have approved, it will share: {found}")
         for one in found.not_lent:
-            lend = worded(shared_rses.how_to_lend(one.rse, config.rse_expression()))
-            click.echo(
-                f"Nobody else can read {one.files} of the files, which are at {one.rse}; to lend it: '{lend}'", err=True
+            share = worded(shared_rses.how_to_lend(one.rse, config.rse_expression()))
+            self.dialogue.note(
+                f"Nobody else can read {one.files} of the files, which are at {one.rse}; to share this RSE: '{share}'"
             )
-        click.echo("What becomes public later is shared too. What was published cannot be recalled.", err=True)
+        self.dialogue.note("What becomes public later is shared too. What was published cannot be recalled.")
         for text in (
             *idle,
             *(f"{one}; run '{one.fix}'" for one in mistyped),
             *self._unreachable(),
             *warnings(),
         ):
-            warn(worded(text))
+            self.dialogue.warn(worded(text))
 
     def _unreachable(self) -> Iterator[str]:
         """Says why peers may not reach the node at its URL."""
@@ -186,10 +184,10 @@ class InstanceSetup:
             yield f"peers call port {_port_of(url)}, and the node listens on {listen}; forward it, or use the same port"
 
     def root_keys(self, signing: Signing) -> list[str]:
-        """Returns the public halves of the organisation's root keys. Makes one if none is given."""
+        """Returns the organisation's public root keys. Makes one if none is given."""
         if not signing.roots:
             return [self.files.make_root().public.hex()]
-        return [one if is_public_half(one) else SigningKey.load(Path(one)).public.hex() for one in signing.roots]
+        return [one if is_public_key(one) else SigningKey.load(Path(one)).public.hex() for one in signing.roots]
 
     def organisation(self, signing: Signing) -> dict[str, Any]:
         """Returns the entry of the organisation for the charter."""
@@ -231,13 +229,7 @@ class InstanceSetup:
 
     def install(self) -> None:
         """Makes the tables and triggers, and writes the configuration. Where it cannot be written,
-        prints it."""
-        from nsync.admin import instance_files
-        from nsync.node import config
-        from nsync.rucio_bridge.capture import triggers
-        from nsync.rucio_bridge.host.schema_version import unknown_schema
-        from nsync.store import migrations
-
+        hands it over."""
         with self.engine.connect() as connection:
             if (reason := unknown_schema(connection)) is not None:
                 raise ConfigError(reason)
@@ -249,32 +241,31 @@ class InstanceSetup:
         before = self.files.config.read_bytes()
         try:
             for option in instance_files.add_options(self.files.config, self.options):
-                click.echo(f"{self.files.config} has another value; if it is old, write {option}", err=True)
+                self.dialogue.note(f"{self.files.config} has another value; if it is old, write {option}")
         except ConfigError as error:
-            click.echo(f"{error}. Add this section to it, or set these variables in its container:", err=True)
-            click.echo(instance_files.as_text(self.options))
+            self.dialogue.note(f"{error}. Add this section to it, or set these variables in its container:")
+            self.dialogue.hand_over(instance_files.as_text(self.options))
         if self.files.config.is_symlink() and self.files.config.read_bytes() != before:
-            warn(
+            self.dialogue.warn(
                 f"{self.files.config} is a link, so [nsync] was written to {self.files.config.resolve()}. If a tool"
                 " manages that file, give it this section too"
             )
         self.files.write_unit()
         failpoint("setup-files")
 
-    def start(self, serve: bool, service: bool) -> None:
-        """Starts the node here, or as a service. With neither, says how to start it."""
-        if serve:
-            sys.stdout.flush()
-            os.execv(sys.executable, [sys.executable, "-m", "nsync", "serve"])  # noqa: S606 - this program
-        by_hand = f"'nsync serve', or as a service, with this line as root:\n  {services.commands(self.files.unit)}"
-        if not service:
-            click.echo(f"unless it runs, start the node: {by_hand}", err=True)
-            return
-        if self.files.key.stat().st_uid == 0:
-            warn(
-                f"the node runs as root, who owns its key; give {self.files.directory} to another user, and repeat this"
-            )
-        try:
-            services.install(services.unit_text(self.files.config, self.files.key))
-        except ConfigError as error:
-            raise ConfigError(f"{error}; start the node with {by_hand}") from error
+
+def how_to_start(files: InstanceFiles) -> str:
+    """Returns the end of a sentence that says how to start the node by hand."""
+    return f"'nsync serve', or as a service, with this line as root:\n  {services.commands(files.unit)}"
+
+
+def start_service(files: InstanceFiles, dialogue: Dialogue) -> None:
+    """Starts the node as a service of systemd, now and at each boot. Raises ConfigError."""
+    if files.key.stat().st_uid == 0:
+        dialogue.warn(
+            f"the node runs as root, who owns its key; give {files.directory} to another user, and repeat this"
+        )
+    try:
+        services.install(services.unit_text(files.config, files.key))
+    except ConfigError as error:
+        raise ConfigError(f"{error}; start the node with {how_to_start(files)}") from error

@@ -1,0 +1,1 @@
+"""Changes who is in the federation, and with which keys."""

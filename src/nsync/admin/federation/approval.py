@@ -1,0 +1,124 @@
+"""Signs changes of the charter: an organisation joins, leaves, is expelled, or gets other prefixes.
+
+Each takes effect when more than half of the members have signed it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple, Optional
+
+from nsync.admin import names
+from nsync.admin.dialogue import Dialogue
+from nsync.admin.federation import stored
+from nsync.admin.federation.signing import Signing, sign
+from nsync.admin.federation.stored import DocumentState
+from nsync.admin.reports.branch_ends import applied_ends
+from nsync.clocks import wall_ms
+from nsync.core.charter import amendments, prefixes
+from nsync.core.charter.documents import CHARTER, Document
+from nsync.core.charter.known_documents import KnownDocuments
+from nsync.core.charter.prefixes import ListedEntry
+from nsync.errors import ConfigError
+from nsync.node import config
+from nsync.rucio_bridge.host.engine import get_engine
+from nsync.store import join_requests
+from nsync.store.join_requests import JoinRequest
+from nsync.wording import choices
+
+ID_DIGITS = 8
+"""Sets how many digits of its hash name a proposal. Few proposals are open at one time."""
+
+
+class Asked(NamedTuple):
+    """Holds one change of the charter that waits for approval."""
+
+    entry: ListedEntry
+    """Holds the entry of the organisation after it."""
+    prefixes: str = ""
+    """Says how it changes the prefixes of a member; empty if somebody joins or leaves."""
+    proposal: Optional[str] = None
+    """Names a proposal that has it; None for a request to join."""
+    url: Optional[str] = None
+    """Says where the node of a newcomer will answer."""
+
+    def __str__(self) -> str:
+        what = "leave" if "left" in self.entry else f"join, with the scopes {', '.join(self.entry['scopes'])}"
+        return f"{self.entry['name']} wants to {self.prefixes or what}"
+
+
+def pending() -> tuple[KnownDocuments, list[Asked]]:
+    """Returns all documents, and the changes that wait for approval. It needs no key."""
+    known = stored.known(get_engine())
+    with get_engine().connect() as connection:
+        return known, _waiting(known, join_requests.waiting(connection, wall_ms()))
+
+
+def approve(
+    organisations: Sequence[str], signing: Signing, dialogue: Dialogue, proposal: Optional[str] = None
+) -> list[DocumentState]:
+    """Signs what `organisations` have asked for. `proposal` chooses among several changes of one
+    organisation. Raises ConfigError."""
+    root_key = config.read().root_key
+    known, waiting = pending()
+    chosen = [_chosen(waiting, name, proposal) for name in organisations]
+    for one in chosen:
+        if one.url is not None:
+            dialogue.note(f"{one.entry['name']} will answer at {one.url}")
+    made = [_signed_by_others(known, chosen) or amendments.charter_with(known, [one.entry for one in chosen])]
+    return stored.states(stored.save(get_engine(), sign(known, made, signing, root_key, dialogue)), made)
+
+
+def expel(organisation: str, signing: Signing, dialogue: Dialogue) -> list[DocumentState]:
+    """Proposes that `organisation` leaves. What is applied of its logs here stays valid. Raises
+    ConfigError."""
+    settings, engine = config.read(), get_engine()
+    with engine.connect() as connection:
+        ends = applied_ends(connection, settings.charter)
+    known = stored.known(engine)
+    if (unknown := names.no_member(known.charter(), organisation)) is not None:
+        raise ConfigError(unknown)
+    made = [amendments.charter_with(known, [amendments.leaving(known, organisation, ends)])]
+    return stored.states(stored.save(engine, sign(known, made, signing, settings.root_key, dialogue)), made)
+
+
+def _waiting(known: KnownDocuments, requests: Mapping[str, JoinRequest]) -> list[Asked]:
+    """Returns the requests to join, and what proposals change in the charter, also if they follow
+    an older version. Each change is listed once."""
+    found: dict[tuple[str, str], Asked] = {}
+    for document in (one.document for one in known.proposals if one.document.kind == CHARTER):
+        changed, words = amendments.changed_in(document, known), prefixes.proposed_changes(document, known)
+        for entry in document.body["organisations"]:
+            if entry["name"] in changed:
+                one = Asked(entry, words.get(entry["name"], ""), document.hash.hex()[:ID_DIGITS])
+                found[entry["name"], one.prefixes] = one
+    found.update({(name, ""): Asked(one.organisation, url=one.url) for name, one in requests.items()})
+    return list(found.values())
+
+
+def _chosen(waiting: Sequence[Asked], name: str, proposal: Optional[str]) -> Asked:
+    """Returns what is approved for the organisation `name`. Raises ConfigError unless that is
+    clear."""
+    its = [one for one in waiting if one.entry["name"] == name]
+    if not its:
+        asking = dict.fromkeys(one.entry["name"] for one in waiting)
+        raise ConfigError(f"{name} has no pending request. Pending: {choices(name, asking) if asking else 'none'}")
+    chosen = [one for one in its if proposal in (None, one.proposal)]
+    if len(chosen) != 1:
+        ways = "; ".join(
+            f"{one}: 'nsync approve {name}{f' --proposal {one.proposal}' if one.proposal else ''}'" for one in its
+        )
+        raise ConfigError(f"choose what to approve for {name}. {ways}")
+    return chosen[0]
+
+
+def _signed_by_others(known: KnownDocuments, chosen: Sequence[Asked]) -> Optional[Document]:
+    """Returns the next version of the charter that others have signed for one of `chosen`, or None.
+    With a version of its own for each, none would get enough signatures."""
+    current, wanted = known.charter_chain()[-1].hex(), {(one.entry["name"], one.prefixes) for one in chosen}
+    following = [one.document for one in known.proposals if one.document.body.get("previous") == current]
+    for document in sorted(following, key=lambda one: (-len(one.signatures), one.hash)):
+        words = prefixes.proposed_changes(document, known)
+        if wanted.intersection((name, words.get(name, "")) for name in amendments.changed_in(document, known)):
+            return document
+    return None

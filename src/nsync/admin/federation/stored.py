@@ -1,0 +1,82 @@
+"""Reads the charters and manifests in the database, adds to them, and sends them to peers."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+from sqlalchemy import Engine
+
+from nsync.core.charter import amendments
+from nsync.core.charter.charter import Charter, Instance
+from nsync.core.charter.documents import Document
+from nsync.core.charter.known_documents import KnownDocuments
+from nsync.errors import ConfigError, NsyncError, TransportError
+from nsync.failpoints import failpoint
+from nsync.node.config import egress_proxy
+from nsync.rucio_bridge.host.engine import get_engine
+from nsync.store import documents, migrations
+from nsync.store.sql.transactions import writing
+from nsync.transport.http.client import ask_as_stranger
+from nsync.transport.protocol import messages
+
+
+class DocumentState(NamedTuple):
+    """Tells whether a charter or manifest that was just signed is in effect."""
+
+    title: str
+    is_in_effect: bool
+    missing: Sequence[str]
+    """Names who must still sign it."""
+
+
+def known(engine: Engine) -> KnownDocuments:
+    """Returns the documents in the database of this Rucio. Raises ConfigError if it has no nsync
+    tables."""
+    with engine.connect() as connection:
+        migrations.require_current(connection)
+        return documents.known(connection)
+
+
+def save(engine: Engine, new: Iterable[Document]) -> KnownDocuments:
+    """Adds documents to the database, and returns all. The node puts them into effect and sends
+    them to its peers. Raises ConfigError for a refused one."""
+    with writing(engine) as connection:
+        _, refused = documents.learn(connection, new)
+        if refused:
+            raise ConfigError("; ".join(refused))
+        found = documents.known(connection)
+        failpoint("documents-before-commit")
+    failpoint("documents-after-commit")
+    return found
+
+
+def send(known: KnownDocuments, peers: Iterable[Instance]) -> None:
+    """Sends the documents to `peers` without waiting for the node. One answer is enough, because a
+    peer passes them on. Raises TransportError if nobody answers."""
+    body = messages.encode_documents(sorted(known.digests), [one.text() for one in known])
+    answered, failures = False, []
+    for peer in peers:
+        try:
+            asyncio.run(ask_as_stranger(peer.url, peer.tls, "documents", body, egress_proxy()))
+            answered = True
+        except NsyncError as error:
+            failures.append(str(error))
+    if failures and not answered:
+        raise TransportError(
+            f"no peer has received the new charter or manifest yet; run this again: {'; '.join(failures)}"
+        )
+
+
+def states(known: KnownDocuments, made: Iterable[Document]) -> list[DocumentState]:
+    """Returns the states of the documents `made` among all that are `known`."""
+    missing = {one.document.hash: one.missing for one in known.proposals}
+    return [DocumentState(amendments.title(one), one.hash not in missing, missing.get(one.hash, ())) for one in made]
+
+
+def in_effect() -> tuple[Charter, KnownDocuments]:
+    """Returns what the newest valid charter and manifests say, and all documents."""
+    found = known(get_engine())
+    with get_engine().connect() as connection:
+        return documents.newest(connection), found

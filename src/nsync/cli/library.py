@@ -1,0 +1,46 @@
+"""Gives the commands the modules of `nsync.admin`, and imports each when it is first used.
+
+Rucio reads its configuration at import, and `--help` must work without one. So a command writes
+`library.membership.found(...)`, and imports those modules only for its type annotations.
+"""
+
+from __future__ import annotations
+
+from importlib import import_module
+from importlib.util import find_spec
+from typing import TYPE_CHECKING
+
+_PACKAGES = ("nsync.admin", "nsync.admin.federation", "nsync.admin.reports")
+
+__all__ = [
+    "approval",
+    "drift",
+    "grants",
+    "guests",
+    "installation",
+    "instance_setup",
+    "key_rotation",
+    "leaving",
+    "membership",
+    "stored",
+]
+
+if TYPE_CHECKING:
+    from nsync.admin import drift, grants, guests, installation
+    from nsync.admin.federation import approval, instance_setup, key_rotation, leaving, membership, stored
+else:
+
+    def __getattr__(name: str) -> object:
+        if name not in __all__:
+            raise AttributeError(name)
+        _serve_no_metrics()
+        return import_module(next(filter(find_spec, (f"{package}.{name}" for package in _PACKAGES))))
+
+
+def _serve_no_metrics() -> None:
+    """Switches off Rucio's metrics server for a command that ends. Rucio starts it at the first
+    import, on the port that the node uses."""
+    from rucio.common.config import get_config
+
+    if get_config().has_section("monitor"):
+        get_config().set("monitor", "enable_metrics", "false")
