@@ -151,7 +151,7 @@ class _Daemon:
                 asyncio.get_running_loop().add_signal_handler(number, do)
 
     async def _use_new_charter(self, error: CharterChanged) -> None:
-        """Reads the settings again, now with the charter that is in force."""
+        """Reads the settings again, now with the charter that is in effect."""
         LOG.info("%s", error)
         self.settings = await asyncio.get_running_loop().run_in_executor(None, self._read)
 

@@ -18,17 +18,18 @@ import click
 
 import nsync
 from nsync import exit_codes
+from nsync.cli.options import examples
 from nsync.errors import NsyncError
 from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.host.server_file import use_server_file, why_unreadable
 
 CONNECT_S_MAX = 10
-"""How long a command waits for a PostgreSQL server that does not answer, unless the URL says it.
-The driver's default is two minutes."""
+"""Limits how long a command waits for a PostgreSQL server that does not answer, unless the URL
+does. The driver's default is two minutes."""
 
 OBJECTS_BEFORE_GC = 50_000
-"""How many new objects Python counts before it looks for garbage. Importing Rucio makes 200 000
-that stay. With the usual 700, a command needs a third more time."""
+"""Sets how many new objects Python counts before it looks for garbage. Importing Rucio makes
+200 000 that stay. With the usual 700, a command needs a third more time."""
 
 
 class LazyCommand(NamedTuple):
@@ -40,61 +41,64 @@ class LazyCommand(NamedTuple):
     extra: str
 
 
-COMMANDS = {
-    "init": LazyCommand("nsync.cli.federation.members:init", "Found a federation with this Rucio.", "rucio"),
-    "invite": LazyCommand("nsync.cli.federation.members:invite", "Invite other organisations.", "rucio"),
-    "join": LazyCommand("nsync.cli.federation.members:join", "Join a federation with this Rucio.", "rucio"),
-    "approve": LazyCommand("nsync.cli.federation.approve:approve", "Admit who asks to join; approve changes.", "rucio"),
-    "key": LazyCommand("nsync.cli.federation.keys:key", "Give this instance another key.", "rucio"),
-    "leave": LazyCommand("nsync.cli.federation.leave:leave", "Leave the federation.", "rucio"),
-    "charter": LazyCommand("nsync.cli.federation.charter:charter", "Show the members, instances and keys.", "rucio"),
-    "doctor": LazyCommand("nsync.cli.doctor:doctor", "Look for problems, and say what mends them.", "rucio"),
-    "serve": LazyCommand("nsync.cli.serve:serve", "Run the node of one Rucio instance.", "rucio"),
-    "bridge": LazyCommand("nsync.cli.bridge:bridge", "Install the nsync tables and triggers.", "rucio"),
-    "status": LazyCommand(
-        "nsync.cli.status:status", "Show what this instance has, lacks, and what needs attention.", "rucio"
-    ),
-    "dashboard": LazyCommand(
-        "nsync.cli.dashboard.dashboard:dashboard", "Show the state of this instance in a browser.", "rucio"
-    ),
-    "peer": LazyCommand("nsync.cli.peer:peer", "Show how the exchange with each peer works; try one.", "rucio"),
-    "conflict": LazyCommand(
-        "nsync.cli.conflict:conflict", "List conflicts and parked facts; decide about them.", "rucio"
-    ),
-    "log": LazyCommand("nsync.cli.provenance:log", "List the statements about a DID, and their effect.", "rucio"),
-    "explain": LazyCommand("nsync.cli.provenance:explain", "Explain what the catalogue shows of a DID.", "rucio"),
-    "did": LazyCommand("nsync.cli.provenance:did", "List open data; show, or hide, one DID.", "rucio"),
-    "diff": LazyCommand("nsync.cli.diff:diff", "Compare the catalogue with Rucio's rows; repair on request.", "rucio"),
-    "grant": LazyCommand(
-        "nsync.cli.grant:grant", "Let other instances write in your scopes; show who may do what.", "rucio"
-    ),
-    "query": LazyCommand("nsync.cli.user.query:query", "Find DIDs that instances share; ask each one.", "client"),
-    "upload": LazyCommand("nsync.cli.user.upload:upload", "Add files to a dataset, all of them or none.", "client"),
-    "download": LazyCommand("nsync.cli.user.download:download", "Fetch files, wherever they are stored.", "client"),
-    "login": LazyCommand("nsync.cli.user.login:login", "Work at another instance with the command 'rucio'.", "client"),
-    "guest": LazyCommand("nsync.cli.guests:guest", "List and ban users of other instances who work here.", "rucio"),
-    "testbed": LazyCommand(
-        "nsync.cli.testbed.testbed:testbed", "Run several Rucio instances with nsync on this machine.", "testbed"
-    ),
-    "produce": LazyCommand(
-        "nsync.cli.testbed.produce:produce", "Fill Rucio instances with open data that one can open.", "producer"
-    ),
-    "demo": LazyCommand("nsync.cli.testbed.demo:demo", "Show on a testbed how instances share open data.", "testbed"),
+def _of(extra: str) -> Callable[[str, str], LazyCommand]:
+    return lambda target, text: LazyCommand(f"nsync.cli.{target}", text, extra)
+
+
+_client, _server, _testbed, _producer = map(_of, ("client", "rucio", "testbed", "producer"))
+
+GROUPS = {
+    "For users, with Rucio's client": {
+        "query": _client("user.query:query", "Find shared DIDs, at your instance or at others."),
+        "download": _client("user.download:download", "Download files, wherever they are stored."),
+        "upload": _client("user.upload:upload", "Add files to a dataset, all of them or none."),
+        "login": _client("user.login:login", "Work at another instance with the command 'rucio'."),
+    },
+    "For operators: membership in the federation": {
+        "init": _server("federation.members:init", "Found a federation with this Rucio."),
+        "invite": _server("federation.members:invite", "Invite other organisations."),
+        "join": _server("federation.members:join", "Join a federation with this Rucio."),
+        "approve": _server("federation.approve:approve", "Approve requests to join, to leave, or for prefixes."),
+        "charter": _server("federation.charter:charter", "Show members and keys; sign offline; expel a member."),
+        "key": _server("federation.keys:key", "Replace this instance's key, and revoke the old one."),
+        "leave": _server("federation.leave:leave", "Leave the federation."),
+    },
+    "For operators: running and monitoring": {
+        "serve": _server("serve:serve", "Run the node of this Rucio."),
+        "status": _server("status:status", "Summarise the state, and what needs attention."),
+        "doctor": _server("doctor:doctor", "Check the installation, and say how to fix each problem."),
+        "dashboard": _server("dashboard.dashboard:dashboard", "Show the state of this instance in a browser."),
+        "peer": _server("peer:peer", "Show or test the exchange with each peer."),
+        "diff": _server("diff:diff", "Compare Rucio's tables with the shared namespace; repair."),
+        "bridge": _server("bridge:bridge", "Install, audit, rebuild or remove nsync in the database."),
+    },
+    "For curators and operators: data and access": {
+        "did": _server("provenance:did", "List open data; trace, hide or take back a DID."),
+        "log": _server("provenance:log", "List the changes of a DID, with their authors."),
+        "explain": _server("provenance:explain", "Explain why a DID is shown as it is."),
+        "conflict": _server("conflict:conflict", "Show merge conflicts, and changes that cannot be written."),
+        "grant": _server("grant:grant", "Let other instances write in your scopes."),
+        "guest": _server("guests:guest", "List and ban users of other instances."),
+    },
+    "For trying and testing": {
+        "demo": _testbed("testbed.demo:demo", "Show on a new testbed how instances share open data."),
+        "testbed": _testbed("testbed.testbed:testbed", "Run several Rucio instances with nsync on this machine."),
+        "produce": _producer("testbed.produce:produce", "Fill Rucio instances with generated open data."),
+    },
 }
+"""Sorts the commands by who runs them."""
+
+COMMANDS = {name: row for group in GROUPS.values() for name, row in group.items()}
 
 
 class LazyGroup(click.Group):
     """Groups commands that are loaded when they are called."""
 
-    def __init__(self, *, commands_table: dict[str, LazyCommand], **options: object) -> None:
-        super().__init__(**options)  # type: ignore[arg-type]
-        self._table = commands_table
-
     def list_commands(self, ctx: click.Context) -> list[str]:
-        return list(self._table)
+        return list(COMMANDS)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> Optional[click.Command]:
-        row = self._table.get(cmd_name)
+        row = COMMANDS.get(cmd_name)
         return None if row is None else _load(cmd_name, row)
 
     def invoke(self, ctx: click.Context) -> object:
@@ -104,12 +108,14 @@ class LazyGroup(click.Group):
             return super().invoke(ctx)
         except ModuleNotFoundError as error:
             name = str(ctx.invoked_subcommand)
-            raise _missing_package(name, self._table[name], error) from error
+            raise _missing_package(name, COMMANDS[name], error) from error
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Lists the commands from the table, without loading them."""
-        with formatter.section("Commands"):
-            formatter.write_dl([(name, row.help) for name, row in self._table.items()])
+        width = max(map(len, COMMANDS))
+        for heading, group in GROUPS.items():
+            with formatter.section(heading):
+                formatter.write_dl([(name.ljust(width), row.help) for name, row in group.items()])
 
 
 def _load(name: str, row: LazyCommand) -> click.Command:
@@ -135,13 +141,18 @@ def _missing_package(name: str, row: LazyCommand, error: ModuleNotFoundError) ->
 
 @click.group(
     cls=LazyGroup,
-    commands_table=COMMANDS,
     context_settings={"help_option_names": ["-h", "--help"]},
-    epilog="Exit codes: 0 done, 1 failed (the text says why and what to do), 2 wrong usage.",
+    epilog=examples("nsync demo", "nsync status", "nsync grant add --help"),
 )
 @click.version_option(nsync.__version__, prog_name="nsync")
 def cli() -> None:
-    """Share one OpenData namespace between independent Rucio instances."""
+    """Share one OpenData namespace between independent Rucio instances.
+
+    The commands for operators and curators read the rucio.cfg of Rucio's server; those for users
+    read that of the client.
+
+    Exit codes: 0 done, 1 failed (the text says why and what to do), 2 wrong usage.
+    """
 
 
 def call(command: Callable[..., object], name: str) -> None:

@@ -115,7 +115,7 @@ class PublicSettings(NamedTuple):
 
 def read(charter: Optional[Charter] = None) -> Settings:
     """Reads the settings with the private keys, for the node and for commands that sign. `charter`
-    is used in place of the one that is in force in Rucio's database. Raises ConfigError.
+    is used in place of the one in effect in Rucio's database. Raises ConfigError.
 
     If a restored database does not know the key yet, the documents beside the key are added to it.
     """
@@ -267,7 +267,7 @@ def _private_metadata() -> tuple[str, ...]:
 
 
 def rse_expression() -> str:
-    """Returns the expression that selects the RSEs that are lent."""
+    """Returns the expression that selects the RSEs that are shared."""
     has_own = get_config().has_option(SECTION, "rse_expression")
     default = None if has_own else listing_expression() or "OpenData=True"
     return options.text("rse_expression", default)
@@ -320,7 +320,7 @@ def _copy_beside(key_file: Path) -> Path:
 
 
 def _stored_charters() -> tuple[Charter, Charter]:
-    """Returns the charter that is in force in Rucio's database, and the one that all documents in
+    """Returns the charter in effect in Rucio's database, and the one that all documents in
     it make. The node changes to the second one as soon as it runs. Raises ConfigError."""
     from nsync.rucio_bridge.host.engine import get_engine
 
@@ -344,7 +344,7 @@ def _charters(name: str, key: SigningKey, copy: Path) -> tuple[Charter, Charter]
     if not is_known and copy.exists():
         with writing(engine) as connection:
             documents.learn(connection, KnownDocuments.read(copy.read_text(encoding="utf-8"), verify))
-        LOG.warning("the documents in %s were added to this database, which did not know the key beside them", copy)
+        LOG.warning("the charter and manifests in %s were added to this database, which did not know the key", copy)
     return _stored_charters()
 
 

@@ -201,12 +201,12 @@ def _title(text: str) -> str:
 
 
 def _root(text: str) -> str:
-    """Reads the file of a key, or its public half as a mail may have changed it."""
+    """Reads the file of a key, or its public key in hex as a mail may have changed it."""
     digits = re.sub(r"[\s>]|\.$", "", text).lower()
     if not re.fullmatch("[0-9a-f]{48,}", digits):
         return text
     if len(digits) != 2 * documents.KEY_BYTES:
-        raise ValueError(f"has {len(digits)} digits, and the public half of a key has {2 * documents.KEY_BYTES}")
+        raise ValueError(f"has {len(digits)} digits, and a public key has {2 * documents.KEY_BYTES}")
     return digits
 
 

@@ -16,15 +16,15 @@ from rich.box import SIMPLE
 from rich.console import Console
 from rich.table import Table
 
-from nsync.cli.options import json_option
-from nsync.cli.testbed.testbed import EXIT_CODES, program
+from nsync.cli.options import examples, json_option
+from nsync.cli.testbed.testbed import program
 from nsync.errors import NsyncError
 from nsync.testbed import control, layout, preflight
 from nsync.testbed import demo as demonstration
 from nsync.testbed.supervisor import Say
 
 
-@click.command(epilog=EXIT_CODES)
+@click.command(epilog=examples("nsync demo", "nsync demo --instances 2 --keep"))
 @click.option(
     "--dir",
     "directory",
@@ -50,6 +50,8 @@ def demo(directory: Optional[Path], count: int, file_count: int, keep: bool, jso
     Each instance publishes a dataset with the stock client. All instances must show the same rows,
     and serve each other's files. Then one instance is cut off while both sides change, and all must
     agree again.
+
+    Exit codes: 0 done, 1 failed (the text says why and what to do), 2 wrong usage.
     """
     preflight.check()
     place = directory or Path(tempfile.mkdtemp(prefix="nsync-demo-"))

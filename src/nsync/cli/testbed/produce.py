@@ -18,7 +18,7 @@ import click
 
 from nsync import exit_codes
 from nsync.cli.inputs import forms
-from nsync.cli.options import json_option
+from nsync.cli.options import examples, json_option
 from nsync.errors import ConfigError, NsyncError
 from nsync.producer import profiles
 from nsync.producer.release import BULK, NO_BYTES, UPLOAD, ReleaseOrder, Site, prepare, takes_flat_names
@@ -29,9 +29,7 @@ def _number(name: str, type_: click.ParamType[Any], default: float, help_: str) 
     return click.option(name, type=type_, default=default, show_default=True, help=help_)
 
 
-@click.command(
-    epilog="Exit codes: 0 all releases are public, 1 some are not (the text says why), 2 wrong usage, 130 interrupted."
-)
+@click.command(epilog=examples("nsync produce --count 2 --files 5"))
 @click.option(
     "--testbed",
     "directory",
@@ -89,6 +87,9 @@ def produce(
 
     Each release is a record with a DOI, over a container, a dataset and files that one can open.
     The same command with the same seed makes the same data, and goes on where it was interrupted.
+
+    Exit codes: 0 all releases are public, 1 some are not (the text says why), 2 wrong usage, 130
+    interrupted.
     """
     places = [_site(text) for text in sites] or _testbed_sites(directory)
     profile_of = {site.name: profile or profiles.profile_of(site.name) for site in places}

@@ -16,13 +16,11 @@ from rich.console import Console
 from rich.table import Table
 
 from nsync import exit_codes
-from nsync.cli.options import json_option
+from nsync.cli.options import examples, json_option
 from nsync.testbed import control, layout, preflight, site, status, supervisor
 from nsync.testbed.instance import client_variables, server_variables
 from nsync.testbed.process import last_lines
 from nsync.testbed.programs import xrootd
-
-EXIT_CODES = "Exit codes: 0 done, 1 failed (the text says why and what to do), 2 wrong usage."
 
 _COLOURS = {"up": "green", "stopped": "dim", "silent": "yellow", "died": "red"}
 
@@ -52,9 +50,12 @@ def program() -> str:
     return "nsync" if found is not None and Path(found) == here else shlex.quote(str(here))
 
 
-@click.group(epilog=EXIT_CODES)
+@click.group(epilog=examples("nsync testbed up --detach", 'eval "$(nsync testbed env atlas)"', "nsync testbed down"))
 def testbed() -> None:
-    """Run several Rucio instances with nsync on this machine."""
+    """Run several Rucio instances with nsync on this machine.
+
+    Exit codes: 0 done, 1 failed (the text says why and what to do), 2 wrong usage.
+    """
 
 
 def _shares(
@@ -68,7 +69,7 @@ def _shares(
     return {name: tuple(scopes.split(",")) for name, _, scopes in pairs}
 
 
-@testbed.command(epilog=EXIT_CODES)
+@testbed.command(epilog=examples("nsync testbed up --detach --instances 2 --share atlas=atlas.common"))
 @click.option("--instances", "count", type=click.IntRange(1, len(layout.NAMES)), help="How many; a new testbed has 3.")
 @_directory
 @click.option("--detach", is_flag=True, help="Return when all runs, and leave it running.")
@@ -131,14 +132,14 @@ def up(
     )
 
 
-@testbed.command(epilog=EXIT_CODES)
+@testbed.command(epilog=examples("nsync testbed down"))
 @_directory
 def down(directory: Path) -> None:
     """Stop a testbed. Its data stays for the next start."""
     say("stopped" if control.down(layout.load(directory)) else "was not running")
 
 
-@testbed.command("status", epilog=EXIT_CODES)
+@testbed.command("status", epilog=examples("nsync testbed status"))
 @_directory
 @json_option()
 def show_status(directory: Path, json_: bool) -> None:
@@ -154,9 +155,17 @@ def show_status(directory: Path, json_: bool) -> None:
         sys.exit(exit_codes.FAILED)
 
 
-@testbed.command(epilog=EXIT_CODES)
+@testbed.command(
+    epilog=examples('eval "$(nsync testbed env atlas)"', '( eval "$(nsync testbed env --server atlas)"; nsync status )')
+)
 @click.argument("name")
-@click.option("--account", type=click.Choice(["root", *site.ACCOUNTS]), default="root", show_default=True)
+@click.option(
+    "--account",
+    type=click.Choice(["root", *site.ACCOUNTS]),
+    default="root",
+    show_default=True,
+    help="The Rucio account to use.",
+)
 @click.option(
     "--server",
     is_flag=True,
@@ -166,9 +175,8 @@ def show_status(directory: Path, json_: bool) -> None:
 def env(name: str, account: str, server: bool, directory: Path) -> None:
     """Print shell variables for the client of an instance.
 
-    Use it as: eval "$(nsync testbed env atlas)". Then the stock `rucio` client talks to this
-    instance, and the `rucio` and `nsync` of this installation come first on the PATH. With
-    --server, use a subshell: ( eval "$(nsync testbed env --server atlas)"; nsync status )
+    After the shell has read them, the stock `rucio` client talks to this instance, and the `rucio`
+    and `nsync` of this installation come first on the PATH. With --server, use a subshell.
     """
     instance = layout.load(directory).instance(name)
     for variable, value in (server_variables(instance) if server else client_variables(instance, account)).items():
@@ -176,7 +184,7 @@ def env(name: str, account: str, server: bool, directory: Path) -> None:
     click.echo(f'export PATH={shlex.quote(str(Path(sys.executable).parent))}:"$PATH"')
 
 
-@testbed.command(epilog=EXIT_CODES)
+@testbed.command(epilog=examples("nsync testbed logs atlas --node"))
 @click.argument("name")
 @click.option("--server", "role", flag_value="server", default=True, help="The Rucio server's (default).")
 @click.option("--storage", "role", flag_value="storage", help="The storage's.")
@@ -192,7 +200,7 @@ def logs(name: str, role: str, count: int, directory: Path) -> None:
 _role = click.argument("role", type=click.Choice(supervisor.SERVICES), default="server")
 
 
-@testbed.command(epilog=EXIT_CODES)
+@testbed.command(epilog=examples("nsync testbed kill cms node"))
 @click.argument("name")
 @_role
 @_directory
@@ -202,7 +210,7 @@ def kill(name: str, role: str, directory: Path) -> None:
     say(f"killed: {name} {role}")
 
 
-@testbed.command(epilog=EXIT_CODES)
+@testbed.command(epilog=examples("nsync testbed start cms node"))
 @click.argument("name")
 @_role
 @_directory
@@ -212,7 +220,7 @@ def start(name: str, role: str, directory: Path) -> None:
     say(f"up: {name} {role}")
 
 
-@testbed.command(epilog=EXIT_CODES)
+@testbed.command(epilog=examples("nsync testbed partition cms"))
 @click.argument("names", nargs=-1, required=True)
 @_directory
 def partition(names: tuple[str, ...], directory: Path) -> None:
@@ -224,7 +232,7 @@ def partition(names: tuple[str, ...], directory: Path) -> None:
     say(f"cut off: {', '.join(names)}")
 
 
-@testbed.command(epilog=EXIT_CODES)
+@testbed.command(epilog=examples("nsync testbed heal"))
 @_directory
 def heal(directory: Path) -> None:
     """Connect all instances again."""

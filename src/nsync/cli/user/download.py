@@ -14,17 +14,28 @@ import click
 
 from nsync import exit_codes
 from nsync.cli.inputs import forms
-from nsync.cli.options import json_option
+from nsync.cli.options import examples, json_option
 from nsync.cli.output import as_json, fail
 
 AT_ONCE = 4
 """How many files are fetched at a time."""
 
 
-@click.command()
+@click.command(
+    epilog=examples(
+        "nsync download atlas.open:d1", "nsync download --doi 10.5072/atlas.d1 --filter-name '*.root' --dir data"
+    )
+)
 @click.argument("dids", type=forms.NAME, nargs=-1)
 @click.option("--doi", type=forms.NAME, help="Download the open data with this DOI.")
-@click.option("--dir", "directory", type=click.Path(file_okay=False, path_type=Path), default=".", show_default=True)
+@click.option(
+    "--dir",
+    "directory",
+    type=click.Path(file_okay=False, path_type=Path),
+    default=".",
+    show_default=True,
+    help="Where to put the files.",
+)
 @click.option("--filter-name", help="Only files whose names match this pattern, such as '*.root'.")
 @click.option("--filter-regexp", help="Only files whose names contain this regular expression.")
 @click.option("--dry-run", is_flag=True, help="Only list the files, and where they would come from.")
@@ -43,14 +54,15 @@ def download(
     """Download DIDS (SCOPE:NAME), wherever their replicas are.
 
     Replicas of your own instance are tried first, then those of others. Files that are here already
-    are compared with their checksums, and not fetched again. Exit codes: 0 all files are here, 1
-    failed, or a file is missing, 2 wrong usage.
+    are compared with their checksums, and not fetched again.
+
+    Exit codes: 0 all files are here, 1 failed, or a file is missing, 2 wrong usage.
     """
     if bool(dids) == bool(doi):
-        fail("name DIDs, or a DOI", code=2)
+        fail("name DIDs, or a DOI", exit_codes.USAGE)
     for did in dids if dry_run else ():
         if ":" not in did:
-            fail(f"{did!r} should be SCOPE:NAME", code=2)
+            fail(f"{did!r} should be SCOPE:NAME", exit_codes.USAGE)
     warnings.filterwarnings("ignore", "Unverified HTTPS request")  # as the command 'rucio' does
     from rucio.client.downloadclient import FileDownloadState
 

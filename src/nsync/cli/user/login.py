@@ -14,13 +14,12 @@ from typing import Any, Optional
 
 import click
 
-from nsync.cli.inputs import forms, names
-from nsync.cli.options import json_option
+from nsync.cli.inputs import forms
+from nsync.cli.options import examples, json_option
 from nsync.cli.output import as_json
 from nsync.errors import ConfigError, NotAuthorised
 from nsync.files import write_atomically
-
-JSON = json_option()
+from nsync.wording import choices
 
 _TOKEN = "X-Rucio-Auth-Token"  # noqa: S105 - the name of a header
 _WHY_JWT = "Nsync-Why-Jwt"
@@ -29,15 +28,13 @@ _SAVED = "nsync"
 account."""
 
 
-@click.command()
+@click.command(epilog=examples('eval "$(nsync login atlas)"', 'eval "$(nsync login)"'))
 @click.argument("instance", type=forms.NAME, required=False)
 @json_option("Print JSON in place of commands for the shell.")
 def login(instance: Optional[str], json_: bool) -> None:
     """Work at INSTANCE with the command 'rucio'. You need an account only at your own instance.
 
-    \b
-    eval "$(nsync login atlas)"    from now on, 'rucio' works at atlas in this shell
-    eval "$(nsync login)"          now 'rucio' works at your own instance again
+    It prints commands for the shell. Without INSTANCE, they take you back to your own instance.
 
     Exit codes: 0 done, 1 failed, 2 wrong usage.
     """
@@ -91,7 +88,7 @@ def _log_in(client: Any, config: Path, instance: str) -> dict[str, Optional[str]
     account = client.whoami()["account"]
     listed = {one["name"]: one for one in _get(client, "nsync/instances").json()}
     if instance not in listed or listed[instance]["me"]:
-        others = names.choices(instance, [name for name, one in listed.items() if not one["me"]])
+        others = choices(instance, [name for name, one in listed.items() if not one["me"]])
         raise ConfigError(f"{instance!r} is no other instance of the federation; there are {others}")
     other = listed[instance]
     if other["rucio"] is None:

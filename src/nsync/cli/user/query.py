@@ -1,4 +1,4 @@
-"""`nsync query`: asks one instance, some, or all for DIDs (docs/user/finding_data.md).
+"""`nsync query`: queries one instance, some, or all for DIDs (docs/user/finding_data.md).
 
 It runs on the machines of users, and needs only Rucio's client, which is imported when the command
 runs.
@@ -13,7 +13,7 @@ import click
 
 from nsync import exit_codes
 from nsync.cli.inputs import forms
-from nsync.cli.options import json_option
+from nsync.cli.options import examples, json_option
 from nsync.cli.output import fail, stream_json
 from nsync.wording import age
 
@@ -28,10 +28,23 @@ SHOW = {
 """What can be shown of one DID, with the client's verb for it."""
 
 
-@click.command()
+@click.command(
+    epilog=examples(
+        "nsync query 'data15*'",
+        "nsync query 'data15*' --instance all",
+        "nsync query atlas.open:d1 --show files --instance cms",
+    )
+)
 @click.argument("pattern", type=forms.NAME, default="*")
 @click.option("--scope", type=forms.NAME, help="Find only DIDs in this scope.")
-@click.option("--type", "did_type", type=click.Choice(TYPES), default="all", show_default=True)
+@click.option(
+    "--type",
+    "did_type",
+    type=click.Choice(TYPES),
+    default="all",
+    show_default=True,
+    help="Find only DIDs of this type.",
+)
 @click.option("--filter", "filters", default="", help="As for 'rucio did list': 'datatype=AOD,run_number>=3000'.")
 @click.option("--show", type=click.Choice(tuple(SHOW)), help="Show this of the one DID that PATTERN names.")
 @click.option(
@@ -39,7 +52,7 @@ SHOW = {
     "instances",
     type=forms.NAME,
     multiple=True,
-    help="Ask this instance now; 'all' asks each one. Can be repeated.",
+    help="Query this instance now; 'all' queries each one. May be repeated.",
 )
 @json_option()
 def query(
@@ -54,10 +67,7 @@ def query(
     """Find DIDs in the shared namespace. PATTERN is NAME or SCOPE:NAME. In the name, * stands for
     any text.
 
-    \b
-    nsync query 'data15*'                                  what your own instance knows
-    nsync query 'data15*' --instance all                   what each instance says now
-    nsync query atlas.open:d1 --show files --instance cms  the files of one DID at cms
+    Without --instance, your own instance answers from what it has received.
 
     Exit codes: 0 done, 1 failed, 2 wrong usage, 5 an instance did not answer.
     """
@@ -66,13 +76,13 @@ def query(
     if scope is None and ":" in pattern:
         scope, pattern = pattern.split(":", 1)
     if scope is not None and "*" in scope:
-        fail("* can stand only in the name of a DID; without a scope, all scopes are searched", code=2)
+        fail("* can stand only in the name of a DID; without a scope, all scopes are searched", exit_codes.USAGE)
     instance = ",".join(instances) or None
     client = NsyncClient()
     if show is None:
         found = client.list_dids(pattern, scope, did_type, filters, instance)
     elif scope is None:
-        fail("--show needs one DID: SCOPE:NAME", code=2)
+        fail("--show needs one DID: SCOPE:NAME", exit_codes.USAGE)
     else:
         found = getattr(client, SHOW[show])(scope, pattern, instance)
     if json_:

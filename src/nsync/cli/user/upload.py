@@ -13,11 +13,16 @@ from rich.console import Console
 from rich.progress import Progress
 
 from nsync.cli.inputs import forms
-from nsync.cli.options import json_option
+from nsync.cli.options import examples, json_option
 from nsync.cli.output import FILE, as_json
 
 
-@click.command()
+@click.command(
+    epilog=examples(
+        "nsync upload --rse CMS_DISK atlas.common:together result.txt",
+        "nsync upload --instance atlas --rse ATLAS_DISK atlas.common:together a.root b.root",
+    )
+)
 @click.option("--rse", type=forms.NAME, required=True, help="Where to store the files.")
 @click.option("--instance", type=forms.NAME, help="Store the files at this instance, as 'nsync login INSTANCE' does.")
 @json_option()
@@ -27,7 +32,9 @@ def upload(rse: str, instance: Optional[str], json_: bool, dataset: str, files: 
     """Upload FILES into DATASET (SCOPE:NAME), which may be one of another instance.
 
     Others see all files at once, when the last one is stored. If the command is interrupted, run it
-    again: it continues. Exit codes: 0 done, 1 failed, 2 wrong usage.
+    again: it continues.
+
+    Exit codes: 0 done, 1 failed, 2 wrong usage.
     """
     scope, _, name = dataset.partition(":")
     if instance is not None:
