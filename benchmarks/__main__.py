@@ -37,7 +37,7 @@ from benchmarks import (
     uploads,
     wire,
 )
-from benchmarks.rows import Row, not_run, say
+from benchmarks.results import Row, not_run, say
 
 ENTRIES, QUICK_ENTRIES = 10_000_000, 100_000
 LEFT_OUT = "left out of this run"

@@ -26,7 +26,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from benchmarks import names
-from benchmarks.rows import Spent
+from benchmarks.results import Spent
 from nsync.store.sql.bulk_insert import bulk_insert
 
 FILES_MAX, FILES_MIN = 100_000, 1000

@@ -17,7 +17,7 @@ from pathlib import Path
 
 from tests.support.bare_federation import EIGHT, BareFederation
 
-from benchmarks.rows import Row
+from benchmarks.results import Row
 
 NAMES = ("push_visible_p99_ms_8_nodes",)
 PUBLICATIONS, QUICK_PUBLICATIONS = 120, 40

@@ -3,11 +3,11 @@ of a million files, and a node that has nothing to do beside a million rows.
 
 Each measurement has a process of its own, so that nothing else was in its memory:
 
-    python -m benchmarks.bridge_scale publish DATABASE           # shares a full scope and publishes
+    python -m benchmarks.bridge.scale publish DATABASE           # shares a full scope and publishes
                                                                  # all of it; then has nothing to do
-    python -m benchmarks.bridge_scale send DATABASE STREAM       # publishes a changeset, and writes
+    python -m benchmarks.bridge.scale send DATABASE STREAM       # publishes a changeset, and writes
                                                                  # the log to a file
-    python -m benchmarks.bridge_scale receive DATABASE STREAM    # stores and applies it
+    python -m benchmarks.bridge.scale receive DATABASE STREAM    # stores and applies it
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from typing import Any
 from benchmarks import instances
 from benchmarks.instances import SCOPE, count, fill, make_seed, settle_disk
 from benchmarks.memory import in_own_process, resident_bytes_max
-from benchmarks.rows import Row
+from benchmarks.results import Row
 
 NAMES_PUBLISH = (
     "first_publish_rows_per_s",
@@ -74,7 +74,7 @@ def _published(atlas: Any, n: int) -> dict[str, float]:
     atlas.work()
     fill(atlas, instances.files(n))
     settle_disk(atlas)
-    found = in_own_process("benchmarks.bridge_scale", "publish", _place(atlas))
+    found = in_own_process("benchmarks.bridge.scale", "publish", _place(atlas))
     shown = atlas.query("SELECT count(*) FROM nsync_did WHERE type = 'F'")[0][0]
     assert shown > n, f"{shown} of {n} files are shown"
     return dict(found)
@@ -131,8 +131,8 @@ def measure_receive(directory: Path, entries: int) -> Iterator[Row]:
 def _sent(name: str, atlas: Any, cms: Any, stream: Path, n: int, things: str) -> Row:
     """Publishes and receives one changeset, each in a process of its own."""
     settle_disk(atlas)
-    published = in_own_process("benchmarks.bridge_scale", "send", _place(atlas), stream)
-    received = in_own_process("benchmarks.bridge_scale", "receive", _place(cms), stream)
+    published = in_own_process("benchmarks.bridge.scale", "send", _place(atlas), stream)
+    received = in_own_process("benchmarks.bridge.scale", "receive", _place(cms), stream)
     sides = {"published": published, "received": received}
     worst = max(sides, key=lambda side: sides[side]["rss"])
     parts = (

@@ -10,7 +10,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from benchmarks.rows import Row, say
+from benchmarks.results import Row, say
 
 NAMES = ("upload_vs_rucio", "download_vs_rucio")
 FILES_MIN, FILES_MAX, FILE_BYTES = 30, 1000, 1_000_000

@@ -1,6 +1,6 @@
 """Measures how fast a dataset comes from one Rucio to another: from its publication at atlas until
-it is visible at cms. It is compared with writing the same rows without nsync (bridge_floors), and
-with copying by Rucio's own client (bridge_client).
+it is visible at cms. It is compared with writing the same rows without nsync (baseline.py), and
+with copying by Rucio's own client (client.py).
 
 CPU seconds count, those of Python and of the database, since both work in turn. Only the client is
 compared by the clock, because it waits for its servers.
@@ -15,11 +15,11 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
-from benchmarks import bridge_floors as floors
+from benchmarks.bridge import baseline
 from benchmarks import instances
-from benchmarks.bridge_capture import SQLITE_BATCH, core_writes
+from benchmarks.bridge.capture import SQLITE_BATCH, core_writes
 from benchmarks.instances import SCOPE, SEED, count, fill, make_seed, settle_disk, timed
-from benchmarks.rows import Row, Spent, median
+from benchmarks.results import Row, Spent, median
 
 NAMES_PG = ("end_to_end_vs_floor_pg", "receive_vs_floor_pg", "end_to_end_files_per_s_pg")
 NAMES_SQLITE = (
@@ -65,7 +65,7 @@ def measure_sqlite(directory: Path, entries: int) -> Iterator[Row]:
 
 
 def measure_client(directory: Path, entries: int) -> Iterator[Row]:
-    from benchmarks.bridge_client import copied_per_s
+    from benchmarks.bridge.client import copied_per_s
 
     n, m = instances.files_of(entries), max(instances.FILES_MIN, min(entries // 50, CLIENT_FILES_MAX))
     turns, copies = [], []
@@ -157,13 +157,13 @@ def _against_floors(names: Sequence[str], n: int, opened: Opener) -> Iterator[Ro
         with stored_dataset(n, opened) as (published, ready):
             with opened("cms", (), ready) as cms:
                 applied = apply(cms, n)
-                rows = floors.exported(cms)
+                rows = baseline.exported(cms)
             whole.append(Spent(*map(sum, zip(published, applied))))
             received.append(applied.cpu_s)
-            for way in floors.WAYS[cms.engine.dialect.name]:
+            for way in baseline.WAYS[cms.engine.dialect.name]:
                 with opened("cms", (), ready) as floor:
-                    floors.remove_triggers(floor)
-                    bare.setdefault(way, []).append(floors.write(floor, rows, way).cpu_s)
+                    baseline.remove_triggers(floor)
+                    bare.setdefault(way, []).append(baseline.write(floor, rows, way).cpu_s)
                     assert count(floor) == n
     floor_s, way = min((statistics.median(spent), way) for way, spent in bare.items())
     beside = f"{way} of the rows: {n / floor_s:,.0f} files a CPU second"

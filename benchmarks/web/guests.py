@@ -14,7 +14,7 @@ from datetime import datetime, timedelta, timezone
 from pathlib import Path
 
 from benchmarks import instances
-from benchmarks.rows import Row, timed
+from benchmarks.results import Row, timed
 
 NAMES = ("guests_cost_own_users_ms", "guest_request_ms")
 ROUNDS, REQUESTS = 15, 100

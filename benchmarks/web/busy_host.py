@@ -18,7 +18,7 @@ from http.client import HTTPConnection, HTTPResponse
 from pathlib import Path
 from typing import NamedTuple
 
-from benchmarks.rows import Row, say
+from benchmarks.results import Row, say
 
 LOOPBACK, DID, TOKEN = "127.0.0.1", "/dids/atlas.common/d", "X-Rucio-Auth-Token"
 ROUNDS, TURN_S, REQUESTS_MAX = 5, 4.0, 2000

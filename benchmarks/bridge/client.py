@@ -5,7 +5,7 @@ There are two real Rucio servers on PostgreSQL, each with one worker. The client
 with its replicas at one of them. It registers the replicas, the dataset and its content at the
 other one, a thousand files in a call. Like nsync, it copies the GUID and the events of each file.
 
-    python -m benchmarks.bridge_client SERVER_FROM SERVER_TO DATASET    # only the client, in an
+    python -m benchmarks.bridge.client SERVER_FROM SERVER_TO DATASET    # only the client, in an
                                                                         # environment of its own
 """
 
@@ -22,7 +22,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from benchmarks import bridge_floors, instances
+from benchmarks import instances
+from benchmarks.bridge import baseline
 from benchmarks.instances import BATCH, DATASET, SCOPE, File, count, fill, make_seed
 from benchmarks.memory import in_own_process
 
@@ -35,7 +36,7 @@ def copied_per_s(directory: Path, n: int) -> float:
         make_seed(atlas)
         cms.add_scope(SCOPE)
         for instance in (atlas, cms):
-            bridge_floors.remove_triggers(instance)
+            baseline.remove_triggers(instance)
         return copied_between(directory, atlas, cms, instances.files(n))
 
 
@@ -46,7 +47,7 @@ def copied_between(directory: Path, atlas: Any, cms: Any, files: Sequence[File],
     with ExitStack() as stack:
         urls = [stack.enter_context(_server(directory / instance.name, instance)) for instance in (atlas, cms)]
         environment = _client_environment(directory / "cms")
-        found = in_own_process("benchmarks.bridge_client", *urls, dataset, environment=environment)
+        found = in_own_process("benchmarks.bridge.client", *urls, dataset, environment=environment)
     assert count(cms, dataset) == len(files)
     return len(files) / float(found["s"])
 

@@ -11,7 +11,7 @@ from typing import Any
 
 from benchmarks import instances
 from benchmarks.instances import DATASET, SCOPE, SEED, fill, make_seed, timed
-from benchmarks.rows import Row
+from benchmarks.results import Row
 
 NAMES = ("compare_files_per_s_pg", "status_vs_one_file")
 ROUNDS, STATUS_ROUNDS = 3, 30

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks import instances
-from benchmarks.rows import Row
+from benchmarks.results import Row
 
 NAMES = (
     "query_first_page_in_scope_ms",

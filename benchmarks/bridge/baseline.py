@@ -14,7 +14,7 @@ from contextlib import closing
 from typing import Any
 
 from benchmarks.instances import DATASET, TABLES, settle_disk, timed
-from benchmarks.rows import Spent
+from benchmarks.results import Spent
 
 Rows = Mapping[str, Any]
 """The rows of each table: tuples on SQLite, and the bytes of COPY on PostgreSQL."""

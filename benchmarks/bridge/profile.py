@@ -2,7 +2,7 @@
 
 It lists the slowest SQL statements and functions, at the publisher and at the receiver.
 
-    python -m benchmarks.bridge_profile [--files 5000] [--sqlite] [--functions 30]
+    python -m benchmarks.bridge.profile [--files 5000] [--sqlite] [--functions 30]
 
 The profiler makes Python slower than it is. The seconds of the SQL statements are correct.
 """
@@ -20,16 +20,16 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks import instances
-from benchmarks.bridge import stored_dataset
+from benchmarks.bridge.end_to_end import stored_dataset
 from benchmarks.instances import on_postgres, on_sqlite, timed
-from benchmarks.rows import Spent
+from benchmarks.results import Spent
 
 STATEMENTS, STATEMENT_CHARS = 12, 160
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(
-        prog="python -m benchmarks.bridge_profile", description=(__doc__ or "").splitlines()[0]
+        prog="python -m benchmarks.bridge.profile", description=(__doc__ or "").splitlines()[0]
     )
     parser.add_argument("--files", type=int, default=5000)
     parser.add_argument("--sqlite", action="store_true", help="in place of PostgreSQL")

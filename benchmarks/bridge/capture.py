@@ -13,9 +13,10 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-from benchmarks import bridge_floors, instances
+from benchmarks import instances
+from benchmarks.bridge import baseline
 from benchmarks.instances import BATCH, DATASET, SCOPE, File
-from benchmarks.rows import Row, Spent, timed
+from benchmarks.results import Row, Spent, timed
 
 NAMES = ("capture_trigger_share_pg", "capture_wall_ratio_pg", "capture_wall_ratio_sqlite")
 FILES_MAX = 20_000
@@ -57,7 +58,7 @@ def _in_turn(
     with_triggers: Any, without_triggers: Any, made: Sequence[File], batch: int
 ) -> tuple[list[float], list[float]]:
     """Returns the seconds of each call, with triggers and without."""
-    bridge_floors.remove_triggers(without_triggers)
+    baseline.remove_triggers(without_triggers)
     pairs = [
         (ours.wall_s, theirs.wall_s)
         for ours, theirs in zip(core_writes(with_triggers, made, batch), core_writes(without_triggers, made, batch))

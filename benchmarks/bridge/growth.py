@@ -1,11 +1,11 @@
 """Measures how fast one more dataset comes from one Rucio to another, with more and more files in
 the namespace, and draws docs/developer/files_per_second.svg.
 
-The same dataset is also written without nsync (bridge_floors) and copied by Rucio's own client
-(bridge_client). All of them work in the same two databases, so that nobody has to copy databases of
+The same dataset is also written without nsync (baseline.py) and copied by Rucio's own client
+(client.py). All of them work in the same two databases, so that nobody has to copy databases of
 ten million files. What is written without nsync stays there, and nsync does not know of it.
 
-    python -m benchmarks.bridge_growth [--most 1000000]    # ten million need 60 GB of disk
+    python -m benchmarks.bridge.growth [--most 1000000]    # ten million need 60 GB of disk
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
-from benchmarks import bridge_floors as floors
+from benchmarks.bridge import baseline
 from benchmarks import instances, names
-from benchmarks.bridge import introduce
-from benchmarks.bridge_client import copied_between
+from benchmarks.bridge.end_to_end import introduce
+from benchmarks.bridge.client import copied_between
 from benchmarks.instances import SCOPE, count, fill, settle_disk, timed
-from benchmarks.rows import DOCUMENT, RESULTS, say
+from benchmarks.results import DOCUMENT, RESULTS, say
 
 FILES, CLIENT_FILES, OLD_FILES = 10_000, 2000, 100_000
 """How many files the measured datasets have, the one that the client copies, and at most each of
@@ -90,9 +90,9 @@ def _at_this_size(atlas: Any, cms: Any, source: Iterator[names.File], size: int)
         received = timed(cms, lambda: (cms.fetch(atlas), cms.work()))
         assert count(cms, dataset) == FILES
         spent[NSYNC].append(published.wall_s + received.wall_s)
-        rows = floors.exported(cms, dataset)
+        rows = baseline.exported(cms, dataset)
         with _without_triggers(cms):
-            spent[FLOOR].append(floors.write(cms, rows, floors.INSERT_SELECT, renamed=True).wall_s)
+            spent[FLOOR].append(baseline.write(cms, rows, baseline.INSERT_SELECT, renamed=True).wall_s)
     return {way: FILES / min(seconds) for way, seconds in spent.items()}
 
 
@@ -124,7 +124,7 @@ def draw(found: Mapping[int, Mapping[str, float]]) -> None:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.bridge_growth")
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.bridge.growth")
     parser.add_argument("--most", type=int, default=SIZES[-1], help="how many files the namespace has at the end")
     options = parser.parse_args()
     found: dict[int, Mapping[str, float]] = {}
