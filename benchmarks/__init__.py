@@ -1,2 +1,1 @@
-"""Measures nsync: `python -m benchmarks`. Each number stands beside a rival of the same run, or a
-floor: the least that the database has to do."""
+"""Measures nsync: `python -m benchmarks`. docs/developer/benchmarks.md has the method."""

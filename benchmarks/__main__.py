@@ -1,14 +1,11 @@
-"""Runs the benchmarks, prints the numbers, and keeps them.
+"""Runs the benchmarks, and prints each row with its goal.
 
-    python -m benchmarks                               # every row, with 10 million entries; also
-                                                       # writes docs/developer/benchmarks.md
-    python -m benchmarks --quick                       # every row, with 100 000 entries, in some
-                                                       # ten minutes
-    python -m benchmarks codec verify_ops              # families or rows that begin so
-    python -m benchmarks --entries 200000 bridge.pg    # one family of the bridge, with a tenth as
-                                                       # many files
+    python -m benchmarks                      # every family, at full size
+    python -m benchmarks --quick              # every family, with 100 000 entries
+    python -m benchmarks bridge.pg upload     # families or rows whose names begin so
+    python -m benchmarks --record bridge.pg   # also replaces its figures in the documentation
 
-The numbers are kept in benchmarks/results/latest.json.
+A family derives its own size from the entries: a dataset has a tenth as many files, within limits.
 """
 
 from __future__ import annotations
@@ -16,53 +13,32 @@ from __future__ import annotations
 import argparse
 import sys
 import tempfile
+import traceback
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
-from benchmarks import (
-    bridge,
-    bridge_capture,
-    bridge_compare,
-    bridge_scale,
-    busy_host,
-    codec,
-    gossip,
-    guests,
-    ingest,
-    postgres,
-    push,
-    query,
-    rivals,
-    rows,
-    uploads,
-    wire,
-)
-from benchmarks.results import Row, not_run, say
+from benchmarks import push, rebuild, results
+from benchmarks.bridge import capture, compare, end_to_end, scale, size
+from benchmarks.results import Row, say
+from benchmarks.web import busy_host, guests, query, uploads
 
 ENTRIES, QUICK_ENTRIES = 10_000_000, 100_000
-LEFT_OUT = "left out of this run"
 
 FAMILIES: dict[str, tuple[Sequence[str], Callable[[Path, int], Iterator[Row]]]] = {
-    "codec": (codec.NAMES, codec.measure),
-    "wire": (wire.NAMES, wire.measure),
-    "gossip": (gossip.NAMES, gossip.measure),
+    "bridge.pg": (end_to_end.NAMES_PG, end_to_end.measure_pg),
+    "bridge.client": (end_to_end.NAMES_CLIENT, end_to_end.measure_client),
+    "bridge.update": (end_to_end.NAMES_UPDATE, end_to_end.measure_update),
+    "bridge.receive": (scale.NAMES_RECEIVE, scale.measure_receive),
+    "bridge.publish": (scale.NAMES_PUBLISH, scale.measure_publish),
+    "bridge.size": (size.NAMES, size.measure),
+    "bridge.capture": (capture.NAMES, capture.measure),
+    "bridge.compare": (compare.NAMES, compare.measure),
+    "rebuild": (rebuild.NAMES, rebuild.measure),
     "push": (push.NAMES, push.measure),
-    "rivals": (rivals.NAMES, rivals.measure),
-    "ingest": (ingest.NAMES, ingest.measure),
-    "postgres": (postgres.NAMES, postgres.measure),
-    "bridge.pg": (bridge.NAMES_PG, bridge.measure_pg),
-    "bridge.sqlite": (bridge.NAMES_SQLITE, bridge.measure_sqlite),
-    "bridge.client": (bridge.NAMES_CLIENT, bridge.measure_client),
-    "bridge.size": (bridge.NAMES_SIZE, bridge.measure_size),
-    "bridge.update": (bridge.NAMES_UPDATE, bridge.measure_update),
-    "bridge.capture": (bridge_capture.NAMES, bridge_capture.measure),
-    "bridge.compare": (bridge_compare.NAMES, bridge_compare.measure),
-    "bridge.publish": (bridge_scale.NAMES_PUBLISH, bridge_scale.measure_publish),
-    "guests": (guests.NAMES, guests.measure),
-    "busy_host": (busy_host.NAMES, busy_host.measure),
     "query": (query.NAMES, query.measure),
     "uploads": (uploads.NAMES, uploads.measure),
-    "bridge.receive": (bridge_scale.NAMES_RECEIVE, bridge_scale.measure_receive),
+    "busy_host": (busy_host.NAMES, busy_host.measure),
+    "guests": (guests.NAMES, guests.measure),
 }
 
 
@@ -74,51 +50,43 @@ def main() -> int:
     parser.add_argument("--quick", action="store_true", help=f"{QUICK_ENTRIES:,} entries instead of {ENTRIES:,}")
     parser.add_argument("--entries", type=int, help="as many entries")
     parser.add_argument(
-        "--document",
-        action="store_true",
-        help="write the table to docs/developer/benchmarks.md; without NAME and --quick it is",
+        "--record", action="store_true", help="write the rows to benchmarks/recorded and docs/developer/benchmarks.md"
     )
     parser.add_argument(
         "--directory", type=Path, help="where databases and logs lie while they are measured; must be on a disk"
     )
     options = parser.parse_args()
     entries = options.entries or (QUICK_ENTRIES if options.quick else ENTRIES)
-    chosen = [name for name in FAMILIES if not options.names or _wanted(name, options.names)]
-    if not chosen:
-        parser.error(f"no family or row is called {' or '.join(options.names)}")
-    found: list[Row] = []
-    for name in chosen:
-        with tempfile.TemporaryDirectory(dir=options.directory) as directory:
-            found += run(name, Path(directory), entries)
-    for name in (name for name in FAMILIES if name not in chosen):
-        found += not_run(FAMILIES[name][0], LEFT_OUT)
-    whole = not options.names and not options.quick
-    rows.write(found, entries, chosen, "python -m benchmarks " + " ".join(sys.argv[1:]), options.document or whole)
-    print(rows.table([row for row in found if row.value is not None or row.not_run != LEFT_OUT]))
-    return 0 if all(row.value is not None or row.not_run == LEFT_OUT for row in found) else 1
+    if unknown := [name for name in options.names if not any(_wanted(family, [name]) for family in FAMILIES)]:
+        parser.error(f"no family or row is called {' or '.join(unknown)}")
+    run = results.this_run(" ".join(word for word in sys.argv[1:] if word != "--record") or f"--entries {entries}")
+    failed = []
+    for family in (name for name in FAMILIES if not options.names or _wanted(name, options.names)):
+        try:
+            rows = _measure(family, options.directory, entries)
+        except Exception:  # a whole run takes hours, so the other families go on
+            traceback.print_exc()
+            failed.append(family)
+            continue
+        if options.record:
+            results.record(family, run, rows)
+    if failed:
+        say(f"failed, and not recorded: {', '.join(failed)}")
+    return 1 if failed else 0
 
 
 def _wanted(family: str, names: Sequence[str]) -> bool:
     return any(known.startswith(name) for name in names for known in (family, *FAMILIES[family][0]))
 
 
-def run(family: str, directory: Path, entries: int) -> list[Row]:
-    """Returns the rows of a family. If it fails, the rows that it has measured stay, and the others
-    say why."""
-    names, measure = FAMILIES[family]
-    found: list[Row] = []
-    try:
-        for row in measure(directory, entries):
-            say(rows.table([row]).splitlines()[-1])
-            found.append(row)
-    except Exception as error:
-        say(f"{family}: {type(error).__name__}: {str(error)[:2000]}")
-        done = {row.name for row in found}
-        found += not_run(
-            [name for name in names if name not in done],
-            f"{type(error).__name__}: {' '.join(str(error).split())[:200]}",
-        )
-    return found
+def _measure(family: str, parent: Path | None, entries: int) -> list[Row]:
+    """Returns the rows of a family, and prints each as soon as it is measured."""
+    rows = []
+    with tempfile.TemporaryDirectory(dir=parent) as directory:
+        for row in FAMILIES[family][1](Path(directory), entries):
+            print(results.line(row), flush=True)
+            rows.append(row)
+    return rows
 
 
 if __name__ == "__main__":

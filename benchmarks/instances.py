@@ -1,11 +1,10 @@
 """Makes real Rucio databases in which the bridge is measured: SQLite files, and databases on a
 private PostgreSQL server that is durable.
 
-The instances are those of the tests (tests.support.instances, rucio_postgres). They have the schema
-of Rucio 41.5.1, with the tables and triggers of nsync. atlas publishes, and cms receives. A dataset
-has three rows for each file, as Rucio's core writes them. Rucio's core writes one file. The others
-are copies of its rows with their own names, sizes and checksums, so that making a dataset takes
-only seconds.
+The instances are those of the tests. They have the schema of the installed Rucio, with the tables
+and triggers of nsync. atlas publishes, and cms receives. A dataset has three rows for each file.
+Rucio's core writes one file. The others are copies of its rows with their own names, sizes and
+checksums, so that making a dataset takes only seconds.
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ SCOPE, SEED, DATASET = "atlas", "seed", "dataset"
 SEED_FILE = f"{SEED}.file"
 TABLES = ("dids", "contents", "replicas")
 BATCH = 1000
-"""How many files one call of Rucio has."""
+"""Counts the files of one call of Rucio."""
 
 
 def files_of(entries: int) -> int:
@@ -144,22 +143,22 @@ def on_sqlite(directory: Path, name: str, shared: Sequence[str] = (), like: Path
 
 
 NOW_MS = 1_800_000_000_000
-"""A time after everything that is in the database, including its audits."""
+"""Lies after everything that is in the database, including its audits."""
 
 
-def open_existing(place: str, name: str) -> Any:
-    """Opens the instance `name` on the existing database at `place`, and leaves that as it is."""
+def open_existing(url: str, name: str) -> Any:
+    """Opens the instance `name` on the existing database at `url`, and leaves that as it is."""
     from sqlalchemy.orm import sessionmaker
     from tests.support.federation import CHARTER, KEYS
-    from tests.support.instances import EXPRESSION, Instance, engine_of
-    from tests.support.rucio_postgres import engine_of as postgres_engine_of
+    from tests.support.instances import EXPRESSION, Instance
+    from tests.support.rucio_postgres import engine_of
 
     from nsync.rucio_bridge.bridge import Bridge
     from nsync.signing import verify
 
     made = object.__new__(Instance)
     made.name, made.now_ms = name, NOW_MS
-    made.engine = postgres_engine_of(place) if "://" in place else engine_of(Path(place))
+    made.engine = engine_of(url)
     made.sessions = sessionmaker(bind=made.engine)
     me = CHARTER.by_name(name)
     assert me is not None
@@ -252,6 +251,22 @@ def fill(instance: Any, made: Sequence[File], dataset: str = DATASET) -> None:
             )
         connection.exec_driver_sql("DROP TABLE fresh")
     instance.set_open(SCOPE, dataset, False)
+
+
+def add_shared_rse(instance: Any) -> str:
+    """Adds a second shared RSE, and returns its id."""
+    from rucio.core.rse import add_rse, add_rse_attribute
+
+    with instance.session() as session:
+        rse_id = add_rse("SECOND", session=session)
+        add_rse_attribute(rse_id, "OpenData", True, session=session)
+    return str(rse_id)
+
+
+def copy_replicas(instance: Any, rse_id: str) -> None:
+    """Gives each file a second replica, in one transaction."""
+    columns = "scope, name, bytes, adler32, state, lock_cnt, created_at, updated_at"
+    instance.edit(f"INSERT INTO replicas (rse_id, {columns}) SELECT '{rse_id}', {columns} FROM replicas")
 
 
 def count(instance: Any, dataset: str = DATASET) -> int:

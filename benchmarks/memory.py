@@ -21,18 +21,9 @@ def in_own_process(module: str, *arguments: object, environment: Optional[Mappin
     )
 
 
-def resident_bytes() -> int:
-    """Returns how much memory this process has now."""
-    return _status("VmRSS")
-
-
 def resident_bytes_max() -> int:
     """Returns the most memory that this process has ever had."""
-    return _status("VmHWM")
-
-
-def _status(field: str) -> int:
     for line in Path("/proc/self/status").read_text().splitlines():
-        if line.startswith(f"{field}:"):
+        if line.startswith("VmHWM:"):
             return int(line.split()[1]) << 10
-    raise OSError(f"/proc/self/status has no {field}")
+    raise OSError("/proc/self/status has no VmHWM")

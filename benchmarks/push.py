@@ -1,5 +1,5 @@
 """Measures how soon a new changeset is visible at all of eight instances. These are real processes
-on this machine, without faults.
+on this machine, without Rucio and without faults.
 
 The processes are those of the tests (tests.support.bare_federation), and each one reaches the
 others directly. The time begins when an author gets its ops, before it signs them. It ends with the
@@ -9,7 +9,6 @@ commit that applies them at the last instance.
 from __future__ import annotations
 
 import asyncio
-import os
 import random
 import statistics
 from collections.abc import Iterator
@@ -22,7 +21,7 @@ from benchmarks.results import Row
 NAMES = ("push_visible_p99_ms_8_nodes",)
 PUBLICATIONS, QUICK_PUBLICATIONS = 120, 40
 PAUSE_S = 1.0
-"""The time between two publications. The delay of a single one is measured, and not how much eight
+"""Lies between two publications. The delay of a single one is measured, and not how much eight
 processes on one machine can do."""
 SETTLE_S_MAX = 60.0
 SEED = 8
@@ -32,11 +31,8 @@ def measure(directory: Path, entries: int) -> Iterator[Row]:
     """Measures the same for any number of `entries`. If there are few, there are fewer
     publications."""
     found = sorted(asyncio.run(_delays_ms(directory, PUBLICATIONS if entries > 100_000 else QUICK_PUBLICATIONS)))
-    p99, worst = found[int(0.99 * len(found))], found[-1]
-    what = (
-        f"ms until a changeset is applied at the last of 8; {len(found)} of them, median {statistics.median(found):.0f}, worst {worst:.0f}; "
-        f"load {os.getloadavg()[0]:.0f} on {os.cpu_count()} CPUs, these processes included"
-    )
+    p99 = found[int(0.99 * len(found))]
+    what = f"ms until the last of 8 processes has applied a changeset: 99th percentile of {len(found)}; median {statistics.median(found):.0f}"
     yield Row(NAMES[0], p99, what)
 
 

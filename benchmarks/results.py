@@ -1,8 +1,8 @@
-"""Keeps measured numbers beside what they are compared with, checks them against goals, and writes
-them to files.
+"""Holds measured rows and their goals, records them, and makes the page from what is recorded.
 
-The ratio of a row compares two rates of the same run, so it is also correct on a busy machine. What
-could not be measured has a row too, which says why.
+Each family is recorded with its command, commit and machine. The tables of
+docs/developer/benchmarks.md are made from the files in recorded/, and a test checks that they
+agree.
 """
 
 from __future__ import annotations
@@ -10,19 +10,20 @@ from __future__ import annotations
 import json
 import os
 import platform
-import sqlite3
 import statistics
+import subprocess
 import sys
 import time
-from collections.abc import Iterable, Mapping, Sequence
-from datetime import date
-from importlib import metadata
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Callable, NamedTuple, Optional
+from typing import NamedTuple, Optional
 
-RESULTS = Path(__file__).with_name("results") / "latest.json"
-DOCUMENT = Path(__file__).parent.parent / "docs/developer/benchmarks.md"
-BEGIN, END = "<!-- measured: written by python -m benchmarks -->", "<!-- end of measured -->"
+FOLDER = Path(__file__).parent
+ROWS, GROWTH = FOLDER / "recorded/rows.json", FOLDER / "recorded/growth.json"
+DOCUMENT = FOLDER.parent / "docs/developer/benchmarks.md"
+BEGIN, END = "<!-- measured: {} -->", "<!-- end of measured -->"
+BASELINE, NSYNC, CLIENT = "the rows alone, INSERT … SELECT", "nsync", "Rucio's client"
+"""Names the three ways in GROWTH."""
 
 
 class Goal(NamedTuple):
@@ -34,40 +35,18 @@ class Goal(NamedTuple):
     def met(self, value: float) -> bool:
         return (self.least is None or value >= self.least) and (self.most is None or value <= self.most)
 
-    def by(self, value: float) -> str:
-        """Tells by how much `value` meets or misses the goal."""
-        bound = self.least if self.least is not None else self.most
-        assert bound is not None
-        return f"{'met' if self.met(value) else 'missed'} by {abs(value - bound) / bound:.0%}"
-
     def __str__(self) -> str:
         return f"≥ {number(self.least)}" if self.least is not None else f"≤ {number(self.most or 0)}"
 
 
 GOALS: Mapping[str, Goal] = {
-    "ingest_new_ops_per_s": Goal(least=60_000),
-    "ingest_vs_executemany": Goal(least=0.6),
-    "ingest_update_ops_per_s": Goal(least=15_000),
-    "ingest_pg_vs_copy_floor": Goal(least=0.5),
-    "delta_apply_vs_pycrdt": Goal(least=1),
-    "delta_apply_vs_loro": Goal(least=1),
-    "verify_ops_per_s": Goal(least=300_000),
-    "rss_bytes_per_entry": Goal(most=20),
-    "log_bytes_per_file_did": Goal(most=80),
-    "catalogue_incremental_growth": Goal(most=1.5),
-    "wire_hello_bytes": Goal(most=100),
-    "wire_heads_bytes_per_author": Goal(most=30),
-    "wire_behind_bytes_per_file_did": Goal(most=80),
-    "catchup_vs_ingest": Goal(least=0.8),
-    "loop_lag_p99_ms": Goal(most=100),
     "push_visible_p99_ms_8_nodes": Goal(most=1000),
-    "end_to_end_vs_floor_pg": Goal(least=0.5),
-    "receive_vs_floor_pg": Goal(least=0.7),
+    "end_to_end_vs_baseline_pg": Goal(least=0.5),
+    "receive_vs_baseline_pg": Goal(least=0.7),
     "end_to_end_vs_client_copy_pg": Goal(least=60),
     "first_publish_rows_per_s": Goal(least=50_000),
     "bytes_on_disk_per_file": Goal(most=250),
     "wire_bytes_per_file": Goal(most=40),
-    "late_update_vs_before": Goal(most=1.1),
     "capture_trigger_share_pg": Goal(most=0.05),
     "rss_mib_1m_file_changeset": Goal(most=512),
     "rss_mib_1m_replica_changeset": Goal(most=512),
@@ -81,31 +60,25 @@ GOALS: Mapping[str, Goal] = {
     "query_first_page_everywhere_ms": Goal(most=10),
     "query_one_did_ms": Goal(most=2),
     "query_worst_s": Goal(most=5),
-    "convergence_rounds_n3": Goal(most=4.6),
-    "convergence_rounds_n8": Goal(most=6),
-    "convergence_rounds_n20": Goal(most=7.3),
-    "convergence_rounds_n50": Goal(most=8.6),
 }
 
 
 class Row(NamedTuple):
-    """Holds one measurement. `other` is the rival or the floor, and `other_value` is what it
-    reached in the same run."""
+    """Holds one measurement. `what` continues the number: its unit, and what was measured beside it
+    in the same run."""
 
     name: str
-    value: Optional[float]
+    value: float
     what: str
-    other: str = ""
-    other_value: Optional[float] = None
-    not_run: str = ""
-
-    @property
-    def ratio(self) -> Optional[float]:
-        return self.value / self.other_value if self.value is not None and self.other_value else None
 
 
-def not_run(names: Iterable[str], why: str) -> list[Row]:
-    return [Row(name, None, "", not_run=why) for name in names]
+class Run(NamedTuple):
+    """Says how a family was measured."""
+
+    command: str
+    commit: str
+    machine: str
+    load: str
 
 
 # ---- measuring
@@ -124,81 +97,80 @@ def timed(work: Callable[[], object]) -> Spent:
     return Spent(time.process_time() - cpu, time.perf_counter() - wall)
 
 
-def interleaved(subjects: Mapping[str, Callable[[], object]], rounds: int) -> dict[str, Spent]:
-    """Returns the median time of each subject. In each round, all of them work in turn."""
-    runs: dict[str, list[Spent]] = {name: [] for name in subjects}
-    for _ in range(rounds):
-        for name, work in subjects.items():
-            runs[name].append(timed(work))
-    return {name: median(spent) for name, spent in runs.items()}
-
-
 def median(spent: Sequence[Spent]) -> Spent:
     return Spent(*(statistics.median(column) for column in zip(*spent)))
 
 
-# ---- writing
+# ---- recording
 
 
-def write(rows: Sequence[Row], entries: int, families: Iterable[str], command: str, document: bool) -> None:
-    """Writes the numbers to latest.json, where the numbers of other rows stay. With `document`,
-    also writes the table to docs/developer/benchmarks.md."""
-    known = json.loads(RESULTS.read_text()) if RESULTS.exists() else {}
-    known.update({f"{family}.entries": entries for family in families})
-    for row in rows:
-        known.update(flat(row))
-    RESULTS.parent.mkdir(exist_ok=True)
-    RESULTS.write_text(json.dumps(known, indent=2, sort_keys=True) + "\n")
-    if document:
-        text = DOCUMENT.read_text()
-        before, after = text.split(BEGIN)[0], text.split(END)[1]
-        DOCUMENT.write_text(f"{before}{BEGIN}\n{machine(command)}\n\n{table(rows)}\n{END}{after}")
+def this_run(command: str) -> Run:
+    """Describes the run that begins now."""
+    describe = ["git", "describe", "--always", "--dirty", "--exclude=*"]
+    commit = subprocess.run(describe, cwd=FOLDER, capture_output=True, text=True, check=False).stdout.strip()
+    machine = f"{_processor()}, {os.cpu_count()} CPUs, {_memory_gib():.0f} GiB, Python {platform.python_version()}"
+    return Run(command, commit or "unknown", machine, f"{os.getloadavg()[0]:.1f} at the start")
 
 
-def flat(row: Row) -> dict[str, float]:
-    if row.value is None:
-        return {}
-    found = {row.name: row.value}
-    if row.other_value is not None and row.ratio is not None:
-        found |= {f"{row.name}.beside": row.other_value, f"{row.name}.ratio": row.ratio}
-    return {name: float(f"{value:.5g}") for name, value in found.items()}
+def record(family: str, run: Run, rows: Sequence[Row]) -> None:
+    """Replaces what is recorded of a family, in the file and on the page."""
+    known = json.loads(ROWS.read_text(encoding="utf-8"))
+    known[family] = {**run._asdict(), "rows": {row.name: [float(f"{row.value:.5g}"), row.what] for row in rows}}
+    ROWS.write_text(json.dumps(known, indent=2, ensure_ascii=False) + "\n", encoding="utf-8")
+    write_page()
 
 
-def table(rows: Sequence[Row]) -> str:
-    lines = ["| name | measured | beside | ratio | goal | |", "|---|---|---|---|---|---|"]
-    for row in rows:
-        goal = GOALS.get(row.name)
-        if row.value is None:
-            lines.append(f"| `{row.name}` | not run: {row.not_run} | | | {goal or ''} | |")
-            continue
-        beside = f"{number(row.other_value)} {row.other}" if row.other_value is not None else row.other
-        ratio = f"{row.ratio:.3g}" if row.ratio is not None else ""
-        lines.append(
-            f"| `{row.name}` | {number(row.value)} {row.what} | {beside} | {ratio} | {goal or ''} | {goal.by(row.value) if goal else ''} |"
-        )
-    return "\n".join(lines)
+def write_page() -> None:
+    DOCUMENT.write_text(page(), encoding="utf-8")
+
+
+def page() -> str:
+    """Returns the page, with the tables that the recorded files give."""
+    text = DOCUMENT.read_text(encoding="utf-8")
+    for name, table in (("rows", _rows), ("runs", _runs), ("growth", _growth)):
+        before, begin, rest = text.partition(BEGIN.format(name))
+        text = "\n".join([before + begin, *table(), rest[rest.index(END) :]])
+    return text
+
+
+def _rows() -> list[str]:
+    lines = ["| family | row | result |", "|---|---|---|"]
+    for family, found in json.loads(ROWS.read_text(encoding="utf-8")).items():
+        for at, (name, (value, what)) in enumerate(found["rows"].items()):
+            lines.append(f"| {'' if at else family} | `{name}` | **{number(value)}** {what} |")
+    return lines
+
+
+def _runs() -> list[str]:
+    """Returns a table of the runs on each machine."""
+    machines: dict[str, dict[Run, None]] = {}
+    for found in json.loads(ROWS.read_text(encoding="utf-8")).values():
+        machines.setdefault(found["machine"], {})[Run(*(found[field] for field in Run._fields))] = None
+    lines = []
+    for machine, runs in machines.items():
+        lines += ["", f"On {machine}:", "", "| `python -m benchmarks …` | commit | load |", "|---|---|---|"]
+        lines += [f"| `{run.command}` | {run.commit} | {run.load} |" for run in runs]
+    return lines[1:]
+
+
+def _growth() -> list[str]:
+    lines = ["| files in the namespace | files a second | of the baseline's rate | times the stock client |"]
+    lines.append("|---|---|---|---|")
+    for size, rates in json.loads(GROWTH.read_text(encoding="utf-8")).items():
+        ours = rates[NSYNC]
+        lines.append(f"| {int(size):,} | {ours:,.0f} | {ours / rates[BASELINE]:.2f} | {ours / rates[CLIENT]:.0f} |")
+    return lines
+
+
+def line(row: Row) -> str:
+    """Returns a row for the terminal, with its goal."""
+    goal = GOALS.get(row.name)
+    verdict = f" (goal {goal}: {'met' if goal.met(row.value) else 'MISSED'})" if goal else ""
+    return f"{row.name}: {number(row.value)} {row.what}{verdict}"
 
 
 def number(value: float) -> str:
     return f"{value:,.0f}" if value >= 100 else f"{value:.3g}"
-
-
-def machine(command: str) -> str:
-    versions = " · ".join(
-        f"{name} {_version(name)}"
-        for name in ("sqlalchemy", "msgpack", "pynacl", "zstandard", "pycrdt", "loro", "psycopg")
-    )
-    return (
-        f"`{command}` on {date.today()}: {_processor()}, {os.cpu_count()} CPUs, {_memory_gib():.0f} GiB, "
-        f"Python {platform.python_version()}, SQLite {sqlite3.sqlite_version} · {versions}"
-    )
-
-
-def _version(name: str) -> str:
-    try:
-        return metadata.version(name)
-    except metadata.PackageNotFoundError:
-        return "absent"
 
 
 def _processor() -> str:

@@ -1,4 +1,4 @@
-"""Makes logs to ingest: signed frames of several authors. They are written to a file at once, so no
+"""Makes logs to apply: signed frames of several authors. They are written to a file at once, so no
 run has all of them in memory.
 
 Each author publishes file DIDs, with identity, attachment and replica in one op. A scope, an RSE or
@@ -8,11 +8,10 @@ in turn, and each one has seen the one before.
 
 from __future__ import annotations
 
-import random
 import struct
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
+from itertools import islice
 from pathlib import Path
-from typing import NamedTuple
 
 from tests.simulator.federation import bare, instance
 
@@ -32,14 +31,14 @@ from nsync.core.namespace.keys import (
     Rse,
     Scope,
 )
-from nsync.core.namespace.ops import Assert, checked_op, encode_op
+from nsync.core.namespace.ops import Assert, encode_op
 from nsync.crdt.clock import Stamp, next_stamp
 from nsync.signing import SigningKey
 
 AUTHORS = ("atlas", "cms", "belle2", "ska")
 CHANGESET_OPS = 1 << 14
 BATCH_BYTES = 4 << 20
-"""How many bytes of frames are passed on together, as the transport does it."""
+"""Limits the bytes of frames that are passed on together, as the transport does it."""
 EPOCH_MS = 1_750_000_000_000
 
 LENGTH = struct.Struct(">I")
@@ -81,91 +80,48 @@ class Author:
         return [segment.frame for segment in built]
 
 
-class Stream(NamedTuple):
-    """Describes a file with frames, and what they hold."""
-
-    path: Path
-    ops: int
-    statements: int
-    raw_bytes: int
-    """The size of the ops alone, without headers and signatures."""
-
-
 class Federation:
     """Holds authors that continue what they have published before."""
 
-    def __init__(self, directory: Path, seed: int, sampled: int = 50, authors: Sequence[str] = AUTHORS) -> None:
-        """One file in `sampled` can be updated later."""
-        self.directory, self.seed, self.sampled = directory, seed, sampled
-        self.authors = [Author(name) for name in authors]
-        self.rng = random.Random(seed)
-        self.sample: list[tuple[Author, File]] = []
+    def __init__(self) -> None:
+        self.authors = [Author(name) for name in AUTHORS]
         self._last: list[Author] = []
         self._stamp = Stamp(EPOCH_MS, 0)
-        self._written = 0
 
-    def publish_new(self, n: int, single_statements: bool = False) -> Stream:
-        """Writes `n` ops about new things, to which each author contributes its share. With
-        `single_statements`, each statement has an op of its own."""
-        sources = [
-            (author, self._ops_of(author, index, single_statements)) for index, author in enumerate(self.authors)
-        ]
-        return self._write(self._rounds(sources, n))
-
-    def publish_updates(self, n: int, changeset_ops: int = CHANGESET_OPS) -> Stream:
-        """Writes `n` ops of one statement each: the replica of a random file has another path
-        now."""
-        chosen = self.rng.sample(self.sample, min(n, len(self.sample)))
-        mine = [(author, [file for other, file in chosen if other is author]) for author in self.authors]
-        return self._write(
-            (author, [_moved(author, file, self.rng) for file in changed[start : start + changeset_ops]])
-            for start in range(0, len(chosen), changeset_ops)
-            for author, changed in mine
-        )
-
-    def _rounds(
-        self, sources: Sequence[tuple[Author, Iterator[bytes]]], n: int
-    ) -> Iterator[tuple[Author, list[bytes]]]:
-        while n > 0:
-            for author, source in sources:
-                ops = [op for op, _ in zip(source, range(min(n, CHANGESET_OPS)))]
-                n -= len(ops)
-                if ops:
-                    yield author, ops
-
-    def _write(self, changesets: Iterable[tuple[Author, list[bytes]]]) -> Stream:
-        self._written += 1
-        path = self.directory / f"stream-{self.seed}-{self._written}"
-        count = said = size = 0
+    def publish(self, n: int, path: Path) -> None:
+        """Writes `n` ops about new things to a file. Each author contributes its share."""
+        sources = [(author, _ops_of(author, 1100 + index)) for index, author in enumerate(self.authors)]
         with path.open("wb") as file:
-            for author, ops in changesets:
-                if not ops:
-                    continue
+            for author, ops in _rounds(sources, n):
                 self._stamp = next_stamp(EPOCH_MS, [self._stamp, *(a.tip.stamp for a in self.authors)])
                 for frame in author.sign(ops, [a for a in self._last if a is not author], self._stamp):
                     file.write(LENGTH.pack(len(frame)) + frame)
                 self._last = [author]
-                count, size = count + len(ops), size + sum(map(len, ops))
-                said += sum(len(checked_op(op)) - 1 for op in ops)
-        return Stream(path, count, said, size)
 
-    def _ops_of(self, author: Author, index: int, single_statements: bool) -> Iterator[bytes]:
-        protocol = Protocol("root", f"eos.{author.name}.example.org", 1094, "/eos/opendata/", "gfal", 1, 1, 1)
-        yield encode_op([Assert(author.rse, True), Assert(Attribute(author.rse, PROTOCOLS), (protocol,))])
-        scopes: set[str] = set()
-        dataset = None
-        for file in files(self.seed * 1000 + self._written * 100 + index):
-            file = file._replace(scope=f"{author.name}.{file.scope}")
-            if file.scope not in scopes:
-                scopes.add(file.scope)
-                yield encode_op([Assert(Scope(file.scope), True)])
-            if file.dataset != dataset:
-                dataset = file.dataset
-                yield encode_op([Assert(Did(file.scope, dataset), Identity(DATASET))])
-            if self.rng.random() < 1 / self.sampled:
-                self.sample.append((author, file))
-            said = file_statements(file, author.rse)
-            yield from map(encode_op, ([one] for one in said) if single_statements else [said])
+
+def _rounds(sources: Sequence[tuple[Author, Iterator[bytes]]], n: int) -> Iterator[tuple[Author, list[bytes]]]:
+    while n > 0:
+        for author, source in sources:
+            ops = list(islice(source, min(n, CHANGESET_OPS)))
+            n -= len(ops)
+            if ops:
+                yield author, ops
+
+
+def _ops_of(author: Author, seed: int) -> Iterator[bytes]:
+    protocol = Protocol("root", f"eos.{author.name}.example.org", 1094, "/eos/opendata/", "gfal", 1, 1, 1)
+    yield encode_op([Assert(author.rse, True), Assert(Attribute(author.rse, PROTOCOLS), (protocol,))])
+    scopes: set[str] = set()
+    dataset = None
+    for file in files(seed):
+        file = file._replace(scope=f"{author.name}.{file.scope}")
+        if file.scope not in scopes:
+            scopes.add(file.scope)
+            yield encode_op([Assert(Scope(file.scope), True)])
+        if file.dataset != dataset:
+            dataset = file.dataset
+            yield encode_op([Assert(Did(file.scope, dataset), Identity(DATASET))])
+        yield encode_op(file_statements(file, author.rse))
 
 
 def file_statements(file: File, rse: Rse) -> list[Assert]:
@@ -177,11 +133,6 @@ def file_statements(file: File, rse: Rse) -> list[Assert]:
         Assert(Attachment(Did(file.scope, file.dataset), did), True),
         Assert(Replica(did, rse), file.path),
     ]
-
-
-def _moved(author: Author, file: File, rng: random.Random) -> bytes:
-    path = f"{rng.getrandbits(64):016x}/{file.path}"
-    return encode_op([Assert(Replica(Did(file.scope, file.name), author.rse), path)])
 
 
 def frames(path: Path) -> Iterator[bytes]:

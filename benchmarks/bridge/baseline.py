@@ -1,10 +1,9 @@
-"""Measures the floor of the bridge: it writes exactly the rows that the bridge wrote into dids,
+"""Measures the baseline of the bridge: it writes exactly the rows that the bridge wrote into dids,
 contents and replicas, and does nothing else.
 
 The rows go into the same tables with the same indexes and foreign keys, in one transaction. The
 database is equal to that of the receiver, but has no triggers of nsync. The rows are prepared
-before: in temporary tables for INSERT … SELECT, as bytes for a binary COPY, or as tuples for
-executemany.
+before: in temporary tables for INSERT … SELECT, or as bytes for a binary COPY.
 """
 
 from __future__ import annotations
@@ -16,23 +15,19 @@ from typing import Any
 from benchmarks.instances import DATASET, TABLES, settle_disk, timed
 from benchmarks.results import Spent
 
-Rows = Mapping[str, Any]
-"""The rows of each table: tuples on SQLite, and the bytes of COPY on PostgreSQL."""
+Rows = Mapping[str, bytes]
+"""Holds the rows of each table, as the bytes of COPY."""
 
-INSERT_SELECT, COPY, EXECUTEMANY = "INSERT … SELECT", "COPY", "executemany"
+WAYS = COPY, INSERT_SELECT = "COPY", "INSERT … SELECT"
 _NAMES = {"dids": ["name"], "contents": ["name", "child_name"], "replicas": ["name"]}
-WAYS = {"sqlite": (EXECUTEMANY, INSERT_SELECT), "postgresql": (COPY, INSERT_SELECT)}
 
 
 def exported(instance: Any, dataset: str = DATASET) -> Rows:
     """Returns the rows that the bridge wrote for a dataset."""
-    found: dict[str, Any] = {}
+    found: dict[str, bytes] = {}
     with closing(instance.engine.raw_connection()) as connection, closing(connection.cursor()) as cursor:
         for table in TABLES:
             query = f"SELECT * FROM {table} WHERE {_of_dataset(table, dataset)}"
-            if instance.engine.dialect.name == "sqlite":
-                found[table] = cursor.execute(query).fetchall()
-                continue
             with cursor.copy(f"COPY ({query}) TO STDOUT (FORMAT BINARY)") as copy:
                 found[table] = b"".join(map(bytes, copy))
     return found
@@ -57,12 +52,11 @@ def remove_triggers(instance: Any) -> None:
 def write(instance: Any, rows: Rows, way: str, renamed: bool = False) -> Spent:
     """Writes the rows into the tables in the way `way`, and returns the time. With `renamed` and
     INSERT … SELECT they get new names, so they can be there already."""
-    fill = _copy if instance.engine.dialect.name == "postgresql" else _executemany
     with closing(instance.engine.raw_connection()) as connection, closing(connection.cursor()) as cursor:
         for table in TABLES if way == INSERT_SELECT else ():
             cursor.execute(f"DROP TABLE IF EXISTS staged_{table}")
             cursor.execute(f"CREATE TEMPORARY TABLE staged_{table} AS SELECT * FROM {table} LIMIT 0")
-            fill(cursor, f"staged_{table}", rows[table])
+            _copy(cursor, f"staged_{table}", rows[table])
             for name in _NAMES[table] if renamed else ():
                 cursor.execute(f"UPDATE staged_{table} SET {name} = {name} || '.again'")
             cursor.execute(f"ANALYZE staged_{table}")
@@ -74,7 +68,7 @@ def write(instance: Any, rows: Rows, way: str, renamed: bool = False) -> Spent:
                 if way == INSERT_SELECT:
                     cursor.execute(f"INSERT INTO {table} SELECT * FROM staged_{table}")
                 else:
-                    fill(cursor, table, rows[table])
+                    _copy(cursor, table, rows[table])
             connection.commit()
 
         return timed(instance, work)
@@ -83,7 +77,3 @@ def write(instance: Any, rows: Rows, way: str, renamed: bool = False) -> Spent:
 def _copy(cursor: Any, table: str, rows: bytes) -> None:
     with cursor.copy(f"COPY {table} FROM STDIN (FORMAT BINARY)") as copy:
         copy.write(rows)
-
-
-def _executemany(cursor: Any, table: str, rows: list[tuple[Any, ...]]) -> None:
-    cursor.executemany(f"INSERT INTO {table} VALUES ({', '.join('?' * len(rows[0]))})", rows)

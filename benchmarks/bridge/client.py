@@ -1,5 +1,5 @@
-"""Measures the rival of the bridge: a dataset is copied with Rucio's own client, as sites do it
-today.
+"""Measures the alternative to the bridge: a dataset is copied with Rucio's own client, as sites do
+it without nsync.
 
 There are two real Rucio servers on PostgreSQL, each with one worker. The client lists the dataset
 with its replicas at one of them. It registers the replicas, the dataset and its content at the

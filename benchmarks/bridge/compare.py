@@ -1,5 +1,5 @@
 """Measures the comparison of a public dataset beside Rucio's own listing of its files, and
-`nsync status` with this dataset beside one of a single file. CPU seconds count, those of Python and
+`nsync status` with this dataset beside one of a single file. It takes the CPU seconds of Python and
 of PostgreSQL."""
 
 from __future__ import annotations
@@ -47,13 +47,13 @@ def measure(directory: Path, entries: int) -> Iterator[Row]:
 
         turns = [(timed(large, compare).cpu_s, timed(large, listing).cpu_s) for _ in range(ROUNDS)]
         ours, theirs = (n / statistics.median(seconds) for seconds in zip(*turns))
-        what = f"files a CPU second, with their metadata and replicas; a dataset of {n:,}"
-        yield Row(NAMES[0], ours, what, "Rucio's list_files, which reads no replica", theirs)
+        what = f"files a CPU second are compared, with metadata and replicas, in a dataset of {n:,}"
+        yield Row(NAMES[0], ours, f"{what}; Rucio's `list_files`, which reads no replica: {theirs:,.0f}")
 
         pairs = [[timed(one, lambda: status(one, [one])).cpu_s for one in (large, small)] for _ in range(STATUS_ROUNDS)]  # noqa: B023
         many, one_file = (statistics.median(seconds) * 1000 for seconds in zip(*pairs))
         what = f"times the CPU seconds of the checks of `nsync status`: {many:.0f} ms with {n:,} public files"
-        yield Row(NAMES[1], many / one_file, what, f"with one: {one_file:.0f} ms")
+        yield Row(NAMES[1], many / one_file, f"{what}, {one_file:.0f} ms with one")
 
 
 def _publish(instance: Any, dataset: str) -> None:

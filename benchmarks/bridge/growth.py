@@ -16,35 +16,29 @@ import random
 import tempfile
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from benchmarks.bridge import baseline
 from benchmarks import instances, names
-from benchmarks.bridge.end_to_end import introduce
+from benchmarks.bridge import baseline
 from benchmarks.bridge.client import copied_between
-from benchmarks.instances import SCOPE, count, fill, settle_disk, timed
-from benchmarks.results import DOCUMENT, RESULTS, say
+from benchmarks.bridge.end_to_end import two_instances
+from benchmarks.instances import count, fill, settle_disk, timed
+from benchmarks.results import BASELINE, CLIENT, DOCUMENT, GROWTH, NSYNC, say, write_page
 
 FILES, CLIENT_FILES, OLD_FILES = 10_000, 2000, 100_000
-"""How many files the measured datasets have, the one that the client copies, and at most each of
-the datasets that were there before."""
+"""Counts the files of the measured datasets, of the one that the client copies, and at most of each
+of the datasets that were there before."""
 SIZES = (10_000, 100_000, 1_000_000, 10_000_000)
 ROUNDS = 3
-STORED = RESULTS.with_name("growth.json")
 PICTURE = DOCUMENT.with_name("files_per_second.svg")
-
-FLOOR, NSYNC, CLIENT = "the rows alone, INSERT … SELECT", "nsync", "Rucio's client"
 
 
 def measure(directory: Path, most: int) -> Iterator[tuple[int, Mapping[str, float]]]:
     """Yields the files a second of each way, by the size of the namespace."""
     source = names.atlas(random.Random(2), most + len(SIZES) * (ROUNDS * FILES + CLIENT_FILES))
-    with ExitStack() as opened:
-        atlas = opened.enter_context(instances.on_postgres("atlas", [SCOPE]))
-        cms = opened.enter_context(instances.on_postgres("cms"))
-        introduce(atlas, cms)
+    with two_instances() as (atlas, cms):
         there = 0
         for size in SIZES:
             if size > most:
@@ -81,7 +75,7 @@ def _fill_up(atlas: Any, cms: Any, source: Iterator[names.File], there: int, siz
 
 
 def _at_this_size(atlas: Any, cms: Any, source: Iterator[names.File], size: int) -> dict[str, float]:
-    spent: dict[str, list[float]] = {NSYNC: [], FLOOR: []}
+    spent: dict[str, list[float]] = {NSYNC: [], BASELINE: []}
     for turn in range(ROUNDS):
         dataset = f"new{size}.{turn}"
         fill(atlas, instances.as_files(source, FILES), dataset)
@@ -92,7 +86,7 @@ def _at_this_size(atlas: Any, cms: Any, source: Iterator[names.File], size: int)
         spent[NSYNC].append(published.wall_s + received.wall_s)
         rows = baseline.exported(cms, dataset)
         with _without_triggers(cms):
-            spent[FLOOR].append(baseline.write(cms, rows, baseline.INSERT_SELECT, renamed=True).wall_s)
+            spent[BASELINE].append(baseline.write(cms, rows, baseline.INSERT_SELECT, renamed=True).wall_s)
     return {way: FILES / min(seconds) for way, seconds in spent.items()}
 
 
@@ -113,7 +107,7 @@ def draw(found: Mapping[int, Mapping[str, float]]) -> None:
     from matplotlib.ticker import FuncFormatter
 
     figure, axes = pyplot.subplots(figsize=(7, 4), layout="constrained")
-    for way, marker in ((FLOOR, "s"), (NSYNC, "o"), (CLIENT, "^")):
+    for way, marker in ((BASELINE, "s"), (NSYNC, "o"), (CLIENT, "^")):
         axes.loglog(list(found), [rates[way] for rates in found.values()], marker=marker, label=way)
     axes.set(xlabel="files in the namespace", ylabel="files a second, of one more dataset")
     for axis in (axes.xaxis, axes.yaxis):
@@ -132,8 +126,9 @@ def main() -> None:
         for size, rates in measure(Path(directory), options.most):
             say(f"{size:,} files in the namespace: {rates}")
             found[size] = rates
-            STORED.write_text(json.dumps(found, indent=2, ensure_ascii=False) + "\n")
+            GROWTH.write_text(json.dumps(found, indent=2, ensure_ascii=False) + "\n")
             draw(found)
+            write_page()
 
 
 if __name__ == "__main__":

@@ -27,7 +27,6 @@ from benchmarks.results import Row
 
 NAMES_PUBLISH = (
     "first_publish_rows_per_s",
-    "first_publish_rows_per_s_sqlite",
     "first_publish_rss_mib",
     "idle_cycle_ms",
 )
@@ -46,27 +45,13 @@ MIB = 1 << 20
 def measure_publish(directory: Path, entries: int) -> Iterator[Row]:
     n = max(ROWS_MIN, min(entries // 10, ROWS_MAX)) // ROWS_A_FILE
     with instances.on_postgres("atlas") as atlas:
-        on_postgres = _published(atlas, n)
-    yield _publish_row(NAMES_PUBLISH[0], n, on_postgres)
-    with instances.on_sqlite(directory, "atlas") as atlas:
-        on_sqlite = _published(atlas, n)
-    yield _publish_row(NAMES_PUBLISH[1], n, on_sqlite)
-    peak = max(on_postgres["rss"], on_sqlite["rss"]) / MIB
-    yield Row(
-        NAMES_PUBLISH[2],
-        peak,
-        f"MiB at most, of the process that published them; it began with {on_postgres['rss_before'] / MIB:.0f}",
-    )
-    (worse, name), (better, _) = sorted(
-        ((on_postgres["idle_ms"], "PostgreSQL"), (on_sqlite["idle_ms"], "SQLite")), reverse=True
-    )
-    what = f"ms for a look with nothing to do, {n * ROWS_A_FILE:,} rows shared, on {name}; on the other {better:.3g}; medians of {IDLE_TURNS}"
-    yield Row(NAMES_PUBLISH[3], worse, what)
-
-
-def _publish_row(name: str, n: int, found: Mapping[str, float]) -> Row:
-    what = f"rows of Rucio a second, {n:,} files of {ROWS_A_FILE} that were there before their scope was shared, {found['changesets']:.0f} changesets"
-    return Row(name, n * ROWS_A_FILE / found["s"], what)
+        found = _published(atlas, n)
+    what = f"rows a second when a scope of {n:,} files is first shared, {ROWS_A_FILE} rows a file, in {found['changesets']:.0f} changesets"
+    yield Row(NAMES_PUBLISH[0], n * ROWS_A_FILE / found["s"], what)
+    what = f"MiB at most, of the process that published them; it began with {found['rss_before'] / MIB:.0f}"
+    yield Row(NAMES_PUBLISH[1], found["rss"] / MIB, what)
+    what = f"ms for a round of the bridge with nothing to do, beside these rows; median of {IDLE_TURNS}"
+    yield Row(NAMES_PUBLISH[2], found["idle_ms"], what)
 
 
 def _published(atlas: Any, n: int) -> dict[str, float]:
@@ -74,21 +59,18 @@ def _published(atlas: Any, n: int) -> dict[str, float]:
     atlas.work()
     fill(atlas, instances.files(n))
     settle_disk(atlas)
-    found = in_own_process("benchmarks.bridge.scale", "publish", _place(atlas))
+    found = in_own_process("benchmarks.bridge.scale", "publish", _url(atlas))
     shown = atlas.query("SELECT count(*) FROM nsync_did WHERE type = 'F'")[0][0]
     assert shown > n, f"{shown} of {n} files are shown"
     return dict(found)
 
 
-def _place(instance: Any) -> str:
-    if instance.engine.dialect.name == "sqlite":
-        instance.checkpoint()
-        return str(instance.path)
+def _url(instance: Any) -> str:
     return str(instances.server().url(instance.engine.url.database))
 
 
-def _publish(place: str) -> dict[str, float]:
-    atlas, before = instances.open_existing(place, "atlas"), resident_bytes_max()
+def _publish(url: str) -> dict[str, float]:
+    atlas, before = instances.open_existing(url, "atlas"), resident_bytes_max()
     began, done = time.perf_counter(), 0
     atlas.bridge.share([SCOPE])
     while atlas.query("SELECT count(*) FROM nsync_audit") != [(0,)] or not done:
@@ -97,9 +79,9 @@ def _publish(place: str) -> dict[str, float]:
     turns = []
     for _ in range(IDLE_TURNS):
         atlas.now_ms += 1000
-        looked = time.perf_counter()
+        polled = time.perf_counter()
         assert atlas.bridge.work(atlas.now_ms).idle
-        turns.append((time.perf_counter() - looked) * 1000)
+        turns.append((time.perf_counter() - polled) * 1000)
     return {"s": seconds, "changesets": done, "rss": peak, "rss_before": before, "idle_ms": statistics.median(turns)}
 
 
@@ -110,20 +92,15 @@ def measure_receive(directory: Path, entries: int) -> Iterator[Row]:
     """Sends new files, which go in sheets, and then a second replica of each, which does not."""
     n = max(RECEIVED_MIN, min(entries // 10, RECEIVED_MAX))
     with instances.on_postgres("atlas", [SCOPE]) as atlas, instances.on_postgres("cms") as cms:
-        from rucio.core.rse import add_rse, add_rse_attribute
-
         make_seed(atlas)
-        with atlas.session() as session:
-            second = add_rse("SECOND", session=session)
-            add_rse_attribute(second, "OpenData", True, session=session)
+        second = instances.add_shared_rse(atlas)
         atlas.work()
         fill(atlas, instances.files(n))
-        row = _sent(NAMES_RECEIVE[0], atlas, cms, directory / "stream", n, "files")
+        row = _sent(NAMES_RECEIVE[0], atlas, cms, directory / "stream", n, "new files")
         assert count(cms) == n, f"{count(cms)} files are there"
         yield row
-        columns = "scope, name, bytes, adler32, state, lock_cnt, created_at, updated_at"
-        atlas.edit(f"INSERT INTO replicas (rse_id, {columns}) SELECT '{second}', {columns} FROM replicas")
-        row = _sent(NAMES_RECEIVE[1], atlas, cms, directory / "stream", n, "replicas of known files")
+        instances.copy_replicas(atlas, second)
+        row = _sent(NAMES_RECEIVE[1], atlas, cms, directory / "stream", n, "second replicas")
         assert count(cms) == 2 * n, f"{count(cms)} replicas are there"
         yield row
 
@@ -131,22 +108,19 @@ def measure_receive(directory: Path, entries: int) -> Iterator[Row]:
 def _sent(name: str, atlas: Any, cms: Any, stream: Path, n: int, things: str) -> Row:
     """Publishes and receives one changeset, each in a process of its own."""
     settle_disk(atlas)
-    published = in_own_process("benchmarks.bridge.scale", "send", _place(atlas), stream)
-    received = in_own_process("benchmarks.bridge.scale", "receive", _place(cms), stream)
-    sides = {"published": published, "received": received}
-    worst = max(sides, key=lambda side: sides[side]["rss"])
-    parts = (
-        f"{side} with {found['rss'] / MIB:.0f}, {n / found['s']:,.0f} files a second" for side, found in sides.items()
-    )
-    what = f"MiB at most, of the process that {worst} one changeset of {n:,} {things} on PostgreSQL: {'; '.join(parts)}"
-    return Row(name, sides[worst]["rss"] / MIB, what)
+    published = in_own_process("benchmarks.bridge.scale", "send", _url(atlas), stream)
+    received = in_own_process("benchmarks.bridge.scale", "receive", _url(cms), stream)
+    sides = {"sender": published, "receiver": received}
+    parts = (f"{side} {one['rss'] / MIB:.0f} MiB and {n / one['s']:,.0f} files a second" for side, one in sides.items())
+    what = f"MiB at most for one changeset of {n:,} {things}: {'; '.join(parts)}"
+    return Row(name, max(one["rss"] for one in sides.values()) / MIB, what)
 
 
-def _send(place: str, path: str) -> dict[str, float]:
+def _send(url: str, path: str) -> dict[str, float]:
     """Publishes what the outbox has, and writes the log to a file."""
     from benchmarks.streams import LENGTH
 
-    atlas = instances.open_existing(place, "atlas")
+    atlas = instances.open_existing(url, "atlas")
     began = time.perf_counter()
     assert atlas.work() == 1
     found = {"s": time.perf_counter() - began, "rss": resident_bytes_max()}
@@ -156,10 +130,10 @@ def _send(place: str, path: str) -> dict[str, float]:
     return found
 
 
-def _receive(place: str, path: str) -> dict[str, float]:
+def _receive(url: str, path: str) -> dict[str, float]:
     from benchmarks.streams import batches
 
-    cms = instances.open_existing(place, "cms")
+    cms = instances.open_existing(url, "cms")
     began = time.perf_counter()
     for frames in batches(Path(path)):
         assert not cms.bridge.peer_log.receive(frames, "atlas").refusals

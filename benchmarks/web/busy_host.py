@@ -1,7 +1,7 @@
-"""Measures how much longer own users wait while a guest is at her limit and a peer is silent.
+"""Measures how much longer local users wait while a guest is at her limit and a peer is silent.
 
 The host is a testbed's server: one process with four threads, on the loopback address. In place of
-its peer, a socket takes connections and says nothing. Quiet and busy turns alternate.
+its peer, a socket takes connections and never answers. Quiet and busy turns alternate.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ GUESTS = {
     "own_time_beside_stock_guest": (2, "rucio-clients", 0.0, "2 connections as the stock client, without a pause"),
     "own_time_beside_flood": (8, "curl", 0.0, "8 connections without a pause"),
 }
-"""For each row: the guest's connections, her user agent, her pause, and this in words."""
+"""Gives for each row the guest's connections, her user agent, her pause, and this in words."""
 NAMES = tuple(GUESTS)
 
 
@@ -60,20 +60,20 @@ def measure(directory: Path, entries: int) -> Iterator[Row]:
             assert time.monotonic() < until, "the server of cms goes on, or atlas refuses its guest"
             time.sleep(0.5)
         with socket.create_server((LOOPBACK, cms.server_port), backlog=1000):
-            askers = [Sender("/nsync/dids?instance=cms", own, 1.0)] * 4
+            queries = [Sender("/nsync/dids?instance=cms", own, 1.0)] * 4
             for name, (connections, agent, pause_s, what) in GUESTS.items():
                 guests = [Sender(DID, {**guest, "User-Agent": agent}, pause_s)] * connections
-                yield _row(name, what, atlas.server_port, Sender(DID, own, 0.02), guests, askers)
+                yield _row(name, what, atlas.server_port, Sender(DID, own, 0.02), guests, queries)
     finally:
         control.down(layout.load(directory / "bed"))
 
 
-def _row(name: str, what: str, port: int, user: Sender, guests: Sequence[Sender], askers: Sequence[Sender]) -> Row:
+def _row(name: str, what: str, port: int, user: Sender, guests: Sequence[Sender], queries: Sequence[Sender]) -> Row:
     quiet: list[float] = []
     busy: list[float] = []
     statuses: Counter[int] = Counter()
     for _ in range(ROUNDS):
-        for times, senders in ((quiet, [user]), (busy, [user, *guests, *askers])):
+        for times, senders in ((quiet, [user]), (busy, [user, *guests, *queries])):
             if times is busy:
                 _reach_the_limit(port, guests[0])
             own, *others = _turn(port, senders)
@@ -81,9 +81,9 @@ def _row(name: str, what: str, port: int, user: Sender, guests: Sequence[Sender]
             times += [spent_ms for _, spent_ms in own]
             statuses.update(status for one in others[: len(guests)] for status, _ in one)
     with_, without = statistics.median(busy), statistics.median(quiet)
-    rates = ", ".join(f"{count / ROUNDS / TURN_S:.0f} of {status}" for status, count in sorted(statuses.items()))
-    found = f"{with_:.1f} and {without:.1f} ms; she has {what}, and gets in a second {rates}"
-    return Row(name, with_ / without, f"times an own user's median without a guest and a silent peer: {found}")
+    rates = ", ".join(f"{count / ROUNDS / TURN_S:.0f} × {status}" for status, count in sorted(statuses.items()))
+    found = f"{with_:.1f} and {without:.1f} ms; the guest has {what}, and gets {rates} a second"
+    return Row(name, with_ / without, f"times a local user's usual latency: {found}")
 
 
 def _reach_the_limit(port: int, guest: Sender) -> None:
@@ -114,11 +114,11 @@ def _turn(port: int, senders: Sequence[Sender]) -> list[list[tuple[int, float]]]
         return list(sent)
 
 
-def _log_in(port: int, place: str) -> dict[str, str]:
+def _log_in(port: int, prefix: str) -> dict[str, str]:
     from nsync.testbed.site import PASSWORD
 
     login = {"X-Rucio-Account": "alice", "X-Rucio-Username": "alice", "X-Rucio-Password": PASSWORD}
-    return {TOKEN: _get(port, f"{place}/auth/userpass", login).headers[TOKEN]}
+    return {TOKEN: _get(port, f"{prefix}/auth/userpass", login).headers[TOKEN]}
 
 
 def _get(port: int, path: str, headers: Mapping[str, str]) -> HTTPResponse:

@@ -1,4 +1,4 @@
-"""Measures questions to a large shared namespace on PostgreSQL, beside the same questions to
+"""Measures queries of a large shared namespace on PostgreSQL, beside the same queries to
 Rucio's own `list_dids`, which knows only one scope and shows everything."""
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ def measure(directory: Path, entries: int) -> Iterator[Row]:
     del directory  # the server has its own
     with instances.on_postgres("atlas") as atlas:
         fill(atlas, max(DIDS_MIN, entries))
-        yield from measure_filled(atlas)
+        yield from measure_filled(atlas, max(DIDS_MIN, entries))
 
 
 def fill(atlas: Any, dids: int) -> None:
@@ -79,7 +79,7 @@ def fill(atlas: Any, dids: int) -> None:
         connection.exec_driver_sql("VACUUM ANALYZE nsync_did")
 
 
-def measure_filled(atlas: Any) -> Iterator[Row]:
+def measure_filled(atlas: Any, dids: int) -> Iterator[Row]:
     from rucio.common.types import InternalScope
     from rucio.core.did import get_did, list_dids
     from sqlalchemy.exc import OperationalError
@@ -89,7 +89,7 @@ def measure_filled(atlas: Any) -> Iterator[Row]:
     from nsync.web.query.shared_dids import Wanted, page
 
     def ms(ask: Callable[[Any], object], rounds: int = ROUNDS) -> float:
-        """Returns the median time of a question in a transaction that has begun."""
+        """Returns the median time of a query in a transaction that has begun."""
         spent = []
         for _ in range(rounds):
             with atlas.session() as session:
@@ -107,20 +107,13 @@ def measure_filled(atlas: Any) -> Iterator[Row]:
         return ms(lambda session: list(list_dids(scope, [{"name": name}], type_, limit=PAGE, session=session)))
 
     prefix, one = "data15_13TeV.00266*", "data15_13TeV.00266000.physics_Main.merge.DAOD"
-    by_rucio = "Rucio's list_dids"
-    yield Row(
-        NAMES[0], ours("bench3", prefix), f"ms for {PAGE} DIDs by a prefix, in a scope", by_rucio, rucios(prefix, "all")
-    )
-    yield Row(NAMES[1], ours(None, prefix), f"ms for {PAGE} DIDs by a prefix, in all {SCOPES} scopes")
-    yield Row(
-        NAMES[2],
-        ours("bench3", "*", "collection"),
-        f"ms for {PAGE} datasets of a scope",
-        by_rucio,
-        rucios("*", "collection"),
-    )
+    what = f"ms for {PAGE} DIDs by a prefix in one scope; Rucio's `list_dids`: {rucios(prefix, 'all'):.3g}"
+    yield Row(NAMES[0], ours("bench3", prefix), what)
+    yield Row(NAMES[1], ours(None, prefix), f"ms for the same in all {SCOPES} scopes, which have {dids:,} DIDs")
+    what = f"ms for {PAGE} datasets of a scope; Rucio's `list_dids`: {rucios('*', 'collection'):.3g}"
+    yield Row(NAMES[2], ours("bench3", "*", "collection"), what)
     get = ms(lambda session: get_did(InternalScope("bench3"), one, session=session))
-    yield Row(NAMES[3], ours("bench3", one), "ms for one DID by its name", "Rucio's get_did", get)
+    yield Row(NAMES[3], ours("bench3", one), f"ms for one DID by its name; Rucio's `get_did`: {get:.3g}")
 
     def ask_too_much(session: Any) -> None:
         with suppress(OperationalError):
@@ -129,5 +122,5 @@ def measure_filled(atlas: Any) -> Iterator[Row]:
     yield Row(
         NAMES[4],
         ms(ask_too_much, 1) / 1000,
-        "s for files by metadata that none has, in all scopes, until it is refused",
+        "s for files by metadata that none has, in all scopes, until the answer or the refusal",
     )

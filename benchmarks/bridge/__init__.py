@@ -1,0 +1,1 @@
+"""Measures the way of rows from one Rucio database to another, without a network."""

@@ -1,0 +1,1 @@
+"""Measures what users notice: requests to Rucio's server, queries, uploads and downloads."""
