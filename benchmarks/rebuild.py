@@ -31,7 +31,7 @@ def measure(directory: Path, entries: int) -> Iterator[Row]:
         with writing(engine) as connection:
             tx = Transaction(connection, CHARTER)
             assert not refusals and not tx.store(segments).refusals
-            while (applied := tx.apply_next(NOW_MS, catalogue=False)) is not None:
+            while (applied := tx.apply_next(NOW_MS)) is not None:
                 assert applied.void == 0
 
     def rebuild() -> None:
