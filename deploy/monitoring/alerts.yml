@@ -41,7 +41,7 @@ groups:
           summary: "{{ $labels.instance }} has not reached {{ $labels.peer }} for 15 minutes."
           description: >-
             Nothing is lost, and what is missing follows later. 'nsync peer' has the reason. If it is at the other side,
-            tell its operator.
+            notify its operator.
 
       - alert: NsyncDataParked
         expr: nsync_parked_facts > 0
@@ -57,7 +57,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "Public data are not whole at {{ $labels.instance }}: {{ $labels.code }}."
+          summary: "Public data are incomplete at {{ $labels.instance }}: {{ $labels.code }}."
           description: "'nsync status' names them, with the cause and what to do."
 
       - alert: NsyncTransactionsFail

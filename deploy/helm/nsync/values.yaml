@@ -44,8 +44,8 @@ policyPackages:
 additionalEnvs: []  # also those by which the server gets options, such as RUCIO_CFG_DATABASE_DEFAULT
 podAnnotations: {}
 
-# The node uses a whole core while it publishes or catches up, and Rucio's writers wait for its
-# transactions. A limit on the CPU would make them wait longer. A million replicas at once need 450 MiB.
+# The node uses a whole core while it publishes or catches up, and Rucio's writers wait for the rows
+# that it writes. A limit on the CPU would make them wait longer. For memory, see docs/operator/capacity.md.
 resources:
   requests: {memory: 512Mi, cpu: "1"}
   limits: {memory: 1Gi}

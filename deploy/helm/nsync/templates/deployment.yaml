@@ -64,8 +64,8 @@ spec:
           ports:
             - {name: peers, containerPort: {{ include "nsync.port" .Values.config.nsync.listen }}}
             - {name: metrics, containerPort: {{ include "nsync.port" .Values.config.nsync.metrics }}}
-          # No probe asks /health/ready. A node that cannot write into Rucio still exchanges logs, so peers
-          # must reach it. The alert NsyncNodeNotReady tells the operator.
+          # No probe uses /health/ready. A node that cannot write into Rucio still exchanges logs, so peers
+          # must reach it. The alert NsyncNodeNotReady notifies the operator.
           startupProbe:
             httpGet: &live {path: /health/live, port: peers, scheme: {{ $scheme }}}
             periodSeconds: 5
