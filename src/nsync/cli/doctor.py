@@ -1,31 +1,23 @@
-"""`nsync doctor`: looks for everything that keeps data from being shared, and says what mends it.
-
-What needs Rucio is imported when the command runs. Rucio reads its configuration at import, and
-`--help` needs none.
-"""
+"""`nsync doctor`: checks all that can keep data from being shared, and says how to fix it."""
 
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING, Any
+from typing import Callable
 
 import click
 
 from nsync import exit_codes
-from nsync.cli.options import json_option
-from nsync.cli.output import as_json, serve_no_metrics
-from nsync.clocks import wall_ms
-from nsync.rucio_bridge.host import release
-
-if TYPE_CHECKING:
-    from nsync.store.logs.damage import OnProgress
+from nsync.cli import library
+from nsync.cli.options import examples, json_option
+from nsync.cli.output import as_json
 
 
-@click.command()
+@click.command(epilog=examples("nsync doctor", "nsync doctor --segments"))
 @click.option("--segments", is_flag=True, help="Read every stored segment, and check its author's signature.")
 @json_option()
 def doctor(segments: bool, json_: bool) -> None:
-    """Check the installation, and say what mends each problem.
+    """Check the installation, and show how to fix each problem.
 
     This checks all that 'nsync status' does, and also Rucio's release, the configuration, the key
     files, the triggers, the address and TLS of the node, and whether others can read your public
@@ -36,36 +28,19 @@ def doctor(segments: bool, json_: bool) -> None:
 
     Exit codes: 0 all in order, 1 failed, 4 something needs attention.
     """
-    serve_no_metrics()
-    found = _findings(segments)
+    found = library.doctor.report(_progress() if segments else None)
     if json_:
-        as_json(found)
+        as_json([one.as_json() for one in found])
     else:
         for one in found:
-            mark = "ok" if one["problem"] is None else "note" if one["is_note"] else "PROBLEM"
-            text = one["problem"] or ("release" in one and f"release {one['release']}")
-            click.echo(f"{mark:8}{one['check']}{f': {text}' if text else ''}")
-    if any(one["problem"] and not one["is_note"] for one in found):
+            mark = "ok" if one.problem is None else "note" if one.is_note else "PROBLEM"
+            text = one.problem or (one.release and f"release {one.release}")
+            click.echo(f"{mark:8}{one.check}{f': {text}' if text else ''}")
+    if any(one.needs_attention for one in found):
         raise SystemExit(exit_codes.ATTENTION)
 
 
-def _findings(segments: bool) -> list[dict[str, Any]]:
-    """Returns the lines as JSON has them. That of the check `rucio` also has the release."""
-    release.require_supported()
-    try:
-        from nsync.node.checks.outputs import diagnose
-        from nsync.rucio_bridge.host.engine import any_engine
-
-        found = [one._asdict() for one in diagnose(any_engine(), wall_ms(), _progress() if segments else None)]
-    except (ImportError, AttributeError) as error:  # Rucio's modules are of two releases, and do not fit together
-        if (mixed := release.mixed()) is None:
-            raise
-        problem = f"{mixed}. Until then nothing else can be checked: {error}"
-        found = [{"check": "rucio packages", "problem": problem, "is_note": False}]
-    return [{**one, "release": release.installed()} if one["check"] == "rucio" else one for one in found]
-
-
-def _progress() -> OnProgress:
+def _progress() -> Callable[[int, int], None]:
     """Returns a callback that shows a progress bar on a terminal, and nothing elsewhere."""
     if not sys.stderr.isatty():
         return lambda read, total: None

@@ -14,6 +14,9 @@ _PACKAGES = ("nsync.admin", "nsync.admin.federation", "nsync.admin.reports")
 
 __all__ = [
     "approval",
+    "decisions",
+    "did_report",
+    "doctor",
     "drift",
     "grants",
     "guests",
@@ -21,13 +24,19 @@ __all__ = [
     "instance_setup",
     "key_rotation",
     "leaving",
+    "listings",
     "membership",
+    "overview",
+    "peers",
+    "status",
     "stored",
+    "unresolved",
 ]
 
 if TYPE_CHECKING:
-    from nsync.admin import drift, grants, guests, installation
+    from nsync.admin import decisions, doctor, drift, grants, guests, installation, peers, status
     from nsync.admin.federation import approval, instance_setup, key_rotation, leaving, membership, stored
+    from nsync.admin.reports import did_report, listings, overview, unresolved
 else:
 
     def __getattr__(name: str) -> object:

@@ -7,6 +7,7 @@ index. One page is in memory.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple, Optional
 
@@ -88,6 +89,11 @@ def dids(connection: Connection, charter: Charter, wanted: DidFilter, verdicts: 
                         yield ListedDid(
                             did, kind, entry.opendata, name, entry.origin, here, verdict.cause, verdict.text
                         )
+
+
+def can_be_stored(text: str) -> bool:
+    """Tells whether a name can have `text` in it. Databases refuse a query with any other."""
+    return re.search("[\0\ud800-\udfff]", text) is None
 
 
 def _pages(catalogue: Catalogue, scope: str, wanted: DidFilter) -> Iterator[tuple[dict[Did, DidEntry], dict[str, str]]]:

@@ -21,17 +21,14 @@ from urllib.parse import urlsplit
 import click
 from aiohttp import web
 from aiohttp.typedefs import Handler, Middleware
-from sqlalchemy.orm import Session
 
-from nsync.cli.conflict import open_decisions
+from nsync.cli import library
+from nsync.cli.data import texts
 from nsync.cli.inputs import forms
 from nsync.cli.main import user_text
-from nsync.cli.output import TextTable, fail, public_settings
-from nsync.cli.peer import COLUMNS, LocalInstance, peer_row
-from nsync.cli.provenance import did_page
-from nsync.cli.status import homes_table, status_json
+from nsync.cli.options import examples
+from nsync.cli.output import TextTable, fail
 from nsync.clocks import wall_ms
-from nsync.store.sql.transactions import reading
 
 FILES = {"/": "index.html", "/script.js": "script.js", "/style.css": "style.css"}
 
@@ -46,11 +43,8 @@ PEER_COLUMNS = 4
 """The first columns of 'nsync peer list': the name, the last answer, the round trip and the
 clock."""
 
-DECISIONS_MAX = 20
-"""How many conflicts, and how many parked facts, the page shows one by one."""
 
-
-@click.command()
+@click.command(epilog=examples("nsync dashboard", "nsync dashboard --listen 127.0.0.1:9000"))
 @click.option("--listen", type=forms.ADDRESS, default="127.0.0.1:8480", show_default=True)
 def dashboard(listen: tuple[str, int]) -> None:
     """Show in a browser how this instance and its peers are, and what needs a decision.
@@ -59,7 +53,7 @@ def dashboard(listen: tuple[str, int]) -> None:
     reads only the database, so it can run on any machine that reaches it. Ctrl-C ends it. Exit
     codes: 0 ended, 1 failed.
     """
-    public_settings()  # so that a wrong configuration ends the command
+    library.listings.instance_name()  # so that a wrong configuration ends the command
     host, port = listen
     url = f"http://{f'[{host}]' if ':' in host else host}:{port}"
     try:
@@ -74,7 +68,7 @@ def _app(listen: str) -> web.Application:
     for path, name in FILES.items():
         app.router.add_get(path, partial(_send, Path(__file__).with_name(name)))
     app.router.add_get("/state", partial(_answer, lambda _: _read_state()))
-    app.router.add_get("/did", partial(_answer, lambda request: did_page(request.query.get("name", "").strip())))
+    app.router.add_get("/did", partial(_answer, lambda request: _read_did(request.query.get("name", "").strip())))
     return app
 
 
@@ -87,8 +81,8 @@ async def _answer(read: Callable[[web.Request], dict[str, Any]], request: web.Re
     thread."""
     try:
         found, status = await asyncio.to_thread(read, request), 200
-    except click.ClickException as error:
-        found, status = {"error": error.message}, 404
+    except library.did_report.NoStatements as error:
+        found, status = {"error": str(error)}, 404
     except Exception as error:
         text = user_text(error)
         if text is None:
@@ -98,25 +92,27 @@ async def _answer(read: Callable[[web.Request], dict[str, Any]], request: web.Re
 
 
 def _read_state() -> dict[str, Any]:
-    settings, now_ms = public_settings(), wall_ms()
-    from nsync.node.checks.outputs import checked_report
-    from nsync.node.checks.subject import Subject
-    from nsync.rucio_bridge.host.engine import get_engine
-
-    local = LocalInstance(settings, get_engine())
-    with reading(local.engine) as connection, Session(connection) as session:
-        report = checked_report(Subject(connection, now_ms, settings))
-        decisions = list(open_decisions(session, DECISIONS_MAX))
-    peers = [peer_row(record, now_ms)[:PEER_COLUMNS] for record in local.records().values()]
-    me = settings.me.name
+    found = library.overview.report()
+    report, me = found.status.report, found.status.settings.me.name
+    peers = [texts.peer_row(one, wall_ms())[:PEER_COLUMNS] for one in found.peers]
     homes = {name: home._replace(peers={me: home.here, **home.peers}) for name, home in report.homes.items()}
     names = next((list(home.peers) for home in homes.values()), [me])  # they are the same for all homes
     return {
-        "status": status_json(settings, report),
+        "status": found.status.as_json(),
         "exit_code": report.summary.exit_code,
-        "homes": homes_table(homes, names)._asdict(),
-        "peers": TextTable(COLUMNS[:PEER_COLUMNS], peers)._asdict(),
-        "decisions": decisions,
+        "homes": texts.progress_table(homes, names)._asdict(),
+        "peers": TextTable(texts.PEER_COLUMNS[:PEER_COLUMNS], peers)._asdict(),
+        "decisions": found.decisions,
+    }
+
+
+def _read_did(name: str) -> dict[str, Any]:
+    found, log = library.did_report.status_and_log(library.did_report.did_in(name), texts.OPS_READ)
+    return {
+        "title": texts.did_title(found),
+        "instances": texts.did_table(found)._asdict(),
+        "here": "\n".join(texts.did_lines(found)),
+        "statements": [*map(texts.statement, log.statements), *["older statements are left out"] * log.cut],
     }
 
 

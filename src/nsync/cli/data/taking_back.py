@@ -1,5 +1,5 @@
-"""`nsync did withdraw`, `withdrawn`, `kept` and `release`: take own data out of the shared
-namespace, and decide about the local copies of what others took out."""
+"""`nsync did hide`, `unhide`, `withdraw`, `withdrawn`, `kept` and `release`: take data out of this
+Rucio or out of the shared namespace, and decide about the local copies of what others took out."""
 
 from __future__ import annotations
 
@@ -10,40 +10,68 @@ from typing import TYPE_CHECKING, Optional
 import click
 
 from nsync import exit_codes
-from nsync.cli.inputs import forms, names
-from nsync.cli.options import json_option
-from nsync.cli.output import as_json, public_settings, settings_in_force, stream_json
-from nsync.clocks import wall_ms
+from nsync.cli import library
+from nsync.cli.inputs import forms
+from nsync.cli.options import examples, json_option
+from nsync.cli.output import Terminal, as_json, stream_json
 from nsync.core.catalogue.entries import time_of
 from nsync.crdt.clock import Stamp
-from nsync.store import withdrawn
-from nsync.store.sql.transactions import reading, retry_conflicts
 
 if TYPE_CHECKING:
-    from nsync.rucio_bridge.keeping.kept_copies import KeptFile, Released
+    from nsync.rucio_bridge.keeping.kept_copies import KeptFile
     from nsync.rucio_bridge.operations.withdrawing import Withdrawn
 
-_as_json = json_option()
+
+@click.command(epilog=examples("nsync did hide atlas.open:run1"))
+@click.argument("did", type=forms.DID)
+@json_option()
+def hide(did: str, json_: bool) -> None:
+    """Take DID (SCOPE:NAME) of another organisation out of this Rucio.
+
+    It stays hidden, whatever others publish about it, until 'nsync did unhide'. What is in a
+    collection stays. Other instances notice nothing. If local rules or users need the DID, nothing
+    changes.
+
+    Exit codes: 0 done, 1 failed.
+    """
+    library.decisions.hide(forms.did_named(did), Terminal())
+    if json_:
+        as_json({"did": did, "hidden": True})
+    else:
+        click.echo(f"{did} is hidden here; 'nsync did unhide {did}' shows it again")
 
 
-@click.command()
+@click.command(epilog=examples("nsync did unhide atlas.open:run1"))
+@click.argument("did", type=forms.DID)
+@json_option()
+def unhide(did: str, json_: bool) -> None:
+    """Show DID (SCOPE:NAME) in this Rucio again, as the shared namespace has it now.
+
+    The node writes it within 30 s.
+
+    Exit codes: 0 done, 1 failed.
+    """
+    library.decisions.unhide(forms.did_named(did), Terminal())
+    if json_:
+        as_json({"did": did, "hidden": False})
+    else:
+        click.echo(f"the node shows {did} again within 30 s")
+
+
+@click.command(epilog=examples("nsync did withdraw atlas.open:run1", "nsync did withdraw --undo atlas.open:run1"))
 @click.argument("did", type=forms.DID)
 @click.option("--undo", is_flag=True, help="End the withdrawal, so that DID is shared like any other.")
-@_as_json
+@json_option()
 def withdraw(did: str, undo: bool, json_: bool) -> None:
     """Take DID (SCOPE:NAME) of this organisation out of the shared namespace, whoever holds it.
 
     It stays out until --undo, and nothing changes in this Rucio. What was shared only through it
-    leaves too. Members that have a copy, or have attached it, keep their rows and are told. What
-    was signed stays in the logs. Exit codes: 0 done, 1 failed.
-    """
-    named, settings = forms.did_named(did), settings_in_force()
-    names.warn_of_dids(settings.charter, named)
-    from nsync.node.node import bridge_of
-    from nsync.rucio_bridge.operations import withdrawing
+    leaves too. Members that have a copy, or have attached it, keep their rows and are notified.
+    What was signed stays in the logs.
 
-    bridge = bridge_of(settings)
-    result = (withdrawing.undo if undo else withdrawing.withdraw)(bridge.database, bridge.publisher, named, wall_ms())
+    Exit codes: 0 done, 1 failed.
+    """
+    result = library.decisions.withdraw(forms.did_named(did), Terminal(), undo)
     if json_:
         as_json({"did": did, "withdrawn": not undo, **result._asdict(), "open_here": list(map(str, result.open_here))})
     elif undo:
@@ -63,52 +91,43 @@ def _print_withdrawn(did: str, result: Withdrawn) -> None:
         click.echo(f"the open-data listing of this Rucio still shows it, through {holders}: suspend that, or detach it")
 
 
-@click.command("withdrawn")
-@_as_json
-def withdrawn_(json_: bool) -> None:
-    """List the DIDs that 'nsync did withdraw' keeps out of the shared namespace. Exit codes: 0
-    done, 1 failed."""
-    settings = public_settings()
-    from nsync.rucio_bridge.host.engine import get_engine
+@click.command(epilog=examples("nsync did withdrawn"))
+@json_option()
+def withdrawn(json_: bool) -> None:
+    """List the DIDs that 'nsync did withdraw' keeps out of the shared namespace.
 
-    with reading(get_engine()) as connection:
-        found = list(withdrawn.listing(connection))
+    Exit codes: 0 done, 1 failed.
+    """
+    instance, found = library.listings.instance_name(), library.listings.withdrawn_dids()
     if json_:
-        as_json({"instance": settings.me.name, "withdrawn": [{"did": str(did), "since_ms": ms} for did, ms in found]})
+        as_json({"instance": instance, "withdrawn": [{"did": str(did), "since_ms": ms} for did, ms in found]})
     else:
         click.echo("\n".join(f"{did}  since {time_of(Stamp(ms, 0))}" for did, ms in found) or "nothing is withdrawn")
 
 
-@click.command()
+@click.command(epilog=examples("nsync did kept", "nsync did kept atlas.open:run1"))
 @click.argument("did", type=forms.DID, required=False)
-@_as_json
+@json_option()
 def kept(did: Optional[str], json_: bool) -> None:
-    """List the local copies that rules keep although another instance took the files out of their
-    collections: all, or those of the file or collection DID.
+    """List the local copies that replication rules keep although another instance took the files
+    out of their collections: all, or those of the file or collection DID.
 
-    A copy stays until the owner ends the rule, or until 'nsync did release'. Exit codes: 0 done, 1
-    failed, 4 a listed copy may be the last one in the federation.
+    A copy stays until the owner ends the rule, or until 'nsync did release'.
+
+    Exit codes: 0 done, 1 failed, 4 a listed copy may be the last one in the federation.
     """
-    settings = public_settings()
-    if did is not None:
-        names.warn_of_dids(settings.charter, forms.did_named(did))
-    from nsync.rucio_bridge.host.engine import get_engine
-    from nsync.rucio_bridge.keeping import kept_copies
-
+    instance = library.listings.instance_name()
     last: set[bool] = set()
 
-    def listed(found: Iterable[KeptFile]) -> Iterator[KeptFile]:
-        for one in found:
-            if did in (None, one.did, one.rule_did, one.taken_from, one.dataset):
-                last.add(one.may_be_last)
-                yield one
+    def listed() -> Iterator[KeptFile]:
+        for one in library.listings.kept_files(None if did is None else forms.did_named(did), Terminal()):
+            last.add(one.may_be_last)
+            yield one
 
-    with reading(get_engine()) as connection:
-        found = listed(kept_copies.listing(connection))
-        if json_:
-            stream_json({"instance": settings.me.name}, "kept", (one._asdict() for one in found))
-        else:
-            _print_kept(found)
+    if json_:
+        stream_json({"instance": instance}, "kept", (one._asdict() for one in listed()))
+    else:
+        _print_kept(listed())
     if not last and not json_:
         click.echo("nothing is kept" if did is None else f"nothing is kept for {did}")
     if any(last):
@@ -124,29 +143,20 @@ def _print_kept(found: Iterable[KeptFile]) -> None:
             click.echo(f"  {one.did}  at {', '.join(one.rses) or 'no RSE'}  {why}{warning}")
 
 
-@click.command()
+@click.command(epilog=examples("nsync did release atlas.open:run1"))
 @click.argument("dids", type=forms.DID, nargs=-1, required=True)
-@click.option("--last-copies", is_flag=True, help="Also let go what may be the last copy in the federation.")
-@_as_json
+@click.option("--last-copies", is_flag=True, help="Also release what may be the last copy in the federation.")
+@json_option()
 def release(dids: tuple[str, ...], last_copies: bool, json_: bool) -> None:
-    """Let kept copies go: of the files DIDS, or all that the rules on the collections DIDS keep.
+    """Release kept copies: of the files DIDS, or all that the rules on the collections DIDS keep.
 
-    This concerns the rules of all accounts, also locked ones; a file counts once for each. Rucio's
-    judge then removes the locks, and the reaper may delete the files unless another rule protects
-    them. Exit codes: 0 done, 1 failed and nothing is released.
+    This concerns the rules of all accounts, also locked ones; a file is counted once for each.
+    Rucio's judge then removes the locks, and the reaper may delete the files unless another rule
+    protects them.
+
+    Exit codes: 0 done, 1 failed and nothing is released.
     """
-    settings = public_settings()
-    names.warn_of_dids(settings.charter, *map(forms.did_named, dids))
-    from nsync.rucio_bridge.database import RucioDatabase
-    from nsync.rucio_bridge.host.engine import get_engine
-    from nsync.rucio_bridge.keeping import kept_copies
-
-    def transaction() -> Released:
-        database = RucioDatabase(get_engine(), settings.charter, settings.me)
-        with database.writing_known_rucio("nothing is released") as tx:
-            return kept_copies.release(tx.session, dids, last_copies)
-
-    result = retry_conflicts(transaction)
+    result = library.decisions.release(list(map(forms.did_named, dids)), Terminal(), last_copies)
     if json_:
         as_json({"released": result.files, "last_copies": result.last})
     else:
