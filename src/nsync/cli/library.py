@@ -43,7 +43,19 @@ else:
         if name not in __all__:
             raise AttributeError(name)
         _serve_no_metrics()
-        return import_module(next(filter(find_spec, (f"{package}.{name}" for package in _PACKAGES))))
+        try:
+            return import_module(next(filter(find_spec, (f"{package}.{name}" for package in _PACKAGES))))
+        except Exception:
+            _require_database()
+            raise
+
+
+def _require_database() -> None:
+    """Raises ConfigError if the database cannot be opened. Some modules of Rucio read options from
+    it while they are imported, and their errors do not name the cause."""
+    from nsync.rucio_bridge.host.engine import any_engine
+
+    any_engine()
 
 
 def _serve_no_metrics() -> None:
