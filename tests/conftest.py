@@ -22,9 +22,9 @@ import pytest
 from sqlalchemy import Engine
 
 from nsync.store.sql.transactions import create_tables, open_store
-from tests.support import memcached, postgres
+from tests.support.programs import memcached, postgres
 
-pytest_plugins = ["tests.support.amount", "tests.support.whole_run"]
+pytest_plugins = ["tests.support.plugins.repetitions", "tests.support.plugins.whole_run"]
 
 _HOME = Path(tempfile.mkdtemp(prefix="nsync-tests-"))
 _SQLITE_CONFIG = _HOME / "sqlite.cfg"
@@ -80,12 +80,12 @@ def pytest_sessionfinish() -> None:
 def template_database() -> Iterator[Path]:
     """Provides a Rucio database on SQLite with the account root, an RSE called DISK, and nsync's
     tables and triggers."""
-    from tests.support.new_rucio import initdb
+    from tests.support.databases.new_rucio import initdb
 
     home = Path(os.environ["RUCIO_HOME"])
     environment = {**os.environ, "RUCIO_CONFIG": str(_SQLITE_CONFIG)}
     subprocess.run(initdb(home / "rse"), check=True, env=environment)
-    from tests.support.instances import install
+    from tests.support.databases.instances import install
 
     path = home / "rucio.db"
     install(path)
@@ -106,7 +106,7 @@ def postgres_server() -> Iterator[postgres.Server]:
 def rucio_on_postgres(postgres_server: postgres.Server, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """Provides the name of a Rucio database on PostgreSQL, with nsync's tables and triggers, to
     copy."""
-    from tests.support.federations import empty_postgres
+    from tests.support.databases.prepared import empty_postgres
 
     with empty_postgres(postgres_server, tmp_path_factory.mktemp("postgres")) as name:
         yield name

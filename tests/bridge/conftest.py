@@ -9,13 +9,13 @@ import pytest
 from sqlalchemy import make_url
 
 from nsync.rucio_bridge.capture import new_files
-from tests.support.federation import GRANTS
-from tests.support.federations import KINDS, MIXED, POSTGRESQL, SHARED, SQLITE, Prepared, copied, prepare
-from tests.support.grown import GROWN, grow
-from tests.support.instances import Instance, settle
-from tests.support.killed_processes import DatabaseCopier
-from tests.support.postgres import Server
-from tests.support.rucio_postgres import PostgresInstance
+from tests.support.databases.filled import GROWN, grow
+from tests.support.databases.instances import Instance, settle
+from tests.support.databases.killed_processes import DatabaseCopier
+from tests.support.databases.prepared import KINDS, MIXED, POSTGRESQL, SHARED, SQLITE, Prepared, copied, prepare
+from tests.support.databases.rucio_postgres import PostgresInstance
+from tests.support.fixed_keys import GRANTS
+from tests.support.programs.postgres import Server
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -140,7 +140,7 @@ def cms(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Instance]:
 def ground(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[DatabaseCopier]:
     """Provides new databases for processes that are killed, first on SQLite and then on PostgreSQL.
 
-    tests/integration/test_kill.py kills whole nodes on SQLite.
+    tests/integration/node/test_kill.py kills whole nodes on SQLite.
     """
     if request.param == "sqlite":
         template, server = f"sqlite+nsync:///{request.getfixturevalue('template_database')}", None

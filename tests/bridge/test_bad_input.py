@@ -32,8 +32,8 @@ from nsync.store import peer_log
 from nsync.store.logs.progress import status
 from nsync.store.transaction import Transaction
 from tests.conformance.make import sealed
-from tests.support.federation import AUTHOR, CHARTER, Writer
-from tests.support.instances import ROOT, Instance
+from tests.support.databases.instances import ROOT, Instance
+from tests.support.fixed_keys import AUTHOR, CHARTER, Writer
 
 NOW_MS = 1_700_000_000_000
 CMS = AUTHOR["cms"].hex()[:12]

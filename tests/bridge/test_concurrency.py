@@ -14,8 +14,8 @@ from nsync.core.namespace import keys
 from nsync.core.namespace.keys import Attachment, Attribute, Did, Identity, Replica, Rse
 from nsync.core.namespace.ops import Assert, Retract
 from nsync.rucio_bridge.materialise.materialise import Materialise
-from tests.support.federation import Writer
-from tests.support.instances import Instance, everything, settle
+from tests.support.databases.instances import Instance, everything, settle
+from tests.support.fixed_keys import Writer
 
 SHARED = "atlas.shared"
 PUBLIC, SUSPENDED = OpenDataDIDState.PUBLIC, OpenDataDIDState.SUSPENDED

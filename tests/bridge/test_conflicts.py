@@ -13,7 +13,7 @@ from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace.keys import Attachment, Did, Replica, Rse
-from tests.support.instances import ROOT, Instance, settle
+from tests.support.databases.instances import ROOT, Instance, settle
 
 SHARED = "atlas.shared"
 

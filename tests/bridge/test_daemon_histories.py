@@ -1,6 +1,6 @@
 """Tests that random histories beside all of Rucio's daemons keep three promises: no protected copy
 is lost because of another instance, no closed dataset differs from its home's without a report, and
-no log stops. tests/support/daemons_story.py checks them."""
+no log stops. tests/support/scenarios/daemons_steps.py checks them."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ import pytest
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.completeness.causes import Causes
 from nsync.rucio_bridge.keeping.keeper import Keeper
-from tests.support.amount import times
-from tests.support.daemons_histories import FIRST_STEPS, choose
-from tests.support.daemons_story import DaemonStory, check_promises
-from tests.support.federations import Prepared
-from tests.support.histories import act, everybody_hears, run_history, run_seed
-from tests.support.instances import Instance
+from tests.support.databases.instances import Instance
+from tests.support.databases.prepared import Prepared
+from tests.support.plugins.repetitions import times
+from tests.support.scenarios.daemons_histories import FIRST_STEPS, choose
+from tests.support.scenarios.daemons_steps import DaemonStory, check_promises
+from tests.support.scenarios.histories import act, everybody_hears, run_history, run_seed
 
 
 def play(prepared: Prepared, seed: int) -> None:

@@ -1,5 +1,5 @@
-"""Tests that the rounds of tests/support/daemons.py do the work of Rucio's daemons, on the database
-of the right instance. A round that did nothing would let every other test pass."""
+"""Tests that the rounds of tests/support/scenarios/daemons.py do the work of Rucio's daemons, on
+the database of the right instance. A round that did nothing would let every other test pass."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from rucio.common.types import InternalScope
 from rucio.core import replica, rule
 from rucio.db.sqla.constants import BadPFNStatus
 
-from tests.support import daemons
-from tests.support.instances import ROOT, Instance, settle
+from tests.support.databases.instances import ROOT, Instance, settle
+from tests.support.scenarios import daemons
 
 STATES = "SELECT r.name, r.state FROM replicas r JOIN rses s ON s.id = r.rse_id WHERE s.rse = 'DISK' ORDER BY 1"
 

@@ -1,7 +1,7 @@
 """Tests that random histories of three Rucio databases keep every promise.
 
 Users, daemons, bridges and the network act in any order. At the end all instances exchange
-everything, and the promises of tests/support/invariants.py are checked one by one.
+everything, and the promises of tests/support/scenarios/invariants.py are checked one by one.
 
 A few seeds are tried each time, on SQLite and on a federation of both kinds. `make test-long` tries
 more. If a history fails, a short one that fails too is printed. Add it here as a test that is named
@@ -18,10 +18,10 @@ from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.capture import new_files
 from nsync.store.catalogue import catalogue
 from nsync.store.sql import fact_set
-from tests.support.amount import times
-from tests.support.federations import Prepared
-from tests.support.histories import FIRST_STEPS, METADATA, act, everybody_hears, run_history, run_seed
-from tests.support.user_actions import ACTIONS, DAEMONS
+from tests.support.databases.prepared import Prepared
+from tests.support.plugins.repetitions import times
+from tests.support.scenarios.histories import FIRST_STEPS, METADATA, act, everybody_hears, run_history, run_seed
+from tests.support.scenarios.user_actions import ACTIONS, DAEMONS
 
 SEEDS = {"sqlite": range(times(4, 150)), "mixed": range(1000, 1000 + times(2, 25))}
 

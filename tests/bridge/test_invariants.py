@@ -23,15 +23,15 @@ from nsync.core.namespace.keys import Attachment, Did, Identity, Replica, Rse
 from nsync.core.namespace.ops import Assert, Retract
 from tests.bridge.test_conflicts import DOI_RULE, IDENTITY_RULE
 from tests.bridge.test_restored import adopt, amended
-from tests.support.federation import charter_document
-from tests.support.instances import Instance, everything, settle
-from tests.support.invariants import (
+from tests.support.databases.instances import Instance, everything, settle
+from tests.support.fixed_keys import charter_document
+from tests.support.scenarios.invariants import (
     check_counters,
     check_no_orphans_and_no_broken_rows,
     check_sizes_of_closed_collections,
 )
-from tests.support.story import Story, local_rows
-from tests.support.user_actions import Act, abacus, conveyor, judge_evaluator, reaper, undertaker
+from tests.support.scenarios.steps import Story, local_rows
+from tests.support.scenarios.user_actions import Act, abacus, conveyor, judge_evaluator, reaper, undertaker
 
 SHARED = "atlas.shared"
 PUBLIC, SUSPENDED = OpenDataDIDState.PUBLIC, OpenDataDIDState.SUSPENDED

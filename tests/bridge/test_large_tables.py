@@ -15,9 +15,9 @@ from sqlalchemy import event
 
 from nsync.rucio_bridge.capture import audit, new_files
 from nsync.store.sql.transactions import writing
-from tests.support.bulk_rows import load_files
-from tests.support.federations import Prepared
-from tests.support.instances import ROOT, Instance, cycle, settle
+from tests.support.databases.bulk_rows import load_files
+from tests.support.databases.instances import ROOT, Instance, cycle, settle
+from tests.support.databases.prepared import Prepared
 
 FILES = 10_000
 READ = "SELECT sum(pg_stat_get_xact_tuples_returned(one)) FROM unnest(CAST(%s AS oid[])) one"

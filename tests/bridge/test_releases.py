@@ -21,12 +21,12 @@ import nsync
 from nsync.rucio_bridge.capture import triggers
 from nsync.store import migrations
 from nsync.testbed.programs import postgresql
-from tests.support import rucio_postgres
-from tests.support.database import differences_to_schema
-from tests.support.grown import GROWN
-from tests.support.instances import Instance, common_rows, engine_of, settle
-from tests.support.postgres import Server
-from tests.support.rucio_postgres import PostgresInstance
+from tests.support.databases import rucio_postgres
+from tests.support.databases.filled import GROWN
+from tests.support.databases.instances import Instance, common_rows, engine_of, settle
+from tests.support.databases.rucio_postgres import PostgresInstance
+from tests.support.programs.postgres import Server
+from tests.support.stores.database import differences_to_schema
 
 STORED = Path(__file__).with_name("releases")
 SUFFIXES = {"sqlite": ".db.gz", "postgresql": ".sql.gz"}

@@ -27,12 +27,12 @@ from nsync.store import migrations
 from nsync.store.logs.progress import branched_logs
 from nsync.store.sql.transactions import writing
 from tests.bridge.drift.test_drift import diff
-from tests.simulator.federation import documents_of
-from tests.support.federation import AUTHOR, CHARTER, KEYS, ROOTS, charter_document, known, manifest
-from tests.support.federations import SHARED, copied, database_of
-from tests.support.instances import Instance, common_rows, everything, settle
-from tests.support.rucio_postgres import PostgresInstance
-from tests.support.user_actions import reaper, undertaker
+from tests.support.databases.instances import Instance, common_rows, everything, settle
+from tests.support.databases.prepared import SHARED, copied, database_of
+from tests.support.databases.rucio_postgres import PostgresInstance
+from tests.support.fixed_keys import AUTHOR, CHARTER, KEYS, ROOTS, charter_document, known, manifest
+from tests.support.scenarios.user_actions import reaper, undertaker
+from tests.support.simulator.federation import documents_of
 
 CMS = AUTHOR["cms"]
 NEXT_KEY = SigningKey(b"\x77" * 32)

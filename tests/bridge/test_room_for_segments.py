@@ -12,8 +12,8 @@ from nsync.rucio_bridge.bridge import Bridge
 from nsync.signing import verify
 from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Transaction
-from tests.support.federation import CHARTER, KEYS
-from tests.support.instances import EXPRESSION, Instance
+from tests.support.databases.instances import EXPRESSION, Instance
+from tests.support.fixed_keys import CHARTER, KEYS
 
 ROOM, MORE = 20, 5
 """How many segments may wait, and how many more are offered."""

@@ -1,7 +1,7 @@
 """Tests that Rucio's own daemons break no promise when they run as operators start them.
 
-The promises are those of tests/support/invariants.py. The histories of test_histories.py call the
-functions of the daemons instead, because the start of a daemon takes seconds.
+The promises are those of tests/support/scenarios/invariants.py. The histories of test_histories.py
+call the functions of the daemons instead, because the start of a daemon takes seconds.
 """
 
 from __future__ import annotations
@@ -14,12 +14,12 @@ from typing import Any
 import pytest
 
 from nsync.core.namespace.keys import Did
-from tests.support.federations import Prepared
-from tests.support.instances import Instance
-from tests.support.invariants import check_promises
-from tests.support.process import run
-from tests.support.story import Story
-from tests.support.user_actions import Act, conveyor
+from tests.support.databases.instances import Instance
+from tests.support.databases.prepared import Prepared
+from tests.support.databases.rucio_process import run
+from tests.support.scenarios.invariants import check_promises
+from tests.support.scenarios.steps import Story
+from tests.support.scenarios.user_actions import Act, conveyor
 
 
 def start_once(instance: Instance, daemon: str, directory: Path) -> None:

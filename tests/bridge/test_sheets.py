@@ -28,9 +28,9 @@ from nsync.rucio_bridge.materialise import sheet_rows
 from nsync.rucio_bridge.materialise.materialise import Materialise
 from nsync.rucio_bridge.tables.metadata import checksum, shared_values
 from nsync.store.sql.transactions import writing
-from tests.support.amount import times
-from tests.support.federations import Prepared
-from tests.support.instances import ROOT, Instance, cycle, settle
+from tests.support.databases.instances import ROOT, Instance, cycle, settle
+from tests.support.databases.prepared import Prepared
+from tests.support.plugins.repetitions import times
 
 NAMES = [f"f{number:02}" for number in range(40)]
 ALONE = {"2": (2,)}

@@ -21,9 +21,9 @@ from sqlalchemy.exc import DBAPIError
 from nsync.rucio_bridge.operations.dry_run import dry_run
 from nsync.store.sql import transactions
 from nsync.store.sql.transactions import begin_writing
-from tests.support.instances import Instance, common_rows
-from tests.support.postgres import Server
-from tests.support.rucio_postgres import PostgresInstance
+from tests.support.databases.instances import Instance, common_rows
+from tests.support.databases.rucio_postgres import PostgresInstance
+from tests.support.programs.postgres import Server
 
 pytestmark = pytest.mark.postgres
 

@@ -21,7 +21,7 @@ from nsync.testbed import layout
 from nsync.testbed.instance import client_environment, server_environment
 from nsync.testbed.layout import free_ports
 from nsync.testbed.site import lent_rse
-from tests.support import testbeds, warm
+from tests.support import testbeds
 from tests.support.new_members import NewMember
 from tests.support.nodes import LOOPBACK, wait_until
 
@@ -90,7 +90,7 @@ class Notes:
 
     def run(self, environment: Mapping[str, str], command: str, *arguments: object) -> Any:
         """Returns what `nsync COMMAND ARGUMENTS --json` prints. It may find something wrong."""
-        done = warm.run([*testbeds.NSYNC, *command.split(), *map(str, arguments), "--json"], environment)
+        done = testbeds.run(environment, *testbeds.NSYNC, *command.split(), *map(str, arguments), "--json")
         assert done.returncode in (0, 3, 4, 5), f"{command} {arguments}: {done.returncode}\n{done.stdout}{done.stderr}"
         return self.note(f"nsync {command}", done.stdout)
 

@@ -19,9 +19,9 @@ from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.capture.new_files import FILES_MIN
 from nsync.store import migrations
 from tests.support import nodes
-from tests.support.curating import authors, columns_of, delete_meta, keys_of, record_of, set_meta, set_open_data
-from tests.support.instances import common_rows
-from tests.support.postgres import Server
+from tests.support.bridge.curating import authors, columns_of, delete_meta, keys_of, record_of, set_meta, set_open_data
+from tests.support.databases.instances import common_rows
+from tests.support.programs.postgres import Server
 from tests.support.released import ReleaseSite, mixed, wait_for
 
 pytestmark = pytest.mark.postgres

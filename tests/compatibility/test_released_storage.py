@@ -10,9 +10,9 @@ import pytest
 from rucio.db.sqla.constants import RSEType
 
 from tests.bridge.storage import support
-from tests.bridge.storage.support import add_rse, addresses, copy, foreign_names, protocol
-from tests.support.instances import common_rows
-from tests.support.postgres import Server
+from tests.support.bridge.storage import add_rse, addresses, copy, foreign_names, protocol
+from tests.support.databases.instances import common_rows
+from tests.support.programs.postgres import Server
 from tests.support.released import RELEASED, ReleaseSite, mixed, wait_for
 
 pytestmark = pytest.mark.postgres

@@ -17,8 +17,8 @@ from nsync import ConfigError, Namespace, attach, dataset
 from nsync.store import migrations
 from nsync.store.sql.transactions import create_tables, open_store, writing
 from tests.support import released
-from tests.support.database import differences_to_schema, disposed
-from tests.support.federation import CHARTER, KEYS
+from tests.support.fixed_keys import CHARTER, KEYS
+from tests.support.stores.database import differences_to_schema, disposed
 
 SHOWN = """
 def shown(namespace):

@@ -13,10 +13,10 @@ import pytest
 
 from nsync.store import migrations
 from tests.support import released
-from tests.support.instances import everything
+from tests.support.databases.instances import everything
 from tests.support.new_members import NewMember
 from tests.support.nodes import LOOPBACK, wait_until
-from tests.support.postgres import SCHEMA
+from tests.support.programs.postgres import SCHEMA
 
 FILL = """
 import sys

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from tests.support import nodes, released
-from tests.support.instances import everything
-from tests.support.postgres import Server
+from tests.support.databases.instances import everything
+from tests.support.programs.postgres import Server
 
 pytestmark = pytest.mark.postgres
 

@@ -2,7 +2,7 @@
 when a format gets a new version.
 
 Each file is a table. A row has a name, the bytes in hex, and what they say. Everything is signed
-with the fixed keys of tests/support/federation, so every machine makes the same bytes. Another
+with the fixed keys of tests/support/fixed_keys, so every machine makes the same bytes. Another
 implementation needs only these files: values are JSON, and byte strings are {"hex": …}.
 """
 
@@ -37,7 +37,7 @@ from nsync.transport.protocol.author_numbers import Roster
 from nsync.transport.protocol.request_signature import authorization
 from tests.conformance import sheets
 from tests.conformance.vocabulary import OP_ROWS, UNKNOWN_OP, make_keys, make_ops, plain, refused_ops
-from tests.support.federation import AUTHOR, CHARTER, KEYS, ROOTS, charter_document
+from tests.support.fixed_keys import AUTHOR, CHARTER, KEYS, ROOTS, charter_document
 
 DIRECTORY = Path(__file__).parent / "vectors"
 

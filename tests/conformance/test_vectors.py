@@ -25,7 +25,7 @@ from nsync.transport.protocol.author_numbers import Roster
 from nsync.transport.protocol.request_signature import RequestVerifier, authorization, body_digest
 from tests.conformance import make
 from tests.conformance.vocabulary import describe, describe_key, encoded, plain
-from tests.support.federation import KEYS, load
+from tests.support.fixed_keys import KEYS, load
 
 VECTORS: dict[str, Any] = {
     name: json.loads((make.DIRECTORY / f"{name}.json").read_text(encoding="ascii")) for name in make.FILES

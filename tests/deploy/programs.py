@@ -9,7 +9,7 @@ from typing import Any
 
 import yaml
 
-from tests.support import left_out
+from tests.support.plugins import left_out
 
 ROOT = Path(__file__).parents[2]
 PACKAGES = {

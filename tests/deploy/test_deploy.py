@@ -25,7 +25,7 @@ from nsync.node import service
 from nsync.node.checks.table import CHECKS, Cost
 from nsync.rucio_bridge.host import database_metrics
 from tests.deploy.programs import ROOT, output, rendered, run
-from tests.support import left_out
+from tests.support.plugins import left_out
 
 FILES = [path for path in (ROOT / "deploy").rglob("*") if path.is_file()]
 RUCIO_DEV = """\

@@ -1,2 +1,2 @@
 """Tests the decoders that read the bytes of strangers with random and hostile input: `python -m
-tests.fuzz SECONDS`. tests/unit/test_fuzz.py has a short run."""
+tests.fuzz SECONDS`. tests/fuzz/test_decoders.py has a short run."""

@@ -213,7 +213,9 @@ CONCURRENCY, CONFLICTS, SHEETS, SHARE, HISTORIES, DRIFTS, INVARIANTS = (
         "test_invariants",
     )
 )
-COLLECTIONS, OPEN_DATA, DIDS = (f"unit.{name}" for name in ("test_collections", "test_opendata", "test_dids"))
+COLLECTIONS, OPEN_DATA, DIDS = (
+    f"unit.core.catalogue.{name}" for name in ("test_collections", "test_opendata", "test_dids")
+)
 
 
 def _sees_no_archive(original: Callable[..., Any]) -> Callable[..., Any]:

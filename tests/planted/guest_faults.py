@@ -20,10 +20,10 @@ from nsync.web.storage import checks, protocols, token_forms
 from nsync.web.uploads import grants
 from tests.planted.faults import Fault, function, method, wrapped
 
-REQUESTS, TOKENS = "bridge.web.test_requests", "unit.test_guest_tokens"
+REQUESTS, TOKENS = "bridge.web.test_requests", "unit.web.test_tokens"
 READS = f"{REQUESTS}::test_no_answer_tells_anything_private"
 QUERY = "bridge.web.test_query::test_the_answer_is_the_obvious_one"
-PAGES = "unit.test_query_replies::test_pages_become_the_sorted_union"
+PAGES = "unit.web.query.test_replies::test_pages_become_the_sorted_union"
 NO_GRANT = f"{REQUESTS}::test_nothing_changes_without_a_grant"
 OWNER = f"{REQUESTS}::test_an_attachment_names_no_other_account_and_no_rse"
 GRANT = f"{REQUESTS}::test_a_grant_changes_only_its_scope"

@@ -32,7 +32,7 @@ from nsync.transport.protocol.request_signature import RequestVerifier
 from tests.planted.faults import Fault, _nothing_waits, function, method, wrapped
 
 PACKED = "property.test_packed::test_new_files_of_a_sheet_are_shown_by_the_rules"
-PEERS, DAMAGED = "unit.test_peer_table", "integration.test_damaged_segments"
+PEERS, DAMAGED = "unit.store.peers.test_peer_table", "integration.transport.test_damaged_segments"
 STORIES = "simulation.test_stories::test_beside_faults_of_one_kind"
 STORE, ORDERS = "simulation.test_store", "simulation.test_interleavings"
 RESTORED = "bridge.test_restored"
@@ -185,7 +185,7 @@ LOG_FAULTS = (
     Fault(
         "a branch beyond the limit is refused, even if others have seen it",
         method(append.SegmentWriter, "_is_seen_elsewhere", lambda self, segment: False),
-        "unit.test_costs::test_a_limit_on_branches_holds_up_nobody_else",
+        "integration.store.test_costs::test_a_limit_on_branches_holds_up_nobody_else",
     ),
     Fault(
         "a removal by a grantee takes effect before the home has seen it",
@@ -256,7 +256,7 @@ LOG_FAULTS = (
     Fault(
         "ops are not compared with the hash in the signed header",
         function(segment.decode_frame, _with_any_ops),
-        "unit.test_admission::test_who_leaves_out_cuts_or_alters_an_op_is_refused",
+        "unit.core.log.test_admission::test_who_leaves_out_cuts_or_alters_an_op_is_refused",
     ),
     Fault(
         "a segment can have an earlier stamp than the one before it",
@@ -324,17 +324,17 @@ LOG_FAULTS = (
     Fault(
         "a charter counts when one organisation has signed it",
         method(KnownDocuments, "_counts", lambda *_: True),
-        "unit.test_documents::test_half_is_not_enough_and_signatures_add_up",
+        "unit.core.charter.test_documents::test_half_is_not_enough_and_signatures_add_up",
     ),
     Fault(
         "a key no longer counts if the newest manifest leaves it out",
         wrapped(KnownDocuments, "_ranked", _only_the_newest),
-        "unit.test_documents::test_a_manifest_that_leaves_out_a_key_closes_nothing",
+        "unit.core.charter.test_documents::test_a_manifest_that_leaves_out_a_key_closes_nothing",
     ),
     Fault(
         "the longest line of charters counts, even without the version by which an organisation joined",
         method(KnownDocuments, "_confirms_membership", lambda *_: True),
-        "unit.test_documents::test_nobody_goes_back_behind_the_version_by_which_he_joined",
+        "unit.core.charter.test_documents::test_nobody_goes_back_behind_the_version_by_which_he_joined",
     ),
     Fault(
         "a document beyond the limit is refused, even if a segment needs it",
@@ -350,16 +350,16 @@ LOG_FAULTS = (
     Fault(
         "every TLS key is accepted for a peer",
         function(tls.is_pinned, lambda certificate, pins: True),
-        "integration.test_tls::test_another_key_gets_no_request",
+        "integration.transport.test_tls::test_another_key_gets_no_request",
     ),
     Fault(
         "the nonce of a request is not remembered",
         method(RequestVerifier, "_check_nonce", lambda self, name, nonce, now_ms: None),
-        "integration.test_limits::test_a_request_that_is_sent_twice_is_answered_once",
+        "integration.transport.test_limits::test_a_request_that_is_sent_twice_is_answered_once",
     ),
     Fault(
         "the body of a request can have any length",
         wrapped(RequestChecks, "admit_member", _any_length),
-        "integration.test_limits::test_a_body_has_its_limit_also_when_it_does_not_say_its_length",
+        "integration.transport.test_limits::test_a_body_has_its_limit_also_when_it_does_not_say_its_length",
     ),
 )

@@ -20,8 +20,8 @@ from tests.planted.keeping_faults import KEEPING_FAULTS
 from tests.planted.log_faults import LOG_FAULTS
 from tests.planted.storage_faults import STORAGE_FAULTS
 from tests.planted.whole_faults import WHOLE_FAULTS
-from tests.support.federations import Prepared
-from tests.support.instances import Instance
+from tests.support.databases.instances import Instance
+from tests.support.databases.prepared import Prepared
 
 ALL = [*FAULTS, *LOG_FAULTS, *GUEST_FAULTS, *WHOLE_FAULTS, *STORAGE_FAULTS, *KEEPING_FAULTS]
 

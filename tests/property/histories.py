@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from nsync.core.namespace import fields, keys, large_values
 from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Identity, Replica, Rse, Scope
 from nsync.core.namespace.ops import Assert, Retract, encode_op
-from tests.support.federation import GRANTS, NAMES
+from tests.support.fixed_keys import GRANTS, NAMES
 
 SHARED = "atlas.shared"
 SCOPES = st.sampled_from(["atlas", SHARED, SHARED, SHARED, SHARED, "cms", "belle2"])

@@ -26,7 +26,7 @@ from nsync.crdt.clock import Stamp
 from nsync.store import schema
 from nsync.store.logs.branches import Branches
 from tests.property.stories import GENESIS
-from tests.support.database import disposed, memory_engine
+from tests.support.stores.database import disposed, memory_engine
 
 AUTHORS = tuple(sorted(instance.author for instance in GENESIS.instances))
 HOME = next(instance.author for instance in GENESIS.instances if instance.name == "atlas")

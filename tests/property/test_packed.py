@@ -19,8 +19,8 @@ from nsync.store.catalogue import catalogue
 from nsync.store.transaction import Transaction
 from tests.property.stories import UNOWNED, play
 from tests.property.test_stories import check, check_rebuilt, deliver
-from tests.support.amount import times
-from tests.support.database import disposed, memory_engine
+from tests.support.plugins.repetitions import times
+from tests.support.stores.database import disposed, memory_engine
 
 D1, F1, F3 = (Did("atlas", name) for name in ("d1", "f1", "f3"))
 RSE = Rse("atlas", "DISK")

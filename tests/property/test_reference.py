@@ -14,8 +14,8 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment
 from tests.property.histories import COLLECTION_HISTORIES, HISTORIES
 from tests.property.obvious import ObviousRules
-from tests.support.database import reference_contents
-from tests.support.federation import NAMES, Writer
+from tests.support.fixed_keys import NAMES, Writer
+from tests.support.stores.database import reference_contents
 
 
 def play(history: Any) -> dict[str, Writer]:

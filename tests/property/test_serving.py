@@ -15,8 +15,8 @@ from nsync.crdt.clock import Stamp
 from nsync.store import schema
 from nsync.store.transaction import Transaction
 from nsync.transport.protocol import sync_plan
-from tests.support.database import memory_engine, receive
-from tests.support.federation import AUTHOR, CHARTER, KEYS
+from tests.support.fixed_keys import AUTHOR, CHARTER, KEYS
+from tests.support.stores.database import memory_engine, receive
 
 WAYS_MAX = 5
 CMS = AUTHOR["cms"]

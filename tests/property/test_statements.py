@@ -14,8 +14,8 @@ from nsync.core.namespace.keys import Attribute, Did
 from nsync.core.namespace.ops import Assert, Statement, encode_op
 from nsync.crdt.clock import Stamp
 from tests.reference.state import MemoryNamespace
-from tests.support.database import apply_all, contents, disposed, memory_engine, receive, reference_contents
-from tests.support.federation import AUTHOR, CHARTER, KEYS, Writer
+from tests.support.fixed_keys import AUTHOR, CHARTER, KEYS, Writer
+from tests.support.stores.database import apply_all, contents, disposed, memory_engine, receive, reference_contents
 
 
 def signed(name: str, tip: Tip, ops: Sequence[bytes]) -> tuple[Segment, Tip]:

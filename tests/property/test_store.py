@@ -18,9 +18,17 @@ from nsync.store.sql import long_keys
 from nsync.store.sql.transactions import create_tables, open_store
 from tests.property.histories import HISTORIES
 from tests.property.test_reference import everything, in_order, play
-from tests.support.amount import times
-from tests.support.database import apply_all, contents, disposed, empty, memory_engine, receive, reference_contents
-from tests.support.federation import Writer
+from tests.support.fixed_keys import Writer
+from tests.support.plugins.repetitions import times
+from tests.support.stores.database import (
+    apply_all,
+    contents,
+    disposed,
+    empty,
+    memory_engine,
+    receive,
+    reference_contents,
+)
 
 
 def check(engine: Engine, history: object, rng: random.Random) -> None:

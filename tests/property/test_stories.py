@@ -39,8 +39,16 @@ from tests.property.stories import (
     signing_key,
 )
 from tests.reference.state import MemoryNamespace
-from tests.support.amount import times
-from tests.support.database import apply_all, contents, disposed, empty, memory_engine, receive, reference_contents
+from tests.support.plugins.repetitions import times
+from tests.support.stores.database import (
+    apply_all,
+    contents,
+    disposed,
+    empty,
+    memory_engine,
+    receive,
+    reference_contents,
+)
 
 
 def in_causal_order(segments: Sequence[Segment], rng: random.Random) -> list[Segment]:

@@ -8,8 +8,8 @@ import statistics
 
 import pytest
 
-from tests.simulator.convergence import rounds, seconds
-from tests.support.amount import times
+from tests.support.plugins.repetitions import times
+from tests.support.simulator.convergence import rounds, seconds
 
 SEEDS = range(times(1, 10))
 ROUNDS_BEYOND_MAX = 4.0

@@ -10,9 +10,9 @@ import pytest
 from nsync.core.namespace import keys
 from nsync.core.namespace.keys import Attachment, Attribute, Did, Identity
 from nsync.core.namespace.ops import ACKNOWLEDGE, Assert, Retract, Statement, encode_op
-from tests.simulator.interleavings import Explored, Explorer, ScriptedChangeset
-from tests.simulator.workload import Workload
-from tests.support.amount import times
+from tests.support.plugins.repetitions import times
+from tests.support.simulator.interleavings import Explored, Explorer, ScriptedChangeset
+from tests.support.simulator.workload import Workload
 
 DATASET, FILE = Did("atlas.shared", "d1"), Did("atlas.shared", "f1")
 INNER, OUTER = Did("atlas.shared", "c1"), Did("atlas.shared", "c2")

@@ -13,8 +13,8 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Did, Identity
 from nsync.core.namespace.ops import ACKNOWLEDGE, Assert, Grant, Revoke, encode_grant, encode_op, encode_revoke
 from nsync.crdt.clock import Stamp
-from tests.simulator.federation import amended, federation
-from tests.simulator.peer import Peer
+from tests.support.simulator.federation import amended, federation
+from tests.support.simulator.peer import Peer
 
 MEMBERS = federation(3)
 DAY_MS = 86_400_000

@@ -13,10 +13,10 @@ from functools import lru_cache
 import pytest
 
 from nsync.errors import ConfigError
-from tests.simulator import Simulation, SimulationResult
-from tests.simulator.faults import HOSTILE, KINDS
-from tests.simulator.host import PLACES
-from tests.support.amount import LONG
+from tests.support.plugins.repetitions import LONG
+from tests.support.simulator import Simulation, SimulationResult
+from tests.support.simulator.faults import HOSTILE, KINDS
+from tests.support.simulator.host import PLACES
 
 SAMPLE = (3, 15, 23)
 """Seeds in which every kind of fault happens, with three, four and five instances."""
@@ -89,7 +89,7 @@ def test_beside_faults_of_one_kind(first: int, kinds: Sequence[str]) -> None:
 def test_one_seed_tells_one_story() -> None:
     first, other, _ = results(SAMPLE)
     assert first.trace_hash != other.trace_hash
-    code = f"from tests.simulator import Simulation; print(Simulation({first.seed}).run().trace_hash)"
+    code = f"from tests.support.simulator import Simulation; print(Simulation({first.seed}).run().trace_hash)"
     environment = {**os.environ, "PYTHONHASHSEED": "12345"}
     printed = subprocess.run(
         [sys.executable, "-c", code], env=environment, capture_output=True, text=True, check=True
@@ -99,8 +99,8 @@ def test_one_seed_tells_one_story() -> None:
 
 @pytest.mark.long
 def test_a_fault_that_never_happens_fails_the_story(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("tests.simulator.faults.Dice.strike", lambda self, kind: False)
-    monkeypatch.setattr("tests.simulator.director.BURSTS_MAX", 1)
+    monkeypatch.setattr("tests.support.simulator.faults.Dice.strike", lambda self, kind: False)
+    monkeypatch.setattr("tests.support.simulator.director.BURSTS_MAX", 1)
     with pytest.raises(AssertionError, match="was to have delay, loss, and that never happened"):
         Simulation(1, kinds=["loss", "delay"]).run()
 
@@ -121,7 +121,7 @@ def test_a_story_that_cannot_be_told_says_so(peers: int, kinds: list[str], text:
 
 @pytest.mark.long
 def test_the_command_tells_seeds_and_their_rate() -> None:
-    command = [sys.executable, "-m", "tests.simulator", "1-2", "--peers", "3", "--faults", "loss,crash"]
+    command = [sys.executable, "-m", "tests.support.simulator", "1-2", "--peers", "3", "--faults", "loss,crash"]
     run = subprocess.run(command, capture_output=True, text=True, check=True)
     assert "2 seeds in" in run.stdout
     assert "a second; all hold" in run.stdout

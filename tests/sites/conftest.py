@@ -13,7 +13,8 @@ from nsync.testbed.programs import postgresql
 from tests.sites import servers
 from tests.sites.servers import Certificates
 from tests.sites.site import ProductionSite, make_template, wait_for
-from tests.support import left_out, postgres
+from tests.support.plugins import left_out
+from tests.support.programs import postgres
 
 NewSite = Callable[[str], ProductionSite]
 PACKAGES = {**servers.PACKAGES, "memcached": "memcached"}

@@ -14,8 +14,8 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.support import left_out
 from tests.support.nodes import LOOPBACK, wait_until
+from tests.support.plugins import left_out
 
 PACKAGES = {
     "apache2": "apache2-bin libapache2-mod-wsgi-py3",

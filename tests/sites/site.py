@@ -25,10 +25,11 @@ from nsync.testbed import instance, layout, stock
 from nsync.testbed.site import ACCOUNTS, PASSWORD, disk_protocol, rse
 from tests.sites import servers
 from tests.sites.servers import Certificates
-from tests.support import memcached, rucio_postgres, warm
-from tests.support.instances import Instance
+from tests.support.databases import rucio_postgres
+from tests.support.databases.instances import Instance
 from tests.support.nodes import LOOPBACK, wait_until
-from tests.support.postgres import SCHEMA, Server
+from tests.support.programs import fork_server, memcached
+from tests.support.programs.postgres import SCHEMA, Server
 
 NSYNC = (sys.executable, "-m", "nsync")
 TEMPLATE, OWNER, ROLE = "rucio", "owner", "rucio"
@@ -92,7 +93,7 @@ class ProductionSite(Instance):
     def __init__(self, name: str, server: Server, directory: Path, tls: Certificates) -> None:
         self.name, self.server, self.tls, self.scope = name, server, tls, f"{name}.open"
         self.running, self._apache = ExitStack(), ExitStack()
-        self.node: Optional[warm.WarmProcess] = None
+        self.node: Optional[fork_server.WarmProcess] = None
         self.database = self.running.enter_context(server.database(TEMPLATE)).split("/")[3].partition("?")[0]
         self.connect()
         self.planned = replace(layout.plan(directory, 1).instances[0], name=name, home=directory / name)
@@ -150,9 +151,9 @@ class ProductionSite(Instance):
             self.node.terminate()
             self.node.wait()
 
-    def start(self, log: str, *arguments: str) -> warm.WarmProcess:
+    def start(self, log: str, *arguments: str) -> fork_server.WarmProcess:
         with self.planned.log(log).open("ab") as output:
-            return warm.WarmProcess([*NSYNC, *arguments], self.environment(), output, output)
+            return fork_server.WarmProcess([*NSYNC, *arguments], self.environment(), output, output)
 
     def shares(self, name: str) -> bool:
         """Tells whether the catalogue shows a DID of this name."""
@@ -231,7 +232,7 @@ class ProductionSite(Instance):
     def _run(
         self, command: Sequence[str], environment: Mapping[str, str], codes: Sequence[int]
     ) -> subprocess.CompletedProcess[str]:
-        done = warm.run(command, environment)
+        done = fork_server.run(command, environment)
         said = f"{self.name}: {command}: {done.returncode}\n{done.stdout}{done.stderr}"
         assert done.returncode in codes and "Traceback" not in done.stderr, said + self.logs()
         return done

@@ -15,8 +15,8 @@ from sqlalchemy.pool import NullPool
 from nsync.store.sql.transactions import open_store
 from nsync.testbed.site import disk_protocol
 from tests.sites.site import ANY_STATE, OWNER, ROLE, add_roles, client_program, configure, url, wait_for
-from tests.support import postgres
-from tests.support.instances import ROOT
+from tests.support.databases.instances import ROOT
+from tests.support.programs import postgres
 
 
 def opened(held: ExitStack, address: str, sql: str = "SELECT pg_current_xact_id(), pg_backend_pid()"):

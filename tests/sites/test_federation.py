@@ -12,7 +12,7 @@ from rucio.core import replica, rse
 from nsync.testbed.site import disk_protocol
 from tests.sites.servers import PROCESSES
 from tests.sites.site import NSYNC, OWNER, configure, url, wait_for
-from tests.support.instances import ROOT
+from tests.support.databases.instances import ROOT
 
 
 def test_data_go_both_ways_and_the_stock_client_downloads_them(sites, tmp_path):

@@ -9,8 +9,8 @@ import json
 
 import pytest
 
-from tests.support import odd_names
-from tests.support.odd_names import asked
+from tests.support.web import odd_names
+from tests.support.web.odd_names import asked
 
 pytestmark = pytest.mark.timeout(900)
 

@@ -14,10 +14,10 @@ from sqlalchemy.orm import sessionmaker
 from nsync.signing import SigningKey
 from nsync.testbed.layout import free_ports
 from tests.support import nodes
-from tests.support.instances import OWN_DISK, Instance, engine_of
+from tests.support.databases.instances import OWN_DISK, Instance, engine_of
+from tests.support.databases.rucio_postgres import engine_of as postgres_engine_of
 from tests.support.nodes import LOOPBACK, Process
-from tests.support.postgres import SCHEMA
-from tests.support.rucio_postgres import engine_of as postgres_engine_of
+from tests.support.programs.postgres import SCHEMA
 
 BASE = {
     "common": {"loglevel": "INFO"},

@@ -31,9 +31,9 @@ from nsync.signing import verify
 from nsync.store.sql import named_values
 from nsync.testbed.layout import free_ports
 from nsync.transport.http.client import PeerClient, open_session
-from tests.support import warm
-from tests.support.federation import KEYS, NAMES, charter_document, load
-from tests.support.instances import Instance
+from tests.support.databases.instances import Instance
+from tests.support.fixed_keys import KEYS, NAMES, charter_document, load
+from tests.support.programs import fork_server
 
 LOOPBACK = "127.0.0.1"
 START_S_MAX = 60.0
@@ -162,8 +162,8 @@ class Site(Instance):
     @property
     def starts_warm(self) -> bool:
         """Tells whether a process of this instance can be forked from a warm one
-        (tests.support.warm). Its configuration must have nothing that Rucio reads while it is
-        imported."""
+        (tests.support.programs.fork_server). Its configuration must have nothing that Rucio reads
+        while it is imported."""
         return not (self.common or self.monitor or self.cache)
 
     def start(self, *arguments: str, failpoint: str = "", program: Sequence[str] = ("nsync", "serve")) -> Process:
@@ -193,7 +193,7 @@ def run(
 ) -> subprocess.CompletedProcess[str]:
     """Runs a program of nsync. Returns what it printed, and its exit code."""
     if starts_warm:
-        return warm.run(command, environment)
+        return fork_server.run(command, environment)
     return subprocess.run(installed(command), capture_output=True, text=True, env=environment)
 
 
@@ -217,8 +217,8 @@ class Process:
         self.url = url
         self._out = log.with_suffix(".out")
         with self.log.open("wb") as err, self._out.open("wb") as out:
-            self._child: warm.WarmProcess | subprocess.Popen[bytes] = (
-                warm.WarmProcess(command, environment, out, err)
+            self._child: fork_server.WarmProcess | subprocess.Popen[bytes] = (
+                fork_server.WarmProcess(command, environment, out, err)
                 if starts_warm
                 else subprocess.Popen(
                     installed(command), stdout=out, stderr=err, stdin=subprocess.DEVNULL, env=environment

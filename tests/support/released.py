@@ -31,11 +31,12 @@ from sqlalchemy.orm import sessionmaker
 
 from nsync.rucio_bridge.capture import triggers
 from nsync.store import migrations
-from tests.support import nodes, rucio_postgres
-from tests.support.federation import KEYS
-from tests.support.instances import EXPRESSION
+from tests.support import nodes
+from tests.support.databases import rucio_postgres
+from tests.support.databases.instances import EXPRESSION
+from tests.support.fixed_keys import KEYS
 from tests.support.nodes import LOOPBACK, Federation, Process, Site, wait_until
-from tests.support.postgres import SCHEMA, Server
+from tests.support.programs.postgres import SCHEMA, Server
 
 RELEASED = "8686c51"
 """The commit of release 0.2.0."""

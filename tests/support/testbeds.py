@@ -1,7 +1,8 @@
 """Runs a testbed fast, and the commands of its users and operators.
 
 The programs and their configuration are those of `nsync testbed up`. But they are forked from warm
-processes (tests.support.warm), which saves two seconds of processor time for each one.
+processes (tests.support.programs.fork_server), which saves two seconds of processor time for each
+one.
 """
 
 from __future__ import annotations
@@ -22,12 +23,13 @@ from nsync.testbed.instance import client_environment, server_environment
 from nsync.testbed.layout import Layout, RucioInstance
 from nsync.testbed.process import Child, spawn
 from nsync.testbed.supervisor import POLL_S, Supervisor
-from tests.support import warm
+from tests.support.programs import fork_server
 
 NSYNC = (sys.executable, "-m", "nsync")
 
 Rucios = Mapping[str, Path]
-"""The instances that run another release of Rucio, each with its folder (tests.support.rucios)."""
+"""The instances that run another release of Rucio, each with its folder
+(tests.support.programs.rucio_releases)."""
 
 
 @contextmanager
@@ -76,7 +78,9 @@ class WarmSupervisor(Supervisor):
             self._children.append(spawn(instance.name, role, log, [sys.executable, *arguments], environment))
             return self._children[-1]
         with log.open("ab") as output:
-            process = warm.WarmProcess([sys.executable, *arguments], server_environment(instance), output, output)
+            process = fork_server.WarmProcess(
+                [sys.executable, *arguments], server_environment(instance), output, output
+            )
         child = Child(instance.name, role, log, cast("subprocess.Popen[bytes]", process), process.id)
         self._children.append(child)
         return child
@@ -84,7 +88,7 @@ class WarmSupervisor(Supervisor):
 
 def run(environment: Mapping[str, str], *command: str) -> subprocess.CompletedProcess[str]:
     """Runs a program of Rucio or Python. Returns what it printed, and its exit code."""
-    return warm.run(command, environment)
+    return fork_server.run(command, environment)
 
 
 def succeed(environment: Mapping[str, str], *command: str) -> str:

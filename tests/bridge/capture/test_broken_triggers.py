@@ -24,8 +24,8 @@ from nsync.rucio_bridge.capture import triggers
 from nsync.rucio_bridge.capture.audit import PAUSE_MS
 from tests.bridge.capture.test_triggers_postgresql import atlas, outbox
 from tests.bridge.drift.test_drift import diff
-from tests.support.postgres import Server
-from tests.support.rucio_postgres import PostgresInstance
+from tests.support.databases.rucio_postgres import PostgresInstance
+from tests.support.programs.postgres import Server
 
 __all__ = ["atlas"]  # a fixture
 

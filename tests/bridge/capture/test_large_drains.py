@@ -18,8 +18,8 @@ from nsync.rucio_bridge.drain.sharing import Sharing
 from nsync.store.catalogue import catalogue, changes
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.sql import fact_set
-from tests.support.federations import Prepared
-from tests.support.instances import Instance, cycle, settle
+from tests.support.databases.instances import Instance, cycle, settle
+from tests.support.databases.prepared import Prepared
 
 PRIVATE, PART = "atlas.private", 6
 NAMES = [f"f{number:02}" for number in range(5 * PART)]

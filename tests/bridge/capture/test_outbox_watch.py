@@ -16,7 +16,7 @@ from sqlalchemy import Engine, text
 
 from nsync.clocks import wait_for_event
 from nsync.rucio_bridge.capture.outbox_watch import Watch
-from tests.support.instances import Instance
+from tests.support.databases.instances import Instance
 
 SOON_S = 10.0
 """The node wakes within a fraction of a second. The limit is so high for busy machines."""

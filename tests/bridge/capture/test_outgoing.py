@@ -9,8 +9,8 @@ import pytest
 from rucio.core.rse import del_rse_attribute, get_rse_id
 
 from nsync.rucio_bridge.capture.outgoing import NotLent, outgoing
-from tests.support.federations import single_instance
-from tests.support.instances import EXPRESSION
+from tests.support.databases.instances import EXPRESSION
+from tests.support.databases.prepared import single_instance
 
 
 @pytest.mark.parametrize("back_end", ["sqlite", pytest.param("postgresql", marks=pytest.mark.postgres)])

@@ -20,14 +20,14 @@ from nsync.core.namespace.keys import Attachment, Did
 from nsync.rucio_bridge.capture import polling as polls
 from nsync.rucio_bridge.capture import triggers
 from tests.bridge.test_histories import EVERYTHING_ONCE
-from tests.support.amount import times
-from tests.support.federation import GRANTS
-from tests.support.federations import Prepared, single_instance
-from tests.support.histories import run_history, run_seed
-from tests.support.instances import ROOT, Instance
-from tests.support.polled import ask_for_audit, poll, published, stop_polling, work, work_with_audit
-from tests.support.story import Story
-from tests.support.user_actions import DATASETS, DOIS, FILES, Act, do
+from tests.support.databases.instances import ROOT, Instance
+from tests.support.databases.polled import ask_for_audit, poll, published, stop_polling, work, work_with_audit
+from tests.support.databases.prepared import Prepared, single_instance
+from tests.support.fixed_keys import GRANTS
+from tests.support.plugins.repetitions import times
+from tests.support.scenarios.histories import run_history, run_seed
+from tests.support.scenarios.steps import Story
+from tests.support.scenarios.user_actions import DATASETS, DOIS, FILES, Act, do
 
 OVERLAP_S = 60.0
 

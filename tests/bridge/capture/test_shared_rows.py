@@ -11,7 +11,7 @@ from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 from nsync.core.catalogue.entries import Entry
 from nsync.core.namespace.keys import Fact
 from nsync.rucio_bridge.tables.rows import Rows
-from tests.support.instances import Instance, settle
+from tests.support.databases.instances import Instance, settle
 
 
 def test_a_shared_scope_reaches_every_instance(instances: list[Instance]) -> None:

@@ -19,8 +19,8 @@ from sqlalchemy import Table, delete, insert, update
 
 from nsync.core.namespace import fields
 from nsync.rucio_bridge.capture import triggers
-from tests.support.federations import single_instance
-from tests.support.instances import Instance
+from tests.support.databases.instances import Instance
+from tests.support.databases.prepared import single_instance
 
 OutboxRow = tuple[Any, ...]
 OUTBOX = "SELECT DISTINCT kind, a, b, c, d FROM nsync_outbox"

@@ -18,10 +18,10 @@ from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.capture import triggers
 from tests.bridge.capture.test_polling import acts
 from tests.bridge.conftest import EACH_KIND
-from tests.support.amount import times
-from tests.support.federations import single_instance
-from tests.support.instances import Instance
-from tests.support.user_actions import Act, do
+from tests.support.databases.instances import Instance
+from tests.support.databases.prepared import single_instance
+from tests.support.plugins.repetitions import times
+from tests.support.scenarios.user_actions import Act, do
 
 
 def rows(instance: Instance) -> dict[str, Counter[tuple[Any, ...]]]:

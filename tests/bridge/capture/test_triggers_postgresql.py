@@ -29,10 +29,10 @@ from nsync.store.sql.transactions import writing
 from tests.bridge.capture.test_outbox_watch import LONG_S, SOON_S, in_thread, watched
 from tests.bridge.materialise.test_partly_accepted import accept
 from tests.bridge.materialise.test_scope_map import check_mapped_scope
-from tests.support.instances import Instance, settle
-from tests.support.killed_processes import at, failpoint
-from tests.support.postgres import Server
-from tests.support.rucio_postgres import PostgresInstance
+from tests.support.databases.instances import Instance, settle
+from tests.support.databases.killed_processes import at, failpoint
+from tests.support.databases.rucio_postgres import PostgresInstance
+from tests.support.programs.postgres import Server
 
 pytestmark = pytest.mark.postgres
 

@@ -14,7 +14,7 @@ from nsync.signing import verify
 from nsync.store import schema
 from nsync.store.logs import damage
 from nsync.store.logs.damage import Damage
-from tests.support.instances import Instance, common_rows, settle
+from tests.support.databases.instances import Instance, common_rows, settle
 
 
 def alter(instance: Instance, said: bytes, to: bytes) -> None:

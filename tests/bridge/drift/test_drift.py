@@ -25,9 +25,15 @@ from nsync.rucio_bridge.drift.compare import (
 )
 from nsync.rucio_bridge.drift.repair import RepairResult
 from nsync.rucio_bridge.tables.rows import matches
-from tests.support.amount import times
-from tests.support.grown import AT_CMS, insert_attachment, insert_constituent, insert_open_data, insert_replica
-from tests.support.instances import Instance, settle
+from tests.support.databases.filled import (
+    AT_CMS,
+    insert_attachment,
+    insert_constituent,
+    insert_open_data,
+    insert_replica,
+)
+from tests.support.databases.instances import Instance, settle
+from tests.support.plugins.repetitions import times
 
 # ---- compare and repair
 

@@ -14,7 +14,7 @@ from nsync.failpoints import watched
 from nsync.store import schema
 from nsync.store.catalogue.rules_version import RULES_VERSION
 from nsync.store.sql import long_keys, named_values
-from tests.support.instances import Instance, everything, settle
+from tests.support.databases.instances import Instance, everything, settle
 
 HIDDEN = Did("cms", "d2")
 

@@ -8,8 +8,8 @@ states, in all tables of Rucio and nsync. Then the job is done again, and both d
 equal. Their own logs must be equal byte for byte.
 
 `CRASH_POINTS` says at which places a process is killed for each crash point.
-tests/integration/test_kill.py kills whole nodes. test_postgres_faults.py tests lost replies and
-servers that stop.
+tests/integration/node/test_kill.py kills whole nodes. test_postgres_faults.py tests lost replies
+and servers that stop.
 """
 
 from __future__ import annotations
@@ -27,10 +27,8 @@ from nsync.rucio_bridge import applier
 from nsync.rucio_bridge.capture import audit, new_files, triggers
 from nsync.store import migrations
 from tests.bridge.test_restored import amended
-from tests.support.amount import times
-from tests.support.federation import AUTHOR
-from tests.support.instances import cycle
-from tests.support.killed_processes import (
+from tests.support.databases.instances import cycle
+from tests.support.databases.killed_processes import (
     DatabaseCopier,
     Job,
     KillableInstance,
@@ -44,6 +42,8 @@ from tests.support.killed_processes import (
     run_and_kill,
     statement,
 )
+from tests.support.fixed_keys import AUTHOR
+from tests.support.plugins.repetitions import times
 
 RECEIVE = (
     "receive-verified",

@@ -22,8 +22,7 @@ from sqlalchemy.exc import DBAPIError
 
 from nsync.rucio_bridge.capture import new_files
 from tests.bridge.faults.test_crash_points import transactions_done, work
-from tests.support.faults import disk_full
-from tests.support.killed_processes import (
+from tests.support.databases.killed_processes import (
     DatabaseCopier,
     Job,
     KillableInstance,
@@ -32,7 +31,8 @@ from tests.support.killed_processes import (
     failpoint,
     observed,
 )
-from tests.support.postgres import Server
+from tests.support.programs.postgres import Server
+from tests.support.stores.faults import disk_full
 
 FILES = 200
 ROOM = "256m"

@@ -18,8 +18,8 @@ import pytest
 from nsync.core.log.segment import decode_frame
 from nsync.core.namespace.keys import Did, Replica, Rse
 from nsync.core.namespace.ops import Assert, decode_op
-from tests.support.bulk_rows import load_files
-from tests.support.instances import Instance
+from tests.support.databases.bulk_rows import load_files
+from tests.support.databases.instances import Instance
 
 FILES = 700
 PLACES = (
@@ -34,8 +34,8 @@ WORK = """
 import resource, sys
 from nsync.signing import verify
 from nsync.rucio_bridge.bridge import Bridge
-from tests.support.federation import CHARTER, KEYS
-from tests.support.instances import EXPRESSION, engine_of
+from tests.support.fixed_keys import CHARTER, KEYS
+from tests.support.databases.instances import EXPRESSION, engine_of
 
 engine, atlas = engine_of(sys.argv[1], durable=False), CHARTER.by_name("atlas")
 bridge = Bridge(engine, CHARTER, atlas, KEYS["atlas"].sign, verify, EXPRESSION, bulk=int(sys.argv[2]))

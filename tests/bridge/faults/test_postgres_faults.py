@@ -24,9 +24,8 @@ from nsync.rucio_bridge import applier
 from nsync.store.sql import transactions
 from nsync.store.sql.transactions import LOCK_KEY
 from tests.bridge.faults.test_crash_points import receive_and_work, transactions_done
-from tests.support.amount import times
-from tests.support.instances import cycle
-from tests.support.killed_processes import (
+from tests.support.databases.instances import cycle
+from tests.support.databases.killed_processes import (
     NOW_MS,
     DatabaseCopier,
     Job,
@@ -37,8 +36,9 @@ from tests.support.killed_processes import (
     failpoint,
     observed,
 )
-from tests.support.pg_proxy import PgProxy, at_commit, at_message
-from tests.support.postgres import Server
+from tests.support.plugins.repetitions import times
+from tests.support.programs.pg_proxy import PgProxy, at_commit, at_message
+from tests.support.programs.postgres import Server
 
 pytestmark = pytest.mark.postgres
 

@@ -27,11 +27,11 @@ from nsync.core.log.segment import decode_frame
 from nsync.core.namespace.keys import Attachment, Did, Replica
 from nsync.core.namespace.ops import decode_op
 from nsync.rucio_bridge.tables.rows import matches
-from tests.support.amount import times
-from tests.support.federation import AUTHOR
-from tests.support.instances import cycle, settle
-from tests.support.killed_processes import DatabaseCopier, KillableInstance, started
+from tests.support.databases.instances import cycle, settle
+from tests.support.databases.killed_processes import DatabaseCopier, KillableInstance, started
+from tests.support.fixed_keys import AUTHOR
 from tests.support.nodes import damage, wait_until
+from tests.support.plugins.repetitions import times
 
 SEED = 20_260_201
 KILLS = {"sqlite": times(8, 150), "postgresql": times(4, 40)}

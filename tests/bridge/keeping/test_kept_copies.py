@@ -13,9 +13,9 @@ from nsync.rucio_bridge.capture import triggers
 from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.rucio_bridge.keeping import kept_copies
 from nsync.store.sql.transactions import writing
-from tests.support import daemons
-from tests.support.curating import causes, key, status
-from tests.support.instances import ROOT, settle
+from tests.support.bridge.curating import causes, key, status
+from tests.support.databases.instances import ROOT, settle
+from tests.support.scenarios import daemons
 
 D, C = Did("atlas", "d"), Did("atlas", "c")
 FILES = {"d.f0", "d.f1"}

@@ -12,8 +12,8 @@ from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.rucio_bridge.operations import withdrawing
 from tests.bridge.keeping.test_kept_copies import deleted, found, kept, mirror
 from tests.bridge.whole.test_only_public import signed
-from tests.support.curating import causes, set_meta, settle_and_compare, withheld_at
-from tests.support.instances import settle
+from tests.support.bridge.curating import causes, set_meta, settle_and_compare, withheld_at
+from tests.support.databases.instances import settle
 
 SCOPE = "atlas.private"
 D, E, C, F0, F1 = (Did(SCOPE, name) for name in ("d", "e", "c", "d.f0", "d.f1"))

@@ -11,8 +11,8 @@ import pytest
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.signing import verify
 from nsync.store.catalogue import changes
-from tests.support.federation import CHARTER, KEYS
-from tests.support.instances import EXPRESSION, Instance, everything, settle
+from tests.support.databases.instances import EXPRESSION, Instance, everything, settle
+from tests.support.fixed_keys import CHARTER, KEYS
 
 
 def test_one_message_tells_of_a_changeset(either: Sequence[Instance]) -> None:

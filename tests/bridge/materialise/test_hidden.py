@@ -8,8 +8,8 @@ import pytest
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.rucio_bridge.capture import audit
-from tests.support.federation import AUTHOR
-from tests.support.instances import Instance, everything, settle
+from tests.support.databases.instances import Instance, everything, settle
+from tests.support.fixed_keys import AUTHOR
 
 D1 = Did("atlas", "d1")
 

@@ -13,8 +13,8 @@ from rucio.core.rule import add_rule
 from sqlalchemy import text
 
 from nsync.rucio_bridge.materialise import collections
-from tests.support.federations import Prepared
-from tests.support.instances import ROOT, Instance, settle
+from tests.support.databases.instances import ROOT, Instance, settle
+from tests.support.databases.prepared import Prepared
 
 SHARED = "atlas.shared"
 

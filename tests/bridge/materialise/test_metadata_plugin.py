@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import Any
 
 from nsync.rucio_bridge import parked
-from tests.support.federation import charter_document
-from tests.support.instances import Instance
-from tests.support.process import ask
+from tests.support.databases.instances import Instance
+from tests.support.databases.rucio_process import ask
+from tests.support.fixed_keys import charter_document
 
 ASKED = """
 import json, sys

@@ -8,7 +8,7 @@ from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
 from nsync.core.namespace.keys import Did, Rse
 from nsync.rucio_bridge.materialise.materialise import Materialise
-from tests.support.instances import Instance, settle
+from tests.support.databases.instances import Instance, settle
 
 SHARED = "atlas.shared"
 

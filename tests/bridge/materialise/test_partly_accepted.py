@@ -11,7 +11,7 @@ from rucio.core.rse import add_rse
 from nsync.core.namespace.keys import Attachment, Did, Fact, Rse
 from nsync.errors import ConfigError
 from nsync.rucio_bridge import parked
-from tests.support.instances import Instance, everything, settle
+from tests.support.databases.instances import Instance, everything, settle
 
 SHARED = "atlas.shared"
 

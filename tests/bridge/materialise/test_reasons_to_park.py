@@ -21,7 +21,7 @@ from rucio.db.sqla.constants import AccountType, IdentityType, OpenDataDIDState
 from nsync.core.namespace import keys
 from nsync.core.namespace.keys import Attribute, Did, Identity, Protocol, Replica, Rse, Scope
 from nsync.core.namespace.ops import Assert, Retract
-from tests.support.instances import Instance, everything, settle
+from tests.support.databases.instances import Instance, everything, settle
 
 PROXY = InternalAccount("nsync-cms")
 DISK = Rse("cms", "DISK")

@@ -17,8 +17,8 @@ from nsync.core.namespace.keys import Attachment, Did, Identity
 from nsync.core.namespace.ops import Assert, Retract
 from nsync.errors import ConfigError
 from tests.bridge.drift.test_drift import diff, repair_all
-from tests.support.federation import Writer
-from tests.support.instances import ROOT, Instance, everything, settle
+from tests.support.databases.instances import ROOT, Instance, everything, settle
+from tests.support.fixed_keys import Writer
 
 MAPPED = "far-cms"
 """The name of cms' scope `cms` at atlas."""

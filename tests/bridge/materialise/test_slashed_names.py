@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from tests.bridge.drift.test_drift import diff
-from tests.support.instances import Instance, settle
-from tests.support.process import ask
+from tests.support.databases.instances import Instance, settle
+from tests.support.databases.rucio_process import ask
 
 DATASET = "/Muon/Run2018D-v1/RAW"
 FILES = [f"/store/data/Run2012B/SingleMu/AOD/22Jan2013-v1/20000/{number}.root" for number in (1, 2)]

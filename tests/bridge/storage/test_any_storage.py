@@ -17,11 +17,11 @@ from rucio.db.sqla.constants import ReplicaState, RSEType
 from sqlalchemy import delete, update
 
 from tests.bridge.storage import support
-from tests.bridge.storage.support import CLASSES, SCOPE, SRM, changing, check_same, protocol, unshared
-from tests.support import polled
-from tests.support.amount import times
-from tests.support.federations import Prepared
-from tests.support.instances import REFUSALS, Instance
+from tests.support.bridge.storage import CLASSES, SCOPE, SRM, changing, check_same, protocol, unshared
+from tests.support.databases import polled
+from tests.support.databases.instances import REFUSALS, Instance
+from tests.support.databases.prepared import Prepared
+from tests.support.plugins.repetitions import times
 
 Step = tuple[Any, ...]
 """The name of a change, the name of an RSE, and the arguments of the change."""

@@ -17,9 +17,9 @@ from nsync.node.checks import storage
 from nsync.node.checks.subject import Fault, Subject
 from nsync.rucio_bridge.storage import stranger
 from nsync.rucio_bridge.storage.settings import StorageSettings
-from tests.bridge.storage.support import add_rse, changing, copy, protocol, restart, set_attribute, subject_of
-from tests.support.daemons import FTS, as_rucio
-from tests.support.instances import Instance, settle
+from tests.support.bridge.storage import add_rse, changing, copy, protocol, restart, set_attribute, subject_of
+from tests.support.databases.instances import Instance, settle
+from tests.support.scenarios.daemons import FTS, as_rucio
 
 
 def said(check: Callable[[Subject], Iterable[Fault]], at: Instance) -> str:

@@ -8,9 +8,9 @@ from rucio.core import replica
 
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.storage import dataset_replicas
-from tests.bridge.storage.support import update
-from tests.support.daemons import abacus
-from tests.support.instances import Instance, settle
+from tests.support.bridge.storage import update
+from tests.support.databases.instances import Instance, settle
+from tests.support.scenarios.daemons import abacus
 
 
 def counted(at: Instance, name: str = "d") -> list[tuple[object, ...]]:

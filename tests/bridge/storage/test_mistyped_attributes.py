@@ -8,7 +8,7 @@ from pathlib import Path
 from rucio.core import rse as rucio_rse
 
 from nsync.rucio_bridge.capture import shared_rses
-from tests.support.instances import Instance
+from tests.support.databases.instances import Instance
 
 USUAL = "OpenData=True"
 CASES = [

@@ -10,8 +10,8 @@ from nsync.rucio_bridge.materialise.checks import is_path_below
 from nsync.rucio_bridge.storage.limits import protocol_problem
 from nsync.rucio_bridge.storage.own_storage import OwnStorage
 from nsync.rucio_bridge.storage.settings import StorageSettings
-from tests.bridge.storage.support import add_rse, addresses, copy, foreign_names, protocol, restart
-from tests.support.instances import Instance, settle
+from tests.support.bridge.storage import add_rse, addresses, copy, foreign_names, protocol, restart
+from tests.support.databases.instances import Instance, settle
 
 EOS = {"hostname": "eos.cern.invalid", "port": 1094}
 SE = Rse("atlas", "SE")

@@ -9,8 +9,8 @@ from rucio.db.sqla.constants import BadFilesStatus
 
 from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.rucio_bridge.storage.settings import StorageSettings
-from tests.bridge.storage.support import restart
-from tests.support.instances import ROOT, Instance, settle
+from tests.support.bridge.storage import restart
+from tests.support.databases.instances import ROOT, Instance, settle
 
 FTS, OTHER_FTS = "https://fts.invalid:8446", "https://other.invalid:8446"
 

@@ -19,10 +19,10 @@ from rucio.core.rse import add_rse, add_rse_attribute, get_rse_id
 
 from nsync.core.namespace.ops import VERBS, Grant, encode_grant
 from tests.bridge.conftest import EACH_KIND
-from tests.support.federations import SQLITE
-from tests.support.guest_server import ask, guest_token, serving
-from tests.support.instances import ROOT, Instance, everything
-from tests.support.rucio_postgres import PostgresInstance
+from tests.support.databases.instances import ROOT, Instance, everything
+from tests.support.databases.prepared import SQLITE
+from tests.support.databases.rucio_postgres import PostgresInstance
+from tests.support.web.guest_server import ask, guest_token, serving
 
 SHARED, PRIVATE = "atlas.shared", "atlas.private"
 OPEN, SECRET = f"/dids/{SHARED}/open", {"scope": PRIVATE, "name": "secret.f"}

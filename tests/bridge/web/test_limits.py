@@ -23,8 +23,8 @@ from nsync.web.limits.shares import ThreadShares
 from nsync.web.query import views
 from tests.bridge.web.test_storage_tokens import SCOPE, SESSION, Site, running
 from tests.bridge.web.test_uploads import files
-from tests.support.guest_server import application, ask, guest_token, serving
-from tests.support.instances import Instance
+from tests.support.databases.instances import Instance
+from tests.support.web.guest_server import application, ask, guest_token, serving
 
 Patch = pytest.MonkeyPatch
 DID, STOCK = f"/dids/{SCOPE}/d", {"User-Agent": "rucio-clients/41.5.1"}

@@ -21,11 +21,11 @@ from rucio.db.sqla.session import db_session
 
 from nsync.errors import NotAuthorised
 from nsync.web import tokens
-from tests.support import identity_provider
-from tests.support.federation import CHARTER
-from tests.support.guest_server import ask, guest_token, serving
-from tests.support.identity_provider import Provider
-from tests.support.instances import Instance
+from tests.support.databases.instances import Instance
+from tests.support.fixed_keys import CHARTER
+from tests.support.programs import identity_provider
+from tests.support.programs.identity_provider import Provider
+from tests.support.web.guest_server import ask, guest_token, serving
 
 PLACE, DN = "/nsync/at/atlas/alice", "/DC=ch/DC=cern/CN=alice"
 KEY = paramiko.RSAKey.generate(2048)

@@ -23,10 +23,10 @@ from nsync.cli.user.download import download
 from nsync.cli.user.upload import upload
 from nsync.core.namespace.ops import VERBS, Grant, encode_grant
 from tests.bridge.web.test_storage_tokens import SCOPE, SESSION, Site, described, running
-from tests.support import odd_names
-from tests.support.guest_server import application, ask, guest_token
-from tests.support.instances import ROOT
-from tests.support.odd_names import NAMES, answers, by_nsync, by_stock_client, wrong
+from tests.support.databases.instances import ROOT
+from tests.support.web import odd_names
+from tests.support.web.guest_server import application, ask, guest_token
+from tests.support.web.odd_names import NAMES, answers, by_nsync, by_stock_client, wrong
 
 PRIVATE = "atlas.private"
 

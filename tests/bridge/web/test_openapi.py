@@ -17,9 +17,9 @@ from hypothesis import settings
 from schemathesis.specs.openapi.checks import positive_data_acceptance
 
 from nsync.web import server
-from tests.support.amount import times
-from tests.support.guest_server import application, guest_token, listening, serving
-from tests.support.instances import Instance
+from tests.support.databases.instances import Instance
+from tests.support.plugins.repetitions import times
+from tests.support.web.guest_server import application, guest_token, listening, serving
 
 DOCUMENT = Path(__file__).parents[3] / "docs/developer/openapi.yaml"
 SCOPE = "atlas.shared"

@@ -19,8 +19,8 @@ from rucio.db.sqla.constants import AccountType
 
 from nsync.core.namespace.ops import Grant, encode_grant
 from nsync.web.permission import ATTRIBUTE, Guarded
-from tests.support.guest_server import application, ask, guest_token, serving
-from tests.support.instances import ROOT, Instance
+from tests.support.databases.instances import ROOT, Instance
+from tests.support.web.guest_server import application, ask, guest_token, serving
 
 
 def _fails(*_: Any, **__: Any) -> None:

@@ -24,11 +24,11 @@ from rucio.rse import rsemanager
 from rucio.rse.translation import RSEDeterministicTranslation
 
 from nsync.web.storage import protocols
-from tests.support.amount import times
-from tests.support.federation import GRANTS
-from tests.support.guest_server import ask, guest_token, serving
-from tests.support.instances import ROOT, Instance
-from tests.support.recording_storage import NO_COPY, OFF, ON, protocol
+from tests.support.databases.instances import ROOT, Instance
+from tests.support.fixed_keys import GRANTS
+from tests.support.plugins.repetitions import times
+from tests.support.web.guest_server import ask, guest_token, serving
+from tests.support.web.recording_storage import NO_COPY, OFF, ON, protocol
 
 SCOPE, RSE = "atlas.shared", "LENT"
 FILE = {"scope": SCOPE, "name": "f"}

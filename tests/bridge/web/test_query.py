@@ -21,11 +21,11 @@ from rucio.db.sqla.constants import DIDType
 
 from nsync.core.namespace.ops import Grant, encode_grant
 from nsync.web import inner
-from tests.support.amount import times
-from tests.support.guest_server import ask, guest_token, serving
-from tests.support.instances import Instance
-from tests.support.postgres import Server
-from tests.support.rucio_postgres import PostgresInstance
+from tests.support.databases.instances import Instance
+from tests.support.databases.rucio_postgres import PostgresInstance
+from tests.support.plugins.repetitions import times
+from tests.support.programs.postgres import Server
+from tests.support.web.guest_server import ask, guest_token, serving
 
 pytestmark = pytest.mark.postgres
 

@@ -25,10 +25,10 @@ from rucio.core.rse import add_rse
 from rucio.db.sqla.constants import AccountType, DIDType
 from sqlalchemy import Engine, event
 
-from tests.support.amount import times
-from tests.support.federation import GRANTS
-from tests.support.guest_server import ask, guest_token, serving
-from tests.support.instances import Instance, everything
+from tests.support.databases.instances import Instance, everything
+from tests.support.fixed_keys import GRANTS
+from tests.support.plugins.repetitions import times
+from tests.support.web.guest_server import ask, guest_token, serving
 
 SHARED, PRIVATE = "atlas.shared", "atlas.private"
 FOREIGN = "belle2.data"

@@ -15,8 +15,8 @@ import pytest
 from flask.testing import FlaskClient
 
 from nsync.web.routes import ROUTES
-from tests.support.guest_server import application, ask, guest_token, serving
-from tests.support.instances import Instance
+from tests.support.databases.instances import Instance
+from tests.support.web.guest_server import application, ask, guest_token, serving
 
 WRITTEN = [
     line.split(maxsplit=2) for line in Path(__file__).with_name("routes.txt").read_text(encoding="utf-8").splitlines()

@@ -1,7 +1,7 @@
 """Tests which credentials a storage gets from nsync's uploads and downloads.
 
 Rucio's server, its download client and its protocol classes are the real ones. The storages note
-what they get (tests.support.recording_storage).
+what they get (tests.support.web.recording_storage).
 """
 
 from __future__ import annotations
@@ -40,11 +40,11 @@ from nsync.rucio_bridge.tables.rse_names import ORIGIN
 from nsync.web import guests, tokens
 from nsync.web import login as web_login
 from nsync.web.storage import token_forms
-from tests.support.federation import CHARTER, GRANTS
-from tests.support.guest_server import guest_token, listening, serving
-from tests.support.identity_provider import Provider
-from tests.support.instances import ROOT, Instance
-from tests.support.recording_storage import WebDav, XRootD, webdav
+from tests.support.databases.instances import ROOT, Instance
+from tests.support.fixed_keys import CHARTER, GRANTS
+from tests.support.programs.identity_provider import Provider
+from tests.support.web.guest_server import guest_token, listening, serving
+from tests.support.web.recording_storage import WebDav, XRootD, webdav
 
 Patch = pytest.MonkeyPatch
 

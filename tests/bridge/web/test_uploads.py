@@ -24,9 +24,9 @@ from nsync.store.transaction import Transaction
 from nsync.web import guests
 from tests.bridge.test_rucio_daemons import start_once
 from tests.bridge.web.test_attacks import SHARED, atlas
-from tests.support.federation import CHARTER
-from tests.support.guest_server import ask, guest_token
-from tests.support.instances import Instance, everything
+from tests.support.databases.instances import Instance, everything
+from tests.support.fixed_keys import CHARTER
+from tests.support.web.guest_server import ask, guest_token
 
 __all__ = ["atlas"]
 

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.federations import Prepared
-from tests.support.instances import Instance
+from tests.support.databases.instances import Instance
+from tests.support.databases.prepared import Prepared
 
 
 @pytest.fixture(scope="session")

@@ -16,8 +16,7 @@ from sqlalchemy.exc import DBAPIError
 
 from nsync.core.catalogue.readings import shown
 from nsync.core.namespace.keys import Did
-from tests.support.amount import times
-from tests.support.curating import (
+from tests.support.bridge.curating import (
     PUBLIC,
     authors,
     can_read,
@@ -34,7 +33,8 @@ from tests.support.curating import (
     settle_and_compare,
     withheld_at,
 )
-from tests.support.instances import REFUSALS, everything
+from tests.support.databases.instances import REFUSALS, everything
+from tests.support.plugins.repetitions import times
 
 pytestmark = pytest.mark.postgres
 

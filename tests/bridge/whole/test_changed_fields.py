@@ -7,7 +7,7 @@ from rucio.db.sqla import models
 
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.drift.compare import Comparison
-from tests.support.curating import (
+from tests.support.bridge.curating import (
     causes,
     columns_of,
     delete_meta,
@@ -21,7 +21,7 @@ from tests.support.curating import (
     verdict,
     withheld_at,
 )
-from tests.support.instances import everything, settle
+from tests.support.databases.instances import everything, settle
 
 pytestmark = pytest.mark.postgres
 

@@ -16,7 +16,7 @@ from nsync.admin.reports import did_list
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.completeness.causes import FIX_UNREADABLE_HERE
 from nsync.rucio_bridge.completeness.verdicts import CurrentVerdicts
-from tests.support.curating import (
+from tests.support.bridge.curating import (
     PUBLIC,
     causes,
     columns_of,
@@ -29,9 +29,9 @@ from tests.support.curating import (
     verdict,
     withheld_at,
 )
-from tests.support.federation import CHARTER
-from tests.support.instances import ROOT
-from tests.support.user_actions import undertaker
+from tests.support.databases.instances import ROOT
+from tests.support.fixed_keys import CHARTER
+from tests.support.scenarios.user_actions import undertaker
 
 pytestmark = pytest.mark.postgres
 

@@ -10,7 +10,7 @@ from rucio.db.sqla.constants import OpenDataDIDState
 from nsync.admin.reports import provenance
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.drift.compare import Comparison
-from tests.support.curating import (
+from tests.support.bridge.curating import (
     PUBLIC,
     authors,
     can_read,
@@ -28,7 +28,7 @@ from tests.support.curating import (
     status,
     withheld_at,
 )
-from tests.support.instances import settle
+from tests.support.databases.instances import settle
 
 pytestmark = pytest.mark.postgres
 

@@ -11,7 +11,7 @@ from nsync.core.namespace.ops import Assert, decode_op
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.signing import verify
-from tests.support.curating import (
+from tests.support.bridge.curating import (
     PUBLIC,
     causes,
     columns_of,
@@ -22,8 +22,8 @@ from tests.support.curating import (
     settle_and_compare,
     withheld_at,
 )
-from tests.support.federation import CHARTER, KEYS
-from tests.support.instances import EXPRESSION, settle
+from tests.support.databases.instances import EXPRESSION, settle
+from tests.support.fixed_keys import CHARTER, KEYS
 
 pytestmark = pytest.mark.postgres
 

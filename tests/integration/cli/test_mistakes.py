@@ -1,0 +1,178 @@
+"""Tests that each argument of each command of operators answers a mistake with its cause.
+
+The tree of commands is walked. So a new argument fails here until it has a type of
+`nsync.cli.inputs.forms`, and a row in MISTAKES.
+"""
+
+from __future__ import annotations
+
+import json
+import shlex
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Callable
+
+import click
+import pytest
+
+from nsync.cli.main import COMMANDS
+from nsync.signing import SigningKey
+from tests.compatibility.declared import commands
+from tests.integration.federation.test_commands import charter, member  # noqa: F401 - a fixture
+from tests.integration.federation.test_joining import root_of
+from tests.support.new_members import NewMember
+from tests.support.nodes import Federation, Site, nsync
+
+NO_SCOPE = "no scope 'atlas.comon' here. Did you mean 'atlas.common'?"
+NO_DID = "no DID 'atlas.common:frist' here. Did you mean 'first'?"
+NO_INSTANCE = "Did you mean 'belle2'?"
+
+MISTAKES = [
+    # the command, with the mistake in {}; the mistake; the exit code; what is said
+    ("init --url {}", "https://host:84400", 2, "a port is a number from 1 to 65535"),
+    ("init --rucio {}", "host:443", 2, "write https://host:443"),
+    ("init --listen {}", "8440", 2, "should be ADDRESS:PORT"),
+    ("init --scope {}", "atals.", 1, "no scope of this Rucio begins with 'atals.'"),
+    ("init --doi {}", "5072/", 2, "begin with '10.'"),
+    ("init --remove-doi {}", "10.1/", 1, "atlas has no DOI prefix 10.1/"),
+    ("init --name {}", "atlas-tset", 1, "is the instance 'atlas' already"),
+    ("init --federation {}", "another", 1, "--federation only names a new one"),
+    ("init --certificate {}", "HOME/none.pem", 1, "none.pem cannot be read"),
+    ("init --dir {}", "HOME/rucio.cfg", 2, "is a file"),
+    ("join {}", "https://127.0.0.1:1/#k7f3", 1, "its code after '#' has 4 characters"),
+    ("approve {}", "dune", 1, "dune asks for nothing"),
+    ("approve --proposal {}", "12345678", 2, "needs the name of the organisation"),
+    ("key rotate --keep {}", f"7:{'ab' * 16}", 1, "no segment here ends at 7:abab"),
+    ("charter keygen {}", "HOME/none/root.key", 1, "cannot be written: No such file"),
+    ("charter sign {} --root HOME/root.key", "HOME/rucio.cfg", 1, "cannot be read as JSON"),
+    ("charter sign HOME/export.json --yes --root {}", "HOME/rucio.cfg", 1, "does not hold 64 hexadecimal digits"),
+    ("charter put-out {}", "bele2", 1, NO_INSTANCE),
+    ("charter put-out cms --root {}", "ab" * 31, 2, "has 62 digits"),
+    ("charter put-out cms --export {}", "HOME/root.key", 1, "exists, and is no earlier export"),
+    ("charter put-out cms --import {}", "HOME/none.json", 1, "none.json cannot be read: No such file"),
+    ("serve --dry-run --sleep-time {}", "nan", 2, "no number of seconds"),
+    ("dashboard --listen {}", "127.0.0.1:84800", 2, "a port is a number"),
+    *((f"peer {one} {{}}", "Belle2", 1, NO_INSTANCE) for one in ("ping", "reset", "show")),
+    ("conflict accept {} --partial", "cms 1-9", 1, "nothing is parked as 'cms 1-9'"),
+    ("conflict publish {} --yes", "cms 1-9 left", 1, "nothing of 'cms 1-9 left'"),
+    ("conflict show {}", "atlas/DISC", 0, "Did you mean 'atlas/DISK'?"),
+    ("log {}", "atlas.common:frist", 1, NO_DID),
+    ("explain {}", "atlas.comon:first", 1, NO_SCOPE),
+    ("explain atlas.common:first {}", "opendta", 1, "Did you mean 'opendata'?"),
+    *(
+        (f"did {one} {{}}", "atlas.common:frist", 1, NO_DID)
+        for one in ("hide", "release", "status", "unhide", "withdraw")
+    ),
+    ("did kept {}", "atlas.comon:first", 0, NO_SCOPE),
+    ("guest ban {}", "alice@bele2", 1, NO_INSTANCE),
+    ("guest unban {}", "alcie@cms", 0, "has not worked here"),
+    ("did list --home {}", "bele2", 0, NO_INSTANCE),
+    ("did list --scope {}", "atlas.comon", 0, NO_SCOPE),
+    ("diff {}", "atlas.comon", 1, "Did you mean 'atlas.common'?"),
+    ("grant add {} atlas.common write", "bele2", 1, NO_INSTANCE),
+    ("grant add cms {} write", "atlas.comon", 1, NO_SCOPE),
+    ("grant add cms atlas.common write --prefix {}", "run*", 2, "is a pattern"),
+    ("grant add cms atlas.common write --until {}", "2020-01-01", 2, "is in the past"),
+    ("grant revoke {}", "atlas:99", 1, "has made no grant atlas:99"),
+    ("grant test {} atlas.common create", "bele2", 1, NO_INSTANCE),
+    ("grant test cms {} create", "atlas.comon:new", 4, NO_SCOPE),
+]
+
+SHARED = {"url", "rucio", "listen", "scopes", "dois", "name", "certificate", "directory", "roots", "export", "imported"}
+"""The options that one decorator gives to several commands. One row tests all of them."""
+ODD = ["", " ", "\udcff", "é\n:é", "x" * 3000, "atlas.common:" + "x" * 3000, "%s%(a)s:\\", "[", "https://[", "9" * 30]
+
+
+def arguments() -> Iterator[tuple[str, click.Parameter]]:
+    """Yields what operators type freely. Of flags, choices and whole numbers, click takes care."""
+    for name, command in commands():
+        is_of_operators = name != "nsync" and COMMANDS[name.split()[1]].extra == "rucio"
+        for one in command.params if is_of_operators else ():
+            if not getattr(one, "is_flag", False) and not isinstance(one.type, (click.Choice, click.IntRange)):
+                yield name, one
+
+
+def key_of(name: str, one: click.Parameter) -> tuple[str, str]:
+    is_shared = isinstance(one, click.Option) and one.name in SHARED and not name.endswith(("dashboard", " sign"))
+    return "" if is_shared else name, one.opts[0]
+
+
+def test_each_argument_has_a_type_and_a_row() -> None:
+    assert [(name, one.name) for name, one in arguments() if one.type is click.STRING] == []
+    tested, tree = set(), dict(commands())
+    for line, *_ in MISTAKES:
+        name = max((one for one in tree if f"nsync {line}".startswith(f"{one} ")), key=len)
+        rest = shlex.split(f"nsync {line}".removeprefix(name))
+        given, _, _ = tree[name].make_parser(click.Context(tree[name])).parse_args(rest)
+        tested |= {key_of(name, one) for one in tree[name].params if "{}" in str(given.get(str(one.name)))}
+    assert {key_of(name, one) for name, one in arguments()} == tested
+
+
+@pytest.fixture(scope="module")
+def atlas(template_database: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+    bed = Federation(template_database, tmp_path_factory.mktemp("mistakes"))
+    site = bed.site("atlas")
+    root_of(site)
+    site.add_scope("atlas.common")
+    site.publish_dataset("atlas.common", "first")
+    nsync(site, "serve", "--run-once")
+    assert nsync(site, "charter", "put-out", "cms", "--export", site.home / "export.json").returncode == 0
+    yield site
+    bed.close()
+
+
+def typed(site: Site, line: str, value: str) -> tuple[int, str]:
+    words = [one.replace("{}", value).replace("HOME", str(site.home)) for one in shlex.split(line)]
+    done = nsync(site, *words)
+    assert "Traceback" not in done.stderr, f"{value[:40]!r}: {done.stderr}"
+    return done.returncode, done.stderr
+
+
+@pytest.mark.parametrize(("line", "mistake", "code", "said"), MISTAKES, ids=[one[0] for one in MISTAKES])
+def test_a_mistake_is_named(atlas: Site, line: str, mistake: str, code: int, said: str) -> None:
+    found, text = typed(atlas, line, mistake)
+    assert (found, said in text) == (code, True), text
+
+
+def test_a_grant_may_come_before_its_scope_and_ends_in_any_time_zone(atlas: Site) -> None:
+    code, said = typed(atlas, "grant add cms {} read --until 2999-01-01T01:00+02:00", "atlas.later")
+    assert code == 0 and said.startswith("Warning: there is no scope 'atlas.later' here yet")
+    assert typed(atlas, "grant add cms {} read --new-scope", "atlas.commons") == (0, "")
+    listed = json.loads(nsync(atlas, "grant", "list", "--json").stdout)
+    assert {one["scope"]: one["until"] for one in listed} == {
+        "atlas.later": "2998-12-31T23:00:00+00:00",
+        "atlas.commons": None,
+    }
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("line", [one[0] for one in MISTAKES])
+def test_nothing_ends_in_a_traceback(atlas: Site, line: str) -> None:
+    is_path = "HOME" in next(one[1] for one in MISTAKES if one[0] == line)
+    for value in ODD:
+        typed(atlas, line, f"HOME/{value}" if is_path else value)
+
+
+def test_init_names_what_would_not_be_shared_and_links_stay(member: Callable[[str], NewMember]) -> None:  # noqa: F811
+    ska = member("ska")
+    ska.add_scope("ska.open")
+    with ska.engine.begin() as connection:
+        connection.exec_driver_sql("UPDATE rse_attr_map SET value = 'yes' WHERE key = 'OpenData'")
+    managed = ska.config.rename(ska.home / "managed.cfg")
+    ska.config.symlink_to(managed)
+    said = ska.says("init", "--url", ska.url.upper(), "--listen", f"127.0.0.1:{ska.port}", "--scope", "SKA.", "--yes")
+    assert "begins with 'SKA.', and a prefix cannot be removed later. Did you mean 'ska.'?" in said
+    assert "it has the attribute OpenData=yes" in said and "DISK --key OpenData --value True" in said
+    assert f"is a link, so [nsync] was written to {managed}" in said
+    assert ska.config.is_symlink() and "instance = ska" in managed.read_text()
+    assert charter(ska)["organisations"][0]["instances"][0]["url"] == ska.url
+
+    again = ska.says("init", "--yes")
+    assert "another value" not in again and "is a link" not in again and "begins with" not in again
+    assert "mistyped-attribute: RSE DISK is not lent" in ska.says("status", code=4)
+
+    key = ska.home / "nsync" / "nsync.key"
+    old, stored = ska.public_key, key.rename(ska.home / "vault.key")
+    key.symlink_to(stored)
+    ska.says("key", "rotate", "--stolen", "--yes")
+    assert key.is_symlink() and SigningKey.load(stored).public.hex() != old

@@ -1,0 +1,108 @@
+"""Plays the documents on a testbed: each command of a `console` block is typed by whom the prompt
+names, and must show what the document shows.
+
+`...` stands for any text, and numbers of three digits or more may differ, as may times. Data need a
+moment to reach other instances, so a command is tried again until it shows what it should.
+"""
+
+from __future__ import annotations
+
+import re
+import shutil
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from nsync.testbed import layout
+from nsync.testbed.instance import client_environment, server_environment
+from nsync.testbed.layout import Layout
+from tests.support.documentation import DOCUMENTS, ROOT, Step, steps
+from tests.support.programs.shells import Shell
+from tests.support.testbeds import running
+
+pytestmark = [pytest.mark.servers, pytest.mark.timeout(600)]
+
+FIRST = ROOT / "docs/started/try_it.md"
+"""The document that is played before each of the others."""
+OTHERS = [path for path in DOCUMENTS if path != FIRST and steps(path)]
+
+SHOWN_S = 60
+ANSWERS = (0, 3, 4, 5)
+"""The exit codes with which a command has done what it should (docs/operator/reference.md)."""
+
+
+class People:
+    """Has a shell for each person who types something, such as `atlas` or `alice@cms`."""
+
+    def __init__(self, bed: Layout, shells: ExitStack) -> None:
+        self._bed, self._opened, self._shells = bed, shells, dict[str, Shell]()
+
+    def shell(self, who: str) -> Shell:
+        if who not in self._shells:
+            account, _, name = who.rpartition("@")
+            instance = self._bed.instance(name)
+            client = {**client_environment(instance, account or "root"), "XDG_CONFIG_HOME": str(self._bed.directory)}
+            shell = Shell(client, server_environment(instance), self._bed.directory.parent)
+            self._shells[who] = self._opened.enter_context(shell)
+        return self._shells[who]
+
+
+@pytest.fixture(scope="module")
+def people(tmp_path_factory: pytest.TempPathFactory) -> Iterator[People]:
+    """Provides the people at a testbed on which the first document was played."""
+    directory = tmp_path_factory.mktemp("reader")
+    for name in ("README.md", "CONTRIBUTING.md", "LICENSE"):
+        shutil.copy(ROOT / name, directory)
+    planned = layout.plan(directory / "testbed", 2, storage="https").sharing({"atlas": ("atlas.common",)})
+    with running(planned) as bed, ExitStack() as shells:
+        people = People(bed, shells)
+        play(FIRST, people)
+        yield people
+
+
+def play(document: Path, people: People) -> None:
+    for step in steps(document):
+        until, pause_s = time.monotonic() + SHOWN_S, 0.5
+        while not does_as_shown(step, *(done := people.shell(step.who).type(step.command))):
+            where = f"{document.name}:{step.line}"
+            assert time.monotonic() < until, f"{where}: {step.command}\nended with code {done[1]}:\n{done[0]}"
+            time.sleep(pause_s)
+            pause_s = min(2 * pause_s, 4)
+
+
+def does_as_shown(step: Step, seen: str, code: int) -> bool:
+    """Compares what one sees with what the document shows. `rucio` often ends with 0 after an
+    error."""
+    parts = [re.escape(part.strip()) for part in plain(step.shown or "...").split("...")]
+    return code in ANSWERS and "ERROR" not in seen and re.fullmatch(".*".join(parts), plain(seen)) is not None
+
+
+def plain(text: str) -> str:
+    """Returns a text without colours, with single spaces, and with # for each number that may
+    differ."""
+    text = re.sub(r"\x1b\[[\d;]*m", "", text)
+    return " ".join(re.sub(r"\d+:\d\d:\d\d|\d{3,}|\b\d+(?= m?s\b)", "#", text).split())
+
+
+@pytest.mark.parametrize("document", OTHERS, ids=lambda path: str(path.relative_to(ROOT)))
+def test_a_document_does_as_it_shows(document: Path, people: People) -> None:
+    play(document, people)
+
+
+@pytest.mark.parametrize(
+    ("seen", "code", "is_as_shown"),
+    [
+        ("d1  DATASET  7063 bytes  2 files\nold: 0:00:07\n", 0, True),
+        ("\x1b[32md1 DATASET 12345 bytes 2 files \x1b[0m and more old: 1:00:00", 4, True),
+        ("d1  DATASET  7063 bytes  3 files\nold: 0:00:07\n", 0, False),
+        ("d1  DATASET  7063 bytes  2 files\n", 0, False),
+        ("d1  DATASET  7063 bytes  2 files\nold: 0:00:07\n", 1, False),
+        ("d1  DATASET  7063 bytes  2 files\nERROR\nold: 0:00:07\n", 0, False),
+    ],
+)
+def test_a_difference_is_noticed(seen: str, code: int, is_as_shown: bool) -> None:
+    step = Step(1, "atlas", "nsync query d1", "d1  DATASET  7063 bytes  2 files\n...\nold: 0:00:02\n")
+    assert does_as_shown(step, seen, code) is is_as_shown

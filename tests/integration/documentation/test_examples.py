@@ -1,0 +1,71 @@
+"""Tests that the examples run as they are, and that the README shows the first one."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[3]
+EXAMPLES = ROOT / "examples"
+LINES_MAX = 59
+
+SAID = {
+    "hello.py": ["Did('atlas.open', 'd1'), DidEntry(", "origin='atlas'", "Did('atlas.open', 'f1')"],
+    "two_writers.py": [
+        "the type, size and checksums of a DID never change",
+        "atlas: file of 1 bytes is kept, cms: file of 2 bytes is not",
+    ],
+    "stand_alone_store.py": [
+        "a gap",
+        "its ops are not those that its header signs",
+        "stored 4, refused []",
+        "4 changesets took effect",
+    ],
+}
+"""What each example prints, in this order."""
+
+
+def run(path: Path, directory: Path) -> str:
+    """Runs the example at `path` in `directory`, without any configuration of Rucio. Returns what
+    it prints."""
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("RUCIO_")}
+    done = subprocess.run(
+        [sys.executable, "-W", "error", str(path)],
+        cwd=directory,
+        env=environment,
+        capture_output=True,
+        text=True,
+        timeout=60,
+        check=False,
+    )
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+def test_every_example_is_listed_here() -> None:
+    assert {path.name for path in EXAMPLES.glob("*.py")} == set(SAID)
+
+
+@pytest.mark.parametrize("name", sorted(SAID))
+def test_an_example_runs_and_says_what_it_should(name: str, tmp_path: Path) -> None:
+    said = run(EXAMPLES / name, tmp_path)
+    places = [said.find(text) for text in SAID[name]]
+    assert -1 not in places and places == sorted(places), said
+    assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.parametrize("name", sorted(SAID))
+def test_an_example_is_short_and_needs_nothing_of_the_tests(name: str) -> None:
+    text = (EXAMPLES / name).read_text(encoding="utf-8")
+    assert len(text.splitlines()) <= LINES_MAX
+    assert not re.search(r"^(from|import) tests\b", text, re.MULTILINE)
+
+
+def test_the_readme_prints_the_first_example_as_it_stands() -> None:
+    (shown,) = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(encoding="utf-8"), re.DOTALL)
+    assert (EXAMPLES / "hello.py").read_text(encoding="utf-8").split('"""\n', 1)[1].strip() == shown.strip()

@@ -1,0 +1,87 @@
+"""Tests that a restored instance gets back everything that it had published before (R4.5).
+
+Real nodes run. The backup is restored while the peers are down, and they come back one by one. In
+the end every instance says whose log has branches.
+"""
+
+from __future__ import annotations
+
+import json
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.support.fixed_keys import NAMES
+from tests.support.nodes import Federation, Process, Site, ask, nsync, wait_until
+
+
+@pytest.fixture
+def bed(template_database: Path, tmp_path: Path) -> Iterator[Federation]:
+    made = Federation(template_database, tmp_path)
+    yield made
+    made.close()
+
+
+def public(site: Site) -> set[str]:
+    """Returns the public datasets of cms that Rucio shows at `site` with all their files."""
+    whole = "SELECT o.name FROM dids_opendata o WHERE o.scope = 'cms' AND o.state = 'P' AND "
+    files = "(SELECT count(*) FROM contents c WHERE c.scope = o.scope AND c.name = o.name) = 3"
+    return {str(name) for (name,) in ask(site.path, whole + files)}
+
+
+def status(site: Site) -> dict[str, list[dict[str, object]]]:
+    found: dict[str, list[dict[str, object]]] = json.loads(nsync(site, "status", "--json").stdout)
+    return found
+
+
+@pytest.mark.long
+def test_what_a_restored_instance_had_published_comes_back_from_peers_that_return_one_by_one(bed: Federation) -> None:
+    atlas, cms, belle2 = (bed.site(name, [name]) for name in NAMES)
+    nodes: dict[str, Process] = {}
+
+    def start(*sites: Site) -> None:
+        for site in sites:
+            site.options["gossip_interval"] = "0.5"
+            nodes[site.name] = site.serve()
+
+    def all_said() -> str:
+        return "\n".join(f"{name}:\n{node.said()}" for name, node in nodes.items())
+
+    cms.add_scope("cms")
+    cms.publish_dataset("cms", "x1")
+    start(atlas, cms, belle2)
+    wait_until(lambda: public(atlas) == public(belle2) == {"x1"}, all_said)
+    nodes["cms"].stop()
+    cms.checkpoint()
+    cms.close()
+    shutil.copyfile(cms.path, bed.directory / "backup.db")
+    start(cms)
+    cms.publish_dataset("cms", "x2")
+    wait_until(lambda: public(atlas) == public(belle2) == {"x1", "x2"}, all_said)
+
+    for node in nodes.values():
+        node.stop()
+    cms.close()
+    for rest in cms.path.parent.glob(f"{cms.path.name}-*"):
+        rest.unlink()
+    shutil.copyfile(bed.directory / "backup.db", cms.path)
+    start(cms)
+    cms.publish_dataset("cms", "x3")
+    wait_until(lambda: ask(cms.path, "SELECT count(*) FROM nsync_outbox") == [(0,)], all_said)
+    assert public(cms) == {"x1", "x3"}, "cms goes on at once, without its peers"
+
+    start(belle2)
+    every = {"x1", "x2", "x3"}
+    wait_until(lambda: public(cms) == public(belle2) == every, all_said)
+    start(atlas)
+    wait_until(lambda: public(atlas) == every, all_said)
+    back = "SELECT count(*) FROM replicas WHERE scope = 'cms' AND name LIKE 'x2.%' AND tombstone IS NULL"
+    assert ask(cms.path, back) == [(3,)], "its own replicas are back, and nothing will delete them"
+    for site in (atlas, cms, belle2):
+        (branched,) = status(site)["branched"]
+        assert (branched["instance"], branched["branches"]) == ("cms", 2)
+    assert status(cms)["returned"], "the status must list the files that came back without a rule"
+    for node in nodes.values():
+        node.stop()

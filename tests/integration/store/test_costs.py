@@ -1,0 +1,247 @@
+"""Tests that a member can slow down only itself, whatever it signs. They count steps and do not
+measure time."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import pytest
+from sqlalchemy import Connection, Engine, insert, select
+
+from nsync.core.log.branches import BRANCHES_MAX, LogPosition
+from nsync.core.log.heads import RefusalCode
+from nsync.core.log.segment import EMPTY, Dep, Segment, Tip, build_changeset, decode_header
+from nsync.core.namespace import codec, fields
+from nsync.core.namespace.ops import ACKNOWLEDGE, VERBS, Grant, Revoke, encode_grant, encode_revoke
+from nsync.crdt.clock import Stamp
+from nsync.store import schema
+from nsync.store.catalogue.index import NODES_BYTES_MAX, NameHashes
+from nsync.store.catalogue.statements import OPS_BYTES_MAX
+from nsync.store.logs.append import WAITING_SEGMENTS_MAX
+from nsync.store.logs.branches import Branches
+from nsync.store.sql.transactions import writing
+from nsync.store.transaction import Transaction
+from tests.support.fixed_keys import AUTHOR, CHARTER, KEYS
+from tests.support.stores.database import apply_all, disposed, memory_engine, receive
+
+NOW_MS = 1_700_000_000_000
+
+
+def calls(job: Callable[[], Any]) -> int:
+    """Counts the functions that `job` calls, including built-in ones."""
+    count = 0
+
+    def counted(frame: object, event: str, arg: object) -> None:
+        nonlocal count
+        count += event in ("call", "c_call")
+
+    sys.setprofile(counted)
+    try:
+        job()
+    finally:
+        sys.setprofile(None)
+    return count
+
+
+def steps(connection: Connection, job: Callable[[], Any]) -> int:
+    """Counts the steps that SQLite takes for `job`."""
+    count = 0
+
+    def counted() -> None:
+        nonlocal count
+        count += 1
+
+    driver: Any = connection.connection.driver_connection
+    driver.set_progress_handler(counted, 1)
+    try:
+        job()
+    finally:
+        driver.set_progress_handler(None, 0)
+    return count
+
+
+def changeset(
+    name: str, ops: Sequence[bytes], tip: Tip = EMPTY, deps: Sequence[Dep] = (), stamp_ms: int = NOW_MS
+) -> list[Segment]:
+    return list(
+        build_changeset(
+            ops,
+            federation=CHARTER.federation,
+            author=AUTHOR[name],
+            tip=tip,
+            stamp=Stamp(max(stamp_ms, tip.stamp.ms + 1), 0),
+            deps=deps,
+            sign=KEYS[name].sign,
+        )
+    )
+
+
+def end(made: Segment) -> Tip:
+    return Tip(made.header.last, made.hash, made.header.stamp, 0)
+
+
+def log(name: str, length: int, after: Sequence[Segment] = ()) -> list[Segment]:
+    """Returns `length` new segments that continue the last one of `after`."""
+    made = list(after)
+    for _ in range(length):
+        made += changeset(name, [ACKNOWLEDGE], end(made[-1]) if made else EMPTY)
+    return made[len(after) :]
+
+
+def take(engine: Engine, segments: Sequence[Segment]) -> None:
+    assert receive(engine, [segment.frame for segment in segments]).refusals == ()
+    apply_all(engine)
+
+
+# ---- grants
+
+
+def granting(name: str, count: int) -> list[Segment]:
+    """Returns changesets with `count` grants and a revocation of each."""
+    grant = encode_grant(Grant("belle2", name, "", ("meta",), None))
+    grants = changeset(name, [grant] * count)
+    return grants + changeset(
+        name, [encode_revoke(Revoke(grants[0].hash, seq)) for seq in range(1, count + 1)], end(grants[-1])
+    )
+
+
+def cost_of_grants(count: int, home: str) -> int:
+    """Counts the calls that reading the grants of `home` takes, after cms has made and revoked
+    `count` grants."""
+    with disposed(memory_engine()) as engine:
+        take(engine, [*granting("cms", count), *granting("atlas", 3)])
+        with engine.connect() as connection:
+            branches = Branches(connection, CHARTER)
+            assert len(branches.by_id) == 2
+            return calls(lambda: branches.grants_of(CHARTER.by_name(home)))
+
+
+def test_grants_of_one_home_slow_its_own_scopes_only() -> None:
+    assert cost_of_grants(200, "atlas") <= cost_of_grants(20, "atlas") + 50
+    assert cost_of_grants(200, "cms") <= 11 * cost_of_grants(20, "cms"), "each revocation is looked at once"
+
+
+def test_who_revokes_what_another_has_granted_says_nothing() -> None:
+    with disposed(memory_engine()) as engine:
+        (grant,) = changeset("atlas", [encode_grant(Grant("belle2", "atlas", "", VERBS, None))])
+        take(engine, [grant, *changeset("cms", [encode_revoke(Revoke(grant.hash, 1))])])
+        with engine.connect() as connection:
+            (given,) = Branches(connection, CHARTER).grants_of(CHARTER.by_name("atlas"))
+    assert given.revocations == ()
+
+
+# ---- segments that are known
+
+
+def cost_of_known(length: int) -> int:
+    """Counts the steps that it takes to store the first and the last segment of a log again, if the
+    log has `length` segments."""
+    with disposed(memory_engine()) as engine:
+        made = log("cms", length)
+        take(engine, made)
+        with writing(engine) as connection:
+            stored = Transaction(connection, CHARTER)
+            return steps(connection, lambda: stored.store([made[0], made[-1]]))
+
+
+def test_what_is_known_is_told_without_what_lies_between() -> None:
+    assert cost_of_known(300) <= cost_of_known(100) + 100
+
+
+# ---- heads
+
+
+def test_who_has_heard_of_more_heads_than_a_header_holds_publishes_all_the_same(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """A few members whose logs have as many branches as allowed are enough to cause this."""
+    monkeypatch.setattr("nsync.store.transaction.DEPS_MAX", deps_max := 20)
+    with disposed(memory_engine()) as engine:
+        stored = {"first": 1, "last": 1, "hash": b"h" * 16, "stamp_ms": NOW_MS, "stamp_logical": 0, "open_segments": 0}
+        applied = {"applied": 1, "applied_hash": b"h" * 16, "applied_stamp_ms": NOW_MS, "applied_stamp_logical": 0}
+        with writing(engine) as connection:
+            rows = [{"id": n, "author": n.to_bytes(16, "big"), **stored, **applied} for n in range(1, deps_max + 3)]
+            connection.execute(insert(schema.branch), rows)
+        for deps in (deps_max, 2):
+            with writing(engine) as connection:
+                Transaction(connection, CHARTER).publish([ACKNOWLEDGE], AUTHOR["cms"], KEYS["cms"].sign, NOW_MS)
+                query = select(schema.segment.c.header).order_by(schema.segment.c.first.desc()).limit(1)
+                assert len(decode_header(connection.execute(query).scalar_one()).deps) == deps
+
+
+def test_a_limit_on_branches_holds_up_nobody_else() -> None:
+    """Everybody can get a segment that another organisation has seen, though the limit is reached
+    (R4.6)."""
+    with disposed(memory_engine()) as engine:
+        begun = changeset("cms", [ACKNOWLEDGE])
+        for number in range(BRANCHES_MAX):
+            take(engine, changeset("cms", [codec.encode((99, number))], end(begun[0])) if number else begun)
+        take(engine, changeset("cms", [codec.encode((99, 98))], end(begun[0])))
+        more = [*changeset("cms", [codec.encode((99, 99))], end(begun[0]))]
+        more += changeset("cms", [ACKNOWLEDGE], end(more[0]))
+        frames = [segment.frame for segment in more]
+        assert "has 64 branches here already" in receive(engine, frames).refusals[0].text
+        seen = Dep(AUTHOR["cms"], more[-1].header.last, more[-1].hash)
+        (honest,) = changeset("belle2", [ACKNOWLEDGE], deps=[seen], stamp_ms=NOW_MS + 9)
+        take(engine, [honest])
+        take(engine, more)
+        with engine.connect() as connection:
+            assert [b.applied for b in Branches(connection, CHARTER).of(AUTHOR["belle2"])] == [1]
+        one_more = changeset("cms", [codec.encode((99, 100))], end(begun[0]))
+        assert "has 64 branches" in receive(engine, [s.frame for s in one_more]).refusals[0].text
+
+
+def test_whatever_a_database_signs_lies_on_one_branch(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("nsync.core.log.segment.OPS_MAX", 1)
+    with disposed(memory_engine()) as engine:
+        for _ in range(2):
+            with writing(engine) as connection:
+                Transaction(connection, CHARTER).publish([ACKNOWLEDGE] * 3, AUTHOR["cms"], KEYS["cms"].sign, NOW_MS)
+        with engine.connect() as connection:
+            assert [branch.applied for branch in Branches(connection, CHARTER).by_id.values()] == [6]
+
+
+# ---- what is kept in memory
+
+
+def test_ops_that_are_remembered_have_a_bounded_size() -> None:
+    """Not all ops fit into this size, and still all of them are read."""
+    raw = codec.encode((99, bytes(60_000)))
+    with disposed(memory_engine()) as engine:
+        take(engine, changeset("cms", [raw] * 400))
+        with engine.connect() as connection:
+            state = Transaction(connection, CHARTER).catalogue
+            assert len(list(state.statements.ops([LogPosition(1, seq) for seq in range(1, 401)]))) == 400
+            state.statements.load([LogPosition(1, seq) for seq in range(1, 401)])
+            assert len(state.statements._ops) <= OPS_BYTES_MAX // len(raw)
+
+
+def test_names_that_are_remembered_have_a_bounded_size() -> None:
+    known = NameHashes(b"k" * 16)
+    name = "\U0001f52d" * 1000
+    for number in range(3000):
+        known.node((fields.DID, "cms", f"{name}{number}"))
+    assert len(known._hashes) <= NODES_BYTES_MAX // len(name.encode())
+
+
+# ---- segments that are never applied
+
+
+@pytest.mark.parametrize("behind", [False, True], ids=["the branch", "one that leaves it later"])
+def test_what_follows_something_refused_is_refused_for_the_same_reason(behind: bool) -> None:
+    """The author is not told to try again later, because there will never be room."""
+    with disposed(memory_engine()) as engine:
+        (one,) = log("cms", 1)
+        (bad,) = changeset("cms", [ACKNOWLEDGE], end(one), [Dep(AUTHOR["cms"], 1, one.hash)])
+        take(engine, [one, bad])
+        waiting = log("cms", WAITING_SEGMENTS_MAX - 1, [bad])
+        take(engine, waiting)
+        if behind:  # a second branch that continues the refused segment
+            (other,) = changeset("cms", [ACKNOWLEDGE] * 2, end(bad))
+            waiting = [other, *log("cms", WAITING_SEGMENTS_MAX - 1, [other])]
+            take(engine, waiting)
+        ((code, text),) = receive(engine, [segment.frame for segment in log("cms", 2, waiting)]).refusals
+        assert "continues what is refused here" in text and "was in its author's past already" in text
+        assert code == RefusalCode.INVALID

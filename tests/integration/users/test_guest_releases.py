@@ -1,0 +1,113 @@
+"""Tests that a guest can work whichever of her client, her own server and the host's server runs
+release 0.2.0, and what storage gets from her then."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+import time
+import urllib.request
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Optional
+
+import pytest
+
+from nsync.testbed import control, layout, stock
+from nsync.testbed.instance import client_environment, gunicorn_config, server_environment
+from nsync.testbed.layout import Layout, RucioInstance
+from tests.integration.users.test_guests import add_guest_rse, log_in
+from tests.support.released import RELEASED, environment_of
+from tests.support.testbeds import NSYNC, operate, rucio, running, succeed
+from tests.support.web.recording_storage import WebDav, webdav
+
+pytestmark = [pytest.mark.servers, pytest.mark.long, pytest.mark.timeout(600)]
+
+SCOPE, RSE, START_S = "atlas.common", "WATCHED", 90
+DATASET = f"{SCOPE}:data"
+
+
+@pytest.fixture(scope="module")
+def storage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[WebDav]:
+    with webdav(tmp_path_factory.mktemp("storage")) as made:
+        yield made
+
+
+@pytest.fixture(scope="module")
+def bed(tmp_path_factory: pytest.TempPathFactory, storage: WebDav) -> Iterator[Layout]:
+    """Provides a testbed without servers, where alice of cms can store files at atlas."""
+    directory = tmp_path_factory.mktemp("releases")
+    with running(layout.plan(directory, 2).sharing({"atlas": (SCOPE,)})) as made:
+        atlas, cms = made.instances
+        rucio(atlas, "scope", "add", SCOPE, "--account", "root")
+        rucio(atlas, "did", "add", "--type", "dataset", DATASET)
+        operate(atlas, "grant", "add", "cms", SCOPE, "write")
+        succeed(log_in(cms, atlas, directory), stock.RUCIO, "whoami")  # her first visit makes the account
+        add_guest_rse(atlas, RSE, "guest-cms", [storage.protocol(RSE, extended_attributes={"password": "SECRET"})])
+        for instance in made.instances:
+            control.kill(made, instance.name, "server")
+            await_server(instance, is_up=False)
+        yield made
+
+
+def await_server(instance: RucioInstance, is_up: bool) -> None:
+    def answers() -> bool:
+        try:
+            with urllib.request.urlopen(f"{instance.server_url}/ping", timeout=START_S):
+                return True
+        except OSError:
+            return False
+
+    until = time.monotonic() + START_S
+    while answers() != is_up:
+        assert time.monotonic() < until, f"the server of {instance.name} is still {'down' if is_up else 'up'}"
+        time.sleep(0.2)
+
+
+def of_release(environment: dict[str, str], is_released: bool) -> dict[str, str]:
+    return environment_of(RELEASED, environment) if is_released else environment
+
+
+@contextmanager
+def server(instance: RucioInstance, is_released: bool) -> Iterator[None]:
+    command = [sys.executable, "-m", "gunicorn", "-c", str(gunicorn_config(instance)), "nsync.web.wsgi:application"]
+    with subprocess.Popen(command, env=of_release(server_environment(instance), is_released)) as process:
+        try:
+            await_server(instance, is_up=True)
+            yield
+        finally:
+            process.terminate()
+
+
+@pytest.mark.parametrize(
+    ("released", "warning"),
+    [("client", None), ("atlas", "atlas runs nsync 0.2.0"), ("cms", "your own instance runs nsync 0.2.0")],
+)
+def test_she_works_and_is_warned_if_storage_gets_her_token(
+    bed: Layout, storage: WebDav, tmp_path: Path, released: str, warning: Optional[str]
+) -> None:
+    file = tmp_path / f"{released}.txt"
+    file.write_text(released)
+    did, home = f"{SCOPE}:{file.name}", {**client_environment(bed.instance("cms"), "alice")}
+    home["XDG_CONFIG_HOME"] = str(tmp_path)
+    with ExitStack() as servers:
+        for instance in bed.instances:
+            servers.enter_context(server(instance, instance.name == released))
+        command = [*NSYNC, "login", "atlas", "--json"]
+        done = subprocess.run(command, env=of_release(home, released == "client"), capture_output=True, text=True)
+        assert done.returncode == 0 and (done.stderr == "" if warning is None else warning in done.stderr), done.stderr
+        guest, (token_file,) = {**home, **json.loads(done.stdout)}, tmp_path.glob("nsync/atlas*.token")
+
+        storage.requests.clear()
+        succeed(guest, *NSYNC, "upload", "--rse", RSE, DATASET, str(file))
+        succeed(guest, *NSYNC, "download", did, "--dir", str(tmp_path / "nsync-download"))
+        assert storage.tokens(RSE) == {""}
+
+        storage.requests.clear()
+        token_file.write_text("expired")
+        succeed(guest, stock.RUCIO, "whoami")  # the stock client logs in again by itself
+        succeed(guest, stock.RUCIO, "download", did, "--dir", str(tmp_path / "rucio-download"))
+        assert storage.tokens(RSE) == {"" if warning is None else token_file.read_text()}
+    assert [path.read_text() for path in tmp_path.glob(f"*-download/*/{file.name}")] == [released] * 2

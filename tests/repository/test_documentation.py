@@ -1,0 +1,106 @@
+"""Tests that every link, rule, test and file that a document names exists."""
+
+from __future__ import annotations
+
+import ast
+import re
+from collections import Counter
+from collections.abc import Iterator
+from functools import cache
+from pathlib import Path
+
+import pytest
+
+from tests.support.documentation import DOCUMENTS, ROOT
+
+RULES = ROOT / "docs/developer/rules.md"
+PROSE_COLUMNS_MAX = 100
+
+RULE = re.compile(r"\bR\d+\.\d+\b|\b(?:DESIGN|STYLE) \d+")
+"""Also finds chapters of texts that are not in this repository, so that the test reports them."""
+TEST = re.compile(r"`(tests/[\w/]+\.py)::(\w+)`")
+PATH = re.compile(r"`((?:src|tests|examples|docs|benchmarks)/[\w./-]+)(?:::\w+)?`")
+
+each_document = pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: str(path.relative_to(ROOT)))
+
+
+@cache
+def prose(document: Path) -> str:
+    """Returns the text without blocks of code, and without what a program has written into it."""
+    text = document.read_text(encoding="utf-8")
+    text = re.sub(r"^```.*?^```$|<!-- measured.*?<!-- end of measured -->", "", text, flags=re.DOTALL | re.MULTILINE)
+    return re.sub(r"(?:(?<=\n\n)|\A)(?: {4,}.*\n+)+", "\n", text)
+
+
+@cache
+def anchors(document: Path) -> frozenset[str]:
+    """Returns the anchors that GitHub makes from the headings."""
+    found: Counter[str] = Counter()
+    names = set()
+    for heading in re.findall(r"^#+ (.+)$", prose(document), re.MULTILINE):
+        name = re.sub(r"[^\w\- ]", "", re.sub(r"\]\([^)]*\)", "", heading).lower()).replace(" ", "-")
+        names.add(f"{name}-{found[name]}" if found[name] else name)
+        found[name] += 1
+    return frozenset(names)
+
+
+def links(document: Path) -> Iterator[str]:
+    """Yields every link to a file or an anchor, including links that are defined at the end."""
+    text = re.sub(r"`[^`\n]*`", "", prose(document))
+    for link in re.findall(r"\]\(([^)\s]+)\)", text) + re.findall(r"^\[[^\]]+\]: (\S+)", text, re.MULTILINE):
+        if "://" not in link:
+            yield link
+
+
+def is_there(document: Path, link: str) -> bool:
+    path, _, anchor = link.partition("#")
+    target = (document.parent / path).resolve() if path else document
+    return target.exists() and (not anchor or anchor in anchors(target))
+
+
+@cache
+def functions_in(path: Path) -> frozenset[str]:
+    tree = ast.parse(path.read_text(encoding="utf-8")) if path.exists() else ast.Module([], [])
+    return frozenset(node.name for node in tree.body if isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef)))
+
+
+@each_document
+def test_every_link_leads_somewhere(document: Path) -> None:
+    assert [link for link in links(document) if not is_there(document, link)] == []
+
+
+@each_document
+def test_every_short_link_is_defined(document: Path) -> None:
+    text = re.sub(r"`[^`\n]*`", "", prose(document))
+    defined = set(re.findall(r"^\[([^\]]+)\]: ", text, re.MULTILINE))
+    used = set(re.findall(r"\[(R\d+\.\d+|[\w/]+\.py)\](?![(:\[])", text))
+    assert used - defined == set() and {name for name in defined if RULE.fullmatch(name)} <= used
+
+
+@each_document
+def test_every_file_and_test_that_is_named_exists(document: Path) -> None:
+    text = document.read_text(encoding="utf-8")
+    assert [path for path in PATH.findall(text) if not (ROOT / path).exists()] == []
+    assert [name for path, name in TEST.findall(text) if name not in functions_in(ROOT / path)] == []
+
+
+@each_document
+def test_prose_fits_a_window(document: Path) -> None:
+    """Tables, code and long links may be wider."""
+    lines = [line for line in prose(document).splitlines() if not re.match(r"\s*(?:\||\[[^\]]+\]: )", line)]
+    plain = [re.sub(r"\]\([^)]*\)|`[^`]*`", "", line) for line in lines]
+    assert [line for line in plain if len(line) > PROSE_COLUMNS_MAX] == []
+
+
+def test_every_rule_that_is_cited_has_its_text() -> None:
+    """In ranges such as R4.2-R4.4, only the first and the last rule are checked."""
+    written = set(re.findall(r"^## (R\d+\.\d+) ", RULES.read_text(encoding="utf-8"), re.MULTILINE))
+    code = [path for folder in ("src", "tests", "benchmarks", "examples") for path in (ROOT / folder).rglob("*.py")]
+    cited = {path: set(RULE.findall(path.read_text(encoding="utf-8"))) for path in [*code, *DOCUMENTS]}
+    missing = {str(path.relative_to(ROOT)): rules - written for path, rules in cited.items() if rules - written}
+    assert missing == {} and written
+
+
+def test_every_rule_names_a_test_or_is_withdrawn() -> None:
+    _, *rules = re.split(r"^## ", RULES.read_text(encoding="utf-8"), flags=re.MULTILINE)
+    assert [rule.splitlines()[0] for rule in rules if not TEST.search(rule) and "(withdrawn)" not in rule] == []

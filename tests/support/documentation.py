@@ -1,0 +1,94 @@
+"""Reads the documents: what they say, and the commands in them.
+
+Commands stand in blocks of code, or between backticks. A block that begins with ```console shows
+what people type, one after another, and what they see:
+
+    atlas$ nsync testbed partition cms
+    cut off: cms
+
+`atlas$` is the operator of atlas, and `alice@cms$` is a user of cms. These blocks are played
+(tests/integration/documentation/test_console_blocks.py), and so are the programs in ```python that
+follow them. In all other blocks, it is only checked that the commands exist.
+"""
+
+from __future__ import annotations
+
+import ast
+import re
+import shlex
+from collections.abc import Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+ROOT = Path(__file__).parents[2]
+DOCUMENTS = [*sorted(ROOT.glob("*.md")), ROOT / "deploy/README.md", *sorted((ROOT / "docs").rglob("*.md"))]
+
+_FENCED = re.compile(r"^```(\w*)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
+_INDENTED = re.compile(r"(?:(?<=\n\n)|\A)(?: {4,}.*\n+)+")
+_PROMPT = re.compile(r"^\s*([\w@]*)\$ +(?=\S)")
+_INSERTED = re.compile(r"\$\(([^()]*)\)")
+_PROGRAM = re.compile(r"^(?:docker compose exec \S+ )?(?:\S*/)?(?=(?:nsync|rucio)(?: |$))")
+_QUOTED = re.compile(r"['`]((?:nsync|rucio) [^'`]*[^'`\s])['`]")
+_DRAWING = re.compile(r"[─│▼▲►◄]")
+
+
+class Step(NamedTuple):
+    """Holds a command of a played block, who types it, and what the document shows of its
+    output."""
+
+    line: int
+    who: str
+    command: str
+    shown: str
+
+
+def steps(document: Path) -> list[Step]:
+    """Returns all commands of the played blocks, in their order. The one who typed last also runs
+    the programs in Python."""
+    text = document.read_text(encoding="utf-8")
+    found: list[Step] = []
+    for block in _FENCED.finditer(text):
+        first = text.count("\n", 0, block.start()) + 2
+        if block[1] == "python" and found:
+            found.append(Step(first, found[-1].who, f"python - << 'END'\n{block[2]}END", ""))
+        if block[1] != "console":
+            continue
+        for number, line in enumerate(block[2].splitlines(), first):
+            if prompt := _PROMPT.match(line):
+                found.append(Step(number, prompt[1], line[prompt.end() :], ""))
+            else:
+                found[-1] = found[-1]._replace(shown=f"{found[-1].shown}{line}\n")
+    return found
+
+
+def commands(document: Path) -> Iterator[list[str]]:
+    """Yields the words of each command of nsync and Rucio that a document names, wherever it
+    stands."""
+    text = document.read_text(encoding="utf-8")
+    lines = [line for kind, code in _FENCED.findall(text) if kind != "python" for line in code.splitlines()]
+    text = _FENCED.sub("", text)
+    lines += [line for block in _INDENTED.findall(text) for line in block.splitlines()]
+    lines += [" ".join(code.split()) for code in re.findall(r"`([^`]+)`", _INDENTED.sub("\n", text))]
+    for line in lines:
+        if not _DRAWING.search(line):
+            yield from _commands_in(_PROMPT.sub("", line))
+
+
+def commands_in_texts(module: Path) -> Iterator[list[str]]:
+    """Yields the words of each command that stands in quotes or backticks in a text of a Python
+    module. X stands for what is put into the text when it is used."""
+    for node in ast.walk(ast.parse(module.read_text(encoding="utf-8"))):
+        parts = node.values if isinstance(node, ast.JoinedStr) else [node]
+        values = [part.value if isinstance(part, ast.Constant) else "X" for part in parts]
+        text = "".join(value for value in values if isinstance(value, str))
+        for command in _QUOTED.findall(text):
+            yield from _commands_in(" ".join(command.split()))
+
+
+def _commands_in(line: str) -> Iterator[list[str]]:
+    """Yields the commands of one line of a shell, also those in $(…) and after &&."""
+    for inner in _INSERTED.findall(line):
+        yield from _commands_in(inner)
+    for part in re.split(r"&&|;|\||\(|\)", _INSERTED.sub("X", line)):
+        if program := _PROGRAM.match(part.strip()):
+            yield shlex.split(part.strip()[program.end() :], comments=True)

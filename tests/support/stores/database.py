@@ -1,0 +1,147 @@
+"""Makes databases that have only the tables of nsync, and returns their content for comparisons."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from sqlalchemy import Engine, create_engine, select
+from sqlalchemy.pool import StaticPool
+
+from nsync.core.catalogue.entries import Entry
+from nsync.core.charter.charter import Charter
+from nsync.core.charter.permissions import EFFECTIVE
+from nsync.core.log.heads import Receipt
+from nsync.core.namespace.keys import Attribute, Did, Fact
+from nsync.core.namespace.ops import Assert, Retract, decode_op
+from nsync.crdt import Slot
+from nsync.signing import verify
+from nsync.store import schema
+from nsync.store.catalogue.catalogue import Catalogue
+from nsync.store.sql.long_keys import keys_in
+from nsync.store.sql.transactions import create_tables, writing
+from nsync.store.transaction import Applied, Transaction, decode_batch
+from tests.reference.state import MemoryNamespace
+from tests.support.fixed_keys import CHARTER
+
+
+def memory_engine() -> Engine:
+    engine = create_engine("sqlite://", poolclass=StaticPool)
+    create_tables(engine)
+    return engine
+
+
+@contextmanager
+def disposed(engine: Engine) -> Iterator[Engine]:
+    """Yields `engine` and closes it at the end, also when Hypothesis stops an example early."""
+    try:
+        yield engine
+    finally:
+        engine.dispose()
+
+
+def empty(engine: Engine) -> None:
+    """Deletes all rows. This is faster than a new database for each example of a property."""
+    with engine.begin() as connection:
+        for table in schema.metadata.sorted_tables:
+            connection.execute(table.delete())
+
+
+def differences_to_schema(engine: Engine) -> list[object]:
+    """Returns the differences that alembic finds between the nsync tables and the schema."""
+    from alembic.autogenerate import compare_metadata
+    from alembic.runtime.migration import MigrationContext
+
+    from nsync.store import migrations
+
+    with engine.connect() as connection:
+        options = {
+            "compare_type": True,
+            "compare_server_default": True,
+            "version_table": migrations.VERSION_TABLE,
+            "include_name": lambda name, kind, parents: kind != "table" or name.startswith("nsync_"),
+        }
+        return list(compare_metadata(MigrationContext.configure(connection, opts=options), schema.metadata))
+
+
+def receive(engine: Engine, frames: list[bytes], charter: Charter = CHARTER) -> Receipt:
+    segments, refusals = decode_batch(frames, charter, verify)
+    with writing(engine) as connection:
+        stored = Transaction(connection, charter).store(segments)
+    return Receipt(stored.stored, (*refusals, *stored.refusals))
+
+
+def apply_all(engine: Engine, now_ms: int = 1 << 44, charter: Charter = CHARTER) -> list[Applied]:
+    found = []
+    while True:
+        with writing(engine) as connection:
+            applied = Transaction(connection, charter).apply_next(now_ms)
+        if applied is None:
+            return found
+        found.append(applied)
+
+
+def all_entries(catalogue: Catalogue) -> dict[Fact, Entry]:
+    """Returns all that a catalogue shows."""
+    return {fact: entry for page in catalogue.pages(None, 5000) for fact, entry in page.items()}
+
+
+def plain(slots: Iterable[Slot]) -> list[Slot]:
+    """Returns the slots in a fixed order, without the numbers of their branches, which differ
+    between databases."""
+    return sorted(
+        (s._replace(dot=s.dot._replace(branch=0), segment=b"") for s in slots),
+        key=lambda slot: (slot.order, repr(slot.value)),
+    )
+
+
+def contents(engine: Engine, charter: Charter = CHARTER) -> dict[str, Any]:
+    """Returns the slots, claims, heads, effective statements, catalogue and conflicts of a
+    database."""
+    with writing(engine) as connection:
+        log = Transaction(connection, charter)
+        rows = connection.execute(select(schema.op.c.branch, schema.op.c.seq, schema.op.c.raw)).all()
+        kept = [row.raw for row in rows if row.seq <= log.branches.by_id[row.branch].applied]
+        keys = {one.key for raw in kept for one in decode_op(raw) if isinstance(one, (Assert, Retract))}
+        clashing = keys_in(connection, schema.conflict)
+        about = log.catalogue.about({key for key in keys if isinstance(key, Did)})
+        return {
+            "slots": {key: plain(slots) for key, slots in log.catalogue.slots(keys).items()},
+            "claims": {did: plain(found.claims) for did, found in about.items() if found.claims},
+            "about": {
+                did: {key: plain(slots) for key, slots in found.slots.items()}
+                for did, found in about.items()
+                if found.slots
+            },
+            "heads": sorted(branch.head for branch in log.heads().values()),
+            "effective": {
+                (key, *plain([said.slot]))
+                for key in keys
+                for said, ruling in log.catalogue.statements.history(key)
+                if ruling and ruling.standing == EFFECTIVE
+            },
+            "catalogue": all_entries(log.catalogue),
+            "conflicts": log.catalogue.conflicts({fact for fact in clashing if not isinstance(fact, Attribute)}),
+        }
+
+
+def reference_contents(state: MemoryNamespace) -> dict[str, Any]:
+    """Returns the same as `contents`, for a MemoryNamespace."""
+    history = state.history
+    known = state.slots(state.slot_keys())
+    dids = {key for key in state.stated_keys() if isinstance(key, Did)}
+    catalogue, conflicts = state.recomputed()
+    return {
+        "slots": {key: plain(slots) for key, slots in known.items()},
+        "claims": {did: plain(claims) for did, claims in history.claims_by_did.items()},
+        "about": {
+            did: {key: plain(its) for key, its in found.slots.items()}
+            for did, found in state.about(dids).items()
+            if found.slots
+        },
+        "heads": sorted(state.ends()),
+        "effective": {(said.key, *plain([said.slot])) for said, ruling in history.rulings if ruling.effective},
+        "catalogue": catalogue,
+        "conflicts": {fact: sorted(found) for fact, found in conflicts.items()},
+    }
