@@ -26,6 +26,9 @@ from tests.support.programs import memcached, postgres
 
 pytest_plugins = ["tests.support.plugins.repetitions", "tests.support.plugins.whole_run"]
 
+# An `assert` in these helpers shows its values when it fails, as one in a test does.
+pytest.register_assert_rewrite(*(f"tests.support.{name}" for name in ("bridge", "network", "stores", "web")))
+
 _HOME = Path(tempfile.mkdtemp(prefix="nsync-tests-"))
 _SQLITE_CONFIG = _HOME / "sqlite.cfg"
 

@@ -12,7 +12,17 @@ from nsync.rucio_bridge.capture import new_files
 from tests.support.databases.filled import GROWN, grow
 from tests.support.databases.instances import Instance, settle
 from tests.support.databases.killed_processes import DatabaseCopier
-from tests.support.databases.prepared import KINDS, MIXED, POSTGRESQL, SHARED, SQLITE, Prepared, copied, prepare
+from tests.support.databases.prepared import (
+    EACH_KIND,
+    KINDS,
+    MIXED,
+    POSTGRESQL,
+    SHARED,
+    SQLITE,
+    Prepared,
+    copied,
+    prepare,
+)
 from tests.support.databases.rucio_postgres import PostgresInstance
 from tests.support.fixed_keys import GRANTS
 from tests.support.programs.postgres import Server
@@ -80,11 +90,6 @@ def prepared_mixed(
         KINDS[MIXED], template_database, postgres_server, rucio_on_postgres, tmp_path_factory.mktemp("prepared")
     ) as made:
         yield made
-
-
-EACH_KIND = [pytest.param(SQLITE, marks=pytest.mark.long), pytest.param(POSTGRESQL, marks=pytest.mark.postgres)]
-"""The tests run on PostgreSQL each time, as in production. On SQLite they run only with `make
-test-long`, because random histories (test_histories.py) check every promise there each time."""
 
 
 @pytest.fixture(params=EACH_KIND)

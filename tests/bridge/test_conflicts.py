@@ -13,12 +13,10 @@ from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace.keys import Attachment, Did, Replica, Rse
+from tests.support.bridge.merge_rules import DOI_RULE
 from tests.support.databases.instances import ROOT, Instance, settle
 
 SHARED = "atlas.shared"
-
-IDENTITY_RULE = "the type, size and checksums of a DID never change"
-DOI_RULE = "a DOI names only one DID"
 
 
 def sizes(instances: list[Instance], name: str, scope: str = SHARED) -> list[list[int]]:

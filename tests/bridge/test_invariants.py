@@ -21,8 +21,8 @@ from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import keys
 from nsync.core.namespace.keys import Attachment, Did, Identity, Replica, Rse
 from nsync.core.namespace.ops import Assert, Retract
-from tests.bridge.test_conflicts import DOI_RULE, IDENTITY_RULE
-from tests.bridge.test_restored import adopt, amended
+from tests.support.bridge.merge_rules import DOI_RULE, IDENTITY_RULE
+from tests.support.bridge.restoring import adopt, amended
 from tests.support.databases.instances import Instance, everything, settle
 from tests.support.fixed_keys import charter_document
 from tests.support.scenarios.invariants import (

@@ -6,7 +6,6 @@ call the functions of the daemons instead, because the start of a daemon takes s
 
 from __future__ import annotations
 
-import sys
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -14,21 +13,11 @@ from typing import Any
 import pytest
 
 from nsync.core.namespace.keys import Did
-from tests.support.databases.instances import Instance
 from tests.support.databases.prepared import Prepared
-from tests.support.databases.rucio_process import run
+from tests.support.databases.rucio_process import start_once
 from tests.support.scenarios.invariants import check_promises
 from tests.support.scenarios.steps import Story
 from tests.support.scenarios.user_actions import Act, conveyor
-
-
-def start_once(instance: Instance, daemon: str, directory: Path) -> None:
-    """Runs `rucio-DAEMON --run-once` on the database of `instance`, and waits for its end."""
-    done = run(instance, directory, [str(Path(sys.executable).with_name(f"rucio-{daemon}")), "--run-once"])
-    said = done.stdout + done.stderr
-    assert done.returncode == 0 and "Traceback" not in said and "\tERROR\t" not in said, (
-        f"{daemon} at {instance.name}: {said[-3000:]}"
-    )
 
 
 @pytest.mark.long

@@ -6,12 +6,12 @@ from pathlib import Path
 import pytest
 
 from tests.bridge.conftest import prepared, prepared_postgresql
-from tests.bridge.test_restored import machines
-from tests.bridge.web.test_names import filled
-from tests.bridge.web.test_query import server
-from tests.bridge.web.test_requests import world
-from tests.bridge.web.test_storage_tokens import Site
 from tests.bridge.whole.conftest import prepared_pair
+from tests.support.bridge.restoring import machines
+from tests.support.web.odd_names_site import filled
+from tests.support.web.queried_server import server
+from tests.support.web.requested_server import world
+from tests.support.web.storage_site import Site
 
 __all__ = ["machines", "prepared", "prepared_pair", "prepared_postgresql", "server", "world"]
 

@@ -13,7 +13,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.bridge.conftest import SHARED
 from tests.planted.faults import FAULTS, Fault
 from tests.planted.guest_faults import GUEST_FAULTS
 from tests.planted.keeping_faults import KEEPING_FAULTS
@@ -21,7 +20,7 @@ from tests.planted.log_faults import LOG_FAULTS
 from tests.planted.storage_faults import STORAGE_FAULTS
 from tests.planted.whole_faults import WHOLE_FAULTS
 from tests.support.databases.instances import Instance
-from tests.support.databases.prepared import Prepared
+from tests.support.databases.prepared import SHARED, Prepared
 
 ALL = [*FAULTS, *LOG_FAULTS, *GUEST_FAULTS, *WHOLE_FAULTS, *STORAGE_FAULTS, *KEEPING_FAULTS]
 

@@ -18,8 +18,8 @@ from nsync.core.namespace.sheets import Holder, Location, encode_sheet, make_she
 from nsync.store.catalogue import catalogue
 from nsync.store.transaction import Transaction
 from tests.property.stories import UNOWNED, play
-from tests.property.test_stories import check, check_rebuilt, deliver
 from tests.support.plugins.repetitions import times
+from tests.support.stores.against_reference import check, check_rebuilt, deliver
 from tests.support.stores.database import disposed, memory_engine
 
 D1, F1, F3 = (Did("atlas", name) for name in ("d1", "f1", "f3"))

@@ -17,7 +17,6 @@ from nsync.store.logs.progress import conflicts
 from nsync.store.sql import long_keys
 from nsync.store.sql.transactions import create_tables, open_store
 from tests.property.histories import HISTORIES
-from tests.property.test_reference import everything, in_order, play
 from tests.support.fixed_keys import Writer
 from tests.support.plugins.repetitions import times
 from tests.support.stores.database import (
@@ -29,6 +28,7 @@ from tests.support.stores.database import (
     receive,
     reference_contents,
 )
+from tests.support.stores.reference_writers import everything, in_order, play
 
 
 def check(engine: Engine, history: object, rng: random.Random) -> None:

@@ -22,8 +22,8 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Attribute, Did, Replica, Rse
 from nsync.rucio_bridge.capture import triggers
 from nsync.rucio_bridge.capture.audit import PAUSE_MS
-from tests.bridge.capture.test_triggers_postgresql import atlas, outbox
-from tests.bridge.drift.test_drift import diff
+from tests.support.bridge.drift import diff
+from tests.support.bridge.outbox import atlas, outbox
 from tests.support.databases.rucio_postgres import PostgresInstance
 from tests.support.programs.postgres import Server
 

@@ -7,39 +7,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Callable
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import asynccontextmanager
 
 import pytest
 from sqlalchemy import Engine, text
 
 from nsync.clocks import wait_for_event
-from nsync.rucio_bridge.capture.outbox_watch import Watch
+from tests.support.bridge.outbox import LONG_S, SOON_S, in_thread, watched
 from tests.support.databases.instances import Instance
-
-SOON_S = 10.0
-"""The node wakes within a fraction of a second. The limit is so high for busy machines."""
-LONG_S = 1.0
-"""Long enough for the watch to look several times."""
-
-
-@asynccontextmanager
-async def watched(engine: Engine) -> AsyncIterator[asyncio.Event]:
-    """Watches the outbox of a database. Yields an event that is set when the node should wake."""
-    news = asyncio.Event()
-    with ThreadPoolExecutor(1) as executor:
-        task = asyncio.ensure_future(Watch(engine, executor, retry_s=0.2).run(news.set))
-        try:
-            yield news
-        finally:
-            task.cancel()
-            await asyncio.gather(task, return_exceptions=True)
-
-
-async def in_thread(job: Callable[[], object]) -> None:
-    """Runs `job` in another thread, so that the watch goes on."""
-    await asyncio.get_running_loop().run_in_executor(None, job)
 
 
 def test_a_commit_of_rucio_wakes(federation: list[Instance]) -> None:

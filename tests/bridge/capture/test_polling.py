@@ -3,7 +3,6 @@ find the rest."""
 
 from __future__ import annotations
 
-import random
 from collections.abc import Callable, Iterator
 from datetime import datetime, timedelta
 from pathlib import Path
@@ -19,15 +18,16 @@ from nsync.clocks import wall_ms
 from nsync.core.namespace.keys import Attachment, Did
 from nsync.rucio_bridge.capture import polling as polls
 from nsync.rucio_bridge.capture import triggers
-from tests.bridge.test_histories import EVERYTHING_ONCE
 from tests.support.databases.instances import ROOT, Instance
 from tests.support.databases.polled import ask_for_audit, poll, published, stop_polling, work, work_with_audit
 from tests.support.databases.prepared import Prepared, single_instance
 from tests.support.fixed_keys import GRANTS
 from tests.support.plugins.repetitions import times
+from tests.support.scenarios.everything_once import EVERYTHING_ONCE
 from tests.support.scenarios.histories import run_history, run_seed
+from tests.support.scenarios.one_instance import acts
 from tests.support.scenarios.steps import Story
-from tests.support.scenarios.user_actions import DATASETS, DOIS, FILES, Act, do
+from tests.support.scenarios.user_actions import do
 
 OVERLAP_S = 60.0
 
@@ -229,31 +229,6 @@ def test_what_users_did_unheard_is_not_overwritten(template_database: Path, tmp_
 
 
 # ---- histories
-
-
-WHAT = (
-    *("files", "files", "dataset", "dataset", "publish", "publish", "attach", "attach", "attach", "detach"),
-    *("close", "close", "reopen", "draft", "public", "suspended", "doi"),
-)
-
-
-def acts(seed: int) -> list[Act]:
-    """Returns what users of one instance do, with few names. Deleted DIDs are not made again,
-    because polls do not see all of that."""
-    rng = random.Random(seed)
-    found = []
-    for kind in rng.choices(WHAT, k=60):
-        parent = Did(rng.choice(["atlas", "atlas", "private"]), rng.choice(DATASETS))
-        file = Did(rng.choice([parent.scope, "atlas"]), rng.choice(FILES))
-        other: Any = {"files": 1, "doi": rng.choice(DOIS)}.get(kind, file)
-        if kind in ("dataset", "publish"):
-            other = rng.sample(FILES, 2)
-        found.append(Act("atlas", kind, file if kind == "files" else parent, other))
-    return [
-        *found,
-        Act("atlas", "delete", Did("atlas", "d2")),
-        Act("atlas", "unreplicate", Did("atlas", rng.choice(FILES))),
-    ]
 
 
 @pytest.mark.parametrize("seed", range(1, 1 + times(1, 8)))

@@ -16,11 +16,10 @@ from sqlalchemy import DateTime, literal, select
 
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.capture import triggers
-from tests.bridge.capture.test_polling import acts
-from tests.bridge.conftest import EACH_KIND
 from tests.support.databases.instances import Instance
-from tests.support.databases.prepared import single_instance
+from tests.support.databases.prepared import EACH_KIND, single_instance
 from tests.support.plugins.repetitions import times
+from tests.support.scenarios.one_instance import acts
 from tests.support.scenarios.user_actions import Act, do
 
 

@@ -26,13 +26,15 @@ from nsync.rucio_bridge.drain.drain import Capture
 from nsync.rucio_bridge.materialise.materialise import Materialise
 from nsync.rucio_bridge.operations.dry_run import dry_run
 from nsync.store.sql.transactions import writing
-from tests.bridge.capture.test_outbox_watch import LONG_S, SOON_S, in_thread, watched
-from tests.bridge.materialise.test_partly_accepted import accept
-from tests.bridge.materialise.test_scope_map import check_mapped_scope
+from tests.support.bridge.outbox import LONG_S, SOON_S, atlas, in_thread, outbox, watched
+from tests.support.bridge.parking import accept
+from tests.support.bridge.scope_map import check_mapped_scope
 from tests.support.databases.instances import Instance, settle
 from tests.support.databases.killed_processes import at, failpoint
 from tests.support.databases.rucio_postgres import PostgresInstance
-from tests.support.programs.postgres import Server
+
+__all__ = ["atlas"]  # fixtures
+
 
 pytestmark = pytest.mark.postgres
 
@@ -43,26 +45,11 @@ END_OTHERS = (
 
 
 @pytest.fixture
-def atlas(postgres_server: Server, rucio_on_postgres: str) -> Iterator[PostgresInstance]:
-    with postgres_server.database(template=rucio_on_postgres) as url:
-        made = PostgresInstance(url, "atlas", ["atlas"])
-        made.add_scope("atlas")
-        made.work()
-        yield made
-        made.close()
-
-
-@pytest.fixture
 def cms(template_database: Path, tmp_path: Path) -> Iterator[Instance]:
     made = Instance(template_database, tmp_path, "cms", ["cms"], durable=False)
     made.add_scope("cms")
     yield made
     made.close()
-
-
-def outbox(instance: Instance) -> list[tuple[object, ...]]:
-    """Returns the different rows of the outbox."""
-    return sorted(set(instance.query("SELECT kind, a, b, c, d FROM nsync_outbox")), key=repr)
 
 
 # ---- capture

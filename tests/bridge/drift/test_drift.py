@@ -4,8 +4,7 @@ request (R7.5)."""
 from __future__ import annotations
 
 import random
-from collections import Counter
-from typing import Any, NamedTuple, Optional
+from typing import Any, NamedTuple
 
 import pytest
 from rucio.db.sqla.constants import DIDType
@@ -14,17 +13,15 @@ from sqlalchemy import text
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.drift import repair
 from nsync.rucio_bridge.drift.compare import (
-    DRIFT,
     OUTRULED,
     PARKED,
     UNHEARD,
     UNPUBLISHED,
     Comparison,
-    Difference,
     compare,
 )
-from nsync.rucio_bridge.drift.repair import RepairResult
 from nsync.rucio_bridge.tables.rows import matches
+from tests.support.bridge.drift import diff, repair_all
 from tests.support.databases.filled import (
     AT_CMS,
     insert_attachment,
@@ -36,33 +33,6 @@ from tests.support.databases.instances import Instance, settle
 from tests.support.plugins.repetitions import times
 
 # ---- compare and repair
-
-
-class Found(NamedTuple):
-    """Holds what a comparison has found."""
-
-    differences: list[Difference]
-    counts: Counter[str]
-
-    @property
-    def drifts(self) -> set[tuple[str, str]]:
-        """Returns the entry and the field of each drift, or what is wrong with the whole row."""
-        return {(str(one.fact), one.field or one.what) for one in self.differences if one.standing == DRIFT}
-
-
-def diff(one: Instance, scope: Optional[str] = None) -> Found:
-    """Compares Rucio's rows with the catalogue, as `nsync diff` does."""
-    with one.bridge.database.reading() as tx:
-        finder = Comparison(tx)
-        found = list(finder.differences(scope))
-        assert finder.compared or scope
-        return Found(found, finder.counts)
-
-
-def repair_all(one: Instance) -> RepairResult:
-    """Repairs all drift, as `nsync diff --repair` does."""
-    one.now_ms += 1000
-    return one.bridge.repair_drift(None, one.now_ms)
 
 
 # ---- the edits

@@ -26,7 +26,8 @@ from nsync.core.log.heads import Head
 from nsync.rucio_bridge import applier
 from nsync.rucio_bridge.capture import audit, new_files, triggers
 from nsync.store import migrations
-from tests.bridge.test_restored import amended
+from tests.support.bridge.crash_jobs import receive_and_work, transactions_done, work
+from tests.support.bridge.restoring import amended
 from tests.support.databases.instances import cycle
 from tests.support.databases.killed_processes import (
     DatabaseCopier,
@@ -111,15 +112,6 @@ def test_each_crash_point_has_its_place() -> None:
 # ---- jobs of the processes that are killed
 
 
-def receive_and_work(instance: KillableInstance, frames: Sequence[bytes]) -> None:
-    assert instance.bridge.peer_log.receive(frames, "atlas").refusals == ()
-    instance.work()
-
-
-def work(instance: KillableInstance) -> None:
-    instance.work()
-
-
 def retry(instance: KillableInstance) -> None:
     instance.bridge.retry_parked(instance.now_ms)
 
@@ -190,16 +182,6 @@ class Pair:
             left.append(transactions_done(twin, self.survivor, place))
         finish(self.survivor, self.twin, job, *arguments)
         return left
-
-
-def transactions_done(twin: Observed, survivor: KillableInstance, place: Place) -> int:
-    """Returns how many of the twin's transactions the database of the survivor has."""
-    found = everything(survivor)
-    assert found in twin.states, (
-        f"{place}: the database equals no state of its twin; difference from the last one:"
-        f" {difference(found, twin.states[-1])}"
-    )
-    return twin.states.index(found)
 
 
 def finish(survivor: KillableInstance, twin: KillableInstance, job: Job, *arguments: Any) -> None:

@@ -21,7 +21,7 @@ from sqlalchemy import make_url
 from sqlalchemy.exc import DBAPIError
 
 from nsync.rucio_bridge.capture import new_files
-from tests.bridge.faults.test_crash_points import transactions_done, work
+from tests.support.bridge.crash_jobs import transactions_done, work
 from tests.support.databases.killed_processes import (
     DatabaseCopier,
     Job,

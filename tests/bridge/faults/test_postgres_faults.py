@@ -23,7 +23,7 @@ from nsync import failpoints
 from nsync.rucio_bridge import applier
 from nsync.store.sql import transactions
 from nsync.store.sql.transactions import LOCK_KEY
-from tests.bridge.faults.test_crash_points import receive_and_work, transactions_done
+from tests.support.bridge.crash_jobs import receive_and_work, transactions_done
 from tests.support.databases.instances import cycle
 from tests.support.databases.killed_processes import (
     NOW_MS,

@@ -13,44 +13,16 @@ from nsync.rucio_bridge.capture import triggers
 from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.rucio_bridge.keeping import kept_copies
 from nsync.store.sql.transactions import writing
-from tests.support.bridge.curating import causes, key, status
+from tests.support.bridge.curating import causes, key
+from tests.support.bridge.kept_copies import C, D, deleted, found, kept, mirror, rule_of
 from tests.support.databases.instances import ROOT, settle
 from tests.support.scenarios import daemons
 
-D, C = Did("atlas", "d"), Did("atlas", "c")
 FILES = {"d.f0", "d.f1"}
-
-
-def mirror(cms, did=D, locked=True, grouping="DATASET"):
-    """Copies `did` to the disk of cms with a rule. Returns its id."""
-    daemons.allow_transfers(cms)
-    with cms.session() as session:
-        (rule,) = core_rule.add_rule([key(did)], ROOT, 1, "DISK", grouping, None, None, locked, None, session=session)
-    daemons.conveyor(cms)
-    assert rule_of(cms, rule)["state"].name == "OK"
-    return rule
-
-
-def rule_of(at, rule):
-    with at.session() as session:
-        return core_rule.get_rule(rule, session=session)
 
 
 def place_of(at, rule):
     return Did(rule_of(at, rule)["scope"].external, rule_of(at, rule)["name"])
-
-
-def deleted(at):
-    """Runs all daemons that can remove something. Returns the names of the files that they have
-    deleted from storage."""
-    daemons.run(at, "judge-evaluator", "judge-repairer", "judge-cleaner", "undertaker", "necromancer")
-    daemons.abacus(at)
-    return {one.name for one in daemons.reaper(at)}
-
-
-def kept(at):
-    with at.engine.connect() as connection:
-        return {one.did: one for one in kept_copies.listing(connection)}
 
 
 def release(at, *dids, last_too=False):
@@ -61,11 +33,6 @@ def release(at, *dids, last_too=False):
 def tidy(at):
     for _ in range(2):
         at.bridge.retry_parked(at.now_ms)
-
-
-def found(at, instances):
-    summary = status(at, instances)
-    return {one.code: one.text for one in (*summary.problems, *summary.notes)}
 
 
 def leftovers(at):

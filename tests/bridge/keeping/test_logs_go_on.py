@@ -9,8 +9,8 @@ from nsync.core.namespace.keys import Did, Replica, Rse
 from nsync.rucio_bridge.materialise.inserts import Inserts
 from nsync.rucio_bridge.materialise.prerequisites import Prerequisites
 from nsync.rucio_bridge.tables.rows import Rows
-from tests.bridge.keeping.test_kept_copies import found
 from tests.support.bridge.curating import causes, says
+from tests.support.bridge.kept_copies import found
 from tests.support.databases.instances import settle
 
 BAD, GOOD = Did("atlas", "bad"), Did("atlas", "good")

@@ -10,9 +10,8 @@ from nsync.errors import ConfigError
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.rucio_bridge.operations import withdrawing
-from tests.bridge.keeping.test_kept_copies import deleted, found, kept, mirror
-from tests.bridge.whole.test_only_public import signed
-from tests.support.bridge.curating import causes, set_meta, settle_and_compare, withheld_at
+from tests.support.bridge.curating import causes, set_meta, settle_and_compare, signed, withheld_at
+from tests.support.bridge.kept_copies import deleted, found, kept, mirror
 from tests.support.databases.instances import settle
 
 SCOPE = "atlas.private"

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.bridge.materialise.test_partly_accepted import SHARED, park_a_dataset
+from tests.support.bridge.parking import SHARED, park_a_dataset
+from tests.support.cli_process import run
 from tests.support.databases.instances import Instance, everything
 from tests.support.fixed_keys import KEYS, URLS, learn_documents
-from tests.unit.cli.test_main import run
 
 
 @pytest.fixture

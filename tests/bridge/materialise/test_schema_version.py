@@ -19,7 +19,7 @@ from nsync.errors import ConfigError
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.host import schema_version
 from nsync.rucio_bridge.operations.dry_run import dry_run
-from tests.bridge.drift.test_drift import diff
+from tests.support.bridge.drift import diff
 from tests.support.databases.instances import Instance, cycle, everything, settle
 
 WAITS: dict[str, Callable[[Bridge, int], Any]] = {

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.bridge.drift.test_drift import diff
+from tests.support.bridge.drift import diff
 from tests.support.databases.instances import Instance, settle
 from tests.support.databases.rucio_process import ask
 

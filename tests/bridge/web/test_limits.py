@@ -21,10 +21,10 @@ from nsync.web.limits import shares, turns
 from nsync.web.limits.options import ServerLimits
 from nsync.web.limits.shares import ThreadShares
 from nsync.web.query import views
-from tests.bridge.web.test_storage_tokens import SCOPE, SESSION, Site, running
-from tests.bridge.web.test_uploads import files
 from tests.support.databases.instances import Instance
+from tests.support.web.granted_scope import files
 from tests.support.web.guest_server import application, ask, guest_token, serving
+from tests.support.web.storage_site import SCOPE, SESSION, Site, running
 
 Patch = pytest.MonkeyPatch
 DID, STOCK = f"/dids/{SCOPE}/d", {"User-Agent": "rucio-clients/41.5.1"}

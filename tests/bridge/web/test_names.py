@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 from urllib.parse import quote
 
@@ -21,34 +20,17 @@ from rucio.web.rest.flaskapi.v1 import common
 
 from nsync.cli.user.download import download
 from nsync.cli.user.upload import upload
-from nsync.core.namespace.ops import VERBS, Grant, encode_grant
-from tests.bridge.web.test_storage_tokens import SCOPE, SESSION, Site, described, running
 from tests.support.databases.instances import ROOT
 from tests.support.web import odd_names
 from tests.support.web.guest_server import application, ask, guest_token
 from tests.support.web.odd_names import NAMES, answers, by_nsync, by_stock_client, wrong
-
-PRIVATE = "atlas.private"
+from tests.support.web.odd_names_site import PRIVATE, filled
+from tests.support.web.storage_site import SCOPE, SESSION, Site, described
 
 
 @pytest.fixture(scope="module")
 def site(template_database: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     with filled(template_database, tmp_path_factory.mktemp("names")) as made:
-        yield made
-
-
-@contextmanager
-def filled(template: Path, directory: Path) -> Iterator[Site]:
-    """Runs atlas with the odd names. cms may do everything with them, and see one private DID."""
-    with pytest.MonkeyPatch.context() as patch, running(template, directory, patch) as made:
-        made.atlas.add_scope(PRIVATE)
-        made.atlas.add_did(PRIVATE, "a/files")
-        made.atlas.add_did(PRIVATE, "a")
-        odd_names.fill(made.atlas, SCOPE)
-        grants = [Grant("cms", SCOPE, "", tuple(sorted(VERBS)), None), Grant("cms", PRIVATE, "a/", ("query",), None)]
-        made.atlas.bridge.publish_ops(list(map(encode_grant, grants)), made.atlas.now_ms)
-        made.atlas.work()
-        made.add_rse("DAV", made.dav.protocol("DAV"))
         yield made
 
 

@@ -8,31 +8,22 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator
-from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
 import pytest
-from flask.testing import FlaskClient
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
-from rucio.common.types import InternalAccount, InternalScope
-from rucio.core import did as core_did
-from rucio.core import replica
-from rucio.core.account import add_account
-from rucio.core.rse import add_rse
-from rucio.db.sqla.constants import AccountType, DIDType
 from sqlalchemy import Engine, event
 
 from tests.support.databases.instances import Instance, everything
-from tests.support.fixed_keys import GRANTS
 from tests.support.plugins.repetitions import times
-from tests.support.web.guest_server import ask, guest_token, serving
+from tests.support.web.guest_server import ask, guest_token
+from tests.support.web.requested_server import FOREIGN, PRIVATE, SHARED, World, world
 
-SHARED, PRIVATE = "atlas.shared", "atlas.private"
-FOREIGN = "belle2.data"
-"""A scope of belle2 in the Rucio of atlas. Even users of belle2 have no right in it here."""
+__all__ = ["world"]  # fixtures
+
+
 SECRETS = ("secret", "deadbeef", "VAULT", "carol", PRIVATE)
 """Texts that are only in private rows: the names of a DID, an RSE, an account and a scope, and a
 checksum."""
@@ -47,38 +38,6 @@ NAMES = [
 ]
 UNCHANGED = ("accounts", "account_map", "tokens", "account_attr_map", "account_usage")
 """The tables that are not compared: a guest's first request or Rucio's daemons change them."""
-
-
-class World(NamedTuple):
-    """Holds the instance atlas, with shared and private data, and a client of its Rucio server."""
-
-    atlas: Instance
-    client: FlaskClient
-
-
-@pytest.fixture(scope="module")
-def world(template_database: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
-    atlas = Instance(template_database, tmp_path_factory.mktemp("requests"), "atlas", [SHARED], durable=False)
-    for scope in (SHARED, PRIVATE, FOREIGN):
-        atlas.add_scope(scope)
-    with atlas.session() as session:
-        carol = InternalAccount("carol")
-        add_account(carol, AccountType.USER, None, session=session)
-        file = {"scope": InternalScope(PRIVATE), "name": "secret.f", "bytes": 7, "adler32": "deadbeef"}
-        replica.add_replicas(add_rse("VAULT", session=session), [file], carol, session=session)
-        core_did.add_did(InternalScope(SHARED), "hers", DIDType.DATASET, carol, session=session)
-    atlas.add_files(PRIVATE, ["secret.g"])
-    atlas.add_did(PRIVATE, "secret")
-    atlas.attach(PRIVATE, "secret", [(PRIVATE, "secret.f")])
-    atlas.add_files(SHARED, ["open.f0", "open.f1"])
-    atlas.add_did(SHARED, "open")
-    atlas.attach(SHARED, "open", [(SHARED, "open.f0"), (SHARED, "open.f1"), (PRIVATE, "secret.f")])
-    atlas.attach(PRIVATE, "secret", [(SHARED, "open.f0")])
-    atlas.bridge.publish_ops(GRANTS[:1], atlas.now_ms)  # to cms
-    atlas.work()
-    with serving(atlas) as client:
-        yield World(atlas, client)
-    atlas.close()
 
 
 class Request(NamedTuple):

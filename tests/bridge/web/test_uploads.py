@@ -22,23 +22,16 @@ from nsync.rucio_bridge.host.engine import searching_schema
 from nsync.rucio_bridge.tables import left_uploads
 from nsync.store.transaction import Transaction
 from nsync.web import guests
-from tests.bridge.test_rucio_daemons import start_once
-from tests.bridge.web.test_attacks import SHARED, atlas
 from tests.support.databases.instances import Instance, everything
+from tests.support.databases.rucio_process import start_once
 from tests.support.fixed_keys import CHARTER
+from tests.support.web.granted_scope import SHARED, atlas, files
 from tests.support.web.guest_server import ask, guest_token
 
 __all__ = ["atlas"]
 
 Served = tuple[Instance, FlaskClient]
 RESERVED, DONE = 201, 200
-
-
-def files(*names: str, scope: str = SHARED, **changes: Any) -> dict[str, Any]:
-    """Describes an upload into a dataset of atlas."""
-    content = {"bytes": 3, "adler32": "0" * 8, "md5": "0" * 32}
-    described = [{"scope": scope, "name": name, **content, **changes} for name in names]
-    return {"rse": "DISK", "dataset": {"scope": SHARED, "name": "open"}, "files": described}
 
 
 def send(served: Served, method: str, body: Any, user: str = "alice") -> int:

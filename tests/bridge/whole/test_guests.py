@@ -5,8 +5,7 @@ from __future__ import annotations
 import pytest
 
 from nsync.core.namespace.keys import Did
-from tests.bridge.whole.test_only_public import keep_private
-from tests.support.bridge.curating import set_meta, set_open_data
+from tests.support.bridge.curating import keep_private, set_meta, set_open_data
 from tests.support.web.guest_server import ask, guest_token, serving
 
 pytestmark = pytest.mark.postgres

@@ -5,39 +5,27 @@ from __future__ import annotations
 import pytest
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
-from nsync.core.log.segment import decode_frame
 from nsync.core.namespace.keys import Attribute, Did
-from nsync.core.namespace.ops import Assert, decode_op
-from nsync.rucio_bridge.bridge import Bridge
+from nsync.core.namespace.ops import Assert
 from nsync.rucio_bridge.drift.compare import Comparison
-from nsync.signing import verify
 from tests.support.bridge.curating import (
     PUBLIC,
     causes,
     columns_of,
+    keep_private,
     keys_of,
     record_of,
     set_meta,
     set_open_data,
     settle_and_compare,
+    signed,
     withheld_at,
 )
-from tests.support.databases.instances import EXPRESSION, settle
-from tests.support.fixed_keys import CHARTER, KEYS
+from tests.support.databases.instances import settle
 
 pytestmark = pytest.mark.postgres
 
 D = Did("atlas", "d")
-
-
-def signed(at):
-    """Returns all that the logs hold, as it can be searched."""
-    return repr([decode_op(op) for frame in at.frames() for op in decode_frame(frame).ops])
-
-
-def keep_private(at, *keys):
-    at.bridge = Bridge(at.engine, CHARTER, at.bridge.me, KEYS[at.name].sign, verify, EXPRESSION, private_metadata=keys)
-    at.bridge.share(["atlas.shared", at.name])
 
 
 @pytest.mark.parametrize("publisher", ["atlas", "cms"])

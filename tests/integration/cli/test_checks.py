@@ -21,8 +21,8 @@ from nsync.node.config import PublicSettings
 from nsync.rucio_bridge.capture import triggers
 from nsync.store.peers.peer_table import PeerTable
 from nsync.testbed.layout import free_ports
-from tests.integration.cli.test_peer import URLS, health, said
 from tests.support.fixed_keys import ROOTS
+from tests.support.node_probes import URLS, health, said
 from tests.support.nodes import LOOPBACK, Federation, Site, nsync, wait_until
 
 MANUAL = Path(__file__).parents[3] / "docs/operator/monitoring.md"

@@ -18,8 +18,7 @@ import pytest
 from nsync.cli.main import COMMANDS
 from nsync.signing import SigningKey
 from tests.compatibility.declared import commands
-from tests.integration.federation.test_commands import charter, member  # noqa: F401 - a fixture
-from tests.integration.federation.test_joining import root_of
+from tests.support.federation_commands import charter, member, root_of  # noqa: F401 - a fixture
 from tests.support.new_members import NewMember
 from tests.support.nodes import Federation, Site, nsync
 

@@ -10,8 +10,6 @@ from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 from typing import Any
-from urllib.error import HTTPError
-from urllib.request import ProxyHandler, build_opener
 
 import pytest
 
@@ -19,9 +17,8 @@ from nsync import __version__
 from nsync.core.log.heads import PeerRecord, PeerWord
 from nsync.store.peers.peer_table import PeerTable
 from tests.support.network.fake_peer import Behaviour, played
+from tests.support.node_probes import health, said
 from tests.support.nodes import Federation, Site, applied, ask, nsync, wait_until
-
-URLS = build_opener(ProxyHandler({}))
 
 
 @pytest.fixture
@@ -31,21 +28,8 @@ def bed(template_database: Path, tmp_path: Path) -> Iterator[Federation]:
     made.close()
 
 
-def said(site: Site, *arguments: str) -> Any:
-    return json.loads(nsync(site, *arguments, "--json").stdout)
-
-
 def peers(site: Site) -> dict[str, Any]:
     return {record["name"]: record for record in said(site, "peer", "list")}
-
-
-def health(site: Site, what: str) -> tuple[int, Any]:
-    try:
-        with URLS.open(f"{site.url}/health/{what}", timeout=10) as response:
-            return response.status, json.load(response)
-    except HTTPError as error:
-        with closing(error):
-            return error.code, json.load(error)
 
 
 def says(site: Site, text: str) -> None:

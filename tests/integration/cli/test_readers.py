@@ -16,9 +16,9 @@ from sqlalchemy import make_url
 
 from nsync.core.namespace.ops import Grant, encode_grant
 from nsync.testbed.layout import free_ports
-from tests.integration.cli.test_peer import URLS
 from tests.support.fixed_keys import ROOTS
 from tests.support.network.postgres_nodes import PostgresSite, places
+from tests.support.node_probes import URLS
 from tests.support.nodes import LOOPBACK, Federation, everything, nsync, wait_until
 from tests.support.programs.postgres import SCHEMA, Server
 

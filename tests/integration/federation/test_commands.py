@@ -3,40 +3,22 @@ than expected: they are killed, sign elsewhere, or have founded a federation too
 
 from __future__ import annotations
 
-import json
 import re
 import signal
-from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, Callable
+from typing import Callable
 
 import pytest
 
+from tests.support.federation_commands import charter, member
 from tests.support.new_members import NewMember
 from tests.support.nodes import wait_until
 
+__all__ = ["member"]  # fixtures
+
+
 SETUP = ["setup-keys", "setup-tables", "setup-files"]
 SAVE = ["documents-before-commit", "documents-after-commit"]
-
-
-@pytest.fixture
-def member(template_database: Path, tmp_path: Path) -> Iterator[Callable[[str], NewMember]]:
-    made: list[NewMember] = []
-
-    def make(name: str) -> NewMember:
-        made.append(NewMember(tmp_path, name, template_database))
-        return made[-1]
-
-    yield make
-    for one in made:
-        for process in one.processes:
-            process.kill()
-        one.close()
-        print(one.said())
-
-
-def charter(member: NewMember) -> Any:
-    return json.loads(member.says("charter", "show", "--json"))
 
 
 def killed_at(points: list[str], member: NewMember, *command: str) -> str:

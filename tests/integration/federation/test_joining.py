@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.node.test_node import rename_column
-from tests.support.fixed_keys import ROOTS
+from tests.support.federation_commands import root_of
 from tests.support.network.fake_peer import Behaviour, played
+from tests.support.node_probes import rename_column
 from tests.support.nodes import Federation, Site, applied, ask, nsync, stored, wait_until
 
 DATASETS, FILES = 4, 60
@@ -33,13 +33,6 @@ def done(site: Site, *arguments: str | Path) -> str:
     finished = nsync(site, *arguments)
     assert finished.returncode == 0, finished.stdout + finished.stderr
     return finished.stdout
-
-
-def root_of(site: Site) -> Path:
-    path = site.home / "root.key"
-    if not path.exists():
-        ROOTS[site.name].save(path)
-    return path
 
 
 def is_quiet(behaviour: Behaviour) -> bool:

@@ -12,9 +12,8 @@ import pytest
 from nsync.core.charter.documents import charter_body, new_charter
 from nsync.store import documents
 from nsync.store.sql.transactions import writing
-from tests.integration.federation.test_commands import charter, member  # noqa: F401 - a fixture
-from tests.integration.federation.test_joining import root_of
 from tests.support import cli
+from tests.support.federation_commands import charter, member, root_of  # noqa: F401 - a fixture
 from tests.support.new_members import NewMember
 from tests.support.nodes import Federation, Site, nsync, wait_until
 

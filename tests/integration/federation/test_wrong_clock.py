@@ -13,8 +13,8 @@ from nsync.clocks import wall_ms
 from nsync.core.log.heads import PeerRecord
 from nsync.rucio_bridge.capture import triggers
 from nsync.store.peers.peer_table import PeerTable
-from tests.integration.node.test_node import rename_column
 from tests.support.fixed_keys import ROOTS
+from tests.support.node_probes import rename_column
 from tests.support.nodes import Federation, Site, everything, nsync
 
 WRONG = "the clock here is more than 30 s ahead"

@@ -15,7 +15,7 @@ from sqlalchemy import create_engine
 from nsync.testbed import control, layout, site
 from nsync.testbed.layout import Layout, RucioInstance
 from nsync.testbed.snapshot import shared_rows
-from tests.integration.node.test_sqlite_locking import add_scope, hammer
+from tests.support.programs.busy_clients import add_scope, hammer
 
 pytestmark = pytest.mark.servers
 

@@ -17,7 +17,7 @@ import pytest
 from nsync.cli import serve as commands
 from nsync.node import options
 from nsync.testbed.layout import free_ports
-from tests.integration.node.test_node import RUCIO_NSYNC
+from tests.support.node_probes import RUCIO_NSYNC
 from tests.support.nodes import LOOPBACK, Federation, Site, applied, ask, everything, nsync, reports, wait_until
 
 

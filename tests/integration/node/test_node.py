@@ -25,9 +25,8 @@ from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Transaction
 from nsync.testbed.layout import free_ports
 from tests.support.fixed_keys import KEYS
+from tests.support.node_probes import RUCIO_NSYNC, rename_column
 from tests.support.nodes import LOOPBACK, Federation, Peer, Site, applied, ask, damage, reports, stored, wait_until
-
-RUCIO_NSYNC = ("rucio-nsync",)
 
 FILES = 1500
 """How many files a large dataset has. The node needs about a second to write it, and can be stopped
@@ -253,12 +252,6 @@ def test_beside_an_unknown_rucio_schema_it_gossips_and_writes_no_rows(bed: Feder
     wait_until(lambda: applied(cms.path, cms.author), node.said)
     assert ask(cms.path, "SELECT state FROM dids_opendata WHERE scope = 'atlas'") == [("P",)]
     node.stop()
-
-
-def rename_column(site: Site, column: str, name: str) -> None:
-    """Renames a column in Rucio's table `dids` that nsync uses."""
-    with closing(sqlite3.connect(site.path, timeout=30)) as connection, connection:
-        connection.execute(f"ALTER TABLE dids RENAME COLUMN {column} TO {name}")
 
 
 def test_run_once_applies_what_waits_though_it_publishes_much(bed: Federation) -> None:

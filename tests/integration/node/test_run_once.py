@@ -20,8 +20,8 @@ from nsync.transport.gossip import Gossip
 from nsync.transport.http.listener import Listener
 from nsync.transport.http.server import Server
 from nsync.transport.ports import AsyncLog
-from tests.integration.transport.test_gossip import on_a_loop
 from tests.support.fixed_keys import KEYS
+from tests.support.network.in_process import on_a_loop
 from tests.support.nodes import LOOPBACK, Federation, Site, applied
 
 ROOM = 16

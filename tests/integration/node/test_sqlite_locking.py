@@ -9,48 +9,24 @@ They are calls that fill a temporary table, read, and then write.
 
 from __future__ import annotations
 
-import json
-import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
 from nsync.testbed import layout
-from nsync.testbed.instance import client_environment, gunicorn_config, server_environment, write_files
+from nsync.testbed.instance import gunicorn_config, server_environment, write_files
 from nsync.testbed.layout import RucioInstance
 from nsync.testbed.process import Child, spawn, stop
 from nsync.testbed.status import answers
 from tests.support.databases.new_rucio import initdb
+from tests.support.programs.busy_clients import START_S, add_scope, hammer
 
 pytestmark = pytest.mark.servers
 
-START_S = 60
-
-CLIENT = """
-import json, sys, time
-from rucio.client import Client
-scope, name, seconds, until_failure = sys.argv[1], sys.argv[2], float(sys.argv[3]), sys.argv[4] == "until-failure"
-client, calls, failures, end = Client(), 0, [], time.monotonic() + seconds
-while time.monotonic() < end and not (until_failure and failures):
-    dataset = f"{name}.{calls}"
-    files = [{"scope": scope, "name": f"{dataset}.{n}", "bytes": 1, "adler32": "00000001"} for n in range(3)]
-    for call in (
-        lambda: client.add_dataset(scope, dataset),
-        lambda: client.add_replicas(sys.argv[5], files),
-        lambda: client.attach_dids(scope, dataset, files),
-        lambda: client.close(scope, dataset),
-    ):
-        calls += 1
-        try:
-            call()
-        except Exception as error:
-            failures.append(str(error))
-print(json.dumps({"calls": calls, "failures": failures}))
-"""
 
 WRITER = """
 import sys, time
@@ -95,34 +71,6 @@ def serving(instance: RucioInstance, database_url: str) -> Iterator[None]:
         assert children[-1].exit_code is None, children[-1].last_lines()
     finally:
         stop(children)
-
-
-def add_scope(instance: RucioInstance) -> None:
-    """Adds the scope with the name of the instance, by the stock client."""
-    program = f"from rucio.client import Client; Client().add_scope('root', {instance.name!r})"
-    subprocess.run([sys.executable, "-c", program], check=True, timeout=START_S, env=client_environment(instance))
-
-
-def hammer(
-    instances: Sequence[RucioInstance],
-    seconds: float,
-    until: str,
-    rse: Callable[[RucioInstance], str] = lambda _: "DISK",
-) -> tuple[int, list[str]]:
-    """Runs two stock clients at each instance, all at the same time. Returns how many calls they
-    made, and the texts of the errors."""
-    clients = [
-        subprocess.Popen(
-            [sys.executable, "-c", CLIENT, instance.name, name, str(seconds), until, rse(instance)],
-            stdout=subprocess.PIPE,
-            text=True,
-            env=client_environment(instance),
-        )
-        for instance in instances
-        for name in ("one", "two")
-    ]
-    results = [json.loads(client.communicate(timeout=seconds + START_S)[0]) for client in clients]
-    return sum(result["calls"] for result in results), [text for result in results for text in result["failures"]]
 
 
 @pytest.fixture

@@ -14,13 +14,13 @@ from sqlalchemy.exc import DBAPIError
 
 from nsync.core.log.segment import decode_frame
 from nsync.core.namespace import keys
-from nsync.core.namespace.keys import Attachment, Did, Identity, Scope
+from nsync.core.namespace.keys import Did, Identity
 from nsync.core.namespace.ops import Assert, encode_op
 from nsync.store import schema
-from nsync.store.sql.transactions import create_tables, open_store, writing
-from nsync.store.transaction import Transaction
-from tests.support.fixed_keys import CHARTER, Writer
+from nsync.store.sql.transactions import create_tables, open_store
+from tests.support.fixed_keys import Writer
 from tests.support.plugins.repetitions import times
+from tests.support.stores.batches import BATCHES, apply_one, batches
 from tests.support.stores.database import apply_all, contents, memory_engine, receive
 from tests.support.stores.faults import disk_full, killed_at
 
@@ -35,25 +35,9 @@ PLACES = (
 """The failpoints between the first row of a transaction and its commit."""
 FULL = "database or disk is full|File too large"
 
-BATCHES = 4
 LARGE_SEGMENTS = 2
 """Each has nearly 1 MiB. The free pages cannot hold that much, and `disk_full` does not let a file
 of PostgreSQL become so long."""
-
-
-def batches() -> list[list[bytes]]:
-    """Returns changesets of one segment each, two in a batch. Each makes a dataset with a file."""
-    writer = Writer("atlas")
-    writer.say(Assert(Scope("atlas"), True))
-    for n in range(2 * BATCHES - 1):
-        dataset, file = Did("atlas", f"d{n}"), Did("atlas", f"f{n}")
-        writer.say(
-            Assert(dataset, Identity(keys.DATASET)),
-            Assert(file, Identity(keys.FILE, n, bytes(4), None)),
-            Assert(Attachment(dataset, file), True),
-        )
-    frames = [segment.frame for segment in writer.log]
-    return [frames[i : i + 2] for i in range(0, len(frames), 2)]
 
 
 def large_frames() -> list[bytes]:
@@ -69,7 +53,7 @@ PROGRAM = """
 import sys
 from nsync.store.sql.transactions import open_store
 from tests.support.stores.database import receive
-from tests.integration.store.test_faults import apply_one, batches
+from tests.support.stores.batches import apply_one, batches
 engine = open_store(sys.argv[1])
 for batch in batches():
     receive(engine, batch)
@@ -77,11 +61,6 @@ for batch in batches():
     while apply_one(engine):
         print("applied", flush=True)
 """
-
-
-def apply_one(engine: Engine) -> bool:
-    with writing(engine) as connection:
-        return Transaction(connection, CHARTER).apply_next(1 << 44) is not None
 
 
 def whole_states(frames: Iterable[bytes]) -> list[dict[str, Any]]:

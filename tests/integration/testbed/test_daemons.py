@@ -15,9 +15,8 @@ from nsync.testbed import control, layout, status
 from nsync.testbed.layout import Layout, RucioInstance
 from nsync.testbed.process import last_lines
 from nsync.testbed.site import lent_rse
-from tests.integration.testbed.test_produce import query
-from tests.integration.testbed.test_testbed import directory, family, nsync, up  # noqa: F401 (a fixture)
 from tests.support.nodes import wait_until
+from tests.support.testbed_commands import directory, family, nsync, query, up  # noqa: F401 (a fixture)
 from tests.support.testbeds import rucio, running
 
 pytestmark = [pytest.mark.servers, pytest.mark.timeout(600)]

@@ -14,8 +14,6 @@ from pathlib import Path
 
 import psutil
 import pytest
-from sqlalchemy import create_engine, text
-from sqlalchemy.pool import NullPool
 
 from nsync.producer.content import dimuon_masses
 from nsync.producer.profiles import Release, release
@@ -24,6 +22,7 @@ from nsync.testbed.instance import client_environment
 from nsync.testbed.layout import Layout, RucioInstance
 from nsync.testbed.site import lent_rse
 from nsync.testbed.stock import RUCIO
+from tests.support.testbed_commands import query
 from tests.support.testbeds import rucio, run, running
 
 pytestmark = [pytest.mark.servers, pytest.mark.timeout(600)]
@@ -51,11 +50,6 @@ def produce(bed: Layout, *options: object) -> list[int]:
         output, errors = producer.communicate(timeout=300)
     assert producer.returncode == 0, output + errors
     return [json.loads(line)["files"] for line in output.splitlines()[-len(bed.instances) :]]
-
-
-def query(instance: RucioInstance, sql: str, **values: object) -> list[tuple[object, ...]]:
-    with create_engine(instance.database_url, poolclass=NullPool).connect() as connection:
-        return [tuple(row) for row in connection.execute(text(sql), values)]
 
 
 def files_of(instance: RucioInstance, one: Release) -> list[Path]:

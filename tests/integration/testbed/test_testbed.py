@@ -10,7 +10,6 @@ import signal
 import socket
 import subprocess
 import sys
-import tempfile
 from collections.abc import Awaitable, Iterator
 from pathlib import Path
 from typing import Callable
@@ -23,40 +22,16 @@ from nsync.testbed.layout import Layout, RucioInstance
 from nsync.testbed.process import ProcessId
 from nsync.testbed.programs.proxy import POLL_S, Network, write_cut
 from nsync.testbed.site import rse_names
+from tests.support.testbed_commands import directory, family, nsync, up
 from tests.support.testbeds import rucio
+
+__all__ = ["directory"]  # fixtures
+
 
 pytestmark = pytest.mark.servers
 
 SEEN_S = 3 * POLL_S
 """After this time the network has followed a change of the partition file."""
-
-
-def nsync(*arguments: object) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "nsync", *map(str, arguments)]
-    return subprocess.run(command, capture_output=True, text=True, timeout=280, check=False)
-
-
-def up(directory: Path, *arguments: object) -> subprocess.CompletedProcess[str]:
-    return nsync("testbed", "up", "--dir", directory, "--detach", "--no-nodes", *arguments)
-
-
-def family(bed: Layout) -> list[psutil.Process]:
-    """Returns the supervisor and all processes below it."""
-    assert bed.run is not None
-    supervisor = psutil.Process(bed.run.supervisor.pid)
-    return [supervisor, *supervisor.children(recursive=True)]
-
-
-@pytest.fixture
-def directory() -> Iterator[Path]:
-    """Yields a place for a testbed that the user of PostgreSQL can enter, so that it has its usual
-    databases."""
-    with tempfile.TemporaryDirectory(prefix="nsync-bed-") as place:
-        Path(place).chmod(0o711)
-        directory = Path(place, "bed")
-        yield directory
-        if layout.exists(directory):
-            control.down(layout.load(directory))
 
 
 @pytest.fixture(scope="module")

@@ -10,8 +10,8 @@ import pytest
 
 from nsync.producer.profiles import release
 from nsync.testbed import control, layout, stock
-from tests.integration.testbed.test_testbed import nsync
 from tests.support.plugins import left_out
+from tests.support.testbed_commands import nsync
 
 pytestmark = [pytest.mark.servers, pytest.mark.long, pytest.mark.timeout(600)]
 

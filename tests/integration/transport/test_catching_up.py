@@ -32,8 +32,7 @@ from nsync.transport.http.client import over_http
 from nsync.transport.ports import AsyncLog
 from nsync.transport.protocol import messages, sync_plan
 from nsync.transport.protocol.author_numbers import Roster
-from tests.integration.transport.test_forks_between_peers import NOW_MS, History, StoreLog
-from tests.integration.transport.test_gossip import (
+from tests.support.network.in_process import (
     AUTHORS,
     WAIT_S,
     MemoryLog,
@@ -48,6 +47,7 @@ from tests.integration.transport.test_gossip import (
     running,
     until,
 )
+from tests.support.network.store_log import NOW_MS, History, StoreLog
 from tests.support.simulator.federation import bare
 
 SEGMENT_BYTES = 20_000

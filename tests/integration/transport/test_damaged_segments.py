@@ -30,7 +30,7 @@ from nsync.store.peer_log import PeerLog
 from nsync.store.sql.transactions import create_tables, open_store, writing
 from nsync.store.transaction import Transaction
 from nsync.transport.protocol import messages
-from tests.integration.transport.test_gossip import Node, members, on_a_loop, running
+from tests.support.network.in_process import Node, members, on_a_loop, running
 from tests.support.nodes import Federation, nsync
 
 NOW_MS = 1_700_000_000_000

@@ -16,8 +16,8 @@ from typing import Any
 
 import pytest
 
-from tests.integration.transport.test_gossip import on_a_loop
 from tests.support.network.bare_federation import EIGHT, BareFederation, Process
+from tests.support.network.in_process import on_a_loop
 from tests.support.network.proxy import Faults, Link
 from tests.support.plugins.repetitions import times
 

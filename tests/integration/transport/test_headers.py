@@ -19,7 +19,7 @@ from nsync.transport.peer_state import Meter
 from nsync.transport.peer_table_writer import PeerTableWriter
 from nsync.transport.protocol import messages
 from nsync.transport.protocol.headers import COMPARED_HEADER, VERSION_HEADER, encode_word
-from tests.integration.transport.test_gossip import HELLO, ask, client, federation, on_a_loop, post
+from tests.support.network.in_process import HELLO, ask, client, federation, on_a_loop, post
 
 WORD = PeerWord(b"d" * 16, 0, 1, 2, (("cms:d1", "parked"), ("cms:ß", "no-replica")))
 

@@ -23,9 +23,9 @@ import pytest
 from nsync.core.charter.charter import Charter
 from nsync.testbed.layout import free_ports
 from nsync.transport.http.quotas import REFUSAL_LOG_BUDGET
-from tests.integration.transport.test_forks_between_peers import StoreLog
-from tests.integration.transport.test_gossip import Node
 from tests.support.network.hostile import KEYS, NAMES, federation, history
+from tests.support.network.in_process import Node
+from tests.support.network.store_log import StoreLog
 from tests.support.simulator.federation import bare
 from tests.support.stores.faults import ROOT
 

@@ -17,7 +17,7 @@ from nsync import metrics
 from nsync.transport.http import listener, quotas, request_checks
 from nsync.transport.http.quotas import BODY_BYTES, CPU_MS, REQUESTS, SIGNATURES, Budget
 from nsync.transport.protocol import messages
-from tests.integration.transport.test_gossip import (
+from tests.support.network.in_process import (
     HELLO,
     Node,
     ask,

@@ -25,8 +25,8 @@ from nsync.transport.http import quotas
 from nsync.transport.http.quotas import Budget
 from nsync.transport.protocol import messages
 from nsync.transport.protocol.author_numbers import Roster
-from tests.integration.transport.test_forks_between_peers import History, StoreLog
-from tests.integration.transport.test_gossip import Node, head, members
+from tests.support.network.in_process import Node, head, members
+from tests.support.network.store_log import History, StoreLog
 from tests.support.plugins.repetitions import times
 
 SEED = 20_261_124

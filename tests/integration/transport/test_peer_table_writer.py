@@ -18,7 +18,7 @@ from nsync.transport.gossip import Gossip
 from nsync.transport.http.client import over_http
 from nsync.transport.peer_table_writer import PeerTableWriter
 from nsync.transport.ports import AsyncLog
-from tests.integration.transport.test_gossip import MemoryLog, members
+from tests.support.network.in_process import MemoryLog, members
 
 
 def test_what_could_not_be_kept_is_kept_at_the_next_look(tmp_path: Path) -> None:

@@ -25,7 +25,7 @@ from nsync.transport.http.client import PeerClient, open_session
 from nsync.transport.http.listener import Listener
 from nsync.transport.http.server import Server
 from nsync.transport.ports import AsyncLog
-from tests.integration.transport.test_gossip import MemoryLog, hung_up, members, on_a_loop
+from tests.support.network.in_process import MemoryLog, hung_up, members, on_a_loop
 from tests.support.simulator.federation import bare
 
 NOW = datetime.now(timezone.utc)

@@ -5,27 +5,23 @@ from __future__ import annotations
 
 import json
 import subprocess
-import sys
-import time
-import urllib.request
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Optional
 
 import pytest
 
 from nsync.testbed import control, layout, stock
-from nsync.testbed.instance import client_environment, gunicorn_config, server_environment
-from nsync.testbed.layout import Layout, RucioInstance
-from tests.integration.users.test_guests import add_guest_rse, log_in
-from tests.support.released import RELEASED, environment_of
+from nsync.testbed.instance import client_environment
+from nsync.testbed.layout import Layout
 from tests.support.testbeds import NSYNC, operate, rucio, running, succeed
+from tests.support.web.guest_commands import add_guest_rse, log_in
 from tests.support.web.recording_storage import WebDav, webdav
+from tests.support.web.released_server import RSE, SCOPE, await_server, of_release, server
 
 pytestmark = [pytest.mark.servers, pytest.mark.long, pytest.mark.timeout(600)]
 
-SCOPE, RSE, START_S = "atlas.common", "WATCHED", 90
 DATASET = f"{SCOPE}:data"
 
 
@@ -50,35 +46,6 @@ def bed(tmp_path_factory: pytest.TempPathFactory, storage: WebDav) -> Iterator[L
             control.kill(made, instance.name, "server")
             await_server(instance, is_up=False)
         yield made
-
-
-def await_server(instance: RucioInstance, is_up: bool) -> None:
-    def answers() -> bool:
-        try:
-            with urllib.request.urlopen(f"{instance.server_url}/ping", timeout=START_S):
-                return True
-        except OSError:
-            return False
-
-    until = time.monotonic() + START_S
-    while answers() != is_up:
-        assert time.monotonic() < until, f"the server of {instance.name} is still {'down' if is_up else 'up'}"
-        time.sleep(0.2)
-
-
-def of_release(environment: dict[str, str], is_released: bool) -> dict[str, str]:
-    return environment_of(RELEASED, environment) if is_released else environment
-
-
-@contextmanager
-def server(instance: RucioInstance, is_released: bool) -> Iterator[None]:
-    command = [sys.executable, "-m", "gunicorn", "-c", str(gunicorn_config(instance)), "nsync.web.wsgi:application"]
-    with subprocess.Popen(command, env=of_release(server_environment(instance), is_released)) as process:
-        try:
-            await_server(instance, is_up=True)
-            yield
-        finally:
-            process.terminate()
 
 
 @pytest.mark.parametrize(

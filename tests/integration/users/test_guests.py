@@ -17,7 +17,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import pytest
 import requests
@@ -27,11 +27,11 @@ from nsync.testbed import control, layout, stock
 from nsync.testbed.instance import client_environment, server_environment
 from nsync.testbed.layout import Layout, RucioInstance
 from nsync.testbed.site import PASSWORD, lent_rse, rse_names
-from tests.integration.testbed.test_testbed import nsync
-from tests.integration.users.test_stock_tools import DOMAINS
 from tests.support.plugins.repetitions import times
 from tests.support.programs.postgres import Server
+from tests.support.testbed_commands import nsync
 from tests.support.testbeds import NSYNC, operate, rucio, run, running, succeed
+from tests.support.web.guest_commands import DOMAINS, add_guest_rse, log_in
 from tests.support.web.recording_storage import NO_COPY, OFF, ON, webdav
 
 pytestmark = [pytest.mark.servers, pytest.mark.postgres, pytest.mark.timeout(600)]
@@ -62,20 +62,6 @@ class Guest(NamedTuple):
         path = self.directory / name
         path.write_text(f"{name} of alice at {self.home.name}\n" * 100)
         return str(path)
-
-
-def shell(environment: dict[str, str], line: str) -> subprocess.CompletedProcess[str]:
-    """Runs a line of the shell as it can be typed."""
-    return subprocess.run(["sh", "-c", line], env=environment, capture_output=True, text=True, timeout=120, check=False)
-
-
-def log_in(home: RucioInstance, host: RucioInstance, directory: Path) -> dict[str, str]:
-    """Returns the environment of alice's shell after `eval "$(nsync login HOST)"`."""
-    before = {**client_environment(home, "alice"), "XDG_CONFIG_HOME": str(directory)}
-    command = f'eval "$({sys.executable} -m nsync login {host.name})" && env'
-    done = shell(before, command)
-    assert done.returncode == 0 and "warning" not in done.stderr, done.stdout + done.stderr
-    return dict(line.split("=", 1) for line in done.stdout.splitlines() if "=" in line)
 
 
 @pytest.fixture(scope="module", params=[pytest.param("atlas", marks=pytest.mark.long), "cms"])
@@ -191,20 +177,6 @@ def test_storage_gets_no_token_from_her_stock_client(alice: Guest, tmp_path: Pat
         alice.says("download", "--dir", str(tmp_path), f"{alice.scope}:watched.txt")
     assert (tmp_path / alice.scope / "watched.txt").read_text() == Path(alice.file("watched.txt")).read_text()
     assert {"PUT", "GET"} <= {method for method, _, _ in storage.requests} and storage.tokens("") == {""}
-
-
-def add_guest_rse(at: RucioInstance, rse: str, account: str, protocols: list[dict[str, Any]]) -> None:
-    """Adds an RSE where `account` has a quota."""
-    program = """
-import json, sys
-from rucio.client import Client
-client, (rse, account, protocols) = Client(), json.loads(sys.argv[1])
-client.add_rse(rse)
-for protocol in protocols:
-    client.add_protocol(rse, protocol)
-client.set_local_account_limit(account, rse, 10**6)
-"""
-    succeed(client_environment(at), sys.executable, "-c", program, json.dumps([rse, account, protocols]))
 
 
 def test_her_files_are_there_together_whenever_she_is_interrupted(alice: Guest, bed: Layout) -> None:

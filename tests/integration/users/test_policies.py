@@ -18,9 +18,9 @@ from nsync.testbed.instance import client_environment, server_environment
 from nsync.testbed.layout import Layout, RucioInstance
 from nsync.testbed.site import lent_rse
 from nsync.testbed.stock import rucio
-from tests.integration.testbed.test_testbed import nsync
-from tests.integration.users.test_guests import log_in
+from tests.support.testbed_commands import nsync
 from tests.support.testbeds import NSYNC, operate, run
+from tests.support.web.guest_commands import log_in
 
 pytestmark = [pytest.mark.servers, pytest.mark.long, pytest.mark.timeout(900)]
 

@@ -15,9 +15,9 @@ from nsync.testbed.instance import client_environment, gunicorn_config, server_e
 from nsync.testbed.layout import Layout
 from nsync.testbed.policies.server import NO_DECODE
 from nsync.web.paths.released import MISREAD
-from tests.integration.users.test_guest_releases import await_server, server
 from tests.support.testbeds import NSYNC, operate, run, running
 from tests.support.web.odd_names import NAMES, asked, file_of
+from tests.support.web.released_server import await_server, server
 
 pytestmark = [pytest.mark.servers, pytest.mark.long, pytest.mark.timeout(900)]
 

@@ -26,6 +26,7 @@ from nsync.testbed.layout import Layout, RucioInstance
 from nsync.testbed.site import lent_rse, rse_names
 from tests.support.programs.postgres import Server
 from tests.support.testbeds import NSYNC, operate, rucio, run, running, succeed
+from tests.support.web.guest_commands import DOMAINS
 
 pytestmark = [pytest.mark.servers, pytest.mark.postgres, pytest.mark.timeout(600)]
 
@@ -40,8 +41,6 @@ slash."""
 PRIVATE = "atlas.data:on-tape"
 TWICE = "atlas.common"
 """A scope of this name is shared by atlas, and a private one at all other instances."""
-READ_WRITE = {"read": 1, "write": 1, "delete": 1}
-DOMAINS = {"lan": READ_WRITE, "wan": {**READ_WRITE, "third_party_copy_read": 1, "third_party_copy_write": 0}}
 
 
 def query(instance: RucioInstance, sql: str) -> list[tuple[Any, ...]]:

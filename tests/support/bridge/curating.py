@@ -16,19 +16,23 @@ from rucio.db.sqla import session as rucio_session
 from rucio.db.sqla.constants import OpenDataDIDState
 
 from nsync.core.log.heads import PeerRecord
+from nsync.core.log.segment import decode_frame
 from nsync.core.namespace.keys import Did
+from nsync.core.namespace.ops import decode_op
 from nsync.node.checks.outputs import checked_report
 from nsync.node.checks.sentence import sentence
 from nsync.node.checks.subject import LiveNode, Subject
 from nsync.node.comparing import word_of
 from nsync.node.config import PublicSettings
 from nsync.node.summary import InstanceSummary
+from nsync.rucio_bridge.bridge import Bridge
+from nsync.signing import verify
 from nsync.store import comparisons, documents, withheld
 from nsync.store.comparisons import Verdict
 from nsync.store.peers import peer_table
 from nsync.store.sql.transactions import writing
 from tests.support.databases.instances import EXPRESSION, Instance, settle
-from tests.support.fixed_keys import learn_documents
+from tests.support.fixed_keys import CHARTER, KEYS, learn_documents
 
 PUBLIC = OpenDataDIDState.PUBLIC
 LOCAL = {"account", "created_at", "updated_at", "closed_at", "is_new", "accessed_at", "access_cnt"}
@@ -156,3 +160,13 @@ def status(at: Instance, instances: Sequence[Instance]) -> InstanceSummary:
 
 def says(at: Instance, instances: Sequence[Instance]) -> str:
     return sentence(status(at, instances))
+
+
+def signed(at):
+    """Returns all that the logs hold, as it can be searched."""
+    return repr([decode_op(op) for frame in at.frames() for op in decode_frame(frame).ops])
+
+
+def keep_private(at, *keys):
+    at.bridge = Bridge(at.engine, CHARTER, at.bridge.me, KEYS[at.name].sign, verify, EXPRESSION, private_metadata=keys)
+    at.bridge.share(["atlas.shared", at.name])

@@ -133,3 +133,8 @@ def prepare(
 def database_of(url: str) -> str:
     """Returns the name of the database in a URL."""
     return str(make_url(url).database)
+
+
+EACH_KIND = [pytest.param(SQLITE, marks=pytest.mark.long), pytest.param(POSTGRESQL, marks=pytest.mark.postgres)]
+"""The tests run on PostgreSQL each time, as in production. On SQLite they run only with `make
+test-long`, because random histories (test_histories.py) check every promise there each time."""

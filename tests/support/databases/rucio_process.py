@@ -42,3 +42,12 @@ def ask(instance: Instance, directory: Path, program: str, **sections: Mapping[s
     done = run(instance, directory, [sys.executable, "-c", program], **sections)
     assert done.returncode == 0, done.stderr
     return json.loads(done.stdout.splitlines()[-1])
+
+
+def start_once(instance: Instance, daemon: str, directory: Path) -> None:
+    """Runs `rucio-DAEMON --run-once` on the database of `instance`, and waits for its end."""
+    done = run(instance, directory, [str(Path(sys.executable).with_name(f"rucio-{daemon}")), "--run-once"])
+    said = done.stdout + done.stderr
+    assert done.returncode == 0 and "Traceback" not in said and "\tERROR\t" not in said, (
+        f"{daemon} at {instance.name}: {said[-3000:]}"
+    )

@@ -40,7 +40,7 @@ from nsync.transport.ports import AsyncLog
 from nsync.transport.protocol import messages
 from nsync.transport.protocol.author_numbers import Roster
 from nsync.transport.protocol.request_signature import authorization
-from tests.integration.transport.test_forks_between_peers import History, StoreLog
+from tests.support.network.store_log import History, StoreLog
 from tests.support.simulator.federation import bare, instance
 
 NAMES = "sghxy"

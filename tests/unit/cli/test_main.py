@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import configparser
 import json
-import os
 import sqlite3
 import subprocess
 import sys
@@ -20,19 +19,11 @@ import nsync
 from nsync.cli.main import COMMANDS, call
 from nsync.errors import ConfigError
 from nsync.signing import verify
-from tests.support import cli, nodes
+from tests.support import cli
+from tests.support.cli_process import run
 from tests.support.fixed_keys import KEYS, NAMES, URLS, learn_documents
 
 HEAVY = ("rucio", "sqlalchemy", "aiohttp", "nacl", "alembic", "rich")
-
-
-def run(
-    *arguments: str, config: Path | None = None, home: Path | None = None, starts_warm: bool = True
-) -> subprocess.CompletedProcess[str]:
-    environment = {k: v for k, v in os.environ.items() if k not in ("RUCIO_HOME", "RUCIO_CONFIG")}
-    environment.update({"RUCIO_CONFIG": str(config)} if config else {})
-    environment.update({"RUCIO_HOME": str(home)} if home else {})
-    return nodes.run(["nsync", *arguments], environment, starts_warm)
 
 
 def test_help_imports_no_heavy_library() -> None:

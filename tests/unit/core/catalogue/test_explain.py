@@ -14,9 +14,9 @@ from nsync.core.charter.permissions import EFFECTIVE, VOID, WAITING, Ruling
 from nsync.core.namespace.keys import Attachment, Attribute, Key, Replica, fact_of
 from nsync.core.namespace.ops import Retract
 from tests.property.histories import COLLECTION_HISTORIES, HISTORIES
-from tests.property.test_reference import play
 from tests.support.fixed_keys import Writer
 from tests.support.stores.memory_federation import Federation, attach, close, detach, did, exists, field, is_in, publish
+from tests.support.stores.reference_writers import play
 
 
 def explained(writer: Writer, *keys: Key) -> list[Explanation]:

@@ -1,0 +1,54 @@
+"""Reads and watches the outbox that the triggers fill."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import asynccontextmanager
+
+import pytest
+from sqlalchemy import Engine
+
+from nsync.rucio_bridge.capture.outbox_watch import Watch
+from tests.support.databases.instances import Instance
+from tests.support.databases.rucio_postgres import PostgresInstance
+from tests.support.programs.postgres import Server
+
+SOON_S = 10.0
+"""The node wakes within a fraction of a second. The limit is so high for busy machines."""
+LONG_S = 1.0
+"""Long enough for the watch to look several times."""
+
+
+@asynccontextmanager
+async def watched(engine: Engine) -> AsyncIterator[asyncio.Event]:
+    """Watches the outbox of a database. Yields an event that is set when the node should wake."""
+    news = asyncio.Event()
+    with ThreadPoolExecutor(1) as executor:
+        task = asyncio.ensure_future(Watch(engine, executor, retry_s=0.2).run(news.set))
+        try:
+            yield news
+        finally:
+            task.cancel()
+            await asyncio.gather(task, return_exceptions=True)
+
+
+async def in_thread(job: Callable[[], object]) -> None:
+    """Runs `job` in another thread, so that the watch goes on."""
+    await asyncio.get_running_loop().run_in_executor(None, job)
+
+
+@pytest.fixture
+def atlas(postgres_server: Server, rucio_on_postgres: str) -> Iterator[PostgresInstance]:
+    with postgres_server.database(template=rucio_on_postgres) as url:
+        made = PostgresInstance(url, "atlas", ["atlas"])
+        made.add_scope("atlas")
+        made.work()
+        yield made
+        made.close()
+
+
+def outbox(instance: Instance) -> list[tuple[object, ...]]:
+    """Returns the different rows of the outbox."""
+    return sorted(set(instance.query("SELECT kind, a, b, c, d FROM nsync_outbox")), key=repr)

@@ -1,0 +1,45 @@
+"""Runs the Rucio server of a testbed's instance with the nsync of a release."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+import time
+import urllib.request
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from nsync.testbed.instance import gunicorn_config, server_environment
+from nsync.testbed.layout import RucioInstance
+from tests.support.released import RELEASED, environment_of
+
+SCOPE, RSE, START_S = "atlas.common", "WATCHED", 90
+
+
+def await_server(instance: RucioInstance, is_up: bool) -> None:
+    def answers() -> bool:
+        try:
+            with urllib.request.urlopen(f"{instance.server_url}/ping", timeout=START_S):
+                return True
+        except OSError:
+            return False
+
+    until = time.monotonic() + START_S
+    while answers() != is_up:
+        assert time.monotonic() < until, f"the server of {instance.name} is still {'down' if is_up else 'up'}"
+        time.sleep(0.2)
+
+
+def of_release(environment: dict[str, str], is_released: bool) -> dict[str, str]:
+    return environment_of(RELEASED, environment) if is_released else environment
+
+
+@contextmanager
+def server(instance: RucioInstance, is_released: bool) -> Iterator[None]:
+    command = [sys.executable, "-m", "gunicorn", "-c", str(gunicorn_config(instance)), "nsync.web.wsgi:application"]
+    with subprocess.Popen(command, env=of_release(server_environment(instance), is_released)) as process:
+        try:
+            await_server(instance, is_up=True)
+            yield
+        finally:
+            process.terminate()
