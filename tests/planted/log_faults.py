@@ -32,7 +32,7 @@ from nsync.transport.protocol.request_signature import RequestVerifier
 from tests.planted.faults import Fault, _nothing_waits, function, method, wrapped
 
 PACKED = "property.test_packed::test_new_files_of_a_sheet_are_shown_by_the_rules"
-PEERS, DAMAGED = "unit.store.peers.test_peer_table", "integration.transport.test_damaged_segments"
+PEERS, DAMAGED = "unit.transport.test_peer_state", "integration.transport.test_damaged_segments"
 STORIES = "simulation.test_stories::test_beside_faults_of_one_kind"
 STORE, ORDERS = "simulation.test_store", "simulation.test_interleavings"
 RESTORED = "bridge.test_restored"
