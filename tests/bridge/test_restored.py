@@ -26,7 +26,7 @@ from tests.support.fixed_keys import AUTHOR, CHARTER, KEYS, ROOTS, charter_docum
 from tests.support.scenarios.user_actions import reaper, undertaker
 from tests.support.simulator.federation import documents_of
 
-__all__ = ["machines"]  # fixtures
+__all__ = ["machines"]  # a fixture
 
 
 CMS = AUTHOR["cms"]

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from rucio.db.sqla.constants import RSEType
 
-from tests.bridge.storage import support
+from tests.support.bridge import storage
 from tests.support.bridge.storage import add_rse, addresses, copy, foreign_names, protocol
 from tests.support.databases.instances import common_rows
 from tests.support.programs.postgres import Server
@@ -43,9 +43,9 @@ def upgrade(site: ReleaseSite) -> None:
 
 def wait_until_same(atlas: ReleaseSite, cms: ReleaseSite) -> None:
     with suppress(AssertionError):  # the next line says more
-        wait_for(lambda: common_rows(atlas, cms) and not support.differences(atlas, cms))
-    assert support.differences(atlas, cms) == {}
-    support.check_read_only(cms)
+        wait_for(lambda: common_rows(atlas, cms) and not storage.differences(atlas, cms))
+    assert storage.differences(atlas, cms) == {}
+    storage.check_read_only(cms)
     assert cms.parked() == {}
 
 
@@ -60,7 +60,7 @@ def test_upgrades_put_right_what_the_release_did(
         wait_for(lambda: len(cms.query("SELECT 1 FROM replicas")) == 11, atlas, cms)
         atlas.edit("UPDATE replicas SET state = 'D' WHERE name = 'd.f2'")
         wait_for(lambda: cms.query("SELECT 1 FROM replicas WHERE state = 'D'"), atlas, cms)
-        support.update(atlas, "OLD", name="NEW")
+        storage.update(atlas, "OLD", name="NEW")
         lend_srm(atlas)
         wait_for(lambda: "TypeError" in node.said(), atlas, cms)
         assert "later" not in cms.names("atlas")
@@ -68,7 +68,7 @@ def test_upgrades_put_right_what_the_release_did(
         upgrade(cms if first == "cms" else atlas)
         if first == "cms":
             wait_for(lambda: "later" in cms.names("atlas"), atlas, cms)
-            support.check_read_only(cms)
+            storage.check_read_only(cms)
         upgrade(atlas if first == "cms" else cms)
         wait_until_same(atlas, cms)
         assert cms.query("SELECT state FROM replicas WHERE name = 'd.f2'") == [("T",)]

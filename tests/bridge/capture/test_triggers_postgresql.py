@@ -33,7 +33,7 @@ from tests.support.databases.instances import Instance, settle
 from tests.support.databases.killed_processes import at, failpoint
 from tests.support.databases.rucio_postgres import PostgresInstance
 
-__all__ = ["atlas"]  # fixtures
+__all__ = ["atlas"]  # a fixture
 
 
 pytestmark = pytest.mark.postgres

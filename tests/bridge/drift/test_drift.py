@@ -32,9 +32,6 @@ from tests.support.databases.filled import (
 from tests.support.databases.instances import Instance, settle
 from tests.support.plugins.repetitions import times
 
-# ---- compare and repair
-
-
 # ---- the edits
 
 AT = "WHERE scope = 'atlas' AND name ="

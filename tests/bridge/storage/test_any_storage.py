@@ -16,7 +16,7 @@ from rucio.db.sqla import models
 from rucio.db.sqla.constants import ReplicaState, RSEType
 from sqlalchemy import delete, update
 
-from tests.bridge.storage import support
+from tests.support.bridge import storage
 from tests.support.bridge.storage import CLASSES, SCOPE, SRM, changing, check_same, protocol, unshared
 from tests.support.databases import polled
 from tests.support.databases.instances import REFUSALS, Instance
@@ -82,12 +82,12 @@ HISTORIES = st.tuples(NEW, st.lists(st.lists(STEPS, min_size=1, max_size=3), min
 
 def _add(at: Instance, name: str, new: tuple[Any, ...]) -> None:
     protocols, columns, files, folder = new
-    support.add_rse(at, *{(p["scheme"], p["hostname"], p["port"]): p for p in protocols}.values(), name=name, **columns)
+    storage.add_rse(at, *{(p["scheme"], p["hostname"], p["port"]): p for p in protocols}.values(), name=name, **columns)
     _copy(at, name, files, folder)
 
 
 def _copy(at: Instance, name: str, files: Sequence[str], folder: Any) -> None:
-    support.copy(at, files, name, folder)
+    storage.copy(at, files, name, folder)
 
 
 def _lose(at: Instance, name: str, files: Sequence[str]) -> None:
@@ -127,8 +127,8 @@ CHANGES: dict[str, Callable[..., None]] = {
     "copy": _copy,
     "lose": _lose,
     "state": _set_state,
-    "attribute": lambda at, name, pair: support.set_attribute(at, *pair, name),
-    "update": lambda at, name, columns: support.update(at, name, **columns),
+    "attribute": lambda at, name, pair: storage.set_attribute(at, *pair, name),
+    "update": lambda at, name, columns: storage.update(at, name, **columns),
     "add protocol": _add_protocol,
     "change protocol": _at_protocol(rse.update_protocols),
     "delete protocol": _at_protocol(rse.del_protocols),

@@ -15,7 +15,7 @@ from tests.support.databases.instances import Instance, everything
 from tests.support.web.granted_scope import GUEST, PRIVATE, SHARED, atlas
 from tests.support.web.guest_server import ask, guest_token
 
-__all__ = ["atlas"]  # fixtures
+__all__ = ["atlas"]  # a fixture
 
 
 OPEN, SECRET = f"/dids/{SHARED}/open", {"scope": PRIVATE, "name": "secret.f"}

@@ -18,7 +18,7 @@ from tests.support.plugins.repetitions import times
 from tests.support.web.guest_server import ask
 from tests.support.web.queried_server import FAR, FOREIGN, PRIVATE, SHARED, Asked, Known, server
 
-__all__ = ["server"]  # fixtures
+__all__ = ["server"]  # a fixture
 
 
 pytestmark = pytest.mark.postgres

@@ -21,7 +21,7 @@ from tests.support.plugins.repetitions import times
 from tests.support.web.guest_server import ask, guest_token
 from tests.support.web.requested_server import FOREIGN, PRIVATE, SHARED, World, world
 
-__all__ = ["world"]  # fixtures
+__all__ = ["world"]  # a fixture
 
 
 SECRETS = ("secret", "deadbeef", "VAULT", "carol", PRIVATE)

@@ -14,7 +14,7 @@ from tests.support.federation_commands import charter, member
 from tests.support.new_members import NewMember
 from tests.support.nodes import wait_until
 
-__all__ = ["member"]  # fixtures
+__all__ = ["member"]  # a fixture
 
 
 SETUP = ["setup-keys", "setup-tables", "setup-files"]

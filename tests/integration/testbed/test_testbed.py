@@ -25,7 +25,7 @@ from nsync.testbed.site import rse_names
 from tests.support.testbed_commands import directory, family, nsync, up
 from tests.support.testbeds import rucio
 
-__all__ = ["directory"]  # fixtures
+__all__ = ["directory"]  # a fixture
 
 
 pytestmark = pytest.mark.servers
