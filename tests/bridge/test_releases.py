@@ -1,7 +1,7 @@
 """Tests that the database of each release can be upgraded, and goes on.
 
 tests/bridge/releases has a database of cms from each release, with data of every kind. The first
-run of a new release stores its own there, and fails: commit the file with the release.
+run of a new release fails, and says where it has put its own: copy the file there and commit it.
 
 Two commits call themselves 0.2.0. The files with 8686c51 in their name are from the released one.
 """
@@ -45,11 +45,12 @@ def dumped(instance: Instance) -> bytes:
 
 @pytest.mark.long
 @pytest.mark.skipif(".dev" in nsync.__version__, reason="a version in development is no release")
-def test_this_release_is_stored(cms: Instance) -> None:
+def test_this_release_is_stored(cms: Instance, tmp_path: Path) -> None:
     path = STORED / f"{nsync.__version__}{SUFFIXES[cms.engine.name]}"
     if not path.exists():
-        path.write_bytes(gzip.compress(dumped(cms), mtime=0))
-        pytest.fail(f"{path} is new: commit it with the release")
+        made = tmp_path / path.name
+        made.write_bytes(gzip.compress(dumped(cms), mtime=0))
+        pytest.fail(f"this release is not stored: run 'cp {made} {path}', and commit the file")
 
 
 def upgrade(engine: Engine) -> None:

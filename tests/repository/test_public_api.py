@@ -34,6 +34,7 @@ def test_importing_it_loads_none_of_the_heavy_libraries(module: str) -> None:
 
 
 def test_all_is_sorted_complete_and_there() -> None:
+    """That no released name is lost is tested in tests/compatibility/test_surface.py."""
     names = list(nsync.__all__)
     assert names == sorted(set(names)) and dir(nsync) == names
     assert [name for name in names if not hasattr(nsync, name)] == []
@@ -49,4 +50,4 @@ def test_every_module_says_what_it_is_for() -> None:
         for path in sorted(SOURCE.rglob("*.py"))
         if path.stat().st_size and not ast.get_docstring(ast.parse(path.read_text(encoding="utf-8")))
     ]
-    assert silent == ["nsync.__main__"] or silent == []
+    assert silent == []

@@ -1,5 +1,6 @@
-"""Tests requests that a reviewer found to reach beyond what a user of another instance may see or
-do.
+"""Tests requests that try to reach beyond what a user of another instance may see or do.
+
+Language models found these requests; this is no security review by a person.
 
 cms has a grant for everything in atlas.shared, and a quota. Still nothing outside may change.
 """

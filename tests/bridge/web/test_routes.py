@@ -1,8 +1,8 @@
 """Tests which paths of Rucio's server a user of another instance can use.
 
-People have reviewed each path in `routes.txt`. Those that are called `own` check by themselves who
-asks. If a new release of Rucio has another path, a test
-here fails until somebody reviews it. Until then, nsync refuses requests to this path.
+Language models have classified each path in `routes.txt`; this is no security review by a person.
+The paths that are called `own` authenticate the client by themselves. If a new release of Rucio has
+another path, a test here fails until it is classified. Until then, nsync refuses requests to it.
 """
 
 from __future__ import annotations

@@ -127,18 +127,19 @@ def test_what_cannot_be_is_named(options: Options, option: str, values: tuple[st
 
 
 @pytest.mark.parametrize(
-    ("option", "value"),
+    ("option", "value", "expected"),
     [
-        ("sleep_time", "0.01"),
-        ("gossip_interval", "86400"),
-        ("listen", "0.0.0.0:65535"),
-        ("source_address", "::1"),
-        ("metrics", "127.0.0.1:1"),
+        ("sleep_time", "0.01", {"sleep_time_s": 0.01}),
+        ("gossip_interval", "86400", {"gossip_interval_s": 86400}),
+        ("listen", "0.0.0.0:65535", {"host": "0.0.0.0", "port": 65535}),
+        ("source_address", "::1", {"source_address": "::1"}),
+        ("metrics", "127.0.0.1:1", {"metrics": ("127.0.0.1", 1)}),
     ],
 )
-def test_what_is_at_the_edge_is_taken(options: Options, option: str, value: str) -> None:
+def test_what_is_at_the_edge_is_taken(options: Options, option: str, value: str, expected: dict[str, object]) -> None:
     options[option] = value
-    config.read()
+    settings = config.read()
+    assert {name: getattr(settings, name) for name in expected} == expected
 
 
 def test_scopes_are_mapped_and_none_that_is_shared(options: Options) -> None:

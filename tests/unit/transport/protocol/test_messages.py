@@ -12,7 +12,7 @@ from typing import Callable
 import msgpack
 import pytest
 import zstandard
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from nsync.core.charter.charter import Place
@@ -341,11 +341,13 @@ def test_a_flipped_bit_is_a_protocol_error_or_other_frames(sent: list[bytes], po
 
 
 @given(st.binary(max_size=2000))
+@example(struct.pack(">I", 500) + bytes(500))
 def test_random_content_in_a_good_stream(data: bytes) -> None:
     try:
-        messages.decode_frames(zstandard.compress(data), MIB)
+        found = messages.decode_frames(zstandard.compress(data), MIB)
     except ProtocolError:
         return
+    assert b"".join(struct.pack(">I", len(frame)) + frame for frame in found) == data
 
 
 @pytest.mark.parametrize("length", [0, messages.FRAME_BYTES_MIN - 1, FRAME_BYTES_MAX + 1, 0xFFFFFFFF])
