@@ -568,7 +568,7 @@ def test_a_grantee_that_says_the_same_twice_publishes_once(federation: list[Inst
     assert cms.work() == 0
 
 
-def test_a_stranger_in_a_scope_changes_nothing(federation: list[Instance]) -> None:
+def test_an_instance_without_a_grant_changes_nothing_in_a_scope(federation: list[Instance]) -> None:
     atlas, cms, belle2 = federation
     cms.add_did("cms", "d1")
     settle(federation)

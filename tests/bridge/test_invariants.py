@@ -416,7 +416,7 @@ def test_invariant_12_counters_receive_each_change_once(either: list[Instance]) 
 
 
 def test_invariant_13_rights_are_judged_by_causal_position(either: list[Instance]) -> None:
-    """A statement counts if its author had the right to make it at this point of its log. If the
+    """A statement is valid if its author had the right to make it at this point of its log. If the
     end of a key makes statements void later, no instance deletes its own files."""
     atlas, cms, belle2 = either
     adopt(either, charter_document())

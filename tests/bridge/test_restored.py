@@ -189,7 +189,7 @@ def test_nsync_that_is_installed_anew_takes_nothing_back(either: list[Instance])
 
 
 @pytest.mark.long
-def test_a_stolen_key_is_closed_and_nothing_of_the_thief_counts(either: list[Instance], machines: Machines) -> None:
+def test_a_stolen_key_is_revoked_and_nothing_of_the_thief_is_valid(either: list[Instance], machines: Machines) -> None:
     atlas, cms, belle2 = either
     adopt(either, charter_document())
     cms.publish_dataset("cms", "x1")
@@ -232,8 +232,8 @@ def test_documents_only_grow(federation: list[Instance]) -> None:
 
 
 def test_a_new_key_voids_nothing(either: list[Instance]) -> None:
-    """cms signs with its old key while the manifest with the new key spreads. Nobody closes the old
-    key."""
+    """cms signs with its old key while the manifest with the new key spreads. Nobody revokes the
+    old key."""
     atlas, cms, _ = either
     adopt(either, charter_document())
     cms.publish_dataset("cms", "x1")

@@ -308,7 +308,7 @@ def edit_unseen(instance: Instance, *statements: str) -> None:
         triggers.install(connection)
 
 
-def test_files_at_several_places_and_in_an_archive(federation: list[Instance], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_files_at_several_rses_and_in_an_archive(federation: list[Instance], monkeypatch: pytest.MonkeyPatch) -> None:
     use_sheets(monkeypatch)
     atlas, cms, _ = federation
     with atlas.session() as session:
@@ -362,7 +362,7 @@ def test_paths_in_a_sheet_follow_the_algorithm(
     assert packed(cms) == 2 and sorted(cms.query("SELECT path FROM replicas")) == [("atlas/x",), ("atlas/y",)]
 
 
-def test_what_a_changeset_says_beside_a_sheet_counts(federation: list[Instance]) -> None:
+def test_what_a_changeset_says_beside_a_sheet_takes_effect(federation: list[Instance]) -> None:
     """This nsync never says it so, but another implementation may."""
     atlas, cms, _ = federation
     columns = {"bytes": (1,), "adler32": (b"1234",)}

@@ -18,7 +18,7 @@ from tests.support.released import RELEASED, ReleaseSite, mixed, wait_for
 pytestmark = pytest.mark.postgres
 
 
-def lend(atlas: ReleaseSite) -> None:
+def share_storage(atlas: ReleaseSite) -> None:
     """Publishes a dataset at storage of each kind that 0.2.0 got wrong, except srm."""
     atlas.publish_dataset("atlas", "d")
     inner = protocol("file", None, lan=1, prefix="/lustre/")
@@ -54,7 +54,7 @@ def test_upgrades_put_right_what_the_release_did(
     postgres_server: Server, rucio_on_postgres: str, tmp_path: Path, first: str
 ) -> None:
     with mixed(postgres_server, rucio_on_postgres, tmp_path, (RELEASED, RELEASED)) as (atlas, cms):
-        lend(atlas)
+        share_storage(atlas)
         atlas.serve()
         node = cms.serve()
         wait_for(lambda: len(cms.query("SELECT 1 FROM replicas")) == 11, atlas, cms)
@@ -79,7 +79,7 @@ def test_a_released_peer_gets_only_what_it_understands(
     postgres_server: Server, rucio_on_postgres: str, tmp_path: Path
 ) -> None:
     with mixed(postgres_server, rucio_on_postgres, tmp_path, (None, RELEASED)) as (atlas, cms):
-        lend(atlas)
+        share_storage(atlas)
         lend_srm(atlas)
         atlas.serve()
         cms.serve()

@@ -318,7 +318,7 @@ FAULTS = (
     Fault(
         "everybody can write in every scope",
         wrapped(Rulings, "ruling", _effective_of_anybody),
-        f"{CONCURRENCY}::test_a_stranger_in_a_scope_changes_nothing",
+        f"{CONCURRENCY}::test_an_instance_without_a_grant_changes_nothing_in_a_scope",
     ),
     # ---- catalogue
     Fault(
@@ -555,17 +555,17 @@ FAULTS = (
     Fault(
         "a row with another value is no drift",
         function(compare.compare, lambda entry, row: []),
-        f"{DRIFTS}::test_edits_of_foreign_rows_are_found_and_mended",
+        f"{DRIFTS}::test_edits_of_foreign_rows_are_found_and_fixed",
     ),
     Fault(
         "rows that the catalogue does not show are not looked for",
         method(UnexpectedRows, "parts", lambda self, counts: ()),
-        f"{DRIFTS}::test_edits_of_foreign_rows_are_found_and_mended",
+        f"{DRIFTS}::test_edits_of_foreign_rows_are_found_and_fixed",
     ),
     Fault(
         "a missing row hides an unexpected one",
         wrapped(Comparison, "_mismatches", _counts_what_is_missing),
-        f"{DRIFTS}::test_edits_of_foreign_rows_are_found_and_mended",
+        f"{DRIFTS}::test_edits_of_foreign_rows_are_found_and_fixed",
     ),
     Fault(
         "private rows are reported",
@@ -584,12 +584,12 @@ FAULTS = (
             "_standings",
             lambda original: lambda self, said: dict.fromkeys(original(self, said), compare.DRIFT),
         ),
-        f"{DRIFTS}::test_own_rows_are_never_mended_and_are_told_from_what_waits_for_the_node",
+        f"{DRIFTS}::test_own_rows_are_never_fixed_and_are_told_from_what_waits_for_the_node",
     ),
     Fault(
         "no row counts as not published yet",
         method(Comparison, "_is_pending", lambda self, fact: False),
-        f"{DRIFTS}::test_own_rows_are_never_mended_and_are_told_from_what_waits_for_the_node",
+        f"{DRIFTS}::test_own_rows_are_never_fixed_and_are_told_from_what_waits_for_the_node",
     ),
     Fault(
         "a row that waits for the home is reported as drift",

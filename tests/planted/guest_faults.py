@@ -156,7 +156,7 @@ GUEST_FAULTS = [
     Fault(
         "the path is read after it was decoded",
         function(names.route_exactly, lambda: None),
-        "bridge.web.test_names::test_the_door_checks_the_did_that_rucio_shows",
+        "bridge.web.test_names::test_the_request_filter_checks_the_did_that_rucio_shows",
     ),
     Fault("a guest sees every DID", method(Rights, "seen", lambda self, dids, by_grants=True: set(dids)), READS),
     Fault("a guest sees who owns a DID", method(answers, "PRIVATE", frozenset()), READS),

@@ -102,7 +102,7 @@ def _one_head_each(original: Original) -> Original:
 
 
 def _void_beside_another(original: Original) -> Original:
-    """Lets a log count only up to its first branches, unless its key is closed."""
+    """Lets a log be valid only up to its first branches, unless its key is revoked."""
 
     def counted_until(tree: Any, ends: Any) -> Any:
         left = [branch.first - 1 for branch in tree.values() if branch.parent is not None]
@@ -329,7 +329,7 @@ LOG_FAULTS = (
     Fault(
         "a key no longer counts if the newest manifest leaves it out",
         wrapped(KnownDocuments, "_ranked", _only_the_newest),
-        "unit.core.charter.test_documents::test_a_manifest_that_leaves_out_a_key_closes_nothing",
+        "unit.core.charter.test_documents::test_a_manifest_that_leaves_out_a_key_revokes_nothing",
     ),
     Fault(
         "the longest line of charters counts, even without the version by which an organisation joined",

@@ -175,7 +175,7 @@ class Player:
         return twin
 
     def _rekey(self, index: int, name: str, machine: int, all_ends: bool) -> None:
-        """Publishes a charter that closes the key of a machine, and continues with a new key. The
+        """Publishes a charter that revokes the key of a machine, and continues with a new key. The
         key ends where this machine stopped, or at all ends of its log that the machine knows."""
         writer = self._who(name, machine)
         if (

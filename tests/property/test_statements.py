@@ -70,5 +70,5 @@ def count_queries_of_the_home(void: int) -> int:
     return count
 
 
-def test_what_a_stranger_said_without_a_right_is_not_read_again() -> None:
+def test_what_was_published_without_a_right_is_not_read_again() -> None:
     assert count_queries_of_the_home(2048) == count_queries_of_the_home(1)

@@ -151,7 +151,9 @@ def _counts_or_waits(log: Transaction, one: Statement, place: tuple[bytes, int])
 
 @settings(max_examples=times(3, 100))
 @given(STORIES, st.randoms(use_true_random=False))
-def test_what_an_instance_may_say_is_what_counts_or_waits(steps: Sequence[tuple[Any, ...]], rng: random.Random) -> None:
+def test_what_an_instance_may_publish_is_what_is_valid_or_waits(
+    steps: Sequence[tuple[Any, ...]], rng: random.Random
+) -> None:
     with disposed(memory_engine()) as engine:
         check_allowed(engine, steps, rng)
 

@@ -2,7 +2,7 @@
 changesets of its own.
 
 This is for trying things out, for examples and for tests. A changeset is made and applied as with
-the SQL store. Segments are not checked: if they come from strangers, the caller decodes and checks
+the SQL store. Segments are not checked: if they come from peers, the caller decodes and checks
 them first (log.admission.check_segment).
 """
 

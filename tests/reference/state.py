@@ -1,8 +1,8 @@
 """Computes a whole namespace in memory, in the obvious way. Tests compare the SQL store with it.
 
-Which statements count is computed again for each segment (`tests.reference.world`). `catalogue` is
-kept up to date by `catalogue.derive`, as in a store. `recomputed` derives everything from nothing
-but the statements.
+Which statements are valid is computed again for each segment (`tests.reference.world`). `catalogue`
+is kept up to date by `catalogue.derive`, as in a store. `recomputed` derives everything from
+nothing but the statements.
 """
 
 from __future__ import annotations
@@ -86,7 +86,7 @@ class MemoryNamespace:
         return MemoryState(self.history, {}, {}).about(dids)
 
     def stated_keys(self) -> set[Key]:
-        """Returns every key with a statement, whether it counts or not."""
+        """Returns every key with a statement, whether it is valid or not."""
         return {statement.key for segment in self._segments for statement in self.history.statements_of(segment)}
 
     def ends(self) -> list[Dep]:

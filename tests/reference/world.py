@@ -65,7 +65,7 @@ def _decoded(ops: tuple[bytes, ...]) -> tuple[tuple[OpContent, ...], ...]:
 
 
 class History:
-    """Holds segments, in causal order, and tells which of their statements count under one
+    """Holds segments, in causal order, and tells which of their statements are valid under one
     charter."""
 
     def __init__(self, charter: Charter, segments: Iterable[Segment]) -> None:
@@ -82,8 +82,8 @@ class History:
         return [node for node in self.nodes.values() if node.header.author == author]
 
     def counted_segments(self, author: bytes) -> list[SegmentNode]:
-        """Returns the segments of `author`'s log that count. Of a closed key, these lead to its
-        ends, once all ends are here (R5.1)."""
+        """Returns the segments of `author`'s log that are valid. Of a revoked key, these lead to
+        its ends, once all ends are here (R5.1)."""
         key, log = self.charter.key_of(author), self.log_of(author)
         if key is None:
             return []
@@ -109,7 +109,7 @@ class History:
                 yield from statements_in(node)
 
     def statements_of(self, segment: Segment) -> Iterator[LoggedStatement]:
-        """Yields the statements of one segment, whether they count or not."""
+        """Yields the statements of one segment, whether they are valid or not."""
         return statements_in(self.nodes[segment.hash])
 
     @cached_property

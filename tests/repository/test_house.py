@@ -39,7 +39,7 @@ def test_a_folder_can_be_read_at_a_glance() -> None:
     assert {name: its for name, its in modules.items() if len(its - {"__init__", "__main__"}) > MODULES_MAX} == {}
 
 
-def test_examples_need_nothing_but_the_front_door() -> None:
+def test_examples_import_only_the_package_nsync() -> None:
     for path in sorted((ROOT / "examples").glob("*.py")):
         for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
             if isinstance(node, ast.ImportFrom) and (node.module or "").startswith("nsync"):

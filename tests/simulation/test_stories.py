@@ -78,7 +78,7 @@ ALONE: Mapping[str, tuple[int, Sequence[str]]] = {
 @pytest.mark.long
 @pytest.mark.parametrize(("first", "kinds"), ALONE.values(), ids=ALONE)
 def test_beside_faults_of_one_kind(first: int, kinds: Sequence[str]) -> None:
-    """If this fails too, one knows which fault is not mended. The sample above has all of them."""
+    """If this fails too, one knows which fault is not fixed. The sample above has all of them."""
     for seed in range(first, first + 10):
         assert Simulation(seed, kinds=kinds).run().changesets
 
@@ -86,7 +86,7 @@ def test_beside_faults_of_one_kind(first: int, kinds: Sequence[str]) -> None:
 # ---- what a seed decides
 
 
-def test_one_seed_tells_one_story() -> None:
+def test_one_seed_gives_one_scenario() -> None:
     first, other, _ = results(SAMPLE)
     assert first.trace_hash != other.trace_hash
     code = f"from tests.support.simulator import Simulation; print(Simulation({first.seed}).run().trace_hash)"
@@ -98,7 +98,7 @@ def test_one_seed_tells_one_story() -> None:
 
 
 @pytest.mark.long
-def test_a_fault_that_never_happens_fails_the_story(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_fault_that_never_happens_fails_the_scenario(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("tests.support.simulator.faults.Dice.strike", lambda self, kind: False)
     monkeypatch.setattr("tests.support.simulator.director.BURSTS_MAX", 1)
     with pytest.raises(AssertionError, match="was to have delay, loss, and that never happened"):
@@ -114,7 +114,7 @@ def test_a_fault_that_never_happens_fails_the_story(monkeypatch: pytest.MonkeyPa
         (1, ["loss"], "have 2"),
     ],
 )
-def test_a_story_that_cannot_be_told_says_so(peers: int, kinds: list[str], text: str) -> None:
+def test_a_scenario_that_cannot_be_run_says_so(peers: int, kinds: list[str], text: str) -> None:
     with pytest.raises(ConfigError, match=text):
         Simulation(1, peers, kinds).run()
 

@@ -84,7 +84,8 @@ def configure(path: Path, to: Optional[Path] = None, **sections: Mapping[str, st
 
 
 class ProductionSite(Instance):
-    """Holds one site, with the scope `NAME.open`, the lent RSE DISK, and the accounts of a testbed.
+    """Holds one site, with the scope `NAME.open`, the shared RSE DISK, and the accounts of a
+    testbed.
 
     What an `Instance` does as its users (`publish_dataset`, `session` …), `query` and `edit` go
     straight to the database, as the owner of the tables. There is no `bridge`.

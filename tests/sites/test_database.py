@@ -26,7 +26,8 @@ def opened(held: ExitStack, address: str, sql: str = "SELECT pg_current_xact_id(
 
 
 def lend_another_rse(site, name: str) -> None:
-    """Gives a file a replica at a new RSE, and then lends this. Only an audit finds the replica."""
+    """Gives a file a replica at a new RSE, and then shares this. Only an audit finds the
+    replica."""
     with site.session() as session:
         made = rse.add_rse("DISK2", session=session)
         rse.add_protocol(made, disk_protocol(f"{site.home}/rse/DISK2/"), session=session)

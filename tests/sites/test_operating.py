@@ -11,7 +11,7 @@ def doctor(site) -> str:
     return " ".join(site.says("doctor", codes=(4,)).split())
 
 
-def test_after_sighup_the_options_count_unless_one_is_wrong(new_site):
+def test_after_sighup_the_options_take_effect_unless_one_is_wrong(new_site):
     site = new_site("ska")
     site.add_did(site.scope, "not-public")
     site.found()

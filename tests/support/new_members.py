@@ -64,7 +64,7 @@ class NewMember(Instance):
 
     @property
     def public_key(self) -> str:
-        """Returns the public half of the key with which its node signs."""
+        """Returns the public key of its node."""
         return SigningKey.load(self.home / "nsync" / "nsync.key").public.hex()
 
     def invitation(self) -> str:

@@ -170,7 +170,7 @@ def test_content_that_comes_later_below_a_public_container_is_published(instance
     assert atlas.rows() == cms.rows()
 
 
-def test_a_door_that_moves_is_followed(instances: list[Instance]) -> None:
+def test_a_storage_endpoint_that_moves_is_followed(instances: list[Instance]) -> None:
     atlas, cms, _ = instances
     atlas.add_scope("atlas")
     atlas.add_files("atlas", ["f1"])

@@ -1,5 +1,5 @@
-"""Tests that the replicas at an RSE are published when it is lent, and withdrawn when it is no
-longer lent.
+"""Tests that the replicas at an RSE are published when it is shared, and withdrawn when it is no
+longer shared.
 
 Nobody has to ask for it, and Rucio's cache of RSE expressions has no influence.
 """
@@ -44,11 +44,11 @@ def add_rse(at: Instance, names: Sequence[str] = FILES, **attributes: object) ->
         add_replicas(rse_id, files, ROOT, session=session)
 
 
-def lend(at: Instance, is_lent: bool) -> None:
+def share_rse(at: Instance, is_shared: bool) -> None:
     """Sets the attribute that the RSE expression asks for, or removes it."""
     with at.session() as session:
         rse_id = core_rse.get_rse_id("TAPE", include_deleted=False, session=session)
-        if is_lent:
+        if is_shared:
             core_rse.add_rse_attribute(rse_id, "OpenData", True, session=session)
         else:
             core_rse.del_rse_attribute(rse_id, "OpenData", session=session)
@@ -76,7 +76,7 @@ def in_catalogue(at: Instance) -> set[str]:
     return {fact.did.name for fact in at.catalogue() if isinstance(fact, Replica) and fact.rse == TAPE}
 
 
-def test_an_rse_whose_name_is_not_allowed_is_not_lent_until_it_is_renamed(
+def test_an_rse_whose_name_is_not_allowed_is_not_shared_until_it_is_renamed(
     instances: list[Instance], caplog: pytest.LogCaptureFixture
 ) -> None:
     """Others could not give it a name in their Rucio either."""
@@ -134,13 +134,13 @@ def test_an_rse_that_is_younger_than_rucios_cached_answer(either: list[Instance]
     assert rse_expression_parser.REGION.get(sha256(f"({EXPRESSION})|NOSUCHRSE".encode()).hexdigest()) is NO_VALUE
 
 
-def test_an_rse_that_is_lent_later_and_then_no_longer(either: list[Instance]) -> None:
+def test_an_rse_that_is_shared_later_and_then_no_longer(either: list[Instance]) -> None:
     atlas, cms, belle2 = either
     add_rse(atlas)
     settle(either)
     assert in_catalogue(atlas) == in_rucio(cms) == set()
-    for is_lent, expected in ((True, set(FILES)), (False, set()), (True, set(FILES))):
-        lend(atlas, is_lent)
+    for is_shared, expected in ((True, set(FILES)), (False, set()), (True, set(FILES))):
+        share_rse(atlas, is_shared)
         settle(either)
         assert in_catalogue(atlas) == in_rucio(cms) == in_rucio(belle2) == expected
         assert in_rucio(atlas) == set(FILES), "atlas keeps its own replicas"
@@ -164,7 +164,7 @@ def test_a_column_of_the_rse_counts_as_an_attribute_does(either: list[Instance])
     assert in_rucio(cms) == set()
 
 
-def test_the_setting_counts_from_the_next_start(either: list[Instance]) -> None:
+def test_the_setting_takes_effect_at_the_next_start(either: list[Instance]) -> None:
     atlas, cms, _ = either
     add_rse(atlas, tier="2")
     settle(either)
@@ -193,8 +193,8 @@ def test_without_triggers_too(either: list[Instance]) -> None:
     atlas = poll(either[0])
     add_rse(atlas)
     work_now(atlas)
-    for is_lent, expected in ((True, set(FILES)), (False, set())):
-        lend(atlas, is_lent)
+    for is_shared, expected in ((True, set(FILES)), (False, set())):
+        share_rse(atlas, is_shared)
         work_now(atlas)
         assert in_catalogue(atlas) == expected
 
@@ -208,28 +208,28 @@ def work_in_parts(instance: KillableInstance) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("is_lent", [True, pytest.param(False, marks=pytest.mark.long)])
-def test_killed_amid_the_replicas_of_an_rse(ground: DatabaseCopier, is_lent: bool) -> None:
+@pytest.mark.parametrize("is_shared", [True, pytest.param(False, marks=pytest.mark.long)])
+def test_killed_amid_the_replicas_of_an_rse(ground: DatabaseCopier, is_shared: bool) -> None:
     """All replicas are published or withdrawn, each of them once."""
     names = [f"g{i:02d}" for i in range(30)]
     atlas = ground.instance("atlas")
     atlas.join(["atlas"])
     atlas.add_scope("atlas")
-    add_rse(atlas, names, **({} if is_lent else {"OpenData": True}))
+    add_rse(atlas, names, **({} if is_shared else {"OpenData": True}))
     atlas.work()
     before = len(atlas.frames())
-    lend(atlas, is_lent)
+    share_rse(atlas, is_shared)
     for place in (failpoint("work-after-commit", 2), failpoint("publish-logged"), failpoint("work-before-commit", 2)):
         run_and_kill(atlas, place, work_in_parts)
     assert 0 < len(in_catalogue(atlas)) < len(names)
     run(atlas, work_in_parts)
-    assert in_catalogue(atlas) == (set(names) if is_lent else set())
+    assert in_catalogue(atlas) == (set(names) if is_shared else set())
     ops = [op for frame in atlas.frames()[before:] for op in decode_frame(frame).ops]
     said = Counter((type(s), s.key.did.name) for op in ops for s in decode_op(op) if isinstance(s.key, Replica))
-    assert said == Counter((Assert if is_lent else Retract, name) for name in names)
+    assert said == Counter((Assert if is_shared else Retract, name) for name in names)
 
 
-def test_replicas_at_an_rse_that_is_not_lent_stay_private(instances: list[Instance]) -> None:
+def test_replicas_at_an_rse_that_is_not_shared_stay_private(instances: list[Instance]) -> None:
     atlas, cms, _ = instances
     atlas.add_scope("atlas")
     with atlas.session() as session:

@@ -148,7 +148,7 @@ def test_where_nobody_edited_anything_nothing_is_found(cms: Instance) -> None:
 
 
 @pytest.mark.long
-def test_each_edit_is_found_by_entry_and_field_mended_and_then_not_found(cms: Instance) -> None:
+def test_each_edit_is_found_by_entry_and_field_fixed_and_then_not_found(cms: Instance) -> None:
     before = cms.rows()
     for one in edits_for(cms):
         cms.edit(*map(escape_colons, one.sql))
@@ -165,7 +165,7 @@ def test_each_edit_is_found_by_entry_and_field_mended_and_then_not_found(cms: In
 
 
 @pytest.mark.parametrize("seed", range(times(2, 9)))
-def test_random_edits_are_all_found_and_mended_at_once(cms: Instance, seed: int) -> None:
+def test_random_edits_are_all_found_and_fixed_at_once(cms: Instance, seed: int) -> None:
     """Of edits that touch the same field, only one is done."""
     rng, before = random.Random(seed), cms.rows()
     chosen = edits_for(cms)
@@ -306,7 +306,7 @@ def test_a_replica_that_local_rules_lock_is_not_removed(cms: Instance) -> None:
     )
 
 
-def test_what_does_not_fit_is_left_and_the_rest_is_mended(cms: Instance) -> None:
+def test_what_does_not_fit_is_left_and_the_rest_is_fixed(cms: Instance) -> None:
     cms.edit(
         f"DELETE FROM dids_opendata_doi {AT} 'd2'",
         insert_open_data("'cms.private', 'mine'", "state", "'D'"),
@@ -332,7 +332,7 @@ def share_a_dataset(federation: list[Instance]) -> tuple[Instance, Instance]:
     return atlas, cms
 
 
-def test_edits_of_foreign_rows_are_found_and_mended(federation: list[Instance]) -> None:
+def test_edits_of_foreign_rows_are_found_and_fixed(federation: list[Instance]) -> None:
     _, cms = share_a_dataset(federation)
     before = cms.rows()
     path = f"UPDATE replicas SET path = '/else' {AT} 'd1.f1' AND {RSE}"
@@ -363,7 +363,7 @@ def test_of_private_rows_nothing_is_told_and_of_parked_ones_only_how_many(federa
     assert diff(cms).differences == [] and diff(cms).counts[PARKED] == 1
 
 
-def test_own_rows_are_never_mended_and_are_told_from_what_waits_for_the_node(federation: list[Instance]) -> None:
+def test_own_rows_are_never_fixed_and_are_told_from_what_waits_for_the_node(federation: list[Instance]) -> None:
     """One own row was changed without a trigger, so it needs an audit. Another one is in the
     outbox, so it waits for the node. A repair changes neither of them."""
     atlas, _ = share_a_dataset(federation)
@@ -411,7 +411,7 @@ def test_an_unlocked_replica_goes_though_another_one_of_its_file_is_locked(cms: 
     assert repair_all(cms).left == {} and cms.query("SELECT lock_cnt FROM replicas WHERE name = 'c1.f0'") == [(1,)]
 
 
-def test_of_a_did_of_which_local_users_have_something_to_say_nothing_is_mended(
+def test_of_a_did_of_which_local_users_have_something_to_say_nothing_is_fixed(
     federation: list[Instance], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A grantee can have the right to change one field of a DID and not another one. A repair of
@@ -445,7 +445,7 @@ def test_a_private_file_that_is_attached_to_foreign_open_data_stays_private(fede
     assert "cms.private:secret" not in set(map(str, cms.catalogue()))
 
 
-def test_of_too_much_for_one_transaction_the_rest_is_mended_by_the_next(
+def test_of_too_much_for_one_transaction_the_rest_is_fixed_by_the_next(
     federation: list[Instance], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     _, cms = share_a_dataset(federation)

@@ -406,7 +406,7 @@ def test_killed_amid_a_rebuild(ground: DatabaseCopier, author: KillableInstance)
 
 @pytest.mark.long
 def test_killed_amid_an_adoption(ground: DatabaseCopier, author: KillableInstance) -> None:
-    """The new manifest of cms closes its key after the first segment. So nsync must take back what
+    """The new manifest of cms revokes its key after the first segment. So nsync must take back what
     cms signed later."""
     source = ground.instance("belle2", author)
     cms = ground.instance("cms")

@@ -55,7 +55,7 @@ def asked(cms: Instance, directory: Path) -> Any:
 
 def test_rucios_core_tells_where_a_did_comes_from_and_nothing_can_be_set(cms: Instance, tmp_path: Path) -> None:
     before = asked(cms, tmp_path)
-    assert before["open"] == {}, "no charter is in force yet"
+    assert before["open"] == {}, "no charter is in effect yet"
     cms.bridge.adopt(charter_document(), cms.now_ms)
     with cms.session() as session:
         fact = next(fact for fact in cms.catalogue() if str(fact) == "atlas:d1.f0")

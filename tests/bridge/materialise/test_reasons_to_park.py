@@ -273,7 +273,7 @@ def is_written(atlas: Instance) -> bool:
         (protocol("rucio.rse.protocols.xrootd.Default", "-oProxyCommand=x"), "which is no scheme and host"),
     ],
 )
-def test_a_protocol_that_its_instance_mends_is_taken(
+def test_a_protocol_that_its_instance_fixes_is_taken(
     either: list[Instance], wrong: Callable[[Instance, Instance], None], reason: str
 ) -> None:
     atlas, cms, _ = either

@@ -87,7 +87,7 @@ def test_a_grantee_says_nothing_about_a_mapped_scope(instances: list[Instance]) 
     assert atlas.query("SELECT state FROM dids_opendata") == [("P",)] and cms.segments(cms.bridge.me.author) == 0
 
 
-def test_a_mapped_scope_does_not_drift_and_what_does_is_mended(instances: list[Instance]) -> None:
+def test_a_mapped_scope_does_not_drift_and_what_does_is_fixed(instances: list[Instance]) -> None:
     """The private scope of the same name is not compared."""
     atlas, cms, _ = instances
     check_mapped_scope(atlas, cms)

@@ -111,7 +111,9 @@ def port() -> Iterator[int]:
         server.shutdown()
 
 
-def test_doctor_reads_as_a_stranger(federation: list[Instance], port: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_doctor_reads_without_credentials(
+    federation: list[Instance], port: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     atlas = federation[0]
     monkeypatch.setattr(stranger, "TIMEOUT_S", 0.5)
     atlas.publish_dataset("atlas", "d")

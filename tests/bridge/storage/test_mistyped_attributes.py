@@ -1,4 +1,4 @@
-"""Tests that an attribute is named if it was meant to lend an RSE, and Rucio's parser does not
+"""Tests that an attribute is named if it was meant to share an RSE, and Rucio's parser does not
 select the RSE by it."""
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ CASES = [
 ]
 
 
-def test_what_was_meant_is_named_and_its_fix_lends_the_rse(template_database: Path, tmp_path: Path) -> None:
+def test_what_was_meant_is_named_and_its_fix_shares_the_rse(template_database: Path, tmp_path: Path) -> None:
     atlas = Instance(template_database, tmp_path, "atlas")
     try:
         for expression, attributes, is_named in CASES:

@@ -46,8 +46,8 @@ APART = [
 def test_each_spelling_of_the_own_storage_is_found(federation: list[Instance]) -> None:
     cms = federation[1]
     inner = protocol("https", None, lan=1, hostname="192.0.2.7", prefix="/lustre/cms/")
-    add_rse(cms, protocol("root", prefix="//eos/cms/", **EOS), inner, is_lent=False)
-    add_rse(cms, protocol("https", hostname="127.0.0.1", port=8443, prefix="/local"), name="NEAR", is_lent=False)
+    add_rse(cms, protocol("root", prefix="//eos/cms/", **EOS), inner, is_shared=False)
+    add_rse(cms, protocol("https", hostname="127.0.0.1", port=8443, prefix="/local"), name="NEAR", is_shared=False)
     restart(cms, StorageSettings(allowed=["root://eos.cern.invalid/eos/cms/open/"]))
     with cms.bridge.database.reading() as tx:
         own = OwnStorage(tx.rows)
@@ -66,7 +66,7 @@ def listed(peer: Instance) -> list[str]:
     return [pfn for pfn, *_ in found if "eos" in pfn]
 
 
-def lend(instances: list[Instance]) -> None:
+def share_storage(instances: list[Instance]) -> None:
     instances[0].publish_dataset("atlas", "d")
     settle(instances)
     add_rse(instances[0], protocol("https", prefix="/eos/cms/private/", **EOS))
@@ -76,9 +76,9 @@ def lend(instances: list[Instance]) -> None:
 
 def test_an_rse_at_the_own_storage_is_parked_until_it_is_allowed(federation: list[Instance]) -> None:
     cms = federation[1]
-    add_rse(cms, protocol("root", prefix="//eos/cms/", **EOS), name="EOS", is_lent=False)
+    add_rse(cms, protocol("root", prefix="//eos/cms/", **EOS), name="EOS", is_shared=False)
     restart(cms, StorageSettings())
-    lend(federation[:2])
+    share_storage(federation[:2])
     url = "https://eos.cern.invalid/eos/cms/private/"
     assert f"{url}, which could reach the storage of EOS" in cms.parked().get(SE, "") and listed(cms) == []
     restart(cms, StorageSettings(allowed=[url]))
@@ -91,9 +91,9 @@ def test_an_rse_at_the_own_storage_is_parked_until_it_is_allowed(federation: lis
 def test_a_local_rse_that_comes_later_parks_the_foreign_one(federation: list[Instance]) -> None:
     atlas, cms, _ = federation
     restart(cms, StorageSettings())
-    lend([atlas, cms])
+    share_storage([atlas, cms])
     assert len(listed(cms)) == 1
-    add_rse(cms, protocol("root", prefix="//eos/cms/", **EOS), name="EOS", is_lent=False)
+    add_rse(cms, protocol("root", prefix="//eos/cms/", **EOS), name="EOS", is_shared=False)
     atlas.publish_dataset("atlas", "later")
     settle([atlas, cms])
     assert set(cms.parked()) == {SE} and listed(cms) == [] and "later" in cms.names("atlas")

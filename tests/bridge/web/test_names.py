@@ -68,7 +68,7 @@ def test_a_guest_writes_exactly_the_did_that_she_names(site: Site) -> None:
     assert sorted(rows) == sorted((name, name, 1) for name in names)
 
 
-def test_the_door_checks_the_did_that_rucio_shows(site: Site) -> None:
+def test_the_request_filter_checks_the_did_that_rucio_shows(site: Site) -> None:
     """cms may see `a/files`, and not `a`."""
     client, token = application().test_client(), guest_token("cms", "atlas")
     assert json.loads(ask(client, token, "GET", f"/dids/{PRIVATE}/a%2Ffiles").text).get("name") == "a/files"

@@ -38,7 +38,7 @@ def client(template_database: Path, tmp_path_factory: pytest.TempPathFactory) ->
     atlas.close()
 
 
-def test_every_path_of_the_server_was_reviewed() -> None:
+def test_every_path_of_the_server_is_classified() -> None:
     served = {
         (method, rule.rule)
         for rule in application().url_map.iter_rules()

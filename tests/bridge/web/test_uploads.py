@@ -83,7 +83,7 @@ def test_a_server_that_is_killed_before_the_commit_has_registered_nothing(atlas:
     assert rows(instance, ["cut.1", "cut.2"]) == [2, 2, 2, 2]
 
 
-def test_a_grant_that_ends_during_the_upload_does_not_count(atlas: Served) -> None:
+def test_a_grant_that_ends_during_the_upload_is_not_valid(atlas: Served) -> None:
     instance, client = atlas
     token, home = guest_token("belle2", "atlas"), CHARTER.organisation("atlas")
     assert ask(client, token, "GET", "/accounts/guest-belle2").status_code == 200

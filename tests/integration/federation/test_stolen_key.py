@@ -1,6 +1,6 @@
-"""Tests that everything that a copy of an instance publishes counts, until its organisation says
-that the key was stolen. Then nothing of the copy counts, and everything else comes back (R4.5,
-R5.1).
+"""Tests that everything that a copy of an instance publishes is valid, until its organisation
+declares that the key was stolen. Then nothing of the copy is valid, and everything else comes back
+(R4.5, R5.1).
 
 The copy works beside the original on PostgreSQL. Their peers come and go.
 """
@@ -80,7 +80,7 @@ def public(site: PostgresSite) -> set[str]:
 
 
 @pytest.mark.long
-def test_a_copy_at_work_counts_until_its_organisation_says_that_the_key_was_stolen(bed: Bed) -> None:
+def test_a_copy_at_work_is_valid_until_its_organisation_revokes_the_stolen_key(bed: Bed) -> None:
     atlas, cms, belle2 = (bed.site(name) for name in NAMES)
     cms.add_scope("cms")
     cms.publish_dataset("cms", "x1")
@@ -125,5 +125,5 @@ def test_a_copy_at_work_counts_until_its_organisation_says_that_the_key_was_stol
     assert cms.query("SELECT count(*) FROM replicas WHERE scope = 'cms' AND name LIKE 'x%'") == [(9,)]
     for site in (atlas, cms, belle2):
         found = json.loads(nsync(site, "status", "--json").stdout)
-        assert found["branched"] == [], "the key is closed, so no branches are reported"
+        assert found["branched"] == [], "the key is revoked, so no branches are reported"
     bed.stop(*list(bed.nodes))

@@ -117,7 +117,7 @@ def test_the_extras_for_users_keep_an_installed_client(tmp_path: Path) -> None:
     assert "No broken requirements" in run(python, "-m", "pip", "check")
 
 
-def test_doctor_names_two_releases_and_its_command_mends_them(tmp_path: Path) -> None:
+def test_doctor_names_two_releases_and_its_command_fixes_them(tmp_path: Path) -> None:
     python = fresh(sys.executable, tmp_path / "venv", "rucio==38.6.4", f"{ROOT}[rucio]")
     run(python, "-m", "pip", "install", "--quiet", "--no-compile", "rucio-clients==41.5.1")
     config = tmp_path / "rucio.cfg"

@@ -83,7 +83,7 @@ def test_a_rehearsal_for_people(bed: Federation) -> None:
     assert process.said() == ""
 
 
-def test_the_command_line_stands_above_the_configuration(bed: Federation) -> None:
+def test_the_command_line_overrides_the_configuration(bed: Federation) -> None:
     """With `--bulk 3`, an audit of 8 rows makes several changesets. With `--sleep-time`, the node
     looks more often for changes that nobody has reported."""
     atlas = bed.site("atlas", ["atlas"])

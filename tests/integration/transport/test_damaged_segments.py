@@ -208,7 +208,7 @@ async def test_whatever_is_damaged_is_named_and_pulled_again_and_nothing_else_ch
     "what", ["an op is altered", "the header is altered", "the signature is altered", "the segment is missing"]
 )
 @on_a_loop
-async def test_a_damaged_segment_is_served_to_nobody_and_mended_without_a_check(what: str, tmp_path: Path) -> None:
+async def test_a_damaged_segment_is_served_to_nobody_and_fixed_without_a_check(what: str, tmp_path: Path) -> None:
     """c is new, and can only ask a."""
     break_, _ = DAMAGES[what]
     with nodes(tmp_path, "abc") as (a, b, c):
@@ -299,7 +299,7 @@ def test_the_end_of_a_log_is_righted_and_ops_in_no_segment_are_removed(store_url
         assert a.log.check() == ["a: 1 ops belonged to no segment"] and a.log.rows() == before
 
 
-def test_an_operator_checks_and_the_node_has_it_mended(template_database: Path, tmp_path: Path) -> None:
+def test_an_operator_checks_and_the_node_has_it_fixed(template_database: Path, tmp_path: Path) -> None:
     federation = Federation(template_database, tmp_path)
     try:
         atlas, cms = federation.site("atlas", ["atlas"]), federation.site("cms", ["cms"])

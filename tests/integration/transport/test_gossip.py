@@ -396,11 +396,11 @@ async def test_cancelling_the_gossip_in_the_middle_of_a_pull_leaves_nothing() ->
         assert len(b.log.segments[a.me.author]) < 200
 
 
-# ---- strangers and limits
+# ---- unauthenticated clients and limits
 
 
 @on_a_loop
-async def test_a_stranger_gets_401_and_nothing_else() -> None:
+async def test_an_unauthenticated_client_gets_401_and_nothing_else() -> None:
     async with federation("ab", gossip=False) as (a, b):
         wrong = SigningKey(bytes(32))
         for key, me in ((wrong, a.me), (wrong, instance("a", wrong.public, a.me.url))):
@@ -415,7 +415,7 @@ async def test_a_stranger_gets_401_and_nothing_else() -> None:
 
 
 @on_a_loop
-async def test_a_body_is_not_read_for_a_stranger() -> None:
+async def test_a_body_is_not_read_for_an_unauthenticated_client() -> None:
     async with federation("ab", gossip=False) as (_, b):
         reader, writer = await dial(b)
         writer.write(b"POST /nsync/v1/push HTTP/1.1\r\nHost: b\r\nContent-Length: 1000000\r\n\r\n")
@@ -484,7 +484,7 @@ async def test_slow_bodies_and_slow_headers_are_hung_up_on() -> None:
 
 
 @on_a_loop
-async def test_a_caller_that_hangs_up_in_the_middle_frees_its_place(caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_caller_that_hangs_up_in_the_middle_frees_its_request_slot(caplog: pytest.LogCaptureFixture) -> None:
     async with federation("ab", gossip=False) as (a, b):
         b.log.append(b.me.author, 60, size=1 << 20)
         have = messages.encode_have({b.me.author: []})
@@ -504,7 +504,7 @@ async def test_a_caller_that_hangs_up_in_the_middle_frees_its_place(caplog: pyte
 
 
 @on_a_loop
-async def test_beyond_its_places_a_peer_is_asked_to_come_later() -> None:
+async def test_beyond_its_request_slots_a_peer_is_asked_to_come_later() -> None:
     async with federation("abc", gossip=False) as (a, b, c):
         b.log.append(b.me.author, 60, size=1 << 20)
         have, pulls = messages.encode_have({b.me.author: []}), []

@@ -150,7 +150,7 @@ async def test_bodies_have_bounded_room_and_small_ones_always_some(monkeypatch: 
 
 
 @on_a_loop
-async def test_slow_pulls_take_no_place_of_what_is_short() -> None:
+async def test_slow_pulls_take_no_slot_of_short_requests() -> None:
     """Enough members pull slowly to take all places for pulls."""
     names = "abcdefghi"
     async with federation(names + "z", gossip=False) as nodes:
@@ -191,7 +191,7 @@ async def test_a_body_that_comes_slowly_is_not_waited_for(monkeypatch: pytest.Mo
 
 
 @on_a_loop
-async def test_a_stranger_has_one_request_and_a_member_keeps_its_connection() -> None:
+async def test_an_unauthenticated_client_has_one_request_and_a_member_keeps_its_connection() -> None:
     async with federation("ab", gossip=False) as (a, b):
         for request, closes in (
             (b"GET /ping HTTP/1.1\r\nHost: b\r\n\r\n", True),
@@ -230,8 +230,8 @@ async def test_a_member_has_only_so_many_connections(monkeypatch: pytest.MonkeyP
 
 
 @on_a_loop
-async def test_strangers_make_room_for_whoever_comes() -> None:
-    """This holds for any number of strangers, however fast new ones come."""
+async def test_unauthenticated_clients_make_room_for_whoever_comes() -> None:
+    """This holds for any number of such clients, however fast new ones come."""
     async with federation("ab", start=False) as (a, b):
         await b.start(gossip=False, connections_max=10, header_s_max=30.0, behind_proxy=True)
         before = hits("connections")

@@ -107,7 +107,7 @@ def alice(visited: str, bed: Layout, tmp_path_factory: pytest.TempPathFactory) -
 
 
 def add_user_disk(at: RucioInstance) -> str:
-    """Adds a lent RSE with a quota for alice.
+    """Adds a shared RSE with a quota for alice.
 
     Its name ends with USERDISK, so Rucio's generic permissions let all users write there.
     """

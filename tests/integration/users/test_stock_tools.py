@@ -92,7 +92,7 @@ def share_data(atlas: RucioInstance) -> None:
 
 
 def register(atlas: RucioInstance) -> None:
-    """Registers the file LONG at the lent RSE and at a private disk, and PRIVATE on tape."""
+    """Registers the file LONG at the shared RSE and at a private disk, and PRIVATE on tape."""
     program = """
 import json, sys
 from rucio.client import Client

@@ -25,7 +25,8 @@ NEXT_KEY = SigningKey(b"\x77" * 32)
 def amended(*ends: Head, closes: bool = True) -> str:
     """Returns the documents of the tests with a second manifest of cms.
 
-    This manifest adds NEXT_KEY. It also closes the present key at `ends`, unless `closes` is False.
+    This manifest adds NEXT_KEY. It also revokes the present key at `ends`, unless `closes` is
+    False.
     """
     federation = CHARTER.federation
     closed = {"ends": [[end.seq, end.hash.hex()] for end in ends]} if closes else {}

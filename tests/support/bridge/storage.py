@@ -92,12 +92,12 @@ def changing(at: Instance, name: str = "SE") -> Iterator[dict[str, Any]]:
         yield {"rse_id": rse.get_rse_id(name, include_deleted=False, session=session), "session": session}
 
 
-def add_rse(at: Instance, *protocols: dict[str, Any], name: str = "SE", is_lent: bool = True, **columns: Any) -> None:
+def add_rse(at: Instance, *protocols: dict[str, Any], name: str = "SE", is_shared: bool = True, **columns: Any) -> None:
     with at.session() as session:
         rse_id = rse.add_rse(name, **columns, session=session)
         for one in protocols:
             rse.add_protocol(rse_id, dict(one), session=session)
-        if is_lent:
+        if is_shared:
             rse.add_rse_attribute(rse_id, "OpenData", True, session=session)
 
 

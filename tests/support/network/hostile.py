@@ -6,8 +6,8 @@
         attacks s until standard input ends, then prints the answers as JSON
 
 PORTS are the ports of the members s, g, h, x and y, with commas between them. The attackers are
-strangers and the two hostile members x and y, which have valid keys. x also listens, and answers s
-with lies.
+unauthenticated clients and the two hostile members x and y, which have valid keys. x also listens,
+and answers s with lies.
 """
 
 from __future__ import annotations

@@ -43,8 +43,8 @@ def check_equal_conflicts(story: Story) -> None:
 
 
 def _decides(story: Story, name: str, fact: Fact) -> bool:
-    """Tells whether only the statements of this instance count for `fact`. This is so for a DID in
-    a scope of its own, if there is no conflict about it."""
+    """Tells whether only the statements of this instance are valid for `fact`. This is so for a DID
+    in a scope of its own, if there is no conflict about it."""
     if not isinstance(fact, Did) or fact.scope not in SHARED[name]:
         return False
     home = CHARTER.home(fact.scope)

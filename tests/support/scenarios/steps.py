@@ -208,7 +208,7 @@ class Story:
 
 
 def add_tape(instance: Instance) -> None:
-    """Adds a non-deterministic RSE that is lent."""
+    """Adds a non-deterministic RSE that is shared."""
     with instance.session() as session:
         at = rse.add_rse(TAPE, deterministic=False, session=session)
         read_write = {"read": 1, "write": 1, "delete": 1}

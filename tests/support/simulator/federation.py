@@ -79,7 +79,7 @@ def documents_of(
 
 
 def amended(members: Federation, name: str, ends: Sequence[Place]) -> Federation:
-    """Returns the federation after the next manifest of `name`. It closes the present key at
+    """Returns the federation after the next manifest of `name`. It revokes the present key at
     `ends`, and names another one."""
     index = NAMES.index(name)
     fresh = _key(index + 150)

@@ -80,7 +80,7 @@ class Host:
 
     @property
     def charter(self) -> Charter:
-        """Returns the charter that is in force for it."""
+        """Returns the charter that is in effect for it."""
         return self.peer.charter
 
     @property

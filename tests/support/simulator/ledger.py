@@ -134,7 +134,7 @@ class Ledger:
         self._applied[name] = {row.hash for row in peer.rows() if row.is_applied}
 
     def replaced(self, name: str, author: bytes, before: bytes) -> None:
-        """Records that the charter has closed the key of `name`, which continues as another
+        """Records that the charter has revoked the key of `name`, which continues as another
         author."""
         self._honest[author] = name
         self.closed.add(before)

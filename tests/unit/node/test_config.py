@@ -49,7 +49,7 @@ def test_the_least_that_works(options: Options) -> None:
     assert (settings.polling, settings.audit_interval_s) == (None, 0)
 
 
-def test_the_expression_in_rucios_table_counts_unless_nsync_has_its_own(options: Options) -> None:
+def test_the_expression_in_rucios_table_is_used_unless_nsync_has_its_own(options: Options) -> None:
     assert config.read().rse_expression == "OpenData=True"
     options["table opendata rse_expression"] = "portal=True"
     assert config.read().rse_expression == "portal=True"

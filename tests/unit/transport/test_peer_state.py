@@ -148,7 +148,7 @@ def test_when_the_clock_here_is_put_right_it_is_right_at_once() -> None:
     assert meter.offset_ms(1100, WALL_MS + 100) == 0
 
 
-def test_a_clock_that_was_not_heard_for_long_counts_no_more() -> None:
+def test_a_clock_that_was_not_measured_for_long_is_ignored() -> None:
     meter = answered(WALL_MS)
     assert meter.offset_ms(1000 + CLOCK_AGE_MS_MAX, WALL_MS + CLOCK_AGE_MS_MAX) == 0
     assert meter.offset_ms(1001 + CLOCK_AGE_MS_MAX, WALL_MS + 1 + CLOCK_AGE_MS_MAX) is None

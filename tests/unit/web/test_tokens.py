@@ -105,7 +105,7 @@ def test_clocks_may_differ_by_a_minute(moved: dict[str, int]) -> None:
     assert accepted(token(day_key(), **{claim: now_s() + seconds for claim, seconds in moved.items()}))
 
 
-def test_a_closed_key_and_a_member_that_left_end_all_tokens() -> None:
+def test_a_revoked_key_and_a_member_that_left_end_all_tokens() -> None:
     issued = token(day_key())
 
     def charter(**changed: Any) -> Charter:

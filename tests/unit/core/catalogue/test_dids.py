@@ -117,7 +117,7 @@ def test_who_withdraws_another_identity_is_told_of_no_more() -> None:
 
 
 def lent(shared: Federation, path: str = "p") -> Replica:
-    """Lets cms say that it lends an RSE, and that f1 has a replica there."""
+    """Lets cms publish that it shares an RSE, and that f1 has a replica there."""
     rse = Rse("cms", "DISK")
     replica = Replica(did("f1"), rse)
     shared.cms.say(Assert(rse, True), Assert(replica, path))

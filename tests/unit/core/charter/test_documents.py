@@ -1,4 +1,4 @@
-"""Tests of charters and manifests: what they may say, and whose signatures make them count
+"""Tests of charters and manifests: what they may say, and whose signatures make them valid
 (R5.1)."""
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ def test_half_is_not_enough_and_signatures_add_up() -> None:
 
 
 def test_what_only_a_newcomer_has_signed_is_not_kept() -> None:
-    """Anybody can make keys, so strangers could fill every database."""
+    """Anybody can make keys, so outsiders could fill every database."""
     version = following(FIRST, entry()).with_signature(DUNE)
     assert "nobody who decides about it has signed it" in refusal(version)
     admitted = known([signed(version, "atlas", "cms")], FIRST)
@@ -94,7 +94,7 @@ def test_who_leaves_keeps_the_ends_that_were_closed_elsewhere() -> None:
     assert left["ends"] == [[END.seq, END.hash.hex()]]
 
 
-def test_of_two_next_versions_one_counts_and_what_follows_decides() -> None:
+def test_of_two_next_versions_one_takes_effect_and_what_follows_decides() -> None:
     dune, ska = following(FIRST, entry()), following(FIRST, entry("ska"))
     both = known([signed(dune, "atlas", "cms"), signed(ska, "cms", "belle2")], FIRST)
     wins, loses = sorted((dune, ska), key=lambda one: one.hash)
@@ -105,7 +105,7 @@ def test_of_two_next_versions_one_counts_and_what_follows_decides() -> None:
     assert known([signed(Document(CHARTER, longer, {}), *NAMES)], both).charter().version == 3
 
 
-def test_what_an_organisation_of_the_other_charter_signs_is_known_and_counts_for_nothing() -> None:
+def test_what_an_organisation_of_the_other_charter_signs_is_known_and_has_no_effect() -> None:
     """Logs of others may name its segments. They must not wait for these for ever (R4.6)."""
     next_ones = {name: following(FIRST, entry(name)) for name in ("dune", "ska")}
     both = known([signed(next_ones["dune"], "atlas", "cms"), signed(next_ones["ska"], "cms", "belle2")], FIRST)
@@ -167,9 +167,9 @@ def test_what_no_document_may_say(document: Document, text: str) -> None:
     assert text in refusal(signed(document, *NAMES).with_signature(DUNE))
 
 
-def test_nobody_closes_anothers_key() -> None:
-    """Only the organisation itself can close its key. If it names a later end, what the key signed
-    until then counts again."""
+def test_nobody_revokes_anothers_key() -> None:
+    """Only the organisation itself can revoke its key. If it names a later end, what the key signed
+    until then is valid again."""
     stolen = {**key_entry(FEDERATION, "cms", KEYS["cms"]), "ends": []}
     assert "nobody who decides about it has signed it" in refusal(
         new_manifest(FEDERATION, "cms", 2, [instance("cms", stolen)]).with_signature(ROOTS["atlas"])
@@ -182,7 +182,7 @@ def test_nobody_closes_anothers_key() -> None:
     ].ends == (END,)
 
 
-def test_a_manifest_that_leaves_out_a_key_closes_nothing() -> None:
+def test_a_manifest_that_leaves_out_a_key_revokes_nothing() -> None:
     """Two administrators wrote a manifest at the same time, and neither knew of the other one's
     key."""
     one, other = (

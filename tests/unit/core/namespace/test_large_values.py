@@ -1,4 +1,4 @@
-"""Tests that a large value counts whole or not at all, and like a small one (R3.8)."""
+"""Tests that a large value takes effect whole or not at all, and like a small one (R3.8)."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def test_of_concurrent_large_values_one_is_shown_whole(shared):
 
 
 @pytest.mark.parametrize("fault", ["missing", "of another value", "of another author", "altered", "no object"])
-def test_a_value_that_is_not_whole_counts_not_at_all(shared, fault):
+def test_a_value_that_is_not_whole_has_no_effect(shared, fault):
     said = large_values.statements(did("d1"), DOCUMENT.field, "[1]" if fault == "no object" else document("a"))
     if fault == "of another author":
         shared.cms.say(said[1])

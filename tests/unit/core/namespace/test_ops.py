@@ -71,7 +71,7 @@ def test_a_grant_that_no_peer_would_accept_is_not_made(changes: dict[str, Any]) 
 @pytest.mark.parametrize(
     ("segment", "seq"), [(bytes(15), 1), (bytes(17), 1), ("x" * 16, 1), (bytes(16), 0), (bytes(16), SEQ_MAX + 1)]
 )
-def test_a_revocation_names_a_place_in_a_log(segment: Any, seq: int) -> None:
+def test_a_revocation_names_a_position_in_a_log(segment: Any, seq: int) -> None:
     assert decode_op(encode_revoke(Revoke(bytes(16), SEQ_MAX))) == (Revoke(bytes(16), SEQ_MAX),)
     with pytest.raises(RejectedSegment):
         encode_revoke(Revoke(segment, seq))

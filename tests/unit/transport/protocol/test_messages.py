@@ -342,7 +342,7 @@ def test_a_flipped_bit_is_a_protocol_error_or_other_frames(sent: list[bytes], po
 
 @given(st.binary(max_size=2000))
 @example(struct.pack(">I", 500) + bytes(500))
-def test_random_content_in_a_good_stream(data: bytes) -> None:
+def test_random_content_in_a_good_stream_is_a_protocol_error_or_exactly_its_frames(data: bytes) -> None:
     try:
         found = messages.decode_frames(zstandard.compress(data), MIB)
     except ProtocolError:

@@ -1,4 +1,4 @@
-"""Tests of signed requests: each one counts once, for one instance, within a minute, and only as
+"""Tests of signed requests: each one is valid once, for one instance, within a minute, and only as
 its author signed it."""
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ def test_a_good_request_names_its_caller() -> None:
     assert len(header()) < request_signature.HEADER_LENGTH_MAX
 
 
-def test_who_retired_asks_nothing_nor_does_a_key_that_is_closed() -> None:
+def test_a_retired_instance_and_a_revoked_key_are_refused() -> None:
     end = Place(7, b"h" * 16)
     ended = InstanceKey(A.author, A.key, (end,))
     refuse("whose key is closed", header(), RequestVerifier(bare([replace(A, keys=(ended,)), B]), B))

@@ -86,7 +86,7 @@ def test_questions_are_bounded_and_ask_everything(have: dict[bytes, list[Place]]
     assert all(len(messages.encode_have(question)) <= bytes_max or len(question) == 1 for question in asked)
 
 
-def test_of_too_many_places_the_newest_are_named_and_the_beginning() -> None:
+def test_of_too_many_positions_the_newest_are_named_and_the_beginning() -> None:
     many = [*(Place(seq, A) for seq in range(messages.PLACES_MAX + 50, 0, -1)), BEGINNING]
     (question,) = sync_plan.split_pull({A: many})
     assert messages.decode_have(messages.encode_have(question)) == {A: [*many[: messages.PLACES_MAX - 1], BEGINNING]}
