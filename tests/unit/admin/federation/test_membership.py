@@ -6,13 +6,13 @@ import asyncio
 
 import pytest
 
-from nsync.cli.federation import members
+from nsync.admin.federation import membership
 from nsync.errors import TransportError
 
 
-@pytest.mark.parametrize("failures", [0, members.TRIES - 1, members.TRIES])
+@pytest.mark.parametrize("failures", [0, membership.TRIES - 1, membership.TRIES])
 def test_a_node_that_restarts_is_asked_again(monkeypatch: pytest.MonkeyPatch, failures: int) -> None:
-    monkeypatch.setattr(members, "POLL_S", 0.0)
+    monkeypatch.setattr(membership, "POLL_S", 0.0)
     answers = iter([*[TransportError("refused")] * failures, None])
 
     async def request() -> str:
@@ -20,8 +20,8 @@ def test_a_node_that_restarts_is_asked_again(monkeypatch: pytest.MonkeyPatch, fa
             raise error
         return "documents"
 
-    if failures < members.TRIES:
-        assert asyncio.run(members.ask(request)) == "documents"
+    if failures < membership.TRIES:
+        assert asyncio.run(membership.ask(request)) == "documents"
     else:
         with pytest.raises(TransportError, match="refused"):
-            asyncio.run(members.ask(request))
+            asyncio.run(membership.ask(request))
