@@ -82,11 +82,11 @@ def home() -> Path:
 
 @cache
 def sqlite_template() -> Path:
-    from tests.support.new_rucio import initdb
+    from tests.support.databases.new_rucio import initdb
 
     path = home() / "rucio.db"
     subprocess.run(initdb(home() / "rse"), check=True)
-    from tests.support.instances import install
+    from tests.support.databases.instances import install
 
     install(path)
     with sqlite3.connect(path) as connection:
@@ -99,7 +99,7 @@ def sqlite_template() -> Path:
 def server() -> Any:
     """Starts a PostgreSQL server that flushes commits, and ends with this process. Raises
     NoServer."""
-    from tests.support.postgres import serve
+    from tests.support.programs.postgres import serve
 
     stack = ExitStack()
     atexit.register(stack.close)
@@ -110,7 +110,7 @@ def server() -> Any:
 def postgres_template() -> str:
     """Makes a Rucio database to copy, and returns its URL."""
     home()
-    from tests.support.rucio_postgres import build
+    from tests.support.databases.rucio_postgres import build
 
     server().execute("CREATE DATABASE rucio")
     directory = Path(tempfile.mkdtemp(dir=home()))
@@ -122,7 +122,7 @@ def postgres_template() -> str:
 def on_postgres(name: str, shared: Sequence[str] = (), like: str = "rucio") -> Iterator[Any]:
     """Opens an instance on a new copy of the database `like`."""
     postgres_template()
-    from tests.support.rucio_postgres import PostgresInstance
+    from tests.support.databases.rucio_postgres import PostgresInstance
 
     with server().database(template=like) as url:
         instance = PostgresInstance(url, name, shared)
@@ -134,7 +134,7 @@ def on_postgres(name: str, shared: Sequence[str] = (), like: str = "rucio") -> I
 def on_sqlite(directory: Path, name: str, shared: Sequence[str] = (), like: Path | None = None) -> Iterator[Any]:
     """Opens an instance on a new copy of the file `like`."""
     template = like or sqlite_template()
-    from tests.support.instances import Instance
+    from tests.support.databases.instances import Instance
 
     with tempfile.TemporaryDirectory(dir=directory) as place:
         instance = Instance(template, Path(place), name, shared)
@@ -149,9 +149,9 @@ NOW_MS = 1_800_000_000_000
 def open_existing(url: str, name: str) -> Any:
     """Opens the instance `name` on the existing database at `url`, and leaves that as it is."""
     from sqlalchemy.orm import sessionmaker
-    from tests.support.federation import CHARTER, KEYS
-    from tests.support.instances import EXPRESSION, Instance
-    from tests.support.rucio_postgres import engine_of
+    from tests.support.databases.instances import EXPRESSION, Instance
+    from tests.support.databases.rucio_postgres import engine_of
+    from tests.support.fixed_keys import CHARTER, KEYS
 
     from nsync.rucio_bridge.bridge import Bridge
     from nsync.signing import verify
@@ -214,7 +214,7 @@ def make_seed(instance: Any) -> None:
     from rucio.common.types import InternalScope
     from rucio.core.replica import add_replicas
     from rucio.core.rse import get_rse_id
-    from tests.support.instances import ROOT
+    from tests.support.databases.instances import ROOT
 
     instance.add_scope(SCOPE)
     with instance.session() as session:

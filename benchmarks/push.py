@@ -1,9 +1,9 @@
 """Measures how soon a new changeset is visible at all of eight instances. These are real processes
 on this machine, without Rucio and without faults.
 
-The processes are those of the tests (tests.support.bare_federation), and each one reaches the
-others directly. The time begins when an author gets its ops, before it signs them. It ends with the
-commit that applies them at the last instance.
+The processes are those of the tests (tests.support.network.bare_federation), and each one reaches
+the others directly. The time begins when an author gets its ops, before it signs them. It ends with
+the commit that applies them at the last instance.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import statistics
 from collections.abc import Iterator
 from pathlib import Path
 
-from tests.support.bare_federation import EIGHT, BareFederation
+from tests.support.network.bare_federation import EIGHT, BareFederation
 
 from benchmarks.results import Row
 

@@ -13,7 +13,7 @@ from collections.abc import Iterator, Sequence
 from itertools import islice
 from pathlib import Path
 
-from tests.simulator.federation import bare, instance
+from tests.support.simulator.federation import bare, instance
 
 from benchmarks.names import File, files
 from nsync.core.charter.charter import Charter

@@ -65,7 +65,7 @@ def core_writes(instance: Any, made: Sequence[File]) -> Iterator[Spent]:
     from rucio.common.types import InternalScope
     from rucio.core.replica import add_replicas
     from rucio.core.rse import get_rse_id
-    from tests.support.instances import ROOT
+    from tests.support.databases.instances import ROOT
 
     scope = InternalScope(SCOPE)
     instance.add_scope(SCOPE)

@@ -21,7 +21,7 @@ def measure(directory: Path, entries: int) -> Iterator[Row]:
     instances.home()  # Rucio reads its configuration during its import
     from rucio.common.types import InternalScope
     from rucio.core.did import list_files
-    from tests.support.curating import status
+    from tests.support.bridge.curating import status
 
     from nsync.core.namespace.keys import Did
     from nsync.rucio_bridge.completeness.inspection import Inspector
@@ -57,7 +57,7 @@ def measure(directory: Path, entries: int) -> Iterator[Row]:
 
 
 def _publish(instance: Any, dataset: str) -> None:
-    from tests.support.curating import PUBLIC, settle_and_compare
+    from tests.support.bridge.curating import PUBLIC, settle_and_compare
 
     instance.add_open_data(SCOPE, dataset)
     instance.set_open_data(SCOPE, dataset, state=PUBLIC)

@@ -28,7 +28,7 @@ def measure(directory: Path, entries: int) -> Iterator[Row]:
         from rucio.common.types import InternalAccount
         from rucio.core.permission import permission_modules
         from rucio.db.sqla import models
-        from tests.support.guest_server import application, ask, guest_token, serving
+        from tests.support.web.guest_server import application, ask, guest_token, serving
 
         atlas.add_scope("atlas.shared")
         atlas.add_did("atlas.shared", "d1")
