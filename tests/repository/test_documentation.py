@@ -101,6 +101,6 @@ def test_every_rule_that_is_cited_has_its_text() -> None:
     assert missing == {} and written
 
 
-def test_every_rule_names_a_test_or_is_withdrawn() -> None:
+def test_every_rule_names_a_test() -> None:
     _, *rules = re.split(r"^## ", RULES.read_text(encoding="utf-8"), flags=re.MULTILINE)
-    assert [rule.splitlines()[0] for rule in rules if not TEST.search(rule) and "(withdrawn)" not in rule] == []
+    assert [rule.splitlines()[0] for rule in rules if not TEST.search(rule)] == []

@@ -42,7 +42,7 @@ def test_nothing_imports_a_test_module() -> None:
 
 
 def test_each_unit_test_names_a_module_or_a_package() -> None:
-    """The tests of src/nsync/a/b.py, or of the package a/b, are in tests/unit/a/test_b.py."""
+    """The tests of src/nsync/A/B.py, or of the package A/B, are in unit/A/test_B.py."""
     paths = [path.relative_to(TESTS / "unit") for path in modules(TESTS / "unit")]
     assert paths
     assert [str(path) for path in paths if not names_its_subject(path)] == []
