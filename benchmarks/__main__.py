@@ -42,7 +42,7 @@ FAMILIES: dict[str, tuple[Sequence[str], Callable[[Path, int], Iterator[Row]]]] 
 }
 
 
-def main() -> int:
+def main(arguments: Sequence[str]) -> int:
     parser = argparse.ArgumentParser(prog="python -m benchmarks", description=(__doc__ or "").splitlines()[0])
     parser.add_argument(
         "names", nargs="*", metavar="NAME", help=f"families ({', '.join(FAMILIES)}) or rows; all when there is none"
@@ -55,11 +55,11 @@ def main() -> int:
     parser.add_argument(
         "--directory", type=Path, help="where databases and logs lie while they are measured; must be on a disk"
     )
-    options = parser.parse_args()
+    options = parser.parse_args(arguments)
     entries = options.entries or (QUICK_ENTRIES if options.quick else ENTRIES)
     if unknown := [name for name in options.names if not any(_wanted(family, [name]) for family in FAMILIES)]:
         parser.error(f"no family or row is called {' or '.join(unknown)}")
-    run = results.this_run(" ".join(word for word in sys.argv[1:] if word != "--record") or f"--entries {entries}")
+    run = results.this_run(" ".join(word for word in arguments if word != "--record") or f"--entries {entries}")
     failed = []
     for family in (name for name in FAMILIES if not options.names or _wanted(name, options.names)):
         try:
@@ -90,4 +90,4 @@ def _measure(family: str, parent: Path | None, entries: int) -> list[Row]:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(main(sys.argv[1:]))
