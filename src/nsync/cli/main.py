@@ -77,8 +77,8 @@ GROUPS = {
         "log": _server("provenance:log", "List the changes of a DID, with their authors."),
         "explain": _server("provenance:explain", "Explain why a DID is shown as it is."),
         "conflict": _server("conflict:conflict", "Show merge conflicts, and changes that cannot be written."),
-        "grant": _server("grant:grant", "Let other instances write in your scopes."),
-        "guest": _server("guests:guest", "List and ban users of other instances."),
+        "grant": _server("access.grant:grant", "Let other instances write in your scopes."),
+        "guest": _server("access.guests:guest", "List and ban users of other instances."),
     },
     "For trying and testing": {
         "demo": _testbed("testbed.demo:demo", "Show on a new testbed how instances share open data."),

@@ -56,7 +56,7 @@ PRELOADED = {
     ),
     "database": (
         *(f"nsync.cli.{name}" for name in ("serve", "status", "bridge", "conflict", "diff", "peer", "provenance")),
-        *("nsync.cli.federation.members", "nsync.cli.grant", "nsync.node.node", "nsync.transport.http.listener"),
+        *("nsync.cli.federation.members", "nsync.cli.access.grant", "nsync.node.node", "nsync.transport.http.listener"),
         *("nsync.rucio_bridge.bridge", "nsync.rucio_bridge.host.heartbeat", "rich.table"),
     ),
     "metadata": ("gunicorn.workers.gthread", "nsync.web.server"),

@@ -1,0 +1,1 @@
+"""Has the commands that decide what other instances and their users may do here."""
