@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
 from typing import Any, NamedTuple
 
 import pytest
@@ -38,6 +39,7 @@ from tests.support.databases.killed_processes import (
     difference,
     everything,
     failpoint,
+    ignore_other_transactions,
     observed,
     run,
     run_and_kill,
@@ -100,6 +102,13 @@ def sheets_in_small_segments() -> Iterator[None]:
     """Makes sheets that fit into the small segments of these tests."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(new_files, "FILES_MAX", SEGMENT_OPS_MAX)
+        yield
+
+
+@pytest.fixture(scope="module", autouse=True)
+def alone_in_the_database() -> Iterator[None]:
+    with pytest.MonkeyPatch.context() as patch:
+        ignore_other_transactions(patch)
         yield
 
 
@@ -302,6 +311,15 @@ FAULTS = (
 )
 
 
+@contextmanager
+def beside_another_transaction(instance: KillableInstance) -> Iterator[None]:
+    """Holds a transaction open on PostgreSQL, as autovacuum may at any time."""
+    with closing(KillableInstance(instance.url, instance.name)) as other, other.engine.connect() as connection:
+        if connection.dialect.name == "postgresql":
+            connection.execute(text("SELECT pg_current_xact_id()"))
+        yield
+
+
 def test_the_check_sees_what_is_lost_or_done_twice(story: Publications, ground: DatabaseCopier) -> None:
     """Each fault changes the database like a bridge that loses something or does it twice."""
     source = ground.instance("cms")
@@ -310,7 +328,8 @@ def test_the_check_sees_what_is_lost_or_done_twice(story: Publications, ground: 
     frames = story.frames[: story.first]
     survivor, twin = ground.instance("cms", source), ground.instance("cms", source)
     done: Observed = run(twin, one_by_one, observed, receive_and_work, frames)
-    run(survivor, receive_and_work, frames)
+    with beside_another_transaction(survivor):
+        run(survivor, receive_and_work, frames)
     last = failpoint("the end")
     assert transactions_done(done, survivor, last) == len(done.states) - 1
     for fault in FAULTS:

@@ -25,6 +25,7 @@ from decimal import Decimal
 from pathlib import Path
 from typing import Any, Callable, NamedTuple, Optional
 
+import pytest
 from sqlalchemy import Engine, event, inspect, make_url, text
 from sqlalchemy.orm import sessionmaker
 
@@ -32,7 +33,7 @@ from nsync.failpoints import watched
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.capture import new_files
 from nsync.signing import verify
-from nsync.store.sql import named_values
+from nsync.store.sql import named_values, running_transactions
 from tests.support.databases import instances, rucio_postgres
 from tests.support.databases.instances import EXPRESSION, Instance, filled
 from tests.support.fixed_keys import CHARTER, KEYS, charter_document
@@ -103,6 +104,15 @@ class KillableInstance(Instance):
                 assert time.monotonic() < until, "another connection is still busy"
                 connection.rollback()
                 time.sleep(0.005)
+
+
+def ignore_other_transactions(patch: pytest.MonkeyPatch) -> None:
+    """Lets audits begin without waiting for the transactions that run.
+
+    Nobody else writes these databases. But autovacuum has transactions too, and a twin that waits
+    for one would not pass through the same states as the survivor.
+    """
+    patch.setattr(running_transactions, "sees_all_before", lambda connection, number: True)
 
 
 class DatabaseCopier:
@@ -221,7 +231,7 @@ def run_and_kill(instance: KillableInstance, place: Place, job: Job, *arguments:
 @contextmanager
 def started(instance: KillableInstance, job: Job, *arguments: Any) -> Iterator[Any]:
     """Starts a process that does an endless job, and kills it at the end of the block."""
-    ours, process = _spawn(instance, None, job, arguments)
+    ours, process = _spawn(instance, None, job, arguments, is_alone=False)
     try:
         yield process
         assert not ours.poll(0), f"the process has ended by itself: {ours.recv()}"
@@ -233,12 +243,24 @@ def started(instance: KillableInstance, job: Job, *arguments: Any) -> Iterator[A
     instance.quiet()
 
 
-def _spawn(instance: KillableInstance, place: Optional[Place], job: Job, arguments: tuple[Any, ...]) -> tuple[Any, Any]:
+def _spawn(
+    instance: KillableInstance, place: Optional[Place], job: Job, arguments: tuple[Any, ...], is_alone: bool = True
+) -> tuple[Any, Any]:
     instance.engine.dispose()
     ours, theirs = _CONTEXT.Pipe(duplex=False)
     process = _CONTEXT.Process(
         target=_run_job,
-        args=(theirs, new_files.FILES_MIN, instance.url, instance.name, instance.now_ms, place, job, arguments),
+        args=(
+            theirs,
+            new_files.FILES_MIN,
+            is_alone,
+            instance.url,
+            instance.name,
+            instance.now_ms,
+            place,
+            job,
+            arguments,
+        ),
     )
     process.start()
     theirs.close()
@@ -266,6 +288,7 @@ def _process(
 def _run_job(
     tell: Any,
     sheet_files_min: int,
+    is_alone: bool,
     url: str,
     name: str,
     now_ms: int,
@@ -274,6 +297,8 @@ def _run_job(
     arguments: tuple[Any, ...],
 ) -> None:
     new_files.FILES_MIN = sheet_files_min
+    if is_alone:
+        ignore_other_transactions(pytest.MonkeyPatch())
     instance = KillableInstance(url, name)
     instance.now_ms = now_ms
     try:
