@@ -13,20 +13,20 @@ demo: .venv/testbed.stamp  ## three Rucio instances that share open data, start 
 test: .venv/dev.stamp  ## the whole suite, real Rucio servers included; its last line names the programs that are missing
 	$(BIN)/python -m pytest --numprocesses 2 --dist loadfile --no-loadscope-reorder -rfE
 
-test-long: .venv/dev.stamp  ## full numbers, random kills, planted faults; started again it goes on after what passed at this commit
+test-long: .venv/dev.stamp  ## full numbers, random kills, mutation tests; started again it goes on after what passed at this commit
 	NSYNC_LONG=1 $(BIN)/python -m pytest --numprocesses 2 --dist loadfile --no-loadscope-reorder -rfE
 
-check: .venv/dev.stamp  ## the gates that every commit passes
+check: .venv/dev.stamp  ## the checks that every commit passes
 	$(BIN)/ruff check src tests benchmarks examples
 	$(BIN)/ruff format --check src tests benchmarks examples
 	$(BIN)/mypy
 	$(BIN)/lint-imports
 
-bench-quick: .venv/bench.stamp  ## every measurement at 100 000 entries, in some ten minutes
+bench-quick: .venv/bench.stamp  ## every measurement at 100 000 entries
 	$(BIN)/python -m benchmarks --quick
 
-bench: .venv/bench.stamp  ## every measurement at ten million entries, and the table in docs/developer/benchmarks.md
-	$(BIN)/python -m benchmarks
+bench: .venv/bench.stamp  ## every measurement at full size, recorded in docs/developer/benchmarks.md
+	$(BIN)/python -m benchmarks --record
 
 constraints: .venv/dev.stamp  ## the newest versions of everything, for each Python that is supported: test with them, then commit the file
 	$(BIN)/python -m pip install --quiet uv

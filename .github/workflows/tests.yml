@@ -1,4 +1,4 @@
-# The gates and the whole suite, on each Python and each PostgreSQL that nsync supports.
+# The checks and the whole suite, on each Python and each PostgreSQL that nsync supports.
 name: tests
 on:
   push:

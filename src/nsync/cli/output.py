@@ -8,7 +8,7 @@ import logging
 import sys
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn, Optional
+from typing import Any, NamedTuple, NoReturn, Optional
 
 import click
 from rich.console import Console
@@ -18,9 +18,6 @@ from rich.text import Text
 from nsync import exit_codes
 from nsync.admin.dialogue import Dialogue
 from nsync.errors import ConfigError
-
-if TYPE_CHECKING:
-    from nsync.node.config import PublicSettings, Settings
 
 FILE = click.Path(dir_okay=False, path_type=Path)
 
@@ -113,29 +110,3 @@ def setup_logging(verbose: bool) -> None:
     logging.basicConfig(level=level if level <= logging.DEBUG else max(level, logging.WARNING), handlers=[handler])
     for ours in ("nsync", "rucio-nsync"):
         logging.getLogger(ours).setLevel(logging.DEBUG if verbose else level)
-
-
-def serve_no_metrics() -> None:
-    """Switches off Rucio's metrics server for a command that ends. Rucio starts it at the first
-    import, on the port that the node uses."""
-    from rucio.common.config import get_config
-
-    if get_config().has_section("monitor"):
-        get_config().set("monitor", "enable_metrics", "false")
-
-
-def settings_in_force() -> Settings:
-    """Reads rucio.cfg, the private keys, and the charter that is in force in the database, for a
-    command that signs or writes. Raises ConfigError."""
-    from nsync.node import config
-
-    serve_no_metrics()
-    return config.read()
-
-
-def public_settings() -> PublicSettings:
-    """Reads the same without the keys, for a command that only reads. Raises ConfigError."""
-    from nsync.node import config
-
-    serve_no_metrics()
-    return config.read_public()

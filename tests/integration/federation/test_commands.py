@@ -41,7 +41,7 @@ def test_each_command_can_be_killed_at_each_step_and_run_again(member: Callable[
     for point in SETUP:
         dune.says("join", line, *dune.described, code=-signal.SIGKILL, failpoint=point)
     killed_at(SAVE[:1], ska, "approve", "dune", "--yes")
-    assert "dune asks for nothing" in ska.says("approve", "dune", "--yes", code=1)
+    assert "dune has no pending request" in ska.says("approve", "dune", "--yes", code=1)
     assert "with ska" in killed_at(SAVE, dune, "join", line, *dune.described)
     assert [one["name"] for one in charter(dune)["organisations"]] == ["ska", "dune"]
     ska.stop()
@@ -64,7 +64,7 @@ def test_the_root_key_may_be_elsewhere(member: Callable[[str], NewMember], tmp_p
     ska.says(*command, "--export", file)
     assert "has no signed version 1" in ska.says(*command, "--import", file, code=1)
     ska.says("charter", "sign", file, "--root", str(root), "--yes")
-    assert "counts from now on" in ska.says(*command, "--import", file)
+    assert "is in effect" in ska.says(*command, "--import", file)
     assert not (ska.home / "nsync" / "root.key").exists()
 
     rotate = ["key", "rotate", "--yes"]

@@ -49,7 +49,7 @@ def test_who_was_granted_a_scope_writes_in_it_until_it_is_revoked(bed: Federatio
         said(cms, "test", "cms", f"{JOINT}:second", "create", code=4)
         == "no: atlas has not granted cms the verb create there\n"
     )
-    assert "is atlas's; only its home grants there" in said(cms, "add", "belle2", JOINT, "write", code=1)
+    assert "is atlas's; only the owner of a scope" in said(cms, "add", "belle2", JOINT, "write", code=1)
     given = json.loads(said(atlas, "add", "cms", JOINT, "write", "--json"))["grant"]
     wait_until(lambda: nsync(cms, "grant", "test", "cms", f"{JOINT}:second", "create").returncode == 0, nodes[1].said)
     assert said(cms, "test", "cms", JOINT, "publish", code=4).startswith("no: ")

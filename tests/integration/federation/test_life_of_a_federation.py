@@ -79,7 +79,7 @@ def test_from_the_first_member_to_the_last(members: dict[str, NewMember]) -> Non
     assert "still needs" in dune.says("approve", "cta", "--yes")
     wait_until(lambda: "cta wants to join" in ska.says("approve"), ska.said)
     assert "1 organisation waits for your approval" in ska.says("status", code=4)
-    assert "counts from now on" in ska.says("approve", "cta", "--yes")
+    assert "is in effect" in ska.says("approve", "cta", "--yes")
     assert joining.ended() == 0, joining.said()
     cta.start()
     publishes(cta, "c1")
@@ -97,8 +97,8 @@ def test_from_the_first_member_to_the_last(members: dict[str, NewMember]) -> Non
     publishes(ska, "last")
     everything = {"s1", "last", *(f"r{number}" for number in range(1, published + 1))}
     wait_until(lambda: dune.shows("ska.open") == cta.shows("ska.open") == everything, dune.said)
-    assert published > 0 and "closed at" in dune.says("charter", "show")
-    assert rotating.printed().count("counts from now on") <= 3, "what others publish needs no new manifest"
+    assert published > 0 and "revoked, valid up to" in dune.says("charter", "show")
+    assert rotating.printed().count("is in effect") <= 3, "what others publish needs no new manifest"
 
     # a second instance of ska needs no approval, and takes only its own data along
     root = ["--root", str(ska.home / "nsync" / "root.key")]
@@ -150,7 +150,7 @@ def test_from_the_first_member_to_the_last(members: dict[str, NewMember]) -> Non
     wait_until(lambda: ska.shows("cta.open") == dune.shows("cta.open") == set(), ska.said)
     assert cta.shows("cta.open") >= {"c1", "c2", "c3", "c4"}, "its own Rucio stays as it is"
     assert "cta wants to leave" in ska.says("approve")
-    assert "counts from now on" in ska.says("approve", "cta", "--yes"), "two of three have signed"
+    assert "is in effect" in ska.says("approve", "cta", "--yes"), "two of three have signed"
     dune.says("leave", "--yes")
     publishes(dune, "afterwards")
     wait_until(lambda: "dune wants to leave" in ska.says("approve"), ska.said)

@@ -77,7 +77,7 @@ def test_who_is_alone_corrects_its_prefixes_at_once(member: Callable[[str], NewM
     ska.says("serve", "--run-once")
     said = ska.says("init", "--scope", "ska.", "--remove-doi", "10.5027/", "--doi", "10.5072/", "--yes")
     assert "ska keeps SKA." in said and "will share: public datasets and containers: 1, files: 3" in said
-    assert "version 2 of the charter 'opendata' counts from now on" in said
+    assert "version 2 of the charter 'opendata' is in effect" in said
     ska.says("serve", "--run-once")
     assert "ska.open:one" in ska.says("did", "list")
 
@@ -103,7 +103,7 @@ def test_the_members_approve_a_prefix_and_a_mistyped_proposal_ends(bed: Federati
     assert "approval: version 2 of the charter" in says(cms, "status", code=4)
     assert "atlas wants to add the scope prefix mc42.: " in says(cms, "approve", "atlas", "--yes", code=1)
     (right,) = [one["proposal"] for one in waiting(cms) if "mc24." in one["scopes"]]
-    assert "counts from now on" in says(cms, "approve", "atlas", "--proposal", right, "--yes")
+    assert "is in effect" in says(cms, "approve", "atlas", "--proposal", right, "--yes")
     pass_documents(cms, atlas)
     assert scopes_of(atlas, "atlas") == (*before, "mc24.") and waiting(cms) == []
     assert "unsigned" not in says(atlas, "status", code=4)
@@ -119,7 +119,7 @@ def test_a_proposal_outlives_another_change_of_the_charter(bed: Federation) -> N
     assert [one["name"] for one in waiting(atlas)] == ["cms"], "its older entry of atlas is no wish to change that"
     assert "still needs" in says(atlas, "approve", "cms", "--yes")
     pass_documents(atlas, cms)
-    assert "counts from now on" in says(cms, "approve", "cms", "--yes")
+    assert "is in effect" in says(cms, "approve", "cms", "--yes")
     assert (scopes_of(cms, "atlas")[-1], scopes_of(cms, "cms")[-1], waiting(cms)) == ("moreatlas.", "morecms.", [])
 
 
@@ -136,5 +136,5 @@ def test_a_member_that_joins_again_proposes_its_new_prefix(member: Callable[[str
     assert "still needs" in dune.says("join", line, "--scope", "protodune.", "--yes")
     dune.start()
     wait_until(lambda: "dune wants to add the scope prefix protodune." in ska.says("approve"), dune.said)
-    assert "counts from now on" in ska.says("approve", "dune", "--yes")
+    assert "is in effect" in ska.says("approve", "dune", "--yes")
     wait_until(lambda: charter(dune)["organisations"][1]["scopes"] == ["dune.", "protodune."], dune.said)

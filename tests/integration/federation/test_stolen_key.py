@@ -105,7 +105,7 @@ def test_a_copy_at_work_is_valid_until_its_organisation_revokes_the_stolen_key(b
     bed.stop(atlas)
     ROOTS["cms"].save(cms.home / "root.key")
     said = nsync(cms, "key", "rotate", "--stolen", "--yes")
-    assert said.returncode == 0 and "counts from now on" in said.stdout and "signed elsewhere" in said.stderr, (
+    assert said.returncode == 0 and "is in effect" in said.stdout and "signed elsewhere" in said.stderr, (
         said.stdout + said.stderr
     )
     cms.publish_dataset("cms", "x3")

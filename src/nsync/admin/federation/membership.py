@@ -45,7 +45,7 @@ TRIES = 3
 T = TypeVar("T")
 
 
-class Membership(NamedTuple):
+class Joined(NamedTuple):
     """Describes this instance after it has founded or joined a federation."""
 
     instance: str
@@ -62,7 +62,7 @@ def found(
     dialogue: Dialogue,
     federation: Optional[str] = None,
     removed_dois: Sequence[str] = (),
-) -> Membership:
+) -> Joined:
     """Founds a federation with this Rucio as its first instance. If it is in one already, changes
     its address and proposes other prefixes. Raises ConfigError."""
     site = InstanceSetup(given.directory, dialogue)
@@ -95,7 +95,7 @@ def invite() -> Invitation:
     return invitation
 
 
-def join(invited: Invitation, given: SiteOptions, signing: Signing, dialogue: Dialogue) -> Membership:
+def join(invited: Invitation, given: SiteOptions, signing: Signing, dialogue: Dialogue) -> Joined:
     """Joins the federation of an invitation, and waits until enough members have approved. Raises
     ConfigError, and TransportError if the inviting node does not answer."""
     site = InstanceSetup(given.directory, dialogue)
@@ -158,7 +158,7 @@ def _checked(manifest: Document) -> Document:
     return manifest
 
 
-def _outcome(site: InstanceSetup, known: KnownDocuments, made: Sequence[Document]) -> Membership:
+def _outcome(site: InstanceSetup, known: KnownDocuments, made: Sequence[Document]) -> Joined:
     mine, charter = site.wanted.organisation, known.charter()
     if any(one.document.hash == its.hash for one in known.proposals for its in made if its.kind == CHARTER):
         site.dialogue.note(
@@ -166,7 +166,7 @@ def _outcome(site: InstanceSetup, known: KnownDocuments, made: Sequence[Document
             f" 'nsync approve {mine}'"
         )
     others = [one.name for one in charter.organisations if one.name != mine]
-    return Membership(site.wanted.name, charter.name, others, stored.states(known, made), site.files)
+    return Joined(site.wanted.name, charter.name, others, stored.states(known, made), site.files)
 
 
 async def ask(request: Callable[[], Awaitable[T]]) -> T:

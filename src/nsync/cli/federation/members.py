@@ -22,7 +22,7 @@ from nsync.cli.output import FILE, Terminal, as_json
 from nsync.core.charter.invitation import Invitation
 
 if TYPE_CHECKING:
-    from nsync.admin.federation.membership import Membership
+    from nsync.admin.federation.membership import Joined
 
 _OPTION = re.compile(r"--[a-z]{2,}(=.*)?")
 """Matches a word that is an option, although perhaps a mistyped one."""
@@ -163,7 +163,7 @@ def join(
     _finish(member, serve, service, terminal, json_)
 
 
-def _finish(member: Membership, serve: bool, service: bool, terminal: Terminal, json_: bool) -> None:
+def _finish(member: Joined, serve: bool, service: bool, terminal: Terminal, json_: bool) -> None:
     """Prints the result. Then starts the node here, or as a service, or says how to start it."""
     if member.signed:
         print_states(member.signed, json_)

@@ -1,8 +1,8 @@
 """Defines the types of the arguments of commands. Each understands the usual ways to write a value,
 and refuses the others with the right form. This needs no Rucio.
 
-No argument of an operator's command is of click's plain type: tests/integration/cli/test_mistakes.py
-walks all of them.
+No argument of an operator's command is of click's plain type:
+tests/integration/cli/test_mistakes.py walks all of them.
 """
 
 from __future__ import annotations

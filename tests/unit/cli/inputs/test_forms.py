@@ -12,9 +12,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nsync.cli.federation.members import join
-from nsync.cli.inputs import forms, names
+from nsync.cli.inputs import forms
 from nsync.core.charter.invitation import Invitation
 from nsync.errors import ConfigError
+from nsync.wording import slip_of
 
 INVITED = Invitation("https://nsync.ska.example.org:8440/node", bytes(range(16)), b"\xfb" * 16, (b"\xf8" * 32,))
 LINE = str(INVITED)
@@ -87,7 +88,7 @@ def test_no_text_raises_another_error(beginning: str, rest: str) -> None:
 
 def test_a_name_in_a_series_is_no_slip() -> None:
     known = ["atlas.run1", "atlas.common", "atlas.a"]
-    slips = {one: names.slip_of(one, known) for one in ("atlas.run2", "atlas.b", "atlas.Common", "atlas.commno")}
+    slips = {one: slip_of(one, known) for one in ("atlas.run2", "atlas.b", "atlas.Common", "atlas.commno")}
     assert slips == {"atlas.run2": None, "atlas.b": None, "atlas.Common": known[1], "atlas.commno": known[1]}
 
 
