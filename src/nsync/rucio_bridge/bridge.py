@@ -34,9 +34,9 @@ from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.rucio_bridge.drift.repair import Repair, RepairResult
 from nsync.rucio_bridge.host import rows_release
 from nsync.rucio_bridge.keeping import containers
-from nsync.rucio_bridge.materialise import hiding, prerequisites
+from nsync.rucio_bridge.materialise import prerequisites
 from nsync.rucio_bridge.materialise.changed_fields import without_their_number
-from nsync.rucio_bridge.operations import commands, release_change
+from nsync.rucio_bridge.operations import commands, hiding, release_change
 from nsync.rucio_bridge.operations.commands import KEEPINGS, RECORD_IDS, Accepted, Commands, InspectDryRun
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.row_writer import RowWriter
