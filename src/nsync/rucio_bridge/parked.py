@@ -9,6 +9,7 @@ partially, each of its facts waits alone, and holds up only the facts that depen
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from enum import Enum
 from typing import Any, NamedTuple, Optional
 
 from sqlalchemy import ColumnElement, Connection, Row, case, delete, func, insert, select, update
@@ -36,9 +37,43 @@ REST = " rest"
 HIDDEN_REASON = "the operator hides it here; 'nsync did unhide' shows it again"
 
 
+class BatchKind(Enum):
+    """Says how the facts of a batch wait. The value ends the name of the batch."""
+
+    KEPT = LEFT
+    """They left the namespace, and stay until nothing here needs them."""
+    PARTIAL = REST
+    """Each one waits alone."""
+    WHOLE = ""
+    """They are written together, or not at all."""
+
+
+class Batch(NamedTuple):
+    """Identifies a batch. The table and the commands have its `name`."""
+
+    changeset: str
+    """The name of the changeset, or of what else has changed the entries."""
+    kind: BatchKind
+
+    @classmethod
+    def named(cls, name: str) -> Batch:
+        """Returns the batch with this name."""
+        kind = next(kind for kind in BatchKind if name.endswith(kind.value))
+        return cls(name.removesuffix(kind.value), kind)
+
+    @property
+    def name(self) -> str:
+        """Returns the name as it is stored and printed."""
+        return self.changeset + self.kind.value
+
+    def as_kind(self, kind: BatchKind) -> Batch:
+        """Returns another batch of the same changeset."""
+        return self._replace(kind=kind)
+
+
 def changeset_name(batch: str) -> str:
     """Returns the name of the changeset that a batch belongs to."""
-    return batch.removesuffix(LEFT).removesuffix(REST)
+    return Batch.named(batch).changeset
 
 
 def batch_of_rse(rse: Fact) -> str:
@@ -249,7 +284,14 @@ def park_each(
     known = reasons(session.connection(), waiting_alone(session, problems))
     changed = {fact: reason for fact, reason in problems.items() if known.get(fact) != reason}
     if changed:
-        _put(session, f"{changeset_name(batch)}{REST}", changed, now_ms, had_row, changed.keys() - set(waiting))
+        _put(
+            session,
+            Batch.named(batch).as_kind(BatchKind.PARTIAL).name,
+            changed,
+            now_ms,
+            had_row,
+            changed.keys() - set(waiting),
+        )
     return bool(changed)
 
 
@@ -258,9 +300,11 @@ def accept(session: Session, batch: str) -> int:
     writes those that fit. Returns how many there are. Raises ConfigError if there is nothing to
     accept."""
     facts = count(session, batch)
-    if not facts or batch != changeset_name(batch):
+    if not facts or Batch.named(batch).kind is not BatchKind.WHOLE:
         raise ConfigError(why_not_accepted(batch, facts))
-    session.execute(update(schema.parked).where(_PARKED.batch == batch).values(batch=f"{batch}{REST}"))
+    session.execute(
+        update(schema.parked).where(_PARKED.batch == batch).values(batch=Batch(batch, BatchKind.PARTIAL).name)
+    )
     return facts
 
 
@@ -288,7 +332,7 @@ def why_not_accepted(batch: str, count: int) -> str:
     """Says why `batch` cannot be accepted partially."""
     if not count:
         return f"nothing is parked as {batch!r}; 'nsync conflict list' has the names of what is"
-    if batch.endswith(REST):
+    if Batch.named(batch).kind is BatchKind.PARTIAL:
         return f"{batch!r} is accepted already: the node writes what fits, every 30 s"
     return (
         f"{batch!r} left the shared namespace and stays here until nothing here needs it any more (see its reasons);"

@@ -1,64 +1,34 @@
 """Writes catalogue entries into Rucio's rows, in the transaction that also changes the log and the
 catalogue (R7.3).
 
-It compares the entries of the facts that changed (`Catalogue.changes`) with the rows, and writes
-the differences; of a DID only the fields that changed (`changed_fields`). It goes in foreign-key
-order and part by part, so a changeset of a million files needs no more memory than one part. A
-second run writes nothing, so whatever waits can simply be tried again.
+All facts of a call (`Catalogue.changes`) appear together or not at all. An `Attempt` writes them
+within a savepoint. If it fails, the first of these steps that applies is taken:
 
-All facts of a call appear together or not at all. They are written within a savepoint, which is
-undone if one of them does not fit (`parking`).
+    there are sheets                   try again, fact by fact, so that each misfit has its reason
+    the misfits may wait alone         try again without them
+    otherwise                          park all that differs (`parking`)
 
-Attachments that left the namespace are detached. `removals` decides what else goes and what stays
-(R5.7).
+A second run writes nothing, so whatever waits can simply be tried again.
 """
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Collection, Iterable, Mapping
-from functools import partial
-from typing import Optional, TypeVar
+from collections.abc import Collection
+from typing import Optional
 
-from rucio.core.message import add_message
-
-from nsync.core.catalogue.entries import DidEntry, Entry, ReplicaEntry
-from nsync.core.catalogue.readings import close_key, open_data_key
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, Replica, Rse
-from nsync.failpoints import failpoint
-from nsync.rucio_bridge import failures, parked
+from nsync.core.namespace.keys import Did, Fact
+from nsync.rucio_bridge import failures
 from nsync.rucio_bridge.completeness.due import DueCollections, note_rses
 from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.keeping.keeper import Keeper
-from nsync.rucio_bridge.materialise.changed_fields import ChangedFields, RowTarget, RowTargets
-from nsync.rucio_bridge.materialise.checks import EntryChecks, is_home
-from nsync.rucio_bridge.materialise.collections import CollectionWriter
-from nsync.rucio_bridge.materialise.inserts import Inserts
+from nsync.rucio_bridge.materialise.attempt import Attempt, DoesNotFit
+from nsync.rucio_bridge.materialise.changed_fields import ChangedFields, RowTarget
+from nsync.rucio_bridge.materialise.checks import EntryChecks
 from nsync.rucio_bridge.materialise.parking import FACTS, Parking
 from nsync.rucio_bridge.materialise.prerequisites import Prerequisites
-from nsync.rucio_bridge.materialise.removals import Removal, made_here
-from nsync.rucio_bridge.materialise.sheet_rows import SheetRows
-from nsync.rucio_bridge.materialise.staging import Stage
-from nsync.rucio_bridge.storage import dataset_replicas
-from nsync.rucio_bridge.tables import archives, metadata, opendata
-from nsync.rucio_bridge.tables.private_values import OF_DRAFTS
+from nsync.rucio_bridge.parked import Batch
 from nsync.store import comparisons, withdrawn, withheld
-from nsync.store.catalogue.changes import ChangedEntries
-from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.transactions import StaleSnapshot, is_key_violation
-
-LOG = logging.getLogger(__name__)
-
-COLLECTIONS, OPENED, GONE = 20, 21, 22
-"""Lists of work that waits until all parts were read: collections to close or reopen, open data to
-write, DIDs to delete."""
-
-T = TypeVar("T", bound=Fact)
-
-
-class _Refused(Exception):
-    """Says that a fact does not fit, so that all that was written is undone."""
 
 
 class Materialise:
@@ -81,82 +51,65 @@ class Materialise:
         - `is_captured`: the changes were just read from the rows here, so no row comes back or goes
         - `repairs`: what each row is to be. Without it, only the fields that changed are written.
         """
-        self.tx = tx
-        self.session, self.catalogue, self.rows, self.charter = tx.session, tx.catalogue, tx.rows, tx.charter
-        self.instance = tx.me.name
+        self.tx, self.catalogue = tx, tx.catalogue
         self.is_new = is_new
         self.sees_all = sees_all
         self.is_captured = is_captured
         self.checks = EntryChecks(tx)
         self.prerequisites = Prerequisites(tx)
         self.changed = ChangedFields(tx, is_captured, repairs)
-        self._published_drafts: set[Fact] = set()
         self.to_read_again: set[Fact] = set()
         """What the next drain must read, after `run`."""
 
     def run(self, batch: str, now_ms: int) -> bool:
         """Writes what changed (`Catalogue.changes`), or parks it. Tells whether all of it is
         written. Raises StaleSnapshot."""
-        self.parking = Parking(self.tx, self.checks, self.changed, batch, now_ms)
+        self.parking = Parking(self.tx, self.checks, self.changed, Batch.named(batch), now_ms)
         self.parking.join_batches()
-        while not self._try():
-            pass
+        is_settled, drafts = False, set[Fact]()
+        while not is_settled:
+            attempt = Attempt(self.tx, self.parking, self.prerequisites, self.is_new, self.is_captured)
+            is_settled = self._try(attempt)
+            drafts |= attempt.published_drafts
         self.parking.report()
-        is_known = self.is_captured and not +self.inserts.written and not +self.removal.removed  # to the drain
-        if not is_known and not self.parking.is_as_before:
-            self._follow_up()
+        is_news = not self.is_captured or attempt.has_changed_rows  # otherwise the drain has followed it up
+        if is_news and not self.parking.is_as_before:
+            self._follow_up(attempt.sheet_rows.holders, drafts)
         self.catalogue.changes.clear()
         return self.parking.is_whole
 
     def park_unread(self, batch: str, now_ms: int, why: str) -> None:
         """Parks all that changed without reading a row, after `run` has failed even to park it."""
-        self.parking = Parking(self.tx, self.checks, self.changed, batch, now_ms)
+        self.parking = Parking(self.tx, self.checks, self.changed, Batch.named(batch), now_ms)
         self._take_sheets_apart()
         self.parking.park_unread(why, self.is_captured)
         self.parking.report()
         comparisons.mark_all_due(self.tx.connection)
         self.catalogue.changes.clear()
 
-    def _begin(self) -> None:
-        """Prepares each try, since all that the last one staged was undone."""
-        stage = Stage(self.session)
-        self.inserts = Inserts(self.session, stage, self.is_new)
-        self.sheet_rows = SheetRows(self.tx, self.inserts, self.checks, self.prerequisites)
-        self.collections = CollectionWriter(self.session, stage)
-        self.removal = Removal(self.tx, stage)
-        self.keeper = Keeper(self.tx, stage)
-        self.rows.forget_rses()
-        self.catalogue.changes.forget(COLLECTIONS, OPENED, GONE)
-        self.parking.begin()
-
-    def _follow_up(self) -> None:
-        """Lets the node compare the collections again in which something changed. Lets it look
-        again at what was withheld of these facts, and at drafts that others have published."""
+    def _follow_up(self, holders: Collection[Fact], drafts: Collection[Fact]) -> None:
+        """Lets the node compare the collections again in which something changed. Lets it read
+        again what was withheld of these facts, and `drafts`, which others have published. `holders`
+        has the collections of the files in sheets."""
         due, changes = DueCollections(self.tx), self.catalogue.changes
-        due.add(self.sheet_rows.holders)
-        withholds, again = bool(withheld.codes(self.tx.connection)), set(self._published_drafts)
+        due.add(holders)
+        withholds, again = bool(withheld.codes(self.tx.connection)), set(drafts)
         for part in (part for kind in FACTS for part in changes.parts(kind)):
             due.add_changed(part)
             again.update(one.fact for one in (withheld.of(self.tx.connection, part) if withholds else ()))
-            again.update(withdrawn.among(self.tx.connection, [did for did in _of(Did, part) if part[did] is not None]))
+            shown = [did for did, entry in part.items() if isinstance(did, Did) and entry is not None]
+            again.update(withdrawn.among(self.tx.connection, shown))
         due.mark()
         self.to_read_again = again
         if changes.count(fields.RSE):
             note_rses(self.tx)
 
-    def _try(self) -> bool:
-        """Writes or parks everything except what waits alone. Returns False if more of it may wait
-        alone than was known."""
-        self._begin()
+    def _try(self, attempt: Attempt) -> bool:
+        """Writes or parks everything except what waits alone. Returns False if another attempt must
+        follow."""
         try:
-            with self.session.begin_nested():
-                self._write()
-                if self.parking.reasons:
-                    raise _Refused
-                self._announce()
-            for text in self.keeper.told:
-                LOG.warning("%s", text)
-        except _Refused:
+            attempt.run()
+        except DoesNotFit:
             if self._take_sheets_apart() or self.parking.leave_out():
                 return False
             self.parking.park_all()
@@ -168,45 +121,10 @@ class Materialise:
             why = failures.reason_for(error)
             if not self.sees_all and is_key_violation(error):
                 raise StaleSnapshot(
-                    f"changeset {self.parking.batch} met rows that were committed since it was begun: {why}"
+                    f"changeset {self.parking.batch.name} met rows that were committed since it was begun: {why}"
                 ) from error
             self.parking.park_failed(why)
         return True
-
-    # ---- writing
-
-    def _write(self) -> None:
-        """Writes in foreign-key order: what others refer to comes first and goes last."""
-        for kind in FACTS:
-            for part in self.catalogue.changes.parts(kind):
-                self._write_part(kind, part)
-            if kind == fields.DID:
-                self._write_sheets()
-                failpoint("rows-dids")
-            if kind == fields.ATTACHMENT and not self.parking.reasons:
-                self.keeper.finish(parked.changeset_name(self.parking.batch), self.parking.now_ms)
-            if kind == fields.CONSTITUENT:
-                failpoint("rows-contents")
-        failpoint("rows-replicas")
-        self._close()
-        if not self.parking.reasons and not self.is_captured:
-            dataset_replicas.update(self.tx, self.sheet_rows.datasets)
-        failpoint("rows-closed")
-        self._open_data()
-        failpoint("rows-open-data")
-        for part in self._listed(GONE):
-            dids = [did for did in part if isinstance(did, Did)]
-            leaving = self.removal.removable(dids) - self.removal.retracted(dids if self.is_captured else ())
-            metadata.delete_json(self.session, self.catalogue.about, leaving)
-            own = {} if self.is_captured else made_here(self.rows.read_dids(set(dids) - leaving))
-            self.parking.keep({**self.removal.dids(leaving), **own}, dids)
-        failpoint("rows-removed")
-
-    def _write_sheets(self) -> None:
-        """Writes the new files that came in sheets."""
-        if not self.parking.reasons and not self.is_captured and not self.sheet_rows.add(self.catalogue.changes.sheets):
-            raise _Refused
-        self.collections.changed(self.sheet_rows.datasets)
 
     def _take_sheets_apart(self) -> bool:
         """Lets the next try write the files of sheets fact by fact, so that each fact that does not
@@ -214,194 +132,3 @@ class Materialise:
         sheets, self.catalogue.changes.sheets = self.catalogue.changes.sheets, []
         self.catalogue.list_facts(sheets)
         return bool(sheets)
-
-    @collector_paused()
-    def _write_part(self, kind: int, part: ChangedEntries) -> None:
-        self.parking.take_out_alone(part)
-        private = self.checks.in_private_scopes(part.keys())
-        self.parking.refuse({fact: reason for fact, reason in private.items() if part[fact] is not None})
-        different: RowTargets = part
-        actual: Mapping[Fact, Entry] = {}
-        if kind not in _COMPARED_IN_SQL or (self.is_captured and kind == fields.ATTACHMENT):
-            actual = self.rows.read(part.keys() - private.keys())
-            different = self.changed.targets(part, actual)
-        if private:
-            different = {fact: entry for fact, entry in different.items() if fact not in private}
-        wanted = {fact: entry for fact, entry in different.items() if entry is not None}
-        gone = self.parking.were_here([fact for fact, entry in different.items() if entry is None])
-        self.parking.refuse(self.checks.reasons(kind, wanted, actual))
-        if kind == fields.ATTACHMENT:
-            self.collections.changed({fact.parent for fact in _of(Attachment, different)})
-        if self.parking.reasons:
-            return
-        self.parking.release(part.keys() - set(gone))
-        if kind == fields.DID:
-            self.changed.note_written(part)
-        _WRITERS[kind](self, wanted, gone, actual)
-
-    def _prerequisites(
-        self, wanted: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]
-    ) -> None:
-        self._create(wanted, actual)
-        self.parking.release(gone)
-
-    def _create(self, wanted: Mapping[Fact, Entry], actual: Mapping[Fact, Entry]) -> None:
-        """Makes scopes and RSEs. An RSE that Rucio does not take is refused by itself, so that it
-        can wait alone."""
-        self.prerequisites.create({fact: entry for fact, entry in wanted.items() if not isinstance(fact, Rse)}, actual)
-        for rse in _of(Rse, wanted):
-            try:
-                with self.session.begin_nested():
-                    self.prerequisites.create({rse: wanted[rse]}, actual)
-            except Exception as error:
-                if failures.is_passing(error):
-                    raise
-                self.rows.forget_rses()
-                self.parking.refuse({rse: f"{failures.reason_for(error)} ({rse})"})
-
-    def _dids(self, wanted: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]) -> None:
-        entries = {did: entry for did, entry in wanted.items() if isinstance(did, Did) and isinstance(entry, DidEntry)}
-        new = {did: entry for did, entry in entries.items() if did not in actual}
-        self.prerequisites.create({did: entry for did, entry in new.items()}, {})
-        self.inserts.dids(new, self.prerequisites.owner)
-        metadata.write(self.session, wanted, actual)
-        changes = self.catalogue.changes
-        closing = (did for did, entry in entries.items() if entry.closed != getattr(actual.get(did), "closed", None))
-        changes.add(closing, COLLECTIONS)
-        self._published_drafts.update(
-            did for did in entries.keys() - new.keys() if _ends_a_draft(actual[did], entries[did])
-        )
-        changes.add(opendata.changed(wanted, gone, actual), OPENED)
-        changes.add(gone, GONE)
-
-    def _attachments(self, wanted: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]) -> None:
-        leaving = _of(Attachment, self._leaving(gone))
-        self.keeper.note_detaching(leaving)
-        self.removal.attachments(leaving)
-        failpoint("rows-detached")
-        self.keeper.note_attached(() if self.is_captured else _of(Attachment, wanted))
-        self.parking.refuse_missing(self.inserts.attach(_of(Attachment, wanted)))
-
-    def _leaving(self, gone: Collection[Fact]) -> list[Fact]:
-        """Returns the attachments or constituents whose rows go. The others are listed."""
-        staying = self.removal.own_links(gone, self.is_captured)
-        self.parking.keep({} if self.is_captured else made_here(staying), gone)
-        return [link for link in gone if link not in staying]
-
-    def _constituents(self, wanted: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]) -> None:
-        archives.remove(self.session, _of(Constituent, self._leaving(gone)))
-        added = _of(Constituent, wanted)
-        here = self.rows.read_dids({end for one in added for end in (one.archive, one.child)})
-        self.parking.refuse_missing(
-            next((one for one in added if one.archive not in here or one.child not in here), None)
-        )
-        if not self.parking.reasons:
-            self.inserts.constituents(added)
-
-    def _replicas(self, wanted: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]) -> None:
-        self.parking.keep(self.removal.replicas(_of(Replica, gone)), gone)
-        by_place: dict[Rse, dict[Replica, ReplicaEntry]] = {}
-        for replica, entry in wanted.items():
-            assert isinstance(replica, Replica) and isinstance(entry, ReplicaEntry)
-            by_place.setdefault(replica.rse, {})[replica] = entry
-        rses = {rse for rse in by_place if not (self.is_captured and rse.instance == self.instance)}
-        if self._has_rses(rses):
-            here = {(rse.instance, rse.rse): local for rse in rses if (local := self.rows.rse_of(rse)) is not None}
-            for mine in (False, True):
-                some = {
-                    r: e for rse in rses if (rse.instance == self.instance) is mine for r, e in by_place[rse].items()
-                }
-                self.parking.refuse_missing(self.inserts.replicas(some, here, mine))
-
-    def _has_rses(self, rses: set[Rse]) -> bool:
-        """Tells whether these RSEs are here. Makes those that are missing."""
-        missing = {rse for rse in rses if self.rows.rse_of(rse) is None}
-        entries = self.catalogue.entries(missing)
-        self.parking.refuse(self.checks.reasons(fields.RSE, entries, {}))
-        own = {rse for rse in missing if rse.instance == self.instance}
-        self.parking.refuse({rse: f"{rse} is not in this Rucio" for rse in missing - entries.keys() - own})
-        self.parking.refuse(
-            {rse: f"{rse} had replicas that come back, and is not in this Rucio any more; add it again" for rse in own}
-        )
-        if self.parking.reasons:
-            return False
-        self._create(entries, {})
-        self.parking.release(missing)
-        return not self.parking.reasons
-
-    def _close(self) -> None:
-        """Closes and reopens collections, and computes the sizes of closed ones again."""
-        for part in self._listed(COLLECTIONS):
-            rows = self.rows.read_dids(_of(Did, part))
-            wanted = self.changed.later(part, dict(rows.items())).items()
-            entries = {did: entry for did, entry in wanted if isinstance(did, Did) and isinstance(entry, DidEntry)}
-            opening = {did for did, entry in entries.items() if not entry.closed and did in rows and rows[did].closed}
-            opening -= self._closed_by_me(opening)
-            self.collections.set_open(opening, True)
-            self.collections.set_open(
-                [did for did, entry in entries.items() if entry.closed and did in rows and not rows[did].closed], False
-            )
-        if not self.parking.reasons:
-            self.collections.recount()
-
-    def _closed_by_me(self, dids: Collection[Did]) -> set[Fact]:
-        """Returns the DIDs that this instance, as a grantee, closed or published, and whose home
-        has not acknowledged it yet (R5.6). Their rows stay closed."""
-        me = self.charter.by_name(self.instance)
-        assert me is not None, "the configuration names an instance of the charter"
-        wanted = [key(did) for did in dids for key in (close_key, open_data_key)]
-        return {key.fact for key in self.catalogue.waiting_statements(me, wanted) if isinstance(key, Attribute)}
-
-    def _open_data(self) -> None:
-        """Writes open data. All DOIs and record ids that change are released before any is
-        written."""
-        for part in self._listed(OPENED):
-            rows = self.rows.read(part.keys())
-            is_own = partial(is_home, self.charter, self.instance)
-            opendata.release_names(self.session, self.changed.later(part, rows), rows, is_own)
-        for part in self._listed(OPENED):
-            rows = self.rows.read(part.keys())
-            shown = {did: entry for did, entry in self.changed.later(part, rows).items() if isinstance(entry, DidEntry)}
-            self.parking.refuse(self.checks.taken_names(shown, fields.DOI))
-            for did, reason in self.checks.taken_names(shown, fields.RECORD).items():
-                self.changed.note(did, {fields.RECORD: reason})  # it costs the number, not the DID
-                shown[did] = shown[did]._replace(record=None)
-            if not self.parking.reasons:
-                opendata.write(self.session, shown, rows)
-
-    def _announce(self) -> None:
-        """Sends one message through hermes, so that listeners learn what others shared. Rucio
-        itself sends one for each DID."""
-        added, removed = +self.inserts.written, +self.removal.removed
-        if added or removed:
-            add_message(
-                "NSYNC_CHANGESET",
-                {"changeset": self.parking.batch, "added": added, "removed": removed},
-                session=self.session,
-            )
-
-    def _listed(self, list_: int) -> Iterable[ChangedEntries]:
-        return self.catalogue.changes.parts(list_) if not self.parking.reasons else ()
-
-
-_WRITERS = {
-    fields.SCOPE: Materialise._prerequisites,
-    fields.RSE: Materialise._prerequisites,
-    fields.DID: Materialise._dids,
-    fields.ATTACHMENT: Materialise._attachments,
-    fields.CONSTITUENT: Materialise._constituents,
-    fields.REPLICA: Materialise._replicas,
-}
-_COMPARED_IN_SQL = (fields.ATTACHMENT, fields.REPLICA)
-"""Kinds whose rows are compared while they are written. Nothing of them can be in the way, so
-nobody needs to read them before."""
-
-
-def _ends_a_draft(row: Entry, entry: DidEntry) -> bool:
-    """Tells whether a row with values that have waited becomes open data."""
-    is_draft = isinstance(row, DidEntry) and row.opendata is None and any(getattr(row, one) for one in OF_DRAFTS)
-    return is_draft and entry.opendata is not None
-
-
-def _of(kind: type[T], facts: Collection[Fact]) -> list[T]:
-    return [fact for fact in facts if isinstance(fact, kind)]

@@ -19,6 +19,7 @@ from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.materialise.changed_fields import ChangedFields
 from nsync.rucio_bridge.materialise.checks import EntryChecks
+from nsync.rucio_bridge.parked import Batch, BatchKind
 from nsync.store.catalogue.changes import ChangedEntries
 
 LOG = logging.getLogger(__name__)
@@ -37,44 +38,50 @@ class Parking:
     """Decides for one batch what waits, over all tries to write it."""
 
     def __init__(
-        self, tx: RucioTransaction, checks: EntryChecks, changed: ChangedFields, batch: str, now_ms: int
+        self, tx: RucioTransaction, checks: EntryChecks, changed: ChangedFields, batch: Batch, now_ms: int
     ) -> None:
         self.session, self.catalogue, self.rows = tx.session, tx.catalogue, tx.rows
         self.checks, self.changed, self._instance = checks, changed, tx.me.name
         self.batch, self.now_ms = batch, now_ms
         self._has_parked = changed.has_parked
-        self._alone: dict[Fact, str] = {}
+        self._waiting_alone: dict[Fact, str] = {}
         """The facts that wait alone, with their reasons."""
-        self._waiting_only: set[Fact] = set()
+        self._dependants: set[Fact] = set()
         """The facts that would fit, but wait for another one."""
-        self._absent: set[Fact] = set()
+        self._without_row: set[Fact] = set()
         """The waiting facts that have no row here. What depends on them can have none either."""
-        self._waited = parked.count(tx.session, batch) if self._has_parked else 0
+        self._parked_before = parked.count(tx.session, batch.name) if self._has_parked else 0
+        """How many facts of the batch were parked before."""
         self.begin()
 
     def begin(self) -> None:
         """Prepares each try."""
         self.reasons: dict[Fact, str] = {}
         """The facts that do not fit in this try."""
-        self._missing: set[Fact] = set()
+        self._missing_ends: set[Fact] = set()
+        """The DIDs and RSEs that refused facts need, and that this Rucio lacks."""
         self._has_kept = False
         self._new_count, self._new_reasons = 0, set[str]()
 
     @property
     def is_whole(self) -> bool:
         """Whether nothing of the batch waits or stays."""
-        return not self.reasons and not self._has_kept and not self._alone
+        return not self.reasons and not self._has_kept and not self._waiting_alone
 
     @property
     def is_as_before(self) -> bool:
         """Whether this was another try of a parked batch, and all of it waits as it did."""
-        return bool(self._waited) and not self._new_count and parked.count(self.session, self.batch) == self._waited
+        return (
+            bool(self._parked_before)
+            and not self._new_count
+            and parked.count(self.session, self.batch.name) == self._parked_before
+        )
 
     def report(self) -> None:
         """Logs what is newly parked."""
         if self._new_count:
             reasons = "; ".join(sorted(self._new_reasons)[:3])
-            LOG.warning("parked %d facts of changeset %s: %s", self._new_count, self.batch, reasons)
+            LOG.warning("parked %d facts of changeset %s: %s", self._new_count, self.batch.name, reasons)
 
     def join_batches(self) -> None:
         """Adds the parked batches that hold something that changed or that a change needs: they are
@@ -105,7 +112,7 @@ class Parking:
     def refuse(self, reasons: Mapping[Fact, str]) -> None:
         """Notes facts that do not fit."""
         for fact, reason in reasons.items():
-            if len(self.reasons) >= (ALONE_MAX if self.batch.endswith(parked.REST) else REASONS_MAX):
+            if len(self.reasons) >= (ALONE_MAX if self.batch.kind is BatchKind.PARTIAL else REASONS_MAX):
                 return
             self.reasons[fact] = reason
 
@@ -114,8 +121,8 @@ class Parking:
         if fact is not None:
             here = self.rows.read(ends_of(fact))
             missing = next(need for need in ends_of(fact) if need not in here)
-            self._missing.add(missing)
-            self._waiting_only.add(fact)
+            self._missing_ends.add(missing)
+            self._dependants.add(fact)
             self.refuse({fact: f"waits for {missing}, which is not in this Rucio"})
 
     def keep(self, kept: Mapping[Any, str], gone: Collection[Fact]) -> None:
@@ -123,13 +130,13 @@ class Parking:
         self.release([fact for fact in gone if fact not in kept])
         if kept:
             self._has_kept = True
-            self._park(kept, kept, f"{parked.changeset_name(self.batch)}{parked.LEFT}", kept)
+            self._park(kept, kept, self.batch.as_kind(BatchKind.KEPT), kept)
 
     def leave_out(self) -> bool:
         """Tells whether all refused facts may wait alone. If so, the next try leaves them out."""
-        refused = self.reasons.keys() - self._alone.keys()
+        refused = self.reasons.keys() - self._waiting_alone.keys()
         rses = {fact for fact in refused if isinstance(fact, Rse) and fact.instance != self._instance}
-        if not refused or len(self._alone) >= ALONE_MAX:
+        if not refused or len(self._waiting_alone) >= ALONE_MAX:
             return False
         if rses:
             refused = set(rses)
@@ -137,9 +144,9 @@ class Parking:
             return False
         self.rows.forget_rses()
         entries, actual = self.catalogue.entries(refused), self.rows.read(refused)
-        self._alone.update((fact, self.reasons[fact]) for fact in refused)
-        self._absent |= {fact for fact in refused if not _is_of(actual.get(fact), entries.get(fact))}
-        self._absent |= set() if rses else self._missing
+        self._waiting_alone.update((fact, self.reasons[fact]) for fact in refused)
+        self._without_row |= {fact for fact in refused if not _is_of(actual.get(fact), entries.get(fact))}
+        self._without_row |= set() if rses else self._missing_ends
         return True
 
     def take_out_alone(self, part: ChangedEntries, of_rses: bool = False) -> None:
@@ -147,7 +154,7 @@ class Parking:
         are parked too. `of_rses`: only RSEs."""
         reasons = {
             fact: reason
-            for fact, entry in (part.items() if self._alone else ())
+            for fact, entry in (part.items() if self._waiting_alone else ())
             if entry is not None
             and (not of_rses or isinstance(fact, Rse))
             and (reason := self._why_alone(fact)) is not None
@@ -155,7 +162,7 @@ class Parking:
         if not reasons:
             return
         actual = self.rows.read(reasons)
-        waits = {fact: reason for fact, reason in reasons.items() if fact in self._alone or fact not in actual}
+        waits = {fact: reason for fact, reason in reasons.items() if fact in self._waiting_alone or fact not in actual}
         had_row = {fact for fact in waits if _is_of(actual.get(fact), part[fact])}
         self.release(reasons.keys() - waits.keys())
         self.changed.note_waiting(part, actual, waits)
@@ -164,23 +171,23 @@ class Parking:
             del part[fact]
 
     def _why_alone(self, fact: Fact) -> Optional[str]:
-        if fact in self._alone:
-            return self._alone[fact]
-        end = self._absent_end(fact)
+        if fact in self._waiting_alone:
+            return self._waiting_alone[fact]
+        end = self._end_without_row(fact)
         return None if end is None else f"waits for {end}, which does not fit here"
 
-    def _absent_end(self, fact: Fact) -> Optional[Fact]:
-        return next((end for end in ends_of(fact) if end in self._absent), None)
+    def _end_without_row(self, fact: Fact) -> Optional[Fact]:
+        return next((end for end in ends_of(fact) if end in self._without_row), None)
 
     def _park_each(self, reasons: Mapping[Fact, str], had_row: Collection[Fact]) -> None:
         """Parks facts alone. An RSE and its replicas have a batch of their own."""
         batches: dict[str, dict[Fact, str]] = {}
         for fact, reason in reasons.items():
-            cause = self._absent_end(fact) or fact
+            cause = self._end_without_row(fact) or fact
             is_rse = isinstance(cause, Rse) and cause.instance != self._instance
-            batches.setdefault(parked.batch_of_rse(cause) if is_rse else self.batch, {})[fact] = reason
+            batches.setdefault(parked.batch_of_rse(cause) if is_rse else self.batch.name, {})[fact] = reason
         for batch, its in batches.items():
-            waiting = {fact for fact in its if fact in self._waiting_only or self._absent_end(fact) is not None}
+            waiting = {fact for fact in its if fact in self._dependants or self._end_without_row(fact) is not None}
             if parked.park_each(self.session, batch, its, self.now_ms, had_row, waiting):
                 self._new_count += len(its)
                 self._new_reasons.update(sorted(set(its.values()))[:3])
@@ -196,7 +203,7 @@ class Parking:
         self.reasons = {self._first(): why}
         self.park_all()
         if self._new_count:
-            LOG.exception("changeset %s cannot be written here", self.batch)
+            LOG.exception("changeset %s cannot be written here", self.batch.name)
 
     def park_unread(self, why: str, is_captured: bool) -> None:
         """Parks all changed facts. It assumes that those which left have rows, and that the others
@@ -215,24 +222,25 @@ class Parking:
         """Parks what differs from its row, with the reasons. What agrees is released, and what
         waits alone goes on waiting alone."""
         self.rows.forget_rses()
+        together = self.batch.as_kind(BatchKind.WHOLE) if self.batch.kind is BatchKind.PARTIAL else self.batch
         for kind in FACTS:
             for part in self.catalogue.changes.parts(kind):
                 self.take_out_alone(part, of_rses=True)
                 actual, private = self.rows.read(part.keys()), self.checks.in_private_scopes(part.keys())
-                shut = {fact for fact in private if part[fact] is not None}
-                waits = self.changed.targets(part, actual).keys() - private.keys() | shut
+                in_private_scope = {fact for fact in private if part[fact] is not None}
+                waits = self.changed.targets(part, actual).keys() - private.keys() | in_private_scope
                 waits |= part.keys() & self.reasons.keys()
                 had_row = {fact for fact in waits if _is_of(actual.get(fact), part[fact])}
                 self.changed.note_waiting(part, actual, waits)
                 self.release(part.keys() - waits)
                 alone = parked.waiting_alone(self.session, waits) if self._has_parked else set()
                 self._park_each({fact: self.reasons[fact] for fact in alone & self.reasons.keys()}, had_row)
-                self._park(waits - alone, self.reasons, self.batch.removesuffix(parked.REST), had_row)
+                self._park(waits - alone, self.reasons, together, had_row)
 
     def _park(
-        self, facts: Collection[Fact], reasons: Mapping[Any, str], batch: str, had_row: Collection[Fact] = ()
+        self, facts: Collection[Fact], reasons: Mapping[Any, str], batch: Batch, had_row: Collection[Fact] = ()
     ) -> None:
-        if facts and parked.park(self.session, batch, facts, reasons, self.now_ms, had_row, self._waiting_only):
+        if facts and parked.park(self.session, batch.name, facts, reasons, self.now_ms, had_row, self._dependants):
             self._new_count += len(facts)
             self._new_reasons.update(reasons.values())
 

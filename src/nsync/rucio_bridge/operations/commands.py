@@ -20,6 +20,7 @@ from nsync.rucio_bridge.keeping import containers
 from nsync.rucio_bridge.materialise import prerequisites
 from nsync.rucio_bridge.materialise.changed_fields import without_their_number
 from nsync.rucio_bridge.materialise.checks import EntryChecks
+from nsync.rucio_bridge.parked import Batch, BatchKind
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.rucio_bridge.tables import scope_names
@@ -133,14 +134,14 @@ class Commands:
         for years, and nobody waits for it."""
         if now_ms < self._rests_until.get(name, 0):
             return True
-        count = parked.count(tx.session, name) if name.endswith(parked.LEFT) else 0
+        count = parked.count(tx.session, name) if Batch.named(name).kind is BatchKind.KEPT else 0
         if count > KEPT_ROWS_MAX:
             self._rests_until[name] = now_ms + count * REST_MS
         return False
 
     def accept(self, tx: RucioTransaction, batch: str, now_ms: int) -> Accepted:
         """Accepts `batch` partially, and writes what fits."""
-        count, name = parked.accept(tx.session, batch), f"{batch}{parked.REST}"
+        count, name = parked.accept(tx.session, batch), Batch(batch, BatchKind.PARTIAL).name
         before = parked.list_batch(tx.session, name, tx.catalogue.changes)
         self._writer.write(tx, name, now_ms)
         rest = tuple(parked.listing(tx.session, name))

@@ -1,0 +1,326 @@
+"""Writes the changed entries of the catalogue into Rucio's rows once, within a savepoint (R7.3).
+
+It compares the entries with the rows, and writes the differences; of a DID only the fields that
+changed (`changed_fields`). It goes in foreign-key order and part by part, so a changeset of a
+million files needs no more memory than one part.
+
+Attachments that left the namespace are detached. `removals` decides what else goes and what stays
+(R5.7).
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection, Iterable, Mapping
+from enum import IntEnum
+from functools import partial
+from typing import TypeVar
+
+from rucio.core.message import add_message
+
+from nsync.core.catalogue.entries import DidEntry, Entry, ReplicaEntry
+from nsync.core.catalogue.readings import close_key, open_data_key
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, Replica, Rse
+from nsync.failpoints import failpoint
+from nsync.rucio_bridge import failures
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.keeping.keeper import Keeper
+from nsync.rucio_bridge.materialise.changed_fields import RowTargets
+from nsync.rucio_bridge.materialise.checks import is_home
+from nsync.rucio_bridge.materialise.collections import CollectionWriter
+from nsync.rucio_bridge.materialise.inserts import Inserts
+from nsync.rucio_bridge.materialise.parking import FACTS, Parking
+from nsync.rucio_bridge.materialise.prerequisites import Prerequisites
+from nsync.rucio_bridge.materialise.removals import Removal, made_here
+from nsync.rucio_bridge.materialise.sheet_rows import SheetRows
+from nsync.rucio_bridge.materialise.staging import Stage
+from nsync.rucio_bridge.storage import dataset_replicas
+from nsync.rucio_bridge.tables import archives, metadata, opendata
+from nsync.rucio_bridge.tables.private_values import OF_DRAFTS
+from nsync.store.catalogue.changes import ChangedEntries
+from nsync.store.sql.gc_pause import collector_paused
+
+LOG = logging.getLogger(__name__)
+
+T = TypeVar("T", bound=Fact)
+
+
+class _Later(IntEnum):
+    """Names the lists of work that waits until all parts were read. They are kept in `Changes`,
+    where the smaller numbers are the kinds of facts."""
+
+    COLLECTIONS = 20
+    """Collections to close or reopen."""
+    OPEN_DATA = 21
+    """Open data to write."""
+    GONE = 22
+    """DIDs to delete."""
+
+
+class DoesNotFit(Exception):
+    """Says that a fact does not fit, so that all that was written is undone."""
+
+
+class Attempt:
+    """Tries once to write a batch. Make a new one for each try, since all that it staged is undone
+    when it fails."""
+
+    def __init__(
+        self, tx: RucioTransaction, parking: Parking, prerequisites: Prerequisites, is_new: bool, is_captured: bool
+    ) -> None:
+        """Prepares the try. `is_new` and `is_captured` are those of `Materialise`."""
+        self.tx, self.instance = tx, tx.me.name
+        self.session, self.catalogue, self.rows, self.charter = tx.session, tx.catalogue, tx.rows, tx.charter
+        self.parking, self.checks, self.changed = parking, parking.checks, parking.changed
+        self.prerequisites, self.is_captured = prerequisites, is_captured
+        stage = Stage(self.session)
+        self.inserts = Inserts(self.session, stage, is_new)
+        self.sheet_rows = SheetRows(tx, self.inserts, self.checks, prerequisites)
+        self.collections = CollectionWriter(self.session, stage)
+        self.removal = Removal(tx, stage)
+        self.keeper = Keeper(tx, stage)
+        self.published_drafts: set[Fact] = set()
+        """The drafts here that others have made open data."""
+        self.rows.forget_rses()
+        self.catalogue.changes.forget(*_Later)
+        parking.begin()
+
+    def run(self) -> None:
+        """Writes everything except what waits alone, or nothing. Raises DoesNotFit, and what Rucio
+        or the database raise."""
+        with self.session.begin_nested():
+            self._write()
+            if self.parking.reasons:
+                raise DoesNotFit
+            self._announce()
+        for text in self.keeper.told:
+            LOG.warning("%s", text)
+
+    @property
+    def has_changed_rows(self) -> bool:
+        """Tells whether a row was added or removed."""
+        return bool(+self.inserts.written or +self.removal.removed)
+
+    def _write(self) -> None:
+        """Writes in foreign-key order: what others refer to comes first and goes last."""
+        for kind in FACTS:
+            for part in self.catalogue.changes.parts(kind):
+                self._write_part(kind, part)
+            if kind == fields.DID:
+                self._write_sheets()
+                failpoint("rows-dids")
+            if kind == fields.ATTACHMENT and not self.parking.reasons:
+                self.keeper.finish(self.parking.batch.changeset, self.parking.now_ms)
+            if kind == fields.CONSTITUENT:
+                failpoint("rows-contents")
+        failpoint("rows-replicas")
+        self._close()
+        if not self.parking.reasons and not self.is_captured:
+            dataset_replicas.update(self.tx, self.sheet_rows.datasets)
+        failpoint("rows-closed")
+        self._open_data()
+        failpoint("rows-open-data")
+        for part in self._listed(_Later.GONE):
+            dids = [did for did in part if isinstance(did, Did)]
+            leaving = self.removal.removable(dids) - self.removal.retracted(dids if self.is_captured else ())
+            metadata.delete_json(self.session, self.catalogue.about, leaving)
+            own = {} if self.is_captured else made_here(self.rows.read_dids(set(dids) - leaving))
+            self.parking.keep({**self.removal.dids(leaving), **own}, dids)
+        failpoint("rows-removed")
+
+    def _write_sheets(self) -> None:
+        """Writes the new files that came in sheets."""
+        if not self.parking.reasons and not self.is_captured and not self.sheet_rows.add(self.catalogue.changes.sheets):
+            raise DoesNotFit
+        self.collections.changed(self.sheet_rows.datasets)
+
+    @collector_paused()
+    def _write_part(self, kind: int, part: ChangedEntries) -> None:
+        self.parking.take_out_alone(part)
+        private = self.checks.in_private_scopes(part.keys())
+        self.parking.refuse({fact: reason for fact, reason in private.items() if part[fact] is not None})
+        different: RowTargets = part
+        actual: Mapping[Fact, Entry] = {}
+        if kind not in _COMPARED_IN_SQL or (self.is_captured and kind == fields.ATTACHMENT):
+            actual = self.rows.read(part.keys() - private.keys())
+            different = self.changed.targets(part, actual)
+        if private:
+            different = {fact: entry for fact, entry in different.items() if fact not in private}
+        wanted = {fact: entry for fact, entry in different.items() if entry is not None}
+        gone = self.parking.were_here([fact for fact, entry in different.items() if entry is None])
+        self.parking.refuse(self.checks.reasons(kind, wanted, actual))
+        if kind == fields.ATTACHMENT:
+            self.collections.changed({fact.parent for fact in _of(Attachment, different)})
+        if self.parking.reasons:
+            return
+        self.parking.release(part.keys() - set(gone))
+        if kind == fields.DID:
+            self.changed.note_written(part)
+        _WRITERS[kind](self, wanted, gone, actual)
+
+    def _prerequisites(
+        self, wanted: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]
+    ) -> None:
+        self._create(wanted, actual)
+        self.parking.release(gone)
+
+    def _create(self, wanted: Mapping[Fact, Entry], actual: Mapping[Fact, Entry]) -> None:
+        """Makes scopes and RSEs. An RSE that Rucio does not take is refused by itself, so that it
+        can wait alone."""
+        self.prerequisites.create({fact: entry for fact, entry in wanted.items() if not isinstance(fact, Rse)}, actual)
+        for rse in _of(Rse, wanted):
+            try:
+                with self.session.begin_nested():
+                    self.prerequisites.create({rse: wanted[rse]}, actual)
+            except Exception as error:
+                if failures.is_passing(error):
+                    raise
+                self.rows.forget_rses()
+                self.parking.refuse({rse: f"{failures.reason_for(error)} ({rse})"})
+
+    def _dids(self, wanted: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]) -> None:
+        entries = {did: entry for did, entry in wanted.items() if isinstance(did, Did) and isinstance(entry, DidEntry)}
+        new = {did: entry for did, entry in entries.items() if did not in actual}
+        self.prerequisites.create({did: entry for did, entry in new.items()}, {})
+        self.inserts.dids(new, self.prerequisites.owner)
+        metadata.write(self.session, wanted, actual)
+        changes = self.catalogue.changes
+        closing = (did for did, entry in entries.items() if entry.closed != getattr(actual.get(did), "closed", None))
+        changes.add(closing, _Later.COLLECTIONS.value)
+        self.published_drafts.update(
+            did for did in entries.keys() - new.keys() if _ends_a_draft(actual[did], entries[did])
+        )
+        changes.add(opendata.changed(wanted, gone, actual), _Later.OPEN_DATA.value)
+        changes.add(gone, _Later.GONE.value)
+
+    def _attachments(self, wanted: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]) -> None:
+        leaving = _of(Attachment, self._leaving(gone))
+        self.keeper.note_detaching(leaving)
+        self.removal.attachments(leaving)
+        failpoint("rows-detached")
+        self.keeper.note_attached(() if self.is_captured else _of(Attachment, wanted))
+        self.parking.refuse_missing(self.inserts.attach(_of(Attachment, wanted)))
+
+    def _leaving(self, gone: Collection[Fact]) -> list[Fact]:
+        """Returns the attachments or constituents whose rows go. The others are listed."""
+        staying = self.removal.own_links(gone, self.is_captured)
+        self.parking.keep({} if self.is_captured else made_here(staying), gone)
+        return [link for link in gone if link not in staying]
+
+    def _constituents(self, wanted: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]) -> None:
+        archives.remove(self.session, _of(Constituent, self._leaving(gone)))
+        added = _of(Constituent, wanted)
+        here = self.rows.read_dids({end for one in added for end in (one.archive, one.child)})
+        self.parking.refuse_missing(
+            next((one for one in added if one.archive not in here or one.child not in here), None)
+        )
+        if not self.parking.reasons:
+            self.inserts.constituents(added)
+
+    def _replicas(self, wanted: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]) -> None:
+        self.parking.keep(self.removal.replicas(_of(Replica, gone)), gone)
+        by_rse: dict[Rse, dict[Replica, ReplicaEntry]] = {}
+        for replica, entry in wanted.items():
+            assert isinstance(replica, Replica) and isinstance(entry, ReplicaEntry)
+            by_rse.setdefault(replica.rse, {})[replica] = entry
+        rses = {rse for rse in by_rse if not (self.is_captured and rse.instance == self.instance)}
+        if self._has_rses(rses):
+            here = {(rse.instance, rse.rse): local for rse in rses if (local := self.rows.rse_of(rse)) is not None}
+            for mine in (False, True):
+                some = {r: e for rse in rses if (rse.instance == self.instance) is mine for r, e in by_rse[rse].items()}
+                self.parking.refuse_missing(self.inserts.replicas(some, here, mine))
+
+    def _has_rses(self, rses: set[Rse]) -> bool:
+        """Tells whether these RSEs are here. Makes those that are missing."""
+        missing = {rse for rse in rses if self.rows.rse_of(rse) is None}
+        entries = self.catalogue.entries(missing)
+        self.parking.refuse(self.checks.reasons(fields.RSE, entries, {}))
+        own = {rse for rse in missing if rse.instance == self.instance}
+        self.parking.refuse({rse: f"{rse} is not in this Rucio" for rse in missing - entries.keys() - own})
+        self.parking.refuse(
+            {rse: f"{rse} had replicas that come back, and is not in this Rucio any more; add it again" for rse in own}
+        )
+        if self.parking.reasons:
+            return False
+        self._create(entries, {})
+        self.parking.release(missing)
+        return not self.parking.reasons
+
+    def _close(self) -> None:
+        """Closes and reopens collections, and computes the sizes of closed ones again."""
+        for part in self._listed(_Later.COLLECTIONS):
+            rows = self.rows.read_dids(_of(Did, part))
+            wanted = self.changed.later(part, dict(rows.items())).items()
+            entries = {did: entry for did, entry in wanted if isinstance(did, Did) and isinstance(entry, DidEntry)}
+            opening = {did for did, entry in entries.items() if not entry.closed and did in rows and rows[did].closed}
+            opening -= self._closed_by_me(opening)
+            self.collections.set_open(opening, True)
+            self.collections.set_open(
+                [did for did, entry in entries.items() if entry.closed and did in rows and not rows[did].closed], False
+            )
+        if not self.parking.reasons:
+            self.collections.recount()
+
+    def _closed_by_me(self, dids: Collection[Did]) -> set[Fact]:
+        """Returns the DIDs that this instance, as a grantee, closed or published, and whose home
+        has not acknowledged it yet (R5.6). Their rows stay closed."""
+        me = self.charter.by_name(self.instance)
+        assert me is not None, "the configuration names an instance of the charter"
+        wanted = [key(did) for did in dids for key in (close_key, open_data_key)]
+        return {key.fact for key in self.catalogue.waiting_statements(me, wanted) if isinstance(key, Attribute)}
+
+    def _open_data(self) -> None:
+        """Writes open data. All DOIs and record ids that change are released before any is
+        written."""
+        for part in self._listed(_Later.OPEN_DATA):
+            rows = self.rows.read(part.keys())
+            is_own = partial(is_home, self.charter, self.instance)
+            opendata.release_names(self.session, self.changed.later(part, rows), rows, is_own)
+        for part in self._listed(_Later.OPEN_DATA):
+            rows = self.rows.read(part.keys())
+            shown = {did: entry for did, entry in self.changed.later(part, rows).items() if isinstance(entry, DidEntry)}
+            self.parking.refuse(self.checks.taken_names(shown, fields.DOI))
+            for did, reason in self.checks.taken_names(shown, fields.RECORD).items():
+                self.changed.note(did, {fields.RECORD: reason})  # it costs the number, not the DID
+                shown[did] = shown[did]._replace(record=None)
+            if not self.parking.reasons:
+                opendata.write(self.session, shown, rows)
+
+    def _announce(self) -> None:
+        """Sends one message through hermes, so that listeners learn what others shared. Rucio
+        itself sends one for each DID."""
+        added, removed = +self.inserts.written, +self.removal.removed
+        if added or removed:
+            add_message(
+                "NSYNC_CHANGESET",
+                {"changeset": self.parking.batch.name, "added": added, "removed": removed},
+                session=self.session,
+            )
+
+    def _listed(self, list_: _Later) -> Iterable[ChangedEntries]:
+        return self.catalogue.changes.parts(list_.value) if not self.parking.reasons else ()
+
+
+_WRITERS = {
+    fields.SCOPE: Attempt._prerequisites,
+    fields.RSE: Attempt._prerequisites,
+    fields.DID: Attempt._dids,
+    fields.ATTACHMENT: Attempt._attachments,
+    fields.CONSTITUENT: Attempt._constituents,
+    fields.REPLICA: Attempt._replicas,
+}
+
+_COMPARED_IN_SQL = (fields.ATTACHMENT, fields.REPLICA)
+"""Kinds whose rows are compared while they are written. Nothing of them can be in the way, so
+nobody needs to read them before."""
+
+
+def _ends_a_draft(row: Entry, entry: DidEntry) -> bool:
+    """Tells whether a row with values that have waited becomes open data."""
+    is_draft = isinstance(row, DidEntry) and row.opendata is None and any(getattr(row, one) for one in OF_DRAFTS)
+    return is_draft and entry.opendata is not None
+
+
+def _of(kind: type[T], facts: Collection[Fact]) -> list[T]:
+    return [fact for fact in facts if isinstance(fact, kind)]
