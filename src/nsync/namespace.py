@@ -30,7 +30,9 @@ from nsync.store.logs import progress
 from nsync.store.peer_log import PeerLog
 from nsync.store.peers import peer_table
 from nsync.store.sql.name_patterns import matches_later, parameters
-from nsync.store.sql.transactions import chunks, open_store, writing
+from nsync.store.sql.queries import chunks
+from nsync.store.sql.stand_alone import open_store
+from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Transaction
 
 PULL_BYTES = 8 << 20

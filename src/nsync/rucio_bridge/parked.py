@@ -20,7 +20,7 @@ from nsync.errors import ConfigError
 from nsync.store import schema
 from nsync.store.catalogue.changes import PART_FACTS, Changes
 from nsync.store.sql.long_keys import key_column, key_columns, key_in, name_column, prefix_bytes
-from nsync.store.sql.transactions import chunks, is_among
+from nsync.store.sql.queries import chunks, is_among
 
 _PARKED = schema.parked.c
 _IS_HIDDEN = _PARKED.batch.startswith(schema.HIDDEN) & _PARKED.is_cause

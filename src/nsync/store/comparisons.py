@@ -15,7 +15,7 @@ from nsync.core.namespace.keys import Did
 from nsync.store import schema
 from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.long_keys import name_column
-from nsync.store.sql.transactions import chunks
+from nsync.store.sql.queries import chunks
 
 COMPLETE, INCOMPLETE, NOT_COMPARED = "complete", "incomplete", "not compared"
 

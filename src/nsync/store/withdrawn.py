@@ -11,7 +11,7 @@ from sqlalchemy import Connection, delete, insert, select, tuple_
 
 from nsync.core.namespace.keys import Did
 from nsync.store import schema
-from nsync.store.sql.transactions import chunks
+from nsync.store.sql.queries import chunks
 
 _ROW = schema.withdrawn.c
 

@@ -15,7 +15,7 @@ from nsync.core.namespace import codec
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replica, key_of, scope_of
 from nsync.store import schema
 from nsync.store.sql.long_keys import key_column, key_columns, prefix_bytes
-from nsync.store.sql.transactions import chunks, is_among
+from nsync.store.sql.queries import chunks, is_among
 
 VALUE, NAME, LIMIT, SIZE, CONTENT = "value", "name", "limit", "size", "content"
 NO_HOME, NO_GRANT, REOPENED, WITHDRAWN = "no-home", "no-grant", "reopened", "withdrawn"

@@ -36,7 +36,7 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.ops import Grant
 from nsync.rucio_bridge.tables.rse_names import ORIGIN
 from nsync.store import schema
-from nsync.store.sql.transactions import CHUNK
+from nsync.store.sql.queries import CHUNK
 from nsync.store.transaction import Transaction
 from nsync.web.guests import Guest
 from nsync.web.paths.names import did_in

@@ -48,7 +48,7 @@ from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.sql import named_values, running_transactions
 from nsync.store.sql.long_keys import key_in
-from nsync.store.sql.transactions import chunks, using_indexes
+from nsync.store.sql.queries import chunks, using_indexes
 
 LOG = logging.getLogger(__name__)
 

@@ -39,7 +39,7 @@ from nsync.rucio_bridge.tables.rows import REPLICAS, RSE_ID
 from nsync.rucio_bridge.tables.scope_names import swapped
 from nsync.store import withdrawn, withheld
 from nsync.store.sql.gc_pause import collector_paused
-from nsync.store.sql.transactions import chunks, is_among, plain_rows, using_indexes, without
+from nsync.store.sql.queries import avoiding_plans, chunks, is_among, plain_rows, using_indexes
 
 FILES_MIN = 32
 """How many files a sheet has at least. For fewer of them, single facts cost less."""
@@ -95,7 +95,7 @@ class NewFiles:
         if self._parts:
             rows += f" AND NOT EXISTS ({_IS_DONE})"
             in_range += " EXCEPT SELECT name FROM nsync_in_sheet WHERE scope = :scope"
-        with without(self.session.connection(), "nestloop", "mergejoin"):  # the files are hashed
+        with avoiding_plans(self.session.connection(), "nestloop", "mergejoin"):  # the files are hashed
             found = self.session.connection().execute(text(rows).execution_options(stream_results=True))
         with found:
             for part in found.partitions(PART_FILES):

@@ -20,7 +20,7 @@ from nsync.rucio_bridge.tables.rse_names import ORIGIN
 from nsync.store import comparisons, schema
 from nsync.store.catalogue.changes import ChangedEntries
 from nsync.store.sql import named_values
-from nsync.store.sql.transactions import chunks
+from nsync.store.sql.queries import chunks
 
 _AT = ("c.scope", "c.name")
 _READABLE = "readable RSEs"

@@ -14,7 +14,7 @@ from sqlalchemy import text
 from nsync.core.namespace.keys import Attachment, Did
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
-from nsync.store.sql.transactions import using_indexes
+from nsync.store.sql.queries import using_indexes
 
 _COLUMNS = ("scope", "name", "child_scope", "child_name")
 _SINCE_CLOSED = """

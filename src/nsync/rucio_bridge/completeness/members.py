@@ -11,7 +11,7 @@ from nsync.core.namespace.keys import Attachment, Constituent, Did
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables.did_rows import DidRows
 from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
-from nsync.store.sql.transactions import using_indexes
+from nsync.store.sql.queries import using_indexes
 
 _PARENT = ("c.scope", "c.name")
 _READABLE = """

@@ -15,7 +15,7 @@ from nsync.core.namespace.keys import Attribute, Did, Key
 from nsync.core.namespace.ops import STATEMENTS_MAX, Retract, Statement, encode_op
 from nsync.errors import RejectedSegment
 from nsync.rucio_bridge.drain.withholding import is_small
-from nsync.store.sql.transactions import chunks
+from nsync.store.sql.queries import chunks
 
 
 class Phase(IntEnum):

@@ -22,7 +22,7 @@ from nsync.rucio_bridge.materialise.staging import Stage
 from nsync.rucio_bridge.tables.lookup import KEYS_MAX, Names, external, look_up, names_of, utc_now
 from nsync.rucio_bridge.tables.rse_names import ORIGIN
 from nsync.store.sql.bulk_insert import bulk_insert
-from nsync.store.sql.transactions import using_indexes
+from nsync.store.sql.queries import using_indexes
 
 LOG = logging.getLogger(__name__)
 

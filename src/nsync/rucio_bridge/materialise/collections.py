@@ -26,7 +26,7 @@ from nsync.rucio_bridge.materialise.staging import (
 )
 from nsync.rucio_bridge.tables.lookup import names_of, utc_now
 from nsync.rucio_bridge.tables.rows import CONTENTS, DIDS
-from nsync.store.sql.transactions import using_indexes
+from nsync.store.sql.queries import using_indexes
 
 LOCKS = models.DatasetLock.__table__
 UPDATED = models.UpdatedDID.__table__

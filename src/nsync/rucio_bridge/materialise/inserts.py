@@ -51,7 +51,7 @@ from nsync.rucio_bridge.tables import archives
 from nsync.rucio_bridge.tables.lookup import external, internal, utc_now
 from nsync.rucio_bridge.tables.metadata import COLUMNS, FLAGS, columns_of
 from nsync.rucio_bridge.tables.rows import CONTENTS, DIDS, REPLICAS, LocalRse, foreign_state
-from nsync.store.sql.transactions import using_indexes
+from nsync.store.sql.queries import using_indexes
 
 _OF_FILES = ("bytes", "adler32", "md5", "guid", "events")
 """The columns that an attachment copies from a file."""

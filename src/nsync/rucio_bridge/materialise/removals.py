@@ -40,7 +40,7 @@ from nsync.rucio_bridge.materialise.staging import (
 )
 from nsync.rucio_bridge.tables.lookup import external, internal, look_up, names_of, utc_now
 from nsync.rucio_bridge.tables.rows import CONTENTS, DIDS, OPEN, REPLICAS, RSE_ID
-from nsync.store.sql.transactions import using_indexes
+from nsync.store.sql.queries import using_indexes
 
 HISTORY = models.DataIdentifierAssociationHistory.__table__
 

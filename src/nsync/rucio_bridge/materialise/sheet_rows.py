@@ -31,7 +31,7 @@ from nsync.rucio_bridge.tables.metadata import COLUMNS, FLAGS
 from nsync.rucio_bridge.tables.rows import CONTENTS, DIDS, REPLICAS
 from nsync.store.catalogue.changes import SheetFiles
 from nsync.store.sql.gc_pause import collector_paused
-from nsync.store.sql.transactions import without
+from nsync.store.sql.queries import avoiding_plans
 
 PART_FILES, PART_SHEETS = 1 << 14, 256
 """How many files, or how many sheets, are enough to be written together."""
@@ -79,7 +79,7 @@ class SheetRows:
         owner = self.prerequisites.owner(sheets[0].scope, origin)
         values = self._stage(sheets, 0)
         # Foreign keys are checked by their indexes, with plans that PostgreSQL keeps.
-        with without(self.session.connection(), "seqscan", "bitmapscan", plans="auto"):
+        with avoiding_plans(self.session.connection(), "seqscan", "bitmapscan", plans="auto"):
             self._insert_dids(sheets, values, str(owner.internal))
             self._attach(sheets, values)
             for place in range(len(sheets[0].places)):

@@ -25,7 +25,7 @@ from nsync.rucio_bridge.tables.rse_names import ORIGIN
 from nsync.store import schema
 from nsync.store.sql import named_values
 from nsync.store.sql.fact_set import FactSet
-from nsync.store.sql.transactions import using_indexes
+from nsync.store.sql.queries import using_indexes
 
 FILES_MAX = 10_000
 """How many files a dataset may have that is counted with its changeset."""

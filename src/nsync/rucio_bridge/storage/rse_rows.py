@@ -15,7 +15,7 @@ from nsync.core.namespace import storage
 from nsync.core.namespace.keys import Rse
 from nsync.core.namespace.storage import Attributes, StorageProtocol
 from nsync.rucio_bridge.host import release
-from nsync.store.sql.transactions import chunks
+from nsync.store.sql.queries import chunks
 
 SHARED_ATTRIBUTES = (
     *("OpenData", "istape", "staging_required", "restricted_read"),

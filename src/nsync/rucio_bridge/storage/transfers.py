@@ -24,7 +24,7 @@ from nsync.rucio_bridge.storage import settings
 from nsync.rucio_bridge.tables.lookup import utc_now
 from nsync.rucio_bridge.tables.rse_names import ORIGIN
 from nsync.store.sql import named_values
-from nsync.store.sql.transactions import chunks
+from nsync.store.sql.queries import chunks
 
 UNTOUCHED = datetime(1970, 1, 1)
 

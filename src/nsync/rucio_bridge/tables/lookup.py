@@ -24,7 +24,7 @@ from sqlalchemy.orm import Session
 
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.tables.scope_names import swapped
-from nsync.store.sql.transactions import chunks
+from nsync.store.sql.queries import chunks
 
 KEYS_MAX = 10_000
 """How many keys one statement has: their names take a few MiB at most."""

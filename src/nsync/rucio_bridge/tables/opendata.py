@@ -21,7 +21,7 @@ from nsync.core.namespace.keys import Did, Fact
 from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.tables.lookup import external, internal, utc_now
 from nsync.rucio_bridge.tables.metadata import DIDS, differences, holds_json
-from nsync.store.sql.transactions import chunks
+from nsync.store.sql.queries import chunks
 
 OPEN = models.OpenDataDid.__table__
 DOIS = models.OpenDataDOI.__table__

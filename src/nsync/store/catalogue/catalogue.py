@@ -50,7 +50,7 @@ from nsync.store.catalogue.statements import DecodedOp, LocatedStatement, Statem
 from nsync.store.logs.branches import Branches, BranchRow
 from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.gc_pause import collector_paused
-from nsync.store.sql.transactions import chunks
+from nsync.store.sql.queries import chunks
 
 _DECIDER = schema.decider.c
 

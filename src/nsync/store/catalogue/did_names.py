@@ -19,7 +19,7 @@ from nsync.core.namespace.keys import Did, Fact, anchor_of
 from nsync.store import schema
 from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.long_keys import name_column
-from nsync.store.sql.transactions import chunks, plain_rows
+from nsync.store.sql.queries import chunks, plain_rows
 
 _DID = schema.did.c
 

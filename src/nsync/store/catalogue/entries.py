@@ -17,7 +17,7 @@ from nsync.store import schema
 from nsync.store.catalogue.did_names import DidNames
 from nsync.store.sql import long_keys
 from nsync.store.sql.bulk_insert import bulk_insert
-from nsync.store.sql.transactions import chunks, is_among
+from nsync.store.sql.queries import chunks, is_among
 
 ChangedFact = tuple[int, bytes, Optional[bytes], Optional[bytes]]
 """A fact whose entry changed: its kind, its values of the columns `key` and `whole`, and for a DID

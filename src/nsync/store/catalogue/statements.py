@@ -31,7 +31,7 @@ from nsync.store import schema
 from nsync.store.catalogue.did_names import DidNames
 from nsync.store.catalogue.index import ITSELF, LINK, OTHER_END, IndexKey, NameHashes, name_node
 from nsync.store.logs.branches import Branches
-from nsync.store.sql.transactions import chunks, plain_rows, without
+from nsync.store.sql.queries import avoiding_plans, chunks, plain_rows
 
 _ABOUT, _OP = schema.about.c, schema.op.c
 _OPS_OF_BRANCH = select(_OP.seq, _OP.stamp_ms, _OP.stamp_logical, _OP.raw).where(_OP.branch == bindparam("branch"))
@@ -307,7 +307,7 @@ class Statements:
         rows had the same few nodes, and then it would read the whole index for each place."""
         if not places:
             return []
-        with without(self._connection, "seqscan"):
+        with avoiding_plans(self._connection, "seqscan"):
             return list(self._joined(columns, f"nsync_about a WHERE {match}", places, end))
 
     def _joined(self, columns: str, found: str, places: Iterable[tuple[int, int]], end: str = "") -> Iterator[Any]:

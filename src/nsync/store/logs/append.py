@@ -26,7 +26,7 @@ from nsync.store import schema
 from nsync.store.logs.branches import Branches, BranchRow
 from nsync.store.sql.bulk_insert import RowValues, bulk_insert
 from nsync.store.sql.gc_pause import collector_paused
-from nsync.store.sql.transactions import chunks, is_among
+from nsync.store.sql.queries import chunks, is_among
 
 WAITING_SEGMENTS_MAX = 1024
 """How many segments of one branch may be stored and not applied yet. This is room for four

@@ -1,5 +1,5 @@
-"""Opens databases and begins transactions. One process writes at a time. A transaction commits when
-its context ends without an error; otherwise it is rolled back.
+"""Begins transactions of the database. One process writes at a time. A transaction commits when its
+context ends without an error; otherwise it is rolled back.
 
 A transaction that writes takes the write lock first, before it reads anything that its result
 depends on (R7.3).
@@ -19,49 +19,25 @@ Rucio changes the rows that they write. They run as REPEATABLE READ (`repeatable
 takes the snapshot at the first query. LOCK TABLE is not a query, so the snapshot is taken after the
 wait for the lock.
 
-What is committed is durable: `open_store` opens SQLite with `synchronous=FULL`. On PostgreSQL
-`synchronous_commit` must not be off.
+What is committed must be durable, so on PostgreSQL `synchronous_commit` must not be off.
 """
 
 from __future__ import annotations
 
-import fcntl
-import os
-import sqlite3
-import threading
-from collections.abc import Collection, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager, nullcontext
-from typing import Any, Callable, ClassVar, Optional, TypeVar
-from weakref import WeakValueDictionary
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Callable, Optional, TypeVar
 
 from sqlalchemy import (
-    URL,
-    ColumnElement,
     Connection,
-    CursorResult,
     Engine,
-    LargeBinary,
-    String,
-    any_,
-    bindparam,
-    create_engine,
-    make_url,
     text,
 )
-from sqlalchemy.exc import ArgumentError, DBAPIError, NoSuchModuleError, OperationalError
-from sqlalchemy.pool import StaticPool
+from sqlalchemy.exc import OperationalError
 
 from nsync.errors import ConfigError
 from nsync.store import schema
-from nsync.store.sql import pooler
-
-CHUNK = 400
-"""How many keys one statement may ask for. This is below the limit of bound parameters of every
-database."""
-
-WRITE_LOCK_WAIT_S_MAX = 30.0
-"""How long a transaction waits for the write lock. This is longer than any write takes, and shorter
-than the time-outs of HTTP."""
+from nsync.store.sql.stand_alone import WRITE_LOCK_WAIT_S_MAX, thread_lock
 
 IDLE_TRANSACTION_S_MAX = 20
 """After how many idle seconds PostgreSQL ends a session that holds the write lock, because its node
@@ -71,13 +47,6 @@ This is shorter than the others wait for the lock, and longer than a busy machin
 statement of a node.
 """
 
-WAL_RESET_BUG = sqlite3.sqlite_version_info < (3, 51, 3)
-"""Whether this SQLite is older than 3.51.3. In older versions, two connections that write and
-checkpoint a file in WAL mode at the same moment can corrupt it."""
-
-PRAGMAS = ("journal_mode=WAL", "synchronous=FULL", "cache_size=-65536")
-"""The settings of each SQLite connection. The cache holds 64 MiB of pages. With the default of 2
-MiB, a million entries take a tenth more CPU time, because pages are read again."""
 
 _LOCK = "LOCK TABLE {table} IN SHARE ROW EXCLUSIVE MODE"
 """Lets readers continue, the triggers too. Only other transactions that take the write lock
@@ -114,13 +83,10 @@ _KEY_VIOLATIONS = ("23503", "23505")
 T = TypeVar("T")
 
 
-# ---- transactions
-
-
 @contextmanager
 def writing(engine: Engine) -> Iterator[Connection]:
     """Opens a connection with a transaction that may write."""
-    with engine.connect() as connection, _thread_lock(connection), connection.begin():
+    with engine.connect() as connection, thread_lock(connection), connection.begin():
         begin_writing(connection)
         yield connection
 
@@ -235,183 +201,3 @@ class TooManyConflicts(OperationalError):
 
 def _lock_table() -> str:
     return ".".join(filter(None, (schema.metadata.schema, schema.kept.name)))
-
-
-def _thread_lock(connection: Connection) -> AbstractContextManager[Any]:
-    """Keeps the threads of this process apart, from the beginning of a write to the checkpoint
-    after its commit, if SQLite needs this (`_OnlyWriter`)."""
-    driver = connection.connection.dbapi_connection
-    return driver.lock.threads if isinstance(driver, _OnlyWriter) and driver.lock is not None else nullcontext()
-
-
-# ---- stand-alone databases
-
-
-def open_store(url: str, *, only_writer: bool = WAL_RESET_BUG) -> Engine:
-    """Opens a stand-alone database. Beside Rucio, nsync uses Rucio's own engine
-    (rucio_bridge.host.engine).
-
-    `url` is `sqlite:///FILE`, `sqlite://` for memory, or `postgresql+psycopg://…`. What is
-    committed to a SQLite file survives a power cut. With `only_writer`, no second process may open
-    the file; this is the default for a SQLite that could corrupt it. Use `writing` for all writes.
-    Raises ConfigError.
-    """
-    try:
-        parsed = make_url(url)
-    except ArgumentError as error:
-        raise ConfigError(f"the URL of the database cannot be read: {error}") from error
-    if parsed.get_backend_name() != "sqlite" and parsed.drivername != "postgresql+psycopg":
-        raise ConfigError(
-            f"the URL of the database begins with {parsed.drivername!r}; nsync works on sqlite and postgresql+psycopg"
-        )
-    try:
-        engine = create_engine(parsed, **_options(parsed, only_writer))
-        pooler.allow_for(engine)
-        engine.connect().close()
-    except (ImportError, NoSuchModuleError) as error:
-        raise ConfigError(f"the driver of {parsed.drivername} is not installed: {error}") from error
-    except DBAPIError as error:
-        raise ConfigError(f"the database {parsed} cannot be opened: {error.orig}") from error
-    return engine
-
-
-def _options(url: URL, only_writer: bool) -> dict[str, Any]:
-    if url.get_backend_name() != "sqlite":
-        return {}
-    if url.database in (None, "", ":memory:"):
-        return {"poolclass": StaticPool}
-    return {"connect_args": {"factory": _OnlyWriter if only_writer else _Durable, "timeout": WRITE_LOCK_WAIT_S_MAX}}
-
-
-def create_tables(engine: Engine) -> None:
-    """Creates the nsync tables without a revision, for a database that is thrown away. One that is
-    kept gets them from store.migrations."""
-    schema.metadata.create_all(engine)
-
-
-class _Durable(sqlite3.Connection):
-    """Connects to SQLite so that commits survive a power cut, and readers can continue during a
-    write."""
-
-    def __init__(self, *arguments: Any, **options: Any) -> None:
-        super().__init__(*arguments, **options)
-        try:
-            self.lock = self._lock()
-            for pragma in PRAGMAS:
-                self.execute(f"PRAGMA {pragma}")
-        except BaseException:
-            self.close()
-            raise
-
-    def _lock(self) -> Optional[_FileLock]:
-        return None
-
-
-class _OnlyWriter(_Durable):
-    """Connects to SQLite, and keeps all other processes out of this file. All connections of this
-    process share one lock, which ends with the last of them.
-
-    SQLite's bug needs a checkpoint at the same time as a commit. SQLite makes the checkpoint after
-    it has released its own lock. So the threads of this process must take turns too.
-    """
-
-    def _lock(self) -> Optional[_FileLock]:
-        ((_, _, path),) = self.execute("PRAGMA database_list")
-        return _FileLock.of(path) if path else None
-
-    def close(self) -> None:
-        super().close()
-        self.lock = None
-
-
-class _FileLock:
-    """Holds the lock of this process on one database, until the last reference to it is gone."""
-
-    _held: ClassVar[WeakValueDictionary[str, _FileLock]] = WeakValueDictionary()
-    _guard: ClassVar = threading.Lock()
-
-    def __init__(self, descriptor: int) -> None:
-        self.threads = threading.RLock()
-        self._descriptor = descriptor
-
-    def __del__(self) -> None:
-        os.close(self._descriptor)
-
-    @classmethod
-    def of(cls, database: str) -> _FileLock:
-        """Returns the lock on `database`, and takes it if this process does not have it yet. Raises
-        ConfigError if another process has it."""
-        with cls._guard:
-            held = cls._held.get(database)
-            if held is None:
-                held = cls(os.open(f"{database}-nsync.lock", os.O_RDONLY | os.O_CREAT, 0o600))
-                held._take(database)
-                cls._held[database] = held
-            return held
-
-    def _take(self, database: str) -> None:
-        try:
-            fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError as error:
-            raise ConfigError(
-                f"another process has opened {database} and holds {database}-nsync.lock: SQLite"
-                f" {sqlite3.sqlite_version} can corrupt a database that several processes write. End the other process,"
-                " or use SQLite 3.51.3 or newer, or PostgreSQL"
-            ) from error
-
-
-def is_among(connection: Connection, column: ColumnElement[Any], values: Sequence[Any]) -> ColumnElement[bool]:
-    """Returns the condition that `column`, of bytes, integers or names, has one of `values`.
-
-    On PostgreSQL the values are passed as one text. Its driver would parse a statement with 400
-    parameters again each time, and write an array element by element. Both take longer than to read
-    the rows.
-    """
-    if connection.dialect.name != "postgresql":
-        return column.in_(values)
-    if isinstance(column.type, LargeBinary):
-        return column == any_(_BYTES.bindparams(bindparam("values", ",".join(map(bytes.hex, values)), unique=True)))
-    if isinstance(column.type, String):
-        return column == any_(_TEXTS.bindparams(bindparam("values", "\n".join(values), unique=True)))
-    return column == any_(_NUMBERS.bindparams(bindparam("values", ",".join(map(str, values)), unique=True)))
-
-
-_BYTES = text("(ARRAY(SELECT decode(x, 'hex') FROM unnest(string_to_array(:values, ',')) x))")
-_TEXTS = text("(string_to_array(:values, chr(10)))")
-_NUMBERS = text("(CAST(string_to_array(:values, ',') AS bigint[]))")
-
-
-def plain_rows(result: CursorResult[Any]) -> Sequence[Any]:
-    """Returns all rows as the driver makes them. Those of SQLAlchemy are slower to take apart."""
-    with result:
-        return result.cursor.fetchall()
-
-
-def chunks(items: Collection[T], size: int = CHUNK) -> Iterator[Sequence[T]]:
-    """Splits `items` into lists of at most `size`."""
-    ordered = list(items)
-    for start in range(0, len(ordered), size):
-        yield ordered[start : start + size]
-
-
-def using_indexes(connection: Connection) -> AbstractContextManager[None]:
-    """Lets PostgreSQL find the rows for staged ones one by one, by their keys, although it has no
-    statistics about the stage. Otherwise it may read a large table of Rucio from end to end, which
-    can take an hour.
-
-    Foreign keys are checked with plans that PostgreSQL keeps. Writing transactions usually make a
-    new plan for each row, which takes four times as long here.
-    """
-    return without(connection, "hashjoin", "mergejoin", "seqscan", "bitmapscan", "sort", plans="auto")
-
-
-@contextmanager
-def without(connection: Connection, *methods: str, plans: str = "force_custom_plan") -> Iterator[None]:
-    """Lets PostgreSQL use these methods only where no other is possible."""
-    if connection.dialect.name != "postgresql":
-        yield
-        return
-    off, on = ("; ".join(f"SET LOCAL enable_{name} = {state}" for name in methods) for state in ("off", "default"))
-    connection.exec_driver_sql(f"{off}; SET LOCAL plan_cache_mode = {plans}")
-    yield
-    connection.exec_driver_sql(f"{on}; SET LOCAL plan_cache_mode = force_custom_plan")

@@ -49,7 +49,7 @@ from nsync.rucio_bridge.host.engine import searching_schema
 from nsync.rucio_bridge.tables import left_uploads
 from nsync.rucio_bridge.tables.lookup import look_up
 from nsync.store import schema
-from nsync.store.sql.transactions import chunks
+from nsync.store.sql.queries import chunks
 from nsync.web.request_filter import refusal
 from nsync.web.rights import DidName
 from nsync.web.uploads import grants

@@ -1,0 +1,82 @@
+"""Helps to ask for many keys at once, and keeps PostgreSQL from bad plans for such queries."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
+from typing import Any, TypeVar
+
+from sqlalchemy import (
+    ColumnElement,
+    Connection,
+    CursorResult,
+    LargeBinary,
+    String,
+    any_,
+    bindparam,
+    text,
+)
+
+CHUNK = 400
+"""How many keys one statement may ask for. This is below the limit of bound parameters of every
+database."""
+
+T = TypeVar("T")
+
+
+def chunks(items: Collection[T], size: int = CHUNK) -> Iterator[Sequence[T]]:
+    """Splits `items` into lists of at most `size`."""
+    ordered = list(items)
+    for start in range(0, len(ordered), size):
+        yield ordered[start : start + size]
+
+
+def is_among(connection: Connection, column: ColumnElement[Any], values: Sequence[Any]) -> ColumnElement[bool]:
+    """Returns the condition that `column`, of bytes, integers or names, has one of `values`.
+
+    On PostgreSQL the values are passed as one text. Its driver would parse a statement with 400
+    parameters again each time, and write an array element by element. Both take longer than to read
+    the rows.
+    """
+    if connection.dialect.name != "postgresql":
+        return column.in_(values)
+    if isinstance(column.type, LargeBinary):
+        return column == any_(_BYTES.bindparams(bindparam("values", ",".join(map(bytes.hex, values)), unique=True)))
+    if isinstance(column.type, String):
+        return column == any_(_TEXTS.bindparams(bindparam("values", "\n".join(values), unique=True)))
+    return column == any_(_NUMBERS.bindparams(bindparam("values", ",".join(map(str, values)), unique=True)))
+
+
+_BYTES = text("(ARRAY(SELECT decode(x, 'hex') FROM unnest(string_to_array(:values, ',')) x))")
+_TEXTS = text("(string_to_array(:values, chr(10)))")
+_NUMBERS = text("(CAST(string_to_array(:values, ',') AS bigint[]))")
+
+
+def plain_rows(result: CursorResult[Any]) -> Sequence[Any]:
+    """Returns all rows as the driver makes them. Those of SQLAlchemy are slower to take apart."""
+    with result:
+        return result.cursor.fetchall()
+
+
+def using_indexes(connection: Connection) -> AbstractContextManager[None]:
+    """Lets PostgreSQL find the rows for staged ones one by one, by their keys, although it has no
+    statistics about the stage. Otherwise it may read a large table of Rucio from end to end, which
+    can take an hour.
+
+    Foreign keys are checked with plans that PostgreSQL keeps. Writing transactions usually make a
+    new plan for each row, which takes four times as long here.
+    """
+    return without(connection, "hashjoin", "mergejoin", "seqscan", "bitmapscan", "sort", plans="auto")
+
+
+@contextmanager
+def without(connection: Connection, *methods: str, plans: str = "force_custom_plan") -> Iterator[None]:
+    """Lets PostgreSQL use these planner methods only where no other is possible. `plans` is the
+    `plan_cache_mode` meanwhile."""
+    if connection.dialect.name != "postgresql":
+        yield
+        return
+    off, on = ("; ".join(f"SET LOCAL enable_{name} = {state}" for name in methods) for state in ("off", "default"))
+    connection.exec_driver_sql(f"{off}; SET LOCAL plan_cache_mode = {plans}")
+    yield
+    connection.exec_driver_sql(f"{on}; SET LOCAL plan_cache_mode = force_custom_plan")
