@@ -1,0 +1,73 @@
+"""Defines the `nsync_*` tables. They have their own metadata, so Rucio's migrations never see them.
+
+The state is the log with an index (docs/developer/adr/0009). Ops are stored as they came, by branch
+and seq. `nsync_about` leads from a key to the ops with statements about it, and slots, claims and
+rulings are read through it. So a revocation or a closed key changes no stored statement, only how
+some of them are read. What the catalogue shows is stored too, and updated with each change.
+
+A *branch* is one line of a log. A log has one branch, unless a database was restored or cloned
+(core.log.branches). Ids and hashes have 16 bytes.
+"""
+
+from nsync.store.schema.bridge import (
+    HIDDEN,
+    audit,
+    comparison,
+    expired,
+    keeping,
+    kept_file,
+    lent,
+    outbox,
+    parked,
+    returned,
+    scope_name,
+    shared_scope,
+    unwritten,
+    upload,
+    withdrawn,
+    withheld,
+)
+from nsync.store.schema.catalogue import conflict, did, entry
+from nsync.store.schema.columns import metadata
+from nsync.store.schema.logs import about, branch, damaged, decider, grant, op, revocation, segment, step
+from nsync.store.schema.nodes import kept, node, peer
+from nsync.store.schema.view import shared
+
+TABLES = tuple(metadata.tables)
+
+__all__ = [
+    "HIDDEN",
+    "TABLES",
+    "about",
+    "audit",
+    "branch",
+    "comparison",
+    "conflict",
+    "damaged",
+    "decider",
+    "did",
+    "entry",
+    "expired",
+    "grant",
+    "keeping",
+    "kept",
+    "kept_file",
+    "lent",
+    "metadata",
+    "node",
+    "op",
+    "outbox",
+    "parked",
+    "peer",
+    "returned",
+    "revocation",
+    "scope_name",
+    "segment",
+    "shared",
+    "shared_scope",
+    "step",
+    "unwritten",
+    "upload",
+    "withdrawn",
+    "withheld",
+]

@@ -1,0 +1,203 @@
+"""Defines the tables by which the bridge connects the catalogue with Rucio's rows."""
+
+from __future__ import annotations
+
+from sqlalchemy import (
+    BigInteger,
+    Boolean,
+    Column,
+    Index,
+    LargeBinary,
+    String,
+    Table,
+    Text,
+    UniqueConstraint,
+)
+
+from nsync.store.schema.columns import SERIAL, by_bytes, metadata, partial_index
+
+outbox = Table(
+    "nsync_outbox",
+    metadata,
+    Column("id", SERIAL, primary_key=True),
+    Column("kind", String(16), nullable=False),
+    Column("a", String(1024)),
+    Column("b", String(1024)),
+    Column("c", String(1024)),
+    Column("d", String(1024)),
+)
+"""The names of changed Rucio rows that are not published yet. The triggers of the bridge fill it
+(R7.1)."""
+
+shared_scope = Table(
+    "nsync_shared_scope", metadata, Column("scope", String(255), primary_key=True), sqlite_with_rowid=False
+)
+"""The scopes that this instance shares. The triggers read it."""
+
+scope_name = Table(
+    "nsync_scope_name",
+    metadata,
+    Column("scope", String(255), primary_key=True),
+    Column("local", String(255), nullable=False),
+    UniqueConstraint("local", name="nsync_scope_name_local"),
+    sqlite_with_rowid=False,
+)
+"""The foreign scopes that have another name in this Rucio (rucio_bridge.tables.scope_names)."""
+
+lent = Table("nsync_lent", metadata, Column("rse_id", String(32), primary_key=True), sqlite_with_rowid=False)
+"""The RSEs whose replicas this instance shares, by their ids without dashes
+(rucio_bridge.capture.shared_rses)."""
+
+upload = Table(
+    "nsync_upload",
+    metadata,
+    Column("scope", String(255), primary_key=True),
+    Column("name", String(1024), primary_key=True),
+    Column("rse_id", String(32), nullable=False),
+    Column("owner", String(255), nullable=False),
+    Column("adler32", String(8), nullable=False),
+    Column("md5", String(32), nullable=False),
+    Column("until_ms", BigInteger, nullable=False),
+    sqlite_with_rowid=False,
+)
+"""The names whose files are being uploaded, by Rucio's names, each with its user and its checksums
+(web.uploads)."""
+
+returned = Table(
+    "nsync_returned",
+    metadata,
+    Column("scope", String(255), primary_key=True),
+    Column("name", String(1024), primary_key=True),
+    Column("rse_id", String(32), primary_key=True),
+    sqlite_with_rowid=False,
+)
+"""Replicas of this instance that a restored database had lost, and peers have sent back, by Rucio's
+names (rucio_bridge.returned)."""
+
+audit = Table(
+    "nsync_audit",
+    metadata,
+    Column("id", SERIAL, primary_key=True),
+    Column("reason", Text, nullable=False),
+    Column("scope", String(255)),
+    Column("roots", Text),
+    Column("rses", Text),
+    Column("place", Text),
+)
+"""The audits that are to be done, each with its reason: of everything that may be shared, of one
+scope, of all below some DIDs (`roots`), or of the replicas at some RSEs (`rses`). `place` tells how
+far an audit has come (rucio_bridge.capture.audit)."""
+
+parked = Table(
+    "nsync_parked",
+    metadata,
+    Column("key", LargeBinary, primary_key=True),
+    Column("whole", LargeBinary),
+    Column("batch", String(128), nullable=False),
+    Column("reason", Text, nullable=False),
+    Column("is_cause", Boolean, nullable=False),
+    Column("since_ms", BigInteger, nullable=False),
+    Column("had_row", Boolean, nullable=False),
+    Column("scope", by_bytes(255)),
+    Column("name", by_bytes(1024)),
+    Index("nsync_parked_batch", "batch"),
+    Index("nsync_parked_did", "scope", "name", **partial_index("name IS NOT NULL")),
+    sqlite_with_rowid=False,
+)
+"""The facts whose entries are not materialised here, by batch (R7.6, rucio_bridge.parked).
+
+`is_cause` is set if the fact has a reason of its own, and does not only wait for another one.
+`had_row` is set if Rucio had a row for it. `scope` and `name` are filled for DIDs.
+"""
+
+HIDDEN = "hidden: "
+"""Begins the name of the batch of a DID that the operator hides here. No changeset has such a
+name."""
+
+unwritten = Table(
+    "nsync_unwritten",
+    metadata,
+    Column("id", SERIAL, primary_key=True),
+    Column("key", LargeBinary, nullable=False),
+    Column("whole", LargeBinary),
+    Column("field", Text, nullable=False),
+    Column("reason", Text),
+    Index("nsync_unwritten_key", "key"),
+)
+"""The fields of DIDs whose shared value has changed, and is not in their rows yet. Without a
+`reason`, the field waits because its DID is parked (rucio_bridge.materialise.changed_fields)."""
+
+withheld = Table(
+    "nsync_withheld",
+    metadata,
+    Column("id", SERIAL, primary_key=True),
+    Column("key", LargeBinary, nullable=False),
+    Column("whole", LargeBinary),
+    Column("field", Text, nullable=False),
+    Column("code", String(32), nullable=False),
+    Column("reason", Text, nullable=False),
+    Index("nsync_withheld_key", "key"),
+    Index("nsync_withheld_code", "code"),
+)
+"""The facts and fields that this Rucio holds for shared data, and that cannot be shared
+(store.withheld)."""
+
+expired = Table(
+    "nsync_expired",
+    metadata,
+    Column("scope", String(255), primary_key=True),
+    Column("name", String(1024), primary_key=True),
+    Column("child_scope", String(255), primary_key=True),
+    Column("child_name", String(1024), primary_key=True),
+)
+"""What the undertaker has taken out of closed collections, by Rucio's names
+(rucio_bridge.completeness.losses)."""
+
+keeping = Table(
+    "nsync_keeping",
+    metadata,
+    Column("container", String(255), primary_key=True),
+    Column("scope", String(255), nullable=False),
+    Column("name", String(1024), nullable=False),
+)
+"""The local containers that keep copies for a rule, each with the DID that the rule was made for,
+by Rucio's names (rucio_bridge.keeping)."""
+
+kept_file = Table(
+    "nsync_kept_file",
+    metadata,
+    Column("scope", String(255), primary_key=True),
+    Column("name", String(1024), primary_key=True),
+    Column("from_scope", String(255), nullable=False),
+    Column("from_name", String(1024), nullable=False),
+    Column("changeset", String(128), nullable=False),
+    Column("since_ms", BigInteger, nullable=False),
+)
+"""Why each file in these containers is kept: which changeset took it out of which collection."""
+
+withdrawn = Table(
+    "nsync_withdrawn",
+    metadata,
+    Column("scope", String(255), primary_key=True),
+    Column("name", String(1024), primary_key=True),
+    Column("since_ms", BigInteger, nullable=False),
+)
+"""The DIDs that the operator has taken out of the shared namespace (store.withdrawn)."""
+
+comparison = Table(
+    "nsync_comparison",
+    metadata,
+    Column("scope", by_bytes(255), primary_key=True),
+    Column("name", by_bytes(1024), primary_key=True),
+    Column("due", BigInteger, nullable=False),
+    Column("state", String(16), nullable=False),
+    Column("cause", String(32), nullable=False),
+    Column("text", Text, nullable=False),
+    Column("fix", Text, nullable=False),
+    Column("files", BigInteger, nullable=False),
+    Column("compared_ms", BigInteger, nullable=False),
+    Index("nsync_comparison_due", "compared_ms", **partial_index("due > 0")),
+    sqlite_with_rowid=False,
+)
+"""The public collections, each with the result of its last comparison with what its home holds.
+`due` counts the changes since then (store.comparisons)."""
