@@ -13,7 +13,7 @@ import aiohttp
 from nsync.clocks import monotonic_ms
 from nsync.errors import NsyncError, ProtocolError, TransportError
 from nsync.transport.ports import OnBatch
-from nsync.transport.protocol import messages
+from nsync.transport.protocol import frame_stream, messages
 from nsync.transport.threads import OFFLOAD_BYTES_MIN, offload
 
 IDLE_S_MAX = 30.0
@@ -95,7 +95,7 @@ async def _arriving(response: aiohttp.ClientResponse) -> AsyncIterator[Callable[
     nothing more is received before this is decompressed.
     """
     queue: asyncio.Queue[Union[list[bytes], Exception, None]] = asyncio.Queue(AHEAD_PIECES_MAX)
-    reader = messages.FrameReader(messages.PULL_BYTES_MAX)
+    reader = frame_stream.FrameReader(messages.PULL_BYTES_MAX)
 
     async def read() -> None:
         try:

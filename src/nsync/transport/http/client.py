@@ -34,7 +34,7 @@ from nsync.transport.http.egress import DIRECT, EgressProxy
 from nsync.transport.http.tls import client_context, why_not_called
 from nsync.transport.peer_state import CLOCK_HEADER, Meter
 from nsync.transport.ports import OnBatch
-from nsync.transport.protocol import headers, messages
+from nsync.transport.protocol import frame_stream, headers, messages
 from nsync.transport.protocol.author_numbers import Roster
 from nsync.transport.protocol.request_signature import NONCE_BYTES, Signer, authorization
 from nsync.transport.protocol.sync_plan import Have
@@ -204,7 +204,7 @@ class PeerClient:
 
     async def push(self, frames: Sequence[bytes]) -> Receipt:
         """Sends one batch of frames for the peer to store, at most BATCH_BYTES_MAX."""
-        body = await offload(sum(map(len, frames)), partial(messages.encode_frames, frames))
+        body = await offload(sum(map(len, frames)), partial(frame_stream.encode_frames, frames))
         return await self._ask(
             "push", body, messages.RECEIPT_BYTES_MAX, messages.decode_receipt, 2 * messages.BODY_S_MAX
         )

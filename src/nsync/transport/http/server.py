@@ -29,7 +29,7 @@ from nsync.errors import ConfigError
 from nsync.transport.http.request_checks import RequestChecks
 from nsync.transport.peer_state import CLOCK_HEADER, Meter
 from nsync.transport.ports import AsyncLog
-from nsync.transport.protocol import headers, messages, sync_plan
+from nsync.transport.protocol import frame_stream, headers, messages, sync_plan
 from nsync.transport.protocol.author_numbers import Roster
 from nsync.transport.threads import OFFLOAD_BYTES_MIN, offload
 
@@ -179,7 +179,7 @@ class Server:
 
     async def _stream(self, response: web.StreamResponse, have: sync_plan.Have) -> None:
         """Sends what follows `have`, batch by batch, up to PULL_BYTES_MAX."""
-        writer = messages.FrameWriter()
+        writer = frame_stream.FrameWriter()
         while writer.bytes + messages.BODY_BYTES_MAX <= messages.PULL_BYTES_MAX:
             batch = await self._log.segments_after(have, messages.BATCH_BYTES_MAX)
             if not batch:
@@ -190,7 +190,7 @@ class Server:
         await response.write_eof(writer.finish())
 
     async def _push(self, _: web.Request, caller: Instance, body: bytes) -> web.StreamResponse:
-        frames = await offload(OFFLOAD_BYTES_MIN, partial(messages.decode_frames, body, messages.BODY_BYTES_MAX))
+        frames = await offload(OFFLOAD_BYTES_MIN, partial(frame_stream.decode_frames, body, messages.BODY_BYTES_MAX))
         with self._checks.reserve_segments(caller.name, frames):
             receipt = await self._log.receive(frames, caller.name)
         self._checks.charge_segments(caller.name, len(frames), receipt.stored)

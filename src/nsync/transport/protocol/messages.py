@@ -14,9 +14,7 @@ mean. Two peers in sync send 57 bytes and get 4; otherwise a head usually takes 
 In an answer to hello an author is its number (`Roster`) when both peers have the same charter.
 
 Messages are canonical msgpack: what is decoded encodes to the same bytes, and every length is
-checked before memory is allocated for it. Frames are one zstd stream of (length: 4 bytes
-big-endian, frame) pairs. The list ends where the stream ends, so a list that was cut short is
-noticed.
+checked before memory is allocated for it. `frame_stream` has the frames.
 
 Pure: bytes in, values out. Bytes that break a rule or a limit raise ProtocolError, and nothing
 else.
@@ -24,19 +22,16 @@ else.
 
 from __future__ import annotations
 
-import struct
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple, Optional
 
 import msgpack
-import zstandard
 
 from nsync.core.charter.charter import ID_BYTES, Place
 from nsync.core.charter.documents import DOCUMENT_BYTES_MAX
 from nsync.core.log.heads import Head, Receipt, Refusal, RefusalCode
-from nsync.core.log.segment import FRAME_BYTES_MAX, SEQ_MAX, SIGNATURE_BYTES
+from nsync.core.log.segment import SEQ_MAX, SIGNATURE_BYTES
 from nsync.errors import ProtocolError
-from nsync.transport.protocol import compression
 from nsync.transport.protocol.author_numbers import Roster
 
 VERSION = 3
@@ -130,8 +125,6 @@ REFUSALS_MAX = 32
 """How many refusals a receipt may hold: enough to see what is wrong."""
 RECEIPT_BYTES_MAX = REFUSALS_MAX * (2 + 3 + TEXT_BYTES_MAX) + 16
 """The size of a receipt."""
-
-_LENGTH = struct.Struct(">I")
 
 
 class Hello(NamedTuple):
@@ -288,83 +281,6 @@ def decode_receipt(data: bytes) -> Receipt:
 def printable(text: str) -> str:
     """Makes a peer's text safe for a log line: printable ASCII, at most TEXT_BYTES_MAX bytes."""
     return "".join(c if " " <= c <= "~" else "?" for c in text[:TEXT_BYTES_MAX])
-
-
-class FrameWriter:
-    """Compresses frames to one stream."""
-
-    def __init__(self) -> None:
-        self._zstd = compression.compressor()
-        self.bytes = 0
-        """How many bytes were written, before compression."""
-
-    def write_all(self, frames: Iterable[bytes]) -> bytes:
-        """Writes `frames`, and returns all bytes that the reader needs to read them."""
-        return b"".join([*map(self.write, frames), self.flush()])
-
-    def write(self, frame: bytes) -> bytes:
-        """Writes one frame, and returns the bytes that are ready, perhaps none."""
-        assert FRAME_BYTES_MIN <= len(frame) <= FRAME_BYTES_MAX, len(frame)
-        self.bytes += _LENGTH.size + len(frame)
-        return self._zstd.compress(_LENGTH.pack(len(frame)) + frame)
-
-    def flush(self) -> bytes:
-        """Returns the bytes that the reader still needs for the frames written so far."""
-        return self._zstd.flush(zstandard.COMPRESSOBJ_FLUSH_BLOCK)
-
-    def finish(self) -> bytes:
-        """Returns the end of the stream."""
-        return self._zstd.flush()
-
-
-class FrameReader:
-    """Reads frames from a compressed stream. Holds at most one frame and one decompressed slice,
-    about 3 MiB."""
-
-    def __init__(self, bytes_max: int) -> None:
-        """`bytes_max` limits the size of the decompressed stream."""
-        self._stream = compression.Decompressor(bytes_max)
-        self._buffer = bytearray()
-
-    def feed(self, data: bytes) -> Iterator[bytes]:
-        """Yields the frames that `data` completes. Nothing more is decompressed before the caller
-        has taken the frames that are ready."""
-        for decompressed in self._stream.feed(data):
-            self._buffer += decompressed
-            yield from self._frames()
-
-    def close(self) -> None:
-        """Checks that no frame is cut short. Call it when the sender has sent everything."""
-        self._stream.close(whole=not self._buffer)
-
-    def _frames(self) -> Iterator[bytes]:
-        start = 0
-        while len(self._buffer) - start >= _LENGTH.size:
-            (length,) = _LENGTH.unpack_from(self._buffer, start)
-            if not FRAME_BYTES_MIN <= length <= FRAME_BYTES_MAX:
-                raise ProtocolError(
-                    f"frames: a frame of {length} bytes; {FRAME_BYTES_MIN} to {FRAME_BYTES_MAX} are allowed"
-                )
-            end = start + _LENGTH.size + length
-            if end > len(self._buffer):
-                break
-            yield bytes(self._buffer[start + _LENGTH.size : end])
-            start = end
-        del self._buffer[:start]
-
-
-def encode_frames(frames: Iterable[bytes]) -> bytes:
-    """Returns `frames` as the body of one request."""
-    writer = FrameWriter()
-    return b"".join([*(writer.write(frame) for frame in frames), writer.finish()])
-
-
-def decode_frames(body: bytes, bytes_max: int) -> list[bytes]:
-    """Returns the frames in the body of one request."""
-    reader = FrameReader(bytes_max)
-    frames = list(reader.feed(body))
-    reader.close()
-    return frames
 
 
 def _pack(value: Any) -> bytes:
