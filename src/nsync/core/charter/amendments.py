@@ -9,8 +9,9 @@ from typing import Any, Optional
 
 from nsync.core.charter.charter import AuthorId, Place, author_id
 from nsync.core.charter.documents import CHARTER, MANIFEST, Document, new_manifest
-from nsync.core.charter.known_documents import KnownDocuments, Proposal
+from nsync.core.charter.known_documents import KnownDocuments
 from nsync.core.charter.prefixes import ListedEntry, proposed_changes
+from nsync.core.charter.quorum import Proposal
 from nsync.errors import ConfigError
 
 Ends = Mapping[AuthorId, Sequence[Place]]

@@ -44,6 +44,7 @@ from nsync.core.charter.documents import (
     new_manifest,
     plain_document,
 )
+from nsync.core.charter.quorum import Proposal, Quorum, has_signed, roots_of
 from nsync.errors import ConfigError
 
 NO_CHARTER = "this database belongs to no federation yet; found one with 'nsync init', or join one with 'nsync join'"
@@ -53,6 +54,8 @@ PROPOSALS_MAX = 16
 MANIFESTS_BYTES_MAX = 4 << 20
 """How many bytes the manifests of one organisation may have together: enough for a new address each
 week for twenty years."""
+
+DocumentBody = Union[CharterBody, ManifestBody]
 
 NeededAuthors = Callable[[], Collection[bytes]]
 """Returns the authors that segments of other organisations name and no document here does. There is
@@ -68,17 +71,6 @@ class Membership(NamedTuple):
     """The hash of the first version that listed the organisation."""
 
 
-class Proposal(NamedTuple):
-    """Holds a document that does not count yet."""
-
-    document: Document
-    missing: tuple[str, ...]
-    """The signatures that it lacks: a text that counts them, then one text for each
-    organisation."""
-    asked: tuple[str, ...]
-    """The names of these organisations."""
-
-
 class KnownDocuments:
     """Holds a set of documents, and tells what they say together.
 
@@ -88,7 +80,7 @@ class KnownDocuments:
     def __init__(self) -> None:
         self._documents: dict[bytes, Document] = {}
         """The documents by hash, with valid signatures only."""
-        self._bodies: dict[bytes, Union[CharterBody, ManifestBody]] = {}
+        self._bodies: dict[bytes, DocumentBody] = {}
 
     @classmethod
     def read(cls, text: str, verify: Verify) -> KnownDocuments:
@@ -188,9 +180,7 @@ class KnownDocuments:
         ):
             self.__dict__.pop(cached, None)
 
-    def _body_and_roots(
-        self, document: Document
-    ) -> tuple[Union[CharterBody, ManifestBody], frozenset[bytes], frozenset[bytes]]:
+    def _body_and_roots(self, document: Document) -> tuple[DocumentBody, frozenset[bytes], frozenset[bytes]]:
         """Returns what `document` says, the root keys that decide about it, and those of
         organisations that it admits. Raises ConfigError."""
         if document.kind == CHARTER:
@@ -198,30 +188,30 @@ class KnownDocuments:
             if charter.previous is None:
                 if self._documents and self.federation != charter.federation:
                     raise ConfigError(f"charter {charter.name!r} is of another federation, {charter.federation.hex()}")
-                return charter, _roots(charter.organisations), frozenset()
+                return charter, roots_of(charter.organisations), frozenset()
             before = self._charters.get(charter.previous)
             if before is None:
                 raise ConfigError(
                     f"charter: the version before version {charter.version} is not known here, or does not count"
                 )
             check_succession(before, charter)
-            return charter, _roots(before.present), _roots(charter.organisations)
+            return charter, roots_of(before.present), roots_of(charter.organisations)
         manifest = manifest_body(document)
         if not self._documents or manifest.federation != self.federation:
             raise ConfigError(
                 f"manifest of {manifest.organisation} is of another federation, {manifest.federation.hex()}"
             )
-        roots = _roots(self._versions_of(manifest.organisation))
+        roots = roots_of(self._versions_of(manifest.organisation))
         if not roots:
             raise ConfigError(
                 f"manifest of {manifest.organisation}: the charter has no such organisation; have it admitted first"
             )
         return manifest, roots, frozenset()
 
-    def _check_room(self, document: Document, body: Union[CharterBody, ManifestBody], needed: NeededAuthors) -> None:
+    def _check_room(self, document: Document, body: DocumentBody, needed: NeededAuthors) -> None:
         """Raises ConfigError if `document`, which is new here, exceeds the limits of those who
         signed it."""
-        if not self._counts(document, body, self._charters):
+        if not self._is_valid(document, body, self._charters):
             open_ones = [proposal.document.signatures for proposal in self.proposals]
             if all(sum(signer in its for its in open_ones) >= PROPOSALS_MAX for signer in document.signatures):
                 raise ConfigError(
@@ -254,7 +244,7 @@ class KnownDocuments:
         found: dict[bytes, CharterBody] = {}
         for document in self:
             body = self._bodies[document.hash]
-            if isinstance(body, CharterBody) and self._counts(document, body, found):
+            if isinstance(body, CharterBody) and self._is_valid(document, body, found):
                 found[document.hash] = body
         return found
 
@@ -265,19 +255,16 @@ class KnownDocuments:
         return {
             hash_: body
             for hash_, body in manifests.items()
-            if self._counts(self._documents[hash_], body, self._charters)
+            if self._is_valid(self._documents[hash_], body, self._charters)
         }
 
-    def _counts(
-        self, document: Document, body: Union[CharterBody, ManifestBody], charters: Mapping[bytes, CharterBody]
-    ) -> bool:
-        """Tells whether enough organisations have signed. `charters` are those that count."""
+    def _is_valid(self, document: Document, body: DocumentBody, charters: Mapping[bytes, CharterBody]) -> bool:
+        """Tells whether enough organisations have signed. `charters` are the valid ones."""
         if isinstance(body, ManifestBody):
-            return any(_has_signed(document, one) for one in self._versions_of(body.organisation))
-        if body.previous is None:
-            return all(_has_signed(document, one) for one in body.organisations)
-        present = charters[body.previous].present if body.previous in charters else []
-        return 2 * sum(_has_signed(document, one) for one in present) > len(present)
+            return any(has_signed(document, one) for one in self._versions_of(body.organisation))
+        if body.previous is not None and body.previous not in charters:
+            return False
+        return Quorum.of_charter(body, charters).is_reached(document)
 
     def _versions_of(self, organisation: str) -> list[Organisation]:
         """Returns an organisation as each charter that counts lists it."""
@@ -286,29 +273,13 @@ class KnownDocuments:
     @property
     def proposals(self) -> list[Proposal]:
         """Returns the documents that lack signatures."""
-        found = []
-        for document in self:
-            body = self._bodies[document.hash]
-            if document.hash in self._charters or document.hash in self._manifests:
-                continue
-            if isinstance(body, CharterBody):
-                wanted = list(body.organisations) if body.previous is None else self._charters[body.previous].present
-                needed = len(wanted) if body.previous is None else len(wanted) // 2 + 1
-                what = f"version {body.version} of the charter"
-            else:
-                wanted, needed, what = (
-                    self._versions_of(body.organisation)[-1:],
-                    1,
-                    f"manifest {body.number} of {body.organisation}",
-                )
-            lacking = [one for one in wanted if not _has_signed(document, one)]
-            texts = [
-                f"{one.name} has {_count(document, one)} valid signatures of the {one.threshold} needed"
-                for one in lacking
-            ]
-            count = f"{len(wanted) - len(lacking)} of the {needed} organisations needed have signed {what}"
-            found.append(Proposal(document, (count, *texts), tuple(one.name for one in lacking)))
-        return found
+        lacking = (one for one in self if one.hash not in self._charters and one.hash not in self._manifests)
+        return [self._quorum(self._bodies[one.hash]).proposal(one) for one in lacking]
+
+    def _quorum(self, body: DocumentBody) -> Quorum:
+        if isinstance(body, CharterBody):
+            return Quorum.of_charter(body, self._charters)
+        return Quorum(self._versions_of(body.organisation)[-1:], 1, f"manifest {body.number} of {body.organisation}")
 
     # ---- what is in force
 
@@ -329,7 +300,7 @@ class KnownDocuments:
         """Tells whether the organisation joined by this version of the charter, or is listed in it
         and has signed it."""
         listed = self._charters[version].organisation(membership.organisation)
-        return version == membership.version or (listed is not None and _has_signed(self._documents[version], listed))
+        return version == membership.version or (listed is not None and has_signed(self._documents[version], listed))
 
     def _chain_to(self, tip: bytes) -> list[bytes]:
         found = [tip]
@@ -400,7 +371,7 @@ class KnownDocuments:
             document = self._documents[hash_]
             listed = [self._charters[one].organisation(organisation) for one in chain]
             signed = max(
-                (n for n, one in enumerate(listed, 1) if one is not None and _has_signed(document, one)), default=0
+                (n for n, one in enumerate(listed, 1) if one is not None and has_signed(document, one)), default=0
             )
             return signed, self._manifests[hash_].number, bytes(255 - byte for byte in hash_)
 
@@ -423,19 +394,6 @@ def check_succession(before: CharterBody, after: CharterBody) -> None:
     for key, ends in before.closed.items():
         if not set(ends) <= set(after.closed.get(key, ())):
             raise ConfigError(f"charter: an end of the closed key {key.hex()} is missing; ends can only be added")
-
-
-def _has_signed(document: Document, organisation: Organisation) -> bool:
-    return _count(document, organisation) >= organisation.threshold
-
-
-def _count(document: Document, organisation: Organisation) -> int:
-    """Returns how many root keys of `organisation` have signed."""
-    return len(organisation.roots & document.signatures.keys())
-
-
-def _roots(organisations: Iterable[Organisation]) -> frozenset[bytes]:
-    return frozenset(root for one in organisations for root in one.roots)
 
 
 def trial_charter(keys: Mapping[str, KeyHolder]) -> Charter:
