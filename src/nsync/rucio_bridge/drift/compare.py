@@ -31,7 +31,7 @@ from typing import Any, NamedTuple, Optional
 
 from sqlalchemy import func, select
 
-from nsync.core.catalogue.entries import DidEntry, Entry, ReplicaEntry, RseEntry
+from nsync.core.catalogue.entries import DidEntry, Entry, ReplicaEntry
 from nsync.core.catalogue.readings import SlotReader, shown
 from nsync.core.charter.permissions import owner_of
 from nsync.core.namespace import fields
@@ -39,17 +39,16 @@ from nsync.core.namespace.keys import Attribute, Did, Fact, Replica, Rse, Scope,
 from nsync.core.namespace.ops import Assert, Retract, Statement
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.drain.differences import statement_about
 from nsync.rucio_bridge.drain.drain import facts_in
 from nsync.rucio_bridge.drain.sharing import Sharing, named_dids
 from nsync.rucio_bridge.drain.statements import StatementMaker
+from nsync.rucio_bridge.drift.row_fields import Field, fields_of, statement_of
 from nsync.rucio_bridge.drift.unexpected_rows import RowGroup, UnexpectedRows, group_of
-from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.materialise import changed_fields
 from nsync.rucio_bridge.materialise.checks import EntryChecks
 from nsync.rucio_bridge.tables import metadata
 from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
-from nsync.rucio_bridge.tables.rows import REPLICAS, matches, shared_attributes
+from nsync.rucio_bridge.tables.rows import REPLICAS, matches
 from nsync.store import schema, withheld
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.gc_pause import collector_paused
@@ -75,14 +74,6 @@ STANDINGS = DRIFT, UNHEARD, UNPUBLISHED, OUTRULED, WITHHELD, KEPT, PARKED = (
 
 Pair = tuple[Optional[Entry], Optional[Entry]]
 """The catalogue's entry, and the entry that the row amounts to."""
-
-
-class Field(NamedTuple):
-    """Holds a field with two different values. The field "" stands for the whole row."""
-
-    name: str
-    catalogue: Any
-    row: Any
 
 
 class Difference(NamedTuple):
@@ -121,32 +112,6 @@ class Difference(NamedTuple):
         if self.field == fields.OPENDATA and self.row is None:
             return "open data do not become drafts again: set the state once more in Rucio"
         return "'nsync bridge audit' lets the node publish what the row says; or change the row back in Rucio"
-
-
-def compare(entry: Entry, row: Entry) -> list[Field]:
-    """Returns the fields in which a row differs from the catalogue. There are none if
-    `rows.matches` holds."""
-    if isinstance(entry, DidEntry) and isinstance(row, DidEntry):
-        names = ("type", "bytes", "adler32", "md5")
-        pairs = zip(names, entry.identity, row.identity)
-        found = [
-            Field(name, one, other)
-            for name, one, other in pairs
-            if one != other and one is not None and other is not None
-        ]
-        plain = (fields.CLOSED, fields.OPENDATA, fields.DOI, fields.RECORD)
-        found += [Field(name, one, other) for name, one, other in zip(plain, entry[2:6], row[2:6]) if one != other]
-        ours = metadata.stated_fields(entry)
-        return found + [Field(name, ours.get(name), value) for name, value in metadata.differences(row, entry).items()]
-    if isinstance(entry, RseEntry) and isinstance(row, RseEntry):
-        protocols = row.protocols if release.same_protocols(entry.protocols, row.protocols) else entry.protocols
-        wanted = shared_attributes(dict(entry.attributes))
-        both = ((fields.PROTOCOLS, protocols, row.protocols), (fields.ATTRIBUTES, wanted, row.attributes))
-        return [Field(*one) for one in both if one[1] != one[2]]
-    if isinstance(entry, ReplicaEntry) and isinstance(row, ReplicaEntry):
-        values = (("path", entry.path, row.path), (fields.STATE, entry.state, row.state))
-        return [Field(*one) for one in values if one[1] != one[2]]
-    return []
 
 
 class Comparison:
@@ -249,9 +214,9 @@ class Comparison:
             [fact for fact, (_, row) in reported.items() if isinstance(fact, Replica) and row is None]
         )
         found = [
-            (fact, field, _statement(fact, field, row))
+            (fact, field, statement_of(fact, field, row))
             for fact, (entry, row) in reported.items()
-            for field in (sizes[fact] if fact in sizes else _fields(entry, row))
+            for field in (sizes[fact] if fact in sizes else fields_of(entry, row))
         ]
         standings = self._standings({statement for _, _, statement in found if statement is not None})
         for fact, field, statement in found:
@@ -310,9 +275,9 @@ class Comparison:
         for fact in missing:
             by_rse.setdefault(fact.rse, []).append(fact)
         found: dict[Fact, list[Field]] = {}
-        for place, facts in by_rse.items():
-            local = self.rows.rse_of(place)
-            if local is None or place.instance == self.me.name:
+        for rse, facts in by_rse.items():
+            local = self.rows.rse_of(rse)
+            if local is None or rse.instance == self.me.name:
                 continue
             by_names = {names_of(fact.did): fact for fact in facts}
             source = f"{REPLICAS.name} c JOIN rses s ON s.id = c.rse_id AND s.id = :rse"
@@ -382,24 +347,3 @@ class Comparison:
 
 NOBODY = "nobody"
 _LOST = "(SELECT scope, name FROM dids WHERE availability = 'L') d"
-
-
-def _fields(entry: Optional[Entry], row: Optional[Entry]) -> list[Field]:
-    if entry is None or row is None:
-        return [Field("", entry, row)]
-    return compare(entry, row)
-
-
-def _statement(fact: Fact, field: Field, row: Optional[Entry]) -> Optional[Statement]:
-    """Returns the statement by which somebody would publish the row's value of this field; None if
-    no statement can."""
-    if row is None and not field.name:
-        return None if isinstance(fact, (Scope, Rse)) else Retract(fact)
-    if isinstance(fact, Did) and isinstance(row, DidEntry):
-        is_identity = field.name in ("", "type", "bytes", "adler32", "md5")
-        return Assert(fact, row.identity) if is_identity else statement_about(fact, field.name, field.row)
-    if isinstance(fact, Replica):
-        if not isinstance(row, ReplicaEntry):
-            return None  # its size
-        return Assert(Attribute(fact, field.name), row.state) if field.name == fields.STATE else Assert(fact, row.path)
-    return Assert(Attribute(fact, field.name), field.row) if field.name else Assert(fact, True)
