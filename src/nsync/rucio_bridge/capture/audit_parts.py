@@ -1,0 +1,177 @@
+"""Walks through the tables that an audit covers, and names their rows in the outbox (R7.1).
+
+`audit` says what is covered, and keeps the progress between two parts.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from typing import Any, Callable, Optional
+
+from sqlalchemy import Row, func, insert, select, text
+
+from nsync.core.namespace.keys import Attribute, Fact, Rse, Scope, scope_of
+from nsync.rucio_bridge.capture.captured_tables import (
+    CAPTURED,
+    RANGE,
+    ROW_IS_THERE,
+    outbox_row,
+    rse_ids,
+)
+from nsync.rucio_bridge.tables.scope_names import swapped
+from nsync.store import schema
+from nsync.store.catalogue.catalogue import Catalogue
+from nsync.store.sql.long_keys import key_in
+from nsync.store.sql.queries import using_indexes
+
+_BY_TABLE = {one.table: one for one in CAPTURED}
+_IN_A_SCOPE = ("scopes", "dids", "contents", "archive_contents")
+"""The replicas of a DID are read together with it (`Sharing.shared`)."""
+_ORDER = {"scopes": "scope", "rses": "rse", "dids_opendata": "scope, name", "contents": "name, child_scope, child_name"}
+_ORDER["archive_contents"] = _ORDER["contents"]
+_SHOWN, _PACKED = "nsync_entry", "nsync_did"
+"""The tables that name what the catalogue shows."""
+
+Unit = tuple[str, Optional[str]]
+"""A table to read, and the scope to which it is limited."""
+
+MayWriteIn = Callable[[str], bool]
+"""Tells whether this instance may write anything in a scope."""
+
+
+class AuditPart:
+    """Puts one part of an audit into the outbox."""
+
+    def __init__(
+        self,
+        catalogue: Catalogue,
+        instance: str,
+        may_write_in: MayWriteIn,
+        mark: Row[Any],
+        once_shared: Collection[str],
+    ) -> None:
+        self.catalogue, self.connection = catalogue, catalogue.connection
+        self.instance = instance
+        self.may_write_in = may_write_in
+        self.mark = mark
+        self._rses = sorted(once_shared) if mark.rses is None else json.loads(mark.rses)
+        """The RSEs whose replicas are named one by one."""
+        self._shared = set(self.connection.execute(select(schema.shared_scope.c.scope)).scalars())
+
+    def fill(self, begun: Optional[Unit], after: Sequence[str], rows_max: int) -> Optional[tuple[Unit, Sequence[str]]]:
+        """Puts `rows_max` rows into the outbox, from the row `after` of the unit `begun` on.
+        Returns the unit and the row where it stopped; None at the end of the audit."""
+        units = list(self._units())
+        start = units.index(begun) if begun in units else 0
+        after, room = after if begun in units else (), rows_max
+        for unit in units[start:]:
+            find = {_SHOWN: self._shown, _PACKED: self._packed}.get(unit[0], self._rows)
+            with using_indexes(self.connection):
+                found, last = find(unit, after, room)
+            if last is not None:
+                return unit, last
+            after, room = (), max(1, room - found)
+        return None
+
+    def _units(self) -> Iterator[Unit]:
+        if self.mark.scope is not None:
+            yield from ((table, self.mark.scope) for table in _IN_A_SCOPE)
+            return
+        if self.mark.rses is not None:
+            yield ("rses", None)
+            yield from (("replicas", scope) for scope in self._scopes())
+            return
+        yield from (("rses", None), ("dids_opendata", None))
+        yield from ((table, scope) for scope in self._scopes() for table in _IN_A_SCOPE)
+        yield from (("replicas", scope) for scope in self._scopes() if self._rses)
+        yield (_SHOWN, None)
+        yield from ((_PACKED, scope) for scope in self._scopes())
+
+    def _scopes(self) -> Sequence[str]:
+        """Returns the shared scopes, and those of which the catalogue shows something and in which
+        this instance may write."""
+        shown = self.connection.execute(select(schema.entry.c.scope).where(schema.entry.c.scope.is_not(None)))
+        return sorted(
+            self._shared | {scope for scope in shown.scalars() if self.may_write_in(scope) and swapped(scope) == scope}
+        )
+
+    def _rows(self, unit: Unit, after: Sequence[str], room: int) -> tuple[int, Optional[Sequence[str]]]:
+        """Puts the names of one unit's rows into the outbox. Returns how many, and the last one if
+        there may be more."""
+        table, scope = unit
+        one, order = _BY_TABLE[table], _ORDER.get(table, "name")
+        wanted, where = one.shared.format(row="r", schema=""), "1 = 1" if scope is None else "r.scope = :scope"
+        values: dict[str, Any] = {"scope": scope, **{f"after{i}": value for i, value in enumerate(after)}}
+        if self.mark.rses is not None or table == "replicas":
+            # As text, so that PostgreSQL does not read all replicas of these RSEs for each part.
+            ids = ", ".join(map(repr, self._rses)).replace("-", "")
+            wanted += f" AND replace(CAST(r.{one.names[-1]} AS VARCHAR(36)), '-', '') IN ({ids})"
+        if after:
+            where += f" AND ({order}) > ({', '.join(f':after{i}' for i in range(len(after)))})"
+        rows = f"FROM {table} r WHERE {where} ORDER BY {order}"
+        last = self.connection.execute(text(f"SELECT {order} {rows} LIMIT 1 OFFSET {room - 1}"), values).first()
+        if table == "dids" and last is not None and scope in self._shared:
+            between = {"b": after[0] if after else "", "c": last.name}
+            self.connection.execute(insert(schema.outbox).values(kind=RANGE, a=scope, **between))
+            return room, [last.name]
+        if table in ("contents", "archive_contents"):
+            # With `last` as a condition, PostgreSQL would read a dataset to its end for each part.
+            statement = one.insert_names(
+                f"{wanted} AND {_IS_ALONE}", f"(SELECT {', '.join(one.names)} {rows} LIMIT {room})"
+            )
+        else:
+            ends = {f"last{i}": value for i, value in enumerate(last or ())}
+            values.update(ends)
+            where += f" AND ({order}) <= (:{', :'.join(ends)})" if ends else ""
+            statement = one.insert_names(f"{where} AND {wanted}")
+        done = self.connection.execute(text(statement), values)
+        return done.rowcount, None if last is None else list(map(str, last))
+
+    # ---- what the catalogue shows
+
+    def _shown(self, unit: Unit, after: Sequence[str], room: int) -> tuple[int, Optional[Sequence[str]]]:
+        """Does the same for what the catalogue shows in the audited scopes and that has no row
+        here."""
+        columns = schema.entry.c
+        query = select(columns.key, columns.whole).order_by(columns.key).limit(room)
+        page = self.connection.execute(query.where(columns.key > bytes.fromhex(after[0])) if after else query).all()
+        scopes = set(self._scopes())
+        facts = (key for key in map(key_in, page) if not isinstance(key, (Scope, Attribute)))
+        self._put_missing([fact for fact in facts if scope_of(fact) in scopes or isinstance(fact, Rse)])
+        return len(page), [bytes(page[-1].key).hex()] if len(page) == room else None
+
+    def _packed(self, unit: Unit, after: Sequence[str], room: int) -> tuple[int, Optional[Sequence[str]]]:
+        """Does the same for the packed files of one scope."""
+        start = after[0] if after else ""
+        dids = self.catalogue.names.next_packed(str(unit[1]), start, room)
+        if dids:
+            # With another collation, PostgreSQL does not use Rucio's index.
+            collation = 'COLLATE "default"' if self.connection.dialect.name == "postgresql" else ""
+            values = {"scope": unit[1], "after": start, "last": dids[-1].name}
+            self.connection.execute(text(_GONE_FILES.format(collation=collation)), values)
+        return len(dids), [dids[-1].name] if len(dids) == room else None
+
+    def _put_missing(self, keys: Iterable[Fact]) -> None:
+        """Puts those facts into the outbox that have no row here."""
+        rses = rse_ids(self.connection)
+        named = [row for row in (outbox_row(key, self.instance, rses) for key in keys) if row is not None]
+        if named:
+            last = self.connection.execute(select(func.coalesce(func.max(schema.outbox.c.id), 0))).scalar_one()
+            self.connection.execute(insert(schema.outbox), [dict(zip(("kind", *"abcd"), row)) for row in named])
+            self.connection.execute(text(f"DELETE FROM nsync_outbox AS o WHERE id > {last} AND {ROW_IS_THERE}"))
+
+
+_IS_ALONE = """
+    (r.child_scope <> r.scope OR
+     NOT EXISTS (SELECT 1 FROM nsync_shared_scope s WHERE s.scope = r.scope) AND
+     (SELECT k.type FROM nsync_did k WHERE k.scope = r.scope AND k.name = r.child_name) IS NULL)
+    """
+"""The condition for a row that is not read together with its child."""
+
+_GONE_FILES = """
+    INSERT INTO nsync_outbox (kind, a, b)
+    SELECT 'did', k.scope, k.name FROM nsync_did k
+    WHERE k.scope = :scope AND k.name > :after AND k.name <= :last AND k.branch IS NOT NULL
+    AND NOT EXISTS (SELECT 1 FROM dids r WHERE r.scope = :scope AND r.name = k.name {collation})
+    """
