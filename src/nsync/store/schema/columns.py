@@ -1,4 +1,4 @@
-"""Holds the metadata of the `nsync_*` tables, and the types of columns that several of them have."""
+"""Holds the metadata of the `nsync_*` tables, and the types of columns that they share."""
 
 from __future__ import annotations
 

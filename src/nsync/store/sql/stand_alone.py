@@ -47,8 +47,8 @@ def open_store(url: str, *, only_writer: bool = WAL_RESET_BUG) -> Engine:
 
     `url` is `sqlite:///FILE`, `sqlite://` for memory, or `postgresql+psycopg://…`. What is
     committed to a SQLite file survives a power cut. With `only_writer`, no second process may open
-    the file; this is the default for a SQLite that could corrupt it. Use `transactions.writing` for all
-    writes. Raises ConfigError.
+    the file; this is the default for a SQLite that could corrupt it. Write only through
+    `transactions.writing`. Raises ConfigError.
     """
     try:
         parsed = make_url(url)
