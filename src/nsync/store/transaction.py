@@ -40,12 +40,12 @@ from nsync.store import schema
 from nsync.store.catalogue import rules_version
 from nsync.store.catalogue.acknowledgements import requested_closes
 from nsync.store.catalogue.catalogue import Catalogue
-from nsync.store.catalogue.charter_change import adopt
-from nsync.store.catalogue.rebuild import rebuild
 from nsync.store.logs import damage, read
 from nsync.store.logs.append import SegmentWriter, decode_batch
 from nsync.store.logs.branches import Branches, BranchRow
 from nsync.store.sql.gc_pause import collector_paused
+from nsync.store.update.charter_change import adopt
+from nsync.store.update.rebuild import rebuild
 
 _SEGMENT, _BRANCH, _OP = schema.segment.c, schema.branch.c, schema.op.c
 

@@ -25,11 +25,11 @@ from nsync.core.namespace import codec, fields, keys
 from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, Key, Replica, Rse, Scope
 from nsync.core.namespace.ops import Retract, Statement
 from nsync.rucio_bridge.capture.captured_tables import ATTACHMENT, CLOSURE, CONSTITUENT, DID, REPLICA, RSE, SCOPE
-from nsync.rucio_bridge.capture.new_files import NewFiles
 from nsync.rucio_bridge.completeness import losses
 from nsync.rucio_bridge.completeness.due import DueCollections
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drain.leaving import Leaving
+from nsync.rucio_bridge.drain.new_files import NewFiles
 from nsync.rucio_bridge.drain.ordering import Phase, group_of, ops_of
 from nsync.rucio_bridge.drain.sharing import Sharing, is_public
 from nsync.rucio_bridge.drain.statements import StatementMaker

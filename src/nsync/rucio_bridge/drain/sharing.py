@@ -13,8 +13,8 @@ from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Rse, Scope, ends_of
 from nsync.core.namespace.ops import Assert
-from nsync.rucio_bridge.capture.new_files import NewFiles
 from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.drain.new_files import NewFiles
 from nsync.store import schema, withdrawn
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.gc_pause import collector_paused
