@@ -189,7 +189,7 @@ class NewFiles:
         positions = {LogPosition(*map(int, known[name].split(":"))): i for i, name in enumerate(sheet.names)}
         left = sorted(positions)
         while left:
-            stored = self.tx.catalogue.statements.sheet_with(left[0])
+            stored = self.tx.catalogue.statements.reader.sheet_with(left[0])
             count = bisect_left(left, LogPosition(stored.branch, stored.first + len(stored.sheet.names)))
             pairs = [(positions[one], one.seq - stored.first) for one in left[:count]]
             left = left[count:]

@@ -18,7 +18,7 @@ from nsync.core.namespace.keys import Did, fact_of, key_of
 from nsync.core.namespace.ops import Assert, encode_op
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
-from nsync.store.catalogue.statements import DecodedOp
+from nsync.store.logs.op_reader import DecodedOp
 
 _DECIDER = schema.decider.c
 

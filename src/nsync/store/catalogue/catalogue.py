@@ -46,8 +46,9 @@ from nsync.store.catalogue.did_names import DidNames
 from nsync.store.catalogue.entries import CatalogueTables, ChangedFact
 from nsync.store.catalogue.index import INDEX_COLUMNS, NO_HASHES, IndexRows, create_name_hashes, name_hashes
 from nsync.store.catalogue.packed_files import PackedFiles
-from nsync.store.catalogue.statements import DecodedOp, LocatedStatement, Statements, StoredSheet, read_op
+from nsync.store.catalogue.statements import LocatedStatement, Statements
 from nsync.store.logs.branches import Branches, BranchRow
+from nsync.store.logs.op_reader import DecodedOp, StoredSheet, read_op
 from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.queries import chunks
@@ -195,7 +196,7 @@ class Catalogue:
                 op = read_op(header.stamp, wire, len(raw))
                 decided += self._index_op(LogPosition(branch.id, seq), op, instance, index_rows, catalogue)
             elif wire[0] == SHEET_KIND:
-                sheet = self.statements.remember_sheet(branch.id, seq, header.stamp, read_sheet(wire))
+                sheet = self.statements.reader.remember_sheet(branch.id, seq, header.stamp, read_sheet(wire))
                 for position, op in self._index_sheet(sheet, instance, index_rows):
                     decided += self._index_op(position, op, instance, index_rows, catalogue)
             elif wire[0] == GRANT_KIND:
@@ -217,7 +218,7 @@ class Catalogue:
         self.pending_statements += len(op.values)
         index_rows.add(position.seq, op.values)
         if catalogue:
-            self.statements.remember(position, op)
+            self.statements.reader.remember(position, op)
             self.changed_keys.update(op.values)
         deciders, is_void = self.who_decides(op.values, instance)
         if deciders or is_void:
@@ -239,7 +240,7 @@ class Catalogue:
                 self._sheets.append(SheetFiles(branch, first, len(sheet.names), packed))
                 self.pending_statements += len(packed)
                 last = LogPosition(branch, first + packed[-1])
-                self.statements.remember(last, stored.op(last.seq))  # for `_shows_all`
+                self.statements.reader.remember(last, stored.op(last.seq))  # for `_shows_all`
         for index in alone:
             yield LogPosition(branch, first + index), stored.op(first + index)
 
@@ -378,7 +379,7 @@ class Catalogue:
     def add_again(self, branch: int, first: int, last: int) -> None:
         """Adds the keys and sheets of an applied segment, to derive them again."""
         singles = set(range(first, last + 1))
-        for stored in self.statements.sheets_in(branch, first, last):
+        for stored in self.statements.reader.sheets_in(branch, first, last):
             dids = [Did(stored.sheet.scope, name) for name in stored.sheet.names]
             packed = self.names.packed(dids)
             indexes = [i for i, did in enumerate(dids) if packed.get(did) == (branch, stored.first + i)]

@@ -18,8 +18,9 @@ from nsync.store import schema
 from nsync.store.catalogue.changes import SheetFiles
 from nsync.store.catalogue.entries import CatalogueTables
 from nsync.store.catalogue.index import INDEX_COLUMNS, IndexRows
-from nsync.store.catalogue.statements import DecodedOp, Statements
+from nsync.store.catalogue.statements import Statements
 from nsync.store.logs.branches import Branches
+from nsync.store.logs.op_reader import DecodedOp
 from nsync.store.sql.bulk_insert import bulk_insert
 
 PackedOps = Mapping[Did, tuple[LogPosition, DecodedOp]]
@@ -78,7 +79,7 @@ class PackedFiles:
 
     def read_sheet(self, files: SheetFiles) -> tuple[Sheet, str]:
         """Returns the sheet of these files, and the instance that published it."""
-        (stored,) = self._statements.sheets_in(files.branch, files.first, files.first)
+        (stored,) = self._statements.reader.sheets_in(files.branch, files.first, files.first)
         sheet = stored.sheet if len(files.indexes) == files.size else stored.sheet.only(files.indexes)
         return sheet, self.origin(LogPosition(files.branch, files.first))
 

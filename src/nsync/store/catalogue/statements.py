@@ -10,11 +10,11 @@ has made many of them void.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from itertools import chain, islice
+from itertools import islice
 from operator import itemgetter
 from typing import Any, NamedTuple, Optional
 
-from sqlalchemy import bindparam, func, select
+from sqlalchemy import select
 
 from nsync.core.catalogue.opendata import UniqueName, claimed_name
 from nsync.core.catalogue.state import DidStatements, other_end
@@ -23,42 +23,15 @@ from nsync.core.charter.permissions import EFFECTIVE, Ruling, Rulings
 from nsync.core.log.branches import OPEN, LogPosition
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did, Key, anchor_of, key_of
-from nsync.core.namespace.ops import STATEMENTS_KIND, is_sheet, stored_op
-from nsync.core.namespace.sheets import SHEET_KIND, Sheet, read_sheet
 from nsync.crdt import Dot, Slot, earliest_per_instance, latest_per_instance
-from nsync.crdt.clock import Stamp
 from nsync.store import schema
 from nsync.store.catalogue.did_names import DidNames
 from nsync.store.catalogue.index import ITSELF, LINK, OTHER_END, IndexKey, NameHashes, name_node
 from nsync.store.logs.branches import Branches
-from nsync.store.sql.queries import avoiding_plans, chunks, plain_rows
+from nsync.store.logs.op_reader import OPS_KEPT, RETRACT, DecodedOp, OpReader
+from nsync.store.sql.queries import avoiding_plans, rows_of_pairs
 
-_ABOUT, _OP = schema.about.c, schema.op.c
-_OPS_OF_BRANCH = select(_OP.seq, _OP.stamp_ms, _OP.stamp_logical, _OP.raw).where(_OP.branch == bindparam("branch"))
-_SHEET_WITH = _OPS_OF_BRANCH.where(_OP.seq <= bindparam("seq")).order_by(_OP.seq.desc()).limit(1)
-
-OPS_KEPT = 1 << 15
-"""How many decoded ops one transaction keeps. One op often has statements about several keys that
-are asked for."""
-OPS_BYTES_MAX = 16 << 20
-"""How many bytes these ops may have together in their stored form, in which one has up to 64 KiB.
-Decoded, OPS_KEPT usual ones take about 35 MB, and the worst ones up to 250 MB."""
-
-SHEET_OP_BYTES = 512
-"""How many bytes the op of a file in a sheet is taken to have."""
-
-RETRACT = None
-"""Marks a Retract where an Assert has its value. No value is None."""
-
-
-class DecodedOp(NamedTuple):
-    """Holds a decoded op."""
-
-    stamp: Stamp
-    values: Mapping[Any, Any]
-    """The value of each wire key; RETRACT if the statement is a Retract."""
-    size: int
-    """Its size in bytes, as it is stored."""
+_ABOUT = schema.about.c
 
 
 class LocatedStatement(NamedTuple):
@@ -75,16 +48,17 @@ class Statements:
         self._connection = names.connection
         self._branches = branches
         self._rulings = rulings
-        self._ops: dict[LogPosition, DecodedOp] = {}
-        self._bytes = 0
-        self._sheet: Optional[StoredSheet] = None
-        """The sheet that was read last. Its ops are often read one after the other."""
+        self.reader = OpReader(names.connection)
         self._names = names
         self.hashes = hashes
 
     def use_rulings(self, rulings: Rulings) -> None:
         """Judges by other rulings from now on, because the logs have changed."""
         self._rulings = rulings
+
+    def ops(self, positions: Iterable[LogPosition], backwards: bool = False) -> Iterator[tuple[LogPosition, DecodedOp]]:
+        """Reads any number of ops in the order of their positions, and returns them decoded."""
+        return self.reader.ops(positions, backwards)
 
     # ---- slots and claims
 
@@ -128,12 +102,8 @@ class Statements:
 
     def packed_ops(self, anchors: Iterable[Any]) -> dict[Did, tuple[LogPosition, DecodedOp]]:
         """Returns the op of each packed file among `anchors`."""
-        found = {}
-        for did, position in sorted(self._names.packed(anchors).items(), key=itemgetter(1)):
-            if position not in self._ops:
-                self.remember(position, self.sheet_with(position).op(position.seq))
-            found[did] = (position, self._ops[position])
-        return found
+        positions = sorted(self._names.packed(anchors).items(), key=itemgetter(1))
+        return {did: (position, self.reader.packed_op(position)) for did, position in positions}
 
     def _newest_slots(
         self, ends: Collection[LogPosition], is_wanted: Callable[[Any], bool]
@@ -175,7 +145,7 @@ class Statements:
 
     def _counts(self, key: Key, position: LogPosition, newest: bool) -> Optional[Slot]:
         """Returns the statement about `key` at `position`, if there is one that counts."""
-        op = self._op(position)
+        op = self.reader.op(position)
         if key not in op.values or not self._branches.counts(position):
             return None
         slot = self.slot_of(key, position, op)
@@ -201,7 +171,7 @@ class Statements:
                 LogPosition(position.branch, seq)
                 for seq in sorted({*seqs, *(one for one in packed if one in between)}, reverse=newest)
             ]
-            self.load(positions)
+            self.reader.load(positions)
             yield from (slot for one in positions if (slot := self._counts(key, one, newest)) is not None)
             if len(seqs) < size:
                 return
@@ -308,119 +278,7 @@ class Statements:
         if not places:
             return []
         with avoiding_plans(self._connection, "seqscan"):
-            return list(self._joined(columns, f"nsync_about a WHERE {match}", places, end))
-
-    def _joined(self, columns: str, found: str, places: Iterable[tuple[int, int]], end: str = "") -> Iterator[Any]:
-        """Reads the rows `found` for each of `places`, which is joined as a table t(x, y). The
-        places are bound, since to parse them takes longer than to find them.
-
-        PostgreSQL has no statistics for a table that was just filled, and would read all of it for
-        the join: with 10⁶ rows, 400 places took 1 s instead of 6 ms. A LATERAL subquery that it
-        cannot flatten makes it look up each place.
-        """
-        is_postgresql = self._connection.dialect.name == "postgresql"
-        if is_postgresql:
-            found = f"LATERAL (SELECT a.* FROM {found} OFFSET 0) a"
-        for chunk in chunks(sorted(set(places))):
-            if is_postgresql:
-                table = "SELECT * FROM unnest(CAST(%s AS bigint[]), CAST(%s AS bigint[]))"
-                values: Any = ("{" + ",".join(map(str, column)) + "}" for column in zip(*chunk))
-            else:
-                table, values = "VALUES " + ", ".join(["(?, ?)"] * len(chunk)), chain.from_iterable(chunk)
-            query = f"WITH t(x, y) AS ({table}) SELECT {columns} FROM t CROSS JOIN {found} {end}"
-            yield from plain_rows(self._connection.exec_driver_sql(query, tuple(values)))
-
-    # ---- ops
-
-    def remember(self, position: LogPosition, op: DecodedOp) -> None:
-        """Keeps an op that is already decoded."""
-        self._make_room(1)
-        self._keep(position, op)
-
-    def _keep(self, position: LogPosition, op: DecodedOp) -> None:
-        if self._bytes + op.size > OPS_BYTES_MAX:
-            self._forget()
-        self._bytes += op.size
-        self._ops[position] = op
-
-    def _make_room(self, count: int) -> None:
-        if len(self._ops) + count > OPS_KEPT:
-            self._forget()
-
-    def _forget(self) -> None:
-        self._ops.clear()
-        self._bytes = 0
-
-    def _op(self, position: LogPosition) -> DecodedOp:
-        if position not in self._ops:
-            self.load([position])
-        return self._ops[position]
-
-    def load(self, positions: Collection[LogPosition]) -> None:
-        """Reads and keeps the ops at `positions`. If they are too large together, only the last
-        ones are kept, and the others are read when they are needed."""
-        self._make_room(sum(position not in self._ops for position in positions))
-        for chunk in chunks(sorted(set(positions))):
-            self._load(chunk)
-
-    def _load(self, positions: Sequence[LogPosition]) -> dict[LogPosition, DecodedOp]:
-        found = {position: self._ops[position] for position in positions if position in self._ops}
-        for position, op in self._fetch([position for position in positions if position not in found]):
-            found[position] = op
-            self._keep(position, op)
-        return found
-
-    def ops(self, positions: Iterable[LogPosition], backwards: bool = False) -> Iterator[tuple[LogPosition, DecodedOp]]:
-        """Reads any number of ops in the order of their positions, and returns them decoded."""
-        for chunk in chunks(sorted(set(positions), reverse=backwards)):
-            self._make_room(len(chunk))
-            found = self._load(chunk)
-            yield from [(position, found[position]) for position in chunk]
-
-    def _fetch(self, positions: Collection[LogPosition]) -> Iterator[tuple[LogPosition, DecodedOp]]:
-        """Reads the stored ops at `positions`."""
-        in_sheets = set(positions)
-        columns, at = "a.branch, a.seq, a.stamp_ms, a.stamp_logical, a.raw", "a.branch = t.x AND a.seq = t.y"
-        for branch, seq, ms, logical, raw in self._joined(columns, f"nsync_op a WHERE {at}", positions):
-            if not is_sheet(raw):
-                position = LogPosition(branch, seq)
-                in_sheets.remove(position)
-                yield position, read_op(Stamp(ms, logical), stored_op(raw), len(raw))
-        for position in sorted(in_sheets):
-            yield position, self.sheet_with(position).op(position.seq)
-
-    def remember_sheet(self, branch: int, first: int, stamp: Stamp, sheet: Sheet) -> StoredSheet:
-        """Keeps a sheet that is already decoded, in place of the last one."""
-        self._sheet = StoredSheet(branch, first, stamp, sheet)
-        return self._sheet
-
-    def sheets_in(self, branch: int, first: int, last: int) -> Iterator[StoredSheet]:
-        """Reads the sheets in a part of a branch."""
-        is_one = func.substr(_OP.raw, 2, 1) == bytes([SHEET_KIND])
-        query = _OPS_OF_BRANCH.where(is_one, _OP.seq.between(first, last))
-        for seq, ms, logical, raw in self._connection.execute(query, {"branch": branch}):
-            yield self.remember_sheet(branch, seq, Stamp(ms, logical), read_sheet(stored_op(raw)))
-
-    def sheet_with(self, position: LogPosition) -> StoredSheet:
-        """Returns the sheet that has the op at `position`."""
-        held, (branch, seq) = self._sheet, position
-        if held is None or held.branch != branch or not 0 <= seq - held.first < len(held.sheet.names):
-            first, ms, logical, raw = self._connection.execute(_SHEET_WITH, position._asdict()).one()
-            held = self.remember_sheet(branch, first, Stamp(ms, logical), read_sheet(stored_op(raw)))
-        return held
-
-
-class StoredSheet(NamedTuple):
-    """Holds a sheet, and where it stands in the log."""
-
-    branch: int
-    first: int
-    stamp: Stamp
-    sheet: Sheet
-
-    def op(self, seq: int) -> DecodedOp:
-        """Returns the op about one of its files."""
-        return DecodedOp(self.stamp, self.sheet.statements(seq - self.first), SHEET_OP_BYTES)
+            return list(rows_of_pairs(self._connection, columns, f"nsync_about a WHERE {match}", places, end))
 
 
 _EDGES = (fields.ATTACHMENT, fields.CONSTITUENT, fields.REPLICA)
@@ -431,11 +289,3 @@ def _slot(key: Any, op: DecodedOp, dot: Dot, segment: bytes) -> Slot:
     value = op.values[key]
     retract = value is RETRACT
     return Slot(dot, op.stamp, retract, None if retract else fields.typed(key, value), segment)
-
-
-def read_op(stamp: Stamp, wire: Sequence[Any], size: int) -> DecodedOp:
-    """Decodes an op that takes `size` bytes in the database. An op of another kind has no
-    statements."""
-    if wire[0] != STATEMENTS_KIND:
-        return DecodedOp(stamp, {}, size)
-    return DecodedOp(stamp, {said[0]: said[1] if len(said) == 2 else RETRACT for said in wire[1:]}, size)

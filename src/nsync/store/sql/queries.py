@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
+from itertools import chain
 from typing import Any, TypeVar
 
 from sqlalchemy import (
@@ -56,6 +57,29 @@ def plain_rows(result: CursorResult[Any]) -> Sequence[Any]:
     """Returns all rows as the driver makes them. Those of SQLAlchemy are slower to take apart."""
     with result:
         return result.cursor.fetchall()
+
+
+def rows_of_pairs(
+    connection: Connection, columns: str, found: str, pairs: Iterable[tuple[int, int]], end: str = ""
+) -> Iterator[Any]:
+    """Reads the rows `found` for each of `pairs`, which is joined as a table t(x, y). The
+    pairs are bound, since to parse them takes longer than to find them.
+
+    PostgreSQL has no statistics for a table that was just filled, and would read all of it for
+    the join: with 10⁶ rows, 400 pairs took 1 s instead of 6 ms. A LATERAL subquery that it
+    cannot flatten makes it look up each pair.
+    """
+    is_postgresql = connection.dialect.name == "postgresql"
+    if is_postgresql:
+        found = f"LATERAL (SELECT a.* FROM {found} OFFSET 0) a"  # noqa: S608 - constants
+    for chunk in chunks(sorted(set(pairs))):
+        if is_postgresql:
+            table = "SELECT * FROM unnest(CAST(%s AS bigint[]), CAST(%s AS bigint[]))"
+            values: Any = ("{" + ",".join(map(str, column)) + "}" for column in zip(*chunk))
+        else:
+            table, values = "VALUES " + ", ".join(["(?, ?)"] * len(chunk)), chain.from_iterable(chunk)
+        query = f"WITH t(x, y) AS ({table}) SELECT {columns} FROM t CROSS JOIN {found} {end}"  # noqa: S608
+        yield from plain_rows(connection.exec_driver_sql(query, tuple(values)))
 
 
 def using_indexes(connection: Connection) -> AbstractContextManager[None]:
