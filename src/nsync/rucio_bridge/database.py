@@ -9,7 +9,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
-from functools import cached_property
 from typing import Optional
 
 from sqlalchemy import Engine
@@ -38,11 +37,9 @@ class RucioTransaction(Transaction):
         super().__init__(session.connection(), charter)
         self.session = session
         self.me = me
-
-    @cached_property
-    def rows(self) -> Rows:
+        self.rows = Rows(session, me.name, self.shared_records)
         """Reads Rucio's rows as catalogue entries."""
-        return Rows(self.session, self.me.name, self.shared_records)
+        self._private: Optional[PrivateKeys] = None
 
     def shared_records(self, dids: Collection[Did]) -> dict[Did, int]:
         """Returns the shared record ids of `dids` while this Rucio cannot tell its own (R7.11)."""
@@ -53,15 +50,16 @@ class RucioTransaction(Transaction):
             did: one.record for did in dids if isinstance(one := entries.get(did), DidEntry) and one.record is not None
         }
 
-    @cached_property
+    @property
     def private(self) -> PrivateKeys:
         """The keys of metadata that never leave this Rucio."""
-        return private_values.stored(self.connection)
+        if self._private is None:
+            self._private = private_values.stored(self.connection)
+        return self._private
 
     def forget(self) -> None:
         super().forget()
-        self.__dict__.pop("rows", None)
-        self.__dict__.pop("private", None)
+        self.rows, self._private = Rows(self.session, self.me.name, self.shared_records), None
 
 
 class RucioDatabase:

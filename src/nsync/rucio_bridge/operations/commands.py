@@ -97,14 +97,7 @@ class Commands:
         while self.publisher.poll is not None and self.publisher.poll.sweep(tx.connection, now_ms):
             self.publisher.publish(tx, now_ms, catalogue=False)
         self.publisher.publish(tx, now_ms, catalogue=False)  # publishes local changes before rows are written
-        tables, changes = tx.catalogue.tables, tx.catalogue.changes
-        tables.save_copy()
-        tx.rebuild()
-        failpoint("rebuild-derived")
-        changes.add_differences()
-        tables.drop_copy()
-        tx.catalogue.list_facts(tx.catalogue.single_files)
-        moved = len(changes)
+        moved = tx.rebuild_with_changes()
         self._writer.write(tx, "rebuilt catalogue", now_ms)
         due.mark_all(tx)
         return moved

@@ -1,1 +1,1 @@
-"""Derives the catalogue from the logs, change by change."""
+"""Stores and reads the catalogue, and the index from keys to statements."""

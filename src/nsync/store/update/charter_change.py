@@ -16,6 +16,10 @@ from nsync.core.namespace.keys import scope_of
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.sql.bulk_insert import bulk_insert
+from nsync.store.update.affected import counted_logs
+from nsync.store.update.deriver import Deriver
+from nsync.store.update.indexer import who_decides
+from nsync.store.update.updater import Updater
 
 PART_OPS = 4096
 """How many ops are read at once."""
@@ -24,19 +28,22 @@ PART_OPS = 4096
 def adopt(state: Catalogue, charter: Charter) -> None:
     """Judges by `charter` in place of the present one, and adds the facts whose entries change to
     `state.changes`."""
-    before, old = state.counted_logs(everybody=True), state.branches.charter
-    state.use_charter(charter)
+    before, old = counted_logs(state.branches, everybody=True), state.branches.charter
+    state.branches.use_charter(charter)
+    state.renew_rulings()
+    updater = Updater(state)
     moved = tuple({prefix for prefix, _ in _homes(charter) ^ _homes(old)})
     if moved:
-        _index_again(state, lambda key: (scope_of(key) or "").startswith(moved))
+        _index_again(updater.deriver, lambda key: (scope_of(key) or "").startswith(moved))
     if _dois(charter) != _dois(old):
-        _index_again(state, lambda key: bool(key[:2] == (fields.ATTRIBUTE, fields.DOI)))
-    state.update(before)
+        _index_again(updater.deriver, lambda key: bool(key[:2] == (fields.ATTRIBUTE, fields.DOI)))
+    updater.update(before)
 
 
-def _index_again(state: Catalogue, concerns: Callable[[Any], bool]) -> None:
+def _index_again(deriver: Deriver, concerns: Callable[[Any], bool]) -> None:
     """Adds all keys that `concerns` selects to the changed keys, and stores again who decides about
     them. `concerns` gets a key in its wire form."""
+    state = deriver.catalogue
     for branch in state.branches.by_id.values():
         for low in range(branch.first, branch.applied + 1, PART_OPS):
             positions = [LogPosition(branch.id, seq) for seq in range(low, min(low + PART_OPS - 1, branch.applied) + 1)]
@@ -44,8 +51,8 @@ def _index_again(state: Catalogue, concerns: Callable[[Any], bool]) -> None:
             for position, op in state.statements.ops(positions):
                 concerned = [key for key in op.values if concerns(key)]
                 if concerned:
-                    state.changed_keys.update(concerned)
-                    homes, _ = state.who_decides(op.values, state.charter.name_of(branch.author))
+                    deriver.changed_keys.update(concerned)
+                    homes, _ = who_decides(state.charter, op.values, state.charter.name_of(branch.author))
                     decided += [(home, *position) for home in homes]
             bulk_insert(state.connection, schema.decider.name, ("home", "branch", "seq"), decided, skip_known=True)
 

@@ -15,7 +15,9 @@ from sqlalchemy import select
 from nsync.store import schema
 from nsync.store.catalogue import rules_version
 from nsync.store.catalogue.catalogue import Catalogue
+from nsync.store.catalogue.changes import SheetFiles
 from nsync.store.sql.gc_pause import collector_paused
+from nsync.store.update.deriver import Deriver
 
 PART_OPS = 1 << 11
 """After how many ops a part ends, with its last segment. Larger parts take longer for each op."""
@@ -33,24 +35,32 @@ class _SegmentOps(NamedTuple):
     last: int
 
 
-def rebuild(state: Catalogue) -> int:
-    """Derives the whole catalogue. Returns how many ops were read."""
+class Rebuilt(NamedTuple):
+    """Says what a rebuild has done."""
+
+    ops: int
+    """How many ops were read."""
+    single_files: Sequence[SheetFiles]
+    """The files in sheets about which the rules have decided one by one."""
+
+
+def rebuild(state: Catalogue) -> Rebuilt:
+    """Derives the whole catalogue."""
     state.tables.clear()
-    state.until = dict.fromkeys(state.branches.by_id, 0)
-    count = sum(_derive(state, part) for part in _parts(state))
-    state.until = None
+    until = dict.fromkeys(state.branches.by_id, 0)
+    deriver = Deriver(state, until)
+    count = sum(_derive(deriver, until, part) for part in _parts(state))
     state.changes.sheets.clear()  # their rows have not changed
     rules_version.mark_current(state.connection)
-    return count
+    return Rebuilt(count, deriver.single_files)
 
 
 @collector_paused()
-def _derive(state: Catalogue, part: Sequence[_SegmentOps]) -> int:
-    assert state.until is not None
+def _derive(deriver: Deriver, until: dict[int, int], part: Sequence[_SegmentOps]) -> int:
     for segment in part:
-        state.until[segment.branch] = segment.last
-        state.add_again(*segment)
-    for _ in state.derive():
+        until[segment.branch] = segment.last
+        deriver.add_again(*segment)
+    for _ in deriver.derive():
         pass
     return sum(segment.last - segment.first + 1 for segment in part)
 

@@ -1,0 +1,134 @@
+"""Finds the changesets that are stored and not applied yet, and what each waits for (R4.2-R4.4)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import NamedTuple, Optional
+
+from sqlalchemy import Connection, select, update
+
+from nsync.core.charter.charter import Place
+from nsync.core.log.admission import check_deps
+from nsync.core.log.branches import LogPosition
+from nsync.core.log.segment import (
+    Dep,
+    Header,
+    decode_header,
+)
+from nsync.crdt.clock import AHEAD_MS_MAX, Stamp
+from nsync.store import schema
+from nsync.store.logs import read
+from nsync.store.logs.branches import Branches, BranchRow
+
+_SEGMENT, _BRANCH = schema.segment.c, schema.branch.c
+
+
+class StoredChangeset(NamedTuple):
+    """Holds the next changeset of a branch, with all its segments."""
+
+    branch: BranchRow
+    segments: list[tuple[BranchRow, Header]]
+    """Each header with the branch on which it is stored. What was signed before a fork is on the
+    parent branch."""
+
+
+class WaitingChangesets:
+    """Reads the next changeset of each branch within one transaction."""
+
+    def __init__(self, connection: Connection, branches: Branches) -> None:
+        self.connection, self.branches = connection, branches
+
+    def complete(self) -> list[StoredChangeset]:
+        """Returns the next changeset of each branch, if all its segments are here and none is
+        damaged or refused."""
+        found = []
+        for branch in self.branches.by_id.values():
+            segments = self._waiting_before(branch) if branch.applied < branch.last and branch.refused is None else None
+            if segments is not None:
+                for header, commits in self._waiting(branch, branch.last):
+                    segments.append((branch, header))
+                    if commits:
+                        found.append(StoredChangeset(branch, segments))
+                        break
+        return sorted(found, key=lambda changeset: (changeset.branch.author, changeset.branch.id))
+
+    def _waiting_before(self, branch: BranchRow) -> Optional[list[tuple[BranchRow, Header]]]:
+        """Returns the segments that `branch` continues and that are not applied yet: the beginning
+        of its next changeset. Returns None if they hold more than that beginning."""
+        parent = self.branches.by_id[branch.parent] if branch.parent is not None else None
+        if parent is None or branch.applied >= branch.first or parent.applied >= branch.first - 1:
+            return []
+        found, waiting = self._waiting_before(parent), list(self._waiting(parent, branch.first - 1))
+        if found is None or parent.refused is not None or any(commits for _, commits in waiting):
+            return None
+        whole = bool(waiting) and waiting[-1][0].last == branch.first - 1
+        return [*found, *((parent, header) for header, _ in waiting)] if whole else None
+
+    def _waiting(self, branch: BranchRow, until: int) -> Iterator[tuple[Header, bool]]:
+        """Reads the next segments of `branch` before the first damaged one, and whether each ends a
+        changeset."""
+        query = select(schema.segment).where(
+            _SEGMENT.branch == branch.id, _SEGMENT.first > branch.applied, _SEGMENT.last <= until
+        )
+        if branch.damaged is not None and branch.damaged > branch.applied:
+            query = query.where(_SEGMENT.first < branch.damaged)
+        rows, line = self.connection.execute(query.order_by(_SEGMENT.first)), (LogPosition(branch.id, branch.last),)
+        for row, header in read.check_rows(rows, branch.author, line, branch.applied):
+            yield header, row.commits
+
+    def waits_for(self, changeset: StoredChangeset, now_ms: int) -> Optional[str]:
+        """Returns what a complete changeset waits for; None if it can be applied."""
+        ahead_ms = changeset.segments[-1][1].stamp.ms - now_ms
+        if ahead_ms > AHEAD_MS_MAX:
+            return f"is stamped {ahead_ms} ms ahead of the clock here, and is applied once time has caught up"
+        for dep in (dep for _, header in changeset.segments for dep in header.deps):
+            if self._find(dep) is None:
+                return f"waits for {dep.author.hex()[:12]} {dep.seq}, which is not applied here yet"
+        return None
+
+    def check(self, changeset: StoredChangeset) -> list[list[LogPosition]]:
+        """Returns the positions that each segment names as its deps. All of them are applied.
+        Raises RejectedSegment for deps that no honest author names."""
+        branch, header = changeset.segments[0]
+        seen = self.branches.closure([LogPosition(branch.id, header.first - 1)])
+        found = []
+        for _, header in changeset.segments:
+            positions = {dep: self._find(dep) for dep in header.deps}
+            stamps = {
+                dep: self._stamp(position) if position is not None else None for dep, position in positions.items()
+            }
+            check_deps(header, stamps, lambda dep, positions=positions: has_seen(seen, positions[dep]))  # type: ignore[misc]
+            deps = [position for position in positions.values() if position is not None]
+            for other, seq in self.branches.closure(deps).items():
+                seen[other] = max(seq, seen.get(other, 0))
+            found.append(deps)
+        return found
+
+    def _find(self, dep: Dep) -> Optional[LogPosition]:
+        return self.branches.find(dep.author, Place(dep.seq, dep.hash))
+
+    def _stamp(self, position: LogPosition) -> Optional[Stamp]:
+        """Returns the stamp of the segment that ends at `position`; None if it does not end a
+        changeset."""
+        branch = self.branches.by_id[position.branch]
+        if branch.applied == position.seq and not any(
+            (b.parent, b.first) == (position.branch, position.seq + 1) for b in self.branches.of(branch.author)
+        ):
+            # Only a branch that another one continues can end in the middle of a changeset.
+            return branch.applied_stamp
+        query = select(_SEGMENT.header, _SEGMENT.commits).where(
+            _SEGMENT.branch == position.branch, _SEGMENT.first <= position.seq
+        )
+        row = self.connection.execute(query.order_by(_SEGMENT.first.desc()).limit(1)).one()
+        return decode_header(row.header).stamp if row.commits else None
+
+    def refuse(self, branch: BranchRow, reason: str) -> None:
+        """Marks a branch whose next changeset has a valid signature and still cannot be applied.
+        Nothing of the branch is applied from there on."""
+        self.connection.execute(update(schema.branch).where(_BRANCH.id == branch.id).values(refused=reason))
+        self.branches.forget()
+
+
+def has_seen(seen: Mapping[int, int], position: Optional[LogPosition]) -> bool:
+    """Tells whether the past `seen` (branch → seq) holds `position`."""
+    return position is not None and seen.get(position.branch, 0) >= position.seq

@@ -1,0 +1,103 @@
+"""Finds the older statements that a changeset or a new charter affects: those of other organisations
+that their home now sees, those whose grant is revoked, and those that a revoked key loses."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import Optional
+
+from sqlalchemy import select
+
+from nsync.core.charter.charter import organisation_of
+from nsync.core.log.branches import LogPosition
+from nsync.core.namespace.keys import scope_of
+from nsync.store import schema
+from nsync.store.logs.branches import Branches, BranchRow
+from nsync.store.sql.queries import chunks
+from nsync.store.update.deriver import Deriver
+
+PART_OPS = 4096
+"""How many ops are read at once."""
+
+CountedLogs = Mapping[bytes, Mapping[int, int]]
+"""Says how far each branch of each log is valid, by author (`Branches.counted_until`)."""
+
+_DECIDER = schema.decider.c
+
+
+def counted_logs(branches: Branches, everybody: bool = False) -> CountedLogs:
+    """Returns how far the logs count before a change, for `add_recounted`. While a key is
+    open, its log loses nothing unless the charter changes. So only closed keys are included,
+    unless `everybody` is set."""
+    keys = [
+        key for instance in branches.charter.instances for key in instance.keys if everybody or key.ends is not None
+    ]
+    return {key.author: branches.counted_until(key.author) for key in keys}
+
+
+class AffectedKeys:
+    """Hands the keys of affected statements to a deriver."""
+
+    def __init__(self, deriver: Deriver) -> None:
+        self._deriver, catalogue = deriver, deriver.catalogue
+        self.connection, self.branches, self._statements = (
+            catalogue.connection,
+            catalogue.branches,
+            catalogue.statements,
+        )
+
+    def add_seen(self, branch: BranchRow, grown: Mapping[int, tuple[int, int]]) -> None:
+        """Adds the keys of statements that the author of `branch` decides about and sees only now.
+        They may begin to count, or change their order."""
+        for other, (before, now) in grown.items():
+            self._add_decided(other, before, now, branch.author)
+
+    def add_revoked(self, revocation: LogPosition) -> None:
+        """Adds the keys of the statements that become void by a revocation: those of the grantee
+        that the revocation has not seen."""
+        dot, charter = self.branches.dot(revocation), self.branches.charter
+        seen, home = self.branches.past(revocation), charter.organisation(organisation_of(charter.name_of(dot.author)))
+        if home is None or not self.branches.counts(revocation):
+            return
+        for given in self.branches.grants_of(home):
+            grantee = charter.by_name(given.grant.to)
+            if dot in given.revocations and grantee is not None:
+                for branch in self.branches.all_of(grantee):
+                    query = select(_DECIDER.seq).where(
+                        _DECIDER.branch == branch.id, _DECIDER.seq > seen.get(branch.id, 0)
+                    )
+                    query = query.where(_DECIDER.home == home.name)
+                    self._add_keys(
+                        [LogPosition(branch.id, seq) for seq in self.connection.execute(query).scalars()],
+                        given.grant.scope,
+                    )
+
+    def add_recounted(self, before: CountedLogs) -> None:
+        """Adds the keys of the statements that begin or cease to count, and of those that their
+        authors decide about."""
+        for author, counted_before in before.items():
+            counted_now = self.branches.counted_until(author)
+            moved = {
+                branch: sorted((seq, counted_now[branch]))
+                for branch, seq in counted_before.items()
+                if seq != counted_now[branch]
+            }
+            for branch, (low, high) in moved.items():
+                one = self.branches.by_id[branch]
+                for some in chunks(range(max(one.first, low + 1), min(high, one.applied) + 1), PART_OPS):
+                    self._add_keys([LogPosition(branch, seq) for seq in some])
+            if moved:
+                for branch in self.branches.by_id:
+                    self._add_decided(branch, 0, 1 << 62, author)
+
+    def _add_decided(self, branch: int, after: int, until: int, decider: bytes) -> None:
+        """Adds the keys of ops in a part of `branch` that the organisation of `decider` decides
+        about."""
+        query = select(_DECIDER.seq).where(_DECIDER.branch == branch, _DECIDER.seq > after, _DECIDER.seq <= until)
+        query = query.where(_DECIDER.home == organisation_of(self.branches.charter.name_of(decider)))
+        self._add_keys([LogPosition(branch, seq) for seq in self.connection.execute(query).scalars()])
+
+    def _add_keys(self, positions: Collection[LogPosition], scope: Optional[str] = None) -> None:
+        """Adds the keys of the ops at `positions`; only those in `scope`, if it is given."""
+        for _, op in self._statements.ops(positions):
+            self._deriver.changed_keys |= {key for key in op.values if scope is None or scope_of(key) == scope}

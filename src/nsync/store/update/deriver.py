@@ -1,0 +1,127 @@
+"""Derives the entries of the changed keys by the rules, and stores them (R6.1-R6.7).
+
+The cost grows with the change, not with the state.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from itertools import islice
+from typing import Any, Optional
+
+from nsync.core.catalogue.derive import derive, key_batches
+from nsync.core.catalogue.entries import Entry, stated_entries
+from nsync.core.catalogue.readings import SlotReader
+from nsync.core.catalogue.state import Derived, Link, LinkEnd
+from nsync.core.log.branches import LogPosition
+from nsync.core.namespace.keys import Did, Fact, Key, anchor_of, key_of
+from nsync.store.catalogue import rules_version
+from nsync.store.catalogue.catalogue import Catalogue
+from nsync.store.catalogue.changes import SheetFiles
+from nsync.store.catalogue.entries import ChangedFact
+from nsync.store.sql.gc_pause import collector_paused
+from nsync.store.sql.queries import chunks
+
+PART_LINKS = 4096
+"""How many links of changed DIDs and RSEs are derived at once."""
+PART_SHEETS = 64
+"""About how many sheets the rules decide at once."""
+
+
+class Deriver:
+    """Collects keys and sheets, and derives them.
+
+    It is the `State` that the rules ask. It answers as the catalogue does, but leaves out the links
+    whose turn is still to come.
+    """
+
+    def __init__(self, catalogue: Catalogue, until: Optional[Mapping[int, int]] = None) -> None:
+        """Prepares to derive. A rebuild says in `until` up to which seq it has read each branch."""
+        self.catalogue, self._until = catalogue, until
+        self.slots, self.about, self.entries = catalogue.slots, catalogue.about, catalogue.entries
+        self.late_attachments, self.claimants = catalogue.late_attachments, catalogue.claimants
+        self.dids_in = catalogue.dids_in
+        self.changed_keys: set[Any] = set()
+        """The keys whose entries must be derived again, in their wire form."""
+        self.sheets: list[SheetFiles] = []
+        """The sheets that are not derived yet."""
+        self.single_files: list[SheetFiles] = []
+        """New files in sheets about which the rules have decided one by one."""
+
+    def links_to(self, nodes: Collection[LinkEnd]) -> Iterable[Link]:
+        """Returns the links to `nodes`, without those in sheets and segments that come later."""
+        besides = {(sheet.branch, sheet.first, sheet.size - 1) for sheet in self.sheets}
+        return self.catalogue.statements.links_to(nodes, besides, self._until)
+
+    def run(self) -> None:
+        """Derives all that was added, and adds the facts whose entries change to the catalogue's
+        `changes`."""
+        for changed in self.derive():
+            self.catalogue.changes.put(changed)
+        self.catalogue.list_facts(self.single_files)
+        self.single_files.clear()
+
+    def derive(self) -> Iterator[list[ChangedFact]]:
+        """Derives the entries of all changed keys. Returns the facts whose entries changed, in
+        batches. The files of sheets come to `changes` by themselves."""
+        yield from self._derive_changed()
+        sheets, self.sheets = self.sheets, []
+        for some in chunks(sheets, PART_SHEETS):
+            all_shown = self._shows_all(some)
+            for sheet in some:
+                if all_shown or self._shows_all([sheet]):
+                    self.catalogue.changes.sheets.append(sheet)
+                else:
+                    self.single_files.append(sheet)
+                    self.changed_keys.update(key for op in self.catalogue.packed.ops_of(sheet) for key in op.values)
+                    yield from self._derive_changed()
+
+    def _derive_changed(self) -> Iterator[list[ChangedFact]]:
+        keys, self.changed_keys = set(map(key_of, self.changed_keys)), set()
+        rules_version.note_large_values(self.catalogue.connection, keys)
+        for batch in list(key_batches(list(keys))):
+            derived = derive(self, SlotReader(self.catalogue.rulings), batch)
+            yield self._write(derived)
+            keys.difference_update(batch)
+            links = (one for one in self.links_to(derived.ends) if one not in derived.entries and one not in keys)
+            while part := set(islice(links, PART_LINKS)):
+                yield self._write(derive(self, SlotReader(self.catalogue.rulings), part))
+
+    @collector_paused()
+    def _write(self, derived: Derived) -> list[ChangedFact]:
+        """Stores what was derived. Returns the facts whose entries changed."""
+        known = self.catalogue.names.without_new(derived.entries)
+        before = self.entries([fact for fact in known if fact not in derived.before])
+        before.update((fact, entry) for fact, entry in derived.before.items() if entry is not None)
+        moved = {anchor_of(fact) for fact in known if fact in before and derived.entries[fact] != before[fact]}
+        self.catalogue.packed.unpack(self.catalogue.statements.packed_ops(moved))
+        return self.catalogue.tables.update(derived, before, self.catalogue.conflicts(known))
+
+    def _shows_all(self, sheets: Sequence[SheetFiles]) -> bool:
+        """Tells whether the catalogue shows all that sheets state about these files.
+
+        The ops of a sheet differ only in values that no rule compares. So the rules decide about
+        the last one. If it is shown as stated, the others are too, unless something else is stated
+        about them, and that has been derived already.
+        """
+        keys, stated = set[Key](), dict[Fact, Entry]()
+        for position, op in self.catalogue.statements.ops(
+            LogPosition(one.branch, one.first + one.indexes[-1]) for one in sheets
+        ):
+            keys.update(map(key_of, op.values))
+            stated.update(stated_entries(op.values, self.catalogue.packed.origin(position)))
+        derived = derive(self, SlotReader(self.catalogue.rulings), keys)
+        return all(derived.entries[fact] == entry and not derived.conflicts[fact] for fact, entry in stated.items())
+
+    def add_again(self, branch: int, first: int, last: int) -> None:
+        """Adds the keys and sheets of an applied segment, to derive them again."""
+        singles = set(range(first, last + 1))
+        for stored in self.catalogue.statements.reader.sheets_in(branch, first, last):
+            dids = [Did(stored.sheet.scope, name) for name in stored.sheet.names]
+            packed = self.catalogue.names.packed(dids)
+            indexes = [i for i, did in enumerate(dids) if packed.get(did) == (branch, stored.first + i)]
+            singles.difference_update(stored.first + index for index in indexes)
+            if indexes:
+                self.sheets.append(SheetFiles(branch, stored.first, len(dids), indexes))
+        for _, op in self.catalogue.statements.ops([LogPosition(branch, seq) for seq in sorted(singles)]):
+            self.changed_keys.update(op.values)

@@ -1,0 +1,146 @@
+"""Indexes applied segments: by key, by who decides about them, and as grants (R3.3)."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import Any, Optional
+
+from nsync.core.catalogue.opendata import claimed_name
+from nsync.core.charter.charter import Charter, organisation_of
+from nsync.core.charter.permissions import VOID
+from nsync.core.log.branches import LogPosition
+from nsync.core.log.segment import Header
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import key_of
+from nsync.core.namespace.ops import (
+    GRANT_KIND,
+    REVOKE_KIND,
+    STATEMENTS_KIND,
+    numbered,
+    stored_op,
+)
+from nsync.core.namespace.sheets import SHEET_KIND, read_sheet
+from nsync.store import schema
+from nsync.store.catalogue.catalogue import Catalogue
+from nsync.store.catalogue.changes import SheetFiles
+from nsync.store.catalogue.index import INDEX_COLUMNS, NO_HASHES, IndexRows, create_name_hashes
+from nsync.store.logs.branches import BranchRow
+from nsync.store.logs.op_reader import DecodedOp, StoredSheet, read_op
+from nsync.store.sql.bulk_insert import bulk_insert
+from nsync.store.update.deriver import Deriver
+
+
+class Indexer:
+    """Indexes the segments of one part of a changeset."""
+
+    def __init__(self, catalogue: Catalogue, deriver: Optional[Deriver]) -> None:
+        """Prepares to index. Without a `deriver`, nobody collects the keys."""
+        self.catalogue, self._deriver = catalogue, deriver
+        self.statement_count = 0
+        """How many statements were indexed."""
+        self.revocations: list[LogPosition] = []
+        self._unjudged: list[LogPosition] = []
+        """The ops that may be void."""
+
+    def index_segment(self, branch: BranchRow, header: Header, ops: Sequence[bytes]) -> None:
+        """Indexes the ops of a segment, and hands their keys to the deriver."""
+        if self.catalogue.statements.hashes is NO_HASHES:
+            self.catalogue.statements.hashes = create_name_hashes(self.catalogue.connection)
+        index_rows = IndexRows(self.catalogue.statements.hashes, branch.id)
+        decided: list[tuple[str, int, int]] = []
+        grants, revocations = [], []
+        instance = self.catalogue.charter.name_of(branch.author)
+        for seq, raw in numbered(ops, header.first, header.n):
+            wire = stored_op(raw)
+            if wire[0] == STATEMENTS_KIND:
+                op = read_op(header.stamp, wire, len(raw))
+                decided += self._index_op(LogPosition(branch.id, seq), op, instance, index_rows)
+            elif wire[0] == SHEET_KIND:
+                sheet = self.catalogue.statements.reader.remember_sheet(branch.id, seq, header.stamp, read_sheet(wire))
+                for position, op in self._index_sheet(sheet, instance, index_rows):
+                    decided += self._index_op(position, op, instance, index_rows)
+            elif wire[0] == GRANT_KIND:
+                grants.append((branch.id, seq))
+            elif wire[0] == REVOKE_KIND:
+                revocations.append((branch.id, seq, wire[1], wire[2]))
+        bulk_insert(self.catalogue.connection, schema.about.name, INDEX_COLUMNS, sorted(index_rows.rows))
+        bulk_insert(self.catalogue.connection, schema.decider.name, ("home", "branch", "seq"), decided)
+        bulk_insert(self.catalogue.connection, schema.grant.name, ("branch", "seq"), grants)
+        bulk_insert(
+            self.catalogue.connection,
+            schema.revocation.name,
+            ("branch", "seq", "grant_segment", "grant_seq"),
+            revocations,
+        )
+        self.revocations += [LogPosition(branch.id, seq) for _, seq, _, _ in revocations]
+
+    def _index_op(
+        self, position: LogPosition, op: DecodedOp, instance: str, index_rows: IndexRows
+    ) -> list[tuple[str, int, int]]:
+        """Indexes one op of `instance`. Returns the rows that say which others decide about it."""
+        self.statement_count += len(op.values)
+        index_rows.add(position.seq, op.values)
+        if self._deriver is not None:
+            self.catalogue.statements.reader.remember(position, op)
+            self._deriver.changed_keys.update(op.values)
+        deciders, is_void = who_decides(self.catalogue.charter, op.values, instance)
+        if deciders or is_void:
+            self._unjudged.append(position)
+        return [(home, *position) for home in deciders]
+
+    def _index_sheet(
+        self, stored: StoredSheet, instance: str, index_rows: IndexRows
+    ) -> Iterator[tuple[LogPosition, DecodedOp]]:
+        """Packs the files of a sheet, and yields the ops that are indexed one by one: about files
+        that are known already, or about which others may decide."""
+        branch, first, _, sheet = stored
+        alone: Collection[int] = range(len(sheet.names))
+        if not any(who_decides(self.catalogue.charter, sheet.statements(0), instance)):
+            alone = set(self.catalogue.names.pack(branch, first, sheet.scope, sheet.names))
+            packed = [index for index in range(len(sheet.names)) if index not in alone]
+            if packed:
+                index_rows.add_ends(first, sheet)
+                if self._deriver is not None:
+                    self._deriver.sheets.append(SheetFiles(branch, first, len(sheet.names), packed))
+                self.statement_count += len(packed)
+                last = LogPosition(branch, first + packed[-1])
+                self.catalogue.statements.reader.remember(last, stored.op(last.seq))  # for the deriver
+        for index in alone:
+            yield LogPosition(branch, first + index), stored.op(first + index)
+
+    def count_void(self) -> int:
+        """Returns how many of the indexed statements are void."""
+        count = 0
+        for position, op in self.catalogue.statements.ops(self._unjudged):
+            for key in op.values:
+                slot = self.catalogue.statements.slot_of(key, position, op)
+                count += (
+                    not self.catalogue.branches.counts(position)
+                    or self.catalogue.rulings.ruling(key_of(key), slot).standing == VOID
+                )
+        return count
+
+
+def who_decides(charter: Charter, values: Mapping[Any, Any], instance: str) -> tuple[set[str], bool]:
+    """Returns the other organisations that decide about the statements of an op by `instance`,
+    and whether one of these is void by all rules: its scope has no home, or its key belongs to
+    another instance."""
+    own = organisation_of(instance)
+    homes, is_void = set(), False
+    for key, value in values.items():
+        fact = key[2:] if key[0] == fields.ATTRIBUTE else key
+        if fact[0] == fields.RSE:
+            is_void |= fact[1] != instance
+            continue
+        home = charter.home(fact[1])
+        if home is None:
+            is_void = True
+        elif home.name != own:
+            homes.add(home.name)
+        if fact[0] == fields.REPLICA:
+            is_void |= fact[3] != instance
+        elif isinstance(value, str) and claimed_name(key, value) is not None:
+            doi_home = charter.doi_home(value)
+            if doi_home is not None and doi_home.name != own:
+                homes.add(doi_home.name)
+    return homes, is_void

@@ -1,0 +1,86 @@
+"""Applies a changeset to the index, the pasts, the head of its log and the catalogue (R3.3, R4.4).
+
+The statements of the changeset are indexed, and their keys are collected. So are the keys of the
+older statements that it affects. Then the entries of these keys are derived.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from sqlalchemy import select, update
+
+from nsync.core.log.branches import LogPosition
+from nsync.core.log.segment import (
+    Header,
+)
+from nsync.failpoints import failpoint
+from nsync.store import schema
+from nsync.store.catalogue import rules_version
+from nsync.store.catalogue.catalogue import Catalogue
+from nsync.store.logs import read
+from nsync.store.logs.branches import BranchRow
+from nsync.store.logs.waiting import StoredChangeset
+from nsync.store.sql.gc_pause import collector_paused
+from nsync.store.update.affected import AffectedKeys, CountedLogs, counted_logs
+from nsync.store.update.deriver import Deriver
+from nsync.store.update.indexer import Indexer
+
+PART_STATEMENTS = 1 << 15
+"""After how many statements of a changeset the catalogue is updated, within the same transaction.
+So only these are in memory at once."""
+
+_SEGMENT, _BRANCH = schema.segment.c, schema.branch.c
+
+
+class Updater:
+    """Makes one change of the catalogue. The facts whose entries change come to its `changes`."""
+
+    def __init__(self, catalogue: Catalogue) -> None:
+        self.catalogue, self.connection, self.branches = catalogue, catalogue.connection, catalogue.branches
+        self.deriver = Deriver(catalogue)
+        self._affected = AffectedKeys(self.deriver)
+
+    def apply(self, changeset: StoredChangeset, deps: Sequence[list[LogPosition]], derives: bool) -> int:
+        """Applies `changeset`, whose segments have these `deps`. Returns how many of its statements
+        are void. Without `derives`, the catalogue stays as it is until a rebuild."""
+        deriver = self.deriver if derives else None
+        void, before, indexer = 0, counted_logs(self.branches), Indexer(self.catalogue, deriver)
+        for (branch, header), positions in zip(changeset.segments, deps):
+            self._affected.add_seen(branch, self.branches.extend_past(branch.id, header.first, positions))
+            ops = read.signed_ops(self.connection, branch.id, header)
+            with collector_paused():
+                indexer.index_segment(branch, header, ops)
+            if ends_part := header.commit or indexer.statement_count >= PART_STATEMENTS:
+                failpoint("log-slots-joined")
+            self._advance(branch, header)
+            if ends_part:
+                failpoint("log-head-advanced")
+                if derives:
+                    self.update(before, indexer.revocations)
+                else:
+                    rules_version.mark_behind(self.connection)
+                void += indexer.count_void()
+                before, indexer = counted_logs(self.branches), Indexer(self.catalogue, deriver)
+        return void
+
+    def update(self, before: CountedLogs, revocations: Iterable[LogPosition] = ()) -> None:
+        """Derives the collected keys, and those that newer rules, `revocations` or revoked keys
+        affect. `before` is what `counted_logs` returned before the change."""
+        self.deriver.changed_keys |= rules_version.outdated_keys(self.connection, self.catalogue.statements)
+        self.catalogue.renew_rulings()
+        for position in revocations:
+            self._affected.add_revoked(position)
+        self._affected.add_recounted(before)
+        self.deriver.run()
+
+    def _advance(self, branch: BranchRow, header: Header) -> None:
+        query = select(_SEGMENT.hash).where(_SEGMENT.branch == branch.id, _SEGMENT.first == header.first)
+        end = {
+            "applied": header.last,
+            "applied_hash": self.connection.execute(query).scalar_one(),
+            "applied_stamp_ms": header.stamp.ms,
+            "applied_stamp_logical": header.stamp.logical,
+        }
+        self.connection.execute(update(schema.branch).where(_BRANCH.id == branch.id).values(**end))
+        self.branches.forget()
