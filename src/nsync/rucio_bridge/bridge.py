@@ -1,95 +1,61 @@
 """Keeps one Rucio database and the shared namespace the same: all that a node and its operator can
 do with them.
 
-Each step is one transaction (`database`). It publishes and applies what was captured, or it applies
-a changeset and writes its rows.
+The methods begin the transactions (`database`). `worker` has the node's step, and
+`operations.commands` what an operator asks for.
 """
 
 from __future__ import annotations
 
-import logging
 import math
 import time
 from collections.abc import Collection, Mapping, Sequence
-from functools import wraps
-from typing import Any, Callable, NamedTuple, Optional, TypeVar, cast
+from typing import NamedTuple, Optional
 
-from sqlalchemy import Engine, exists, func, select
+from sqlalchemy import Engine, func, select
 
 from nsync.core.charter.charter import Charter, Instance, Verify
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.core.log.segment import Sign
 from nsync.core.namespace.keys import Did
-from nsync.errors import ConfigError, DamagedSegment
-from nsync.failpoints import failpoint
+from nsync.errors import ConfigError
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.applier import Applier
 from nsync.rucio_bridge.capture import audit, granted_scopes, polling, shared_rses, triggers, withdraw
 from nsync.rucio_bridge.completeness import comparer
 from nsync.rucio_bridge.completeness.comparer import Compared
-from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
-from nsync.rucio_bridge.drain.drain import outbox_is_empty
+from nsync.rucio_bridge.database import RucioDatabase
 from nsync.rucio_bridge.drift import repair
 from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.rucio_bridge.drift.repair import Repair, RepairResult
-from nsync.rucio_bridge.host import rows_release
 from nsync.rucio_bridge.keeping import containers
 from nsync.rucio_bridge.materialise import prerequisites
 from nsync.rucio_bridge.materialise.changed_fields import without_their_number
-from nsync.rucio_bridge.operations import commands, hiding, release_change
+from nsync.rucio_bridge.operations import commands, hiding
 from nsync.rucio_bridge.operations.commands import KEEPINGS, RECORD_IDS, Accepted, Commands, InspectDryRun
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.rucio_bridge.storage import dataset_replicas, released_rows
 from nsync.rucio_bridge.storage.own_storage import OwnStorage
 from nsync.rucio_bridge.storage.settings import StorageSettings
-from nsync.store import comparisons, documents, schema
-from nsync.store.catalogue import rules_version
-from nsync.store.peer_log import PeerLog, require_charter
-from nsync.store.sql.transactions import retry_conflicts
-from nsync.store.transaction import Applied, Transaction
+from nsync.rucio_bridge.worker import IDLE, Worker, WorkReport, count_ops
+from nsync.store import documents, schema
+from nsync.store.peer_log import PeerLog
+from nsync.store.sql.transactions import retried
+from nsync.store.transaction import Applied
 
-LOG = logging.getLogger(__name__)
-
-STUCK_MS = 2000
-"""How long to leave segments alone that wait for others or for the clock, while nothing new
-comes."""
+__all__ = ["Bridge", "WorkReport"]
 
 
-Method = TypeVar("Method", bound=Callable[..., Any])
+class _SeenGrants(NamedTuple):
+    """Holds what the last check of the grants has found."""
 
-
-def retried(transaction: Method) -> Method:
-    """Repeats a transaction if Rucio has changed the rows that it was about to write."""
-
-    @wraps(transaction)
-    def run(*arguments: Any, **named: Any) -> Any:
-        return retry_conflicts(lambda: transaction(*arguments, **named))
-
-    return cast(Method, run)
-
-
-class WorkReport(NamedTuple):
-    """Says what one call has done."""
-
-    published: int
-    """How many ops this instance has published."""
-    applied: tuple[Applied, ...]
-    """The changesets that took effect, this instance's own included."""
-    held_ms: float
-    """How long the write lock was held."""
-    released: int = 0
-    """How many batches are not parked any more."""
-    audited: bool = False
-    """Whether a part of an audit or of the comparisons was done, or of a sweep that goes on."""
-
-    @property
-    def idle(self) -> bool:
-        """Whether there was nothing to do."""
-        return self.published == 0 and not self.applied and not self.audited
-
-
-IDLE = WorkReport(0, (), 0.0)
+    counts: tuple[int, int]
+    """How many grants and revocations there were."""
+    next_end_ms: float
+    """When the next grant ends."""
+    scopes: Collection[str]
+    """The granted scopes that are shared."""
 
 
 class Bridge:
@@ -141,20 +107,10 @@ class Bridge:
         self._applier = Applier(self.publisher, self._writer)
         self._commands = Commands(self.publisher, self._applier, self._writer)
         self._verify = verify
-        self._large_datasets = dataset_replicas.LargeDatasets()
-        self._may_be_outdated = True
-        """Notes that an earlier nsync may have derived the catalogue, or rows may be written by
-        it or beside another release of Rucio."""
+        self._worker = Worker(self.database, self.peer_log, self.publisher, self._applier, self._writer)
         self._retried = ""
         """The parked batch that was tried last."""
-        self._stuck = (0, 0)
-        """The arrival number of the newest waiting segment when nothing could be applied, and the
-        time (ms) until which it is left alone."""
-        self._grants: tuple[tuple[int, int], float, Collection[str]] = ((0, 0), math.inf, ())
-        """How many grants and revocations there were at the last check, the time (ms) when the next
-        grant ends, and the granted scopes that are shared."""
-        self._retry_documents_at = 0
-        """When (ms) to try again to put new documents in force."""
+        self._grants = _SeenGrants((0, 0), math.inf, ())
 
     @property
     def engine(self) -> Engine:
@@ -193,13 +149,13 @@ class Bridge:
         revoked, and revokes this organisation's grants whose time is over (R5.2)."""
         with self.database.quick_read() as tx:
             count = granted_scopes.count(tx)
-            if count == self._grants[0] and now_ms < self._grants[1]:
+            if count == self._grants.counts and now_ms < self._grants.next_end_ms:
                 return IDLE
             granted = granted_scopes.shared(tx)
             revocations, until_ms = granted_scopes.ended(tx, now_ms)
-        if granted != self._grants[2]:
+        if granted != self._grants.scopes:
             self.share(shared_scopes)
-        self._grants = (count, until_ms, granted)
+        self._grants = _SeenGrants(count, until_ms, granted)
         return IDLE if not revocations else self.publish_ops(revocations, now_ms)
 
     @retried
@@ -208,7 +164,7 @@ class Bridge:
         this instance may not sign."""
         with self.database.writing_known_rucio("nothing is signed") as tx:
             published = self.publisher.publish_ops(tx, ops, now_ms)
-        return WorkReport(_count([published]), (published,), 0.0)
+        return WorkReport(count_ops([published]), (published,), 0.0)
 
     def withdraw(self, now_ms: int) -> int:
         """Retracts everything that this instance has published, part by part. Its rows in Rucio
@@ -236,34 +192,11 @@ class Bridge:
             _, refused = documents.learn(tx.connection, KnownDocuments.read(text, self._verify))
         if refused:
             raise ConfigError("; ".join(refused))
-        self._put_documents_in_force(now_ms)
+        self._worker.apply_documents(now_ms)
         with self.database.quick_read() as tx:
             charter = documents.in_force(tx.connection) or self.charter
         self.database.me = _myself(charter, self.me)
         self.database.charter = self.peer_log.charter = charter
-
-    @retried
-    def _put_documents_in_force(self, now_ms: int) -> bool:
-        """Puts in force what all known documents say. Returns False while Rucio's schema is
-        unknown."""
-        with self.database.writing_rucio(changes_charter=True) as tx:
-            held = documents.in_force(tx.connection)
-            if held is not None and not self.database.is_known(tx):
-                return False
-            charter = documents.put_in_force(tx.connection, self.me.organisation)
-            if held is not None and held.hash != charter.hash:
-                tx.branches.use_charter(held)  # as the rows were written
-                tx.adopt(charter)
-                self._writer.write(tx, f"charter version {charter.version}", now_ms)
-                if _prefixes(held, self.me) != _prefixes(charter, self.me):
-                    audit.request(tx.connection, "the prefixes of scopes have changed")
-                if held.instances != charter.instances:  # another one may state an inventory
-                    comparisons.mark_all_due(tx.connection, complete_too=False)
-                LOG.info(
-                    "version %d of the charter is in force, with the newest manifest of each organisation",
-                    charter.version,
-                )
-        return True
 
     # ---- publish and apply
 
@@ -274,63 +207,7 @@ class Bridge:
         takes longer. `publish_only` applies nothing: for a caller whose last attempt failed, so
         that a changeset that cannot be applied does not stop publishing.
         """
-        with self.database.quick_read() as tx:
-            require_charter(tx.connection, self.charter)
-            newest = _newest_waiting(tx)
-            stuck = newest == 0 or (newest == self._stuck[0] and now_ms < self._stuck[1])
-            self._may_be_outdated = self._may_be_outdated and _is_outdated(tx)
-            idle = stuck and not self._may_be_outdated and outbox_is_empty(tx.session) and not self._is_due(tx, now_ms)
-            has_documents = now_ms >= self._retry_documents_at and documents.has_newer(tx.connection)
-        if has_documents and not self._put_documents_in_force(now_ms):
-            self._retry_documents_at = now_ms + STUCK_MS
-        elif idle and not has_documents:
-            return IDLE
-        try:
-            return self._work(now_ms, publish_only, newest)
-        except DamagedSegment as error:
-            self.peer_log.record_damage(error)  # it is applied once a peer has brought it again
-            return IDLE
-
-    @retried
-    def _work(self, now_ms: int, publish_only: bool, newest: int) -> WorkReport:
-        poll = self.publisher.poll
-        with self.database.writing_rucio() as tx:
-            if not self.database.is_known(tx):
-                return IDLE
-            began = time.monotonic()
-            failpoint("work-locked")
-            if release_change.list_again(tx, self._may_be_outdated, poll is not None):
-                self._writer.write(tx, release_change.BATCH, now_ms)
-            sweeps = poll is not None and poll.is_due(now_ms) and self.publisher.may_sign()
-            goes_on = poll is not None and sweeps and poll.sweep(tx.connection, now_ms)
-            mine = self.publisher.publish(tx, now_ms)
-            if self._may_be_outdated and tx.upgrade():
-                self._writer.write(tx, "newer rules", now_ms)
-            if self._may_be_outdated and released_rows.list_again(tx):
-                self._writer.write(tx, released_rows.BATCH, now_ms)
-            audited, unseen = self.publisher.audit(tx, now_ms, mine)
-            only_mine = publish_only or unseen
-            theirs = [] if only_mine else self._applier.apply(tx, now_ms, began, mine)
-            mine += self.publisher.acknowledge(tx, now_ms)
-            if not theirs:
-                self._large_datasets.count(tx, now_ms)
-            failpoint("work-before-commit")
-        failpoint("work-after-commit")
-        if poll is not None and sweeps:
-            poll.finish_part(now_ms, goes_on)
-        if not theirs and not only_mine:
-            self._stuck = (newest, now_ms + STUCK_MS)
-        held_ms = (time.monotonic() - began) * 1000
-        return WorkReport(_count(mine), (*mine, *theirs), held_ms, audited=goes_on or audited)
-
-    def _is_due(self, tx: RucioTransaction, now_ms: int) -> bool:
-        """Tells whether a sweep, an audit or a count is due: work that no trigger has reported."""
-        poll, interval_ms = self.publisher.poll, self.publisher.audit_interval_ms
-        if (poll is not None and poll.is_due(now_ms)) or self._large_datasets.are_due(tx.connection, now_ms):
-            return True
-        return audit.reason_to_run(tx.connection, now_ms) is not None or audit.is_old(
-            tx.connection, now_ms, interval_ms
-        )
+        return self._worker.step(now_ms, publish_only)
 
     # ---- whether public collections are complete
 
@@ -346,7 +223,7 @@ class Bridge:
             return IDLE  # what users changed is not published, so nobody knows whether the results still hold
         with self.database.writing_rucio() as tx:
             mine = comparer.record(tx, self.publisher, results, now_ms)
-        return WorkReport(_count(mine), tuple(mine), 0.0, audited=True)
+        return WorkReport(count_ops(mine), tuple(mine), 0.0, audited=True)
 
     # ---- what is parked
 
@@ -374,7 +251,7 @@ class Bridge:
             published, is_released = self._retry(name, now_ms)
             mine += published
             released += is_released
-        return WorkReport(_count(mine), tuple(mine), (time.monotonic() - began) * 1000 if names else 0.0, released)
+        return WorkReport(count_ops(mine), tuple(mine), (time.monotonic() - began) * 1000 if names else 0.0, released)
 
     @retried
     def _retry(self, name: str, now_ms: int) -> tuple[Sequence[Applied], bool]:
@@ -460,27 +337,6 @@ class Bridge:
             accepted = self._commands.accept(tx, batch, now_ms)
             tx.session.rollback()
         return accepted
-
-
-def _is_outdated(tx: Transaction) -> bool:
-    return any(
-        finds(tx.connection) for finds in (rules_version.is_outdated, released_rows.may_exist, rows_release.is_another)
-    )
-
-
-def _newest_waiting(tx: Transaction) -> int:
-    """Returns the arrival number of the newest segment if any segment is not applied yet, or 0."""
-    waits = exists().where(schema.branch.c.applied < schema.branch.c.last, schema.branch.c.refused.is_(None))
-    return tx.connection.execute(select(func.max(schema.segment.c.arrival)).where(waits)).scalar() or 0
-
-
-def _prefixes(charter: Charter, me: Instance) -> Collection[str]:
-    organisation = charter.organisation(me.organisation)
-    return () if organisation is None else set(organisation.scopes)
-
-
-def _count(published: Sequence[Applied]) -> int:
-    return sum(one.last - one.first + 1 for one in published)
 
 
 def _myself(charter: Charter, me: Instance) -> Instance:

@@ -26,7 +26,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Callable, Optional, TypeVar
+from functools import wraps
+from typing import Callable, Optional, TypeVar, cast
 
 from sqlalchemy import (
     Connection,
@@ -81,6 +82,7 @@ _KEY_VIOLATIONS = ("23503", "23505")
 """The codes of foreign_key_violation and unique_violation."""
 
 T = TypeVar("T")
+Method = TypeVar("Method", bound=Callable[..., Any])
 
 
 @contextmanager
@@ -171,6 +173,16 @@ def retry_conflicts(transaction: Callable[[], T]) -> T:
             if not retries_left:
                 raise TooManyConflicts(error.statement, error.params, error.orig or error) from error
     raise AssertionError("it returns or raises")
+
+
+def retried(transaction: Method) -> Method:
+    """Repeats a transaction as `retry_conflicts` does. Use it as a decorator."""
+
+    @wraps(transaction)
+    def run(*arguments: Any, **named: Any) -> Any:
+        return retry_conflicts(lambda: transaction(*arguments, **named))
+
+    return cast(Method, run)
 
 
 class StaleSnapshot(Exception):

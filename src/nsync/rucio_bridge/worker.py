@@ -1,0 +1,193 @@
+"""Does one step of the node's work, in the order that loses no change of a local user (R7.1).
+
+New versions of the charter and the manifests come first. Then it publishes what users did, goes on
+with an audit, applies the changesets of others, and acknowledges those of grantees.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Collection, Sequence
+from typing import NamedTuple
+
+from sqlalchemy import exists, func, select
+
+from nsync.core.charter.charter import Charter, Instance
+from nsync.errors import DamagedSegment
+from nsync.failpoints import failpoint
+from nsync.rucio_bridge.applier import Applier
+from nsync.rucio_bridge.capture import audit
+from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
+from nsync.rucio_bridge.drain.drain import outbox_is_empty
+from nsync.rucio_bridge.host import rows_release
+from nsync.rucio_bridge.operations import release_change
+from nsync.rucio_bridge.publisher import Publisher
+from nsync.rucio_bridge.row_writer import RowWriter
+from nsync.rucio_bridge.storage import dataset_replicas, released_rows
+from nsync.store import comparisons, documents, schema
+from nsync.store.catalogue import rules_version
+from nsync.store.peer_log import PeerLog, require_charter
+from nsync.store.sql.transactions import retried
+from nsync.store.transaction import Applied, Transaction
+
+LOG = logging.getLogger(__name__)
+
+STUCK_MS = 2000
+"""How long to leave segments alone that wait for others or for the clock, while nothing new
+comes."""
+
+
+class WorkReport(NamedTuple):
+    """Says what one call has done."""
+
+    published: int
+    """How many ops this instance has published."""
+    applied: tuple[Applied, ...]
+    """The changesets that took effect, this instance's own included."""
+    held_ms: float
+    """How long the write lock was held."""
+    released: int = 0
+    """How many batches are not parked any more."""
+    audited: bool = False
+    """Whether a part of an audit or of the comparisons was done, or of a sweep that goes on."""
+
+    @property
+    def idle(self) -> bool:
+        """Whether there was nothing to do."""
+        return self.published == 0 and not self.applied and not self.audited
+
+
+IDLE = WorkReport(0, (), 0.0)
+
+
+class _Stuck(NamedTuple):
+    """Notes that no waiting segment could be applied."""
+
+    newest: int
+    """The arrival number of the newest segment at that time."""
+    until_ms: int
+    """Until when the segments are left alone, unless a newer one arrives."""
+
+
+class Worker:
+    """Remembers between two steps what need not be tried again at once."""
+
+    def __init__(
+        self, database: RucioDatabase, peer_log: PeerLog, publisher: Publisher, applier: Applier, writer: RowWriter
+    ) -> None:
+        self.database, self.peer_log, self.publisher = database, peer_log, publisher
+        self._applier, self._writer = applier, writer
+        self._large_datasets = dataset_replicas.LargeDatasets()
+        self._may_be_outdated = True
+        """Notes that an earlier nsync may have derived the catalogue, or rows may be written by
+        it or beside another release of Rucio."""
+        self._stuck = _Stuck(0, 0)
+        self._retry_documents_at = 0
+        """When (ms) to try again to apply new documents."""
+
+    def step(self, now_ms: int, publish_only: bool) -> WorkReport:
+        """Does what is due, in one transaction (`Bridge.work`). It takes the write lock only if
+        there is something to do."""
+        with self.database.quick_read() as tx:
+            require_charter(tx.connection, self.database.charter)
+            newest = _newest_waiting(tx)
+            stuck = newest == 0 or (newest == self._stuck.newest and now_ms < self._stuck.until_ms)
+            self._may_be_outdated = self._may_be_outdated and _is_outdated(tx)
+            idle = stuck and not self._may_be_outdated and outbox_is_empty(tx.session) and not self._is_due(tx, now_ms)
+            has_documents = now_ms >= self._retry_documents_at and documents.has_newer(tx.connection)
+        if has_documents and not self.apply_documents(now_ms):
+            self._retry_documents_at = now_ms + STUCK_MS
+        elif idle and not has_documents:
+            return IDLE
+        try:
+            return self._work(now_ms, publish_only, newest)
+        except DamagedSegment as error:
+            self.peer_log.record_damage(error)  # it is applied once a peer has brought it again
+            return IDLE
+
+    @retried
+    def _work(self, now_ms: int, publish_only: bool, newest: int) -> WorkReport:
+        poll = self.publisher.poll
+        with self.database.writing_rucio() as tx:
+            if not self.database.is_known(tx):
+                return IDLE
+            began = time.monotonic()
+            failpoint("work-locked")
+            if release_change.list_again(tx, self._may_be_outdated, poll is not None):
+                self._writer.write(tx, release_change.BATCH, now_ms)
+            sweeps = poll is not None and poll.is_due(now_ms) and self.publisher.may_sign()
+            goes_on = poll is not None and sweeps and poll.sweep(tx.connection, now_ms)
+            mine = self.publisher.publish(tx, now_ms)
+            if self._may_be_outdated and tx.upgrade():
+                self._writer.write(tx, "newer rules", now_ms)
+            if self._may_be_outdated and released_rows.list_again(tx):
+                self._writer.write(tx, released_rows.BATCH, now_ms)
+            audited, unseen = self.publisher.audit(tx, now_ms, mine)
+            only_mine = publish_only or unseen
+            theirs = [] if only_mine else self._applier.apply(tx, now_ms, began, mine)
+            mine += self.publisher.acknowledge(tx, now_ms)
+            if not theirs:
+                self._large_datasets.count(tx, now_ms)
+            failpoint("work-before-commit")
+        failpoint("work-after-commit")
+        if poll is not None and sweeps:
+            poll.finish_part(now_ms, goes_on)
+        if not theirs and not only_mine:
+            self._stuck = _Stuck(newest, now_ms + STUCK_MS)
+        held_ms = (time.monotonic() - began) * 1000
+        return WorkReport(count_ops(mine), (*mine, *theirs), held_ms, audited=goes_on or audited)
+
+    def _is_due(self, tx: RucioTransaction, now_ms: int) -> bool:
+        """Tells whether a sweep, an audit or a count is due: work that no trigger has reported."""
+        poll, interval_ms = self.publisher.poll, self.publisher.audit_interval_ms
+        if (poll is not None and poll.is_due(now_ms)) or self._large_datasets.are_due(tx.connection, now_ms):
+            return True
+        return audit.reason_to_run(tx.connection, now_ms) is not None or audit.is_old(
+            tx.connection, now_ms, interval_ms
+        )
+
+    @retried
+    def apply_documents(self, now_ms: int) -> bool:
+        """Puts in force what all known documents say. Returns False while Rucio's schema is
+        unknown."""
+        with self.database.writing_rucio(changes_charter=True) as tx:
+            held = documents.in_force(tx.connection)
+            if held is not None and not self.database.is_known(tx):
+                return False
+            charter = documents.put_in_force(tx.connection, self.database.me.organisation)
+            if held is not None and held.hash != charter.hash:
+                tx.branches.use_charter(held)  # as the rows were written
+                tx.adopt(charter)
+                self._writer.write(tx, f"charter version {charter.version}", now_ms)
+                if _prefixes(held, self.database.me) != _prefixes(charter, self.database.me):
+                    audit.request(tx.connection, "the prefixes of scopes have changed")
+                if held.instances != charter.instances:  # another one may state an inventory
+                    comparisons.mark_all_due(tx.connection, complete_too=False)
+                LOG.info(
+                    "version %d of the charter is in force, with the newest manifest of each organisation",
+                    charter.version,
+                )
+        return True
+
+
+def _is_outdated(tx: Transaction) -> bool:
+    return any(
+        finds(tx.connection) for finds in (rules_version.is_outdated, released_rows.may_exist, rows_release.is_another)
+    )
+
+
+def _newest_waiting(tx: Transaction) -> int:
+    """Returns the arrival number of the newest segment if any segment is not applied yet, or 0."""
+    waits = exists().where(schema.branch.c.applied < schema.branch.c.last, schema.branch.c.refused.is_(None))
+    return tx.connection.execute(select(func.max(schema.segment.c.arrival)).where(waits)).scalar() or 0
+
+
+def _prefixes(charter: Charter, me: Instance) -> Collection[str]:
+    organisation = charter.organisation(me.organisation)
+    return () if organisation is None else set(organisation.scopes)
+
+
+def count_ops(published: Sequence[Applied]) -> int:
+    """Returns how many ops these changesets have."""
+    return sum(one.last - one.first + 1 for one in published)
