@@ -31,15 +31,13 @@ from collections.abc import Iterable, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Callable, NamedTuple, Optional
 
-from aiohttp import web
-
 from nsync.clocks import monotonic_ms, wait_for_event, wall_ms
 from nsync.core.charter.charter import Charter, Instance
 from nsync.core.log.heads import Head, PeerRecord, PeerWord
 from nsync.errors import NsyncError
 from nsync.transport.exchange import Exchange, Peer
 from nsync.transport.flood import Flood
-from nsync.transport.http.server import Server, Verb
+from nsync.transport.peer_link import PeerLink
 from nsync.transport.peer_state import Meter, PeerState, median_ahead_ms
 from nsync.transport.ports import AsyncLog
 from nsync.transport.protocol import messages, sync_plan
@@ -68,9 +66,6 @@ ROOM_S_MIN = 0.25
 ROOM_S_MAX = 2.0
 """How long a stream waits for something to be applied here, when too many segments wait."""
 
-FAILURES_UNTOLD = 1
-"""How many failures in a row are not logged. A node is silent for a moment whenever documents of
-the federation change."""
 
 Connect = Callable[[], AbstractAsyncContextManager[Callable[[Instance, Meter], Peer]]]
 """Opens what is needed to reach peers, for as long as its context lasts. The context gives a
@@ -89,39 +84,6 @@ class SyncReport(NamedTuple):
     """The failure; empty when all went well."""
 
 
-class _Link:
-    """Holds what the gossip knows of one peer and wants from it."""
-
-    def __init__(self, peer: Instance) -> None:
-        self.peer = peer
-        self.state = PeerState(peer.name)
-        self.meter = Meter()
-        self.exchange: Optional[Exchange] = None
-        """The exchange that is running."""
-        self.is_met = False
-        """Whether the peer was asked once since `Gossip.run`, with or without an answer."""
-        self.busy = asyncio.Lock()
-        self.woken = asyncio.Event()
-        self.reset = asyncio.Event()
-        """Ends the back-off."""
-        self.is_whole_due = False
-        """Whether the next exchange is a whole one. Otherwise only `told` and `postponed` are
-        pulled."""
-        self.told: Sequence[Head] = ()
-        """The heads that the peer has told since the last exchange."""
-        self.postponed: Sequence[Head] = ()
-        """Heads of the peer that were left to other peers."""
-
-    @property
-    def is_healthy(self) -> bool:
-        return not self.state.failures
-
-    def want_exchange(self) -> None:
-        """Wakes the peer's task for a whole exchange."""
-        self.is_whole_due = True
-        self.woken.set()
-
-
 class Gossip:
     """Exchanges segments with all peers of one instance."""
 
@@ -135,14 +97,14 @@ class Gossip:
         interval_s: float = INTERVAL_S,
         few_peers: int = FEW_PEERS,
     ) -> None:
-        self._charter = charter
-        self._me = me
-        self._log = log
+        self.charter = charter
+        self.me = me
+        self.log = log
         self._connect = connect
         self._rng = rng
         self._interval_s = interval_s
         self._authors = frozenset(Roster(charter).authors)
-        self._links = {i.name: _Link(i) for i in charter.instances if i.name != me.name and not i.is_closed}
+        self._links = {i.name: PeerLink(i) for i in charter.instances if i.name != me.name and not i.is_closed}
         self.meters = {name: link.meter for name, link in self._links.items()}
         self._is_large = len(self._links) > few_peers
         self._is_running = False
@@ -236,26 +198,7 @@ class Gossip:
             self._links[name].reset.set()
             self._links[name].woken.set()
 
-    def server(self, charter: Optional[Charter] = None, body_s_max: float = messages.BODY_S_MAX) -> Server:
-        """Returns the server for the requests of peers. `charter` lists who may send requests. By
-        default it is the charter of this gossip."""
-        tell = Verb("tell", messages.HEADS_BYTES_MAX, self._answer_tell)
-        return Server(
-            charter or self._charter,
-            self._me,
-            self._log,
-            body_s_max=body_s_max,
-            verbs=(tell,),
-            meters=self.meters,
-            on_called=self.called,
-            why_unreached=self._why_unreached,
-            word=lambda: self.word,
-        )
-
-    async def _answer_tell(self, _: web.Request, caller: Instance, body: bytes) -> web.StreamResponse:
-        return web.Response(body=messages.encode_tell_reply(self.told(caller.name, messages.decode_tell(body))))
-
-    def _why_unreached(self, name: str) -> str:
+    def why_unreached(self, name: str) -> str:
         """Returns why the peer `name` gives no answer, for the peer itself. It cannot find out
         alone whether its URL works."""
         state = self._links[name].state if name in self._links else None
@@ -287,8 +230,8 @@ class Gossip:
     async def count_missing_ops(self) -> int:
         """Returns about how many of the ops that the peers have reported are missing here."""
         told = {head for meter in self.meters.values() for head in meter.heads or () if head.author in self._authors}
-        missing = await self._log.unknown(told)
-        return sum(sync_plan.count_missing_ops(await self._log.heads(), missing).values())
+        missing = await self.log.unknown(told)
+        return sum(sync_plan.count_missing_ops(await self.log.heads(), missing).values())
 
     def clock_ahead_ms(self) -> Optional[int]:
         """Returns how far the clock here is ahead of the median of the peers' clocks, or None if
@@ -311,7 +254,7 @@ class Gossip:
                 shuffled = shuffled or self._rng.sample(sorted(self._links), len(self._links))
                 self._links[shuffled.pop()].want_exchange()
 
-    async def _keep_in_sync(self, link: _Link, client: Peer) -> None:
+    async def _keep_in_sync(self, link: PeerLink, client: Peer) -> None:
         if self._is_large:
             await asyncio.sleep(self._rng.uniform(0, START_S_PER_PEER * len(self._links)))
         link.is_whole_due = True
@@ -322,7 +265,7 @@ class Gossip:
                 self.all_met.set()
             await self._wait_until_due(link)
 
-    async def _wait_until_due(self, link: _Link) -> None:
+    async def _wait_until_due(self, link: PeerLink) -> None:
         """Returns when the back-off ends; for a healthy peer, when it is woken."""
         pause_ms = link.state.pause_ms(monotonic_ms())
         if pause_ms:
@@ -341,7 +284,7 @@ class Gossip:
 
     # ---- one exchange
 
-    async def _exchange(self, link: _Link, client: Peer) -> SyncReport:
+    async def _exchange(self, link: PeerLink, client: Peer) -> SyncReport:
         """Runs the exchange that is due: a whole one, or only a pull of the heads that the peer has
         told."""
         async with link.busy:
@@ -351,7 +294,7 @@ class Gossip:
             is_whole, link.is_whole_due = link.is_whole_due, False
             releases = self._releases
             exchange = link.exchange = Exchange(
-                client, self._log, self._authors, self._claims, self._wait_for_room, link.meter.heads
+                client, self.log, self._authors, self._claims, self._wait_for_room, link.meter.heads
             )
             error = ""
             try:
@@ -362,12 +305,12 @@ class Gossip:
                 logger.exception("exchange with %s failed here", client.name)
                 error = f"{type(failure).__name__}: {failure}".partition("\n")[0]
             link.exchange = None
-            self._note(link, exchange, error)
+            link.note(exchange, error, self._rng)
             if exchange.postponed:
                 self._postpone(link, exchange.postponed, is_released=self._releases != releases)
             return SyncReport(link.peer.name, exchange.pulled, exchange.pushed, error)
 
-    def _postpone(self, link: _Link, heads: Sequence[Head], is_released: bool) -> None:
+    def _postpone(self, link: PeerLink, heads: Sequence[Head], is_released: bool) -> None:
         """Leaves `heads` to the peers that have claimed them. This peer is asked for them when a
         claim is released, or has lasted too long."""
         link.postponed = heads
@@ -383,29 +326,3 @@ class Gossip:
             heads, link.postponed = link.postponed, ()
             if heads:
                 self.told(name, heads)
-
-    def _note(self, link: _Link, exchange: Exchange, error: str) -> None:
-        """Notes how an exchange went. Logs when the peer begins to fail, and when it works
-        again."""
-        name, now_ms, before = link.peer.name, monotonic_ms(), link.state
-        if exchange.peer_heads is not None:
-            link.meter.note_heads(exchange.peer_heads, now_ms)
-        state = before.answered(now_ms) if exchange.answered else before
-        if error:
-            state = state.failed(now_ms, error, self._rng, silent=not exchange.answered)
-        elif exchange.answered:
-            state = state.succeeded(now_ms)
-        link.state = state
-        if error and state.failures == FAILURES_UNTOLD + 1:
-            logger.warning("peer %s: %s (%s; tried again until it works)", name, error, _last_answer(before, now_ms))
-        elif error:
-            logger.debug("peer %s: %s (next try in %d ms)", name, error, state.pause_ms(now_ms))
-        elif before.since_ms is not None and exchange.answered and before.failures > FAILURES_UNTOLD:
-            seconds = (now_ms - before.since_ms) // 1000
-            logger.info("peer %s: in order again after %d failures in %d s", name, before.failures, seconds)
-
-
-def _last_answer(state: PeerState, now_ms: int) -> str:
-    if state.last_contact_ms is None:
-        return "no answer since this node started"
-    return f"its last answer came {(now_ms - state.last_contact_ms) // 1000} s ago"
