@@ -33,8 +33,9 @@ from typing import Callable, NamedTuple, Optional
 
 from nsync.clocks import monotonic_ms, wait_for_event, wall_ms
 from nsync.core.charter.charter import Charter, Instance
-from nsync.core.log.heads import Head, PeerRecord, PeerWord
+from nsync.core.log.heads import Head, PeerWord
 from nsync.errors import NsyncError
+from nsync.peer_record import PeerRecord
 from nsync.transport.exchange import Exchange, Peer
 from nsync.transport.flood import Flood
 from nsync.transport.peer_link import PeerLink

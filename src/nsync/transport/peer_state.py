@@ -34,7 +34,8 @@ from dataclasses import dataclass, replace
 from statistics import median_high, median_low
 from typing import Optional
 
-from nsync.core.log.heads import Head, PeerRecord, PeerWord
+from nsync.core.log.heads import Head, PeerWord
+from nsync.peer_record import PeerRecord
 
 BACKOFF_MS_MIN = 100
 """The shortest pause: a peer that refuses connections must not be asked in a loop."""

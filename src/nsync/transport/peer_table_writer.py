@@ -16,7 +16,7 @@ from collections.abc import Collection, Iterable
 from concurrent.futures import Executor
 from typing import Optional, Protocol
 
-from nsync.core.log.heads import PeerRecord
+from nsync.peer_record import PeerRecord
 from nsync.transport.gossip import FEW_PEERS, Gossip
 
 logger = logging.getLogger("nsync.transport.peer_table_writer")

@@ -6,7 +6,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterable, Sequence
 from enum import IntEnum
-from typing import NamedTuple, Optional
+from typing import NamedTuple
 
 from nsync.core.charter.charter import ID_BYTES, Place
 from nsync.core.log.segment import NO_HASH
@@ -110,41 +110,6 @@ class PeerWord(NamedTuple):
     parked: tuple[tuple[str, str], ...] = ()
     """For each instance of which it has parked something: the name of the newest batch, which
     begins with that of the instance, and the reason as far as others may know it."""
-
-
-class PeerRecord(NamedTuple):
-    """Holds what one instance knows about a peer, as it is stored and shown. Times are wall times
-    in ms since 1970."""
-
-    name: str
-    written_ms: int = 0
-    """When this record was written."""
-    contact_ms: Optional[int] = None
-    """When the peer last answered."""
-    round_trip_ms: Optional[int] = None
-    offset_ms: Optional[int] = None
-    """How far the peer's clock is ahead of the local one; negative if it is behind."""
-    heads: Optional[tuple[Head, ...]] = None
-    """The ends of its logs, as the peer last reported them; None if it never did."""
-    heads_ms: Optional[int] = None
-    """When the peer reported its heads."""
-    bytes_in: int = 0
-    bytes_out: int = 0
-    failures: int = 0
-    """How many attempts have failed in a row."""
-    since_ms: Optional[int] = None
-    """When the first of these attempts failed."""
-    next_try_ms: Optional[int] = None
-    """When the peer is tried again, if the last attempt failed."""
-    reason: str = ""
-    """Why the last attempt failed; empty for a healthy peer."""
-    unreached: str = ""
-    """Why the peer cannot reach this instance, as it said in its last answer; empty if it can."""
-    version: Optional[str] = None
-    """The release of nsync that the peer told in its last answer. It is empty if it told none,
-    which means 0.2.0; None if it never answered."""
-    compared: Optional[PeerWord] = None
-    """What the peer said of its comparisons in its last answer; None if it said nothing."""
 
 
 def heads_digest(heads: Iterable[Head]) -> bytes:

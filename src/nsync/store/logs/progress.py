@@ -10,9 +10,10 @@ from sqlalchemy import Connection, exists, func, select
 
 from nsync.core.catalogue.entries import Conflict, time_of
 from nsync.core.charter.charter import Charter
-from nsync.core.log.heads import Head, PeerRecord
+from nsync.core.log.heads import Head
 from nsync.core.namespace.keys import Key
 from nsync.crdt.clock import Stamp
+from nsync.peer_record import PeerRecord
 from nsync.store import schema
 from nsync.store.logs.branches import BranchRow
 from nsync.store.sql.long_keys import key_in

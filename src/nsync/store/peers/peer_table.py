@@ -12,8 +12,9 @@ from typing import Optional
 
 from sqlalchemy import Connection, Engine, delete, insert, select, update
 
-from nsync.core.log.heads import Head, PeerRecord, PeerWord
+from nsync.core.log.heads import Head, PeerWord
 from nsync.core.namespace import codec
+from nsync.peer_record import PeerRecord
 from nsync.store import schema
 from nsync.store.sql.transactions import writing
 

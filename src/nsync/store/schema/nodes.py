@@ -43,7 +43,7 @@ peer = Table(
     Column("compared", LargeBinary),
     sqlite_with_rowid=False,
 )
-"""What the node last recorded about each peer (core.log.heads.PeerRecord). `reset_ms` is set if an
+"""What the node last recorded about each peer (nsync.peer_record). `reset_ms` is set if an
 operator wants the peer to be tried now."""
 
 node = Table(
