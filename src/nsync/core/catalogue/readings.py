@@ -168,9 +168,5 @@ def open_data_key(did: Did) -> Attribute:
     return Attribute(did, fields.OPENDATA)
 
 
-def doi_key(did: Did) -> Attribute:
-    return Attribute(did, fields.DOI)
-
-
 def attachable_key(scope: str) -> Attribute:
     return Attribute(Scope(scope), fields.ATTACHABLE)

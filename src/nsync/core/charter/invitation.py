@@ -1,10 +1,10 @@
 """Writes and reads the line by which a member invites an organisation.
 
-    https://nsync.ska.org/#BASE64     the address of a member's node, and 32 bytes or more: the hash
-                                      of the charter in force, a secret, and the pins of the node
+    https://nsync.ska.example.org/#BASE64
 
-So whoever has the line reaches the right node, recognises the right federation, and may ask to
-join. Whether he does is for the members to decide.
+It has the address of a member's node, and 32 bytes or more: the hash of the charter in effect, a
+secret, and the pins of the node. So anyone who has the line reaches the right node, recognises the
+right federation, and may ask to join. The members decide about that request.
 """
 
 from __future__ import annotations

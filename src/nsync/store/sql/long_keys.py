@@ -11,7 +11,7 @@ from __future__ import annotations
 from hashlib import blake2b
 from typing import Any, Optional
 
-from sqlalchemy import Connection, Row, Table, select
+from sqlalchemy import Row
 
 from nsync.core.namespace.keys import Did, Key, Wire, from_key_bytes, key_bytes
 
@@ -52,8 +52,3 @@ def name_column(text: str) -> Optional[str]:
 def key_in(row: Row[Any]) -> Key:
     """Returns the key that a row holds."""
     return from_key_bytes(row.key if row.whole is None else row.whole)
-
-
-def keys_in(connection: Connection, table: Table) -> set[Key]:
-    """Returns every key of a table."""
-    return set(map(key_in, connection.execute(select(table.c.key, table.c.whole))))

@@ -127,8 +127,7 @@ class _Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         self.handler.data_received(data)
-        waiting = getattr(self.handler, "_messages", ())
-        if len(waiting) > AHEAD_MAX:  # before 3.14 aiohttp takes any number of them into memory
+        if len(_requests_ahead(self.handler)) > AHEAD_MAX:  # before 3.14 aiohttp takes any number of them into memory
             self.end("requests_ahead")
 
     def eof_received(self) -> Optional[bool]:
