@@ -1,5 +1,6 @@
-"""Finds the older statements that a changeset or a new charter affects: those of other organisations
-that their home now sees, those whose grant is revoked, and those that a revoked key loses."""
+"""Finds the older statements that a changeset or a new charter affects: those of other
+organisations that their home now sees, those whose grant is revoked, and those that a revoked key
+loses."""
 
 from __future__ import annotations
 

@@ -29,6 +29,7 @@ from collections import Counter, OrderedDict
 from functools import partial
 from typing import Any, Optional
 
+import aiohttp
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 from aiohttp.typedefs import Handler
@@ -68,6 +69,8 @@ HEADERS_MAX = 32
 
 AHEAD_MAX = 4
 """Enough for any client: that of nsync waits for each answer."""
+_WAITING_REQUESTS = "_messages"
+"""Names the private queue of aiohttp's handler. `Listener.start` logs an error if it is gone."""
 
 LINGER_S = 1.0
 """How long the rest of a refused body is read and dropped. So the client sees the answer before the
@@ -127,7 +130,9 @@ class _Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         self.handler.data_received(data)
-        if len(_requests_ahead(self.handler)) > AHEAD_MAX:  # before 3.14 aiohttp takes any number of them into memory
+        if (
+            len(getattr(self.handler, _WAITING_REQUESTS, ())) > AHEAD_MAX
+        ):  # before 3.14 aiohttp takes any number of them into memory
             self.end("requests_ahead")
 
     def eof_received(self) -> Optional[bool]:
@@ -213,6 +218,13 @@ class Listener:
         """Begins to listen, and returns the port; for `port` 0, a free one. Raises OSError if the
         address is taken."""
         await self._runner.setup()
+        assert self._runner.server is not None
+        if not hasattr(self._runner.server(), _WAITING_REQUESTS):
+            _LOGGER.error(
+                "aiohttp %s does not show the requests that wait on a connection, so nsync cannot limit them; please"
+                " report it, and install an earlier aiohttp",
+                aiohttp.__version__,
+            )
         self._tls = tls
         loop = asyncio.get_running_loop()
         for family, _, _, _, address in await loop.getaddrinfo(
