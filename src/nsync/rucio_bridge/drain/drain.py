@@ -150,8 +150,8 @@ def facts_in(tx: RucioTransaction, captured: Iterable[Sequence[Optional[str]]]) 
     """Returns the facts that rows of the outbox name (`captured_tables`)."""
     facts: set[Fact] = set()
     captured = list(captured)
-    places = {row[3] if row[0] == REPLICA else row[1] for row in captured if row[0] in (REPLICA, RSE)}
-    rses = tx.rows.rses({rse_id for rse_id in places if rse_id is not None})
+    rse_ids = {row[3] if row[0] == REPLICA else row[1] for row in captured if row[0] in (REPLICA, RSE)}
+    rses = tx.rows.rses({rse_id for rse_id in rse_ids if rse_id is not None})
     for kind, *names in captured:
         if kind == SCOPE:
             facts.add(Scope(external(str(names[0]))))

@@ -21,8 +21,7 @@ from nsync.store.sql.queries import chunks
 class Phase(IntEnum):
     """Orders the statements of a changeset."""
 
-    PLACES = 0
-    """Scopes and RSEs."""
+    SCOPES_AND_RSES = 0
     PROTOCOLS = 1
     DIDS = 2
     """DIDs with their metadata, attachments and replicas."""
@@ -72,4 +71,4 @@ def group_of(key: Key) -> tuple[Phase, Key]:
     anchor = keys.anchor_of(key)
     if isinstance(anchor, Did):
         return _OF_FIELD.get(key.field, Phase.DIDS) if isinstance(key, Attribute) else Phase.DIDS, anchor
-    return Phase.PROTOCOLS if isinstance(key, Attribute) else Phase.PLACES, anchor
+    return Phase.PROTOCOLS if isinstance(key, Attribute) else Phase.SCOPES_AND_RSES, anchor

@@ -15,6 +15,7 @@ from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Rse, S
 from nsync.core.namespace.ops import Assert
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drain.new_files import NewFiles
+from nsync.rucio_bridge.tables.rows import Excluded
 from nsync.store import schema, withdrawn
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.gc_pause import collector_paused
@@ -42,6 +43,11 @@ class Sharing:
         """Whether the operator has withdrawn any DID."""
         return withdrawn.has_any(self.session.connection())
 
+    @property
+    def _in_sheets(self) -> Excluded:
+        """Returns the files that need no statements of their own, since a sheet says it all."""
+        return None if self.new_files is None else self.new_files.candidates.excluded
+
     def withdrawn(self, dids: Collection[Did]) -> set[Did]:
         """Returns those of `dids` that the operator has withdrawn (R7.10)."""
         return withdrawn.among(self.session.connection(), dids) if self.has_withdrawn else set()
@@ -64,7 +70,7 @@ class Sharing:
     @collector_paused()
     def _shared_of(self, facts: set[Fact], closure: FactSet) -> set[Fact]:
         dids = {fact for fact in facts if isinstance(fact, Did)}
-        facts = facts.union(self.rows.links_of(dids), self.catalogue.packed.entries_of(dids))
+        facts = facts.union(self.rows.links_of(dids, self._in_sheets), self.catalogue.packed.entries_of(dids))
         named = named_dids(facts)
         private = {did for did in named if did.scope not in self.scopes}
         shared = named - private | self._shown(private) | closure.among(private)
@@ -96,11 +102,11 @@ class Sharing:
 
     def _with_content(self, start: FactSet) -> FactSet:
         """Returns `start` with all that is in it, except for late attachments."""
-        found, done = self.rows.with_content(start, self._followed), set[Did]()
+        found, done = self.rows.with_content(start, self._followed, self._in_sheets), set[Did]()
         while reopened := found.among(self._reopened - done):
             done |= reopened
             content = FactSet(link.child for link in self.rows.attached(reopened, since_closed=False))
-            for part in self.rows.with_content(content, self._followed).parts(self.session):
+            for part in self.rows.with_content(content, self._followed, self._in_sheets).parts(self.session):
                 found.update(part)
         return found
 

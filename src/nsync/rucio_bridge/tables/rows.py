@@ -49,6 +49,10 @@ SCOPES = models.Scope.__table__
 
 Edge = TypeVar("Edge", Attachment, Constituent)
 
+Excluded = Optional[str]
+"""Names a table with the columns `scope` and `name`. The DIDs in it are left out of the collections
+and archives that hold them."""
+
 
 _REOPENED = (
     f"{OPEN.name} o JOIN {DIDS.name} d ON d.scope = o.scope AND d.name = o.name"
@@ -94,8 +98,6 @@ class Rows:
         self._lent: Optional[set[str]] = None
         self.path_rules: dict[str, PathRule] = {}
         """The rules that have computed paths, by the ids of their RSEs."""
-        self.skips_done = False
-        """Whether files in sheets are left out of their collections (capture.new_files)."""
 
     # ---- RSEs
 
@@ -212,12 +214,12 @@ class Rows:
         return rse_rows.protocol_rows(self.session, [rse.id])[rse.id]
 
     def _replicas(self, facts: Collection[Replica]) -> Iterable[tuple[Fact, Entry]]:
-        by_place: dict[Rse, list[Replica]] = {}
+        by_rse: dict[Rse, list[Replica]] = {}
         for fact in facts:
-            by_place.setdefault(fact.rse, []).append(fact)
-        for place, wanted in by_place.items():
-            local = self.rse_of(place)
-            mine = place.instance == self.instance
+            by_rse.setdefault(fact.rse, []).append(fact)
+        for rse, wanted in by_rse.items():
+            local = self.rse_of(rse)
+            mine = rse.instance == self.instance
             if local is None or (mine and local.id not in self.lent()):
                 continue
             for row in self._look_up(
@@ -228,9 +230,9 @@ class Rows:
                     continue  # a foreign replica counts in any state, whatever local users declared
                 did = Did(external(row.scope), row.name)
                 if not mine:
-                    yield Replica(did, place), ForeignReplicaRow((row.path or "").lstrip("/"), state)
+                    yield Replica(did, rse), ForeignReplicaRow((row.path or "").lstrip("/"), state)
                 elif path := self.path_rule(local).path(did.scope, did.name, row.path):
-                    yield Replica(did, place), ReplicaEntry(path, state)
+                    yield Replica(did, rse), ReplicaEntry(path, state)
 
     def _look_up(
         self, columns: str, source: str, on: Sequence[str], wanted: Collection[Names], **values: Any
@@ -239,7 +241,9 @@ class Rows:
 
     # ---- finding
 
-    def with_content(self, dids: FactSet, through: Callable[[set[Did]], set[Did]]) -> FactSet:
+    def with_content(
+        self, dids: FactSet, through: Callable[[set[Did]], set[Did]], excluded: Excluded = None
+    ) -> FactSet:
         """Returns `dids` with everything that lies in them, at any depth, also in archives. It only
         follows the collections that `through` returns."""
         found = FactSet()
@@ -250,7 +254,7 @@ class Rows:
                 found.update(fresh)
                 wanted = list(map(names_of, through(fresh)))
                 for table in (CONTENTS, ARCHIVES):
-                    rows = self._look_up(", ".join(_CHILD), self._held(table), _PARENT, wanted, many=True)
+                    rows = self._look_up(", ".join(_CHILD), _links_in(table, excluded), _PARENT, wanted, many=True)
                     dids.update(Did(external(scope), name) for scope, name in rows)
         return found
 
@@ -277,13 +281,6 @@ class Rows:
         rows = self._look_up(_EDGE, source, _PARENT, list(map(names_of, dids)), many=True)
         return (_edge(Attachment, row) for row in rows)
 
-    def _held(self, table: Table) -> str:
-        """Returns the source of the links in `table`."""
-        if not self.skips_done:
-            return f"{table.name} c"
-        is_new = "SELECT 1 FROM nsync_in_sheet n WHERE n.scope = t.child_scope AND n.name = t.child_name"
-        return f"(SELECT * FROM {table.name} t WHERE NOT EXISTS ({is_new})) c"
-
     def held_by(self, dids: Collection[Did]) -> dict[Did, set[Did]]:
         """Returns the collections and archives that hold one of `dids`, at any depth, each with
         what it holds of that directly."""
@@ -305,20 +302,21 @@ class Rows:
         replicas of `dids` at lent RSEs."""
         return self._links(_PARENT, dids) | self.links_of(dids)
 
-    def links_of(self, dids: Collection[Did]) -> set[Fact]:
+    def links_of(self, dids: Collection[Did], excluded: Excluded = None) -> set[Fact]:
         """Returns the attachments and constituents that put `dids` into something, and the replicas
         of `dids` at lent RSEs."""
-        found, wanted = self._links(_CHILD, dids), list(map(names_of, dids))
+        found, wanted = self._links(_CHILD, dids, excluded), list(map(names_of, dids))
         replicas = self._look_up(f"c.scope, c.name, {RSE_ID}", f"{REPLICAS.name} c", _PARENT, wanted)
-        places = [(Did(external(scope), name), rse_id) for scope, name, rse_id in replicas if rse_id in self.lent()]
-        rses = self.rses({rse_id for _, rse_id in places})
-        return found | {Replica(did, rses[rse_id].fact) for did, rse_id in places}
+        located = [(Did(external(scope), name), rse_id) for scope, name, rse_id in replicas if rse_id in self.lent()]
+        rses = self.rses({rse_id for _, rse_id in located})
+        return found | {Replica(did, rses[rse_id].fact) for did, rse_id in located}
 
-    def _links(self, ends: Sequence[str], dids: Collection[Did]) -> set[Fact]:
+    def _links(self, ends: Sequence[str], dids: Collection[Did], excluded: Excluded = None) -> set[Fact]:
         found: set[Fact] = set()
         wanted = list(map(names_of, dids))
-        found.update(_edge(Attachment, row) for row in self._look_up(_EDGE, self._held(CONTENTS), ends, wanted))
-        found.update(_edge(Constituent, row) for row in self._look_up(_EDGE, self._held(ARCHIVES), ends, wanted))
+        attached, archived = _links_in(CONTENTS, excluded), _links_in(ARCHIVES, excluded)
+        found.update(_edge(Attachment, row) for row in self._look_up(_EDGE, attached, ends, wanted))
+        found.update(_edge(Constituent, row) for row in self._look_up(_EDGE, archived, ends, wanted))
         return found
 
 
@@ -335,6 +333,14 @@ def matches(entry: Optional[Entry], row: Optional[Entry]) -> bool:
     if isinstance(entry, ReplicaEntry) and isinstance(row, ForeignReplicaRow):
         return (entry.path, foreign_state(entry.state)) == row
     return isinstance(entry, ScopeEntry) or entry == row
+
+
+def _links_in(table: Table, excluded: Excluded) -> str:
+    """Returns the source `c` of the links in `table`."""
+    if excluded is None:
+        return f"{table.name} c"
+    is_excluded = f"SELECT 1 FROM {excluded} n WHERE n.scope = t.child_scope AND n.name = t.child_name"
+    return f"(SELECT * FROM {table.name} t WHERE NOT EXISTS ({is_excluded})) c"
 
 
 def _stands_for(fact: Rse) -> ColumnElement[bool]:

@@ -1,0 +1,208 @@
+"""Lists the files that one drain reads column by column, in the temporary table `nsync_in_sheet`.
+
+Candidates are added in parts, which follow the order of their names. `new_files` removes those that
+no sheet covers. The files that stay are done, and the rest of the drain leaves them out.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import Any, Optional
+
+from sqlalchemy import BigInteger, Column, Integer, MetaData, String, Table, delete, func, select, text
+from sqlalchemy.orm import Session
+
+from nsync.core.log.branches import LogPosition
+from nsync.core.namespace.keys import Did
+from nsync.rucio_bridge.capture.captured_tables import DID, RANGE, REPLICA, ROW_IS_THERE
+from nsync.rucio_bridge.tables.lookup import external, internal
+from nsync.rucio_bridge.tables.metadata import CONTENTS, DIDS
+from nsync.rucio_bridge.tables.rows import Excluded
+from nsync.store.sql.queries import avoiding_plans, chunks, is_among, plain_rows
+
+PART_FILES = 1 << 14
+"""How many files are read at once."""
+
+_TABLE = Table(
+    "nsync_in_sheet",
+    MetaData(),
+    Column("part", Integer, index=True),
+    Column("scope", String(255)),
+    Column("name", String(1024)),
+    Column("branch", Integer),
+    Column("seq", BigInteger),
+    prefixes=["TEMPORARY"],
+)
+"""Lists files by Rucio's names. A packed file has the position of its op; a new one has NULL."""
+
+
+class SheetCandidates:
+    """Keeps the temporary table of one drain. It is made when the first files are added."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self._is_made = False
+        self._parts = 0
+        """How many parts were added."""
+
+    @property
+    def excluded(self) -> Excluded:
+        """Returns the table for `Rows` to leave its files out; None while there is none."""
+        return _TABLE.name if self._is_made else None
+
+    # ---- files that the outbox names
+
+    def captured_scopes(self, until: int, least: int) -> Sequence[Any]:
+        """Returns the scopes of which the outbox names a range or `least` DIDs up to `until`, by
+        Rucio's names. Each comes with the two ends of its range, or None."""
+        return self._session.execute(text(_CAPTURED_SCOPES), {"until": until, "least": least}).all()
+
+    def add_captured(self, scope: str, until: int, between: tuple[str, str], takes_new: bool) -> Iterator[FilePart]:
+        """Adds the packed files of `scope` that the outbox names, and with `takes_new` the new
+        ones. Yields the parts that they make."""
+        if not self._parts:
+            self._make()
+        values = {"until": until, "after": between[0], "last": between[1], "takes_new": takes_new}
+        return self._add(scope, _CAPTURED, values)
+
+    def end_captured(self) -> None:
+        """Makes the index by name. After the captured files it takes half the time. It must be
+        there before the files in collections are added, since several can hold one file."""
+        if self._parts:
+            self._index()
+
+    def rest_of_outbox(self, until: int) -> Iterator[Sequence[Any]]:
+        """Yields the rows of the outbox that are not about listed files, and a row for each other
+        DID in their ranges."""
+        rows, in_range = f"SELECT kind, a, b, c, d FROM nsync_outbox o WHERE id <= {until}", _IN_RANGE
+        if self._parts:
+            rows += f" AND NOT EXISTS ({_IS_DONE})"
+            in_range += " EXCEPT SELECT name FROM nsync_in_sheet WHERE scope = :scope"
+        with avoiding_plans(self._session.connection(), "nestloop", "mergejoin"):  # the files are hashed
+            found = self._session.connection().execute(text(rows).execution_options(stream_results=True))
+        with found:
+            for part in found.partitions(PART_FILES):
+                yield part
+                for _, local, after, last, _ in (row for row in part if row[0] == RANGE):
+                    names = self._session.execute(text(in_range), {"scope": local, "after": after, "last": last})
+                    yield [(DID, local, name, None, None) for name in names.scalars()]
+
+    # ---- files in a collection
+
+    def scopes_in(self, collection: Did, least: int) -> list[str]:
+        """Returns the scopes of which `collection` holds at least `least` files."""
+        values = {"in_scope": internal(collection.scope), "in_name": collection.name, "least": least}
+        return list(map(external, self._session.execute(text(_SCOPES_IN_COLLECTION), values).scalars()))
+
+    def add_content(self, scope: str, collection: Did) -> Iterator[FilePart]:
+        """Adds the new and the packed files of `scope` in `collection`. Yields the parts that they
+        make."""
+        if not self._parts:
+            self._make()
+            self._index()
+        values = {"in_scope": internal(collection.scope), "in_name": collection.name, "takes_new": True}
+        return self._add(scope, _CONTENT, values)
+
+    def _make(self) -> None:
+        self._session.execute(text(f"DROP TABLE IF EXISTS {_TABLE.name}"))
+        _TABLE.create(self._session.connection(), checkfirst=False)
+        self._is_made = True
+
+    def _index(self) -> None:
+        self._session.execute(text("CREATE UNIQUE INDEX nsync_in_sheet_file ON nsync_in_sheet (scope, name)"))
+
+    def _add(self, scope: str, candidates: str, values: Mapping[str, Any]) -> Iterator[FilePart]:
+        values = {**values, "scope": internal(scope), "shared": scope, "part": self._parts, "size": PART_FILES}
+        self._session.execute(text(_ADD.format(candidates)), values)
+        last = self._session.execute(select(func.max(_TABLE.c.part))).scalar()
+        first, self._parts = self._parts, max(self._parts, 0 if last is None else last + 1)
+        return (FilePart(self._session, scope, number) for number in range(first, self._parts))
+
+
+class FilePart:
+    """Reads the rows of the files in one part of the temporary table.
+
+    The files of an audit follow each other in Rucio's indexes, and so do those of most datasets.
+    Then all rows from the first name to the last one are read, which takes a third of the time.
+    """
+
+    def __init__(self, session: Session, scope: str, number: int) -> None:
+        self._connection, self.scope, self._number = session.connection(), scope, number
+        self._values = {"part": number, "scope": internal(scope)}
+        self.positions: dict[str, Optional[LogPosition]] = {
+            name: None if branch is None else LogPosition(branch, seq) for name, branch, seq in self._all(_NAMES)
+        }
+        """The position of the op of each packed file, and None for each new one."""
+        ((first, last),) = self._all(_ENDS)
+        self._values.update(first=first, last=last, most=2 * len(self.positions))
+        self._source = _ONE_BY_ONE if self._all(_TOO_MANY) else _BETWEEN
+
+    def read(self, table: Table, *columns: str, where: str = "1 = 1", file: str = "c.") -> Sequence[Any]:
+        """Returns the name of the file and `columns` for each row `c` that the files have in
+        `table`; without `columns`, each name once. Rows of other files may be among them. `file`
+        is how the columns begin that name the file."""
+        source = self._source.format(table=table.name, file=file)
+        selected = ", ".join((f"{file}name", *columns)) if columns else f"DISTINCT {file}name"
+        return self._all(f"SELECT {selected} FROM {source} AND {where}")
+
+    def keep_only(self, done: Collection[str]) -> None:
+        """Removes the files of this part from the table that are not in `done`."""
+        for others in chunks([name for name in self.positions if name not in done]):
+            named = is_among(self._connection, _TABLE.c.name, others)
+            self._connection.execute(delete(_TABLE).where(_TABLE.c.part == self._number, named))
+
+    def _all(self, query: str) -> Sequence[Any]:
+        return plain_rows(self._connection.execute(text(query), self._values))
+
+
+# ---- which files are candidates
+
+_CAPTURED_SCOPES = f"""
+    SELECT a, min(CASE kind WHEN '{RANGE}' THEN b END), max(c) FROM nsync_outbox
+    WHERE kind IN ('{DID}', '{RANGE}') AND id <= :until
+    GROUP BY a HAVING count(*) >= :least OR count(c) > 0
+    """
+_IN_RANGE = f"SELECT name FROM {DIDS.name} WHERE scope = :scope AND name > :after AND name <= :last"
+_CAPTURED = f"{_IN_RANGE} UNION SELECT b FROM nsync_outbox WHERE kind = '{DID}' AND a = :scope AND id <= :until"
+
+_FROM_COLLECTION = f"FROM {CONTENTS.name} WHERE scope = :in_scope AND name = :in_name AND child_type = 'F'"
+_SCOPES_IN_COLLECTION = f"SELECT child_scope {_FROM_COLLECTION} GROUP BY child_scope HAVING count(*) >= :least"
+_CONTENT = f"""
+    SELECT child_name AS name {_FROM_COLLECTION} AND child_scope = :scope
+    AND (SELECT 1 FROM nsync_in_sheet n WHERE n.scope = :scope AND n.name = child_name LIMIT 1) IS NULL
+    """
+
+_ADD = """
+    INSERT INTO nsync_in_sheet (part, scope, name, branch, seq)
+    SELECT :part + (number - 1) / :size, :scope, name, branch,
+        CASE WHEN branch >= 0 THEN
+            (SELECT k.seq FROM nsync_did k WHERE k.scope = :shared AND k.name = g.name LIMIT 1)
+        END
+    FROM (
+        SELECT f.name, row_number() OVER (ORDER BY f.name) AS number,
+            (SELECT coalesce(k.branch, -1) FROM nsync_did k WHERE k.scope = :shared AND k.name = f.name LIMIT 1)
+            AS branch
+        FROM ({}) f
+    ) g
+    WHERE branch >= 0 OR (branch IS NULL AND :takes_new)
+    """
+"""Adds the packed and the new files among the names that a query returns. A DID that is known and
+not packed gets the branch -1, and is left out. For a join or an EXISTS in place of the subqueries,
+PostgreSQL would take quadratic time on tables without statistics."""
+
+# ---- the rows of one part
+
+_NAMES = "SELECT name, branch, seq FROM nsync_in_sheet WHERE part = :part"
+_ENDS = "SELECT min(name), max(name) FROM nsync_in_sheet WHERE part = :part"
+_ONE_BY_ONE = "nsync_in_sheet n JOIN {table} c ON {file}scope = n.scope AND {file}name = n.name WHERE n.part = :part"
+_BETWEEN = "{table} c WHERE {file}scope = :scope AND {file}name BETWEEN :first AND :last"
+_TOO_MANY = f"SELECT 1 FROM {_BETWEEN.format(table=DIDS.name, file='c.')} LIMIT 1 OFFSET :most"
+
+_IS_DONE = f"""
+    SELECT 1 FROM nsync_in_sheet n
+    WHERE n.scope = CASE WHEN o.kind IN ('{DID}', '{REPLICA}') THEN o.a ELSE o.c END
+    AND n.name = CASE WHEN o.kind IN ('{DID}', '{REPLICA}') THEN o.b ELSE o.d END
+    AND (n.branch IS NULL OR {ROW_IS_THERE})
+    """
+"""Selects the listed file that the row `o` of the outbox is about. Beside what its sheet says of a
+packed file, something may have been stated that has no row any more. The drain must read that."""
