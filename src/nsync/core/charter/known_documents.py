@@ -45,6 +45,7 @@ from nsync.core.charter.documents import (
     plain_document,
 )
 from nsync.core.charter.quorum import Proposal, Quorum, has_signed, roots_of
+from nsync.core.charter.succession import check_succession
 from nsync.errors import ConfigError
 
 NO_CHARTER = "this database belongs to no federation yet; found one with 'nsync init', or join one with 'nsync join'"
@@ -376,24 +377,6 @@ class KnownDocuments:
             return signed, self._manifests[hash_].number, bytes(255 - byte for byte in hash_)
 
         return sorted((hash_ for hash_, body in self._manifests.items() if body.organisation == organisation), key=rank)
-
-
-def check_succession(before: CharterBody, after: CharterBody) -> None:
-    """Raises ConfigError unless `after` may follow `before`. Does not check the signatures."""
-    if after.version != before.version + 1 or after.federation != before.federation:
-        raise ConfigError(f"charter: version {after.version} cannot follow version {before.version}")
-    for was in before.organisations:
-        now = after.organisation(was.name)
-        if now is None:
-            raise ConfigError(f"charter: organisation {was.name} is missing; one that leaves stays listed, with 'left'")
-        if was.has_left and not now.has_left:
-            raise ConfigError(f"charter: organisation {was.name} has left, and cannot come back under its name")
-        lost = [prefix for prefix in was.scopes if not prefix.startswith(now.scopes)]
-        if lost:
-            raise ConfigError(f"charter: {was.name} loses its scopes {lost}; a home keeps them: put the prefixes back")
-    for key, ends in before.closed.items():
-        if not set(ends) <= set(after.closed.get(key, ())):
-            raise ConfigError(f"charter: an end of the closed key {key.hex()} is missing; ends can only be added")
 
 
 def trial_charter(keys: Mapping[str, KeyHolder]) -> Charter:

@@ -90,11 +90,11 @@ def using_indexes(connection: Connection) -> AbstractContextManager[None]:
     Foreign keys are checked with plans that PostgreSQL keeps. Writing transactions usually make a
     new plan for each row, which takes four times as long here.
     """
-    return without(connection, "hashjoin", "mergejoin", "seqscan", "bitmapscan", "sort", plans="auto")
+    return avoiding_plans(connection, "hashjoin", "mergejoin", "seqscan", "bitmapscan", "sort", plans="auto")
 
 
 @contextmanager
-def without(connection: Connection, *methods: str, plans: str = "force_custom_plan") -> Iterator[None]:
+def avoiding_plans(connection: Connection, *methods: str, plans: str = "force_custom_plan") -> Iterator[None]:
     """Lets PostgreSQL use these planner methods only where no other is possible. `plans` is the
     `plan_cache_mode` meanwhile."""
     if connection.dialect.name != "postgresql":
