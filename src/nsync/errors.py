@@ -6,7 +6,7 @@ NsyncError
  ├─ ProtocolError     drop the connection to the peer
  ├─ TransportError    try again later
  ├─ NotAuthorised     refuse the request, and give the caller no details
- ├─ CharterChanged    start again with the charter in force
+ ├─ CharterChanged    start again with the charter in effect
  └─ ConfigError       let the operator correct the configuration or the charter
 
 Every text says what happened, to which object, and what to do.

@@ -35,9 +35,10 @@ class PeerRecord(NamedTuple):
     reason: str = ""
     """Why the last attempt failed; empty for a healthy peer."""
     unreached: str = ""
-    """Why the peer cannot reach this instance, as it said in its last answer; empty if it can."""
+    """Why the peer cannot reach this instance, as it reported in its last answer; empty if it
+    can."""
     version: Optional[str] = None
-    """The release of nsync that the peer told in its last answer. It is empty if it told none,
-    which means 0.2.0; None if it never answered."""
+    """The release of nsync that the peer reported in its last answer. It is empty if it reported
+    none, which means 0.2.0; None if it never answered."""
     compared: Optional[PeerWord] = None
-    """What the peer said of its comparisons in its last answer; None if it said nothing."""
+    """What the peer reported of its comparisons in its last answer; None if it reported nothing."""

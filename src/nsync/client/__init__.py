@@ -1,4 +1,4 @@
-"""Lets programs ask the shared namespace, and add files to it, wherever Rucio's client works.
+"""Lets programs query the shared namespace, and add files to it, wherever Rucio's client works.
 
 client = NsyncClient()
 client.list_dids(name="data15*")                                # what your own instance knows

@@ -1,4 +1,4 @@
-"""Asks a Rucio server that has nsync."""
+"""Queries a Rucio server that has nsync."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ ORIGIN = "nsync_origin"
 
 
 class NsyncClient(Patient, BaseClient):  # type: ignore[misc]  # Rucio has no types
-    """Asks the Rucio server in the user's configuration, with the verbs of Rucio's own client.
+    """Queries the Rucio server in the user's configuration, with the verbs of Rucio's own client.
 
     `instance` is the name of an instance, several names with commas, or "all". Without it, the
     server answers from what it has. Errors are those of Rucio.

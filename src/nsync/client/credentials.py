@@ -49,7 +49,7 @@ def no_discovery(directory: Path) -> dict[str, Optional[str]]:
     """Returns the environment in which the WLCG bearer token discovery finds nothing; None unsets
     a variable.
 
-    After a missing or empty file the search goes on, up to /tmp/bt_uUID. It ends at a place that
+    After a missing or empty file the search goes on, up to /tmp/bt_uUID. It ends at a path that
     cannot be read as a file, such as `directory`. Rucio's client then reads its own token file.
     """
     return {"BEARER_TOKEN": None, "BEARER_TOKEN_FILE": str(directory)}

@@ -1,4 +1,4 @@
-"""Lets Rucio's own download client fetch only wanted files, and from the nearest place first.
+"""Lets Rucio's own download client fetch only wanted files, and from the nearest RSE first.
 
 Rucio's client asks the server for files with their replicas, and fetches each file from the first
 replica that works. `SelectingClient` changes the answer to this question. So checksums, protocols

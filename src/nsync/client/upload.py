@@ -1,6 +1,6 @@
 """Uploads files into a dataset (docs/user/uploading.md).
 
-The server registers the files together when all of them are stored. So whoever looks sees all or
+The server registers the files together when all of them are stored. So a reader sees all or
 none. After an interruption, the same call continues: what is stored already is not sent again.
 """
 

@@ -2,7 +2,7 @@
 bottom.
 
 Each author makes statements about keys: `Assert(key, value)` or `Retract(key)`. Only the author's
-own last statement about a key counts. So two copies are merged by keeping the greater number of
+own last statement about a key matters. So two copies are merged by keeping the greater number of
 each author: in any order, any number of times, with the same result. What a key shows is then a
 *reading* of these statements:
 

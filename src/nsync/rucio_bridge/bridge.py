@@ -86,9 +86,9 @@ class Bridge:
           match them
         - `bulk`: how many rows a full audit reads in one transaction
         - `polling`: find changed rows by polls, not by triggers
-        - `audit_interval_s`: the time between two full audits that nobody asks for; 0 for none
-        - `private_metadata`: the keys that never leave; None for those that are in force
-        - `storage`: the settings for foreign RSEs; None for those that are in force
+        - `audit_interval_s`: the time between two full audits that nobody requests; 0 for none
+        - `private_metadata`: the keys that never leave; None for those that are in effect
+        - `storage`: the settings for foreign RSEs; None for those that are in effect
         """
         self.peer_log = PeerLog(engine, charter, verify)
         self.database = RucioDatabase(engine, charter, me)
@@ -186,7 +186,7 @@ class Bridge:
     # ---- documents
 
     def adopt(self, text: str, now_ms: int) -> None:
-        """Stores the documents in `text`, and puts in force what all known documents say (R5.1).
+        """Stores the documents in `text`, and lets all known documents take effect (R5.1).
         Raises ConfigError if one of them is refused."""
         with self.database.writing_rucio(changes_charter=True) as tx:
             _, refused = documents.learn(tx.connection, KnownDocuments.read(text, self._verify))
@@ -302,8 +302,8 @@ class Bridge:
 
     @retried
     def hide(self, did: Did, now_ms: int) -> None:
-        """Takes a DID of another organisation out of this Rucio until `unhide`, and says nothing to
-        other instances. Raises ConfigError if something here needs it."""
+        """Takes a DID of another organisation out of this Rucio until `unhide`, and publishes
+        nothing. Raises ConfigError if something here needs it."""
         with self.database.writing_known_rucio("nothing is hidden") as tx, triggers.not_captured(tx.connection):
             parents = dataset_replicas.holding(tx, [did])
             dataset_replicas.remove(tx, did)

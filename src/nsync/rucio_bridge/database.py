@@ -71,7 +71,7 @@ class RucioDatabase:
         self.me = me
         self._sessions = sessionmaker(bind=engine)
         self.unknown_schema: Optional[str] = None
-        """Why nsync writes no rows into this Rucio, as last told in the log; None while it does."""
+        """Why nsync writes no rows into this Rucio, as last logged; None while it does."""
 
     @contextmanager
     def quick_read(self) -> Iterator[RucioTransaction]:
@@ -92,7 +92,7 @@ class RucioDatabase:
         """Begins a transaction that reads and writes Rucio's rows. An error rolls it back.
 
         It sees each transaction of Rucio whole or not at all, and overwrites none.
-        `changes_charter`: it may put another charter in force, so it does not check that this
+        `changes_charter`: it may put another charter in effect, so it does not check that this
         process knows the present one.
         """
         with (

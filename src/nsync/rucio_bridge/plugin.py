@@ -88,12 +88,12 @@ class NsyncDidMeta(DidMetaPlugin):  # type: ignore[misc]  # Rucio's classes are 
 
 def _refuse(what: str) -> NoReturn:
     raise InvalidMetadata(
-        f"plugin {NAME} only tells what the shared namespace says: {what}. Metadata are set with Rucio's other plugins"
+        f"plugin {NAME} only shows values of the shared namespace: {what}. Metadata are set with Rucio's other plugins"
     )
 
 
 def provenance(connection: Connection, did: Did) -> dict[str, Any]:
-    """Returns what the plugin tells about `did`. Its scope has the name that it has in this
+    """Returns what the plugin returns about `did`. Its scope has the name that it has in this
     Rucio."""
     if migrations.current(connection) != _revision():
         return {}

@@ -62,18 +62,18 @@ class Publisher:
         self.held_back: Optional[str] = None
         """Why nothing may be signed for now; the node sets it (R3.7)."""
         self._silent: Optional[str] = None
-        """Why nothing is signed, as last told in the log."""
+        """Why nothing is signed, as last logged."""
         self._misselects: Optional[str] = None
-        """What is wrong with the expression for RSEs, as last told in the log."""
+        """What is wrong with the expression for RSEs, as last logged."""
 
     # ---- what may be signed
 
     def may_sign(self) -> bool:
-        """Tells whether this instance may sign: its key is in force, and its clock is right
+        """Tells whether this instance may sign: its key is valid, and its clock is right
         (R3.7)."""
         reason, me = self.held_back, self._database.me
         if me.is_closed or self._database.charter.key_of(me.author) is None:
-            reason = "by the documents in force this instance does not sign with its key ('nsync charter show')"
+            reason = "the key of this instance is revoked, or no manifest lists it ('nsync charter show')"
         if reason is not None and reason != self._silent:
             LOG.error("nothing more is published here: %s", reason)
         elif reason is None and self._silent is not None:
@@ -166,8 +166,8 @@ class Publisher:
             self._writer.write(tx, own_storage.BATCH, now_ms)
 
     def keep_private(self, tx: RucioTransaction) -> None:
-        """Puts the operator's private keys in force. An audit takes back what was shared of them,
-        and publishes what is not private any more."""
+        """Applies the operator's list of private metadata keys. An audit takes back what was shared
+        of them, and publishes what is not private any more."""
         if self._private_metadata is not None and private_values.store(tx.connection, self._private_metadata):
             audit.request(tx.connection, "[nsync] private_metadata has changed")
 
@@ -196,7 +196,7 @@ class Publisher:
         return done, reason not in audit.ROUTINE_REASONS
 
     def _after_full_audit(self, tx: RucioTransaction) -> None:
-        """Looks again at what an audit does not name: what is withheld, and foreign rows."""
+        """Captures again what an audit does not name: what is withheld, and foreign rows."""
         listed = withheld.listing(tx.connection)
         while part := {one.fact for one in islice(listed, self._audit_rows)}:
             polling.capture_again(tx.connection, part, tx.me.name)

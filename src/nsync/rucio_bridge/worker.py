@@ -149,7 +149,7 @@ class Worker:
 
     @retried
     def apply_documents(self, now_ms: int) -> bool:
-        """Puts in force what all known documents say. Returns False while Rucio's schema is
+        """Lets all known documents take effect. Returns False while Rucio's schema is
         unknown."""
         with self.database.writing_rucio(changes_charter=True) as tx:
             held = documents.in_force(tx.connection)
@@ -165,7 +165,7 @@ class Worker:
                 if held.instances != charter.instances:  # another one may state an inventory
                     comparisons.mark_all_due(tx.connection, complete_too=False)
                 LOG.info(
-                    "version %d of the charter is in force, with the newest manifest of each organisation",
+                    "version %d of the charter is in effect, with the newest manifest of each organisation",
                     charter.version,
                 )
         return True

@@ -1,7 +1,7 @@
 """Keeps for each public collection whether it is complete in this Rucio, and why not (R7.9).
 
 The node compares, and the commands only read the results. So they take as long with a million files
-as with none. A result counts only until something in the collection changes: then it is due.
+as with none. A result is valid only until something in the collection changes: then it is due.
 """
 
 from __future__ import annotations

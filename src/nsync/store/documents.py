@@ -21,7 +21,7 @@ from nsync.store.sql import named_values
 
 _KNOWN, _DIGEST = "documents", "documents digest"
 _READ_BY, _HASHES, _JOINED = "charter", "charter hashes", "joined by"
-"""The names of the stored values: the documents in force, the hash of the charter that they make
+"""The names of the stored values: the documents in effect, the hash of the charter that they make
 with their digest, and the version of the charter by which this organisation joined."""
 
 NONE = bytes(16)
@@ -76,14 +76,14 @@ def hash_in_force(connection: Connection) -> Optional[bytes]:
 
 
 def has_newer(connection: Connection) -> bool:
-    """Tells whether documents are known here that are not in force yet."""
+    """Tells whether documents are known here that are not in effect yet."""
     all_known = named_values.read(connection, _DIGEST)
     return all_known is not None and (named_values.read(connection, _HASHES) or b"")[ID_BYTES:] != all_known
 
 
 def put_in_force(connection: Connection, organisation: str) -> Charter:
-    """Puts all known documents in force for the organisation that owns this database. Returns their
-    charter. Raises ConfigError if none is valid."""
+    """Lets all known documents take effect for the organisation that owns this database. Returns
+    their charter. Raises ConfigError if none is valid."""
     found, before = known(connection), _joined(connection)
     joined = before or found.membership_of(organisation)
     charter = found.charter(joined)

@@ -3,7 +3,7 @@ SegmentLog).
 
 Each answer is read from one snapshot. Frames are verified before the transaction that stores them,
 and are durable when `receive` returns. Every write first checks that the charter of this process is
-still in force, because another node may have put a newer one in force.
+still in effect, because another node may have applied a newer one.
 """
 
 from __future__ import annotations
@@ -105,7 +105,7 @@ class PeerLog:
             left_out = {one.digest for one in found} - documents.texts(connection).keys() if reasons else ()
         self._refused = dict.fromkeys(left_out, time.monotonic() + REFUSED_DOCUMENT_S)
         for reason in (*refused, *reasons):
-            LOG.warning("refused a document that a peer brought: %s", reason)
+            LOG.warning("refused a charter or manifest that a peer brought: %s", reason)
         return is_new
 
     def ask_to_join(self, request: bytes, now_ms: int) -> None:
@@ -113,7 +113,9 @@ class PeerLog:
         ConfigError."""
         with writing(self.engine) as connection:
             organisation = join_requests.ask(connection, request, now_ms)
-        LOG.warning("%s wants to join the federation; look at it with 'nsync approve %s'", organisation, organisation)
+        LOG.warning(
+            "%s wants to join the federation; review its request with 'nsync approve %s'", organisation, organisation
+        )
 
     # ---- what peers ask
 
@@ -128,13 +130,13 @@ class PeerLog:
             return self._transaction(connection).unknown(theirs)
 
     def locator(self, author: bytes) -> list[Place]:
-        """Returns places of `author`'s log here, from which a peer can continue."""
+        """Returns positions of `author`'s log here, from which a peer can continue."""
         with self.engine.connect() as connection:
             return self._transaction(connection).locator(author)
 
     def segments_after(self, have: Mapping[bytes, Sequence[Place]], bytes_max: int) -> list[StoredSegment]:
-        """Returns the next stored segments of the authors in `have` after the places given. Leaves
-        out damaged segments, which a peer would refuse."""
+        """Returns the next stored segments of the authors in `have` after the positions given.
+        Leaves out damaged segments, which a peer would refuse."""
         while True:
             try:
                 with self.engine.connect() as connection:
@@ -183,7 +185,7 @@ class PeerLog:
 
 
 def require_charter(connection: Connection, charter: Charter) -> None:
-    """Raises CharterChanged if another charter is in force in the database now. This process would
+    """Raises CharterChanged if another charter is in effect in the database now. This process would
     write by the rules of the old one."""
     if documents.hash_in_force(connection) not in (None, charter.hash):
-        raise CharterChanged("other documents are in force in this database now; the node restarts with them")
+        raise CharterChanged("another charter or manifest is in effect in this database now; the node restarts with it")

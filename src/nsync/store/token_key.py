@@ -73,7 +73,7 @@ def renew(connection: Connection, author: AuthorId, sign: Callable[[str, bytes],
 def read_certificate(charter: Charter, certificate: bytes, now_s: int, leeway_s: int) -> Optional[Certificate]:
     """Returns what a certificate says; None if it must not be trusted.
 
-    It is trusted if it is valid now, and if a member has signed it with a key that is not closed.
+    It is trusted if it is valid now, and if a member has signed it with a key that is not revoked.
     The clocks of two instances may differ by `leeway_s`.
     """
     if len(certificate) != CERTIFICATE_BYTES:

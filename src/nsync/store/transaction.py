@@ -99,15 +99,15 @@ class Transaction:
         return read.unknown(self.connection, self.branches, theirs)
 
     def locator(self, author: bytes) -> list[Place]:
-        """Returns places of `author`'s log here, from which a peer can continue
+        """Returns positions of `author`'s log here, from which a peer can continue
         (store.logs.read.locator)."""
         return read.locator(self.connection, self.branches, author)
 
     def segments_after(
         self, have: Mapping[bytes, Sequence[Place]], bytes_max: int, verify: Optional[Verify] = None
     ) -> list[StoredSegment]:
-        """Returns the next segments of the authors in `have` after the places given, in the order
-        in which they came here.
+        """Returns the next segments of the authors in `have` after the positions given, in the
+        order in which they came here.
 
         Raises DamagedSegment (store.logs.read.segments_after).
         """
@@ -276,7 +276,7 @@ class Transaction:
 
     def _choose_stamp(self, author: bytes, tip: Tip, now_ms: int) -> Stamp:
         """Returns a stamp that is greater than all applied ones, and that `author` has not used at
-        this place of its log, as far as is known here. Otherwise a restored database could sign
+        this position of its log, as far as is known here. Otherwise a restored database could sign
         again exactly the segment that it had signed before."""
         stamp = next_stamp(now_ms, [tip.stamp, *(branch.applied_stamp for branch in self.branches.by_id.values())])
         at = select(_OP.stamp_ms, _OP.stamp_logical).where(

@@ -3,8 +3,8 @@ the data of all.
 
 Stock clients publish and download, and the result is read from the instances' own databases. This
 is done three times: with the whole network, with one instance cut off while both sides change, and
-after the network is healed. In the end, a user of one instance asks all of them, and adds a file to
-a dataset of another one.
+after the network is healed. In the end, a user of one instance queries all of them, and adds a file
+to a dataset of another one.
 """
 
 from __future__ import annotations
@@ -195,14 +195,14 @@ class _Demonstration:
         return round(time.monotonic() - started, 3)
 
     def _work_together(self) -> None:
-        """Lets alice, who has an account at the second instance only, ask all instances, and upload
-        into a dataset of the first one. Somebody at the last instance downloads the file."""
+        """Lets alice, who has an account at the second instance only, query all instances, and
+        upload into a dataset of the first one. Somebody at the last instance downloads the file."""
         host, home, last = self._instances[0], self._instances[1], self._instances[-1]
         guest, rse = f"guest-{home.name}", lent_rse(host)
         asked = ("query", "*opendata-*", "--type", "container", "--instance", "all", "--json")
         found = json.loads(stock.nsync(home, "alice", *asked))
         self._say(
-            f"alice of {home.name} asks {', '.join(found['instances'])} for *opendata-*: {len(found['dids'])} records"
+            f"alice of {home.name} queries {', '.join(found['instances'])} for *opendata-*: {len(found['dids'])} records"
         )
         stock.rucio(host, "scope", "add", SCOPE, "--account", "root")
         stock.rucio(host, "did", "add", "--type", "dataset", f"{SCOPE}:together")

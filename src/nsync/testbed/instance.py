@@ -158,7 +158,7 @@ def _client_section(instance: RucioInstance, account: str) -> Mapping[str, str]:
         "account": account,
         "request_retries": "3",
         "protocol_stat_retries": "1",  # otherwise a failed upload is noticed after a minute
-        # in the default place, instances would overwrite each other's token
+        # in the default directory, instances would overwrite each other's token
         "auth_token_file_path": str(instance.home / "tok" / account),
     }
 

@@ -11,7 +11,7 @@ gap, the side that lacks the earlier segments asks for them. If too many segment
 applied, the stream waits too, and so does its sender.
 
 A log that another peer is already asked for is left to that peer (`pull_claims`). If the peer lacks
-little, this is pushed. If it lacks much, it is only told so, and then pulls from any peer. If it
+little, this is pushed. If it lacks much, it is only notified, and then pulls from any peer. If it
 cannot reach this instance, everything is pushed to it.
 """
 
@@ -61,7 +61,8 @@ class Peer(Protocol):
         returns the peer's heads, or the changes since they had the digest `since`."""
 
     async def tell(self, heads: Sequence[Head]) -> bool:
-        """Tells the peer which heads are new here. Returns whether it will ask for them."""
+        """Notifies the peer of the heads that are new here. Returns whether it will ask for
+        them."""
 
     async def pull(self, have: sync_plan.Have, on_batch: OnBatch) -> None:
         """Pulls what follows `have` in the logs that it names, until `on_batch` wants no more."""
@@ -134,7 +135,7 @@ class Exchange:
         self._raise_failure()
 
     async def fetch(self, heads: Sequence[Head]) -> None:
-        """Pulls only what leads to `heads`, which the peer has told. Raises the same errors as
+        """Pulls only what leads to `heads`, which the peer has announced. Raises the same errors as
         `run`."""
         await self._pull(await self._unknown(heads))
         self._raise_failure()
@@ -249,7 +250,7 @@ class Exchange:
     # ---- push
 
     async def _send_missing(self, mine: Sequence[Head], have: sync_plan.Have, theirs: Sequence[Head]) -> None:
-        """Pushes what the peer lacks, if it is little. Otherwise tells the peer about it, which
+        """Pushes what the peer lacks, if it is little. Otherwise notifies the peer of it, which
         then pulls it if it can."""
         lacking = sorted({head for head in mine if head.author in have}.difference(theirs))
         if await self._is_little(have, lacking, theirs) or not await self._client.tell(lacking):

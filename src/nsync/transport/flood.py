@@ -1,13 +1,13 @@
-"""Tells the peers in a large federation that there are new segments.
+"""Notifies the peers in a large federation that there are new segments.
 
-Each node that stores something new tells a few other nodes. A node that lacks it asks for it, and
-then tells others in turn. A node that already has it tells nobody, so the messages end by
+Each node that stores something new notifies a few other nodes. A node that lacks it asks for it,
+and then notifies others in turn. A node that already has it notifies nobody, so the messages end by
 themselves.
 
-A node tells its successor in the sorted list of names, and TOLD_PEERS_MAX random others. The random
-ones reach nearly all of N nodes in log(N) steps, with messages of some 100 bytes. The successors
-form a ring, so nobody is left out while all nodes are up. If a peer cannot be reached, it learns of
-the segments from others, or by anti-entropy, which also records the failure.
+A node notifies its successor in the sorted list of names, and TOLD_PEERS_MAX random others. The
+random ones reach nearly all of N nodes in log(N) steps, with messages of some 100 bytes. The
+successors form a ring, so nobody is left out while all nodes are up. If a peer cannot be reached,
+it learns of the segments from others, or by anti-entropy, which also records the failure.
 
 Everything that is new at one moment goes into one message. A peer gets one such message at a time.
 """
@@ -30,7 +30,7 @@ from nsync.transport.protocol import messages, sync_plan
 logger = logging.getLogger("nsync.transport.flood")
 
 TOLD_PEERS_MAX = 4
-"""How many random peers a node tells about one change, besides its successor."""
+"""How many random peers a node notifies of one change, besides its successor."""
 PAUSE_S = 0.1
 """How long to wait between two rounds of messages."""
 GATHER_S_MAX = 0.03
@@ -38,7 +38,7 @@ GATHER_S_MAX = 0.03
 
 
 class Flood:
-    """Tells some peers which heads are new here."""
+    """Notifies some peers of the heads that are new here."""
 
     def __init__(self, me: str, log: AsyncLog, rng: random.Random, is_healthy: Callable[[str], bool]) -> None:
         self._me = me
@@ -55,7 +55,7 @@ class Flood:
         self._woken.set()
 
     async def run(self, clients: Mapping[str, Peer]) -> None:
-        """Tells `clients` about new segments, until cancelled."""
+        """Notifies `clients` of new segments, until cancelled."""
         self._told_heads = await self._heads()
         try:
             while True:
@@ -73,7 +73,7 @@ class Flood:
         try:
             return await self._log.heads()
         except Exception:  # whatever the store raises must not end the gossip
-            logger.exception("the heads cannot be read, so no peer is told about new segments")
+            logger.exception("the heads cannot be read, so no peer is notified of new segments")
             return self._told_heads
 
     def _spread(self, clients: Mapping[str, Peer], heads: Sequence[Head]) -> None:
@@ -87,7 +87,7 @@ class Flood:
                 task.add_done_callback(lambda _, name=name: self._messages.pop(name, None))  # type: ignore[misc]
 
     def choose_peers(self, names: Mapping[str, object]) -> list[str]:
-        """Returns whom to tell this time: the successor in the ring, and random others."""
+        """Returns whom to notify this time: the successor in the ring, and random others."""
         healthy = sorted(filter(self._is_healthy, names))
         successor = next((name for name in healthy if name > self._me), healthy[0] if healthy else None)
         others = [name for name in healthy if name != successor]

@@ -5,11 +5,11 @@ The task of a healthy peer begins an exchange when an event wakes it. The task o
 begins one when its back-off ends. These are the events:
 
                          up to FEW_PEERS peers                      more peers
-    own new segments     wake(): an exchange with all, at once      some peers are told, and tell
-                                                                    others (transport.flood)
+    own new segments     wake(): an exchange with all, at once      some peers are notified, and
+                                                                    notify others (transport.flood)
     others' segments     received(): soon an exchange with          the same
                          RELAY_PEERS_MAX random peers
-    a peer tells heads   told(): pulls what is missing from this peer, unless another one is already
+    a peer notifies      told(): pulls what is missing from this peer, unless another one is already
                          asked for it (transport.pull_claims)
     anti-entropy         about every `interval_s`: an exchange with the next ASKED_PEERS_MAX peers
                          of a shuffled list. It repairs everything that was missed, and its cost
@@ -50,7 +50,7 @@ logger = logging.getLogger("nsync.transport.gossip")
 INTERVAL_S = 5.0
 """The usual time between two rounds of anti-entropy."""
 ASKED_PEERS_MAX = 3
-"""How many peers one round of anti-entropy asks."""
+"""How many peers one round of anti-entropy polls."""
 FEW_PEERS = 8
 """Up to this number of peers, an instance has an exchange with all of them when it has published
 something."""
@@ -117,9 +117,10 @@ class Gossip:
         self._postponed_timer: Optional[asyncio.TimerHandle] = None
         self._applied = asyncio.Event()
         self.all_met = asyncio.Event()
-        """Is set when every peer was asked once since `run`, with or without an answer."""
+        """Is set when every peer was polled once since `run`, with or without an answer."""
         self.word: Optional[PeerWord] = None
-        """What this instance says of its comparisons in each answer to hello. The node sets it."""
+        """What this instance reports of its comparisons in each answer to hello. The node sets
+        it."""
         log.add_listener(self.received)
 
     async def run(self) -> None:
@@ -153,7 +154,7 @@ class Gossip:
     # ---- events
 
     def wake(self) -> None:
-        """Tells the peers that this instance has published new segments."""
+        """Notifies the peers that this instance has published new segments."""
         if self._is_large:
             self._flood.wake()
         else:
@@ -161,7 +162,7 @@ class Gossip:
                 link.want_exchange()
 
     def received(self) -> None:
-        """Tells some peers soon that segments of others were stored here."""
+        """Notifies some peers soon that segments of others were stored here."""
         if self._is_large:
             self._flood.wake()
         elif self._relay_timer is None:
@@ -172,8 +173,8 @@ class Gossip:
         self._applied.set()
 
     def told(self, name: str, heads: Sequence[Head]) -> bool:
-        """Notes the `heads` that the peer `name` tells, and returns whether this instance will ask
-        for them."""
+        """Notes the `heads` that the peer `name` announces (the request `tell`), and returns
+        whether this instance will ask for them."""
         link = self._links.get(name)
         if link is None or not self._is_running:
             return False
@@ -287,7 +288,7 @@ class Gossip:
 
     async def _exchange(self, link: PeerLink, client: Peer) -> SyncReport:
         """Runs the exchange that is due: a whole one, or only a pull of the heads that the peer has
-        told."""
+        announced."""
         async with link.busy:
             link.woken.clear()
             link.reset.clear()

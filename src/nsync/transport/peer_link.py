@@ -31,7 +31,7 @@ class PeerLink:
         self.exchange: Optional[Exchange] = None
         """The exchange that is running."""
         self.is_met = False
-        """Whether the peer was asked once since `Gossip.run`, with or without an answer."""
+        """Whether the peer was polled once since `Gossip.run`, with or without an answer."""
         self.busy = asyncio.Lock()
         self.woken = asyncio.Event()
         self.reset = asyncio.Event()
@@ -40,7 +40,7 @@ class PeerLink:
         """Whether the next exchange is a whole one. Otherwise only `told` and `postponed` are
         pulled."""
         self.told: Sequence[Head] = ()
-        """The heads that the peer has told since the last exchange."""
+        """The heads that the peer has announced since the last exchange."""
         self.postponed: Sequence[Head] = ()
         """Heads of the peer that were left to other peers."""
 

@@ -38,7 +38,7 @@ from nsync.core.log.heads import Head, PeerWord
 from nsync.peer_record import PeerRecord
 
 BACKOFF_MS_MIN = 100
-"""The shortest pause: a peer that refuses connections must not be asked in a loop."""
+"""The shortest pause: a peer that refuses connections must not be called in a loop."""
 
 BACKOFF_MS_FIRST = 1_000
 """The longest possible pause after the first failure."""
@@ -54,7 +54,7 @@ SIGN_AHEAD_MS_MAX = 30_000
 signed (R3.7)."""
 
 CLOCK_HEADER = "Nsync-Time"
-"""The header of every answer that tells the wall time of the server, in ms since 1970."""
+"""The header of every answer that has the wall time of the server, in ms since 1970."""
 
 SAMPLES = 5
 """How many answers the median of a peer's clock is made of. One slow or wrong answer changes
@@ -64,7 +64,7 @@ CLOCK_MS_MAX = 1 << 48
 """The greatest time that a peer may report. Stamps have the same limit."""
 
 CLOCK_AGE_MS_MAX = 600_000
-"""How long a peer's clock counts after its last answer."""
+"""How long a peer's clock is used after its last answer."""
 
 
 @dataclass(frozen=True)
@@ -126,12 +126,12 @@ class Meter:
         self.round_trip_ms: Optional[int] = None
         self.heads: Optional[tuple[Head, ...]] = None
         self.unreached = ""
-        """Why the peer cannot reach this instance, as it said in its last answer; empty if it
+        """Why the peer cannot reach this instance, as it reported in its last answer; empty if it
         can."""
         self.version: Optional[str] = None
-        """The release that the peer told in its last answer to hello (PeerRecord.version)."""
+        """The release that the peer reported in its last answer to hello (PeerRecord.version)."""
         self.compared: Optional[PeerWord] = None
-        """What the peer said of its comparisons in that answer."""
+        """What the peer reported of its comparisons in that answer."""
         self._heads_ms = 0
         self._clock_ms = 0
         self._ahead_ms: deque[int] = deque(maxlen=SAMPLES)
@@ -232,8 +232,8 @@ def median_ahead_ms(offsets_ms: Iterable[Optional[int]]) -> Optional[int]:
     is known.
 
     `offsets_ms` says how far each peer's clock is ahead of the one here. An even number of peers
-    has two medians; the one nearer to the clock here counts. So if there are two peers, one of them
-    cannot stop this instance from signing by reporting a wrong time.
+    has two medians; the one nearer to the clock here is taken. So if there are two peers, one of
+    them cannot stop this instance from signing by reporting a wrong time.
     """
     known = [offset for offset in offsets_ms if offset is not None]
     return -median_high(known) if known else None

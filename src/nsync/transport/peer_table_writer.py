@@ -2,7 +2,7 @@
 and carries out the resets that an operator asked for there.
 
 The table is written when a peer begins to fail, fails for another reason, works again, reports its
-heads for the first time, tells another release, says something else of its comparisons, or can no
+heads for the first time, reports another release or another result of its comparisons, or can no
 longer reach this instance; otherwise every WRITE_S. Up to FEW_PEERS are also written when their
 heads change, so that the commands soon know who has everything. `nsync peer reset` takes effect
 within LOOK_S_MAX, or within the gossip's interval if that is shorter.
@@ -79,7 +79,7 @@ class PeerTableWriter:
         names = await loop.run_in_executor(self._reader, self._table.resets)
         if names:
             for name in names:
-                logger.info("peer %s: tried now, as an operator asks", name)
+                logger.info("peer %s: tried now, at an operator's request", name)
                 self._gossip.reset(name)
             await loop.run_in_executor(self._writer, self._table.done, names)
         if self._summary() != self._written_summary or loop.time() - self._written_s >= WRITE_S:

@@ -48,15 +48,15 @@ class SegmentLog(Protocol):
         """Returns those of a peer's heads that are not stored here."""
 
     def locator(self, author: bytes) -> list[Place]:
-        """Returns places of `author`'s log here, the newest first, from which a peer can continue
-        (store.logs.read)."""
+        """Returns positions of `author`'s log here, the newest first, from which a peer can
+        continue (store.logs.read)."""
 
     def segments_after(self, have: Have, bytes_max: int) -> list[StoredSegment]:
-        """Returns the next segments of the authors in `have` after the places given, each one after
-        the segment that it continues.
+        """Returns the next segments of the authors in `have` after the positions given, each one
+        after the segment that it continues.
 
         Returns one segment, or several of at most `bytes_max` bytes together; [] at the end. Gives
-        nothing of a log of which no place is known here.
+        nothing of a log of which no position is known here.
         """
 
     def receive(self, frames: Sequence[bytes], sender: str) -> Receipt:

@@ -53,8 +53,8 @@ TOKENS_MAX = 10_000
 """How many stored tokens a server process remembers. It looks up all others in the database."""
 
 QUERY_S_MAX = 3
-"""How long PostgreSQL works on one query of a check or a search. An instance that asks another one
-waits longer, so that it gets the error."""
+"""How long PostgreSQL works on one query of a check or a search. An instance that queries another
+one waits longer, so that it gets the error."""
 TOO_LONG = "this takes too long; name a scope, and how the names begin"
 SETTINGS = (
     f"SET LOCAL statement_timeout = '{QUERY_S_MAX}s'; SET LOCAL jit = off; "

@@ -35,7 +35,7 @@ LOG = logging.getLogger(__name__)
 
 ATTRIBUTE = "nsync"
 """Marks own accounts that can use the grants of other organisations. Any value of this attribute
-counts."""
+has this effect."""
 
 VERBS = {
     "add_did": "create",
@@ -115,7 +115,7 @@ def _is_granted_here(session: Session, issuer: InternalAccount, action: str, kwa
                 for scope, name in dids
             )
     except Exception:
-        LOG.exception("grants cannot be read, so the site's own answer stands")
+        LOG.exception("grants cannot be read, so the site's own answer is used")
         return False
 
 

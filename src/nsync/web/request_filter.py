@@ -3,7 +3,7 @@
 
 Rucio does not check permissions when somebody only reads. So this check comes before Rucio's own
 code. For a request that writes, Rucio runs it again within the transaction that writes
-(web.permission). So a grant that was revoked in the meantime does not count.
+(web.permission). So a grant that was revoked in the meantime is not valid.
 
 Requests for a private DID and for an absent one are both refused here, before Rucio sees them. So
 both get the same answer.

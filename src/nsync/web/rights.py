@@ -4,7 +4,7 @@
             same instance have made here, and what a grant with `query` covers
     do      what this organisation has granted to the user's instance, in its own scopes only
 
-Use `Rights` in the transaction that reads or writes, so that a revoked grant never counts. A
+Use `Rights` in the transaction that reads or writes, so that a revoked grant is never used. A
 grant ends at its time, also if the node is down and has not revoked it.
 """
 
@@ -114,7 +114,7 @@ class Rights:
     def rses(self) -> set[str]:
         """Returns the names of the RSEs that the guest may see.
 
-        These are lent RSEs, RSEs of other instances, and RSEs where the guest has a quota.
+        These are shared RSEs, RSEs of other instances, and RSEs where the guest has a quota.
         """
         rse, attribute = models.RSE, models.RSEAttrAssociation
         lent = set(self.session.execute(select(_SHARED.name).where(_SHARED.kind == fields.RSE)).scalars())

@@ -67,8 +67,8 @@ class ClosedCollection(NamedTuple):
     closed_by: Slot
     """The newest statement that closes it: a close, or an open-data state."""
     home_statements: Sequence[Slot]
-    """The statements of its home about open and closed. An attachment counts if one of them had
-    seen it."""
+    """The statements of its home about open and closed. An attachment is accepted if one of them
+    had seen it."""
 
 
 def closed_collection(

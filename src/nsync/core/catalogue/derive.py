@@ -164,7 +164,7 @@ class _Derivation:
         ]
 
     def _links_of(self, dids: Collection[Did]) -> set[Link]:
-        """Returns the replicas of `dids`, and their places in other DIDs."""
+        """Returns the replicas of `dids`, and their links to the DIDs that hold them."""
         self.update.load_statements(dids)
         return {key for did in dids for key in self.update.statements[did].slots if key[0] in _LINKS}  # type: ignore[misc]
 

@@ -76,7 +76,7 @@ class ConstituentEntry(NamedTuple):
 
 
 class RseEntry(NamedTuple):
-    """Describes a storage element that its instance lends for reading, as a client from outside
+    """Describes a storage element that its instance shares for reading, as a client from outside
     sees it."""
 
     protocols: tuple[StorageProtocol, ...]

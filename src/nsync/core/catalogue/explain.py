@@ -2,7 +2,7 @@
 decided, and what would change it.
 
 `explain` gets the statements as the log has them, each with its ruling (R5.3), and uses the
-same SlotReader as the rules. So it can tell why a statement does not count, which one replaced or
+same SlotReader as the rules. So it can tell why a statement is not valid, which one replaced or
 silenced it, and which one is shown. The conflicts of the fact tell what the rules about other facts
 have hidden.
 """
@@ -21,7 +21,7 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attribute, Did, Fact, Key, ends_of, fact_of, scope_of
 from nsync.crdt import Slot, earliest_per_instance, latest_per_instance
 
-STANDS_RULE = "a statement counts until somebody who has seen it, and may do so, retracts it"  # R3.4
+STANDS_RULE = "a statement is valid until somebody who has seen it, and may do so, retracts it"  # R3.4
 
 _REGISTERS = {
     (fields.DID, fields.CLOSED): opendata.CLOSE_RULE,
@@ -37,14 +37,14 @@ SUPERSEDED = "superseded"
 
 
 class RuledStatement(NamedTuple):
-    """Holds a statement about the key, and whether it counts."""
+    """Holds a statement about the key, and whether it is valid."""
 
     slot: Slot
     ruling: Ruling
 
 
 class StatementLine(NamedTuple):
-    """Holds the texts about one statement: its author, its place in that log, its time by the
+    """Holds the texts about one statement: its author, its position in that log, its time by the
     author's clock, its value, and its effect."""
 
     author: str
@@ -79,7 +79,7 @@ class Explanation(NamedTuple):
             *(f"    {line.author} {line.seq}, {line.time}: {line.said}: {line.standing}" for line in self.lines),
         ]
         for conflict in self.conflicts:
-            found += [f"  conflict: {conflict.rule}", f"    stands: {conflict.winner}", f"    lost: {conflict.loser}"]
+            found += [f"  conflict: {conflict.rule}", f"    shown: {conflict.winner}", f"    lost: {conflict.loser}"]
             found += [f"    stamps: {conflict.stamps}"] if conflict.stamps else []
         return "\n".join([*found, "  to change it:", *(f"    {change}" for change in self.changes)])
 
@@ -158,18 +158,18 @@ class _Explaining:
         )
         if slot not in self.slots:
             later = [one for one in self.slots if self._same(one, slot) and self.reader.saw(one, slot)]
-            return f"superseded by {self._places(later)}{claim}"
+            return f"superseded by {self._positions(later)}{claim}"
         if slot.retract:
             silenced = [one for one in self.slots if one not in self.standing_slots and self._silences(slot, one)]
-            return f"silences {self._places(silenced)}" if silenced else "stands, and silences no other statement"
+            return f"silences {self._positions(silenced)}" if silenced else "in effect, and silences no other statement"
         if slot not in self.standing_slots:
-            return f"silenced by {self._places([one for one in self.slots if self._silences(one, slot)])}{claim}"
+            return f"silenced by {self._positions([one for one in self.slots if self._silences(one, slot)])}{claim}"
         if slot not in self.maximal_slots:
             return (
-                f"answered by {self._places([one for one in self.maximal_slots if self.reader.saw(one, slot)])}, which"
+                f"answered by {self._positions([one for one in self.maximal_slots if self.reader.saw(one, slot)])}, which"
                 f" had seen it{claim}"
             )
-        return ("stands, and is shown" if self._is_shown(slot) else "stands, and is not shown") + claim
+        return ("in effect, and is shown" if self._is_shown(slot) else "in effect, and is not shown") + claim
 
     def _silences(self, retract: Slot, asserted: Slot) -> bool:
         """Tells whether this Retract alone would silence the Assert."""
@@ -207,7 +207,7 @@ class _Explaining:
         return "nothing" if value is None else shown(value)
 
     def _rule(self) -> Optional[str]:
-        """Returns the rule that chose between statements; None if all that count say the same."""
+        """Returns the rule that chose between statements; None if all valid ones agree."""
         compared = [*(self.claims if isinstance(self.key, Did) else ()), *self.maximal_slots]
         if any(slot.value != compared[0].value for slot in compared):
             return identity.RULE if isinstance(self.key, Did) else self.register_rule or NEWEST_RULE
@@ -249,7 +249,7 @@ class _Explaining:
     def _place(self, slot: Slot) -> str:
         return f"{self.reader.name(slot.dot.author)} {slot.dot.seq}"
 
-    def _places(self, slots: Sequence[Slot]) -> str:
+    def _positions(self, slots: Sequence[Slot]) -> str:
         return " and ".join(sorted(map(self._place, slots)))
 
 

@@ -2,7 +2,8 @@
 (R3.6).
 
 The claim that the home made or saw first gives the identity. It does so even after its author has
-withdrawn it and another claim stands. A conflict reports each maximal standing claim that differs.
+withdrawn it and another claim is in effect. A conflict reports each maximal standing claim that
+differs.
 """
 
 from __future__ import annotations

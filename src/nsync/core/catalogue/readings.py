@@ -51,10 +51,10 @@ class SlotReader:
         self._context = context
         self.past = context.past
 
-    # ---- what stands
+    # ---- what is in effect
 
     def standing(self, key: Key, slots: Sequence[Slot]) -> Sequence[Slot]:
-        """Returns the Asserts about `key` that stand (R3.4)."""
+        """Returns the Asserts about `key` that are in effect (R3.4)."""
         if len(slots) < 2:  # nobody silences the only statement
             return slots if slots and not slots[0].retract else ()
         return standing(slots, self.past, partial(self._context.silences, key))

@@ -19,7 +19,8 @@ Link = Union[Attachment, Constituent, Replica]
 
 
 class DidStatements(NamedTuple):
-    """Holds all that counts about a DID, and about what is indexed under it (`keys.anchor_of`)."""
+    """Holds the valid statements about a DID, and about what is indexed under it
+    (`keys.anchor_of`)."""
 
     slots: Mapping[Key, Sequence[Slot]]
     """The effective slots of the DID and its attributes, of the attachments and constituents whose
@@ -36,7 +37,7 @@ class State(Protocol):
     needs few queries."""
 
     def about(self, dids: Collection[Did]) -> Mapping[Did, DidStatements]:
-        """Returns all that counts about each DID that has any statement."""
+        """Returns the valid statements about each DID that has any statement."""
         ...
 
     def slots(self, wanted: Collection[Key]) -> Mapping[Key, Sequence[Slot]]:
@@ -116,7 +117,7 @@ class CatalogueUpdate:
                 self._before[fact] = known.get(fact)
 
     def load_statements(self, dids: Iterable[Did]) -> None:
-        """Reads all that counts about `dids` into `statements`."""
+        """Reads the valid statements about `dids` into `statements`."""
         fresh = {did for did in dids if did not in self.statements}
         if fresh:
             found = self.state.about(fresh)

@@ -15,7 +15,7 @@ from nsync.core.charter.quorum import Proposal
 from nsync.errors import ConfigError
 
 Ends = Mapping[AuthorId, Sequence[Place]]
-"""The ends of the branches of each author's log."""
+"""The last valid positions on the branches of each author's log."""
 
 
 def charter_with(known: KnownDocuments, entries: Iterable[ListedEntry]) -> Document:
@@ -35,8 +35,8 @@ def charter_with(known: KnownDocuments, entries: Iterable[ListedEntry]) -> Docum
 
 
 def leaving(known: KnownDocuments, organisation: str, ends: Ends) -> ListedEntry:
-    """Returns the entry of an organisation that leaves. Its keys count up to `ends`. Raises
-    ConfigError if it is no member."""
+    """Returns the entry of an organisation that leaves. `ends` are the last valid positions of its
+    keys. Raises ConfigError if it is no member."""
     member = known.charter().organisation(organisation)
     if member is None or member.has_left:
         raise ConfigError(f"the charter has no member {organisation!r}; 'nsync charter show' lists them")
@@ -60,7 +60,7 @@ def manifest_with(known: KnownDocuments, organisation: str, entry: ListedEntry) 
 
 
 def instance_entry(known: KnownDocuments, name: str, organisation: str) -> dict[str, Any]:
-    """Returns a copy of what the manifest in force says about the instance `name`. Raises
+    """Returns a copy of what the manifest in effect says about the instance `name`. Raises
     ConfigError if it does not list it."""
     manifest = known.manifest(organisation)
     for one in manifest.body["instances"] if manifest is not None else ():
@@ -70,8 +70,8 @@ def instance_entry(known: KnownDocuments, name: str, organisation: str) -> dict[
 
 
 def close_keys(entry: dict[str, Any], keys: Collection[bytes], ends: Ends, more: Iterable[Place] = ()) -> None:
-    """Lets `keys` count up to `ends` and `more` only, in the entry of an instance. Ends that it has
-    stay."""
+    """Revokes `keys` in the entry of an instance, with `ends` and `more` as their last valid
+    positions. Positions that it has stay."""
     for number, one in enumerate(entry["keys"]):
         public = bytes.fromhex(one["key"])
         if public in keys:
@@ -80,7 +80,7 @@ def close_keys(entry: dict[str, Any], keys: Collection[bytes], ends: Ends, more:
 
 
 def ends_json(ends: Iterable[Place]) -> list[list[Any]]:
-    """Returns the ends of a log as a document has them."""
+    """Returns the last valid positions of a log as a document has them."""
     return [[place.seq, place.hash.hex()] for place in sorted(ends)]
 
 
@@ -94,7 +94,7 @@ def title(document: Document) -> str:
 
 def changed_in(document: Document, known: KnownDocuments) -> set[str]:
     """Returns the organisations that a charter admits, lets leave, or gives other prefixes, beyond
-    the one in force; none for a manifest."""
+    the one in effect; none for a manifest."""
     current = known.charter()
     members = {one["name"]: current.organisation(one["name"]) for one in document.body.get("organisations", ())}
     leaving_ = {one["name"] for one in document.body.get("organisations", ()) if "left" in one}

@@ -2,7 +2,7 @@
 DOIs that they own (R5.1).
 
 A `Charter` is what all documents that are known here say together (`core.charter.documents`): the
-charter in force, and the manifests of each organisation. It answers all questions about authors,
+charter in effect, and the manifests of each organisation. It answers all questions about authors,
 homes and instances.
 """
 
@@ -42,8 +42,8 @@ def organisation_of(instance: str) -> str:
 
 
 class Place(NamedTuple):
-    """Names a place in one author's log: the segment that ends at `seq` and whose header has this
-    hash."""
+    """Names a position in one author's log: the segment that ends at `seq` and whose header has
+    this hash."""
 
     seq: int
     hash: bytes
@@ -55,7 +55,7 @@ class InstanceKey(NamedTuple):
     author: AuthorId
     key: bytes
     ends: Optional[tuple[Place, ...]] = None
-    """The ends of the branches of a closed key; None while the key is open. What does not lead to
+    """The last valid positions of a revoked key; None while the key is valid. What does not lead to
     one of them is void."""
 
 
@@ -93,7 +93,8 @@ class Instance:
 
     @property
     def is_closed(self) -> bool:
-        """Tells whether its key in use is closed. Nothing that it signs from now on counts then."""
+        """Tells whether its key in use is revoked. Then nothing that it signs from now on is
+        valid."""
         return self.keys[-1].ends is not None
 
     def with_key(self, key: bytes) -> Optional[Instance]:
@@ -150,7 +151,7 @@ class Charter:
         return tuple(instance for one in self.organisations for instance in one.instances)
 
     def by_author(self, author: bytes) -> Optional[Instance]:
-        """Returns the instance that `author` speaks for, or None for a stranger."""
+        """Returns the instance that `author` speaks for, or None for an unknown author."""
         found: Optional[Instance] = self.__dict__["_by_author"].get(author)
         return found
 
@@ -165,13 +166,13 @@ class Charter:
         return found
 
     def name_of(self, author: bytes) -> str:
-        """Returns the name of `author`'s instance; for a stranger, the beginning of the author's
-        id."""
+        """Returns the name of `author`'s instance; for an unknown author, the beginning of the
+        author's id."""
         instance = self.by_author(author)
         return instance.name if instance is not None else author.hex()[:12]
 
     def key_of(self, author: bytes) -> Optional[InstanceKey]:
-        """Returns the key by which `author` signs, or None for a stranger."""
+        """Returns the key by which `author` signs, or None for an unknown author."""
         found: Optional[InstanceKey] = self.__dict__["_keys"].get(author)
         return found
 

@@ -6,8 +6,8 @@ docs/developer/charter.md).
     manifest   the instances of one organisation, their addresses, and the keys that they sign with
 
 This module handles a single document: its form, its signatures, and all mistakes in it. Each
-mistake raises a ConfigError that names it. `core.charter.known_documents` tells which documents
-count together.
+mistake raises a ConfigError that names it. `core.charter.known_documents` tells which documents are
+valid together.
 """
 
 from __future__ import annotations
@@ -120,7 +120,7 @@ class CharterBody(NamedTuple):
     """The hash of the version before; None for the first one."""
     organisations: tuple[Organisation, ...]
     closed: Mapping[bytes, tuple[Place, ...]]
-    """Keys of organisations that have left → the ends of what these keys signed."""
+    """Keys of organisations that have left → their last valid positions."""
 
     def organisation(self, name: str) -> Optional[Organisation]:
         """Returns the organisation called `name`, or None."""
@@ -236,7 +236,7 @@ def manifest_body(document: Document) -> ManifestBody:
 
 def check_consents(document: Document, body: ManifestBody, verify: Verify) -> None:
     """Raises ConfigError unless each key that a manifest names has signed for itself. So nobody can
-    name, or close, the key of another organisation."""
+    name, or revoke, the key of another organisation."""
     with config_error_if_malformed(MANIFEST):
         for instance, entry in zip(body.instances, document.body["instances"]):
             for key, signed in zip(instance.keys, entry["keys"]):
@@ -295,14 +295,15 @@ def _key(entry: Mapping[str, Any]) -> InstanceKey:
 
 
 def _ends(value: Sequence[Sequence[Any]]) -> tuple[Place, ...]:
-    """Returns the sorted ends of a closed key. There are none if the key signed nothing."""
+    """Returns the sorted last valid positions of a revoked key. There are none if the key signed
+    nothing."""
     return tuple(sorted(map(_place, value)))
 
 
 def _place(value: Sequence[Any]) -> Place:
     seq, header = value
     if type(seq) is not int or seq < 1:
-        raise ConfigError(f"{value!r} is no place in a log; it is [seq, hash of the segment's header]")
+        raise ConfigError(f"{value!r} is no position in a log; it is [seq, hash of the segment's header]")
     return Place(seq, _bytes(header, ID_BYTES))
 
 

@@ -38,7 +38,7 @@ class Invitation(NamedTuple):
     url: str
     """The address of a member's node."""
     charter: bytes
-    """The hash of the charter that was in force."""
+    """The hash of the charter that was in effect."""
     secret: bytes
     """Random bytes, of which the member keeps a hash."""
     pins: tuple[bytes, ...]
@@ -46,7 +46,7 @@ class Invitation(NamedTuple):
 
     @classmethod
     def read(cls, mailed: str) -> Invitation:
-        """Reads the line that `str` makes, also as it stands in a mail: wrapped, quoted, in
+        """Reads the line that `str` makes, also as it appears in a mail: wrapped, quoted, in
         brackets, or within a sentence or the whole command. Raises ConfigError."""
         found = _LINE.search(_unwrapped(mailed))
         if found is None or not _has_host(found["url"]):

@@ -3,17 +3,18 @@ R5.1).
 
     known documents          a set that only grows: nodes that have received the same documents, in
                              any order, read the same
-    a document counts        the first charter: when all its organisations have signed it
+    a document is valid      the first charter: when all its organisations have signed it
                              a later charter: when it is signed by more than half of the
                              organisations that are present in the version before
                              a manifest: when its own organisation has signed it, with root keys
-                             from a charter that counts
-    the charter in force     the longest chain of versions, then the one with the smaller hash. It
+                             from a valid charter
+    the charter in effect    the longest chain of versions, then the one with the smaller hash. It
                              always includes the version by which this organisation joined, or
                              another one that this organisation has signed: so it is admitted again
-    the manifest in force    signed by the newest root keys, then with the greatest number, then the
+    the manifest in effect   signed by the newest root keys, then with the greatest number, then the
                              smaller hash
-    a key counts             from the first manifest that names it, until the one in force closes it
+    a key is valid           from the first manifest that names it, until the one in effect
+                             revokes it
 
 A document that lacks signatures is a *proposal*. It is kept and forwarded like any other, and its
 signatures are collected.
@@ -86,7 +87,7 @@ class KnownDocuments:
     @classmethod
     def read(cls, text: str, verify: Verify) -> KnownDocuments:
         """Returns the documents in the JSON list `text`. Raises ConfigError if one is malformed, or
-        could never count."""
+        could never be valid."""
         with config_error_if_malformed():
             values = json.loads(text)
             documents = [plain_document(value) for value in (values if isinstance(values, list) else [values])]
@@ -150,7 +151,7 @@ class KnownDocuments:
 
     def _add(self, document: Document, verify: Verify, needed: Optional[NeededAuthors]) -> None:
         """Adds a document, or its new signatures. Raises ConfigError if nobody who decides about it
-        has signed it, or if it could never count."""
+        has signed it, or if it could never be valid."""
         known = self._documents.get(document.hash)
         signatures = {} if known is None else dict(known.signatures)
         if known is not None and not document.signatures.keys() - signatures.keys():
@@ -161,7 +162,7 @@ class KnownDocuments:
             for key, its in document.signatures.items()
             if key in deciding | others and key not in signatures and verify(key, document.kind, document.signed, its)
         }
-        if deciding.isdisjoint(signatures):  # so strangers can store nothing here
+        if deciding.isdisjoint(signatures):  # so outsiders can store nothing here
             raise ConfigError(f"{document.kind}: nobody who decides about it has signed it")
         if known is not None and signatures.keys() == known.signatures.keys():
             return
@@ -193,7 +194,7 @@ class KnownDocuments:
             before = self._charters.get(charter.previous)
             if before is None:
                 raise ConfigError(
-                    f"charter: the version before version {charter.version} is not known here, or does not count"
+                    f"charter: the version before version {charter.version} is not known here, or is not valid"
                 )
             check_succession(before, charter)
             return charter, roots_of(before.present), roots_of(charter.organisations)
@@ -229,7 +230,7 @@ class KnownDocuments:
                     f" {MANIFESTS_BYTES_MAX} are allowed"
                 )
 
-    # ---- what counts
+    # ---- what is valid
 
     @cached_property
     def federation(self) -> FederationId:
@@ -241,7 +242,7 @@ class KnownDocuments:
 
     @cached_property
     def _charters(self) -> dict[bytes, CharterBody]:
-        """Returns the charters that count, by hash."""
+        """Returns the valid charters, by hash."""
         found: dict[bytes, CharterBody] = {}
         for document in self:
             body = self._bodies[document.hash]
@@ -251,7 +252,7 @@ class KnownDocuments:
 
     @cached_property
     def _manifests(self) -> dict[bytes, ManifestBody]:
-        """Returns the manifests that count, by hash."""
+        """Returns the valid manifests, by hash."""
         manifests = {hash_: body for hash_, body in self._bodies.items() if isinstance(body, ManifestBody)}
         return {
             hash_: body
@@ -268,7 +269,7 @@ class KnownDocuments:
         return Quorum.of_charter(body, charters).is_reached(document)
 
     def _versions_of(self, organisation: str) -> list[Organisation]:
-        """Returns an organisation as each charter that counts lists it."""
+        """Returns an organisation as each valid charter lists it."""
         return [one for body in self._charters.values() if (one := body.organisation(organisation)) is not None]
 
     @property
@@ -282,11 +283,11 @@ class KnownDocuments:
             return Quorum.of_charter(body, self._charters)
         return Quorum(self._versions_of(body.organisation)[-1:], 1, f"manifest {body.number} of {body.organisation}")
 
-    # ---- what is in force
+    # ---- what is in effect
 
     def charter_chain(self, membership: Optional[Membership] = None) -> list[bytes]:
-        """Returns the hashes of the charter in force for `membership` and of the versions before
-        it, oldest first. Raises ConfigError if no charter counts."""
+        """Returns the hashes of the charter in effect for `membership` and of the versions before
+        it, oldest first. Raises ConfigError if no charter is valid."""
         if not self._charters:
             raise ConfigError(NO_CHARTER)
         chains = [self._chain_to(tip) for tip in self._charters]
@@ -310,7 +311,7 @@ class KnownDocuments:
         return found[::-1]
 
     def membership_of(self, organisation: str) -> Optional[Membership]:
-        """Returns since which version `organisation` is listed in the charter in force; None if it
+        """Returns since which version `organisation` is listed in the charter in effect; None if it
         is not."""
         found = next(
             (one for one in self.charter_chain() if self._charters[one].organisation(organisation) is not None), None
@@ -323,7 +324,7 @@ class KnownDocuments:
 
     def charter(self, membership: Optional[Membership] = None) -> Charter:
         """Returns what all documents say together for `membership`. Raises ConfigError if no
-        charter counts."""
+        charter is valid."""
         chain = self.charter_chain(membership)
         body = self._charters[chain[-1]]
         listed = (*body.organisations, *self._outsiders(body))
@@ -332,14 +333,14 @@ class KnownDocuments:
         return Charter(body.name, body.version, body.federation, organisations, hash=digest(content.encode()))
 
     def _outsiders(self, charter: CharterBody) -> list[Organisation]:
-        """Returns the organisations that only a competing charter lists. What they sign counts for
-        nothing, but it is kept and passed on, since others may have seen it (R4.6)."""
+        """Returns the organisations that only a competing charter lists. What they sign is void,
+        but it is kept and passed on, since others may have seen it (R4.6)."""
         versions = (one for hash_ in sorted(self._charters) for one in self._charters[hash_].organisations)
         outside = {one.name: one for one in versions if charter.organisation(one.name) is None}
         return [replace(one, scopes=(), dois=(), has_left=True) for _, one in sorted(outside.items())]
 
     def manifest(self, organisation: str, membership: Optional[Membership] = None) -> Optional[Document]:
-        """Returns the manifest of `organisation` that is in force, or None."""
+        """Returns the manifest of `organisation` that is in effect, or None."""
         ranked = self._ranked(organisation, self.charter_chain(membership))
         return self._documents[ranked[-1]] if ranked else None
 
@@ -347,7 +348,7 @@ class KnownDocuments:
         self, organisation: Organisation, chain: Sequence[bytes], charter: CharterBody
     ) -> tuple[Instance, ...]:
         """Returns the instances that any manifest lists, each as the newest of these describes it.
-        The manifest in force decides which keys are closed."""
+        The manifest in effect decides which keys are revoked."""
         instances: dict[str, Instance] = {}
         keys: dict[bytes, tuple[str, InstanceKey]] = {}
         for manifest in (self._manifests[hash_] for hash_ in self._ranked(organisation.name, chain)):
@@ -355,7 +356,7 @@ class KnownDocuments:
             for instance in manifest.instances:
                 instances[instance.name] = instance
                 for key in instance.keys:
-                    keys.pop(key.key, None)  # so that its place is that in the newest manifest
+                    keys.pop(key.key, None)  # so that its position is that in the newest manifest
                     keys[key.key] = (instance.name, key)
         if organisation.has_left:
             keys = {key: (name, its._replace(ends=charter.closed.get(key, ()))) for key, (name, its) in keys.items()}
@@ -366,7 +367,7 @@ class KnownDocuments:
         return tuple(found)
 
     def _ranked(self, organisation: str, chain: Sequence[bytes]) -> list[bytes]:
-        """Returns the hashes of an organisation's manifests. The last one is in force."""
+        """Returns the hashes of an organisation's manifests. The last one is in effect."""
 
         def rank(hash_: bytes) -> tuple[int, int, bytes]:
             document = self._documents[hash_]

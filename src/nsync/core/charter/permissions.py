@@ -1,4 +1,4 @@
-"""Decides which statements count, and when their home made or first saw them (R3.1, R3.4, R3.6,
+"""Decides which statements are valid, and when their home made or first saw them (R3.1, R3.4, R3.6,
 R5.3-R5.6).
 
 This is the whole rule. A statement about scope *s* with home *h* by author *w* is effective if *w*
@@ -32,7 +32,7 @@ EFFECTIVE, WAITING, VOID = "effective", "waits", "void"
 
 
 class Ruling(NamedTuple):
-    """Tells whether a statement counts, and why."""
+    """Tells whether a statement is valid, and why."""
 
     standing: str
     """EFFECTIVE, WAITING or VOID."""
@@ -40,7 +40,7 @@ class Ruling(NamedTuple):
 
     @property
     def effective(self) -> bool:
-        """Tells whether the statement counts."""
+        """Tells whether the statement is valid."""
         return self.standing == EFFECTIVE
 
 
@@ -72,7 +72,7 @@ class LogView(Past, Protocol):
     """Answers the questions that rulings ask about the logs."""
 
     def first_seen(self, by: Organisation, dot: Dot) -> Optional[Stamp]:
-        """Returns the least stamp of the segments of `by` that count and have `dot`, another
+        """Returns the least stamp of the segments of `by` that are valid and have `dot`, another
         organisation's statement, in their past; None if there is none yet."""
         ...
 
@@ -82,16 +82,16 @@ class LogView(Past, Protocol):
 
 
 Position = tuple[Stamp, bool]
-"""When a home makes a statement (False), or first sees it (True). Stamps say when, since places in
-a log with branches have no order (R3.6)."""
+"""When a home makes a statement (False), or first sees it (True). Stamps say when, since positions
+in a log with branches have no order (R3.6)."""
 
 NEVER: Position = (Stamp(1 << 62, 0), True)
 """The position of statements that the home has not acknowledged: after all others."""
 
 
 class Rulings:
-    """Decides which statements count, by the charter and the logs. Make a new one for each state of
-    the logs."""
+    """Decides which statements are valid, by the charter and the logs. Make a new one for each
+    state of the logs."""
 
     def __init__(self, charter: Charter, logs: LogView) -> None:
         self.charter = charter
@@ -101,10 +101,10 @@ class Rulings:
     # ---- one statement
 
     def ruling(self, key: Key, slot: Slot) -> Ruling:
-        """Decides whether the statement counts.
+        """Decides whether the statement is valid.
 
-        Pass only statements of open keys, and those that lead to an end of a closed key. The others
-        are void anyway.
+        Pass only statements of valid keys, and those that lead to a last valid position of a
+        revoked key. The others are void anyway.
         """
         instance = self.charter.by_author(slot.dot.author)
         if instance is None:
@@ -126,7 +126,9 @@ class Rulings:
         if not needs_acknowledgement(key, slot.retract, slot.value):
             return granted
         if self.past.first_seen(home, slot.dot) is None:
-            return Ruling(WAITING, f"it removes, closes or publishes, so it counts once {home.name} acknowledges it")
+            return Ruling(
+                WAITING, f"it removes, closes or publishes, so it takes effect once {home.name} acknowledges it"
+            )
         return (
             Ruling(VOID, f"it only asks {home.name} to close the collection itself")
             if closes(key, slot.value)
@@ -140,7 +142,7 @@ class Rulings:
         itself, by all that is known here (R5.2).
 
         Pass `now_ms` to decide about a request: then a grant ends at its time. Whether a statement
-        counts never depends on a clock.
+        is valid never depends on a clock.
         """
         home = self.charter.home(scope)
         if home is None:
@@ -172,7 +174,7 @@ class Rulings:
         return Ruling(VOID, refused)
 
     def may_say(self, instance: Instance, key: Key, retract: bool, value: Any) -> bool:
-        """Tells whether a statement would count, or wait for the home, if `instance` made it now
+        """Tells whether a statement would be valid, or wait for the home, if `instance` made it now
         and had seen everything that is here."""
         owner, scope = owner_of(key), scope_of(key)
         if owner is not None and owner != instance.name:
@@ -195,7 +197,7 @@ class Rulings:
         }
 
     def may_count(self, author: bytes, key: Key) -> bool:
-        """Tells whether any statement of `author` about `key` can count: its organisation is the
+        """Tells whether any statement of `author` about `key` can be valid: its organisation is the
         home, or its instance has had a grant."""
         instance, owner, scope = self.charter.by_author(author), owner_of(key), scope_of(key)
         if instance is None or owner not in (None, instance.name):

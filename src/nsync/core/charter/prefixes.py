@@ -59,8 +59,8 @@ def entry_with(
 def proposed_changes(document: Document, known: KnownDocuments) -> dict[str, str]:
     """Returns the members whose prefixes a proposal would change, each with the change in words.
 
-    A change is overtaken as soon as a version in force has changed the member's entry, in this way
-    or another. So a mistyped proposal ends when the right one counts.
+    A change is overtaken as soon as a version in effect has changed the member's entry, in this way
+    or another. So a mistyped proposal ends when the right one takes effect.
     """
     if document.kind != CHARTER or document.body["version"] == 1:
         return {}

@@ -13,7 +13,7 @@ from nsync.core.charter.documents import (
 
 
 class Proposal(NamedTuple):
-    """Holds a document that does not count yet."""
+    """Holds a document that is not valid yet."""
 
     document: Document
     missing: tuple[str, ...]

@@ -23,4 +23,4 @@ def check_succession(before: CharterBody, after: CharterBody) -> None:
             raise ConfigError(f"charter: {was.name} loses its scopes {lost}; a home keeps them: put the prefixes back")
     for key, ends in before.closed.items():
         if not set(ends) <= set(after.closed.get(key, ())):
-            raise ConfigError(f"charter: an end of the closed key {key.hex()} is missing; ends can only be added")
+            raise ConfigError(f"charter: a last valid position of the revoked key {key.hex()} is missing; none may go")

@@ -1,8 +1,8 @@
 """Describes the branches of a log. If an author signs two histories, its log becomes a tree, and
-every branch counts (R4.4, R4.5).
+every branch is valid (R4.4, R4.5).
 
 This happens when a backup is restored, a machine is cloned, or a key is stolen. In each case what
-was signed counts, as if another author of the same instance had signed it. A branch begins with a
+was signed is valid, as if another author of the same instance had signed it. A branch begins with a
 segment that does not continue the end of the stored log; it may begin within a changeset. The order
 of arrival decides which of two histories becomes the branch, and which one continues the log before
 it. No reading depends on that.
@@ -20,7 +20,7 @@ another key, which is another author. The limit does not hold for segments that 
 organisation's segment names (R4.6)."""
 
 OPEN = (1 << 63) - 1
-"""The end of a branch that counts to its very end, however long it becomes."""
+"""The end of a branch that is valid to its very end, however long it becomes."""
 
 
 class Branch(Protocol):
@@ -63,10 +63,10 @@ def passes(path: BranchPath, position: LogPosition) -> bool:
 
 
 def counted_until(branches: Mapping[int, Branch], ends: Optional[Collection[LogPosition]]) -> dict[int, int]:
-    """Returns the last seq that counts on each branch of a log.
+    """Returns the last valid seq on each branch of a log.
 
-    While the key is open, `ends` is None and every branch counts to its end. Once the key is
-    closed, only what leads to one of `ends` counts.
+    While the key is valid, `ends` is None and every branch is valid to its end. Once the key is
+    revoked, only what leads to one of `ends`, its last valid positions, stays valid.
     """
     if ends is None:
         return dict.fromkeys(branches, OPEN)

@@ -13,7 +13,7 @@ from nsync.core.log.segment import NO_HASH
 from nsync.core.namespace import codec
 
 BEGINNING = Place(0, NO_HASH)
-"""The place before the first op, which every log has."""
+"""The position before the first op, which every log has."""
 
 REFUSALS_LOGGED_MAX = 8
 """How many refusals of one batch go to the log. A peer can cause any number of them."""
@@ -93,7 +93,7 @@ class Receipt(NamedTuple):
 
 
 class PeerWord(NamedTuple):
-    """Holds what an instance says of its comparisons of public collections. It is said in the
+    """Holds what an instance reports of its comparisons of public collections. It is sent in the
     exchange, and is in no log."""
 
     applied: bytes

@@ -130,7 +130,7 @@ class Constituent(_Key):
 
 
 class Rse(_Key):
-    """States that `instance` lends its storage element `rse` for reading."""
+    """States that `instance` shares its storage element `rse` for reading."""
 
     __slots__ = ()
     instance: str = _part(1)

@@ -187,7 +187,7 @@ def read_sheet(op: Wire) -> Sheet:
 @lru_cache(maxsize=2)
 def _read_columns(body: bytes) -> Any:
     """Returns the columns of a sheet: the names, the values of each varying field, and the paths at
-    each place that has its own. The last ones are kept, since one change reads them many times."""
+    each RSE that has its own. The last ones are kept, since one change reads them many times."""
     import zstandard
 
     return codec.load(zstandard.decompress(body))

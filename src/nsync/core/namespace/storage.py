@@ -1,4 +1,5 @@
-"""Encodes and decodes what an instance says about one of its RSEs (docs/developer/protocol.md).
+"""Encodes and decodes what an instance publishes about one of its RSEs
+(docs/developer/protocol.md).
 
 The field `storage` says all that a client from outside sees. nsync 0.2.0 keeps it unread, and reads
 `protocols` and `attributes`. These get only what that release understands rightly:
@@ -78,8 +79,8 @@ def shown_storage(
 ) -> tuple[tuple[StorageProtocol, ...], Attributes]:
     """Returns what is shown of an RSE whose three fields have these values.
 
-    `storage` counts if it has the right form, and was stated for these `protocols`. Otherwise 0.2.0
-    has spoken last. It said None for 0, and left out what an srm address needs.
+    `storage` is used if it has the right form, and was stated for these `protocols`. Otherwise
+    0.2.0 has published last. It stated None for 0, and left out what an srm address needs.
     """
     if is_storage(stated) and stated[0] == _digest(protocols):
         size = len(StorageProtocol._fields)

@@ -8,11 +8,11 @@ names
 - every row in the shared scopes, all open data, and all RSEs,
 - every row elsewhere that belongs to a DID which the catalogue shows and this instance may write
   about,
-- the replicas at RSEs that are no longer lent,
+- the replicas at RSEs that are no longer shared,
 - everything in these scopes that the catalogue shows and that has no row here.
 
-So it finds changes and deletions that were not reported. When other RSEs are lent than before, an
-audit names the replicas of shared DIDs at these RSEs. When a lent RSE gets another name or other
+So it finds changes and deletions that were not reported. When other RSEs are shared than before, an
+audit names the replicas of shared DIDs at these RSEs. When a shared RSE gets another name or other
 paths, a full audit follows, which also finds the replicas under the former name.
 
 An audit only names rows. What agrees with the catalogue makes no op, so a needless audit only costs
@@ -61,6 +61,9 @@ LENT = "other RSEs are lent"
 MOVED = "the name or the paths of a lent RSE have changed"
 ROUTINE_REASONS = frozenset((PERIODIC, PUBLISHED, LENT, MOVED))
 """Reasons that do not mean that a user's change was missed."""
+_TEXTS = {LENT: "other RSEs are shared", MOVED: "the name or the paths of a shared RSE have changed"}
+"""Words some reasons for operators. The reasons themselves are stored and compared, so they
+stay."""
 
 ROOTS_MAX = 1000
 """How many DIDs one mark may name."""
@@ -128,8 +131,12 @@ def pending(connection: Connection) -> list[str]:
         waits = "" if progress.transaction is None else _waits_for(connection, progress.transaction)
         if _can_pause(mark) and ended_ms(connection) is not None:
             waits = f": within {PAUSE_MS // 60_000} min after the last one; 'nsync bridge audit' begins it now"
-        found.append(f"{mark.reason}{scope}{begun}{waits}")
+        found.append(f"{_text_of(mark)}{scope}{begun}{waits}")
     return found
+
+
+def _text_of(mark: Row[Any]) -> str:
+    return _TEXTS.get(mark.reason, str(mark.reason))
 
 
 def _waits_for(connection: Connection, transaction: int) -> str:
@@ -160,7 +167,7 @@ def request_if_old(connection: Connection, now_ms: int, interval_ms: int) -> Non
 
 def _next(connection: Connection, now_ms: int) -> Optional[Row[Any]]:
     """Returns the mark to go on with: one that has begun, or the oldest. If the last full audit has
-    just ended, only marks for single DIDs or RSEs count."""
+    just ended, only marks for single DIDs or RSEs are returned."""
     columns = schema.audit.c
     is_narrow = columns.roots.is_not(None) | columns.rses.is_not(None)
     query = select(schema.audit).order_by(is_narrow, columns.place.is_(None), columns.id).limit(1)
@@ -197,7 +204,7 @@ def fill_outbox(
 ) -> bool:
     """Puts the next part of an audit, `rows_max` rows, into the outbox. Returns False if there is
     none, or if it waits for other transactions. `once_shared` has the ids of the RSEs that are no
-    longer lent."""
+    longer shared."""
     connection = catalogue.connection
     mark = _next(connection, now_ms)
     if mark is None:
@@ -238,10 +245,10 @@ def _begin(connection: Connection, mark: Row[Any], progress: _Progress) -> bool:
         if not running_transactions.sees_all_before(connection, first):
             if first != progress.transaction:
                 _save_progress(connection, mark, _Progress(transaction=first))
-                LOG.info("an audit waits until the transactions that run now have ended: %s", mark.reason)
+                LOG.info("an audit waits until the transactions that run now have ended: %s", _text_of(mark))
             return False
     if _is_full(mark):
-        LOG.info("everything that may be shared is looked at: %s", mark.reason)
+        LOG.info("a full audit begins: %s", _text_of(mark))
         missed = select(schema.audit.c.reason).where(schema.audit.c.reason.not_in(sorted(ROUTINE_REASONS)))
         if mark.reason in ROUTINE_REASONS and (reason := connection.execute(missed.limit(1)).scalar()):
             connection.execute(update(schema.audit).where(schema.audit.c.id == mark.id).values(reason=reason))
@@ -253,7 +260,7 @@ def _end(connection: Connection, mark: Row[Any], now_ms: int) -> None:
     connection.execute(delete(schema.audit).where(schema.audit.c.id == mark.id))
     if _is_full(mark):
         named_values.write(connection, _AUDITED, b"%d" % now_ms)
-        LOG.info("everything that may be shared was looked at")
+        LOG.info("the full audit has ended")
 
 
 def _save_progress(connection: Connection, mark: Row[Any], progress: _Progress) -> None:

@@ -5,8 +5,8 @@ Only the names of rows are captured. The drain reads the rows again, so the orde
 not matter, and a change that is undone before the drain has no effect.
 
 Rows are captured if they may be shared: those in shared scopes, and those of DIDs that the
-catalogue shows. Open-data rows are all captured, since PUBLIC shares what was private. An update
-counts only if a shared column has changed. In the end the drain decides what is shared.
+catalogue shows. Open-data rows are all captured, since PUBLIC shares what was private. An update is
+captured only if a shared column has changed. In the end the drain decides what is shared.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ CLOSURE, RANGE = "closure", "range"
   range        scope, two names: all DIDs after the first name, up to the second one
 
 A change of a DID's metadata or open data is captured as the DID. After a change of an RSE,
-`shared_rses` finds out which RSEs are lent.
+`shared_rses` finds out which RSEs are shared.
 """
 
 
@@ -47,7 +47,7 @@ class CapturedTable(NamedTuple):
     names: Sequence[str]
     """The columns that name a row."""
     columns: Sequence[str]
-    """The columns whose update counts."""
+    """The columns whose update is captured."""
     shared: str
     """The SQL condition for a row that may be shared. `{row}` stands for the row, `{schema}` for
     the schema of nsync's tables: empty, or with a dot at its end."""
@@ -115,8 +115,8 @@ _RSE = (
     *("rse", "deterministic", "deleted", "rse_type", "volatile", "staging_area"),
     *("availability_read", "availability_write", "availability_delete", "qos_class"),
 )
-"""The columns that are shared, or that the expression for lent RSEs may name. The other columns are
-attributes too, and are captured as such."""
+"""The columns that are shared, or that the expression for shared RSEs may name. The other columns
+are attributes too, and are captured as such."""
 _PROTOCOL = (
     *("scheme", "hostname", "port", "prefix", "impl", "extended_attributes"),
     *("read_lan", "read_wan", "third_party_copy_read"),

@@ -1,13 +1,13 @@
 """Wakes the node when Rucio has put something into the outbox, so that a change does not wait for
 the next poll.
 
-Every LOOK_S, a connection that stays open asks whether the outbox is empty. On PostgreSQL this
+Every LOOK_S, a connection that stays open polls the outbox. On PostgreSQL this
 reads the first entry of an index. On SQLite, `PRAGMA data_version` first tells whether another
 connection has committed. That takes microseconds, since it only reads some bytes of shared memory.
 
 The node does not depend on the watch. If the watch fails, the log says so once, the watch starts
 again, and meanwhile the node finds changes by its own poll. After a restart it finds what was
-committed in between. ADR 15 says why it asks again and again and is not notified.
+committed in between. ADR 15 says why it polls and is not notified.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ class Watch:
 
 
 class OutboxReader:
-    """Asks one database about its outbox, on a connection outside the pool. All calls must come
+    """Polls the outbox of one database, on a connection outside the pool. All calls must come
     from the same thread."""
 
     def __init__(self, engine: Engine) -> None:

@@ -20,7 +20,7 @@ class NotLent(NamedTuple):
     """Says that public files have no replica that other instances can read."""
 
     rse: str
-    """Where they have one, and which is not lent."""
+    """Where they have one, and which is not shared."""
     files: int
 
 
@@ -31,7 +31,7 @@ class Outgoing(NamedTuple):
     files: int
     scopes: tuple[str, ...]
     lent: tuple[str, ...]
-    """The RSEs that are lent."""
+    """The RSEs that are shared."""
     not_lent: tuple[NotLent, ...]
 
     def __str__(self) -> str:
@@ -39,7 +39,7 @@ class Outgoing(NamedTuple):
             return "nothing yet, since nothing is public in your scopes"
         what = f"public datasets and containers: {self.collections}, files: {self.files}"
         where = f", in the scopes {', '.join(self.scopes)}" if self.scopes else ""
-        return f"{what}{where}; replicas at {', '.join(self.lent) or 'no RSE, because none is lent'}"
+        return f"{what}{where}; replicas at {', '.join(self.lent) or 'no RSE, because none is shared'}"
 
 
 def _any_width(column: Column[Any]) -> Label[str]:
@@ -50,7 +50,7 @@ def _any_width(column: Column[Any]) -> Label[str]:
 
 def outgoing(session: Session, prefixes: Sequence[str], expression: str) -> Outgoing:
     """Returns what is public in the scopes that begin with one of `prefixes`, with everything in
-    it. `expression` selects the RSEs that are lent."""
+    it. `expression` selects the RSEs that are shared."""
     top = select(_any_width(OPEN.c.scope), _any_width(OPEN.c.name)).where(OPEN.c.state == OpenDataDIDState.PUBLIC)
     public = top.cte("public", recursive=True)
     held = select(CONTENTS.c.child_scope, CONTENTS.c.child_name)

@@ -1,10 +1,10 @@
-"""Finds the RSEs that are lent to the namespace: only their replicas are shared (R7.2).
+"""Finds the shared RSEs: only their replicas enter the namespace (R7.2).
 
 An operator selects them by an expression. It is evaluated when a node starts, and when Rucio's rows
 about RSEs have changed. The result is stored in `nsync_lent`, so that a drain does not need to look
 at all RSEs. When it changes, an audit reads the replicas at the RSEs that came or went, and
 publishes or withdraws them part by part. An RSE that others could not show as this Rucio does is
-not lent, although it is selected (`storage.offers`).
+not shared, although it is selected (`storage.offers`).
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from nsync.store import schema
 LOG = logging.getLogger(__name__)
 
 NAME_CHARS_MAX = 235
-"""How long the name of a lent RSE can be. Rucio holds 255 characters, and other instances put the
+"""How long the name of a shared RSE can be. Rucio holds 255 characters, and other instances put the
 name of this one and a `_` before it."""
 _ATTRIBUTES = models.RSEAttrAssociation.__table__
 _NONE_SELECTED = "empty set"
@@ -69,7 +69,7 @@ def renew(rows: Rows, expression: str) -> Optional[str]:
     and did not before, or no longer.
 
     Returns what is wrong with the expression or with an RSE that it selects, or None. If Rucio does
-    not understand the expression, the lent RSEs stay the same.
+    not understand the expression, the shared RSEs stay the same.
     """
     try:
         chosen = selected(rows.session, expression)
@@ -83,7 +83,7 @@ def renew(rows: Rows, expression: str) -> Optional[str]:
 
 
 def _lend(rows: Rows, wanted: Collection[str]) -> None:
-    """Lends those of the `wanted` RSEs that can be shared, and lets the drain publish what has
+    """Shares those of the `wanted` RSEs that allow it, and lets the drain publish what has
     changed."""
     session, before, kept = rows.session, offers.stored(rows.session.connection()), rows.lent()
     known = {*before, *kept}
@@ -99,10 +99,13 @@ def _lend(rows: Rows, wanted: Collection[str]) -> None:
             LOG.warning("RSE %s is not shared: %s", one.name, one.reason)
     if came:
         session.execute(insert(schema.lent), [{"rse_id": rse_id} for rse_id in came])
-        LOG.info("lent from now on, and their replicas are published: %s", _names(session, came))
+        LOG.info("these RSEs are shared from now on, and their replicas are published: %s", _names(session, came))
     if gone:
         session.execute(delete(schema.lent).where(schema.lent.c.rse_id.in_(gone)))
-        LOG.warning("not lent any more, and their replicas leave the shared namespace: %s", _names(session, gone))
+        LOG.warning(
+            "these RSEs are not shared any more, and their replicas leave the shared namespace: %s",
+            _names(session, gone),
+        )
     if came or gone:
         audit.request_for_rses(session.connection(), came + gone)
 
@@ -111,7 +114,7 @@ def _publish_changes(
     connection: Connection, kept: Collection[str], before: Mapping[str, Lending], now: Mapping[str, Lending]
 ) -> None:
     """Names the changed RSEs in the outbox, and requests an audit if replicas have other addresses.
-    An RSE that was lent and has no record was published by nsync 0.2.0."""
+    An RSE that was shared and has no record was published by nsync 0.2.0."""
     changed = [rse_id for rse_id in sorted(now) if now[rse_id] != before.get(rse_id, now[rse_id])]
     former = [FORMER + was.name for rse_id, was in before.items() if was.name != now.get(rse_id, Lending("")).name]
     if changed or former:
@@ -136,14 +139,14 @@ def matching(session: Session, expression: str) -> dict[str, str]:
         if isinstance(error, InvalidRSEExpression) and _NONE_SELECTED in str(error):
             return {}
         raise ConfigError(
-            f"[nsync] rse_expression = {expression} is none that Rucio understands, so the RSEs that were lent stay"
-            f" lent: {' '.join(map(str, error.args))}"
+            f"[nsync] rse_expression = {expression} is none that Rucio understands, so the shared RSEs stay"
+            f" the same: {' '.join(map(str, error.args))}"
         ) from error
     return {str(rse["id"]): str(rse["rse"]) for rse in found}
 
 
 def misnamed(chosen: Mapping[str, str]) -> Optional[str]:
-    """Says which of the selected RSEs are not lent, because of their names; None if all are."""
+    """Says which of the selected RSEs are not shared, because of their names; None if all are."""
     names = sorted(name for name in chosen.values() if not _is_nameable(name))
     if not names:
         return None
@@ -165,13 +168,13 @@ class MistypedAttribute(NamedTuple):
 
     def __str__(self) -> str:
         return (
-            f"RSE {self.rse} is not lent: it has the attribute {self.key}={self.value}, and only"
-            f" {self.wanted_key}={self.wanted_value} counts (if it should not be lent, remove the attribute)"
+            f"RSE {self.rse} is not shared: it has the attribute {self.key}={self.value}, and only"
+            f" {self.wanted_key}={self.wanted_value} shares it (if that is not wanted, remove the attribute)"
         )
 
     @property
     def fix(self) -> str:
-        """Returns the command that lends the RSE."""
+        """Returns the command that shares the RSE."""
         return f"rucio rse attribute set {self.rse} --key {self.wanted_key} --value {self.wanted_value}"
 
 
@@ -182,7 +185,8 @@ def how_to_lend(rse: str, expression: str) -> str:
 
 
 def mistyped(session: Session, expression: str) -> list[MistypedAttribute]:
-    """Returns the attributes by which somebody has probably tried to lend an RSE that is not lent.
+    """Returns the attributes by which somebody has probably tried to share an RSE that is not
+    shared.
 
     They are not taken for what they mean: Rucio's open-data listing would not show such an RSE.
     """

@@ -97,7 +97,7 @@ def _trigger(schema: str, prefix: str, one: CapturedTable, event: str, referenci
 
 
 def _into(schema: str, one: CapturedTable, event: str) -> str:
-    """Returns the INSERT into the outbox. After an update, a row counts if no row had the same
+    """Returns the INSERT into the outbox. After an update, a row is captured if no row had the same
     shared columns before."""
     values = ", ".join(f"replace(r.{name}::text, '-', '')" if name in _UUIDS else f"r.{name}" for name in one.names)
     into = f"INSERT INTO {schema}.nsync_outbox (kind, {', '.join('abcd'[: len(one.names)])})"

@@ -16,7 +16,7 @@ from nsync.store import schema
 from nsync.store.sql.long_keys import key_in
 
 DIDS_MAX = 5000
-"""How many DIDs of the catalogue one transaction looks at."""
+"""How many DIDs of the catalogue one transaction reads."""
 
 BEGINNING = ("", "")
 

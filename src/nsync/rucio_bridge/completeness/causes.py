@@ -24,7 +24,7 @@ TEXT_CHARS_MAX = 600
 
 FIXES = {
     codes.WITHHELD: "'nsync did withheld' at {home} lists what is withheld, and what to do",
-    codes.CONFLICT: "'nsync conflict list' shows what a rule has overruled, and who can change it",
+    codes.CONFLICT: "'nsync conflict list' shows what a merge rule has overruled, and who can change it",
     codes.LOST: (
         "{home} reopens the dataset, attaches the files again if it or a mirror has them, and closes it; Rucio attaches"
         " a LOST file only under a new name, or after its mark was ended in the database"
@@ -50,10 +50,10 @@ FIX_UNREADABLE_HERE = (
 
 AT_HOME = {
     codes.WITHHELD: "{home} withholds some of it",
-    codes.CONFLICT: "a rule has overruled some of what {home} holds",
+    codes.CONFLICT: "a merge rule has overruled some of what {home} holds",
     codes.LOST: "files were lost at {home} after it was closed",
 }
-"""The causes that an inventory names, and how other instances say them."""
+"""The causes that an inventory names, and how other instances name them."""
 
 
 def fix_of_unreadable(tx: RucioTransaction, did: Did) -> str:

@@ -24,7 +24,7 @@ from nsync.store.sql.queries import chunks
 
 _AT = ("c.scope", "c.name")
 _READABLE = "readable RSEs"
-"""The name of the stored value with the RSEs that could be read at the last look."""
+"""The name of the stored value with the RSEs that could be read at the last check."""
 
 
 class DueCollections:

@@ -147,7 +147,7 @@ class _Inspection:
         held = self._pass(thorough=True)
         if held[:3] != stated[:3] and not self._is_explained:
             what = "files" if held.content != stated.content else "metadata"
-            # The home may not have heard yet that a rule has overruled it.
+            # The home may not know yet that a rule has overruled it.
             overruled = min(self.tx.catalogue.conflicts(self.collections), default=self.root.did)
             text = f"the {what} here are not those that {self.home} holds"
             Troubles(self.tx, [overruled]).add(self.causes, overruled, text, codes.DIFFERS)
@@ -213,7 +213,7 @@ class _Inspection:
         return found
 
     def _shared_values(self, did: Did, row: DidEntry, entry: DidEntry) -> tuple[Identity, dict[str, Any]]:
-        """Returns what counts of a row: at the home all that is not private, and elsewhere the
+        """Returns what is compared of a row: at the home all that is not private, and elsewhere the
         fields that are shared."""
         values, wanted = _values(row), _values(entry)
         if not self._is_own(did):

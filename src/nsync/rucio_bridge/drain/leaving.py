@@ -101,7 +101,8 @@ class Leaving:
         return plain - {link.child for link in links if link in holding}
 
     def _stated_links(self, dids: Collection[Did]) -> set[Fact]:
-        """Returns the stated replicas of `dids`, and their stated places in other DIDs."""
+        """Returns the stated replicas of `dids`, and their stated links to the DIDs that hold
+        them."""
         keys = (key for about in self._tx.catalogue.about(dids).values() for key in about.slots)
         return {key for key in keys if not isinstance(key, Attribute)}.union(self._tx.catalogue.packed.entries_of(dids))
 

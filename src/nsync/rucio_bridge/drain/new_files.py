@@ -198,7 +198,7 @@ class NewFiles:
 
     def _is_shared(self, did: Did) -> Optional[bool]:
         """Tells whether a collection or archive is shared. None if it or something that holds it is
-        PUBLIC, and nobody has looked yet what this shares; for reopened open data, whose late
+        PUBLIC, and it is not known yet what this shares; for reopened open data, whose late
         attachments must be stated alone; and for what is withdrawn."""
         if did not in self._sharing:
             shared = did.scope in self._shared_scopes or did in self._opening or bool(self.tx.catalogue.entries([did]))
@@ -211,8 +211,8 @@ class NewFiles:
         return bool(withdrawn.among(self.tx.connection, [did]))
 
     def _read_rses(self, part: FilePart, sizes: Mapping[str, int]) -> dict[str, tuple[str, ...]]:
-        """Returns the ids of the lent RSEs where each file is with the right size. Keeps the paths
-        that do not follow from the names."""
+        """Returns the ids of the shared RSEs where each file is with the right size. Keeps the
+        paths that do not follow from the names."""
         found: dict[str, tuple[str, ...]] = {}
         lent = self.rows.lent()
         rules = {id: self.rows.path_rule(rse) for id, rse in self.rows.rses(lent).items() if id in lent}

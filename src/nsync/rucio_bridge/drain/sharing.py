@@ -55,9 +55,9 @@ class Sharing:
     def shared(self, facts: FactSet, again: Collection[Fact] = ()) -> FactSet:
         """Returns those of `facts` that are shared, with all that is shared because of them (R7.2).
 
-        Each DID comes with its replicas and with its place in other DIDs, and those in `again` also
-        with all that is in them. Everything else stays private. What is in something PUBLIC is
-        added to `facts` on the way.
+        Each DID comes with its replicas and with its links to the DIDs that hold it, and those in
+        `again` also with all that is in them. Everything else stays private. What is in something
+        PUBLIC is added to `facts` on the way.
         """
         closure, opened = self._public_closure(facts, again)
         facts.update(self.late)

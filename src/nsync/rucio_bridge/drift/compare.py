@@ -9,8 +9,8 @@ difference has a standing:
                catalogue's entry back on request.
   unheard      This instance may publish it and has not. A full audit publishes it.
   unpublished  The same, but its name is in the outbox, or an audit is under way.
-  outruled     This instance published it. It waits for the home, or a rule prefers another
-               statement ('nsync explain').
+  outruled     This instance published it. It waits for the home, or a merge rule prefers
+               another statement ('nsync explain').
   withheld     It cannot be shared ('nsync did withheld').
   kept         It left the namespace, and its row stays: users here made it, or something here
                depends on it.
@@ -18,7 +18,7 @@ difference has a standing:
 
 Private rows are never reported. The same rule as in `capture` decides what is private. Only what
 the catalogue has is compared, so no sizes of collections, no accounts and no dates. This instance's
-own replicas count if their RSE is lent.
+own replicas are compared if their RSE is shared.
 """
 
 from __future__ import annotations
@@ -103,7 +103,7 @@ class Difference(NamedTuple):
         if self.standing == DRIFT:
             if self.why:
                 return self.why
-            does = "removes the row" if self.what == EXTRA else f"writes what {self.owner} says"
+            does = "removes the row" if self.what == EXTRA else f"writes what {self.owner} has published"
             if self.what == OTHER and self.catalogue is None:
                 does = f"deletes it, since {self.owner} has no such value"
             return f"'nsync diff --repair' {does}"

@@ -136,7 +136,7 @@ class Repair:
             if owner not in self._proxies:
                 reason = f"account {owner!r} made it here, in a scope of another instance: erase it"
                 yield did, reason
-        yield from ((fact, "no instance lends it: remove the RSE in Rucio") for fact in extra if isinstance(fact, Rse))
+        yield from ((fact, "no instance shares it: remove the RSE in Rucio") for fact in extra if isinstance(fact, Rse))
 
     def _other_identities(self, state: Catalogue, dids: Collection[Did]) -> Iterator[tuple[Fact, str]]:
         """Yields DIDs that are really different here: not rows of the bridge that somebody

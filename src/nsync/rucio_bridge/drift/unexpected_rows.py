@@ -1,10 +1,10 @@
-"""Finds rows in shared places that the catalogue does not show, such as files that a local admin
-attached to a foreign dataset.
+"""Finds rows in shared scopes and at shared RSEs that the catalogue does not show, such as files
+that a local admin attached to a foreign dataset.
 
 The database counts first. If a scope or an RSE has as many rows as the catalogue has entries with a
 row, there are no others, and its rows are not read.
 
-Private rows are never read. The shared places are the shared scopes, foreign scopes, DIDs that the
+Private rows are never read. It searches the shared scopes, foreign scopes, DIDs that the
 catalogue shows with all that is in them, foreign RSEs, and PUBLIC open data.
 """
 

@@ -123,8 +123,8 @@ def engine_problem(engine: Engine) -> Optional[str]:
     if name == "sqlite":
         return (
             "[database] default begins with 'sqlite:', with which Rucio loses calls beside a second writer; write"
-            " 'sqlite+nsync:' in its place, here and as sqlalchemy.url in alembic.ini, and restart Rucio (README,"
-            " 'Beside your own Rucio', step 2)"
+            " 'sqlite+nsync:' in its place, here and as sqlalchemy.url in alembic.ini, and restart Rucio"
+            " (docs/operator/installing.md)"
         )
     if name == "postgresql":
         return _wrong_driver(driver)

@@ -88,7 +88,7 @@ def require_supported() -> None:
 
 
 def mixed() -> Optional[str]:
-    """Says that rucio and rucio-clients are of different releases, and how to mend it; None if
+    """Says that rucio and rucio-clients are of different releases, and how to fix it; None if
     they are not."""
     found = _recorded()
     if len(set(found.values())) < 2:

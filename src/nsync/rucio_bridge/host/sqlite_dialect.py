@@ -9,8 +9,7 @@ The stock dialect loses calls beside a second writer. `sqlite3` opens a *deferre
 the first write. Rucio's core fills temporary tables: its transactions begin with `DELETE FROM
 <temporary table>`, then read the real tables, and write them last. At that write SQLite must turn a
 read lock into a write lock. If another process has written in between, waiting cannot help, so
-SQLite fails at once and ignores the busy timeout. Beside a writer, two stock clients lost 57 of 238
-calls in this way. Neither a longer timeout nor WAL helped. With this dialect they lost none of 357.
+SQLite fails at once and ignores the busy timeout. Neither a longer timeout nor WAL helps. ADR 3 has the measurements.
 
 It uses four settings:
 
@@ -18,7 +17,7 @@ It uses four settings:
   apply. SQLAlchemy ignores `isolation_level` in a URL, so this needs a dialect.
 - WAL lets readers go on while one process writes.
 - `synchronous=FULL` syncs the WAL at every commit. The usual NORMAL may lose the last commits at a
-  power cut; then peers would hold segments that their author no longer knows (R4.6).
+  power cut; then peers would hold segments that their author no longer knows.
 - `foreign_keys=ON` is set by Rucio for its own engine only. This sets it for nsync's engines too.
 """
 

@@ -97,8 +97,8 @@ def add_dataset(session: Session, keeping: Keeping, account: InternalAccount) ->
 
 
 def is_taken_over(session: Session, keeping: Keeping) -> bool:
-    """Tells whether users have given the kept files a rule or a place of their own. Then no file is
-    taken out of their dataset, since that would end this protection too."""
+    """Tells whether users have given the kept files a rule or a parent of their own. Then no file
+    is taken out of their dataset, since that would end this protection too."""
     its = [keeping.inner, keeping.dataset]
     is_child = (CONTENTS.c.child_scope == InternalScope(KEPT_SCOPE)) & CONTENTS.c.child_name.in_(its)
     parents = session.execute(select(CONTENTS.c.scope, CONTENTS.c.name).where(is_child))
@@ -123,7 +123,7 @@ def end_if_unused(session: Session, keeping: Keeping) -> None:
 def end(session: Session, keeping: Keeping) -> None:
     """Takes the kept files away from the rules of a container, moves these back, and deletes it.
 
-    The dataset stays with its files if users have given it a rule or a place of their own. A rule
+    The dataset stays with its files if users have given it a rule or a parent of their own. A rule
     stays on the container if it cannot go back.
     """
     container, origin = (KEPT_SCOPE, keeping.container), (keeping.scope, keeping.name)

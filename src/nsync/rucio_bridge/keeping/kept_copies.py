@@ -91,7 +91,7 @@ def release(session: Session, dids: Collection[str], last_too: bool) -> Released
                 containers.end(session, keeping)
             elif count and containers.is_taken_over(session, keeping):
                 raise ConfigError(
-                    f"nothing is released: {did} is in {KEPT_SCOPE}:{keeping.dataset}, which has a rule or a place of"
+                    f"nothing is released: {did} is in {KEPT_SCOPE}:{keeping.dataset}, which has a rule or a parent of"
                     f" its own that would lose the file. Release all of {keeping.scope}:{keeping.name}, or end that"
                 )
             elif count:

@@ -192,7 +192,7 @@ _SCOPES = {
     fields.RSE: (),
     fields.REPLICA: (1,),
 }
-"""Where the scopes stand in a fact of each kind."""
+"""Where the scopes are in a fact of each kind."""
 
 
 def _scope_reason(scope: str) -> Optional[str]:

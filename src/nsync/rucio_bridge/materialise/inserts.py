@@ -159,11 +159,11 @@ class Inserts:
         """
         if not wanted:
             return None
-        places = {place: (rse.id, rse.deterministic) for place, rse in rses.items()}
         letters = _LETTERS if mine else _FOREIGN_LETTERS
         rows = [
-            (internal(r[1]), r[2], places[r[3:]][0], None if places[r[3:]][1] else entry.path, letters[entry.state])
-            for r, entry in wanted.items()
+            (internal(scope), name, local.id, None if local.deterministic else entry.path, letters[entry.state])
+            for (_, scope, name, instance, rse), entry in wanted.items()
+            for local in [rses[instance, rse]]
         ]
         new = self._new(PLACES, REPLICAS, _REPLICA, rows, (lambda: None) if mine else self._move)
         if not new:

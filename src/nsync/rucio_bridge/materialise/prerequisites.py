@@ -42,7 +42,7 @@ def map_scopes(tx: RucioTransaction, scope_map: Mapping[str, str]) -> None:
         ):
             way_out = f"write {scope}:{was} there" if was != scope else f"take {scope} out of it"
             raise ConfigError(
-                f"[nsync] scope_map: DIDs of {home.name}'s scope {scope} stand here as {was}, and cannot be renamed;"
+                f"[nsync] scope_map: DIDs of {home.name}'s scope {scope} are here as {was}, and cannot be renamed;"
                 f" {way_out}"
             )
         owner = _owner(session, name)

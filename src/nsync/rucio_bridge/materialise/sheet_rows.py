@@ -93,7 +93,7 @@ class SheetRows:
         return True
 
     def _fits(self, sheets: Sequence[Sheet], samples: Mapping[Fact, Entry]) -> bool:
-        """Tells whether all rows can be added, as far as that can be told before."""
+        """Tells whether all rows can be added, as far as that can be known before."""
         types = {fields.ATTACHMENT: fields.DATASET, fields.CONSTITUENT: fields.FILE}
         wanted = {(Did(*holder[1:]), types[holder.kind]) for sheet in sheets for holder in sheet.holders}
         holders = {did for did, _ in wanted}
@@ -110,7 +110,7 @@ class SheetRows:
 
     def _stage(self, sheets: Sequence[Sheet], place: int) -> _Values:
         """Stages the files with the values in which they differ, and with their paths at one
-        place."""
+        RSE."""
         same = sheets[0].same
         varying = [f for f in _FIELDS if any(f in one.columns or one.same.get(f) != same.get(f) for one in sheets)]
         as_text = _HEX if self.session.connection().dialect.name == "sqlite" else _CHECKSUMS

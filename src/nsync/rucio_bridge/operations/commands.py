@@ -30,7 +30,7 @@ RECORD_IDS = "record ids"
 """The name of the batch of all DIDs that are here without their record id."""
 
 KEEPINGS = " containers of kept copies"
-"""The name under which these are looked at. It comes first: they may hold rows of batches."""
+"""The name under which these are checked. It comes first: they may hold rows of batches."""
 
 KEPT_ROWS_MAX = 1000
 """Up to how many rows that only stay a batch is tried each time."""

@@ -1,7 +1,7 @@
 """Takes a DID of another organisation out of this Rucio, because its operator wants so.
 
 The DID is parked (`parked.hide`). So nothing brings it back before the operator says so, and
-nothing is said to other instances: what is parked is never published as removed.
+nothing is published: what is parked is never published as removed.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""Shares storage: what is said of a lent RSE, and how a foreign one is set up."""
+"""Shares storage: what is published of an own RSE, and how a foreign one is set up."""

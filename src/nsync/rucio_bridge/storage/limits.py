@@ -1,4 +1,4 @@
-"""Says which storage cannot be shared. A peer parks such a protocol, so its origin does not lend
+"""Says which storage cannot be shared. A peer parks such a protocol, so its origin does not share
 the RSE at all."""
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ def protocol_problem(protocol: StorageProtocol) -> Optional[str]:
             " peer"
         )
     if SCHEME.fullmatch(protocol.scheme) is None or HOSTNAME.fullmatch(protocol.hostname) is None:
-        host = protocol.hostname.rpartition("@")[2]  # a password may stand before it
+        host = protocol.hostname.rpartition("@")[2]  # a password may come before it
         return f"has a protocol at {protocol.scheme!r} {host!r}, which is no scheme and host"
     if WEB_SERVICE_PATH.fullmatch(protocol.web_service_path or "") is None:
         return f"has a {protocol.scheme} protocol whose web_service_path is no path like '/srm/managerv2?SFN='"

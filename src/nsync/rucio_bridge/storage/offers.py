@@ -1,4 +1,4 @@
-"""Remembers how each lent RSE was when it was looked at last, and finds what has changed since.
+"""Remembers how each shared RSE was when it was last inspected, and finds what has changed since.
 
 No trigger tells what a change of an RSE means for its replicas, and no poll finds a deleted
 attribute. So the RSEs are compared with this record each time that they may have changed.
@@ -20,7 +20,7 @@ from nsync.rucio_bridge.tables.lookup import internal, look_up
 from nsync.rucio_bridge.tables.rows import REPLICAS, RSE_ID, Rows
 from nsync.store.sql import named_values
 
-_NAME = "lent RSEs"
+_NAME = "lent RSEs"  # a stored name
 
 
 class Lending(NamedTuple):

@@ -1,11 +1,11 @@
 """Finds foreign protocols that could reach the storage of this site (R7.4).
 
 Rucio's servers, FTS and users would read there with this site's credentials, at paths that another
-member has chosen. So such an RSE is parked, unless the operator allows that place.
+member has chosen. So such an RSE is parked, unless the operator allows that location.
 
 Two protocols may reach the same files if they have the same host, and one prefix lies in the other.
-One storage serves the same files at several ports, so ports count only on loopback. A `file`
-protocol reads whatever is mounted, so only its prefix counts. No name is looked up in the DNS.
+One storage serves the same files at several ports, so ports are compared only on loopback. A `file`
+protocol reads whatever is mounted, so only its prefix is compared. No name is looked up in the DNS.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ class OwnStorage:
         self._rows, allowed = rows, settings.allowed(rows.session.connection())
         self._allowed = [place for url in allowed or () for place in _places(_protocol_at(url))]
         self._own: dict[str, set[tuple[_Place, str]]] = defaultdict(set)
-        """The places by host, each with the name of its RSE."""
+        """The locations by host, each with the name of its RSE."""
         self._foreign: dict[str, list[StorageProtocol]] = {}
         if allowed is not None:
             self._read()
@@ -147,7 +147,8 @@ def _url(scheme: str, place: _Place) -> str:
 
 
 def _overlap(one: _Place, other: _Place) -> bool:
-    """Tells whether one of two places at a host may lie in the other. Some storage ignores case."""
+    """Tells whether one of two locations at a host may lie in the other. Some storage ignores
+    case."""
     first, second = one.path.casefold(), other.path.casefold()
     is_nested = first.startswith(second) or second.startswith(first)
     return is_nested and (one.port == other.port or 0 in (one.port, other.port))

@@ -31,7 +31,7 @@ DOWNTIME = "nsync_downtime"
 whether it was open here before. So an RSE that the local operator has closed stays closed."""
 
 NOT_LENT = RseEntry((), ())
-"""What is said of an RSE that was lent once, and is not lent, renamed or deleted now."""
+"""What is published of an RSE that was shared once, and is not shared, renamed or deleted now."""
 
 PROTOCOLS = models.RSEProtocol.__table__
 _WRITING = ("write_lan", "write_wan", "delete_lan", "delete_wan", "third_party_copy_write")
@@ -113,7 +113,7 @@ def _extended(text: Optional[str]) -> Mapping[str, str]:
 
 
 def own_entry(rse: LocalRse, protocols: Sequence[Row[Any]]) -> RseEntry:
-    """Returns what this instance says about an RSE that it lends."""
+    """Returns what this instance publishes about an RSE that it shares."""
     return RseEntry(storage.from_outside(map(protocol_of, protocols)), _attributes(rse, rse.columns))
 
 

@@ -33,17 +33,17 @@ class StorageSettings(NamedTuple):
 
 
 def stored(connection: Connection) -> StorageSettings:
-    """Returns the settings that are in force."""
+    """Returns the settings that are in effect."""
     return StorageSettings(*json.loads(named_values.read(connection, _NAME) or b"[]"))
 
 
 def allowed(connection: Connection) -> Optional[Sequence[str]]:
-    """Returns `allowed` of the settings in force; None until a node has stored its settings. That
+    """Returns `allowed` of the settings in effect; None until a node has stored its settings. That
     node then checks the RSEs that are here already."""
     return None if named_values.read(connection, _NAME) is None else stored(connection).allowed
 
 
 def store(connection: Connection, settings: StorageSettings) -> None:
-    """Puts `settings` in force."""
+    """Stores `settings`, which then take effect."""
     if (value := json.dumps(settings).encode()) != named_values.read(connection, _NAME):
         named_values.write(connection, _NAME, value)

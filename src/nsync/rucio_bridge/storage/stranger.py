@@ -1,6 +1,6 @@
-"""Reads one byte of a shared file as a stranger would: without any credential.
+"""Reads one byte of a shared file as an unauthenticated client.
 
-It calls only the host that the protocol of a lent RSE names. It uses no proxy, and follows no
+It calls only the host that the protocol of a shared RSE names. It uses no proxy, and follows no
 redirection to another host.
 """
 
@@ -24,8 +24,8 @@ _HTTP = {"https": "https", "davs": "https", "http": "http", "dav": "http"}
 
 
 def read_problem(protocols: Sequence[StorageProtocol], path: str) -> Optional[str]:
-    """Says why a stranger cannot read the file at `path`, or why that is not known; None if it
-    works. It tries the best protocol that it can speak."""
+    """Says why an unauthenticated client cannot read the file at `path`, or why that is not known;
+    None if it works. It tries the best protocol that it can speak."""
     ranked = sorted((one for one in protocols if one.wan is not None), key=lambda one: one.wan or 0)
     for one in ranked:
         at, whole = f"{one.hostname}:{one.port}" if one.port else one.hostname, _below(one.prefix, path)

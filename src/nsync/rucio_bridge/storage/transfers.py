@@ -47,7 +47,7 @@ _NONE = _Connected(None, None, [], [])
 
 
 def connect(session: Session) -> None:
-    """Makes attributes and distances follow the settings in force. Call it when these or the RSEs
+    """Makes attributes and distances follow the settings in effect. Call it when these or the RSEs
     have changed."""
     connection = session.connection()
     wanted, kept = settings.stored(connection), named_values.read(connection, _NAME)

@@ -54,12 +54,12 @@ class PrivateKeys(NamedTuple):
 
 
 def stored(connection: Connection) -> PrivateKeys:
-    """Returns the keys that are in force."""
+    """Returns the keys that are in effect."""
     return PrivateKeys(tuple(json.loads(named_values.read(connection, _STORED) or b"[]")))
 
 
 def store(connection: Connection, patterns: Collection[str]) -> bool:
-    """Puts these keys in force. Tells whether they are others than before."""
+    """Stores these keys, which then take effect. Tells whether they are others than before."""
     wanted = tuple(sorted(set(patterns)))
     if wanted == stored(connection).patterns:
         return False

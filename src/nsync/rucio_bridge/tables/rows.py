@@ -143,7 +143,7 @@ class Rows:
         return self._by_fact.setdefault(fact, None)
 
     def forget_rses(self) -> None:
-        """Forgets all RSEs that were read: some were added, or others are lent."""
+        """Forgets all RSEs that were read: some were added, or others are shared."""
         self._rses, self._by_fact, self._lent, self.path_rules = {}, {}, None, {}
 
     def path_rule(self, rse: LocalRse) -> PathRule:
@@ -227,7 +227,7 @@ class Rows:
             ):
                 state = ReplicaState(row.state).name
                 if mine and state not in fields.STATES:
-                    continue  # a foreign replica counts in any state, whatever local users declared
+                    continue  # a foreign replica is read in any state, whatever local users declared
                 did = Did(external(row.scope), row.name)
                 if not mine:
                     yield Replica(did, rse), ForeignReplicaRow((row.path or "").lstrip("/"), state)
@@ -299,12 +299,12 @@ class Rows:
 
     def links_to(self, dids: Collection[Did]) -> set[Fact]:
         """Returns the attachments and constituents with one of `dids` at either end, and the
-        replicas of `dids` at lent RSEs."""
+        replicas of `dids` at shared RSEs."""
         return self._links(_PARENT, dids) | self.links_of(dids)
 
     def links_of(self, dids: Collection[Did], excluded: Excluded = None) -> set[Fact]:
         """Returns the attachments and constituents that put `dids` into something, and the replicas
-        of `dids` at lent RSEs."""
+        of `dids` at shared RSEs."""
         found, wanted = self._links(_CHILD, dids, excluded), list(map(names_of, dids))
         replicas = self._look_up(f"c.scope, c.name, {RSE_ID}", f"{REPLICAS.name} c", _PARENT, wanted)
         located = [(Did(external(scope), name), rse_id) for scope, name, rse_id in replicas if rse_id in self.lent()]

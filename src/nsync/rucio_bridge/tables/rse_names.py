@@ -16,7 +16,7 @@ ORIGIN = "nsync_origin"
 SHARED_NAME = "nsync_rse"
 """The attribute with the shared name of a foreign RSE, if the operator chose its name here."""
 FORMER = "former:"
-"""Stands before a name that no RSE of this instance has any more, in place of an id in the
+"""Comes before a name that no RSE of this instance has any more, in place of an id in the
 outbox."""
 
 

@@ -7,8 +7,8 @@ scope is never taken for the foreign one: it is not written, removed or publishe
 its own inverse, so one function translates in both directions. All code that reads or writes a
 scope column uses it (`lookup.internal`, `lookup.external`).
 
-The map is stored in the database and is in force for one transaction, so all processes use the same
-map.
+The map is stored in the database and is in effect for one transaction, so all processes use the
+same map.
 """
 
 from __future__ import annotations
@@ -48,8 +48,8 @@ def stored_swaps(connection: Connection) -> dict[str, str]:
 
 
 def store_map(connection: Connection, scope_map: Mapping[str, str]) -> None:
-    """Puts `scope_map` in force from the next transaction on. `prerequisites.map_scopes` checks it
-    before."""
+    """Lets `scope_map` take effect from the next transaction on. `prerequisites.map_scopes` checks
+    it before."""
     connection.execute(delete(schema.scope_name))
     if scope_map:
         rows = [{"scope": scope, "local": local} for scope, local in scope_map.items()]

@@ -1,5 +1,5 @@
-"""Finds what an instance still has to say about the statements of other organisations in its scopes
-(R5.6)."""
+"""Finds what an instance still has to publish about the statements of other organisations in its
+scopes (R5.6)."""
 
 from __future__ import annotations
 

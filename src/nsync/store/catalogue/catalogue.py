@@ -164,7 +164,7 @@ class Catalogue:
 
     def history(self, key: Key) -> list[tuple[LocatedStatement, Optional[Ruling]]]:
         """Returns every applied statement about `key` as `Statements.history` does, with those that
-        name a large value of it. The text of a large value is read only while it stands."""
+        name a large value of it. The text of a large value is read only while it is in effect."""
         found = self.statements.history(key)
         if isinstance(key, Attribute) and large_values.can_be_large(key.field):
             texts = {slot.dot: slot for slot in self.values([key]).get(key, ())}
@@ -176,7 +176,7 @@ class Catalogue:
     def explain(self, key: Key) -> Explanation:
         """Explains what the catalogue shows about `key`: every statement and its effect, the rule
         that decided, and what would change the result."""
-        void = Ruling(VOID, "its key is closed, and it lies outside the part of the log that still counts")
+        void = Ruling(VOID, "its key is revoked, and it lies beyond the last valid positions of the log")
         statements = [RuledStatement(one.slot, ruling or void) for one, ruling in self.history(key)]
         fact = fact_of(key)
         return explain(

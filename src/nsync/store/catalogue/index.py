@@ -49,7 +49,7 @@ DATABASES_KEPT = 8
 
 
 class IndexKey(NamedTuple):
-    """Names a place in the index under which ops are listed."""
+    """Names a key of the index, under which ops are listed."""
 
     node: int
     key: int
@@ -77,7 +77,7 @@ class NameHashes:
         return found | kind
 
     def about(self, key: Any) -> IndexKey:
-        """Returns the place of the statements about `key`."""
+        """Returns the index key of the statements about `key`."""
         tag = key[0]
         if tag == fields.ATTACHMENT:
             return IndexKey(self.node((fields.DID, key[3], key[4]), LINK), self.node((fields.DID, key[1], key[2])))
@@ -93,7 +93,8 @@ class NameHashes:
         return IndexKey(self.node(key), 0)
 
     def of_statement(self, key: Any, value: Any) -> Iterator[IndexKey]:
-        """Returns all places under which a statement is listed. `value` is None for a Retract."""
+        """Returns all index keys under which a statement is listed. `value` is None for a
+        Retract."""
         yield self.about(key)
         tag = key[0]
         if tag == fields.ATTACHMENT or tag == fields.CONSTITUENT:

@@ -54,7 +54,8 @@ def outdated_keys(connection: Connection, statements: Statements) -> set[Any]:
         return set()
     if known is not None and known not in _EARLIER:
         raise ConfigError(
-            "the catalogue is behind the logs, or was derived by the rules of another nsync; run 'nsync bridge rebuild'"
+            "the catalogue is behind the logs, or was derived by the merge rules of another nsync;"
+            " run 'nsync bridge rebuild'"
         )
     mark_current(connection)
     if known is None:

@@ -1,7 +1,7 @@
 """Reads statements through the index: slots, claims, and the history of a key (R3.3, R3.6).
 
 Slot (key, branch) is the effective statement with the greatest seq on that branch. So the newest
-statement is read first. If it does not count, because it is void or waits for the home, older ones
+statement is read first. If it is not valid, because it is void or waits for the home, older ones
 are read, a few more each time. If the author never had a right to make statements about the key,
 none are read. So the cost does not grow with the number of older statements, unless a revocation
 has made many of them void.
@@ -66,11 +66,11 @@ class Statements:
         """Returns the effective slots of each key that has any. If the same instance has answered
         one on another branch, it is left out."""
         wanted = set(wanted)
-        ends = self._ends(_AT_PLACE, list(map(self.hashes.about, wanted)), map(anchor_of, wanted))
+        ends = self._ends(_AT_KEY, list(map(self.hashes.about, wanted)), map(anchor_of, wanted))
         return self._newest_slots(ends, wanted.__contains__)[0]
 
     def about(self, dids: Collection[Did]) -> dict[Did, DidStatements]:
-        """Returns all that counts about each DID, and about what is indexed under it."""
+        """Returns the valid statements about each DID, and about what is indexed under it."""
         found: dict[Any, dict[Key, Sequence[Slot]]] = {did: {} for did in dids}
         nodes = [(node | ITSELF, node | LINK) for node in map(self.hashes.node, found)]
         ends = self._ends("a.node IN (t.x, t.y)", nodes, found)
@@ -83,20 +83,20 @@ class Statements:
         }
 
     def _claims(self, did: Did, oldest: Mapping[int, int], slots: Sequence[Slot]) -> Sequence[Slot]:
-        """Returns the first claims that count. `oldest` has the seq of the first statement on each
-        branch. If that is the only one that counts, it is the claim."""
+        """Returns the first valid claims. `oldest` has the seq of the first statement on each
+        branch. If that is the only valid one, it is the claim."""
         if len(slots) == 1 and oldest == {slots[0].dot.branch: slots[0].dot.seq}:
             return () if slots[0].retract else slots
         first = [self._first(did, LogPosition(*one), newest=False) for one in sorted(oldest.items())]
         claims = [slot for slot in first if slot is not None]
         return earliest_per_instance(claims, self._branches, self._same) if len(claims) > 1 else claims
 
-    def _ends(self, match: str, places: Sequence[tuple[int, int]], anchors: Iterable[Any]) -> set[LogPosition]:
-        """Returns the newest op of each branch in these places of the index. For a fact itself,
-        the oldest one too. `anchors` has the DIDs that the places are about: packed files are not
-        in the index."""
+    def _ends(self, match: str, index_keys: Sequence[tuple[int, int]], anchors: Iterable[Any]) -> set[LogPosition]:
+        """Returns the newest op of each branch under these index keys. For a fact itself,
+        the oldest one too. `anchors` has the DIDs that the index keys are about: packed files are
+        not in the index."""
         columns = "DISTINCT a.branch, max(a.seq), CASE a.key WHEN 0 THEN min(a.seq) ELSE max(a.seq) END"
-        rows = self._listed(columns, match, places, "GROUP BY a.node, a.key, a.branch")
+        rows = self._listed(columns, match, index_keys, "GROUP BY a.node, a.key, a.branch")
         found = {LogPosition(branch, seq) for branch, newest, oldest in rows for seq in {newest, oldest}}
         return found.union(self._names.packed(anchors).values())
 
@@ -108,8 +108,8 @@ class Statements:
     def _newest_slots(
         self, ends: Collection[LogPosition], is_wanted: Callable[[Any], bool]
     ) -> tuple[dict[Key, list[Slot]], dict[Key, dict[int, int]]]:
-        """Reads the ops `ends` backwards. Returns for each wanted key the newest statement that
-        counts on each branch, and the least seq at which the key was met on each branch."""
+        """Reads the ops `ends` backwards. Returns for each wanted key the newest valid statement on
+        each branch, and the least seq at which the key was met on each branch."""
         found: dict[Key, list[Slot]] = {}
         met: dict[Key, dict[int, int]] = {}
         branches, ruling = self._branches, self._rulings.ruling
@@ -136,7 +136,7 @@ class Statements:
         return one.dot.author == other.dot.author or name(one.dot.author) == name(other.dot.author)
 
     def _first(self, key: Key, position: LogPosition, newest: bool) -> Optional[Slot]:
-        """Returns the first statement that counts from `position` on: backwards for the newest
+        """Returns the first valid statement from `position` on: backwards for the newest
         statement, forwards for the oldest Assert."""
         found = self._counts(key, position, newest)
         if found is not None or not self._rulings.may_count(self._branches.by_id[position.branch].author, key):
@@ -144,7 +144,7 @@ class Statements:
         return next(self._others(key, position, newest), None)
 
     def _counts(self, key: Key, position: LogPosition, newest: bool) -> Optional[Slot]:
-        """Returns the statement about `key` at `position`, if there is one that counts."""
+        """Returns the statement about `key` at `position`, if there is a valid one."""
         op = self.reader.op(position)
         if key not in op.values or not self._branches.counts(position):
             return None
@@ -154,10 +154,10 @@ class Statements:
         return slot if self._rulings.ruling(key, slot).effective else None
 
     def _others(self, key: Key, position: LogPosition, newest: bool) -> Iterator[Slot]:
-        """Reads the statements that count from `position` on, in order."""
-        place, size, last = self.hashes.about(key), 2, position.seq + 1 if newest else position.seq - 1
+        """Reads the valid statements from `position` on, in order."""
+        index_key, size, last = self.hashes.about(key), 2, position.seq + 1 if newest else position.seq - 1
         query = select(_ABOUT.seq).where(
-            _ABOUT.node == place.node, _ABOUT.key == place.key, _ABOUT.branch == position.branch
+            _ABOUT.node == index_key.node, _ABOUT.key == index_key.key, _ABOUT.branch == position.branch
         )
         ordered = query.order_by(_ABOUT.seq.desc() if newest else _ABOUT.seq)
         packed = {one.seq for one in self._names.packed([anchor_of(key)]).values() if one.branch == position.branch}
@@ -179,11 +179,11 @@ class Statements:
 
     def last_statements(self, instance: Instance, wanted: Collection[Key]) -> dict[Key, Slot]:
         """Returns the newest statement about each of `wanted` that this database has signed for
-        `instance`, whether it counts or not. Other branches of its log do not count here: they were
+        `instance`, whether it is valid or not. Other branches of its log are left out: they were
         signed elsewhere."""
         own = {self._branches.own_branch(key.author) for key in instance.keys}
         wanted = set(wanted)
-        ends = self._ends(_AT_PLACE, list(map(self.hashes.about, wanted)), map(anchor_of, wanted))
+        ends = self._ends(_AT_KEY, list(map(self.hashes.about, wanted)), map(anchor_of, wanted))
         found: dict[Key, Slot] = {}
         for position, op in self.ops(one for one in ends if one.branch in own):
             for key in map(key_of, wanted.intersection(op.values)):
@@ -207,11 +207,11 @@ class Statements:
         after `until` (branch → seq), if it is given.
         """
         wanted = set(nodes)
-        places = [(self.hashes.node(node, OTHER_END), 0) for node in wanted]
+        index_keys = [(self.hashes.node(node, OTHER_END), 0) for node in wanted]
         match = "a.node = t.x"
         if until is not None:
             match += f" AND a.seq <= CASE a.branch {' '.join(f'WHEN {id} THEN {seq}' for id, seq in until.items())} END"
-        rows = (row for row in self._listed("a.branch, a.seq, a.key", match, places) if row not in besides)
+        rows = (row for row in self._listed("a.branch, a.seq, a.key", match, index_keys) if row not in besides)
         return (fact for fact in self._links_in(rows) if other_end(fact) in wanted)
 
     def unseen_attachments(self, parent: Did, seen: Mapping[int, int]) -> set[Any]:
@@ -235,8 +235,8 @@ class Statements:
     def claimants(self, names: Iterable[UniqueName]) -> set[Did]:
         """Returns every DID that claims one of `names` by an effective statement."""
         wanted = set(names)
-        places = [IndexKey(self.hashes.node(name_node(name), OTHER_END), 0) for name in wanted]
-        ops = self._ops_at(places)
+        index_keys = [IndexKey(self.hashes.node(name_node(name), OTHER_END), 0) for name in wanted]
+        ops = self._ops_at(index_keys)
         keys = {
             key_of(key)
             for op in ops
@@ -253,7 +253,7 @@ class Statements:
 
     def history(self, key: Key) -> list[tuple[LocatedStatement, Optional[Ruling]]]:
         """Returns every applied statement about `key`, the oldest first, with its ruling. The
-        ruling is None for a statement after the end of a closed key."""
+        ruling is None for a statement after the last valid position of a revoked key."""
         positions = [*self.at([self.hashes.about(key)]), *self._names.packed([anchor_of(key)]).values()]
         found = [
             LocatedStatement(position, self.slot_of(key, position, op))
@@ -265,24 +265,25 @@ class Statements:
             for one in sorted(found, key=lambda one: (*one.slot.order, one.position.branch))
         ]
 
-    def at(self, places: Collection[IndexKey]) -> set[LogPosition]:
-        """Returns the positions of the ops that are listed in `places`."""
-        return {LogPosition(*row) for row in self._listed("a.branch, a.seq", _AT_PLACE, places)}
+    def at(self, index_keys: Collection[IndexKey]) -> set[LogPosition]:
+        """Returns the positions of the ops that are listed under `index_keys`."""
+        return {LogPosition(*row) for row in self._listed("a.branch, a.seq", _AT_KEY, index_keys)}
 
-    def _ops_at(self, places: Collection[IndexKey]) -> Iterator[DecodedOp]:
-        return (op for _, op in self.ops(self.at(places)))
+    def _ops_at(self, index_keys: Collection[IndexKey]) -> Iterator[DecodedOp]:
+        return (op for _, op in self.ops(self.at(index_keys)))
 
-    def _listed(self, columns: str, match: str, places: Collection[tuple[int, int]], end: str = "") -> list[Any]:
-        """Reads the index rows `a` of `places`. PostgreSQL's statistics may be from a time when all
-        rows had the same few nodes, and then it would read the whole index for each place."""
-        if not places:
+    def _listed(self, columns: str, match: str, index_keys: Collection[tuple[int, int]], end: str = "") -> list[Any]:
+        """Reads the index rows `a` of `index_keys`. PostgreSQL's statistics may be from a time when
+        all rows had the same few nodes, and then it would read the whole index for each index
+        key."""
+        if not index_keys:
             return []
         with avoiding_plans(self._connection, "seqscan"):
-            return list(rows_of_pairs(self._connection, columns, f"nsync_about a WHERE {match}", places, end))
+            return list(rows_of_pairs(self._connection, columns, f"nsync_about a WHERE {match}", index_keys, end))
 
 
 _EDGES = (fields.ATTACHMENT, fields.CONSTITUENT, fields.REPLICA)
-_AT_PLACE = "a.node = t.x AND a.key = t.y"
+_AT_KEY = "a.node = t.x AND a.key = t.y"
 
 
 def _slot(key: Any, op: DecodedOp, dot: Dot, segment: bytes) -> Slot:

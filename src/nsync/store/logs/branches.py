@@ -161,11 +161,11 @@ class Branches:
         """Lets this database sign as `author` on `branch` from now on."""
         named_values.write(self._connection, _OWN + author.hex()[:22], b"%d" % branch)
 
-    # ---- what counts
+    # ---- what is valid
 
     def counted_until(self, author: bytes) -> Mapping[int, int]:
-        """Returns the last seq that counts on each branch of `author`'s log. A closed key loses the
-        rest of its log only once all ends that close it are here (R5.1)."""
+        """Returns the last valid seq on each branch of `author`'s log. A revoked key loses the rest
+        of its log only once all its last valid positions are here (R5.1)."""
         if author not in self._counting:
             key, tree = self.charter.key_of(author), {branch.id: branch for branch in self.of(author)}
             ends = [self.find(author, end) for end in key.ends] if key is not None and key.ends is not None else None
@@ -178,7 +178,7 @@ class Branches:
         return self._counting[author]
 
     def counts(self, position: LogPosition) -> bool:
-        """Tells whether the op at `position` lies within the part of its log that counts."""
+        """Tells whether the op at `position` lies within the valid part of its log."""
         return position.seq <= self.counted_until(self.by_id[position.branch].author)[position.branch]
 
     # ---- pasts
@@ -198,8 +198,8 @@ class Branches:
 
     def first_seen(self, by: Organisation, dot: Dot) -> Optional[Stamp]:
         """Returns the least stamp at which organisation `by` had `dot`, an op of another
-        organisation, in its past; None if it has not seen it yet. Only what counts of its logs is
-        used."""
+        organisation, in its past; None if it has not seen it yet. Only the valid part of its logs
+        is used."""
         places = [
             (branch.id, self._first_seen_at(branch.id, LogPosition(dot.branch, dot.seq))) for branch in self.all_of(by)
         ]
@@ -253,7 +253,7 @@ class Branches:
 
     def seen_by(self, who: Union[Instance, Organisation]) -> dict[int, int]:
         """Returns all that an instance or organisation has seen, its own logs included, as far as
-        they count and are applied here."""
+        they are valid and applied here."""
         own = [
             branch
             for branch in self.all_of(who)
@@ -282,7 +282,7 @@ class Branches:
         return grown
 
     def use_charter(self, charter: Charter) -> None:
-        """Changes to another charter, which may have closed keys."""
+        """Changes to another charter, which may have revoked keys."""
         self.charter = charter
         self.forget()
 

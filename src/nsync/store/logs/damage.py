@@ -57,7 +57,9 @@ class Damage(NamedTuple):
 
     def __str__(self) -> str:
         then = (
-            f"{', '.join(self.peers)} can send it again, and the node asks by itself" if self.peers else NOBODY_HAS_IT
+            f"{', '.join(self.peers)} can send it again, and the node requests it by itself"
+            if self.peers
+            else NOBODY_HAS_IT
         )
         return f"{self.log} {self.first}-{self.last}: {self.reason}; {then}"
 
@@ -88,7 +90,7 @@ def record(connection: Connection, found: DamagedSegment) -> None:
 
 
 def replace_damaged(connection: Connection, branches: Branches, segments: Sequence[Segment]) -> list[Segment]:
-    """Stores those of `segments` that belong in a damaged place, and returns the others.
+    """Stores those of `segments` that belong in a damaged position, and returns the others.
     `decode_batch` must have checked them."""
     authors = {branch.author for branch in branches.by_id.values() if branch.damaged is not None}
     return [
@@ -112,7 +114,7 @@ def _repair(connection: Connection, branches: Branches, segment: Segment) -> boo
 
 
 def _fits(connection: Connection, branches: Branches, branch: BranchRow, segment: Segment) -> bool:
-    """Tells whether `segment` was signed for the first damaged place of `branch`."""
+    """Tells whether `segment` was signed for the first damaged position of `branch`."""
     header = segment.header
     if header.first != branch.damaged or _place_before(connection, branch, header.first) != Place(
         header.first - 1, header.prev

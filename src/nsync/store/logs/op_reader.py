@@ -44,7 +44,7 @@ class DecodedOp(NamedTuple):
 
 
 class StoredSheet(NamedTuple):
-    """Holds a sheet, and where it stands in the log."""
+    """Holds a sheet, and its position in the log."""
 
     branch: int
     first: int

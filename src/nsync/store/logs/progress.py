@@ -140,13 +140,13 @@ class BranchedLog(NamedTuple):
         return (
             f"{self.instance} has continued its log in {self.branches} ways since"
             f" {time_of(Stamp(self.since_ms, 0))}: a backup was restored, or a copy of its machine is running and"
-            f" should be stopped. All of them count. {self.instance} ends this with 'nsync key rotate', or, if somebody"
-            " else has the key, with 'nsync key rotate --stolen'"
+            f" should be stopped. All of them are valid. {self.instance} ends this with 'nsync key rotate', or, if"
+            " somebody else has the key, with 'nsync key rotate --stolen'"
         )
 
 
 def branched_logs(connection: Connection, charter: Charter) -> list[BranchedLog]:
-    """Returns the logs that have several branches, and whose key is open."""
+    """Returns the logs that have several branches, and whose key is valid."""
     log = Transaction(connection, charter)
     heads = Counter(head.author for head in log.stored_heads())
     return [
@@ -158,7 +158,7 @@ def branched_logs(connection: Connection, charter: Charter) -> list[BranchedLog]
 
 
 def _since(connection: Connection, branches: Iterable[BranchRow]) -> int:
-    """Returns when the log branched: when there were two ops that continue the same place."""
+    """Returns when the log branched: when there were two ops that continue the same position."""
     beginnings: dict[tuple[Optional[int], int], set[int]] = {}
     for branch in branches:
         beginnings.setdefault((branch.parent, branch.first), set()).update({branch.id, branch.parent or branch.id})

@@ -2,10 +2,10 @@
 the segments that the peer lacks (R8.1-R8.4).
 
 A head is the end of a branch, so an author whose log has branches has several heads. A peer that
-asks for segments sends places in each log that it has, the newest first. The newest of them that is
-also stored here is where both copies are still equal. `locator` returns such places with growing
-distances. So one question is enough even if the logs differ since long ago. The last place is the
-beginning of the log, which every log has.
+asks for segments sends positions in each log that it has, the newest first. The newest of them that
+is also stored here is where both copies are still equal. `locator` returns such positions with
+growing distances. So one question is enough even if the logs differ since long ago. The last
+position is the beginning of the log, which every log has.
 
 If a segment is damaged here, the log ends before it for everybody who asks (store.logs.damage).
 """
@@ -66,8 +66,8 @@ def unknown(connection: Connection, branches: Branches, theirs: Collection[Head]
 
 
 def locator(connection: Connection, branches: Branches, author: bytes) -> list[Place]:
-    """Returns places of `author`'s log here: the end of each branch, places before it at doubling
-    distances, and the beginning. Returns [] if there is no log."""
+    """Returns positions of `author`'s log here: the end of each branch, positions before it at
+    doubling distances, and the beginning. Returns [] if there is no log."""
     found: set[Place] = set()
     for branch in branches.of(author):
         end = _end(connection, branches, branch) or BEGINNING
@@ -88,7 +88,7 @@ def segments_after(
     bytes_max: int,
     verify: Optional[Verify] = None,
 ) -> list[StoredSegment]:
-    """Returns the next segments of the authors in `have` after the places given: at least one if
+    """Returns the next segments of the authors in `have` after the positions given: at least one if
     there is any, and then up to `bytes_max`.
 
     Raises DamagedSegment if a peer would refuse the segment. Signatures are checked only with
@@ -156,7 +156,7 @@ def _segments(
                 break
             shared = [_last_common_seq(path, paths[place])] if place in paths else [0] * (place == BEGINNING)
             known_until = max([*shared, known_until] if known_until is not None else shared, default=None)
-        if known_until is not None:  # otherwise the peer gave no place that is stored here
+        if known_until is not None:  # otherwise the peer gave no position that is stored here
             rows = list(_path_after(connection, path, known_until, ANSWER_SEGMENTS_MAX))
             yield from check_rows(rows, author, path, known_until)
             end = rows[-1].last if rows else known_until

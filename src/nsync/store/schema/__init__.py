@@ -2,7 +2,7 @@
 
 The state is the log with an index (docs/developer/adr/0009). Ops are stored as they came, by branch
 and seq. `nsync_about` leads from a key to the ops with statements about it, and slots, claims and
-rulings are read through it. So a revocation or a closed key changes no stored statement, only how
+rulings are read through it. So a revocation or a revoked key changes no stored statement, only how
 some of them are read. What the catalogue shows is stored too, and updated with each change.
 
 A *branch* is one line of a log. A log has one branch, unless a database was restored or cloned

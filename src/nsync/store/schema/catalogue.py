@@ -43,7 +43,7 @@ did = Table(
 """Every DID that a statement names, to find DIDs by name and to join Rucio's tables. `type` is
 filled for those that the catalogue shows.
 
-`branch` and `seq` are filled for packed files: all that is shown of them stands in one op of a
+`branch` and `seq` are filled for packed files: all that is shown of them is in one op of a
 sheet, so they have no entries and no rows in the index (store.catalogue.did_names). A scope with
 millions of files may have a few datasets, so these have an index."""
 

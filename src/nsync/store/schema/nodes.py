@@ -18,7 +18,7 @@ from nsync.store.schema.columns import metadata
 kept = Table(
     "nsync_kept", metadata, Column("name", String(32), primary_key=True), Column("value", LargeBinary, nullable=False)
 )
-"""Single named values, such as the secret of the index, the charter in force, and the branch on
+"""Single named values, such as the secret of the index, the charter in effect, and the branch on
 which this database signs."""
 
 peer = Table(

@@ -38,5 +38,5 @@ event.listen(metadata, "before_drop", DDL("DROP VIEW IF EXISTS nsync_shared"))  
 
 shared = table("nsync_shared", column("kind"), column("scope"), column("name"))
 """The view of what everybody in the federation may see here, by Rucio's own names: scopes, DIDs,
-and the ids of lent RSEs. It leaves out what is parked, since a private DID may have the same
+and the ids of shared RSEs. It leaves out what is parked, since a private DID may have the same
 name."""

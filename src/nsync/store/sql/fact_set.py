@@ -58,9 +58,9 @@ class FactSet:
         return {fact for fact in facts if self and self._database.execute(query, _row(fact)).fetchone()}
 
     def parts(self, session: Session) -> Iterator[list[Any]]:
-        """Yields all facts in parts. A DID is in one part with its replicas, and with its places in
-        other DIDs. `session` is kept alive meanwhile: PostgreSQL ends a writer that is silent for
-        long."""
+        """Yields all facts in parts. A DID is in one part with its replicas, and with its links to
+        the DIDs that hold it. `session` is kept alive meanwhile: PostgreSQL ends a writer that is
+        silent for long."""
         part: list[Any] = []
         for _, rows in groupby(self._database.execute("SELECT * FROM facts ORDER BY anchor, fact"), itemgetter(0)):
             part += [key_of(codec.load(fact)) for _, fact in rows]

@@ -1,4 +1,4 @@
-"""Compares names with patterns in which `*` stands for any text. Capital letters count, on each
+"""Compares names with patterns in which `*` stands for any text. Case matters, on each
 database.
 
 Names are also compared with the first letters of the pattern. With this, the database can always

@@ -23,7 +23,7 @@ def allow_for(engine: Engine) -> None:
 
 
 def is_pooled(connection: Connection) -> bool:
-    """Tells whether a pooler stands before the database. The engine must have passed
+    """Tells whether a pooler is in front of the database. The engine must have passed
     `allow_for`."""
     return bool(connection.info.get(_IS_POOLED))
 

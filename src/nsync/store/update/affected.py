@@ -27,8 +27,8 @@ _DECIDER = schema.decider.c
 
 
 def counted_logs(branches: Branches, everybody: bool = False) -> CountedLogs:
-    """Returns how far the logs count before a change, for `add_recounted`. While a key is
-    open, its log loses nothing unless the charter changes. So only closed keys are included,
+    """Returns how far the logs are valid before a change, for `add_recounted`. While a key is
+    valid, its log loses nothing unless the charter changes. So only revoked keys are included,
     unless `everybody` is set."""
     keys = [
         key for instance in branches.charter.instances for key in instance.keys if everybody or key.ends is not None
@@ -49,7 +49,7 @@ class AffectedKeys:
 
     def add_seen(self, branch: BranchRow, grown: Mapping[int, tuple[int, int]]) -> None:
         """Adds the keys of statements that the author of `branch` decides about and sees only now.
-        They may begin to count, or change their order."""
+        They may become valid, or change their order."""
         for other, (before, now) in grown.items():
             self._add_decided(other, before, now, branch.author)
 
@@ -74,7 +74,7 @@ class AffectedKeys:
                     )
 
     def add_recounted(self, before: CountedLogs) -> None:
-        """Adds the keys of the statements that begin or cease to count, and of those that their
+        """Adds the keys of the statements that become or cease to be valid, and of those that their
         authors decide about."""
         for author, counted_before in before.items():
             counted_now = self.branches.counted_until(author)

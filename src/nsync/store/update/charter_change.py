@@ -1,5 +1,5 @@
-"""Applies a new version of the charter to the catalogue. Statements may begin or cease to count:
-those in scopes that got a home, and those in logs whose key was closed (R5.1).
+"""Applies a new version of the charter to the catalogue. Statements may become or cease to be
+valid: those in scopes that got a home, and those in logs whose key was revoked (R5.1).
 
 The cost grows with the number of ops in these logs. If a prefix of scopes or DOIs was delegated for
 the first time, all logs are read.

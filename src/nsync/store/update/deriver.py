@@ -31,8 +31,8 @@ PART_SHEETS = 64
 class Deriver:
     """Collects keys and sheets, and derives them.
 
-    It is the `State` that the rules ask. It answers as the catalogue does, but leaves out the links
-    whose turn is still to come.
+    It is the `State` that the rules query. It answers as the catalogue does, but leaves out the
+    links whose turn is still to come.
     """
 
     def __init__(self, catalogue: Catalogue, until: Optional[Mapping[int, int]] = None) -> None:

@@ -1,4 +1,4 @@
-"""Derives the catalogue again from all that counts, in bounded memory.
+"""Derives the catalogue again from all valid statements, in bounded memory.
 
 The logs are read in parts, in the order in which the segments came here. Links in later parts are
 ignored until these parts are read. So collections are shown before the files that are attached to

@@ -92,7 +92,9 @@ def make_plan(directory: Path, settings: Mapping[str, str], is_temporary: bool =
     if len(os.fsencode(directory)) > SOCKET_DIRECTORY_BYTES_MAX:
         raise NoServer(f"the path {directory} is too long for PostgreSQL's socket; choose a shorter one")
     if not user.can("/bin/sh", "-c", 'cd "$0"', str(directory.parent)):
-        raise NoServer(f"PostgreSQL's user cannot reach {directory.parent}; choose a place that everybody can enter")
+        raise NoServer(
+            f"PostgreSQL's user cannot reach {directory.parent}; choose a directory that everybody can enter"
+        )
     directory.mkdir(mode=0o700, exist_ok=True)
     if user.uid is not None and user.gid is not None:
         os.chown(directory, user.uid, user.gid)

@@ -46,7 +46,7 @@ CONNECT_S_MAX = 10.0
 REQUEST_S_MAX = 30.0
 """The time for a whole request with one message as its answer."""
 TELL_S_MAX = 10.0
-"""The time for a tell. A slower peer learns of new segments from others."""
+"""The time for the request `tell`. A slower peer learns of new segments from others."""
 KEEPALIVE_S = 20.0
 """How long an idle connection stays open. It is shorter than the server's time, so that no request
 meets a connection that is being closed."""
@@ -185,7 +185,8 @@ class PeerClient:
         )
 
     async def tell(self, heads: Sequence[Head]) -> bool:
-        """Tells the peer which heads are new here. Returns whether it will ask for them."""
+        """Notifies the peer of the heads that are new here. Returns whether it will ask for
+        them."""
         return await self._ask(
             "tell", messages.encode_tell(heads), messages.TELL_REPLY_BYTES_MAX, messages.decode_tell_reply, TELL_S_MAX
         )

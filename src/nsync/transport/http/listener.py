@@ -8,11 +8,10 @@
     WRITE_S_MAX               time for an answer that nobody reads
     AHEAD_MAX                 requests that are sent before the first is answered
 
-A caller that has not yet sent a request as a member is a stranger. A stranger gets one answer, and
-then the connection ends. When all places are taken, the oldest connection of a stranger is closed.
-So strangers cost members at most a new connection, however many strangers there are. After its
-first request, a member has aiohttp's keep-alive time for the next one. Bodies are never
-decompressed.
+A caller that has not yet sent a request as a member is unauthenticated. It gets one answer, and
+then the connection ends. When all slots are taken, the oldest unauthenticated connection is closed.
+So such clients cost members at most a new connection, however many there are. After its first
+request, a member has aiohttp's keep-alive time for the next one. Bodies are never decompressed.
 
 A source is an IPv4 address, or an IPv6 network of 64 bits. Behind a proxy all callers have the same
 source. Set `behind_proxy` there, and let the proxy limit the sources.
@@ -279,8 +278,8 @@ class Listener:
             await asyncio.sleep(0)  # sock_accept does not yield while connections wait
 
     def _make_place(self, source: str) -> bool:
-        """Tells whether there is a place for one more connection of `source`. If all are taken, it
-        closes the oldest stranger."""
+        """Tells whether there is a slot for one more connection of `source`. If all are taken, it
+        closes the oldest unauthenticated one."""
         if self._by_source and not self._is_within_rate(source):
             metrics.LIMIT_HITS.labels("source_rate").inc()
         elif self._by_source and self._sources[source] >= SOURCE_CONNECTIONS_MAX:
@@ -289,7 +288,7 @@ class Listener:
             return True
         elif self._strangers:
             oldest, _ = self._strangers.popitem(last=False)
-            self._connections.discard(oldest)  # its place is free, although it takes a moment to end
+            self._connections.discard(oldest)  # its slot is free, although it takes a moment to end
             oldest.end("connections")
             return True
         else:
@@ -348,7 +347,7 @@ class Listener:
 
     @web.middleware
     async def _answer(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        """Answers a request whose headers have come. A stranger's connection ends with the
+        """Answers a request whose headers have come. An unauthenticated connection ends with the
         answer."""
         connection = self._by_handler.get(request.protocol)
         if connection is None:  # it has ended already

@@ -22,8 +22,8 @@ Each request also reserves memory, and frees it at its end:
 The bytes that have arrived count, not the length that was announced. The first 64 KiB of a request
 are always granted, so that large pushes never keep out a small request.
 
-Only the names given at the start have budgets, so nothing here grows with what strangers do. Pure:
-the time is passed in.
+Only the names given at the start have budgets, so nothing here grows with what unauthenticated
+clients do. Pure: the time is passed in.
 """
 
 from __future__ import annotations
@@ -75,7 +75,8 @@ PEER_BUDGETS = {
 }
 
 REFUSAL_LOG_BUDGET = Budget(0.2, 20)
-"""How many refused requests of one caller are logged. Strangers can cause any number of them."""
+"""How many refused requests of one caller are logged. Unauthenticated clients can cause any number
+of them."""
 
 
 class LimitReached(TransportError):

@@ -1,11 +1,11 @@
 """Checks requests before they are answered, in this order. A request that fails one check has cost
 nothing of the next:
 
-    who asks                     401 without a text: a stranger learns nothing, not even the reason
+    who calls                    401 without a text: the client learns nothing, not even the reason
     connections of that member   429, and the connection ends
     its budgets                  429 after a delay of a second, so that the member must wait
-    a free place                 503, try later. Answers that are streams can take minutes, and have
-                                 places of their own
+    a free slot                  503, try later. Answers that are streams can take minutes, and have
+                                 slots of their own
     no content encoding          415
     size; memory; rate           413; 429; 408
     the signature of the body    401
@@ -56,16 +56,17 @@ REQUESTS_MAX = 16
 queue before the log."""
 
 PEER_REQUESTS_MAX = 2
-"""How many of these places one peer may take."""
+"""How many of these request slots one peer may take."""
 
 RETRY_AFTER_S = 1
 """How long a caller is asked to wait when this instance is busy."""
 
 LIMIT_DELAY_S = 1.0
-"""How long the answer to a member over its budget is delayed. It takes no place meanwhile."""
+"""How long the answer to a member over its budget is delayed. It takes no request slot
+meanwhile."""
 
 STRANGERS_BUDGET = Budget(5, 50)
-"""How many requests strangers may make in all."""
+"""How many requests unauthenticated clients may make in all."""
 
 STRANGERS = ""
 """The name for all callers who are not known."""
@@ -112,8 +113,8 @@ class RequestChecks:
     async def admit_member(
         self, request: web.Request, bytes_max: int, streams: bool
     ) -> AsyncIterator[tuple[Instance, bytes]]:
-        """Gives the member that asks, and the body that it has signed. Both have a place and memory
-        until the request is answered. `streams` says whether the answer is a stream.
+        """Gives the member that calls, and the body that it has signed. Both have a request slot
+        and memory until the request is answered. `streams` says whether the answer is a stream.
 
         Raises the errors that `error_response` turns into an answer.
         """
@@ -126,8 +127,8 @@ class RequestChecks:
         ON_CPU_MS.set(cpu_time.add)
         set_member(request, name)
         self._quotas.admit(name, self._now_ms())
-        places = self._streaming if streams else self._answering
-        with _place(places, name), self._quotas.reservation(name) as reserve:
+        slots = self._streaming if streams else self._answering
+        with _place(slots, name), self._quotas.reservation(name) as reserve:
             body = await self._body(request, bytes_max, reserve)
             self._charge(name, BODY_BYTES, len(body))
             if await offload(len(body), partial(body_digest, body)) != caller.body_digest:
@@ -137,7 +138,7 @@ class RequestChecks:
     @asynccontextmanager
     async def admit_anybody(self, request: web.Request, bytes_max: int) -> AsyncIterator[bytes]:
         """Gives the body of a request that anybody may make. Only one is answered at a time, so
-        strangers take no member's time. Raises as `admit_member`."""
+        unauthenticated clients take no member's time. Raises as `admit_member`."""
         wait_ms = self._strangers.wait_ms(self._now_ms())
         if self._answering[STRANGERS] or wait_ms:
             raise TransportError("somebody else is being answered; try again")
@@ -214,16 +215,16 @@ class RequestChecks:
 
 
 @contextmanager
-def _place(places: Counter[str], name: str) -> Iterator[None]:
-    """Takes one of `places` for the peer `name`. Raises TransportError if none is free."""
-    if places[name] >= PEER_REQUESTS_MAX or sum(places.values()) >= REQUESTS_MAX:
-        metrics.LIMIT_HITS.labels("places").inc()
-        raise TransportError(f"busy with {places[name]} requests of {name} and {sum(places.values())} in all")
-    places[name] += 1
+def _place(slots: Counter[str], name: str) -> Iterator[None]:
+    """Takes one of `slots` for the peer `name`. Raises TransportError if none is free."""
+    if slots[name] >= PEER_REQUESTS_MAX or sum(slots.values()) >= REQUESTS_MAX:
+        metrics.LIMIT_HITS.labels("slots").inc()
+        raise TransportError(f"busy with {slots[name]} requests of {name} and {sum(slots.values())} in all")
+    slots[name] += 1
     try:
         yield
     finally:
-        places[name] -= 1
+        slots[name] -= 1
 
 
 async def _read(request: web.Request, bytes_max: int, s_max: float, reserve: Reserve) -> bytes:

@@ -67,7 +67,7 @@ class Server:
         """Prepares the server. `verbs` are more kinds of requests than hello, pull and push.
         `meters` count the bytes of each peer. `on_called` gets the name of each member that makes a
         request. `why_unreached` says why a member does not answer this instance, if so. `word`
-        gives what this instance says of its comparisons."""
+        gives what this instance reports of its comparisons."""
         self._log = log
         self._roster = Roster(charter)
         self._hellos = sync_plan.HelloResponder()
@@ -98,7 +98,7 @@ class Server:
 
     async def _add_headers(self, _: web.Request, response: web.StreamResponse) -> None:
         response.headers[CLOCK_HEADER] = str(self._now_ms())
-        if response.status != 401:  # a refusal tells a stranger nothing
+        if response.status != 401:  # a refusal gives an unauthenticated client nothing
             response.headers[headers.VERSION_HEADER] = __version__
 
     async def _ping(self, _: web.Request) -> web.StreamResponse:

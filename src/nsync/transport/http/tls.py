@@ -7,7 +7,7 @@
                                    of this system. So a web proxy can end TLS
     http://                        always, but only a loopback address is called
 
-A pin is the SHA-256 of the SubjectPublicKeyInfo of a certificate. Only the key counts. So a
+A pin is the SHA-256 of the SubjectPublicKeyInfo of a certificate. Only the key matters. So a
 certificate can be renewed without a new manifest, and a second pin can announce the next key before
 it is used. The pin is compared within the handshake, when the server has proved that it holds the
 key; nothing of a request is sent before. Callers show no certificate: they sign each request

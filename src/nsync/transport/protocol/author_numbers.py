@@ -1,7 +1,7 @@
 """Gives the authors of a charter short numbers. Two peers use them in place of the ids if both have
 the same charter.
 
-The number of an author is its place in the sorted list of all authors, those with closed keys
+The number of an author is its index in the sorted list of all authors, those with revoked keys
 included. The digest of the list tells whether two peers have the same one.
 """
 

@@ -16,7 +16,7 @@ from typing import Any, Optional
 from nsync.core.log.heads import EXAMPLES_MAX, PeerWord
 
 VERSION_HEADER = "Nsync-Version"
-"""The header of every answer and request that tells the release of nsync. 0.2.0 sends none."""
+"""The header of every answer and request that names the release of nsync. 0.2.0 sends none."""
 COMPARED_HEADER = "Nsync-Compared"
 """The header of an answer to hello that tells what the peer has applied and compared."""
 

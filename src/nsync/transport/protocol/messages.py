@@ -4,12 +4,12 @@
     hello       [version_min, version_max, digest, roster,      [version, nil, false]   in sync
                 since]                                          [version, [head, …], changed]
     tell        [version, [head, …]]                            will_ask
-    pull        [version, [[author, [place, …]], …]]            frames
+    pull        [version, [[author, [position, …]], …]]         frames
     push        frames                                          [stored, [[code, text], …]]
     documents   [version, [digest, …], [text, …]]               the same
 
-A head is [author, seq, hash], a place [seq, hash]. docs/developer/protocol.md says what the fields
-mean. Two peers in sync send 57 bytes and get 4; otherwise a head usually takes 25 bytes.
+A head is [author, seq, hash], a position [seq, hash]. docs/developer/protocol.md says what the
+fields mean. Two peers in sync send 57 bytes and get 4; otherwise a head usually takes 25 bytes.
 
 In an answer to hello an author is its number (`Roster`) when both peers have the same charter.
 
@@ -95,16 +95,16 @@ TELL_REPLY_BYTES_MAX = 16
 """The size of an answer to tell."""
 
 PLACES_MAX = 256
-"""How many places of one author a pull may hold. Each branch has one per doubling of its length: 30
-for a thousand million segments."""
+"""How many positions of one author a pull may hold. Each branch has one per doubling of its length:
+30 for a thousand million segments."""
 LIST_BYTES_MAX = 5
 """The bytes before the first entry of a list, with the version of its message."""
 AUTHOR_BYTES_MAX = 1 + 18 + LIST_BYTES_MAX
-"""The bytes of an author in a pull, without its places."""
+"""The bytes of an author in a pull, without its positions."""
 PLACE_BYTES_MAX = 1 + 9 + 18
-"""The bytes of a place."""
+"""The bytes of a position."""
 HAVE_BYTES_MAX = 1 << 18
-"""The size of a pull's body: 9000 places, or 4096 authors whose logs the caller does not have. A
+"""The size of a pull's body: 9000 positions, or 4096 authors whose logs the caller does not have. A
 caller that wants more sends several pulls."""
 
 DOCUMENTS_MAX = 1 << 16

@@ -1,10 +1,10 @@
-"""Signs and verifies requests: who asks whom for what, and when, in one Authorization header.
+"""Signs and verifies requests: who calls whom for what, and when, in one Authorization header.
 
     Authorization: nsync author=…, audience=…, created=…, nonce=…, body=…, signature=…
 
 The signature (purpose "request") covers the federation, the five fields, the method and the path.
 So a request cannot be changed, sent to another instance, or used in another federation. The header
-holds the digest of the body. So the server knows that a member asks before it reads the body, and
+holds the digest of the body. So the server knows that a member calls before it reads the body, and
 then only has to compare digests.
 
 A request is accepted only once, and only while its time differs from the server's clock by at most
@@ -115,9 +115,11 @@ class RequestVerifier:
         if instance is None or key is None:
             raise NotAuthorised(f"no manifest that is known here names author {fields.author.hex()}")
         if key.ends is not None:
-            raise NotAuthorised(f"{instance.name} asks as author {fields.author.hex()}, whose key is closed")
+            raise NotAuthorised(f"{instance.name} calls as author {fields.author.hex()}, whose key is revoked")
         if all(fields.audience != mine.author for mine in self._me.keys):
-            raise NotAuthorised(f"{instance.name} asks author {fields.audience.hex()}, this is {self._me.author.hex()}")
+            raise NotAuthorised(
+                f"{instance.name} calls author {fields.audience.hex()}, this is {self._me.author.hex()}"
+            )
         if abs(fields.created_ms - now_ms) > WINDOW_MS:
             raise NotAuthorised(
                 f"{instance.name} signed the request {now_ms - fields.created_ms} ms ago; compare the clocks"

@@ -3,8 +3,8 @@
 If the digests are equal, the heads are equal, and there is nothing to do. Otherwise each author's
 log is compared by itself:
 
-    one of the peer's heads is unknown here    pull    The peer sends what follows the places that
-                                                       are known here, on every branch (R4.4).
+    one of the peer's heads is unknown here    pull    The peer sends what follows the positions
+                                                       known here, on every branch (R4.4).
     all of them are known here, and a head     push    What follows the peer's heads is exactly what
     here is not among them                             it lacks.
     the heads are the same                     nothing
@@ -23,8 +23,8 @@ from nsync.core.log.heads import Head, StoredSegment, heads_digest
 from nsync.transport.protocol import messages
 
 Have = Mapping[bytes, Sequence[Place]]
-"""The logs that a caller wants to pull: for each author, places of its log that the caller has, the
-newest first. No places mean that it has nothing of the log."""
+"""The logs that a caller wants to pull: for each author, positions of its log that the caller has,
+the newest first. No positions mean that it has nothing of the log."""
 
 
 digest = heads_digest
@@ -129,7 +129,7 @@ def split_pull(have: Have, bytes_max: int = messages.HAVE_BYTES_MAX) -> Iterator
 
 def advance(have: Have, sent: Iterable[StoredSegment]) -> dict[bytes, list[Place]]:
     """Returns what a peer with `have` has after it got `sent`. The end of each segment replaces the
-    place that the segment continues."""
+    position that the segment continues."""
     after = {author: list(places) for author, places in have.items()}
     for segment in sent:
         continued = Place(segment.first - 1, segment.prev)

@@ -87,7 +87,7 @@ class ThreadShares:
         with self._lock:
             is_last = self._questions + sum(self._guests.values()) >= threads - 1
             if self._questions and (self._questions >= threads // 2 or is_last):
-                raise OverLimit("too many users ask other instances at this moment; try again")
+                raise OverLimit("too many users query other instances at this moment; try again")
             self._questions += 1
 
     def end_question(self) -> None:

@@ -1,4 +1,5 @@
-"""Remembers which instances must not be asked now, so that no thread of the server waits for them.
+"""Remembers which instances must not be queried now, so that no thread of the server waits for
+them.
 
 A silent instance makes users wait once in each process. Then they are told at once, and one extra
 thread finds out when the instance answers again.
@@ -22,7 +23,7 @@ WATCH_S = 600.0
 
 
 class SilentServers:
-    """Tells why the server at an address is not asked. Threads can share it."""
+    """Tells why the server at an address is not queried. Threads can share it."""
 
     def __init__(self, answers: Callable[[str], bool]) -> None:
         """`answers` tries whether a server answers, which can take seconds."""
@@ -32,7 +33,7 @@ class SilentServers:
         self._failures: Counter[str] = Counter()
 
     def problem(self, server: str) -> Optional[str]:
-        """Returns why `server` is not asked now; None if it is."""
+        """Returns why `server` is not queried now; None if it is."""
         with self._lock:
             self._wanted_s[server] = time.monotonic()
             return self._problems.get(server)
@@ -49,9 +50,9 @@ class SilentServers:
                 return
             pause_s = min(PAUSE_S_MAX, PAUSE_S * 2 ** min(self._failures[server], 16))
             self._failures[server] += 1
-            self._problems[server] = f"{problem}; it is asked again when its server answers"
+            self._problems[server] = f"{problem}; it is queried again when its server answers"
             self._wanted_s[server] = time.monotonic()
-        LOG.warning("%s is not asked until it answers again: %s", server, problem)
+        LOG.warning("%s is not queried until it answers again: %s", server, problem)
         pause_s = max(pause_s, min(at_least_s, WATCH_S))
         threading.Thread(target=self._watch, args=(server, pause_s), name="nsync-silence", daemon=True).start()
 

@@ -1,4 +1,4 @@
-"""Asks another instance about one DID, also if it runs release 0.2.0.
+"""Queries another instance about one DID, also if it runs release 0.2.0.
 
 The path `/nsync/did` has the name in its query, where no server changes it. Release 0.2.0 has only
 paths with the name in them, and misreads some names (web.paths.names). That must not look like an
@@ -14,7 +14,7 @@ from nsync.web.query.other_instances import Get, Heard, reply_in
 from nsync.web.query.replies import did_in
 from nsync.web.rights import DidName
 
-MISREAD = "it runs nsync 0.2.0, which cannot be asked about this name; ask its operator to update"
+MISREAD = "it runs nsync 0.2.0, which cannot be queried for this name; ask its operator to update"
 
 _WORDS = r"(?:dids|files|meta|status|rules|parents|associated_rules|follow|guid|dids/history|dids/search)"
 _ENDS_AS_A_PATH = re.compile(rf"(?:.*/)?{_WORDS}")

@@ -84,7 +84,7 @@ def parse_arguments(arguments: Mapping[str, str]) -> Groups:
 
 
 def where(groups: Groups, type_: str) -> ColumnElement[bool]:
-    """Returns the SQL condition on Rucio's table `dids`. `type_` counts for each group that names
+    """Returns the SQL condition on Rucio's table `dids`. `type_` applies to each group that names
     none. Raises DIDFilterSyntaxError or UnsupportedOperation."""
     if sum(map(len, groups)) > CONDITIONS_MAX:
         raise DIDFilterSyntaxError(f"the filter has more than {CONDITIONS_MAX} conditions")
@@ -93,7 +93,7 @@ def where(groups: Groups, type_: str) -> ColumnElement[bool]:
 
 def refuse_private(groups: Groups, private: PrivateKeys) -> None:
     """Raises DIDFilterSyntaxError if a guest filters by a column that never leaves. The answers
-    would tell its values."""
+    would reveal its values."""
     for name in {key.partition(".")[0] for group in groups for key in group} & set(COLUMNS):
         if private.has(name):
             raise DIDFilterSyntaxError(f"this instance does not share {name}, so its guests cannot filter by it")

@@ -1,6 +1,6 @@
-"""Asks the Rucio servers of other instances, for a user of this one.
+"""Queries the Rucio servers of other instances, for a user of this one.
 
-All of them are asked at the same time. Whatever one of them does, the others' answers are there
+All of them are queried at the same time. Whatever one of them does, the others' answers are there
 after `ANSWER_S_MAX`. Each call to another server goes through `_call`, which keeps the limits of
 web.limits.
 """
@@ -182,7 +182,7 @@ async def _get(http: aiohttp.ClientSession, url: str, token: str) -> Heard:
         async for chunk in response.content.iter_chunked(1 << 16):
             body += chunk
             if len(body) > ANSWER_BYTES_MAX:
-                return Heard(200, f"its answer has more than {ANSWER_BYTES_MAX >> 20} MiB; ask it with 'rucio'")
+                return Heard(200, f"its answer has more than {ANSWER_BYTES_MAX >> 20} MiB; query it with 'rucio'")
         return Heard(200, None, response.headers, bytes(body), "next" in response.links)
 
 

@@ -1,7 +1,7 @@
-"""Checks and merges what several instances say about DIDs.
+"""Checks and merges what several instances answer about DIDs.
 
 Any of them may be wrong, or may lie. Then it can add lines of its own, which have its name. It
-cannot hide or change what others say.
+cannot hide or change what others answer.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ Line = dict[str, Any]
 
 
 class Reply(NamedTuple):
-    """Holds what one instance says."""
+    """Holds what one instance answers."""
 
     lines: Sequence[Line] = ()
     problem: Optional[str] = None
-    """Why it says nothing; None in the normal case."""
+    """Why it has no answer; None in the normal case."""
     has_more: bool = False
     """Whether more DIDs follow after these."""
     is_absent: bool = False

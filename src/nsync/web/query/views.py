@@ -2,8 +2,8 @@
 (docs/user/finding_data.md).
 
 Without the parameter `instance`, this instance answers from what it has. Otherwise each named
-instance is asked, and the answers are merged. An instance answers a user of another one only what
-its own Rucio server shows her (web.door).
+instance is queried, and the answers are merged. An instance answers a user of another one only what
+its own Rucio server shows her (web.request_filter).
 
 A scope can have another name in each Rucio. Users see the names of their own Rucio. Instances use
 the common names among themselves (the parameter `common_names`).
@@ -65,7 +65,7 @@ _DOI = models.OpenDataDOI
 
 
 class Asker(NamedTuple):
-    """Describes who asks, and whom."""
+    """Describes who queries, and whom."""
 
     account: str
     guest: Optional[Guest]
@@ -74,7 +74,7 @@ class Asker(NamedTuple):
     swaps: Mapping[str, str]
     """The scopes that have another name in this Rucio."""
     instances: Optional[list[str]]
-    """The instances to ask; None if this one answers for all."""
+    """The instances to query; None if this one answers for all."""
 
 
 def answered(view: Callable[..., flask.Response]) -> Callable[..., flask.Response]:
@@ -148,7 +148,7 @@ def _ask_here(did: DidName, part: str) -> flask.Response:
 
 
 def _show(asker: Asker, given: DidName, part: str) -> flask.Response:
-    """Asks the instances about one DID."""
+    """Queries the instances about one DID."""
     common = DidName(_common_name(asker, given.scope), given.name)
 
     def own() -> Reply:
@@ -160,7 +160,7 @@ def _show(asker: Asker, given: DidName, part: str) -> flask.Response:
         try:
             lines = read_lines(answer.get_data())
         except ValueError as error:
-            raise InvalidObject(f"{given} is no name that one can ask about here") from error
+            raise InvalidObject(f"{given} is no name that can be queried here") from error
         return Reply([{**line, "scope": asker.swaps.get(line["scope"], line["scope"])} for line in lines])
 
     answers = _ask(asker, own, partial(released.ask_about, common, part))
@@ -173,7 +173,7 @@ def _show(asker: Asker, given: DidName, part: str) -> flask.Response:
 
 
 def _asker(*parameters: str) -> Asker:
-    """Finds out who asks whom. Raises InvalidObject if the request has others than the common
+    """Finds out who queries whom. Raises InvalidObject if the request has others than the common
     parameters and `parameters`."""
     token, args = flask.request.headers.get(TOKEN, ""), flask.request.args
     allowed = ("instance", "common_names", *parameters)
@@ -201,13 +201,13 @@ def _asker(*parameters: str) -> Asker:
     asked = known if "all" in named else [name for name in known if name in named]
     if guest is not None and asked != [here.me.name]:
         raise AccessDenied(
-            f"users of other instances can ask only this one; ask others from {guest.visitor.instance.name}"
+            f"users of other instances can query only this one; query others from {guest.visitor.instance.name}"
         )
     return Asker(account, guest, here, swaps, asked)
 
 
 def _ask(asker: Asker, own: Callable[[], Reply], asking: Callable[[Get], Awaitable[Heard]]) -> dict[str, Reply]:
-    """Returns the answer of each instance that is asked. `own` gives the one of this instance,
+    """Returns the answer of each instance that is queried. `own` gives the one of this instance,
     and `asking` that of another."""
     me = asker.host.me.name
     asked = asker.instances or [me]
@@ -295,7 +295,7 @@ def _response(asker: Asker, lines: Sequence[Line], answers: Mapping[str, Reply])
 
 
 def _next_page(asker: Asker, answers: Mapping[str, Reply], last: DidName) -> str:
-    """Returns the address of the next page. It asks only the instances that have answered."""
+    """Returns the address of the next page. It queries only the instances that have answered."""
     args = {**flask.request.args.to_dict(), "after": str(last)}
     if asker.instances is not None:
         args["instance"] = ",".join(name for name, answer in answers.items() if answer.problem is None)

@@ -38,7 +38,7 @@ def for_guest(settings: RseSettings, has_quota: bool) -> dict[str, Any]:
     """Returns the settings of an RSE that a guest gets.
 
     The path algorithm of a policy package can read any extended attribute, and makes wrong paths
-    without it. It can also stand behind the name of Rucio's default. So if an attribute is hidden,
+    without it. It can also be behind the name of Rucio's default. So if an attribute is hidden,
     the guest's client is made to ask this server for the paths.
     """
     shown = {name: settings.get(name) for name in RSE_FIELDS}

@@ -2,7 +2,7 @@
 
 Rucio's clients hand a token to every storage if it looks like a JWT. So users get the opaque form
 (web.tokens). But a server of release 0.2.0 reads only JWTs. So the other server is asked at each
-login. Its last answer is kept in the database, and counts while it does not answer. Otherwise a
+login. Its last answer is kept in the database, and is used while it does not answer. Otherwise a
 login that the client repeats by itself could get a JWT, and nobody would be warned.
 """
 

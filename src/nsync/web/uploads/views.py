@@ -227,7 +227,7 @@ def _missing(session: Session, upload: Upload) -> Missing:
             raise DataIdentifierAlreadyExists(f"{':'.join(name)} exists with other content")
         if replicas.get(name, AVAILABLE) != AVAILABLE:
             raise DataIdentifierAlreadyExists(f"{':'.join(name)} is just being copied to {upload.rse}")
-    if "nsync_visit" not in flask.g:  # the door checks the grants of guests
+    if "nsync_visit" not in flask.g:  # the request filter checks the grants of guests
         grants.check(
             session, DidName(upload.scope, upload.dataset), [DidName(*one) for one in names if one not in dids]
         )
