@@ -85,9 +85,9 @@ class NsyncClient(Patient, BaseClient):  # type: ignore[misc]  # Rucio has no ty
         `report` gets the number of files that were just stored. After an interruption, the same
         call continues.
         """
-        places = list(map(Path, paths))
+        local_paths = list(map(Path, paths))
         with ThreadPoolExecutor(AT_ONCE) as pool:
-            files = list(pool.map(partial(describe, scope), places))
+            files = list(pool.map(partial(describe, scope), local_paths))
         wanted = render_json(rse=rse, dataset={"scope": scope, "name": dataset}, files=files)
         url = f"{self.host}/nsync/uploads"
 
@@ -99,7 +99,7 @@ class NsyncClient(Patient, BaseClient):  # type: ignore[misc]  # Rucio has no ty
 
         missing = reserve()
         failpoint("upload-reserved")
-        store(UploadTarget(rse, self.vo, self._storage_token(rse), reserve), files, places, missing, report)
+        store(UploadTarget(rse, self.vo, self._storage_token(rse), reserve), files, local_paths, missing, report)
         failpoint("upload-stored")
         self._checked(self._send_request(url, data=wanted, **release.http_method("PUT")))
         failpoint("upload-registered")

@@ -24,7 +24,7 @@ from rucio.common.utils import parse_replicas_from_string
 
 from nsync.client.client import ORIGIN, NsyncClient
 from nsync.client.credentials import allow_anonymous, token_hidden
-from nsync.client.local_names import LocalNames, check_place
+from nsync.client.local_names import LocalNames, check_path
 from nsync.client.patience import Patient
 
 Listed = dict[str, Any]
@@ -65,10 +65,10 @@ class SelectingClient(Patient, Client):  # type: ignore[misc]  # Rucio has no ty
         if not options.get("metalink"):
             return found
         asked, listed = {f"{did['scope']}:{did['name']}" for did in real}, parse_replicas_from_string(found)
-        taken = Counter(place for file in listed for place in _places(file, asked))
+        taken = Counter(target for file in listed for target in _targets(file, asked))
         files = self._wanted(listed)
         for file in files:
-            keeps_path = file["did"] not in asked and any(taken[place] > 1 for place in _places(file, asked))
+            keeps_path = file["did"] not in asked and any(taken[target] > 1 for target in _targets(file, asked))
             parents = sorted(map(self.names.local, asked.intersection(file["parent_dids"])))
             file.update(did=self.names.local(file["did"], keeps_path), parent_dids=parents)
         return json.dumps(files)
@@ -81,7 +81,7 @@ class SelectingClient(Patient, Client):  # type: ignore[misc]  # Rucio has no ty
     def _wanted(self, listed: Sequence[Listed]) -> list[Listed]:
         files = [file for file in listed if self._is_wanted(_name(file["did"]))]
         for file in files:
-            check_place(_name(file["did"]))
+            check_path(_name(file["did"]))
             near_first = sorted(file["sources"], key=lambda source: source["rse"] in self._far)
             file["sources"] = [] if self._only_check else near_first
         return files
@@ -155,7 +155,7 @@ def _name(did: str) -> str:
     return did.partition(":")[2]
 
 
-def _places(file: Listed, asked: set[str]) -> list[tuple[str, str]]:
+def _targets(file: Listed, asked: set[str]) -> list[tuple[str, str]]:
     """Returns the collections in whose directories Rucio stores a file, with its name there."""
     name = _name(file["did"])
     short = name.rpartition("/")[2] if name.startswith("/") else name

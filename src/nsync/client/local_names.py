@@ -27,7 +27,7 @@ class LocalNames:
         unless it `keeps_path`.
         """
         scope, colon, name = did.partition(":")
-        check_place(name)
+        check_path(name)
         name = _UNFIT.sub(lambda found: f"%{ord(found[0]):X}", name)
         local = f"{scope}{colon}{name.removeprefix('/') if keeps_path else name}"
         if self._real.setdefault(local, did) != did:
@@ -39,7 +39,7 @@ class LocalNames:
         return self._real.get(f"{scope}:{name}", f"{scope}:{name}").partition(":")[2]
 
 
-def check_place(name: str) -> None:
+def check_path(name: str) -> None:
     """Raises InputValidationError if a file with this name could be written somewhere else."""
     if ".." in PurePosixPath(name).parts or "\\" in name or not name.isprintable():
         raise InputValidationError(f"{name!r} is no name for a file in a directory; it is not downloaded")

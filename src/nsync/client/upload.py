@@ -124,8 +124,8 @@ def _is_stored(settings: dict[str, Any], file: File, token: Optional[str]) -> bo
     protocol = rsemanager.create_protocol(settings, "read", auth_token=token, logger=LOG.log)
     protocol.connect()
     try:
-        (place,) = protocol.lfns2pfns({"scope": file["scope"], "name": file["name"]}).values()
-        found = protocol.stat(place)
+        (pfn,) = protocol.lfns2pfns({"scope": file["scope"], "name": file["name"]}).values()
+        found = protocol.stat(pfn)
     except (RucioException, NotImplementedError):
         return False
     finally:

@@ -35,7 +35,7 @@ BULK, UPLOAD, NO_BYTES = "bulk", "upload", "no-bytes"
 - NO_BYTES: Rucio gets the names and sizes of large files that exist nowhere
 """
 
-LENT = "OpenData=True"
+OPEN_DATA = "OpenData=True"
 """The expression for the RSEs that hold open data."""
 
 FILES_A_CALL = 500
@@ -177,7 +177,7 @@ def _make_dataset(client: Client, order: ReleaseOrder, release: Release) -> Made
         client.add_dataset(scope, dataset, meta=release.metadata)
     if not client.get_did(scope, dataset)["open"]:
         return Made(0, 0)
-    rse = _lent_rse(client)
+    rse = _open_data_rse(client)
     there = {each["name"] for each in client.list_content(scope, dataset)}
     missing = [(number, name) for number, name in enumerate(release.files, 1) if name not in there]
     size = 0
@@ -189,14 +189,14 @@ def _make_dataset(client: Client, order: ReleaseOrder, release: Release) -> Made
     return Made(len(missing), size)
 
 
-def _lent_rse(client: Client) -> str:
+def _open_data_rse(client: Client) -> str:
     """Returns the first RSE for open data. The RSEs of other instances cannot be written."""
     from rucio.common.exception import RSENotFound
 
-    for each in client.list_rses(LENT):
+    for each in client.list_rses(OPEN_DATA):
         if client.get_rse(each["rse"])["availability_write"]:
             return str(each["rse"])
-    raise RSENotFound(f"no RSE with {LENT} can be written; set the attribute at the RSE that is to hold open data")
+    raise RSENotFound(f"no RSE with {OPEN_DATA} can be written; set the attribute at the RSE that is to hold open data")
 
 
 def _parts(missing: list[tuple[int, str]]) -> Iterator[list[tuple[int, str]]]:

@@ -140,7 +140,7 @@ class Bridge:
             self.publisher.keep_private(tx)
             if is_known := self.database.is_known(tx):
                 released_rows.note_if_new(tx.connection)
-                self.publisher.renew_lent(tx)
+                self.publisher.renew_shared_rses(tx)
             if not is_known or OwnStorage(tx.rows).reaching():
                 shared_rses.request_renewal(tx.connection)
 

@@ -129,7 +129,7 @@ class Publisher:
             return []
         self.keep_private(tx)
         if shared_rses.is_renewal_requested(tx.connection):
-            self.renew_lent(tx)
+            self.renew_shared_rses(tx)
             self._close_foreign_rses(tx, now_ms)
         capture = Capture(tx)
         drained = capture.drain()
@@ -145,7 +145,7 @@ class Publisher:
             audit.request_for_dids(tx.connection, capture.sharing.opened_unseen)
         return published
 
-    def renew_lent(self, tx: RucioTransaction) -> None:
+    def renew_shared_rses(self, tx: RucioTransaction) -> None:
         """Evaluates the operator's expression for RSEs again, and connects foreign RSEs to the
         local ones."""
         if self._storage is not None:

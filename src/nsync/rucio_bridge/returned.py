@@ -13,7 +13,7 @@ from typing import NamedTuple
 from sqlalchemy import Connection, func, select
 from sqlalchemy.orm import Session
 
-from nsync.rucio_bridge.materialise.staging import PLACES, same_key
+from nsync.rucio_bridge.materialise.staging import STAGED_REPLICAS, same_key
 from nsync.rucio_bridge.tables.rows import CONTENTS, REPLICAS, RSES
 from nsync.store import schema
 from nsync.store.sql.bulk_insert import bulk_insert
@@ -39,7 +39,10 @@ class Returned(NamedTuple):
 
 def remember(session: Session) -> None:
     """Stores the names of the replicas that are staged now."""
-    rows = [tuple(row) for row in session.execute(select(PLACES.c.scope, PLACES.c.name, PLACES.c.rse_id))]
+    rows = [
+        tuple(row)
+        for row in session.execute(select(STAGED_REPLICAS.c.scope, STAGED_REPLICAS.c.name, STAGED_REPLICAS.c.rse_id))
+    ]
     bulk_insert(session.connection(), _RETURNED.name, ("scope", "name", "rse_id"), rows, skip_known=True)
 
 

@@ -69,7 +69,7 @@ def newest(connection: Connection) -> Charter:
     return known(connection).charter(_joined(connection))
 
 
-def hash_in_force(connection: Connection) -> Optional[bytes]:
+def hash_in_effect(connection: Connection) -> Optional[bytes]:
     """Returns the hash of the charter by which the logs are judged."""
     hashes = named_values.read(connection, _HASHES)
     return None if hashes is None else hashes[:ID_BYTES]

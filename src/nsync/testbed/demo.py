@@ -202,7 +202,8 @@ class _Demonstration:
         asked = ("query", "*opendata-*", "--type", "container", "--instance", "all", "--json")
         found = json.loads(stock.nsync(home, "alice", *asked))
         self._say(
-            f"alice of {home.name} queries {', '.join(found['instances'])} for *opendata-*: {len(found['dids'])} records"
+            f"alice of {home.name} queries {', '.join(found['instances'])} for *opendata-*:"
+            f" {len(found['dids'])} records"
         )
         stock.rucio(host, "scope", "add", SCOPE, "--account", "root")
         stock.rucio(host, "did", "add", "--type", "dataset", f"{SCOPE}:together")

@@ -117,13 +117,13 @@ class Rights:
         These are shared RSEs, RSEs of other instances, and RSEs where the guest has a quota.
         """
         rse, attribute = models.RSE, models.RSEAttrAssociation
-        lent = set(self.session.execute(select(_SHARED.name).where(_SHARED.kind == fields.RSE)).scalars())
+        shared = set(self.session.execute(select(_SHARED.name).where(_SHARED.kind == fields.RSE)).scalars())
         rows = self.session.execute(
             select(rse.id, rse.rse, exists().where(attribute.rse_id == rse.id, attribute.key == ORIGIN)).where(
                 rse.deleted.is_(False)
             )
         )
-        return {name for id_, name, is_foreign in rows if is_foreign or id_ in lent} | self.rses_with_quota()
+        return {name for id_, name, is_foreign in rows if is_foreign or id_ in shared} | self.rses_with_quota()
 
     def rses_with_quota(self) -> set[str]:
         """Returns the names of the RSEs where the operator has given the guest's account bytes:

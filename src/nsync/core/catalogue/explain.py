@@ -165,10 +165,8 @@ class _Explaining:
         if slot not in self.standing_slots:
             return f"silenced by {self._positions([one for one in self.slots if self._silences(one, slot)])}{claim}"
         if slot not in self.maximal_slots:
-            return (
-                f"answered by {self._positions([one for one in self.maximal_slots if self.reader.saw(one, slot)])}, which"
-                f" had seen it{claim}"
-            )
+            answers = [one for one in self.maximal_slots if self.reader.saw(one, slot)]
+            return f"answered by {self._positions(answers)}, which had seen it{claim}"
         return ("in effect, and is shown" if self._is_shown(slot) else "in effect, and is not shown") + claim
 
     def _silences(self, retract: Slot, asserted: Slot) -> bool:

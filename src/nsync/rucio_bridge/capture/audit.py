@@ -57,11 +57,11 @@ not keep the node busy."""
 
 PERIODIC = "from time to time"
 PUBLISHED = "data became public"
-LENT = "other RSEs are lent"
+OTHER_RSES = "other RSEs are lent"
 MOVED = "the name or the paths of a lent RSE have changed"
-ROUTINE_REASONS = frozenset((PERIODIC, PUBLISHED, LENT, MOVED))
+ROUTINE_REASONS = frozenset((PERIODIC, PUBLISHED, OTHER_RSES, MOVED))
 """Reasons that do not mean that a user's change was missed."""
-_TEXTS = {LENT: "other RSEs are shared", MOVED: "the name or the paths of a shared RSE have changed"}
+_TEXTS = {OTHER_RSES: "other RSEs are shared", MOVED: "the name or the paths of a shared RSE have changed"}
 """Words some reasons for operators. The reasons themselves are stored and compared, so they
 stay."""
 
@@ -113,7 +113,7 @@ def request_for_dids(connection: Connection, dids: Collection[Did]) -> None:
 
 def request_for_rses(connection: Connection, rse_ids: Sequence[str]) -> None:
     """Requests an audit of these RSEs and their replicas."""
-    connection.execute(insert(schema.audit).values(reason=LENT, rses=json.dumps(rse_ids)))
+    connection.execute(insert(schema.audit).values(reason=OTHER_RSES, rses=json.dumps(rse_ids)))
 
 
 def reason_to_run(connection: Connection, now_ms: int) -> Optional[str]:

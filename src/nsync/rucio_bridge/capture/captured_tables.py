@@ -92,10 +92,10 @@ def outbox_row(fact: Fact, instance: str, rses: Mapping[str, str]) -> Optional[O
         return (DID, *fact[1:], None, None)
     if isinstance(fact, (Attachment, Constituent)):
         return (ATTACHMENT if isinstance(fact, Attachment) else CONSTITUENT, *fact[1:])
-    place = fact.rse if isinstance(fact, Replica) else fact
-    if place.instance != instance:
+    rse = fact.rse if isinstance(fact, Replica) else fact
+    if rse.instance != instance:
         return None
-    rse_id = rses.get(place.rse, FORMER + place.rse)
+    rse_id = rses.get(rse.rse, FORMER + rse.rse)
     if isinstance(fact, Replica):
         return (REPLICA, *fact.did[1:], rse_id, None)
     return (RSE, rse_id, None, None, None)

@@ -30,7 +30,7 @@ class Outgoing(NamedTuple):
     collections: int
     files: int
     scopes: tuple[str, ...]
-    lent: tuple[str, ...]
+    shared_at: tuple[str, ...]
     """The RSEs that are shared."""
     not_lent: tuple[NotLent, ...]
 
@@ -39,7 +39,7 @@ class Outgoing(NamedTuple):
             return "nothing yet, since nothing is public in your scopes"
         what = f"public datasets and containers: {self.collections}, files: {self.files}"
         where = f", in the scopes {', '.join(self.scopes)}" if self.scopes else ""
-        return f"{what}{where}; replicas at {', '.join(self.lent) or 'no RSE, because none is shared'}"
+        return f"{what}{where}; replicas at {', '.join(self.shared_at) or 'no RSE, because none is shared'}"
 
 
 def _any_width(column: Column[Any]) -> Label[str]:
@@ -59,7 +59,7 @@ def outgoing(session: Session, prefixes: Sequence[str], expression: str) -> Outg
     kinds = (DIDS.c.scope, DIDS.c.did_type)
     counted = select(*kinds, func.count()).join(public, at).group_by(*kinds)
     rows = [row for row in session.execute(counted) if external(str(row[0])).startswith(tuple(prefixes))]
-    lent = list(shared_rses.selected(session, expression))
+    shared_at = list(shared_rses.selected(session, expression))
     stored = and_(
         REPLICAS.c.scope == public.c.scope,
         REPLICAS.c.name == public.c.name,
@@ -70,7 +70,7 @@ def outgoing(session: Session, prefixes: Sequence[str], expression: str) -> Outg
         elsewhere.c.scope == public.c.scope,
         elsewhere.c.name == public.c.name,
         elsewhere.c.state == ReplicaState.AVAILABLE,
-        elsewhere.c.rse_id.in_(lent),
+        elsewhere.c.rse_id.in_(shared_at),
     )
     hidden = (
         select(REPLICAS.c.scope, RSES.c.rse, func.count())
@@ -87,6 +87,8 @@ def outgoing(session: Session, prefixes: Sequence[str], expression: str) -> Outg
         collections=sum(count for _, kind, count in rows if kind != DIDType.FILE),
         files=sum(count for _, kind, count in rows if kind == DIDType.FILE),
         scopes=tuple(sorted({external(str(scope)) for scope, _, _ in rows})),
-        lent=tuple(session.execute(select(RSES.c.rse).where(RSES.c.id.in_(lent)).order_by(RSES.c.rse)).scalars()),
+        shared_at=tuple(
+            session.execute(select(RSES.c.rse).where(RSES.c.id.in_(shared_at)).order_by(RSES.c.rse)).scalars()
+        ),
         not_lent=tuple(NotLent(rse, count) for rse, count in sorted(files.items())),
     )

@@ -30,7 +30,7 @@ from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.capture.captured_tables import RSE
 from nsync.rucio_bridge.host.naming_rules import is_valid
 from nsync.rucio_bridge.storage import offers
-from nsync.rucio_bridge.storage.offers import Lending
+from nsync.rucio_bridge.storage.offers import Offer
 from nsync.rucio_bridge.tables.rows import RSES, Rows
 from nsync.rucio_bridge.tables.rse_names import FORMER, ORIGIN
 from nsync.store import schema
@@ -75,22 +75,22 @@ def renew(rows: Rows, expression: str) -> Optional[str]:
         chosen = selected(rows.session, expression)
     except ConfigError as error:
         unshared = {id_ for id_, one in offers.stored(rows.session.connection()).items() if one.reason}
-        _lend(rows, (rows.lent() | unshared) & _existing(rows.session))
+        _share(rows, (rows.lent() | unshared) & _existing(rows.session))
         return str(error)
-    _lend(rows, {rse_id for rse_id, name in chosen.items() if _is_nameable(name)})
+    _share(rows, {rse_id for rse_id, name in chosen.items() if _is_nameable(name)})
     wrong = misnamed(chosen) if chosen else "selects no RSE, so no replica is shared"
     return wrong and f"[nsync] rse_expression = {expression} {wrong}"
 
 
-def _lend(rows: Rows, wanted: Collection[str]) -> None:
+def _share(rows: Rows, wanted: Collection[str]) -> None:
     """Shares those of the `wanted` RSEs that allow it, and lets the drain publish what has
     changed."""
     session, before, kept = rows.session, offers.stored(rows.session.connection()), rows.lent()
     known = {*before, *kept}
-    now = {id_: Lending(rse.name) for id_, rse in rows.rses(known).items() if id_ in known}
+    now = {id_: Offer(rse.name) for id_, rse in rows.rses(known).items() if id_ in known}
     now |= offers.inspect(rows, wanted, before)
-    lent = {rse_id for rse_id, one in now.items() if one.is_shared}
-    came, gone = sorted(lent - kept), sorted(kept - lent)
+    shared = {rse_id for rse_id, one in now.items() if one.is_shared}
+    came, gone = sorted(shared - kept), sorted(kept - shared)
     if now != before or came or gone:
         offers.store(session.connection(), now)
         _publish_changes(session.connection(), kept, before, now)
@@ -111,12 +111,12 @@ def _lend(rows: Rows, wanted: Collection[str]) -> None:
 
 
 def _publish_changes(
-    connection: Connection, kept: Collection[str], before: Mapping[str, Lending], now: Mapping[str, Lending]
+    connection: Connection, kept: Collection[str], before: Mapping[str, Offer], now: Mapping[str, Offer]
 ) -> None:
     """Names the changed RSEs in the outbox, and requests an audit if replicas have other addresses.
     An RSE that was shared and has no record was published by nsync 0.2.0."""
     changed = [rse_id for rse_id in sorted(now) if now[rse_id] != before.get(rse_id, now[rse_id])]
-    former = [FORMER + was.name for rse_id, was in before.items() if was.name != now.get(rse_id, Lending("")).name]
+    former = [FORMER + was.name for rse_id, was in before.items() if was.name != now.get(rse_id, Offer("")).name]
     if changed or former:
         connection.execute(insert(schema.outbox), [{"kind": RSE, "a": one} for one in (*changed, *former)])
     moved = (before[id_].paths != now[id_].paths for id_ in kept if id_ in now and now[id_].is_shared)
@@ -204,10 +204,10 @@ def mistyped(session: Session, expression: str) -> list[MistypedAttribute]:
         if _is_meant_as(key, wanted_key) and _is_near_miss(value, wanted or "True", key == wanted_key)
     ]
     try:
-        lent = set(selected(session, expression).values()) if found else set()
+        shared = set(selected(session, expression).values()) if found else set()
     except ConfigError:  # another check names that
         return []
-    return [one for one in found if one.rse not in lent]
+    return [one for one in found if one.rse not in shared]
 
 
 @lru_cache(maxsize=4096)

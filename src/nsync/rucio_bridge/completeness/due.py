@@ -102,9 +102,9 @@ def mark_all(tx: RucioTransaction) -> None:
 def readable_rses(tx: RucioTransaction) -> dict[str, bool]:
     """Returns the ids of the RSEs that can be read here, each with whether others can read it
     too."""
-    lent = tx.rows.lent()
+    shared = tx.rows.lent()
     rows = tx.session.execute(_READABLE_RSES)
-    return {id_: bool(is_foreign or (has_wan and id_ in lent)) for id_, is_foreign, has_wan in rows}
+    return {id_: bool(is_foreign or (has_wan and id_ in shared)) for id_, is_foreign, has_wan in rows}
 
 
 def note_rses(tx: RucioTransaction) -> None:

@@ -27,12 +27,12 @@ def use_server_file() -> None:
     """
     named = os.environ.get("RUCIO_CONFIG")
     if named is None or (os.access(named, os.R_OK) and not _names_database(Path(named))):
-        found = next(filter(_names_database, _places()), None)
+        found = next(filter(_names_database, _candidates()), None)
         if found is not None:
             os.environ["RUCIO_CONFIG"] = str(found)
 
 
-def _places() -> list[Path]:
+def _candidates() -> list[Path]:
     """Returns where Rucio looks for its file, and where some packages put it."""
     homes = [os.environ[name] for name in ("RUCIO_HOME", "VIRTUAL_ENV", "CONDA_PREFIX") if name in os.environ]
     return [*(Path(home, "etc/rucio.cfg") for home in (*homes, "/opt/rucio")), Path("/etc/rucio/rucio.cfg")]
@@ -52,7 +52,7 @@ def why_unreadable() -> Optional[str]:
     nsync does not read such a file in Rucio's place: the server and the daemons need it too.
     """
     named = os.environ.get("RUCIO_CONFIG")
-    path = next(filter(Path.exists, _places()), None) if named is None else Path(named)
+    path = next(filter(Path.exists, _candidates()), None) if named is None else Path(named)
     if path is None:
         return None
     try:
@@ -82,5 +82,5 @@ def not_set(option: str) -> ConfigError:
         return ConfigError(f"{option} is not set in {read}")
     return ConfigError(
         f"{option} is not set in {read}, which names no database: set RUCIO_CONFIG to the rucio.cfg of the Rucio server"
-        f" (there is none that can be read in {', '.join(str(place.parent) for place in _places())})"
+        f" (there is none that can be read in {', '.join(str(one.parent) for one in _candidates())})"
     )

@@ -103,8 +103,8 @@ def is_taken_over(session: Session, keeping: Keeping) -> bool:
     is_child = (CONTENTS.c.child_scope == InternalScope(KEPT_SCOPE)) & CONTENTS.c.child_name.in_(its)
     parents = session.execute(select(CONTENTS.c.scope, CONTENTS.c.name).where(is_child))
     ruled = select(_Rule.id).where(_Rule.scope == InternalScope(KEPT_SCOPE), _Rule.name.in_(its)).limit(1)
-    has_place = any(scope.external != KEPT_SCOPE or name not in keeping.names for scope, name in parents.all())
-    return has_place or session.execute(ruled).first() is not None
+    has_parent = any(scope.external != KEPT_SCOPE or name not in keeping.names for scope, name in parents.all())
+    return has_parent or session.execute(ruled).first() is not None
 
 
 def tidy(session: Session) -> None:

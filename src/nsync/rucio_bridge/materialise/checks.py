@@ -84,11 +84,11 @@ class EntryChecks:
         Nothing in such a scope is written, removed, or taken for the foreign data, even if the rows
         agree.
         """
-        scopes = {fact[place] for fact in facts for place in _SCOPES[fact[0]]}
+        scopes = {fact[index] for fact in facts for index in _SCOPES[fact[0]]}
         reasons = {scope: self._private(scope) for scope in scopes}
         if not any(reasons.values()):
             return {}
-        named = [(fact, reasons[fact[place]]) for fact in facts for place in _SCOPES[fact[0]]]
+        named = [(fact, reasons[fact[index]]) for fact in facts for index in _SCOPES[fact[0]]]
         return {fact: reason for fact, reason in named if reason is not None}
 
     def _private(self, scope: str) -> Optional[str]:

@@ -39,8 +39,8 @@ from nsync.rucio_bridge import returned
 from nsync.rucio_bridge.materialise.staging import (
     EDGES,
     NEW_DIDS,
-    PLACES,
     REEVALUATED,
+    STAGED_REPLICAS,
     Stage,
     as_column_value,
     count_known,
@@ -165,10 +165,10 @@ class Inserts:
             for (_, scope, name, instance, rse), entry in wanted.items()
             for local in [rses[instance, rse]]
         ]
-        new = self._new(PLACES, REPLICAS, _REPLICA, rows, (lambda: None) if mine else self._move)
+        new = self._new(STAGED_REPLICAS, REPLICAS, _REPLICA, rows, (lambda: None) if mine else self._move)
         if not new:
             return None
-        s, now = PLACES.c, _now()
+        s, now = STAGED_REPLICAS.c, _now()
         values = {
             **{
                 name: as_column_value(REPLICAS.c[name], s[name])
@@ -180,9 +180,9 @@ class Inserts:
             "created_at": now,
             "updated_at": now,
         }
-        placed = select(PLACES).join(DIDS, same_key(DIDS, PLACES, "scope", "name"))
+        placed = select(STAGED_REPLICAS).join(DIDS, same_key(DIDS, STAGED_REPLICAS, "scope", "name"))
         if self._insert(REPLICAS, values, placed) < new:
-            found = self._with_missing_did(PLACES, (("scope", "name"),))
+            found = self._with_missing_did(STAGED_REPLICAS, (("scope", "name"),))
             did = Did(external(found.scope), found.name)
             return next(replica for replica in wanted if replica.did == did)
         self.written["replicas"] += new
@@ -199,11 +199,13 @@ class Inserts:
     def _move(self) -> None:
         """Updates the paths and states of staged replicas that exist already. No tombstone stays:
         only their own instance deletes them."""
-        state = as_column_value(REPLICAS.c.state, PLACES.c.state)
-        moved = REPLICAS.c.path.is_distinct_from(PLACES.c.path)
+        state = as_column_value(REPLICAS.c.state, STAGED_REPLICAS.c.state)
+        moved = REPLICAS.c.path.is_distinct_from(STAGED_REPLICAS.c.path)
         differs = or_(moved, REPLICAS.c.state != state, REPLICAS.c.tombstone.is_not(None))
-        values = {"path": PLACES.c.path, "state": state, "tombstone": null(), "updated_at": _now()}
-        self.session.execute(update(REPLICAS).where(same_key(REPLICAS, PLACES, *_REPLICA), differs).values(values))
+        values = {"path": STAGED_REPLICAS.c.path, "state": state, "tombstone": null(), "updated_at": _now()}
+        self.session.execute(
+            update(REPLICAS).where(same_key(REPLICAS, STAGED_REPLICAS, *_REPLICA), differs).values(values)
+        )
 
     # ---- leaves
 

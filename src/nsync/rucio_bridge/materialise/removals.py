@@ -30,8 +30,8 @@ from nsync.rucio_bridge.materialise.checks import is_home
 from nsync.rucio_bridge.materialise.staging import (
     EDGES,
     NAMES,
-    PLACES,
     REEVALUATED,
+    STAGED_REPLICAS,
     Stage,
     as_column_value,
     count_known,
@@ -102,19 +102,19 @@ class Removal:
             self.session, f"c.scope, c.name, {RSE_ID}, c.lock_cnt", _IN_USE, _NAMED, {one[:2] for one in named}
         )
         held = {(scope, name, at): locks for scope, name, at, locks in found if (scope, name, at) in named}
-        staged = same_key(REPLICAS, PLACES, *_REPLICA)
+        staged = same_key(REPLICAS, STAGED_REPLICAS, *_REPLICA)
         if read := [one for one, locks in held.items() if not locks]:
-            self.stage.put(PLACES, read, _REPLICA)
+            self.stage.put(STAGED_REPLICAS, read, _REPLICA)
             with using_indexes(self.session.connection()):
                 offered = (staged, REPLICAS.c.state != ReplicaState.UNAVAILABLE)
                 self.session.execute(update(REPLICAS).where(*offered).values(state=ReplicaState.UNAVAILABLE))
-        self.stage.put(PLACES, [one for one in named if one not in held], _REPLICA)
-        sums = select(PLACES.c.rse_id, func.count(), func.coalesce(func.sum(REPLICAS.c.bytes), 0)).join(
+        self.stage.put(STAGED_REPLICAS, [one for one in named if one not in held], _REPLICA)
+        sums = select(STAGED_REPLICAS.c.rse_id, func.count(), func.coalesce(func.sum(REPLICAS.c.bytes), 0)).join(
             REPLICAS, staged
         )
         with using_indexes(self.session.connection()):
-            counted = self.session.execute(sums.group_by(PLACES.c.rse_id)).all()
-            self.removed["replicas"] += delete_staged(self.session, REPLICAS, PLACES, _REPLICA)
+            counted = self.session.execute(sums.group_by(STAGED_REPLICAS.c.rse_id)).all()
+            self.removed["replicas"] += delete_staged(self.session, REPLICAS, STAGED_REPLICAS, _REPLICA)
         for rse_id, files, size in counted:
             decrease(rse_id, files, int(size), session=self.session)
         stays = "left the shared namespace and stays here, unshared, since"
@@ -182,8 +182,8 @@ class Removal:
     def foreign_replicas(self, dids: Collection[Did]) -> set[Replica]:
         """Returns the replicas of `dids` at the RSEs of other instances."""
         named = {names_of(did): did for did in dids}
-        places = look_up(self.session, f"c.scope, c.name, {RSE_ID}", f"{REPLICAS.name} c", _NAMED, list(named))
-        found = [(named[scope, name], rse_id) for scope, name, rse_id in places]
+        replicas = look_up(self.session, f"c.scope, c.name, {RSE_ID}", f"{REPLICAS.name} c", _NAMED, list(named))
+        found = [(named[scope, name], rse_id) for scope, name, rse_id in replicas]
         rses = self.rows.rses({rse_id for _, rse_id in found})
         return {Replica(did, rses[id_].fact) for did, id_ in found if rses[id_].fact.instance != self.instance}
 

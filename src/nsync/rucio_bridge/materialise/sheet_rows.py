@@ -65,10 +65,10 @@ class SheetRows:
 
     @collector_paused()
     def _add_part(self, part: Sequence[SheetFiles]) -> bool:
-        alike: dict[tuple[Any, ...], list[Sheet]] = defaultdict(list)
+        groups: dict[tuple[Any, ...], list[Sheet]] = defaultdict(list)
         for sheet, origin in map(self.packed.read_sheet, part):
-            alike[(origin, sheet.scope, *(place[:2] for place in sheet.places))].append(sheet)
-        return all(self._add(sheets, origin) for (origin, *_), sheets in alike.items())
+            groups[(origin, sheet.scope, *(location[:2] for location in sheet.places))].append(sheet)
+        return all(self._add(sheets, origin) for (origin, *_), sheets in groups.items())
 
     def _add(self, sheets: Sequence[Sheet], origin: str) -> bool:
         """Adds sheets that `origin` published, with the same scope and the same RSEs."""
@@ -82,10 +82,10 @@ class SheetRows:
         with avoiding_plans(self.session.connection(), "seqscan", "bitmapscan", plans="auto"):
             self._insert_dids(sheets, values, str(owner.internal))
             self._attach(sheets, values)
-            for place in range(len(sheets[0].places)):
-                if place and any(one.places[place].paths != one.places[place - 1].paths for one in sheets):
-                    self._stage(sheets, place)
-                self._insert_replicas(sheets, values, place)
+            for rse_index in range(len(sheets[0].places)):
+                if rse_index and any(one.places[rse_index].paths != one.places[rse_index - 1].paths for one in sheets):
+                    self._stage(sheets, rse_index)
+                self._insert_replicas(sheets, values, rse_index)
         for sheet in sheets:
             self.holders.update(Did(holder.scope, holder.name) for holder in sheet.holders)
             for archive in _holders(sheet, fields.CONSTITUENT):
@@ -97,7 +97,7 @@ class SheetRows:
         types = {fields.ATTACHMENT: fields.DATASET, fields.CONSTITUENT: fields.FILE}
         wanted = {(Did(*holder[1:]), types[holder.kind]) for sheet in sheets for holder in sheet.holders}
         holders = {did for did, _ in wanted}
-        rses = [Rse(*place[:2]) for place in sheets[0].places]
+        rses = [Rse(*location[:2]) for location in sheets[0].places]
         return not (
             self.checks.in_private_scopes([*samples, *holders])
             or self.checks.reasons(fields.DID, samples, {})
@@ -105,10 +105,12 @@ class SheetRows:
             or wanted != {(did, row.identity.type) for did, row in self.rows.read_dids(holders).items()}
             or not all(accepts_names(sheet.names) for sheet in sheets)
             or any(rse.instance == self.instance or self.rows.rse_of(rse) is None for rse in rses)
-            or not all(is_path_below(path) for sheet in sheets for place in sheet.places for path in place.paths or ())
+            or not all(
+                is_path_below(path) for sheet in sheets for rse_index in sheet.places for path in rse_index.paths or ()
+            )
         )
 
-    def _stage(self, sheets: Sequence[Sheet], place: int) -> _Values:
+    def _stage(self, sheets: Sequence[Sheet], rse_index: int) -> _Values:
         """Stages the files with the values in which they differ, and with their paths at one
         RSE."""
         same = sheets[0].same
@@ -116,7 +118,7 @@ class SheetRows:
         as_text = _HEX if self.session.connection().dialect.name == "sqlite" else _CHECKSUMS
         rows: list[tuple[Any, ...]] = []
         for number, sheet in enumerate(sheets):
-            paths = (sheet.places[place].paths if sheet.places else None) or hashed_paths(sheet.scope, sheet.names)
+            paths = (sheet.places[rse_index].paths if sheet.places else None) or hashed_paths(sheet.scope, sheet.names)
             rows += zip(repeat(number), sheet.names, paths, *(_column(sheet, f, f in as_text) for f in varying))
         self.inserts.stage.put(FILES, rows, ("sheet", "name", "path", *varying))
         constants = {field: literal(value.hex() if field in _HEX else value) for field, value in same.items()}
@@ -158,8 +160,8 @@ class SheetRows:
         self.inserts.written["attachments"] += self._insert(CONTENTS, values, parent.sheet == FILES.c.sheet)
         self.inserts.stage.gather(REEVALUATED, select(parent.scope, parent.name, literal(DIDReEvaluation.ATTACH.value)))
 
-    def _insert_replicas(self, sheets: Sequence[Sheet], stated: _Values, place: int) -> None:
-        local = self.rows.rse_of(Rse(*sheets[0].places[place][:2]))
+    def _insert_replicas(self, sheets: Sequence[Sheet], stated: _Values, rse_index: int) -> None:
+        local = self.rows.rse_of(Rse(*sheets[0].places[rse_index][:2]))
         assert local is not None, "it was there when the sheets were found to fit"
         values = {
             **{field: stated[field] for field in _OF_REPLICAS},

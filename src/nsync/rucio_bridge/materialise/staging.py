@@ -74,7 +74,7 @@ DATASETS = _staged("sheet_datasets", *_number("sheet"), *_text("scope", "name"))
 """The datasets that hold the files of these sheets."""
 NAMES = _staged("names", *_text("scope", "name"))
 EDGES = _staged("edges", *_text("scope", "name", "child_scope", "child_name"))
-PLACES = _staged("places", *_text("scope", "name", "rse_id", "path", "state"))
+STAGED_REPLICAS = _staged("places", *_text("scope", "name", "rse_id", "path", "state"))
 REEVALUATED = _staged("reevaluated", *_text("scope", "name", "action"))
 """Gathered: the collections whose content changed, with the letter that tells Rucio's judge why to
 evaluate their rules."""

@@ -23,7 +23,7 @@ from nsync.store.sql import named_values
 _NAME = "lent RSEs"  # a stored name
 
 
-class Lending(NamedTuple):
+class Offer(NamedTuple):
     """Describes an RSE that the operator's expression selects. Of one that it selected once, only
     the name is kept: its replicas may still be shown under that name."""
 
@@ -43,15 +43,15 @@ class Lending(NamedTuple):
         return bool(self.entry) and self.reason is None
 
 
-def stored(connection: Connection) -> dict[str, Lending]:
+def stored(connection: Connection) -> dict[str, Offer]:
     """Returns the record of each RSE, by its id."""
     found = json.loads(named_values.read(connection, _NAME) or b"{}")
-    return {rse_id: Lending(*values) for rse_id, values in found.items()}
+    return {rse_id: Offer(*values) for rse_id, values in found.items()}
 
 
-def store(connection: Connection, lendings: Mapping[str, Lending]) -> None:
+def store(connection: Connection, offers: Mapping[str, Offer]) -> None:
     """Replaces all records."""
-    named_values.write(connection, _NAME, json.dumps(lendings).encode())
+    named_values.write(connection, _NAME, json.dumps(offers).encode())
 
 
 def note_misfits(rows: Rows) -> bool:
@@ -64,7 +64,7 @@ def note_misfits(rows: Rows) -> bool:
     return bool(new)
 
 
-def inspect(rows: Rows, rse_ids: Collection[str], before: Mapping[str, Lending]) -> dict[str, Lending]:
+def inspect(rows: Rows, rse_ids: Collection[str], before: Mapping[str, Offer]) -> dict[str, Offer]:
     """Returns the records of these RSEs as they are now."""
     found, rses = {}, rows.rses(rse_ids)
     for rse_id, protocols in rse_rows.protocol_rows(rows.session, rse_ids).items():
@@ -72,7 +72,7 @@ def inspect(rows: Rows, rse_ids: Collection[str], before: Mapping[str, Lending])
         entry, rule = rse_rows.own_entry(rse, protocols), PathRule(rows.session, rse)
         misfit = misfit if misfit is not None and _is_misfit(rows, rse, rule, *misfit) else None
         reason = limits.why_not_shared(rse, entry) or _path_reason(rule, misfit)
-        found[rse_id] = Lending(rse.name, _digest(entry), _digest(rule.inputs()), reason, misfit)
+        found[rse_id] = Offer(rse.name, _digest(entry), _digest(rule.inputs()), reason, misfit)
     return found
 
 

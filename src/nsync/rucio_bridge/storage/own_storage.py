@@ -1,7 +1,7 @@
 """Finds foreign protocols that could reach the storage of this site (R7.4).
 
 Rucio's servers, FTS and users would read there with this site's credentials, at paths that another
-member has chosen. So such an RSE is parked, unless the operator allows that location.
+member has chosen. So such an RSE is parked, unless the operator allows that area.
 
 Two protocols may reach the same files if they have the same host, and one prefix lies in the other.
 One storage serves the same files at several ports, so ports are compared only on loopback. A `file`
@@ -36,7 +36,7 @@ BATCH = "foreign RSEs at this site's storage"
 _LOOPBACK, _MOUNTED = "localhost", "file:"
 
 
-class _Place(NamedTuple):
+class _StorageArea(NamedTuple):
     """Names a directory of a storage, in a normal form."""
 
     host: str
@@ -51,9 +51,9 @@ class OwnStorage:
 
     def __init__(self, rows: Rows) -> None:
         self._rows, allowed = rows, settings.allowed(rows.session.connection())
-        self._allowed = [place for url in allowed or () for place in _places(_protocol_at(url))]
-        self._own: dict[str, set[tuple[_Place, str]]] = defaultdict(set)
-        """The locations by host, each with the name of its RSE."""
+        self._allowed = [area for url in allowed or () for area in _areas(_protocol_at(url))]
+        self._own: dict[str, set[tuple[_StorageArea, str]]] = defaultdict(set)
+        """The areas by host, each with the name of its RSE."""
         self._foreign: dict[str, list[StorageProtocol]] = {}
         if allowed is not None:
             self._read()
@@ -62,24 +62,24 @@ class OwnStorage:
         attributes = models.RSEAttrAssociation.__table__.c
         origin = select(attributes.rse_id).where(attributes.rse_id == RSES.c.id, attributes.key == ORIGIN).exists()
         query = select(PROTOCOLS, RSES.c.rse, origin.label("is_foreign")).join(RSES, RSES.c.id == PROTOCOLS.c.rse_id)
-        own: dict[str, list[_Place]] = defaultdict(list)
+        own: dict[str, list[_StorageArea]] = defaultdict(list)
         for row in self._rows.session.execute(query.where(RSES.c.deleted == false())):
             if row.is_foreign:
                 self._foreign.setdefault(row.rse_id, []).append(protocol_of(row))
             else:
-                own[row.rse] += _places(protocol_of(row))
-        for name, places in own.items():
+                own[row.rse] += _areas(protocol_of(row))
+        for name, areas in own.items():
             # A host of an RSE may also serve the prefixes of its other protocols.
-            for host, port in {(_MOUNTED, 0), *(place[:2] for place in places)}:
-                self._own[host].update((_Place(host, port, place.path), name) for place in places)
+            for host, port in {(_MOUNTED, 0), *(area[:2] for area in areas)}:
+                self._own[host].update((_StorageArea(host, port, area.path), name) for area in areas)
 
     def problem(self, protocol: StorageProtocol) -> Optional[str]:
         """Says how a foreign protocol could reach this site's storage; None if it cannot, or
         may."""
-        for place in _places(protocol):
-            reached = sorted(name for own, name in self._own.get(place.host, ()) if _overlap(place, own))
-            if reached and not any(_contains(one, place) for one in self._allowed):
-                url = _url(protocol.scheme, place)
+        for area in _areas(protocol):
+            reached = sorted(name for own, name in self._own.get(area.host, ()) if _overlap(area, own))
+            if reached and not any(_contains(one, area) for one in self._allowed):
+                url = _url(protocol.scheme, area)
                 return (
                     f"has a protocol at {url}, which could reach the storage of {reached[0]} here with this site's"
                     " credentials; if everybody may read all that lies there, add it to '[nsync] allow_storage'"
@@ -104,7 +104,7 @@ def _protocol_at(url: str) -> StorageProtocol:
     return StorageProtocol(parts.scheme, parts.hostname or "", parts.port or 0, parts.path, "", None, None, None)
 
 
-def _places(protocol: StorageProtocol) -> Iterator[_Place]:
+def _areas(protocol: StorageProtocol) -> Iterator[_StorageArea]:
     """Yields the directories that a protocol may mean."""
     is_mounted = protocol.scheme == "file" or protocol.impl.startswith("rucio.rse.protocols.posix.")
     host = _MOUNTED if is_mounted else _host(protocol.hostname)
@@ -116,7 +116,7 @@ def _places(protocol: StorageProtocol) -> Iterator[_Place]:
     for text in texts:
         directory = re.split("[?#]", text)[0]
         for path in {_normal(directory), _normal(unquote(directory))}:
-            yield _Place(host, protocol.port if host == _LOOPBACK else 0, path)
+            yield _StorageArea(host, protocol.port if host == _LOOPBACK else 0, path)
 
 
 def _normal(path: str) -> str:
@@ -139,20 +139,20 @@ def _host(name: str) -> str:
     return _LOOPBACK if address.is_loopback or address.is_unspecified else str(address)
 
 
-def _url(scheme: str, place: _Place) -> str:
-    if place.host == _MOUNTED:
-        return f"file://{quote(place.path)}"
-    host = f"[{place.host}]" if ":" in place.host else place.host
-    return f"{scheme}://{host}{f':{place.port}' if place.port else ''}{quote(place.path)}"
+def _url(scheme: str, area: _StorageArea) -> str:
+    if area.host == _MOUNTED:
+        return f"file://{quote(area.path)}"
+    host = f"[{area.host}]" if ":" in area.host else area.host
+    return f"{scheme}://{host}{f':{area.port}' if area.port else ''}{quote(area.path)}"
 
 
-def _overlap(one: _Place, other: _Place) -> bool:
-    """Tells whether one of two locations at a host may lie in the other. Some storage ignores
+def _overlap(one: _StorageArea, other: _StorageArea) -> bool:
+    """Tells whether one of two areas at a host may lie in the other. Some storage ignores
     case."""
     first, second = one.path.casefold(), other.path.casefold()
     is_nested = first.startswith(second) or second.startswith(first)
     return is_nested and (one.port == other.port or 0 in (one.port, other.port))
 
 
-def _contains(allowed: _Place, place: _Place) -> bool:
-    return allowed.host == place.host and allowed.port in (0, place.port) and place.path.startswith(allowed.path)
+def _contains(allowed: _StorageArea, area: _StorageArea) -> bool:
+    return allowed.host == area.host and allowed.port in (0, area.port) and area.path.startswith(allowed.path)

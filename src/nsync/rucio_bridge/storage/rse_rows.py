@@ -30,7 +30,7 @@ DOWNTIME = "nsync_downtime"
 """The attribute of a foreign RSE while its instance has closed it for reading. Its value says
 whether it was open here before. So an RSE that the local operator has closed stays closed."""
 
-NOT_LENT = RseEntry((), ())
+NOT_SHARED = RseEntry((), ())
 """What is published of an RSE that was shared once, and is not shared, renamed or deleted now."""
 
 PROTOCOLS = models.RSEProtocol.__table__

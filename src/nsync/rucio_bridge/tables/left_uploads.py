@@ -47,9 +47,9 @@ def hand_over(session: Session, rows: Iterable[Any]) -> None:
             rse = get_rse_protocols(rse_id, session=session)
         except RSENotFound:
             continue
-        place = RSEDeterministicTranslation(rse["rse"], rse, _deleting_protocol(rse))
+        translation = RSEDeterministicTranslation(rse["rse"], rse, _deleting_protocol(rse))
         left = [
-            {"path": place.path(one.scope, one.name), "scope": InternalScope(one.scope), "name": one.name}
+            {"path": translation.path(one.scope, one.name), "scope": InternalScope(one.scope), "name": one.name}
             for one in files
         ]
         left = [one for one in left if not _is_known(session, rse_id, one)]

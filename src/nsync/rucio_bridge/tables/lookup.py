@@ -59,7 +59,7 @@ def look_up(
 
 @lru_cache
 def _postgresql(columns: str, source: str, on: Names) -> str:
-    same = " AND ".join(f"{column} = k.value ->> {place}" for place, column in enumerate(on))
+    same = " AND ".join(f"{column} = k.value ->> {index}" for index, column in enumerate(on))
     keys = "json_array_elements(CAST(:wanted AS json)) k"
     return f"""
         SELECT r.*
@@ -70,7 +70,7 @@ def _postgresql(columns: str, source: str, on: Names) -> str:
 
 @lru_cache
 def _sqlite(columns: str, source: str, on: Names) -> str:
-    same = " AND ".join(f"{column} = json_extract(k.value, '$[{place}]')" for place, column in enumerate(on))
+    same = " AND ".join(f"{column} = json_extract(k.value, '$[{index}]')" for index, column in enumerate(on))
     return f"""
         SELECT {columns}
         FROM json_each(:wanted) k

@@ -28,7 +28,7 @@ from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replic
 from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.storage import rse_rows
 from nsync.rucio_bridge.storage.paths import PathRule
-from nsync.rucio_bridge.storage.rse_rows import NOT_LENT, SHARED_COLUMNS
+from nsync.rucio_bridge.storage.rse_rows import NOT_SHARED, SHARED_COLUMNS
 from nsync.rucio_bridge.storage.rse_rows import SHARED_ATTRIBUTES as SHARED_ATTRIBUTES
 from nsync.rucio_bridge.storage.rse_rows import LocalRse as LocalRse
 from nsync.rucio_bridge.storage.rse_rows import shared_attributes as shared_attributes
@@ -95,7 +95,7 @@ class Rows:
         self.instance = instance
         self._rses: dict[str, LocalRse] = {}
         self._by_fact: dict[Rse, Optional[LocalRse]] = {}
-        self._lent: Optional[set[str]] = None
+        self._shared_rse_ids: Optional[set[str]] = None
         self.path_rules: dict[str, PathRule] = {}
         """The rules that have computed paths, by the ids of their RSEs."""
 
@@ -144,7 +144,7 @@ class Rows:
 
     def forget_rses(self) -> None:
         """Forgets all RSEs that were read: some were added, or others are shared."""
-        self._rses, self._by_fact, self._lent, self.path_rules = {}, {}, None, {}
+        self._rses, self._by_fact, self._shared_rse_ids, self.path_rules = {}, {}, None, {}
 
     def path_rule(self, rse: LocalRse) -> PathRule:
         """Returns the rule for the paths at an RSE of this instance."""
@@ -154,9 +154,9 @@ class Rows:
 
     def lent(self) -> set[str]:
         """Returns the ids of the own RSEs whose replicas are shared (R7.2, `shared_rses`)."""
-        if self._lent is None:
-            self._lent = set(self.session.execute(select(schema.lent.c.rse_id)).scalars())
-        return self._lent
+        if self._shared_rse_ids is None:
+            self._shared_rse_ids = set(self.session.execute(select(schema.lent.c.rse_id)).scalars())
+        return self._shared_rse_ids
 
     # ---- reading
 
@@ -205,8 +205,8 @@ class Rows:
         for fact in facts:
             local = self.rse_of(fact)
             if fact.instance == self.instance:
-                is_lent = local is not None and local.id in self.lent()
-                yield fact, rse_rows.own_entry(local, self._protocols(local)) if local and is_lent else NOT_LENT
+                is_shared = local is not None and local.id in self.lent()
+                yield fact, rse_rows.own_entry(local, self._protocols(local)) if local and is_shared else NOT_SHARED
             elif local is not None and not local.deterministic:  # else the operator has added it, to be set up
                 yield fact, rse_rows.foreign_entry(local, self._protocols(local))
 

@@ -195,7 +195,7 @@ class Listener:
         self._sources: Counter[str] = Counter()
         self._members: Counter[str] = Counter()
         self._connections: set[_Connection] = set()
-        self._strangers: OrderedDict[_Connection, None] = OrderedDict()
+        self._unauthenticated: OrderedDict[_Connection, None] = OrderedDict()
         self._by_handler: dict[Any, _Connection] = {}
         self._sockets: list[socket.socket] = []
         self._accepting: list[asyncio.Task[None]] = []
@@ -260,7 +260,7 @@ class Listener:
             _decrement(self._members, connection.member)
         connection.member = member
         self._members[member] += 1
-        self._strangers.pop(connection, None)
+        self._unauthenticated.pop(connection, None)
 
     async def _accept(self, listening: socket.socket) -> None:
         loop = asyncio.get_running_loop()
@@ -271,13 +271,13 @@ class Listener:
                 await asyncio.sleep(FULL_PAUSE_S if error.errno in _NO_RESOURCES else 0)
                 continue
             source = _source(address)
-            if self._make_place(source):
+            if self._make_room(source):
                 self._open(connected, source)
             else:
                 connected.close()
             await asyncio.sleep(0)  # sock_accept does not yield while connections wait
 
-    def _make_place(self, source: str) -> bool:
+    def _make_room(self, source: str) -> bool:
         """Tells whether there is a slot for one more connection of `source`. If all are taken, it
         closes the oldest unauthenticated one."""
         if self._by_source and not self._is_within_rate(source):
@@ -286,8 +286,8 @@ class Listener:
             metrics.LIMIT_HITS.labels("source_connections").inc()
         elif len(self._connections) < self._connections_max:
             return True
-        elif self._strangers:
-            oldest, _ = self._strangers.popitem(last=False)
+        elif self._unauthenticated:
+            oldest, _ = self._unauthenticated.popitem(last=False)
             self._connections.discard(oldest)  # its slot is free, although it takes a moment to end
             oldest.end("connections")
             return True
@@ -316,7 +316,7 @@ class Listener:
         connection.task.add_done_callback(partial(self._ended, connection, connected))
         self._by_handler[connection.handler] = connection
         self._connections.add(connection)
-        self._strangers[connection] = None
+        self._unauthenticated[connection] = None
         self._sources[source] += 1
 
     async def _serve(self, connection: _Connection, connected: socket.socket) -> None:
@@ -339,7 +339,7 @@ class Listener:
         assert connection.timer is not None
         connection.timer.cancel()
         self._connections.discard(connection)
-        self._strangers.pop(connection, None)
+        self._unauthenticated.pop(connection, None)
         del self._by_handler[connection.handler]
         _decrement(self._sources, connection.source)
         if connection.member is not None:

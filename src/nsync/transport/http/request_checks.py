@@ -65,10 +65,10 @@ LIMIT_DELAY_S = 1.0
 """How long the answer to a member over its budget is delayed. It takes no request slot
 meanwhile."""
 
-STRANGERS_BUDGET = Budget(5, 50)
+UNAUTHENTICATED_BUDGET = Budget(5, 50)
 """How many requests unauthenticated clients may make in all."""
 
-STRANGERS = ""
+UNAUTHENTICATED = ""
 """The name for all callers who are not known."""
 
 
@@ -105,8 +105,8 @@ class RequestChecks:
         self._answering: Counter[str] = Counter()
         self._streaming: Counter[str] = Counter()
         self._quotas = PeerQuotas(names, now_ms())
-        self._strangers = Bucket(STRANGERS_BUDGET, now_ms())
-        self._log_budgets = {name: Bucket(REFUSAL_LOG_BUDGET, now_ms()) for name in (STRANGERS, *names)}
+        self._unauthenticated = Bucket(UNAUTHENTICATED_BUDGET, now_ms())
+        self._log_budgets = {name: Bucket(REFUSAL_LOG_BUDGET, now_ms()) for name in (UNAUTHENTICATED, *names)}
         self._not_logged: Counter[str] = Counter()
 
     @asynccontextmanager
@@ -128,7 +128,7 @@ class RequestChecks:
         set_member(request, name)
         self._quotas.admit(name, self._now_ms())
         slots = self._streaming if streams else self._answering
-        with _place(slots, name), self._quotas.reservation(name) as reserve:
+        with _slot(slots, name), self._quotas.reservation(name) as reserve:
             body = await self._body(request, bytes_max, reserve)
             self._charge(name, BODY_BYTES, len(body))
             if await offload(len(body), partial(body_digest, body)) != caller.body_digest:
@@ -139,20 +139,20 @@ class RequestChecks:
     async def admit_anybody(self, request: web.Request, bytes_max: int) -> AsyncIterator[bytes]:
         """Gives the body of a request that anybody may make. Only one is answered at a time, so
         unauthenticated clients take no member's time. Raises as `admit_member`."""
-        wait_ms = self._strangers.wait_ms(self._now_ms())
-        if self._answering[STRANGERS] or wait_ms:
+        wait_ms = self._unauthenticated.wait_ms(self._now_ms())
+        if self._answering[UNAUTHENTICATED] or wait_ms:
             raise TransportError("somebody else is being answered; try again")
-        self._strangers.charge(1, self._now_ms())
-        self._answering[STRANGERS] += 1
+        self._unauthenticated.charge(1, self._now_ms())
+        self._answering[UNAUTHENTICATED] += 1
         try:
             yield await self._body(request, bytes_max, lambda size, segments=0: None)
         finally:
-            self._answering[STRANGERS] -= 1
+            self._answering[UNAUTHENTICATED] -= 1
 
     async def error_response(self, request: web.Request, error: Exception) -> web.Response:
         """Returns the answer to a request that failed a check, or could not be answered."""
         cpu_time = _CPU_TIME.get(None)
-        name = STRANGERS if cpu_time is None else cpu_time.name
+        name = UNAUTHENTICATED if cpu_time is None else cpu_time.name
         if isinstance(error, NotAuthorised):
             self.log_refusal(name, logging.INFO, f"refused a request from {request.remote}: {error}")
             return _closing(web.Response(status=401))  # not a byte of the body is read
@@ -215,7 +215,7 @@ class RequestChecks:
 
 
 @contextmanager
-def _place(slots: Counter[str], name: str) -> Iterator[None]:
+def _slot(slots: Counter[str], name: str) -> Iterator[None]:
     """Takes one of `slots` for the peer `name`. Raises TransportError if none is free."""
     if slots[name] >= PEER_REQUESTS_MAX or sum(slots.values()) >= REQUESTS_MAX:
         metrics.LIMIT_HITS.labels("slots").inc()

@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from urllib.parse import quote, urlencode
 
-from nsync.web.query.other_instances import Get, Heard, reply_in
+from nsync.web.query.other_instances import Get, Received, reply_in
 from nsync.web.query.replies import did_in
 from nsync.web.rights import DidName
 
@@ -21,25 +21,25 @@ _ENDS_AS_A_PATH = re.compile(rf"(?:.*/)?{_WORDS}")
 _PLAIN = re.compile(r"[\w.-]+", re.ASCII)
 
 
-async def ask_about(did: DidName, part: str, get: Get) -> Heard:
+async def ask_about(did: DidName, part: str, get: Get) -> Received:
     """Returns what an instance says about a part of a DID, or with "" about the DID itself."""
-    heard = await get(f"/nsync/did?{_query(**did._asdict(), part=part)}")
-    if heard.status != 404 or heard.is_of_rucio:
-        return heard
+    received = await get(f"/nsync/did?{_query(**did._asdict(), part=part)}")
+    if received.status != 404 or received.is_of_rucio:
+        return received
     if _PLAIN.fullmatch(did.name) and not _ENDS_AS_A_PATH.fullmatch(did.name):
         return await get(_path(did, part, did.name))
     if part or not _ENDS_AS_A_PATH.fullmatch(did.name):
         for times in (0, 3):
-            heard = await get(_path(did, "meta", _encoded(did.name, times)))  # this part names its DID
-            if _names(heard, did):
+            received = await get(_path(did, "meta", _encoded(did.name, times)))  # this part names its DID
+            if _names(received, did):
                 name = _encoded(did.name, 2 if times and part == "replicas" else times)
-                return heard if part == "meta" else await get(_path(did, part, name))
+                return received if part == "meta" else await get(_path(did, part, name))
     found = await get(f"/nsync/dids?{_query(**did._asdict())}")
     if found.problem is not None:
         return found
     if _names(found, did) or found.has_more:
-        return Heard(200, MISREAD)
-    return Heard(404, headers={"ExceptionClass": "DataIdentifierNotFound"})
+        return Received(200, MISREAD)
+    return Received(404, headers={"ExceptionClass": "DataIdentifierNotFound"})
 
 
 def _encoded(name: str, times: int) -> str:
@@ -53,8 +53,8 @@ def _encoded(name: str, times: int) -> str:
     return name if times else quote(name)
 
 
-def _names(heard: Heard, did: DidName) -> bool:
-    return did in map(did_in, reply_in(heard).lines)
+def _names(received: Received, did: DidName) -> bool:
+    return did in map(did_in, reply_in(received).lines)
 
 
 def _path(did: DidName, part: str, name: str) -> str:

@@ -36,7 +36,7 @@ PROBLEM_CHARS_MAX = 200
 _T = TypeVar("_T")
 
 
-class Heard(NamedTuple):
+class Received(NamedTuple):
     """Holds an answer as it came, or why there is none."""
 
     status: int = 0
@@ -63,7 +63,7 @@ class Heard(NamedTuple):
         return int(text[:9]) if self.status in (429, 503) and text.isascii() and text.isdecimal() else None
 
 
-Get = Callable[[str], Awaitable[Heard]]
+Get = Callable[[str], Awaitable[Received]]
 """Sends a GET for a path with its query, encoded already, to one server."""
 
 
@@ -72,51 +72,51 @@ class Question(NamedTuple):
 
     server: str
     token: str
-    asking: Callable[[Get], Awaitable[Heard]]
+    asking: Callable[[Get], Awaitable[Received]]
 
 
 def ask(questions: Mapping[str, Question]) -> dict[str, Reply]:
     """Returns the answer of each instance. Raises OverLimit."""
-    return {name: reply_in(heard) for name, heard in _call(questions).items()}
+    return {name: reply_in(received) for name, received in _call(questions).items()}
 
 
-def ask_instances(server: str) -> Heard:
+def ask_instances(server: str) -> Received:
     """Returns the answer of `/nsync/instances`, which needs no token. Raises OverLimit."""
     return _call({server: _for_instances(server)})[server]
 
 
-def reply_in(heard: Heard) -> Reply:
+def reply_in(received: Received) -> Reply:
     """Reads an answer. Do it when all have come, because a long one would delay the others."""
-    if heard.is_absent:
+    if received.is_absent:
         return Reply(is_absent=True)
-    if heard.problem is not None:
-        return Reply(problem=heard.problem)
-    if heard.body.count(b"\n") > LINES_MAX:
+    if received.problem is not None:
+        return Reply(problem=received.problem)
+    if received.body.count(b"\n") > LINES_MAX:
         return Reply(problem=f"its answer has more than {LINES_MAX} lines")
     try:
-        return Reply(read_lines(heard.body), has_more=heard.has_more)
+        return Reply(read_lines(received.body), has_more=received.has_more)
     except (ValueError, RecursionError) as error:
         return Reply(problem=f"its answer cannot be read: {str(error)[:PROBLEM_CHARS_MAX]}")
 
 
-def _call(questions: Mapping[str, Question]) -> dict[str, Heard]:
+def _call(questions: Mapping[str, Question]) -> dict[str, Received]:
     problems = {name: _silent.problem(one.server) for name, one in questions.items()}
-    answers = {name: Heard(problem=problem) for name, problem in problems.items() if problem is not None}
+    answers = {name: Received(problem=problem) for name, problem in problems.items() if problem is not None}
     asked = {name: one for name, one in questions.items() if name not in answers}
     if asked:
         with turns.question():
             timed = _run(_ask_all(asked))
-        for name, (heard, took_s) in timed.items():
-            answers[name] = heard
-            if _is_silent(heard, took_s) or (heard.wait_s or 0) >= ANSWER_S_MAX:
-                _silent.leave_alone(asked[name].server, str(heard.problem), heard.wait_s or 0)
+        for name, (received, took_s) in timed.items():
+            answers[name] = received
+            if _is_silent(received, took_s) or (received.wait_s or 0) >= ANSWER_S_MAX:
+                _silent.leave_alone(asked[name].server, str(received.problem), received.wait_s or 0)
             else:
                 _silent.has_answered(asked[name].server)
     return answers
 
 
-def _is_silent(heard: Heard, took_s: float) -> bool:
-    return heard.status != 200 and not heard.is_of_rucio and took_s > SLOW_S
+def _is_silent(received: Received, took_s: float) -> bool:
+    return received.status != 200 and not received.is_of_rucio and took_s > SLOW_S
 
 
 def _answers(server: str) -> bool:
@@ -142,48 +142,50 @@ def _session() -> aiohttp.ClientSession:
     )
 
 
-async def _ask_all(questions: Mapping[str, Question]) -> dict[str, tuple[Heard, float]]:
+async def _ask_all(questions: Mapping[str, Question]) -> dict[str, tuple[Received, float]]:
     async with _session() as http:
         answers = await asyncio.gather(*(_ask(http, question) for question in questions.values()))
     return dict(zip(questions, answers))
 
 
-async def _ask(http: aiohttp.ClientSession, question: Question) -> tuple[Heard, float]:
+async def _ask(http: aiohttp.ClientSession, question: Question) -> tuple[Received, float]:
     """Returns the answer, and how many seconds it took."""
     began_s = time.monotonic()
 
-    async def get(path: str) -> Heard:
+    async def get(path: str) -> Received:
         while True:
-            heard = await _get(http, f"{question.server}{path}", question.token)
-            wait_s = max(1, heard.wait_s or 0) + random.uniform(0, SPREAD_S)  # noqa: S311 - no secret
-            if heard.wait_s is None or time.monotonic() - began_s + wait_s > ANSWER_S_MAX - SPREAD_S:
-                return heard
+            received = await _get(http, f"{question.server}{path}", question.token)
+            wait_s = max(1, received.wait_s or 0) + random.uniform(0, SPREAD_S)  # noqa: S311 - no secret
+            if received.wait_s is None or time.monotonic() - began_s + wait_s > ANSWER_S_MAX - SPREAD_S:
+                return received
             await asyncio.sleep(wait_s)
 
     try:
-        heard = await asyncio.wait_for(question.asking(get), ANSWER_S_MAX)
+        received = await asyncio.wait_for(question.asking(get), ANSWER_S_MAX)
     except asyncio.TimeoutError:
-        heard = Heard(problem=f"no answer in {ANSWER_S_MAX:.0f} s")
+        received = Received(problem=f"no answer in {ANSWER_S_MAX:.0f} s")
     except ConfigError as error:
-        heard = Heard(problem=f"tell your operator: {error}")
+        received = Received(problem=f"tell your operator: {error}")
     except (aiohttp.ClientError, OSError) as error:
-        heard = Heard(problem=f"its Rucio server cannot be reached: {connection_problem(error)[:PROBLEM_CHARS_MAX]}")
-    return heard, time.monotonic() - began_s
+        received = Received(
+            problem=f"its Rucio server cannot be reached: {connection_problem(error)[:PROBLEM_CHARS_MAX]}"
+        )
+    return received, time.monotonic() - began_s
 
 
-async def _get(http: aiohttp.ClientSession, url: str, token: str) -> Heard:
+async def _get(http: aiohttp.ClientSession, url: str, token: str) -> Received:
     headers = {"Accept-Encoding": "identity", **({"X-Rucio-Auth-Token": token} if token else {})}
     proxy = read_proxy(options.text_of).for_url(url)
     async with http.get(URL(url, encoded=True), headers=headers, allow_redirects=False, proxy=proxy) as response:
         if response.status != 200:
             said = response.headers.get("ExceptionMessage", response.reason or "")[:PROBLEM_CHARS_MAX]
-            return Heard(response.status, f"HTTP {response.status}: {said}", response.headers)
+            return Received(response.status, f"HTTP {response.status}: {said}", response.headers)
         body = bytearray()
         async for chunk in response.content.iter_chunked(1 << 16):
             body += chunk
             if len(body) > ANSWER_BYTES_MAX:
-                return Heard(200, f"its answer has more than {ANSWER_BYTES_MAX >> 20} MiB; query it with 'rucio'")
-        return Heard(200, None, response.headers, bytes(body), "next" in response.links)
+                return Received(200, f"its answer has more than {ANSWER_BYTES_MAX >> 20} MiB; query it with 'rucio'")
+        return Received(200, None, response.headers, bytes(body), "next" in response.links)
 
 
 _silent = SilentServers(_answers)

@@ -44,7 +44,7 @@ from nsync.web.inner import ask_rucio
 from nsync.web.limits.shares import OverLimit
 from nsync.web.paths import names, released
 from nsync.web.query import filters, other_instances
-from nsync.web.query.other_instances import Get, Heard, Question
+from nsync.web.query.other_instances import Get, Question, Received
 from nsync.web.query.replies import Line, Reply, check_page, merge, merge_pages, read_lines
 from nsync.web.query.shared_dids import DIDS_MAX, Wanted, page
 from nsync.web.request_filter import refusal, try_again
@@ -206,7 +206,7 @@ def _asker(*parameters: str) -> Asker:
     return Asker(account, guest, here, swaps, asked)
 
 
-def _ask(asker: Asker, own: Callable[[], Reply], asking: Callable[[Get], Awaitable[Heard]]) -> dict[str, Reply]:
+def _ask(asker: Asker, own: Callable[[], Reply], asking: Callable[[Get], Awaitable[Received]]) -> dict[str, Reply]:
     """Returns the answer of each instance that is queried. `own` gives the one of this instance,
     and `asking` that of another."""
     me = asker.host.me.name

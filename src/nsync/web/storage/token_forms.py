@@ -23,7 +23,7 @@ from nsync.store.sql import named_values
 from nsync.web.guests import reading
 from nsync.web.limits.shares import OverLimit
 from nsync.web.query import other_instances
-from nsync.web.query.other_instances import Heard
+from nsync.web.query.other_instances import Received
 
 LOG = logging.getLogger(__name__)
 
@@ -41,19 +41,21 @@ def why_jwt(host: Instance) -> Optional[str]:
     with reading() as session:
         known = named_values.read(session.connection(), name)
     try:
-        told = other_instances.ask_instances(host.rucio)
+        received = other_instances.ask_instances(host.rucio)
     except OverLimit as error:
         if known is None:
             raise  # a busy server is no reason for a JWT
-        told = Heard(problem=str(error))
-    if told.problem is None:
-        form = OPAQUE if OPAQUE in told.headers.get(FORMS, "").replace(",", " ").split() else JWT
+        received = Received(problem=str(error))
+    if received.problem is None:
+        form = OPAQUE if OPAQUE in received.headers.get(FORMS, "").replace(",", " ").split() else JWT
         if form.encode() != known:
             _remember(name, form)
     elif known is not None:
         form = known.decode()
     else:
-        return f"your own instance cannot ask {host.name} which tokens it reads ({told.problem}); tell your operator"
+        return (
+            f"your own instance cannot ask {host.name} which tokens it reads ({received.problem}); tell your operator"
+        )
     return None if form == OPAQUE else f"{host.name} runs nsync 0.2.0; ask its operator to update"
 
 
