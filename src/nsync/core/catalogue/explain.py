@@ -21,7 +21,7 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attribute, Did, Fact, Key, ends_of, fact_of, scope_of
 from nsync.crdt import Slot, earliest_per_instance, latest_per_instance
 
-STANDS_RULE = "a statement is valid until somebody who has seen it, and may do so, retracts it"  # R3.4
+STANDS_RULE = "a statement counts until somebody who has seen it, and may do so, retracts it"  # R3.4
 
 _REGISTERS = {
     (fields.DID, fields.CLOSED): opendata.CLOSE_RULE,
@@ -161,13 +161,13 @@ class _Explaining:
             return f"superseded by {self._positions(later)}{claim}"
         if slot.retract:
             silenced = [one for one in self.slots if one not in self.standing_slots and self._silences(slot, one)]
-            return f"silences {self._positions(silenced)}" if silenced else "in effect, and silences no other statement"
+            return f"silences {self._positions(silenced)}" if silenced else "stands, and silences no other statement"
         if slot not in self.standing_slots:
             return f"silenced by {self._positions([one for one in self.slots if self._silences(one, slot)])}{claim}"
         if slot not in self.maximal_slots:
             answers = [one for one in self.maximal_slots if self.reader.saw(one, slot)]
             return f"answered by {self._positions(answers)}, which had seen it{claim}"
-        return ("in effect, and is shown" if self._is_shown(slot) else "in effect, and is not shown") + claim
+        return ("stands, and is shown" if self._is_shown(slot) else "stands, and is not shown") + claim
 
     def _silences(self, retract: Slot, asserted: Slot) -> bool:
         """Tells whether this Retract alone would silence the Assert."""
