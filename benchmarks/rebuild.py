@@ -12,7 +12,8 @@ from pathlib import Path
 from benchmarks.results import Row, timed
 from benchmarks.streams import CHARTER, EPOCH_MS, Federation, batches
 from nsync.signing import verify
-from nsync.store.sql.transactions import create_tables, open_store, writing
+from nsync.store.sql.stand_alone import create_tables, open_store
+from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Transaction, decode_batch
 
 NAMES = ("catalogue_rebuild_ops_per_s",)

@@ -21,7 +21,7 @@ from typing import Callable
 import pytest
 from sqlalchemy import Engine
 
-from nsync.store.sql.transactions import create_tables, open_store
+from nsync.store.sql.stand_alone import create_tables, open_store
 from tests.support.programs import memcached, postgres
 
 pytest_plugins = ["tests.support.plugins.repetitions", "tests.support.plugins.whole_run"]

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from sqlalchemy import make_url
 
-from nsync.rucio_bridge.capture import new_files
+from nsync.rucio_bridge.drain import new_files
 from tests.support.databases.filled import GROWN, grow
 from tests.support.databases.instances import Instance, settle
 from tests.support.databases.killed_processes import DatabaseCopier

@@ -13,7 +13,7 @@ from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import keys
 from nsync.core.namespace.keys import Attachment, Attribute, Did, Identity, Replica, Rse
 from nsync.core.namespace.ops import Assert, Retract
-from nsync.rucio_bridge.materialise.materialise import Materialise
+from nsync.rucio_bridge.materialise.attempt import Attempt
 from tests.support.databases.instances import Instance, everything, settle
 from tests.support.fixed_keys import Writer
 
@@ -373,7 +373,7 @@ def test_a_changeset_whose_rows_fail_is_not_applied_either(
         raise OperationalError("INSERT", {}, Exception("disk I/O error"))
 
     with monkeypatch.context() as patch, pytest.raises(OperationalError):
-        patch.setattr(Materialise, "_write", fail)
+        patch.setattr(Attempt, "_write", fail)
         cms.work()
     assert everything(cms) == before
     settle(federation)

@@ -14,9 +14,9 @@ from collections import Counter
 
 import pytest
 
-from nsync.rucio_bridge.capture import new_files
-from nsync.store.catalogue import catalogue
+from nsync.rucio_bridge.drain import new_files
 from nsync.store.sql import fact_set
+from nsync.store.update import affected, deriver
 from tests.support.databases.prepared import Prepared
 from tests.support.plugins.repetitions import times
 from tests.support.scenarios.everything_once import EVERYTHING_ONCE, F2
@@ -43,7 +43,8 @@ def sheets(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     seeds of three, all else is compared and derived in tiny parts."""
     if seed % 3:
         monkeypatch.setattr(fact_set, "PART_FACTS", seed % 3 * 3)
-        monkeypatch.setattr(catalogue, "PART_OPS", seed % 3)
+        monkeypatch.setattr(deriver, "PART_LINKS", seed % 3)
+        monkeypatch.setattr(affected, "PART_OPS", seed % 3)
     monkeypatch.setattr(new_files, "FILES_MIN", 1 if seed % 2 else 1_000_000)
 
 

@@ -13,7 +13,8 @@ from rucio.common.types import InternalScope
 from rucio.core.did import attach_dids
 from sqlalchemy import event
 
-from nsync.rucio_bridge.capture import audit, new_files
+from nsync.rucio_bridge.capture import audit
+from nsync.rucio_bridge.drain import new_files
 from nsync.store.sql.transactions import writing
 from tests.support.databases.bulk_rows import load_files
 from tests.support.databases.instances import ROOT, Instance, cycle, settle

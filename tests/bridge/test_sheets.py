@@ -1,5 +1,5 @@
 """Tests that new files are published in sheets and written from them, with the same rows as fact by
-fact (rucio_bridge.capture.new_files, rucio_bridge.materialise.sheet_rows)."""
+fact (rucio_bridge.drain.new_files, rucio_bridge.materialise.sheet_rows)."""
 
 from __future__ import annotations
 
@@ -21,7 +21,8 @@ from rucio.rse.translation import RSEDeterministicTranslation
 from nsync.core.namespace.keys import Attribute, Did
 from nsync.core.namespace.ops import Assert, Retract, encode_op, is_sheet
 from nsync.core.namespace.sheets import encode_sheet, make_sheet
-from nsync.rucio_bridge.capture import new_files, triggers
+from nsync.rucio_bridge.capture import triggers
+from nsync.rucio_bridge.drain import new_files
 from nsync.rucio_bridge.drain.sharing import Sharing
 from nsync.rucio_bridge.host.naming_rules import accepts_names, name_problem
 from nsync.rucio_bridge.materialise import sheet_rows

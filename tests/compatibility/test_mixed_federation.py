@@ -16,7 +16,7 @@ from rucio.db.sqla.constants import OpenDataDIDState
 
 import nsync
 from nsync.core.namespace.keys import Did
-from nsync.rucio_bridge.capture.new_files import FILES_MIN
+from nsync.rucio_bridge.drain.new_files import FILES_MIN
 from nsync.store import migrations
 from tests.support import nodes
 from tests.support.bridge.curating import authors, columns_of, delete_meta, keys_of, record_of, set_meta, set_open_data

@@ -22,16 +22,17 @@ from nsync.core.namespace.keys import Attribute
 from nsync.crdt import Slot
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.applier import Applier
-from nsync.rucio_bridge.capture import new_files
-from nsync.rucio_bridge.capture.new_files import NewFiles
 from nsync.rucio_bridge.capture.outbox_watch import OutboxReader
+from nsync.rucio_bridge.drain import new_files, packed_audit, sheet_files
+from nsync.rucio_bridge.drain.new_files import NewFiles
 from nsync.rucio_bridge.drain.sharing import Sharing
 from nsync.rucio_bridge.drain.statements import StatementMaker
-from nsync.rucio_bridge.drift import compare
+from nsync.rucio_bridge.drift import compare, row_fields
 from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.rucio_bridge.drift.repair import Repair
 from nsync.rucio_bridge.drift.unexpected_rows import UnexpectedRows, group_of
 from nsync.rucio_bridge.materialise import inserts, removals
+from nsync.rucio_bridge.materialise.attempt import Attempt
 from nsync.rucio_bridge.materialise.changed_fields import ChangedFields
 from nsync.rucio_bridge.materialise.checks import EntryChecks
 from nsync.rucio_bridge.materialise.collections import CollectionWriter
@@ -96,7 +97,7 @@ def _reopens_at_a_grantee(patch: Patch) -> None:
     """Takes away both guards: that only changed fields are written, and that own closes stay."""
     init = ChangedFields.__init__
     patch.setattr(ChangedFields, "__init__", lambda self, tx, is_captured, _: init(self, tx, is_captured, whole_entry))
-    patch.setattr(Materialise, "_closed_by_me", lambda self, dids: set())
+    patch.setattr(Attempt, "_closed_by_me", lambda self, dids: set())
 
 
 def _retracts_of_nobody(slots: Any, past: Any, silences: Any = None) -> list[Slot]:
@@ -235,12 +236,12 @@ FAULTS = (
     ),
     Fault(
         "an audit takes every packed file for unchanged",
-        method(NewFiles, "_unchanged", lambda self, sheet, known: iter(sheet.names)),
+        function(packed_audit.unchanged_files, lambda rows, positions, log: iter(rows.names)),
         f"{SHEETS}::test_an_audit_of_packed_files_finds_only_what_has_changed",
     ),
     Fault(
         "the outbox forgets all that it says about packed files, also what is gone",
-        method(new_files, "_IS_DONE", new_files._IS_DONE.partition("AND (n.known")[0]),
+        method(sheet_files, "_IS_DONE", sheet_files._IS_DONE[: sheet_files._IS_DONE.index("AND (n.branch")]),
         f"{SHEETS}::test_an_audit_of_packed_files_finds_only_what_has_changed",
     ),
     Fault(
@@ -255,7 +256,7 @@ FAULTS = (
     ),
     Fault(
         "an archive goes into a sheet, and nobody looks into it",
-        wrapped(new_files._Part, "read", _sees_no_archive),
+        wrapped(sheet_files.FilePart, "read", _sees_no_archive),
         f"{SHEETS}::test_sheets_do_not_change_what_is_shared[2]",
     ),
     # ---- readings
@@ -554,7 +555,7 @@ FAULTS = (
     # ---- drift
     Fault(
         "a row with another value is no drift",
-        function(compare.compare, lambda entry, row: []),
+        function(row_fields.compare, lambda entry, row: []),
         f"{DRIFTS}::test_edits_of_foreign_rows_are_found_and_fixed",
     ),
     Fault(

@@ -16,14 +16,15 @@ from nsync.core.namespace import codec
 from nsync.crdt.clock import Stamp
 from nsync.rucio_bridge.materialise.inserts import Inserts
 from nsync.rucio_bridge.materialise.removals import Removal
-from nsync.store import transaction
-from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.catalogue.did_names import DidNames
 from nsync.store.catalogue.packed_files import PackedFiles
 from nsync.store.catalogue.statements import Statements
-from nsync.store.logs import append, damage, read
+from nsync.store.logs import append, damage, read, waiting
 from nsync.store.logs.branches import Branches
+from nsync.store.logs.waiting import WaitingChangesets
 from nsync.store.transaction import Transaction
+from nsync.store.update.deriver import Deriver
+from nsync.store.update.updater import Updater
 from nsync.transport import peer_state
 from nsync.transport.http import tls
 from nsync.transport.http.request_checks import RequestChecks
@@ -51,7 +52,7 @@ def _as_when_it_was_heard(original: Original) -> Original:
 
 
 def _commits_after(original: Original) -> Original:
-    def advance(self: Transaction, *args: Any) -> None:
+    def advance(self: Updater, *args: Any) -> None:
         original(self, *args)
         self.connection.exec_driver_sql("COMMIT")
         self.connection.exec_driver_sql("BEGIN IMMEDIATE")
@@ -76,17 +77,17 @@ def _known_by_place(original: Original) -> Original:
 
 
 def _refusing_what_is_ahead(original: Original) -> Original:
-    def waits_for(self: Transaction, changeset: Any, now_ms: int) -> Any:
+    def waits_for(self: WaitingChangesets, changeset: Any, now_ms: int) -> Any:
         reason = original(self, changeset, now_ms)
         if reason is not None and "ahead of the clock" in reason:
-            self._refuse(changeset.branch, reason)
+            self.refuse(changeset.branch, reason)
         return reason
 
     return waits_for
 
 
 def _waiting_for_no_dep(original: Original) -> Original:
-    def waits_for(self: Transaction, changeset: Any, now_ms: int) -> Any:
+    def waits_for(self: WaitingChangesets, changeset: Any, now_ms: int) -> Any:
         reason = original(self, changeset, now_ms)
         return reason if reason is not None and "ahead of the clock" in reason else None
 
@@ -149,7 +150,7 @@ LOG_FAULTS = (
     # ---- the store
     Fault(
         "the head of a log is committed before the catalogue",
-        wrapped(Transaction, "_advance", _commits_after),
+        wrapped(Updater, "_advance", _commits_after),
         f"{STORIES}[nothing acknowledged is lost and nothing torn by crashes]",
     ),
     Fault(
@@ -219,7 +220,7 @@ LOG_FAULTS = (
     ),
     Fault(
         "the rules are not asked about the files of a sheet",
-        method(Catalogue, "_shows_all", lambda self, sheet: True),
+        method(Deriver, "_shows_all", lambda self, sheet: True),
         f"{PACKED}[their dataset was closed before]",
     ),
     Fault(
@@ -270,7 +271,7 @@ LOG_FAULTS = (
     ),
     Fault(
         "changesets do not wait for their deps",
-        wrapped(Transaction, "_waits_for", _waiting_for_no_dep),
+        wrapped(WaitingChangesets, "waits_for", _waiting_for_no_dep),
         f"{STORIES}[cut links heal]",
     ),
     Fault(
@@ -297,12 +298,12 @@ LOG_FAULTS = (
     # ---- clocks
     Fault(
         "a segment with a stamp in the future is refused, not kept",
-        wrapped(Transaction, "_waits_for", _refusing_what_is_ahead),
+        wrapped(WaitingChangesets, "waits_for", _refusing_what_is_ahead),
         f"{STORIES}[time releases what the clock guard held]",
     ),
     Fault(
         "a segment with a stamp in the future is applied at once",
-        method(transaction, "AHEAD_MS_MAX", NEVER_MS),
+        method(waiting, "AHEAD_MS_MAX", NEVER_MS),
         f"{STORIES}[time releases what the clock guard held]",
     ),
     # ---- gossip
@@ -323,7 +324,7 @@ LOG_FAULTS = (
     ),
     Fault(
         "a charter counts when one organisation has signed it",
-        method(KnownDocuments, "_counts", lambda *_: True),
+        method(KnownDocuments, "_is_valid", lambda *_: True),
         "unit.core.charter.test_documents::test_half_is_not_enough_and_signatures_add_up",
     ),
     Fault(

@@ -15,8 +15,8 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import DATASET, FILE, Attachment, Attribute, Constituent, Did, Identity, Key, Rse, Scope
 from nsync.core.namespace.ops import Assert, Retract, Statement, decode_ops, encode_op
 from nsync.core.namespace.sheets import Holder, Location, encode_sheet, make_sheet
-from nsync.store.catalogue import catalogue
 from nsync.store.transaction import Transaction
+from nsync.store.update import deriver
 from tests.property.stories import UNOWNED, play
 from tests.support.plugins.repetitions import times
 from tests.support.stores.against_reference import check, check_rebuilt, deliver
@@ -152,7 +152,7 @@ def test_files_may_be_derived_before_the_closed_dataset_that_goes_with_them(monk
     def attachments_first(keys: Sequence[Key]) -> list[list[Key]]:
         return [[key for key in keys if isinstance(key, Attachment) is first] for first in (True, False)]
 
-    monkeypatch.setattr(catalogue, "key_batches", attachments_first)
+    monkeypatch.setattr(deriver, "key_batches", attachments_first)
     erased = says("atlas", [Retract(D1), Retract(CLOSED.key), Retract(ATTACHED.key)])
     with disposed(memory_engine()) as engine:
         check(engine, [*STORIES["with their dataset and RSE"], erased], random.Random(0))

@@ -15,7 +15,7 @@ from nsync.core.namespace.keys import Attachment, Attribute, Did, Identity, Repl
 from nsync.core.namespace.ops import Assert, Retract
 from nsync.store.logs.progress import conflicts
 from nsync.store.sql import long_keys
-from nsync.store.sql.transactions import create_tables, open_store
+from nsync.store.sql.stand_alone import create_tables, open_store
 from tests.property.histories import HISTORIES
 from tests.support.fixed_keys import Writer
 from tests.support.plugins.repetitions import times

@@ -12,7 +12,7 @@ from rucio.core import replica, rse
 from sqlalchemy import create_engine
 from sqlalchemy.pool import NullPool
 
-from nsync.store.sql.transactions import open_store
+from nsync.store.sql.stand_alone import open_store
 from nsync.testbed.site import disk_protocol
 from tests.sites.site import ANY_STATE, OWNER, ROLE, add_roles, client_program, configure, url, wait_for
 from tests.support.databases.instances import ROOT

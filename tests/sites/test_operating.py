@@ -44,7 +44,7 @@ def test_the_commands_say_what_is_to_be_done(new_site):
 
     ska.as_owner("DROP FUNCTION nsync_capture_dids_insert CASCADE")
     ska.install()
-    wait_for(lambda: ska.logs().count("everything that may be shared was looked at") == 2, ska)
+    wait_for(lambda: ska.logs().count("the full audit has ended") == 2, ska)
 
     configure(ska.config, nsync={"rse_expression": "OpenData=True&"})
     said = doctor(ska)

@@ -10,10 +10,11 @@ from sqlalchemy import Connection
 
 from nsync.clocks import monotonic_ms, wall_ms
 from nsync.core.charter.charter import Charter, Instance
-from nsync.core.log.heads import Head, PeerRecord
+from nsync.core.log.heads import Head
 from nsync.errors import ConfigError, NsyncError
 from nsync.node import config
 from nsync.node.config import PublicSettings, Settings
+from nsync.peer_record import PeerRecord
 from nsync.rucio_bridge.host.engine import get_engine
 from nsync.store.peers import peer_table
 from nsync.store.sql.transactions import writing

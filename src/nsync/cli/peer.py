@@ -19,8 +19,8 @@ from nsync.cli.inputs import forms
 from nsync.cli.options import examples, json_option
 from nsync.cli.output import add_row, as_json, fail
 from nsync.clocks import wall_ms
-from nsync.core.log.heads import PeerRecord
 from nsync.errors import NotAuthorised
+from nsync.peer_record import PeerRecord
 from nsync.transport.peer_state import SIGN_AHEAD_MS_MAX
 from nsync.wording import age, size
 

@@ -327,7 +327,7 @@ def _stored_charters() -> tuple[Charter, Charter]:
     with get_engine().connect() as connection:
         migrations.require_current(connection)
         newest = documents.newest(connection)
-        return documents.in_force(connection) or newest, newest
+        return documents.in_effect(connection) or newest, newest
 
 
 def _charters(name: str, key: SigningKey, copy: Path) -> tuple[Charter, Charter]:

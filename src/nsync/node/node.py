@@ -42,6 +42,7 @@ from nsync.store.logs import progress
 from nsync.store.peers.peer_table import PeerTable
 from nsync.transport.gossip import Gossip, SyncReport
 from nsync.transport.http.client import over_http
+from nsync.transport.http.gossip_server import server_of
 from nsync.transport.http.health import NO_DATABASE, Health, Reasons
 from nsync.transport.http.listener import Listener
 from nsync.transport.peer_state import clock_problem
@@ -109,7 +110,7 @@ class Node:
 
     async def _serve(self, stop: asyncio.Event) -> None:
         me, gossip = self.settings.me, self.gossip
-        app = gossip.server().app()
+        app = server_of(gossip).app()
         Health(self._problems).add_to(app)
         listener = Listener(app, behind_proxy=me.url.startswith("https:") and self.settings.tls is None)
         try:

@@ -9,9 +9,10 @@ from sqlalchemy import Connection
 
 from nsync.core.charter.amendments import open_proposals, title
 from nsync.core.charter.charter import Charter, Instance
-from nsync.core.log.heads import Head, PeerRecord, heads_digest
+from nsync.core.log.heads import Head, heads_digest
 from nsync.node.config import PublicSettings
 from nsync.node.summary import InstanceSummary, PeerSummary
+from nsync.peer_record import PeerRecord
 from nsync.rucio_bridge import returned
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.returned import Returned

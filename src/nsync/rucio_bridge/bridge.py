@@ -194,7 +194,7 @@ class Bridge:
             raise ConfigError("; ".join(refused))
         self._worker.apply_documents(now_ms)
         with self.database.quick_read() as tx:
-            charter = documents.in_force(tx.connection) or self.charter
+            charter = documents.in_effect(tx.connection) or self.charter
         self.database.me = _myself(charter, self.me)
         self.database.charter = self.peer_log.charter = charter
 

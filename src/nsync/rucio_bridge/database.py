@@ -104,7 +104,7 @@ class RucioDatabase:
             begin_writing(session.connection())  # the session's transaction, which it then commits
             if not changes_charter:
                 require_charter(session.connection(), self.charter)
-            with scope_names.in_force(session.connection()):
+            with scope_names.in_effect(session.connection()):
                 yield self._transaction(session)
 
     @contextmanager
@@ -122,7 +122,7 @@ class RucioDatabase:
         Nothing that it writes stays."""
         with (
             reading(self.engine) as connection,
-            scope_names.in_force(connection),
+            scope_names.in_effect(connection),
             self._sessions(bind=connection) as session,
         ):
             yield self._transaction(session)

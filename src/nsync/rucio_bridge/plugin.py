@@ -97,10 +97,10 @@ def provenance(connection: Connection, did: Did) -> dict[str, Any]:
     Rucio."""
     if migrations.current(connection) != _revision():
         return {}
-    charter = documents.in_force(connection)
+    charter = documents.in_effect(connection)
     if charter is None:
         return {}
-    with scope_names.in_force(connection):
+    with scope_names.in_effect(connection):
         did = Did(scope_names.swapped(did.scope), did.name)
     state = Transaction(connection, charter).catalogue
     entry = state.entries([did]).get(did)

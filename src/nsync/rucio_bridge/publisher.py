@@ -188,7 +188,7 @@ class Publisher:
             lambda scope: scope in granted or tx.charter.is_home(tx.me, scope),
             now_ms,
             self._audit_rows,
-            offers.stored(tx.connection).keys() - tx.rows.lent(),
+            offers.stored(tx.connection).keys() - tx.rows.shared_rse_ids(),
         )
         if audit.ended_ms(tx.connection) != ended:
             self._after_full_audit(tx)

@@ -152,10 +152,10 @@ class Worker:
         """Lets all known documents take effect. Returns False while Rucio's schema is
         unknown."""
         with self.database.writing_rucio(changes_charter=True) as tx:
-            held = documents.in_force(tx.connection)
+            held = documents.in_effect(tx.connection)
             if held is not None and not self.database.is_known(tx):
                 return False
-            charter = documents.put_in_force(tx.connection, self.database.me.organisation)
+            charter = documents.put_in_effect(tx.connection, self.database.me.organisation)
             if held is not None and held.hash != charter.hash:
                 tx.branches.use_charter(held)  # as the rows were written
                 tx.adopt(charter)

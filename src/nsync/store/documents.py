@@ -58,7 +58,7 @@ def learn(
     return True, refused
 
 
-def in_force(connection: Connection) -> Optional[Charter]:
+def in_effect(connection: Connection) -> Optional[Charter]:
     """Returns the charter by which the logs are judged; None before there is one."""
     text = named_values.read(connection, _READ_BY)
     return None if text is None else _charter(text, _joined(connection))
@@ -81,7 +81,7 @@ def has_newer(connection: Connection) -> bool:
     return all_known is not None and (named_values.read(connection, _HASHES) or b"")[ID_BYTES:] != all_known
 
 
-def put_in_force(connection: Connection, organisation: str) -> Charter:
+def put_in_effect(connection: Connection, organisation: str) -> Charter:
     """Lets all known documents take effect for the organisation that owns this database. Returns
     their charter. Raises ConfigError if none is valid."""
     found, before = known(connection), _joined(connection)

@@ -104,7 +104,7 @@ _ATTRIBUTES = "SELECT rse_id, key, value FROM rse_attr_map WHERE key = 'OpenData
 def shared_rows(connection: Connection, instance: str) -> SharedRows:
     """Returns Rucio's rows for all that the catalogue shows at `instance`, by table. Scopes have
     the names of the catalogue, and an RSE is (instance, name)."""
-    with scope_names.in_force(connection):
+    with scope_names.in_effect(connection):
         return _shared_rows(connection, instance)
 
 

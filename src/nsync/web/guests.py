@@ -92,7 +92,7 @@ def host(connection: Connection) -> Host:
     """Reads the description of this instance from its database. Raises ConfigError if its node has
     never run, or if the tables are of another revision."""
     migrations.require_current(connection)
-    charter, key = documents.in_force(connection), token_key.load(connection)
+    charter, key = documents.in_effect(connection), token_key.load(connection)
     me = charter.by_author(key.author) if charter is not None and key is not None else None
     if charter is None or key is None or me is None or key.until_s < time.time():
         raise ConfigError("the node of this instance has not run for a day; start 'nsync serve'")

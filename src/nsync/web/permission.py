@@ -104,7 +104,7 @@ def _is_granted_here(session: Session, issuer: InternalAccount, action: str, kwa
     try:
         if not _uses_grants(session, issuer) or _acts_for_others(issuer, kwargs) or _is_recursive():
             return False
-        with searching_schema(session.connection()), scope_names.in_force(session.connection()):
+        with searching_schema(session.connection()), scope_names.in_effect(session.connection()):
             charter, me, _ = guests.host(session.connection())
             rulings = Transaction(session.connection(), charter).catalogue.rulings
             dids, now_ms = list(_dids(kwargs)), time.time_ns() // 1_000_000

@@ -2,7 +2,7 @@
 for each one (R9.2).
 
 What is not in `ROUTES` is refused. If a new release of Rucio has a new path, it is refused until
-somebody reviews it and adds it here. Rucio gets only those parameters and fields that a route
+it is classified and added here. Rucio gets only those parameters and fields that a route
 names: it honours many others, and some of them reach far beyond the DID in the path.
 """
 

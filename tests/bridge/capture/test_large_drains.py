@@ -13,11 +13,12 @@ from nsync.core.catalogue import derive
 from nsync.core.log import segment
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
-from nsync.rucio_bridge.capture import new_files
+from nsync.rucio_bridge.drain import new_files
 from nsync.rucio_bridge.drain.sharing import Sharing
-from nsync.store.catalogue import catalogue, changes
+from nsync.store.catalogue import changes
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.sql import fact_set
+from nsync.store.update import affected, deriver
 from tests.support.databases.instances import Instance, cycle, settle
 from tests.support.databases.prepared import Prepared
 
@@ -55,7 +56,8 @@ def test_the_size_of_the_parts_changes_no_op(
 
 def test_neither_side_holds_all_files_at_once(either: list[Instance], monkeypatch: pytest.MonkeyPatch) -> None:
     atlas, cms, _ = either
-    limits = {fact_set: "PART_FACTS", changes: "PART_FACTS", catalogue: "PART_OPS", derive: "CHANGED_KEYS_MAX"}
+    limits = {fact_set: "PART_FACTS", changes: "PART_FACTS", derive: "CHANGED_KEYS_MAX"}
+    limits |= {deriver: "PART_LINKS", affected: "PART_OPS"}
     for module, limit in limits.items():
         monkeypatch.setattr(module, limit, PART)
     held, entries = list[int](), Catalogue.entries

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from rucio.core.rse import del_rse_attribute, get_rse_id
 
-from nsync.rucio_bridge.capture.outgoing import NotLent, outgoing
+from nsync.rucio_bridge.capture.outgoing import NotShared, outgoing
 from tests.support.databases.instances import EXPRESSION
 from tests.support.databases.prepared import single_instance
 
@@ -25,8 +25,8 @@ def test_public_files_that_nobody_else_can_read_are_counted(
         with atlas.session() as session:
             found = outgoing(session, ["atlas"], EXPRESSION)
             assert (found.collections, found.files, found.scopes) == (1, 3, ("atlas",))
-            assert found.lent == ("DISK",) and found.not_lent == ()
+            assert found.shared_at == ("DISK",) and found.not_shared == ()
             assert outgoing(session, ["cms"], EXPRESSION).files == 0
             del_rse_attribute(get_rse_id("DISK", session=session), "OpenData", session=session)
             found = outgoing(session, ["atlas"], EXPRESSION)
-            assert found.lent == () and found.not_lent == (NotLent("DISK", 3),)
+            assert found.shared_at == () and found.not_shared == (NotShared("DISK", 3),)

@@ -20,9 +20,9 @@ from sqlalchemy import text
 from nsync.clocks import wait_for_event
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.capture import audit, triggers
-from nsync.rucio_bridge.capture.new_files import NewFiles
 from nsync.rucio_bridge.capture.outbox_watch import LOOK_S
 from nsync.rucio_bridge.drain.drain import Capture
+from nsync.rucio_bridge.drain.new_files import NewFiles
 from nsync.rucio_bridge.materialise.materialise import Materialise
 from nsync.rucio_bridge.operations.dry_run import dry_run
 from nsync.store.sql.transactions import writing

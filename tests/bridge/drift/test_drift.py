@@ -12,14 +12,8 @@ from sqlalchemy import text
 
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.drift import repair
-from nsync.rucio_bridge.drift.compare import (
-    OUTRULED,
-    PARKED,
-    UNHEARD,
-    UNPUBLISHED,
-    Comparison,
-    compare,
-)
+from nsync.rucio_bridge.drift.compare import OUTRULED, PARKED, UNHEARD, UNPUBLISHED, Comparison
+from nsync.rucio_bridge.drift.row_fields import compare
 from nsync.rucio_bridge.tables.rows import matches
 from tests.support.bridge.drift import diff, repair_all
 from tests.support.databases.filled import (

@@ -25,7 +25,8 @@ from sqlalchemy import inspect, text
 from nsync.core.log import segment
 from nsync.core.log.heads import Head
 from nsync.rucio_bridge import applier
-from nsync.rucio_bridge.capture import audit, new_files, triggers
+from nsync.rucio_bridge.capture import audit, triggers
+from nsync.rucio_bridge.drain import new_files
 from nsync.store import migrations
 from tests.support.bridge.crash_jobs import receive_and_work, transactions_done, work
 from tests.support.bridge.restoring import amended

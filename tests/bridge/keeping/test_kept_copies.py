@@ -141,7 +141,7 @@ def test_kept_files_can_be_given_a_rule_of_their_own(mirrored):
     settle([atlas, cms])
     dataset = Did(*kept(cms)["atlas:d.f0"].dataset.split(":"))
     own = mirror(cms, dataset)
-    with pytest.raises(ConfigError, match="a rule or a place of its own that would lose the file"):
+    with pytest.raises(ConfigError, match="a rule or a parent of its own that would lose the file"):
         release(cms, "atlas:d.f0")
     assert release(cms, "atlas:d") == (1, 0)
     assert deleted(cms) == set() and kept(cms) == {} and "last-copy" not in found(cms, [atlas, cms])

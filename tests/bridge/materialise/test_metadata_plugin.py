@@ -69,5 +69,5 @@ def test_rucios_core_tells_where_a_did_comes_from_and_nothing_can_be_set(cms: In
     assert found["private"] == found["none"] == {}
     assert found["all"]["nsync_home"] == "atlas" and found["all"]["did_type"] and found["all"]["name"] == "d1"
     for how in ("set", "bulk", "delete", "list"):
-        assert "plugin NSYNC only tells what the shared namespace says" in found[how]
+        assert "plugin NSYNC only shows values of the shared namespace" in found[how]
     assert "No plugin manages" in found["core_set"] and found["manages"] is False

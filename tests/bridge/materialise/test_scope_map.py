@@ -54,7 +54,7 @@ def test_the_map_changes_only_where_no_rows_stand_yet(instances: list[Instance])
     cms.add_scope("cms")
     cms.add_files("cms", ["f1"])
     settle([cms, atlas])
-    with pytest.raises(ConfigError, match="stand here as cms, and cannot be renamed; take cms out of it"):
+    with pytest.raises(ConfigError, match="are here as cms, and cannot be renamed; take cms out of it"):
         atlas.bridge.map_scopes({"cms": MAPPED})
     assert atlas.names("cms") == {"f1"}
     atlas.add_scope("taken")
@@ -66,9 +66,7 @@ def test_the_map_changes_only_where_no_rows_stand_yet(instances: list[Instance])
     cms.add_files("cms.new", ["f2"])
     settle([cms, atlas])
     assert atlas.names("far-new") == {"f2"}
-    with pytest.raises(
-        ConfigError, match=r"stand here as far-new, and cannot be renamed; write cms\.new:far-new there"
-    ):
+    with pytest.raises(ConfigError, match=r"are here as far-new, and cannot be renamed; write cms\.new:far-new there"):
         atlas.bridge.map_scopes({})
 
 

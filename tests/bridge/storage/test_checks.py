@@ -15,7 +15,7 @@ from rucio.core.config import set as set_config
 from nsync.node import config
 from nsync.node.checks import storage
 from nsync.node.checks.subject import Fault, Subject
-from nsync.rucio_bridge.storage import stranger
+from nsync.rucio_bridge.storage import anonymous_read
 from nsync.rucio_bridge.storage.settings import StorageSettings
 from tests.support.bridge.storage import add_rse, changing, copy, protocol, restart, set_attribute, subject_of
 from tests.support.databases.instances import Instance, settle
@@ -115,7 +115,7 @@ def test_doctor_reads_without_credentials(
     federation: list[Instance], port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     atlas = federation[0]
-    monkeypatch.setattr(stranger, "TIMEOUT_S", 0.5)
+    monkeypatch.setattr(anonymous_read, "TIMEOUT_S", 0.5)
     atlas.publish_dataset("atlas", "d")
     with socket.create_server(("127.0.0.1", 0)) as silent:
         ports = {**dict.fromkeys(("open", "moved", "away", "closed"), port), "silent": silent.getsockname()[1]}

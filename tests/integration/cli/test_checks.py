@@ -13,11 +13,11 @@ import pytest
 from sqlalchemy import event
 
 from nsync.clocks import wall_ms
-from nsync.core.log.heads import PeerRecord
 from nsync.node.checks import outputs
 from nsync.node.checks.subject import LiveNode, Subject
 from nsync.node.checks.table import CHECKS, Cost
 from nsync.node.config import PublicSettings
+from nsync.peer_record import PeerRecord
 from nsync.rucio_bridge.capture import triggers
 from nsync.store.peers.peer_table import PeerTable
 from nsync.testbed.layout import free_ports

@@ -20,7 +20,7 @@ from typing import Any
 import pytest
 from playwright.sync_api import Browser, Page, sync_playwright
 
-from nsync.core.log.heads import PeerRecord
+from nsync.peer_record import PeerRecord
 from nsync.store.peers.peer_table import PeerTable
 from nsync.testbed.layout import free_ports
 from tests.support.databases.instances import settle

@@ -169,7 +169,7 @@ def test_init_names_what_would_not_be_shared_and_links_stay(member: Callable[[st
 
     again = ska.says("init", "--yes")
     assert "another value" not in again and "is a link" not in again and "begins with" not in again
-    assert "mistyped-attribute: RSE DISK is not lent" in ska.says("status", code=4)
+    assert "mistyped-attribute: RSE DISK is not shared" in ska.says("status", code=4)
 
     key = ska.home / "nsync" / "nsync.key"
     old, stored = ska.public_key, key.rename(ska.home / "vault.key")

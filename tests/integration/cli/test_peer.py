@@ -14,7 +14,8 @@ from typing import Any
 import pytest
 
 from nsync import __version__
-from nsync.core.log.heads import PeerRecord, PeerWord
+from nsync.core.log.heads import PeerWord
+from nsync.peer_record import PeerRecord
 from nsync.store.peers.peer_table import PeerTable
 from tests.support.network.fake_peer import Behaviour, played
 from tests.support.node_probes import health, said
@@ -107,7 +108,7 @@ def test_a_reset_ends_a_back_off_and_a_restart_remembers_the_failures(bed: Feder
     with played(cms, Behaviour()):
         done = nsync(atlas, "peer", "reset", "cms")
         assert done.returncode == 0 and "the node tries cms again within 1 s" in done.stdout
-        wait_until(lambda: "peer cms: tried now, as an operator asks" in node.said(), lambda: node.said())
+        wait_until(lambda: "peer cms: tried now, at an operator's request" in node.said(), lambda: node.said())
         wait_until(lambda: not peers(atlas)["cms"]["failures"], lambda: "atlas has noted that cms works again")
     assert ask(atlas.path, "SELECT count(*) FROM nsync_peer WHERE reset_ms IS NOT NULL") == [(0,)]
     node.stop()

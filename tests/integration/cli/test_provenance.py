@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from nsync.core.log.heads import PeerRecord
+from nsync.peer_record import PeerRecord
 from nsync.store.peers.peer_table import PeerTable
 from tests.support.databases.instances import settle
 from tests.support.fixed_keys import GRANTS
@@ -104,7 +104,7 @@ def test_a_did_tells_who_said_what_why_it_shows_so_and_how_far_it_has_come(sites
     (project,) = said(cms, "explain", "atlas:d1", "project")["explanations"]
     assert project["shows"] == "second" and [line["said"] for line in project["lines"]] == ["first", "second"]
     waiting = nsync(cms, "explain", "atlas.shared:open", "closed")
-    assert "waits: it removes, closes or publishes, so it counts once atlas acknowledges it" in waiting.stdout
+    assert "waits: it removes, closes or publishes, so it takes effect once atlas acknowledges it" in waiting.stdout
 
     listed = nsync(cms, "did", "list", "--home", "atlas")
     assert listed.stdout == "atlas:d1  dataset  public  atlas  not compared\n", listed.stderr

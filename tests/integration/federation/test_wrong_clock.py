@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from nsync.clocks import wall_ms
-from nsync.core.log.heads import PeerRecord
+from nsync.peer_record import PeerRecord
 from nsync.rucio_bridge.capture import triggers
 from nsync.store.peers.peer_table import PeerTable
 from tests.support.fixed_keys import ROOTS

@@ -97,12 +97,12 @@ def test_the_command_line_overrides_the_configuration(bed: Federation) -> None:
     assert once.ended() == 5, once.said()
     sizes = [n for (n,) in ask(atlas.path, "SELECT last - first + 1 FROM nsync_segment ORDER BY first")]
     assert len(sizes) >= 3, f"the parts of the audit: {sizes}"
-    assert "everything that may be shared was looked at" in once.said()
+    assert "the full audit has ended" in once.said()
     for wrong in (["--bulk", "0"], ["--bulk", "100001"], ["--sleep-time", "0"], ["--sleep-time", "86401"]):
         assert atlas.start(*wrong).ended() == 2
     atlas.options.update(audit_interval="2", sleep_time="3600")
     node = atlas.start("--sleep-time", "0.2")
-    wait_until(lambda: node.said().count("everything that may be shared was looked at") >= 2, node.said)
+    wait_until(lambda: node.said().count("the full audit has ended") >= 2, node.said)
     node.stop()
     assert (commands.SECONDS_MAX, commands.BULK_MAX) == (options.SECONDS_MAX, options.BULK_MAX)
 

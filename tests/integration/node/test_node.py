@@ -17,7 +17,7 @@ import pytest
 from rucio.db.sqla.constants import OpenDataDIDState
 
 from nsync.core.namespace.ops import ACKNOWLEDGE
-from nsync.rucio_bridge.capture import new_files
+from nsync.rucio_bridge.drain import new_files
 from nsync.signing import SigningKey
 from nsync.store import migrations
 from nsync.store.logs.append import WAITING_SEGMENTS_MAX

@@ -10,7 +10,8 @@ from sqlalchemy.exc import IntegrityError
 
 from nsync.store.sql import bulk_insert as bulk
 from nsync.store.sql.bulk_insert import bulk_insert
-from nsync.store.sql.transactions import open_store, writing
+from nsync.store.sql.stand_alone import open_store
+from nsync.store.sql.transactions import writing
 
 COLUMNS = ("log", "seq", "raw", "note")
 SIZES = (0, 1, bulk.PARAMETERS_MAX // len(COLUMNS), 2 * bulk.FEW_ROWS + 7)

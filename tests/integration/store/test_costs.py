@@ -18,9 +18,9 @@ from nsync.core.namespace.ops import ACKNOWLEDGE, VERBS, Grant, Revoke, encode_g
 from nsync.crdt.clock import Stamp
 from nsync.store import schema
 from nsync.store.catalogue.index import NODES_BYTES_MAX, NameHashes
-from nsync.store.catalogue.statements import OPS_BYTES_MAX
 from nsync.store.logs.append import WAITING_SEGMENTS_MAX
 from nsync.store.logs.branches import Branches
+from nsync.store.logs.op_reader import OPS_BYTES_MAX
 from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Transaction
 from tests.support.fixed_keys import AUTHOR, CHARTER, KEYS
@@ -214,8 +214,8 @@ def test_ops_that_are_remembered_have_a_bounded_size() -> None:
         with engine.connect() as connection:
             state = Transaction(connection, CHARTER).catalogue
             assert len(list(state.statements.ops([LogPosition(1, seq) for seq in range(1, 401)]))) == 400
-            state.statements.load([LogPosition(1, seq) for seq in range(1, 401)])
-            assert len(state.statements._ops) <= OPS_BYTES_MAX // len(raw)
+            state.statements.reader.load([LogPosition(1, seq) for seq in range(1, 401)])
+            assert len(state.statements.reader._ops) <= OPS_BYTES_MAX // len(raw)
 
 
 def test_names_that_are_remembered_have_a_bounded_size() -> None:

@@ -17,7 +17,7 @@ from nsync.core.namespace import keys
 from nsync.core.namespace.keys import Did, Identity
 from nsync.core.namespace.ops import Assert, encode_op
 from nsync.store import schema
-from nsync.store.sql.transactions import create_tables, open_store
+from nsync.store.sql.stand_alone import create_tables, open_store
 from tests.support.fixed_keys import Writer
 from tests.support.plugins.repetitions import times
 from tests.support.stores.batches import BATCHES, apply_one, batches
@@ -51,7 +51,7 @@ def large_frames() -> list[bytes]:
 
 PROGRAM = """
 import sys
-from nsync.store.sql.transactions import open_store
+from nsync.store.sql.stand_alone import open_store
 from tests.support.stores.database import receive
 from tests.support.stores.batches import apply_one, batches
 engine = open_store(sys.argv[1])

@@ -16,7 +16,7 @@ from sqlalchemy.exc import DBAPIError
 from nsync.errors import ConfigError
 from nsync.store import migrations, schema
 from nsync.store.migrations import unreleased
-from nsync.store.sql.transactions import create_tables
+from nsync.store.sql.stand_alone import create_tables
 from tests.support.stores.database import differences_to_schema
 
 RUCIO = ("alembic_version", "dids", "scopes")

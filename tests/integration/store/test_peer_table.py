@@ -8,9 +8,11 @@ from collections.abc import Iterator
 import pytest
 from sqlalchemy import Engine, create_engine
 
-from nsync.core.log.heads import Head, PeerRecord
+from nsync.core.log.heads import Head
+from nsync.peer_record import PeerRecord
 from nsync.store.peers import peer_table
-from nsync.store.sql.transactions import create_tables, writing
+from nsync.store.sql.stand_alone import create_tables
+from nsync.store.sql.transactions import writing
 
 WALL_MS = 1_700_000_000_000
 HEADS = (Head(b"a" * 16, 7, b"h" * 16), Head(b"b" * 16, 9, b"i" * 16))

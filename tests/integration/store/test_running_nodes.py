@@ -11,7 +11,7 @@ import pytest
 from sqlalchemy import Engine, create_engine
 
 from nsync.store.peers.running_nodes import BUSY_MS_MAX, SILENT_MS_MAX, NodeRecord, load, this_process, write
-from nsync.store.sql.transactions import create_tables
+from nsync.store.sql.stand_alone import create_tables
 
 NOW_MS = 1_700_000_000_000
 ELSEWHERE = "9a0f pid:[4026531836] 1 300"

@@ -15,11 +15,12 @@ from sqlalchemy import Engine, create_engine, event, text
 from sqlalchemy.exc import OperationalError
 
 from nsync.errors import ConfigError
-from nsync.store.sql import transactions
-from nsync.store.sql.transactions import begin_writing, create_tables, open_store, repeatable_read, writing
+from nsync.store.sql import stand_alone, transactions
+from nsync.store.sql.stand_alone import create_tables, open_store
+from nsync.store.sql.transactions import begin_writing, repeatable_read, writing
 
 OPEN = (
-    "import sys; from nsync.store.sql.transactions import open_store; open_store(sys.argv[1], only_writer=True);"
+    "import sys; from nsync.store.sql.stand_alone import open_store; open_store(sys.argv[1], only_writer=True);"
     " print('open')"
 )
 
@@ -173,7 +174,7 @@ def test_a_file_of_sqlite_is_opened_durably(tmp_path: Path, only_writer: bool) -
                 connection.exec_driver_sql(f"PRAGMA {name}").scalar()
                 for name in ("journal_mode", "synchronous", "busy_timeout")
             ]
-            assert found == ["wal", 2, int(transactions.WRITE_LOCK_WAIT_S_MAX * 1000)]
+            assert found == ["wal", 2, int(stand_alone.WRITE_LOCK_WAIT_S_MAX * 1000)]
     engine.dispose()
 
 

@@ -27,7 +27,8 @@ from nsync.signing import SigningKey, verify
 from nsync.store import schema
 from nsync.store.logs import damage
 from nsync.store.peer_log import PeerLog
-from nsync.store.sql.transactions import create_tables, open_store, writing
+from nsync.store.sql.stand_alone import create_tables, open_store
+from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Transaction
 from nsync.transport.protocol import messages
 from tests.support.network.in_process import Node, members, on_a_loop, running

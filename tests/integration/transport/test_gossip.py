@@ -21,8 +21,9 @@ import pytest
 
 from nsync.clocks import monotonic_ms
 from nsync.core.charter.charter import Instance
-from nsync.core.log.heads import Head, PeerRecord, Receipt
+from nsync.core.log.heads import Head, Receipt
 from nsync.errors import NotAuthorised, NsyncError, ProtocolError, TransportError
+from nsync.peer_record import PeerRecord
 from nsync.signing import SigningKey
 from nsync.transport.exchange import Peer
 from nsync.transport.gossip import RELAY_S_MAX, Gossip
@@ -30,7 +31,7 @@ from nsync.transport.http.client import open_session
 from nsync.transport.http.request_checks import PEER_REQUESTS_MAX
 from nsync.transport.peer_state import CLOCK_HEADER, Meter
 from nsync.transport.ports import AsyncLog, OnBatch
-from nsync.transport.protocol import messages, sync_plan
+from nsync.transport.protocol import frame_stream, messages, sync_plan
 from nsync.transport.protocol.author_numbers import Roster
 from tests.support.network.in_process import (
     AUTHORS,
@@ -446,7 +447,7 @@ async def test_ping_needs_no_key() -> None:
         ),
         ("pull", b"\x92\x03\x91\x92\xc4\x01x\x01", {}, 400, b"author: not 16 bytes"),
         ("push", b"not zstd", {}, 400, b"frames: not a zstd stream"),
-        ("push", messages.encode_frames([bytes(64)])[:-3], {}, 400, b"cut short"),
+        ("push", frame_stream.encode_frames([bytes(64)])[:-3], {}, 400, b"cut short"),
         ("hello", b"\x93\x01\x01\xc4\x10" + bytes(16), {"Content-Encoding": "deflate"}, 415, b"Content-Encoding"),
     ],
 )
@@ -462,8 +463,8 @@ async def test_members_are_told_what_is_wrong(
 @on_a_loop
 async def test_a_replaced_body_is_refused() -> None:
     async with federation("ab", gossip=False) as (a, b):
-        signed = sign(a, b, "push", messages.encode_frames([frame(a.me.author, 1)]))
-        other = messages.encode_frames([frame(a.me.author, 2)])
+        signed = sign(a, b, "push", frame_stream.encode_frames([frame(a.me.author, 1)]))
+        other = frame_stream.encode_frames([frame(a.me.author, 2)])
         assert (await post(b.me.url, "push", other, Authorization=signed))[:2] == (401, b"")
         assert not b.log.received
 

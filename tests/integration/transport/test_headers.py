@@ -13,7 +13,7 @@ import nsync
 from nsync.core.log.heads import PeerWord
 from nsync.errors import TransportError
 from nsync.store.peers.peer_table import PeerTable
-from nsync.store.sql.transactions import create_tables, open_store
+from nsync.store.sql.stand_alone import create_tables, open_store
 from nsync.transport.http.listener import Listener
 from nsync.transport.peer_state import Meter
 from nsync.transport.peer_table_writer import PeerTableWriter

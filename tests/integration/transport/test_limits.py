@@ -16,7 +16,7 @@ import pytest
 from nsync import metrics
 from nsync.transport.http import listener, quotas, request_checks
 from nsync.transport.http.quotas import BODY_BYTES, CPU_MS, REQUESTS, SIGNATURES, Budget
-from nsync.transport.protocol import messages
+from nsync.transport.protocol import frame_stream, messages
 from tests.support.network.in_process import (
     HELLO,
     Node,
@@ -83,11 +83,11 @@ async def test_who_brings_nothing_new_uses_up_its_budget(budget: str, monkeypatc
     )
     async with federation("ab", gossip=False) as (a, b):
         frames = [frame(a.me.author, seq, 1000) for seq in range(1, 101)]
-        assert (await ask(a, b, "push", messages.encode_frames(frames)))[0] == 200
+        assert (await ask(a, b, "push", frame_stream.encode_frames(frames)))[0] == 200
         if budget == SIGNATURES:
             assert not await limited(a, b, budget)
         for _ in range(400):
-            status, text, _ = await ask(a, b, "push", messages.encode_frames(frames))
+            status, text, _ = await ask(a, b, "push", frame_stream.encode_frames(frames))
             if status == 429:
                 break
         assert status == 429 and budget.encode() in text
@@ -121,10 +121,10 @@ async def test_segments_under_way_have_bounded_room(monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr(quotas, "PEER_SEGMENTS_MAX", 9)
     async with federation("ab", gossip=False) as (a, b):
         status, text, _ = await ask(
-            a, b, "push", messages.encode_frames([frame(a.me.author, seq) for seq in range(1, 11)])
+            a, b, "push", frame_stream.encode_frames([frame(a.me.author, seq) for seq in range(1, 11)])
         )
         assert status == 429 and b"a has 10 segments under way; 9 is the limit" in text and not b.log.received
-        assert (await ask(a, b, "push", messages.encode_frames([frame(a.me.author, 1)])))[0] == 200
+        assert (await ask(a, b, "push", frame_stream.encode_frames([frame(a.me.author, 1)])))[0] == 200
 
 
 @on_a_loop
@@ -138,7 +138,7 @@ async def test_bodies_have_bounded_room_and_small_ones_always_some(monkeypatch: 
             reader, writer = await dial(b)
             writer.write(head(caller, b, "push", body) + body[:10])
             slow.append((reader, writer))
-        frames = messages.encode_frames([frame(d.me.author, 1, 1 << 20)])
+        frames = frame_stream.encode_frames([frame(d.me.author, 1, 1 << 20)])
         assert (await ask(d, b, "push", frames))[0] == 200, "the slow bodies hold only 30 bytes so far"
         for _, writer in slow:
             writer.write(body[10 : 1 << 20])
@@ -165,7 +165,9 @@ async def test_slow_pulls_take_no_slot_of_short_requests() -> None:
                 pulls.append(writer)
         assert len(pulls) == request_checks.REQUESTS_MAX
         assert (await ask(last, z, "hello", HELLO))[0] == 200
-        assert (await ask(callers[0], z, "push", messages.encode_frames([frame(callers[0].me.author, 1)])))[0] == 200
+        assert (await ask(callers[0], z, "push", frame_stream.encode_frames([frame(callers[0].me.author, 1)])))[
+            0
+        ] == 200
         assert (await ask(last, z, "pull", have))[0] == 503
         for writer in pulls:
             writer.transport.abort()
@@ -260,6 +262,18 @@ async def test_a_source_has_only_so_many_connections_and_not_too_fast(monkeypatc
             writer.close()
         await until(lambda: hits("source_rate") > before, "a connection was refused because they come too fast")
         assert (await ask(a, b, "hello", HELLO))[0] == 200, "another address has limits of its own"
+
+
+@pytest.mark.parametrize("is_renamed", [False, True])
+@on_a_loop
+async def test_an_aiohttp_that_hides_waiting_requests_is_reported(
+    is_renamed: bool, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    if is_renamed:
+        monkeypatch.setattr(listener, "_WAITING_REQUESTS", "_another_name")
+    async with federation("ab", gossip=False) as (a, b):
+        assert (await ask(a, b, "hello", HELLO))[0] == 200
+    assert ("nsync cannot limit them" in caplog.text) is is_renamed
 
 
 @on_a_loop

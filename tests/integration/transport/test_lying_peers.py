@@ -19,7 +19,7 @@ from nsync.core.log.heads import Head
 from nsync.transport import gossip, pull_claims
 from nsync.transport.http import answers
 from nsync.transport.http import client as transport_client
-from nsync.transport.protocol import messages
+from nsync.transport.protocol import frame_stream, messages
 from tests.support.network.in_process import MemoryLog, Node, frame, members, on_a_loop, until
 
 Respond = Callable[[str, asyncio.StreamWriter], Awaitable[None]]
@@ -86,7 +86,7 @@ async def test_a_stream_that_is_not_http_ends(rest: bytes, monkeypatch: pytest.M
             await answer(writer, heads(Head(b.me.author, 5, bytes(16))))
             return
         writer.write(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
-        good = messages.FrameWriter().write_all([frame(b.me.author, 1)])
+        good = frame_stream.FrameWriter().write_all([frame(b.me.author, 1)])
         writer.write(b"%x\r\n%b\r\n" % (len(good), good))
         await writer.drain()
         await until(lambda: bool(a.log.segments.get(b.me.author)), "the good segment is stored")
@@ -116,7 +116,7 @@ async def test_who_sends_its_own_log_slowly_holds_back_nobody_elses(monkeypatch:
             return
         asked.set()
         writer.write(b"HTTP/1.1 200 OK\r\n\r\n")
-        stream = messages.FrameWriter()
+        stream = frame_stream.FrameWriter()
         for seq in range(1, 5000):
             writer.write(stream.write_all([frame(b.me.author, seq)]))
             await writer.drain()

@@ -23,7 +23,7 @@ import pytest
 
 from nsync.transport.http import quotas
 from nsync.transport.http.quotas import Budget
-from nsync.transport.protocol import messages
+from nsync.transport.protocol import frame_stream, messages
 from nsync.transport.protocol.author_numbers import Roster
 from tests.support.network.in_process import Node, head, members
 from tests.support.network.store_log import History, StoreLog
@@ -217,7 +217,7 @@ async def send_altered(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None
         "hello": [messages.encode_hello(bytes(16), Roster(charter).digest)],
         "tell": [messages.encode_tell(callee.log.heads())],
         "pull": [messages.encode_have({callers[0].me.author: []}), messages.encode_have({})],
-        "push": [messages.encode_frames(history.frames[n : n + 3]) for n in range(0, 40, 3)],
+        "push": [frame_stream.encode_frames(history.frames[n : n + 3]) for n in range(0, 40, 3)],
     }
     assert set(bodies) == {verb.name for verb in callee.server._verbs}, "every route must be tried"
     senders = [

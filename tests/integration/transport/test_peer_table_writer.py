@@ -13,7 +13,8 @@ from sqlalchemy import create_engine
 from sqlalchemy.exc import OperationalError
 
 from nsync.store.peers import peer_table
-from nsync.store.sql.transactions import create_tables, writing
+from nsync.store.sql.stand_alone import create_tables
+from nsync.store.sql.transactions import writing
 from nsync.transport.gossip import Gossip
 from nsync.transport.http.client import over_http
 from nsync.transport.peer_table_writer import PeerTableWriter

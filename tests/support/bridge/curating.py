@@ -15,7 +15,6 @@ from rucio.core.did_meta_plugins.json_meta import JSONDidMeta
 from rucio.db.sqla import session as rucio_session
 from rucio.db.sqla.constants import OpenDataDIDState
 
-from nsync.core.log.heads import PeerRecord
 from nsync.core.log.segment import decode_frame
 from nsync.core.namespace.keys import Did
 from nsync.core.namespace.ops import decode_op
@@ -25,6 +24,7 @@ from nsync.node.checks.subject import LiveNode, Subject
 from nsync.node.comparing import word_of
 from nsync.node.config import PublicSettings
 from nsync.node.summary import InstanceSummary
+from nsync.peer_record import PeerRecord
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.signing import verify
 from nsync.store import comparisons, documents, withheld
@@ -150,7 +150,7 @@ def status(at: Instance, instances: Sequence[Instance]) -> InstanceSummary:
         records.append(PeerRecord(peer.name, at.now_ms, at.now_ms, heads=heads, version="0.3.0", compared=word))
     learn_documents(at.engine)
     with writing(at.engine) as connection:
-        documents.put_in_force(connection, at.name)
+        documents.put_in_effect(connection, at.name)
     peer_table.PeerTable(at.engine).save(records)
     settings = PublicSettings(at.bridge.me, at.bridge.charter, (), {}, EXPRESSION, None, 5.0)
     with at.engine.connect() as connection:

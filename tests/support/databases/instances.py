@@ -37,12 +37,13 @@ from nsync.rucio_bridge.tables.rows import Rows
 from nsync.signing import verify
 from nsync.store import migrations, schema
 from nsync.store.catalogue.catalogue import Catalogue
-from nsync.store.sql.long_keys import keys_in
-from nsync.store.sql.transactions import begin_writing, chunks, writing
+from nsync.store.sql.queries import chunks
+from nsync.store.sql.transactions import begin_writing, writing
 from nsync.store.transaction import Transaction
 from nsync.testbed.snapshot import shared_rows
 from tests.support.fixed_keys import CHARTER, KEYS
 from tests.support.stores.database import all_entries
+from tests.support.stores.stored_keys import keys_in
 
 ROOT = InternalAccount("root")
 EXPRESSION = "OpenData=True"
@@ -226,7 +227,7 @@ class Instance:
 
     def written(self, facts: Collection[Fact]) -> dict[Fact, Entry]:
         """Returns the rows of `facts` in Rucio, as entries."""
-        with self.sessions() as session, scope_names.in_force(session.connection()):
+        with self.sessions() as session, scope_names.in_effect(session.connection()):
             return dict(Rows(session, self.name).read(facts))
 
     # ---- what its users do

@@ -31,7 +31,7 @@ from sqlalchemy.orm import sessionmaker
 
 from nsync.failpoints import watched
 from nsync.rucio_bridge.bridge import Bridge
-from nsync.rucio_bridge.capture import new_files
+from nsync.rucio_bridge.drain import new_files
 from nsync.signing import verify
 from nsync.store.sql import named_values, running_transactions
 from tests.support.databases import instances, rucio_postgres

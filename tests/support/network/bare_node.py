@@ -39,10 +39,12 @@ from nsync.crdt.clock import AHEAD_MS_MAX
 from nsync.failpoints import failpoint
 from nsync.signing import SigningKey, verify
 from nsync.store.catalogue.acknowledgements import owes_acknowledgement
-from nsync.store.sql.transactions import create_tables, open_store, writing
+from nsync.store.sql.stand_alone import create_tables, open_store
+from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Applied, Transaction, decode_batch
 from nsync.transport.gossip import Gossip
 from nsync.transport.http.client import over_http
+from nsync.transport.http.gossip_server import server_of
 from nsync.transport.http.listener import Listener
 from nsync.transport.ports import AsyncLog
 from nsync.transport.protocol.sync_plan import Have
@@ -186,7 +188,7 @@ class BareNode:
             random.Random(),
             config.interval_s,
         )
-        self.listener = Listener(self.gossip.server().app())
+        self.listener = Listener(server_of(self.gossip).app())
 
     async def run(self, commands: asyncio.StreamReader) -> None:
         """Runs the node until `commands` end."""

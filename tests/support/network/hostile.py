@@ -35,9 +35,10 @@ from nsync.core.log.heads import Head
 from nsync.signing import SigningKey
 from nsync.transport.gossip import Gossip
 from nsync.transport.http.client import over_http
+from nsync.transport.http.gossip_server import server_of
 from nsync.transport.http.listener import Listener
 from nsync.transport.ports import AsyncLog
-from nsync.transport.protocol import messages
+from nsync.transport.protocol import frame_stream, messages
 from nsync.transport.protocol.author_numbers import Roster
 from nsync.transport.protocol.request_signature import authorization
 from tests.support.network.store_log import History, StoreLog
@@ -56,7 +57,7 @@ SEGMENTS, OPS = 800, 128
 """How many segments the log of s has, and how many ops each segment."""
 
 BOMB = zstandard.ZstdCompressor().compress(bytes(1 << 28))
-JUNK = messages.encode_frames([bytes([7]) * (1 << 20)] * 7)
+JUNK = frame_stream.encode_frames([bytes([7]) * (1 << 20)] * 7)
 """Seven segments of 1 MiB each, which become tiny when they are compressed."""
 
 
@@ -84,7 +85,7 @@ async def serve(ports: list[int], directory: Path) -> None:
     calls = bare([me, *charter.instances[3:]])  # s calls only x and y; the honest peers call s
     connect = over_http(calls, me, KEYS["s"])
     gossip = Gossip(calls, me, AsyncLog(log, executor), connect, random.Random(1), interval_s=1.0)
-    listener = Listener(gossip.server(charter).app())
+    listener = Listener(server_of(gossip, charter).app())
     await listener.start("127.0.0.1", ports[0])
     running = asyncio.ensure_future(gossip.run())
     print("ready", flush=True)
@@ -182,9 +183,9 @@ class Attack:
 
     def requests(self) -> dict[str, Callable[[], bytes]]:
         hello = messages.encode_hello(bytes(16), Roster(self.charter).digest)
-        frames = messages.encode_frames(self.segments[:20])
+        frames = frame_stream.encode_frames(self.segments[:20])
         replayed = self.head("hello", hello) + hello
-        altered = messages.encode_frames([f[:-1] + b"\0" for f in self.segments] * 100)
+        altered = frame_stream.encode_frames([f[:-1] + b"\0" for f in self.segments] * 100)
         return {
             "bomb": lambda: self.head("push", BOMB) + BOMB,
             "junk": lambda: self.head("push", JUNK) + JUNK,
@@ -249,7 +250,7 @@ class Attack:
         return body
 
     async def endless_answer(self, writer: asyncio.StreamWriter) -> None:
-        stream, frames = messages.FrameWriter(), [f[:-1] + b"\0" for f in self.segments]
+        stream, frames = frame_stream.FrameWriter(), [f[:-1] + b"\0" for f in self.segments]
         while not writer.is_closing():
             writer.write(b"".join(stream.write(frame) for frame in frames) + stream.flush())
             await asyncio.wait_for(writer.drain(), 10)

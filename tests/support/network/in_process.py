@@ -23,6 +23,7 @@ from nsync.signing import SigningKey
 from nsync.testbed.layout import free_ports
 from nsync.transport.gossip import Gossip
 from nsync.transport.http.client import PeerClient, open_session, over_http
+from nsync.transport.http.gossip_server import server_of
 from nsync.transport.http.listener import Listener
 from nsync.transport.peer_state import Meter, PeerState
 from nsync.transport.ports import AsyncLog, SegmentLog
@@ -167,7 +168,7 @@ class Node(Generic[Log]):
             rng,
             self.interval_s,
         )
-        self.server = self.gossip.server(body_s_max=body_s_max)
+        self.server = server_of(self.gossip, body_s_max=body_s_max)
         self.listener = Listener(self.server.app(), **limits)
         await self.listener.start("127.0.0.1", self.port)
         self.running = asyncio.ensure_future(self.gossip.run()) if gossip else None

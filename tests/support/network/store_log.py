@@ -15,7 +15,8 @@ from nsync.core.log.segment import EMPTY, Tip, build_changeset
 from nsync.core.namespace.ops import ACKNOWLEDGE
 from nsync.crdt.clock import Stamp
 from nsync.signing import SigningKey, verify
-from nsync.store.sql.transactions import create_tables, writing
+from nsync.store.sql.stand_alone import create_tables
+from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Transaction, decode_batch
 from nsync.transport.protocol import sync_plan
 from tests.support.stores.fixed_charter import WithoutDocuments

@@ -17,7 +17,7 @@ from nsync.core.log.heads import Head, Receipt
 from nsync.errors import ProtocolError, TransportError
 from nsync.transport.gossip import Gossip
 from nsync.transport.ports import OnBatch, SegmentLog
-from nsync.transport.protocol import messages, sync_plan
+from nsync.transport.protocol import frame_stream, messages, sync_plan
 from nsync.transport.protocol.author_numbers import Roster
 from tests.support.simulator.faults import Dice
 
@@ -89,7 +89,7 @@ def answer(server: ServerParts, caller: str, verb: str, body: bytes) -> Answer:
     if verb == "tell":
         return Answer(messages.encode_tell_reply(server.gossip.told(caller, messages.decode_tell(body))))
     if verb == "push":
-        receipt = log.receive(messages.decode_frames(body, messages.BODY_BYTES_MAX), "")
+        receipt = log.receive(frame_stream.decode_frames(body, messages.BODY_BYTES_MAX), "")
         if receipt.stored:
             server.gossip.received()
         return Answer(messages.encode_receipt(receipt))
@@ -183,9 +183,9 @@ class Network:
         return result
 
     def _reordered(self, body: bytes) -> bytes:
-        frames = messages.decode_frames(body, messages.BODY_BYTES_MAX)
+        frames = frame_stream.decode_frames(body, messages.BODY_BYTES_MAX)
         return (
-            messages.encode_frames(self._shuffled(frames))
+            frame_stream.encode_frames(self._shuffled(frames))
             if len(frames) > 1 and self._dice.strike("reordering")
             else body
         )
@@ -240,7 +240,7 @@ class Client:
     async def pull(self, have: sync_plan.Have, take: OnBatch) -> None:
         """Handles what arrived before the connection broke, and then raises."""
         answer = await self._ask("pull", messages.encode_have(have))
-        frames = messages.decode_frames(messages.encode_frames(answer.frames), messages.PULL_BYTES_MAX)
+        frames = frame_stream.decode_frames(frame_stream.encode_frames(answer.frames), messages.PULL_BYTES_MAX)
         for batch in _batches(frames):
             if not await take(batch):
                 return
@@ -248,7 +248,7 @@ class Client:
             raise TransportError(f"{self.name}: the answer to a pull broke off")
 
     async def push(self, frames: Sequence[bytes]) -> Receipt:
-        return messages.decode_receipt((await self._ask("push", messages.encode_frames(frames))).body)
+        return messages.decode_receipt((await self._ask("push", frame_stream.encode_frames(frames))).body)
 
     async def _ask(self, verb: str, body: bytes) -> Answer:
         return await self._network.ask(self._me, self.name, verb, body)

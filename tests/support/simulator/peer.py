@@ -26,11 +26,12 @@ from nsync.signing import verify
 from nsync.store import documents, schema
 from nsync.store.catalogue.acknowledgements import owes_acknowledgement
 from nsync.store.peer_log import PeerLog
-from nsync.store.sql.long_keys import keys_in
-from nsync.store.sql.transactions import create_tables, writing
+from nsync.store.sql.stand_alone import create_tables
+from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Applied, Transaction
 from nsync.transport.protocol import sync_plan
 from tests.support.simulator.workload import PERMANENT_PREFIX
+from tests.support.stores.stored_keys import keys_in
 
 _PLACED = (
     "JOIN nsync_branch b ON b.id = t.branch "
@@ -135,8 +136,8 @@ class Peer(PeerLog):
         """Starts as the instance `name` with this key, and with all documents that are known here
         (R5.1)."""
         with writing(self.engine) as connection:
-            held = documents.in_force(connection)
-            charter = documents.put_in_force(connection, organisation_of(name))
+            held = documents.in_effect(connection)
+            charter = documents.put_in_effect(connection, organisation_of(name))
             if held is not None and held.hash != charter.hash:
                 Transaction(connection, held).adopt(charter)
         self.charter, self.author, self._sign = charter, author, sign

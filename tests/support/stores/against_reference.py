@@ -12,10 +12,10 @@ from sqlalchemy import Engine
 from nsync.core.catalogue import derive
 from nsync.core.log import segment as segments
 from nsync.core.log.segment import Segment
-from nsync.store import transaction as logs
-from nsync.store.catalogue import rebuild
 from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Transaction
+from nsync.store.update import rebuild
+from nsync.store.update.updater import Updater
 from tests.property.stories import (
     Story,
     play,
@@ -77,9 +77,10 @@ def rebuilt(engine: Engine, story: Story, rng: random.Random) -> dict[str, Any]:
     charter = story.charters[-1]
     receive(engine, [segment.frame for segment in in_causal_order(story.segments, rng)], charter)
     with writing(engine) as connection:
-        log = Transaction(connection, charter)
-        while (applied := log.apply_next(1 << 44, catalogue=False)) is not None:
-            assert not applied.changed, "nothing is derived yet"
+        log, apply = Transaction(connection, charter), Updater.apply
+        with mock.patch.object(Updater, "apply", lambda self, changeset, deps, _: apply(self, changeset, deps, False)):
+            while (applied := log.apply_next(1 << 44)) is not None:
+                assert not applied.changed, "nothing is derived yet"
     with writing(engine) as connection:
         Transaction(connection, charter).rebuild()
     return contents(engine, charter)
@@ -98,9 +99,10 @@ def check(engine: Engine, steps: Sequence[tuple[Any, ...]], rng: random.Random) 
     with mock.patch.object(segments, "OPS_MAX", rng.choice((1, 2, 4096))):
         story = play(steps)
     with (
-        mock.patch.object(logs, "PART_STATEMENTS", rng.choice((1, 3, 8192))),
+        mock.patch("nsync.store.update.updater.PART_STATEMENTS", rng.choice((1, 3, 8192))),
         mock.patch.object(derive, "CHANGED_KEYS_MAX", rng.choice((1, 3, 8192))),
-        mock.patch("nsync.store.catalogue.catalogue.PART_OPS", rng.choice((1, 8192))),
+        mock.patch("nsync.store.update.deriver.PART_LINKS", rng.choice((1, 8192))),
+        mock.patch("nsync.store.update.affected.PART_OPS", rng.choice((1, 8192))),
         mock.patch("nsync.store.catalogue.did_names.POSITIONS_KEPT", 2 if len(steps) % 2 else 8192),
     ):
         found = deliver(engine, story, rng)

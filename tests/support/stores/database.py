@@ -19,11 +19,12 @@ from nsync.crdt import Slot
 from nsync.signing import verify
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
-from nsync.store.sql.long_keys import keys_in
-from nsync.store.sql.transactions import create_tables, writing
+from nsync.store.sql.stand_alone import create_tables
+from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Applied, Transaction, decode_batch
 from tests.reference.state import MemoryNamespace
 from tests.support.fixed_keys import CHARTER
+from tests.support.stores.stored_keys import keys_in
 
 
 def memory_engine() -> Engine:

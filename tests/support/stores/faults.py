@@ -16,7 +16,7 @@ from typing import Any, Callable, NamedTuple
 
 from sqlalchemy import Engine, event
 
-from nsync.store.sql.transactions import open_store
+from nsync.store.sql.stand_alone import open_store
 
 ROOT = Path(__file__).parents[3]
 PROGRAM_S_MAX = 60.0

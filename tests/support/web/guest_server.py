@@ -43,7 +43,7 @@ def serving(instance: Instance, limits: ServerLimits = NO_LIMITS) -> Iterator[Fl
     """Connects Rucio's server with the database of `instance`, and yields a client."""
     learn_documents(instance.engine)
     with writing(instance.engine) as connection:
-        documents.put_in_force(connection, instance.name)
+        documents.put_in_effect(connection, instance.name)
         token_key.renew(connection, AUTHOR[instance.name], KEYS[instance.name].sign, int(time.time()))
     before = rucio_session._ENGINE, rucio_session._MAKER
     rucio_session._ENGINE, rucio_session._MAKER = instance.engine, None

@@ -264,7 +264,8 @@ def test_status_names_what_is_damaged_and_who_can_bring_it_again(tmp_path: Path)
     config = instance(tmp_path, "[database]\ndefault = sqlite+nsync:///{}")
     from sqlalchemy import create_engine, insert
 
-    from nsync.core.log.heads import Head, PeerRecord
+    from nsync.core.log.heads import Head
+    from nsync.peer_record import PeerRecord
     from nsync.store import migrations, schema
     from nsync.store.peers import peer_table
     from tests.support.fixed_keys import AUTHOR
@@ -292,7 +293,7 @@ def test_status_names_what_is_damaged_and_who_can_bring_it_again(tmp_path: Path)
     shown = run("status", config=config)
     assert (
         shown.returncode == 4
-        and "damaged-segment: atlas 4-5: it is missing; belle2 can send it again, and the node asks by itself"
+        and "damaged-segment: atlas 4-5: it is missing; belle2 can send it again, and the node requests it by itself"
         in shown.stdout
     )
     assert "damaged-segment: atlas 8-9: it is missing; no known peer has it" in shown.stdout

@@ -13,7 +13,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nsync.core.log.heads import Head, PeerRecord
+from nsync.core.log.heads import Head
+from nsync.peer_record import PeerRecord
 from nsync.transport.peer_state import (
     BACKOFF_MS_FIRST,
     BACKOFF_MS_MAX,

@@ -159,8 +159,8 @@ class InstanceSetup:
         self.dialogue.note(f"This Rucio will share: {at_once}")
         if found != at_once:
             self.dialogue.note(f"When more than half of the members have approved, it will share: {found}")
-        for one in found.not_lent:
-            share = worded(shared_rses.how_to_lend(one.rse, config.rse_expression()))
+        for one in found.not_shared:
+            share = worded(shared_rses.how_to_share(one.rse, config.rse_expression()))
             self.dialogue.note(
                 f"Nobody else can read {one.files} of the files, which are at {one.rse}; to share this RSE: '{share}'"
             )

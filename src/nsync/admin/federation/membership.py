@@ -33,7 +33,7 @@ from nsync.signing import verify
 from nsync.store import join_requests, migrations
 from nsync.store.join_requests import JoinRequest, encode
 from nsync.store.sql.transactions import writing
-from nsync.transport.http.client import ask_as_stranger, fetch_documents
+from nsync.transport.http.client import ask_unauthenticated, fetch_documents
 
 FEDERATION = "opendata"
 """Names a new federation if its founder does not."""
@@ -211,7 +211,7 @@ def _ask_to_join(invited: Invitation, theirs: KnownDocuments, entry: dict[str, A
     """Asks the inviting member to admit this organisation, unless it is a member already."""
     if _member(theirs, entry) is None:
         request = encode(invited.secret, JoinRequest(entry, site.wanted.url))
-        asyncio.run(ask(lambda: ask_as_stranger(invited.url, invited.pins, "join", request, egress_proxy())))
+        asyncio.run(ask(lambda: ask_unauthenticated(invited.url, invited.pins, "join", request, egress_proxy())))
         site.dialogue.note(
             f"{entry['name']} has asked to join. A member approves with 'nsync approve {entry['name']}', and should"
             f" compare your root key by another way: {', '.join(entry['roots'])}"

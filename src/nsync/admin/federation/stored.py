@@ -18,7 +18,7 @@ from nsync.node.config import egress_proxy
 from nsync.rucio_bridge.host.engine import get_engine
 from nsync.store import documents, migrations
 from nsync.store.sql.transactions import writing
-from nsync.transport.http.client import ask_as_stranger
+from nsync.transport.http.client import ask_unauthenticated
 from nsync.transport.protocol import messages
 
 
@@ -59,7 +59,7 @@ def send(known: KnownDocuments, peers: Iterable[Instance]) -> None:
     answered, failures = False, []
     for peer in peers:
         try:
-            asyncio.run(ask_as_stranger(peer.url, peer.tls, "documents", body, egress_proxy()))
+            asyncio.run(ask_unauthenticated(peer.url, peer.tls, "documents", body, egress_proxy()))
             answered = True
         except NsyncError as error:
             failures.append(str(error))

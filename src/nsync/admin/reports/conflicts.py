@@ -18,7 +18,7 @@ from nsync.core.namespace.keys import Attachment, Constituent, Key, Rse, ends_of
 from nsync.store import schema
 from nsync.store.logs import progress
 from nsync.store.sql.long_keys import key_in
-from nsync.store.sql.transactions import chunks
+from nsync.store.sql.queries import chunks
 from nsync.store.transaction import Transaction
 
 _CONFLICT = schema.conflict.c

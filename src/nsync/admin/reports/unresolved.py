@@ -103,7 +103,7 @@ class Unresolved:
         rows = Rows(self._tx.session, self.instance)
         while part := list(islice(facts, PART_FACTS)):
             wanted = [one.fact for one in part]
-            with scope_names.in_force(self._tx.connection):
+            with scope_names.in_effect(self._tx.connection):
                 here, shown = rows.read(wanted), self._tx.catalogue.entries(wanted)
             yield from ({**fact_json(one), "here": _row(here.get(one.fact), shown.get(one.fact))} for one in part)
 

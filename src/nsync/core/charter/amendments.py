@@ -108,8 +108,8 @@ def open_proposals(known: KnownDocuments) -> list[Proposal]:
     found = []
     for one in known.proposals:
         body = one.document.body
-        in_force = known.manifest(body["organisation"]) if one.document.kind == MANIFEST else None
-        newest = 0 if in_force is None else in_force.body["number"]
+        in_effect = known.manifest(body["organisation"]) if one.document.kind == MANIFEST else None
+        newest = 0 if in_effect is None else in_effect.body["number"]
         if body["number"] > newest if one.document.kind == MANIFEST else changed_in(one.document, known):
             found.append(one)
     return found

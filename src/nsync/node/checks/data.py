@@ -31,7 +31,7 @@ def refused_logs(subject: Subject) -> Iterator[Fault]:
 
 def damaged_segments(subject: Subject) -> Iterator[Fault]:
     """Finds the segments that are known to differ from what their author signed."""
-    charter = subject.settings.charter if subject.has(Needs.SETTINGS) else documents.in_force(subject.connection)
+    charter = subject.settings.charter if subject.has(Needs.SETTINGS) else documents.in_effect(subject.connection)
     for one in () if charter is None else list_damage(subject.connection, charter):
         yield Fault(str(one))
 
@@ -88,10 +88,10 @@ def unreadable_files(subject: Subject) -> Iterator[Fault]:
     except ConfigError as error:
         yield Fault(f"they were not looked at: {error}", "nsync doctor")
         return
-    for one in found.not_lent:
+    for one in found.not_shared:
         yield Fault(
             f"others cannot read {one.files} of the public files, which are only at {one.rse}:"
             f" '{settings.rse_expression}' does not select it",
-            shared_rses.how_to_lend(one.rse, settings.rse_expression),
+            shared_rses.how_to_share(one.rse, settings.rse_expression),
             one.files,
         )

@@ -111,5 +111,5 @@ def _with_fix(problem: Problem) -> str:
 
 def _verify_segments(engine: Engine, now_ms: int, on_progress: damage.OnProgress) -> Sequence[str]:
     with engine.connect() as connection:
-        charter = documents.in_force(connection) if Subject(connection, now_ms).has(Needs.TABLES) else None
+        charter = documents.in_effect(connection) if Subject(connection, now_ms).has(Needs.TABLES) else None
     return () if charter is None else damage.check(engine, charter, verify, on_progress)

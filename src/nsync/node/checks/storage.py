@@ -17,7 +17,7 @@ from nsync.node import config
 from nsync.node.checks.subject import Fault, Subject
 from nsync.rucio_bridge.capture import shared_rses
 from nsync.rucio_bridge.host import release
-from nsync.rucio_bridge.storage import offers, rse_rows, stranger
+from nsync.rucio_bridge.storage import anonymous_read, offers, rse_rows
 from nsync.rucio_bridge.tables.lookup import external
 from nsync.rucio_bridge.tables.rows import RSES, LocalRse, Rows
 
@@ -102,14 +102,14 @@ def closed_rses(subject: Subject) -> Iterator[Fault]:
     """Finds the shared RSEs at which a stranger cannot read a file. It tries no tape, and no RSE
     that is closed for reading."""
     rows = _rows(subject)
-    lent = [rse for rse_id, rse in rows.rses(rows.lent()).items() if rse_id in rows.lent()]
-    protocols, asked = rse_rows.protocol_rows(rows.session, rows.lent()), {}
+    lent = [rse for rse_id, rse in rows.rses(rows.shared_rse_ids()).items() if rse_id in rows.shared_rse_ids()]
+    protocols, asked = rse_rows.protocol_rows(rows.session, rows.shared_rse_ids()), {}
     for rse in sorted(lent, key=lambda rse: rse.name):
         entry = rse_rows.own_entry(rse, protocols[rse.id])
         if storage.is_readable_disk(entry.attributes) and (path := _a_shared_path(rows, rse)):
             asked[rse.name] = (entry.protocols, path)
     with ThreadPoolExecutor(READS_MAX) as readers:
-        problems = list(readers.map(lambda one: stranger.read_problem(*one), asked.values()))
+        problems = list(readers.map(lambda one: anonymous_read.read_problem(*one), asked.values()))
     for name, problem in zip(asked, problems):
         if problem is not None:
             yield Fault(f"users of other instances may be unable to read at {name}: {problem}")

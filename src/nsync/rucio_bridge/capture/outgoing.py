@@ -16,7 +16,7 @@ from nsync.rucio_bridge.tables.opendata import OPEN
 from nsync.rucio_bridge.tables.rows import CONTENTS, DIDS, REPLICAS, RSES
 
 
-class NotLent(NamedTuple):
+class NotShared(NamedTuple):
     """Says that public files have no replica that other instances can read."""
 
     rse: str
@@ -32,7 +32,7 @@ class Outgoing(NamedTuple):
     scopes: tuple[str, ...]
     shared_at: tuple[str, ...]
     """The RSEs that are shared."""
-    not_lent: tuple[NotLent, ...]
+    not_shared: tuple[NotShared, ...]
 
     def __str__(self) -> str:
         if not self.collections and not self.files:
@@ -90,5 +90,5 @@ def outgoing(session: Session, prefixes: Sequence[str], expression: str) -> Outg
         shared_at=tuple(
             session.execute(select(RSES.c.rse).where(RSES.c.id.in_(shared_at)).order_by(RSES.c.rse)).scalars()
         ),
-        not_lent=tuple(NotLent(rse, count) for rse, count in sorted(files.items())),
+        not_shared=tuple(NotShared(rse, count) for rse, count in sorted(files.items())),
     )

@@ -75,7 +75,7 @@ def renew(rows: Rows, expression: str) -> Optional[str]:
         chosen = selected(rows.session, expression)
     except ConfigError as error:
         unshared = {id_ for id_, one in offers.stored(rows.session.connection()).items() if one.reason}
-        _share(rows, (rows.lent() | unshared) & _existing(rows.session))
+        _share(rows, (rows.shared_rse_ids() | unshared) & _existing(rows.session))
         return str(error)
     _share(rows, {rse_id for rse_id, name in chosen.items() if _is_nameable(name)})
     wrong = misnamed(chosen) if chosen else "selects no RSE, so no replica is shared"
@@ -85,7 +85,7 @@ def renew(rows: Rows, expression: str) -> Optional[str]:
 def _share(rows: Rows, wanted: Collection[str]) -> None:
     """Shares those of the `wanted` RSEs that allow it, and lets the drain publish what has
     changed."""
-    session, before, kept = rows.session, offers.stored(rows.session.connection()), rows.lent()
+    session, before, kept = rows.session, offers.stored(rows.session.connection()), rows.shared_rse_ids()
     known = {*before, *kept}
     now = {id_: Offer(rse.name) for id_, rse in rows.rses(known).items() if id_ in known}
     now |= offers.inspect(rows, wanted, before)
@@ -178,7 +178,7 @@ class MistypedAttribute(NamedTuple):
         return f"rucio rse attribute set {self.rse} --key {self.wanted_key} --value {self.wanted_value}"
 
 
-def how_to_lend(rse: str, expression: str) -> str:
+def how_to_share(rse: str, expression: str) -> str:
     """Returns the command that gives an RSE the first attribute for which the expression asks."""
     key, value = next(iter(_TERM.findall(_EXCLUDED.sub("", expression))), ("OpenData", ""))
     return f"rucio rse attribute set {rse} --key {key} --value {value or 'True'}"

@@ -102,7 +102,7 @@ def mark_all(tx: RucioTransaction) -> None:
 def readable_rses(tx: RucioTransaction) -> dict[str, bool]:
     """Returns the ids of the RSEs that can be read here, each with whether others can read it
     too."""
-    shared = tx.rows.lent()
+    shared = tx.rows.shared_rse_ids()
     rows = tx.session.execute(_READABLE_RSES)
     return {id_: bool(is_foreign or (has_wan and id_ in shared)) for id_, is_foreign, has_wan in rows}
 

@@ -214,7 +214,7 @@ class NewFiles:
         """Returns the ids of the shared RSEs where each file is with the right size. Keeps the
         paths that do not follow from the names."""
         found: dict[str, tuple[str, ...]] = {}
-        shared = self.rows.lent()
+        shared = self.rows.shared_rse_ids()
         rules = {id: self.rows.path_rule(rse) for id, rse in self.rows.rses(shared).items() if id in shared}
         only_at, hashed = {id: (id,) for id in rules}, {id for id, rule in rules.items() if rule.is_hashed}
         self._paths = {id: {} for id in rules}

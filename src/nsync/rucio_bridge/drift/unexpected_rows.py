@@ -141,7 +141,7 @@ class UnexpectedRows:
                 yield _Source((kind, scope), table, _LINK, where, values)
         for rse in self.rows.all_rses():
             is_mine = rse.fact.instance == self.rows.instance
-            if rse.deleted or (is_mine and rse.id not in self.rows.lent()):
+            if rse.deleted or (is_mine and rse.id not in self.rows.shared_rse_ids()):
                 continue
             where = (
                 f"c.rse_id = :rse AND c.state IN ({_SHARED_STATES}) AND {_shown_anywhere()} IS NOT NULL"

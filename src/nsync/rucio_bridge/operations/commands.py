@@ -75,7 +75,7 @@ class Commands:
         prerequisites.map_scopes(tx, scope_map)
         done: list[Applied] = []
         began, is_all, sweeps = time.monotonic(), False, True
-        with scope_names.in_force(tx.connection):
+        with scope_names.in_effect(tx.connection):
             while (time.monotonic() - began) * 1000 < ms_max:
                 before = len(done)
                 sweeps = sweeps and poll is not None and poll.sweep(tx.connection, now_ms)

@@ -51,7 +51,7 @@ def list_again(tx: RucioTransaction, is_starting: bool, is_polled: bool) -> bool
             _add_triggers(tx)
         for dids in _open_data(tx):
             _list_record_ids(tx, dids)
-        if names := rse_rows.with_wan_priority_zero(tx.session, tx.rows.lent()):
+        if names := rse_rows.with_wan_priority_zero(tx.session, tx.rows.shared_rse_ids()):
             LOG.warning(
                 "%s had protocols that were off for the WAN (priority 0). Rucio %s takes them for the best ones, so"
                 " they are shared now; docs/operator/installing.md says how to turn them off",

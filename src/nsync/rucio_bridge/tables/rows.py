@@ -152,7 +152,7 @@ class Rows:
             self.path_rules[rse.id] = PathRule(self.session, rse)
         return self.path_rules[rse.id]
 
-    def lent(self) -> set[str]:
+    def shared_rse_ids(self) -> set[str]:
         """Returns the ids of the own RSEs whose replicas are shared (R7.2, `shared_rses`)."""
         if self._shared_rse_ids is None:
             self._shared_rse_ids = set(self.session.execute(select(schema.lent.c.rse_id)).scalars())
@@ -205,7 +205,7 @@ class Rows:
         for fact in facts:
             local = self.rse_of(fact)
             if fact.instance == self.instance:
-                is_shared = local is not None and local.id in self.lent()
+                is_shared = local is not None and local.id in self.shared_rse_ids()
                 yield fact, rse_rows.own_entry(local, self._protocols(local)) if local and is_shared else NOT_SHARED
             elif local is not None and not local.deterministic:  # else the operator has added it, to be set up
                 yield fact, rse_rows.foreign_entry(local, self._protocols(local))
@@ -220,7 +220,7 @@ class Rows:
         for rse, wanted in by_rse.items():
             local = self.rse_of(rse)
             mine = rse.instance == self.instance
-            if local is None or (mine and local.id not in self.lent()):
+            if local is None or (mine and local.id not in self.shared_rse_ids()):
                 continue
             for row in self._look_up(
                 _REPLICA_COLUMNS, _REPLICA, _PARENT, [names_of(fact.did) for fact in wanted], rse=local.id
@@ -307,7 +307,9 @@ class Rows:
         of `dids` at shared RSEs."""
         found, wanted = self._links(_CHILD, dids, excluded), list(map(names_of, dids))
         replicas = self._look_up(f"c.scope, c.name, {RSE_ID}", f"{REPLICAS.name} c", _PARENT, wanted)
-        located = [(Did(external(scope), name), rse_id) for scope, name, rse_id in replicas if rse_id in self.lent()]
+        located = [
+            (Did(external(scope), name), rse_id) for scope, name, rse_id in replicas if rse_id in self.shared_rse_ids()
+        ]
         rses = self.rses({rse_id for _, rse_id in located})
         return found | {Replica(did, rses[rse_id].fact) for did, rse_id in located}
 

@@ -57,7 +57,7 @@ def store_map(connection: Connection, scope_map: Mapping[str, str]) -> None:
 
 
 @contextmanager
-def in_force(connection: Connection) -> Iterator[None]:
+def in_effect(connection: Connection) -> Iterator[None]:
     """Translates the names of scopes by the map of this database."""
     token = _SWAPS.set(stored_swaps(connection))
     try:

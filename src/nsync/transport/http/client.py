@@ -90,12 +90,12 @@ def connection_problem(error: Exception) -> str:
 
 async def fetch_documents(url: str, pins: tuple[bytes, ...] = (), proxy: EgressProxy = DIRECT) -> Sequence[str]:
     """Returns the documents that the node at `url` knows. The node need not know who asks. Raises
-    the errors of `ask_as_stranger`."""
-    answer = await ask_as_stranger(url, pins, "documents", messages.encode_documents((), ()), proxy)
+    the errors of `ask_unauthenticated`."""
+    answer = await ask_unauthenticated(url, pins, "documents", messages.encode_documents((), ()), proxy)
     return messages.decode_documents(answer).texts
 
 
-async def ask_as_stranger(
+async def ask_unauthenticated(
     url: str, pins: tuple[bytes, ...], verb: str, body: bytes, proxy: EgressProxy = DIRECT
 ) -> bytes:
     """Sends a request that anybody may make to the node at `url`, and returns the answer. Raises

@@ -21,7 +21,7 @@ from nsync.web.rights import DidName
 def check(session: Session, dataset: DidName, new_files: Sequence[DidName]) -> None:
     """Raises AccessDenied unless this instance may attach to `dataset`, and make `new_files`."""
     connection = session.connection()
-    charter, key = documents.in_force(connection), token_key.load(connection)
+    charter, key = documents.in_effect(connection), token_key.load(connection)
     me = charter.by_author(key.author) if charter is not None and key is not None else None
     if charter is None or me is None:
         return  # this Rucio is in no federation yet

@@ -123,7 +123,7 @@ def test_what_another_rule_hides_is_told_with_its_conflict() -> None:
         "  statements:",
         "    cms 1, 2023-11-14T22:13:23.000Z: True: stands, and is not shown",
         "  conflict: only its home changes what a closed collection holds",
-        f"    stands: atlas: closed {did('d1')}",
+        f"    shown: atlas: closed {did('d1')}",
         f"    lost: cms: {is_in('d1', 'f2')}",
         "    stamps: winner 2023-11-14T22:13:22.000Z, loser 2023-11-14T22:13:23.000Z",
         "  to change it:",

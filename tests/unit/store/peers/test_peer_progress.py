@@ -11,13 +11,15 @@ from sqlalchemy import Engine, create_engine
 from sqlalchemy.pool import StaticPool
 
 from nsync.admin.reports.branch_ends import applied_ends
-from nsync.core.log.heads import Head, PeerRecord
+from nsync.core.log.heads import Head
 from nsync.core.namespace.keys import DATASET, Did, Identity
 from nsync.core.namespace.ops import Assert, encode_op
+from nsync.peer_record import PeerRecord
 from nsync.signing import verify
 from nsync.store.logs.progress import believed_heads, progress
 from nsync.store.peers.peer_progress import PeerProgress, peer_progress
-from nsync.store.sql.transactions import create_tables, writing
+from nsync.store.sql.stand_alone import create_tables
+from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Transaction, decode_batch
 from tests.support.fixed_keys import AUTHOR, CHARTER, KEYS
 

@@ -19,7 +19,7 @@ from nsync.core.charter.charter import Place
 from nsync.core.log.heads import BEGINNING, Head, Receipt, Refusal, RefusalCode
 from nsync.core.log.segment import FRAME_BYTES_MAX, SEQ_MAX
 from nsync.errors import ProtocolError
-from nsync.transport.protocol import compression, messages, sync_plan
+from nsync.transport.protocol import compression, frame_stream, messages, sync_plan
 from nsync.transport.protocol.author_numbers import Roster
 from tests.support.simulator.federation import federation
 
@@ -290,8 +290,8 @@ def test_lengths_are_bounded_before_they_are_allocated() -> None:
 
 @given(frames, st.integers(1, 300))
 def test_frames_round_trip_in_pieces_of_any_size(sent: list[bytes], size: int) -> None:
-    body = messages.encode_frames(sent)
-    reader = messages.FrameReader(MIB)
+    body = frame_stream.encode_frames(sent)
+    reader = frame_stream.FrameReader(MIB)
     received = [frame for start in range(0, len(body), size) for frame in reader.feed(body[start : start + size])]
     reader.close()
     assert received == sent
@@ -299,12 +299,12 @@ def test_frames_round_trip_in_pieces_of_any_size(sent: list[bytes], size: int) -
 
 def test_frames_of_the_greatest_size_pass() -> None:
     sent = [bytes(FRAME_BYTES_MAX), bytes(messages.FRAME_BYTES_MIN)]
-    assert messages.decode_frames(messages.encode_frames(sent), 2 * MIB) == sent
+    assert frame_stream.decode_frames(frame_stream.encode_frames(sent), 2 * MIB) == sent
 
 
 @given(frames)
 def test_after_a_flush_the_reader_has_every_frame(sent: list[bytes]) -> None:
-    writer, reader = messages.FrameWriter(), messages.FrameReader(MIB)
+    writer, reader = frame_stream.FrameWriter(), frame_stream.FrameReader(MIB)
     for frame in sent:
         assert list(reader.feed(writer.write(frame) + writer.flush())) == [frame]
     assert writer.bytes == sum(4 + len(frame) for frame in sent)
@@ -314,8 +314,8 @@ def test_after_a_flush_the_reader_has_every_frame(sent: list[bytes]) -> None:
 
 @given(frames.filter(bool), st.integers(0, 100_000))
 def test_a_list_cut_short_gives_its_whole_frames_and_is_told(sent: list[bytes], cut: int) -> None:
-    body = messages.encode_frames(sent)
-    reader = messages.FrameReader(MIB)
+    body = frame_stream.encode_frames(sent)
+    reader = frame_stream.FrameReader(MIB)
     received = list(reader.feed(body[: cut % len(body)]))
     assert received == sent[: len(received)]
     with pytest.raises(ProtocolError, match="cut short"):
@@ -325,16 +325,16 @@ def test_a_list_cut_short_gives_its_whole_frames_and_is_told(sent: list[bytes], 
 @given(st.binary(max_size=300))
 def test_random_streams_are_a_protocol_error(data: bytes) -> None:
     with pytest.raises(ProtocolError):
-        messages.decode_frames(data, MIB)
+        frame_stream.decode_frames(data, MIB)
 
 
 @given(frames, st.integers(0, 100_000), st.integers(0, 7))
 def test_a_flipped_bit_is_a_protocol_error_or_other_frames(sent: list[bytes], position: int, bit: int) -> None:
     """The frames are signed, so the stream needs no checksum."""
-    body = bytearray(messages.encode_frames(sent))
+    body = bytearray(frame_stream.encode_frames(sent))
     body[position % len(body)] ^= 1 << bit
     try:
-        received = messages.decode_frames(bytes(body), MIB)
+        received = frame_stream.decode_frames(bytes(body), MIB)
     except ProtocolError:
         return
     assert all(messages.FRAME_BYTES_MIN <= len(frame) <= FRAME_BYTES_MAX for frame in received)
@@ -344,7 +344,7 @@ def test_a_flipped_bit_is_a_protocol_error_or_other_frames(sent: list[bytes], po
 @example(struct.pack(">I", 500) + bytes(500))
 def test_random_content_in_a_good_stream_is_a_protocol_error_or_exactly_its_frames(data: bytes) -> None:
     try:
-        found = messages.decode_frames(zstandard.compress(data), MIB)
+        found = frame_stream.decode_frames(zstandard.compress(data), MIB)
     except ProtocolError:
         return
     assert b"".join(struct.pack(">I", len(frame)) + frame for frame in found) == data
@@ -355,7 +355,9 @@ def test_a_length_beyond_the_limit_is_refused_before_its_frame(length: int) -> N
     body = zstandard.compress(struct.pack(">I", length))
     assert (
         peak_bytes(
-            lambda: refuse(lambda: messages.decode_frames(body, messages.PULL_BYTES_MAX), f"a frame of {length} bytes")
+            lambda: refuse(
+                lambda: frame_stream.decode_frames(body, messages.PULL_BYTES_MAX), f"a frame of {length} bytes"
+            )
         )
         < MIB
     )
@@ -364,15 +366,16 @@ def test_a_length_beyond_the_limit_is_refused_before_its_frame(length: int) -> N
 @pytest.mark.parametrize("rest", [b"\0", struct.pack(">I", 64), struct.pack(">I", 64) + bytes(63)])
 def test_a_whole_stream_with_part_of_a_frame_is_told(rest: bytes) -> None:
     refuse(
-        lambda: messages.decode_frames(zstandard.compress(struct.pack(">I", 64) + bytes(64) + rest), MIB), "cut short"
+        lambda: frame_stream.decode_frames(zstandard.compress(struct.pack(">I", 64) + bytes(64) + rest), MIB),
+        "cut short",
     )
 
 
 def test_bytes_after_the_stream_are_refused() -> None:
-    body = messages.encode_frames([bytes(64)])
+    body = frame_stream.encode_frames([bytes(64)])
     for tail in (b"x", body):
-        refuse(lambda tail=tail: messages.decode_frames(body + tail, MIB), "after the end")  # type: ignore[misc]
-    reader = messages.FrameReader(MIB)
+        refuse(lambda tail=tail: frame_stream.decode_frames(body + tail, MIB), "after the end")  # type: ignore[misc]
+    reader = frame_stream.FrameReader(MIB)
     assert list(reader.feed(body)) == [bytes(64)]
     refuse(lambda: list(reader.feed(b"x")), "after the end")
 
@@ -381,7 +384,7 @@ def test_a_great_window_is_refused() -> None:
     parameters = zstandard.ZstdCompressionParameters.from_level(3, window_log=compression.WINDOW_BYTES_LOG + 1)
     compressor = zstandard.ZstdCompressor(compression_params=parameters).compressobj()
     body = compressor.compress(bytes(4 * MIB)) + compressor.flush()
-    refuse(lambda: messages.decode_frames(body, 8 * MIB), "window")
+    refuse(lambda: frame_stream.decode_frames(body, 8 * MIB), "window")
 
 
 def test_a_bomb_is_refused_in_bounded_memory() -> None:
@@ -389,13 +392,15 @@ def test_a_bomb_is_refused_in_bounded_memory() -> None:
     zeros = bomb(bytes(MIB), 1024)
     assert len(zeros) < 40_000
     assert (
-        peak_bytes(lambda: refuse(lambda: messages.decode_frames(zeros, messages.BODY_BYTES_MAX), "a frame of 0 bytes"))
+        peak_bytes(
+            lambda: refuse(lambda: frame_stream.decode_frames(zeros, messages.BODY_BYTES_MAX), "a frame of 0 bytes")
+        )
         < 6 * MIB
     )
     whole = bomb(struct.pack(">I", MIB) + bytes(MIB), 1024)
 
     def take_all() -> None:
-        reader = messages.FrameReader(messages.PULL_BYTES_MAX)
+        reader = frame_stream.FrameReader(messages.PULL_BYTES_MAX)
         for frame in reader.feed(whole):
             assert len(frame) == MIB
 

@@ -69,10 +69,10 @@ def test_a_good_request_names_its_caller() -> None:
 def test_a_retired_instance_and_a_revoked_key_are_refused() -> None:
     end = Place(7, b"h" * 16)
     ended = InstanceKey(A.author, A.key, (end,))
-    refuse("whose key is closed", header(), RequestVerifier(bare([replace(A, keys=(ended,)), B]), B))
+    refuse("whose key is revoked", header(), RequestVerifier(bare([replace(A, keys=(ended,)), B]), B))
     anew = instance("a", KEYS["x"].public, A.url, ended)
     follows = RequestVerifier(bare([anew, B]), B)
-    refuse("whose key is closed", header(), follows)
+    refuse("whose key is revoked", header(), follows)
     assert check(header(author=anew.author, signer=KEYS["x"]), follows).instance == anew
 
 

@@ -110,7 +110,7 @@ def test_a_silent_instance_is_waited_for_once(url: str, monkeypatch: pytest.Monk
     assert "no answer" in str(ask(asked)["ill"].problem)
     until = time.monotonic() + 1
     while time.monotonic() < until:
-        assert "asked again when its server answers" in str(ask(asked)["ill"].problem)
+        assert "queried again when its server answers" in str(ask(asked)["ill"].problem)
         assert other_instances.ask_instances(f"{url}/ill").problem is not None, "a login does not wait either"
         time.sleep(0.05)
     assert tokens.count("token") == 1
