@@ -160,7 +160,7 @@ components:
       in: query
       schema: {type: string}
       description: |
-        Asks these instances now: names with commas between them, or `all`. Each line then has
+        Queries these instances now: names with commas between them, or `all`. Each line then has
         `instances`, the names of those who say so. Without it, this instance answers from what it has.
     common_names:
       name: common_names
@@ -192,7 +192,7 @@ components:
     instances:
       schema: {type: string}
       description: |
-        A JSON object with an object for each instance: `age_s` tells how many seconds old its data
+        A JSON object with an object for each instance: `age_s` says how many seconds old its data
         are, and `problem` why it has not answered.
   responses:
     error:
@@ -200,7 +200,7 @@ components:
       headers:
         ExceptionClass: {schema: {type: string}}
         ExceptionMessage: {schema: {type: string}}
-        Retry-After: {schema: {type: integer}, description: After how many seconds a busy server can be asked again.}
+        Retry-After: {schema: {type: integer}, description: After how many seconds a busy server can be queried again.}
       content:
         application/octet-stream: {schema: {type: string}}
         text/html: {schema: {type: string}}  # there is no such path
