@@ -22,6 +22,7 @@ __all__ = [
     "guests",
     "installation",
     "instance_setup",
+    "instances",
     "key_rotation",
     "leaving",
     "listings",
@@ -36,7 +37,7 @@ __all__ = [
 if TYPE_CHECKING:
     from nsync.admin import decisions, doctor, drift, grants, guests, installation, peers, status
     from nsync.admin.federation import approval, instance_setup, key_rotation, leaving, membership, stored
-    from nsync.admin.reports import did_report, listings, overview, unresolved
+    from nsync.admin.reports import did_report, instances, listings, overview, unresolved
 else:
 
     def __getattr__(name: str) -> object:

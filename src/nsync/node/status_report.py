@@ -1,4 +1,4 @@
-"""Reads from the database how this instance and its peers are: for `nsync status`."""
+"""Reads from the database the state of this instance and its peers: for `nsync status`."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class HomeStatus(NamedTuple):
 
 
 class StatusReport(NamedTuple):
-    """Holds what this database says at one moment."""
+    """Holds what this database holds at one moment."""
 
     summary: InstanceSummary
     found: progress.Status
@@ -55,9 +55,9 @@ class StatusReport(NamedTuple):
     returned: Sequence[Returned]
     """The replicas that a restored Rucio got back, and that no rule protects."""
     unsigned: Sequence[str]
-    """The documents that this organisation has signed, and who is still asked."""
+    """The proposals that this organisation has signed, and who has yet to sign."""
     documents_wait: bool
-    """Whether newer documents of the federation are here, and not in force yet."""
+    """Whether a newer charter or manifest is here, and not in effect yet."""
     failures: Sequence[str]
     """Why the last transactions of running nodes were rolled back."""
 

@@ -1,4 +1,4 @@
-"""Holds how an instance is: its node, its peers, and what the checks have found.
+"""Holds the state of an instance: its node, its peers, and what the checks have found.
 
 Pure: ages are passed in.
 """
@@ -13,7 +13,7 @@ from nsync.store.comparisons import Tally
 
 
 class Problem(NamedTuple):
-    """Describes something that an operator should look at."""
+    """Describes something that an operator should know."""
 
     code: str
     """What it is, for programs: the code of its check."""
@@ -23,6 +23,10 @@ class Problem(NamedTuple):
     """The command that fixes it, or shows how."""
     things: int = 1
     """How many things of this kind there are."""
+    who: str = ""
+    """The other instance that must act; empty if this one must."""
+    is_rest: bool = False
+    """Whether it only counts the things that are not named one by one."""
 
 
 class PeerSummary(NamedTuple):
@@ -74,9 +78,14 @@ class InstanceSummary(NamedTuple):
         return exit_codes.UNFINISHED if self.is_behind else 0
 
     @property
+    def is_cut_off(self) -> bool:
+        """Tells whether there are peers, and all of them are silent."""
+        return bool(self.peers) and all(not peer.answers and peer.failing_s is not None for peer in self.peers)
+
+    @property
     def is_behind(self) -> bool:
         """Tells whether this instance has something left to do, as far as it knows."""
-        heard = [peer for peer in self.peers if peer.failing_s is None]
-        may_state = any(not peer.is_old and peer.compared is None for peer in heard)
+        reachable = [peer for peer in self.peers if peer.failing_s is None]
+        may_state = any(not peer.is_old and peer.compared is None for peer in reachable)
         is_comparing = self.tally.due or (self.tally.unstated and may_state)
-        return bool(self.waiting or is_comparing) or any(not peer.answers for peer in heard)
+        return bool(self.waiting or is_comparing) or any(not peer.answers for peer in reachable)

@@ -18,7 +18,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from playwright.sync_api import Browser, Page, sync_playwright
+from playwright.sync_api import Browser, Page, expect, sync_playwright
+from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
 from nsync.peer_record import PeerRecord
 from nsync.store.peers.peer_table import PeerTable
@@ -30,6 +31,8 @@ from tests.support.nodes import LOOPBACK, Federation, Site, nsync, wait_until
 from tests.support.plugins import left_out
 
 HOSTILE = "<img src=x onerror=alert(1)>"
+CONTAINERS = 25
+"""Fills more than one page."""
 SENTENCE_S_MAX = 20
 PICTURE = os.environ.get("NSYNC_PICTURE")
 
@@ -46,6 +49,7 @@ def page(browser: Browser) -> Iterator[Page]:
     """Provides a page that fails the test if it opens a dialog, has an error, or asks another
     host."""
     wrong: list[str] = []
+    expect.set_options(timeout=SENTENCE_S_MAX * 1000)
     with closing(browser.new_context(viewport={"width": 900, "height": 800})) as context:
         page = context.new_page()
         page.clock.install()
@@ -85,13 +89,38 @@ def says(page: Page, sentence: str) -> None:
     wait_until(holds, lambda: shown.inner_text(), SENTENCE_S_MAX)
 
 
+def rows(page: Page, within: str = "#instances") -> list[str]:
+    """Returns the rows of a table, with `N` for each time in seconds."""
+    found = page.locator(f"{within} tbody tr").evaluate_all(
+        "rows => rows.map(r => [...r.cells].map(c => c.textContent))"
+    )
+    return [re.sub(r"\d+ s\b", "N s", " | ".join(cells)) for cells in found]
+
+
+def problems(page: Page) -> list[str]:
+    """Returns who must act, the titles of the groups, and the subjects, in their order."""
+    return page.locator("#problems h2, #problems h3, #problems .subject").all_text_contents()
+
+
+def find(page: Page, part: str) -> None:
+    page.get_by_role("searchbox").fill(part)
+    page.keyboard.press("Enter")
+    expect(page.locator("#found h2 q")).to_have_text(part)
+    expect(page.locator("#found")).not_to_contain_text("searching")
+
+
 @pytest.fixture(scope="module")
 def hostile(template_database: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Site, int]]:
-    """Provides cms, and the port of its dashboard. It has a hostile name from atlas, and lacks what
-    atlas said last."""
+    """Provides cms, and the port of its dashboard. It has a hostile name and a suspended dataset
+    from atlas, and lacks what atlas published last."""
     bed = Federation(template_database, tmp_path_factory.mktemp("hostile"))
     atlas, cms = bed.site("atlas", ["atlas"]), bed.site("cms")
     atlas.add_scope("atlas")
+    atlas.publish_dataset("atlas", "embargoed", files=1)
+    atlas.set_open_data("atlas", "embargoed", OpenDataDIDState.SUSPENDED)
+    for number in range(CONTAINERS):
+        atlas.add_did("atlas", f"run_{number:02}", DIDType.CONTAINER)
+    settle([atlas, cms])
     atlas.publish_dataset("atlas", HOSTILE)
     settle([atlas, cms])
     atlas.publish_dataset("atlas", "newer")
@@ -108,11 +137,12 @@ def test_the_answers_are_those_of_the_commands(hostile: tuple[Site, int]) -> Non
     assert status == 200 and state["status"] == json.loads(nsync(cms, "status", "--json").stdout)
     ops = state["status"]["homes"]["atlas"]["here"]["ops"]
     assert ops > 0 and state["homes"] == {
-        "columns": ["home of", "cms", "atlas"],
+        "columns": ["organisation: scopes", "cms", "atlas"],
         "rows": [["atlas: atlas", f"{ops} ops behind", f"{ops} ops ahead"]],
     }
     assert "default-src 'self'" in headers["Content-Security-Policy"]
     assert (headers["X-Content-Type-Options"], headers["Referrer-Policy"]) == ("nosniff", "no-referrer")
+    assert [get(port, f"/did?name={name}")[0] for name in ("", "nocolon", "atlas:%00")] == [404] * 3
     status, headers, text = get(port, "/did?name=atlas:nothing")
     assert status == 404 and json.loads(text)["error"] in nsync(cms, "log", "atlas:nothing").stderr
     assert "default-src 'self'" in headers["Content-Security-Policy"], "errors have the headers too"
@@ -149,19 +179,53 @@ def test_names_are_only_text_and_a_phone_and_a_keyboard_are_enough(hostile: tupl
     page.set_viewport_size({"width": 360, "height": 740})
     page.goto(f"http://{LOOPBACK}:{hostile[1]}")
     says(page, "the node does not run (it has never run here): start it with 'nsync serve' · to do: N facts are parked")
-    assert f"nsync conflict show 'atlas:{HOSTILE}'" in page.locator("#decisions code").all_inner_texts()
+    assert problems(page) == [
+        *("This instance, cms, must act", "the node does not run"),
+        *("Parked: this Rucio cannot take it", f"atlas:{HOSTILE}"),
+        *(f"atlas:{HOSTILE}.f{number}" for number in range(3)),
+    ]
+    expect(page.locator("#problems")).to_contain_text("atlas can resolve this too")
+    assert re.fullmatch(r"cms \(here\) \| not running \| \d+ wait \| .*\d+ facts parked \| 5 problems", rows(page)[0])
 
-    for _ in range(3):
-        page.keyboard.press("Tab")
-        assert page.evaluate("getComputedStyle(document.activeElement).outlineStyle") == "solid", "the focus is visible"
-    assert page.evaluate("document.activeElement.labels[0].textContent") == "DID, as SCOPE:NAME"
-    page.keyboard.type(f"atlas:{HOSTILE}")
+    page.keyboard.press("Tab")
+    assert page.evaluate("getComputedStyle(document.activeElement).outlineStyle") == "solid", "the focus is visible"
+    assert page.evaluate("document.activeElement.ariaLabel") == "Find a DID by a part of its name"
+    assert page.evaluate("document.activeElement.getBoundingClientRect().bottom") < 100, "the search is at the top"
+    page.keyboard.type(HOSTILE)
     page.keyboard.press("Enter")
     found = page.locator("#found")
-    found.locator("table").first.wait_for()
-    assert f"atlas:{HOSTILE}.f0 in atlas:{HOSTILE}" in found.inner_text() and "row in Rucio: no" in found.inner_text()
+    expect(found.locator("tbody tr")).to_have_count(4)
+    for _ in range(3):  # the button, Close, the first result
+        page.keyboard.press("Tab")
+    page.keyboard.press("Enter")
+    expect(found).to_contain_text("row in Rucio: no")
+    expect(found).to_contain_text(f"atlas:{HOSTILE}.f0 in atlas:{HOSTILE}")
     assert page.locator("img").count() == 0
     assert page.evaluate("document.documentElement.scrollWidth") == 360, "nothing is wider than the screen"
+
+
+def test_datasets_are_listed_and_found_by_a_part_of_their_name(hostile: tuple[Site, int], page: Page) -> None:
+    page.goto(f"http://{LOOPBACK}:{hostile[1]}")
+    listed = page.locator("#datasets tbody tr")
+    expect(listed).to_have_count(20)
+    assert rows(page, "#datasets")[:2] == [
+        f"atlas:{HOSTILE} | dataset | public | atlas | parked",
+        "atlas:embargoed | dataset | SUSPENDED | atlas | not compared",
+    ]
+    page.get_by_role("button", name="Next").click()
+    expect(listed).to_have_count(2 + CONTAINERS - 20)
+    page.get_by_role("button", name="Previous").click()
+    expect(listed).to_have_count(20)
+
+    find(page, "RUN_")
+    page.get_by_role("button", name="More").click()
+    expect(page.locator("#found tbody tr")).to_have_count(CONTAINERS)
+    find(page, "%")
+    expect(page.locator("#found")).to_contain_text("No shared DID here has this in its name")
+    find(page, "bargo")
+    page.locator("#found").get_by_role("link", name="atlas:embargoed", exact=True).click()
+    expect(page.locator("#found h2")).to_have_text("atlas:embargoed SUSPENDED")
+    assert "open data: SUSPENDED" in nsync(hostile[0], "did", "status", "atlas:embargoed").stdout
 
 
 def test_the_sentence_is_true_whatever_happens(template_database: Path, tmp_path: Path, page: Page) -> None:
@@ -181,10 +245,16 @@ def test_the_sentence_is_true_whatever_happens(template_database: Path, tmp_path
         belle2_answers.enter_context(played(belle2, Behaviour(works=True)))
         page.goto(f"http://{LOOPBACK}:{serve(cms)}")
         says(page, "running · 2 of 2 peers answer · 3 public datasets, all complete everywhere · nothing to do")
+        assert problems(page) == []
+        assert rows(page) == [
+            "cms (here) | running | up to date | complete | nothing",
+            *(f"{name} | answers | up to date | complete | nothing" for name in ("atlas", "belle2")),
+        ]
 
         node.send(signal.SIGSTOP)
         cms.publish_dataset("cms.opendata", "Run2016H.JetHT.NANOAOD")
         says(page, "running · 2 of 2 peers answer · 4 public datasets, still catching up (N changes wait)")
+        assert re.fullmatch(r"cms \(here\) \| running \| \d+ wait \| catching up \| nothing", rows(page)[0])
         node.send(signal.SIGCONT)
 
         for site in (atlas, belle2):
@@ -192,17 +262,30 @@ def test_the_sentence_is_true_whatever_happens(template_database: Path, tmp_path
         to_do = "to do: 1 conflict, 1 public collection is incomplete"  # it has lost its DOI
         both = "running · 2 of 2 peers answer · 6 public datasets, not all complete"
         says(page, f"{both} · {to_do}, data are incomplete at 2 peers")
-        assert ".opendata:paper-2026 (conflict): " in page.locator("#decisions").inner_text()
+        loser = json.loads(nsync(cms, "conflict", "list", "--json").stdout)["conflicts"][0]["loser"].partition(":")[0]
+        conflict = ["Conflict, by the merge rule: a DOI names only one DID", f"{loser}.opendata:paper-2026"]
+        assert problems(page)[:3] == [f"{loser} must act", *conflict]
+        assert problems(page).count(conflict[1]) == 1, "its effects are no problems of their own"
+        expect(page.locator("#problems")).to_contain_text("it is incomplete here, at atlas and at belle2")
+        for name, row in zip(("cms", "atlas", "belle2"), rows(page)):
+            assert " incomplete | " in row and row.endswith("nothing") == (name != loser), row
+        listed = nsync(cms, "conflict", "list").stdout
+        assert listed.startswith(f"conflict: a DOI names only one DID\n  who must act: {loser}\n"), listed
 
         belle2_answers.close()
         silent = "running · 1 of 2 peers answers, belle2 has been silent for N s · 6 public datasets, not all complete"
         says(page, f"{silent} · {to_do}, data are incomplete at 1 peer")
+        assert rows(page)[2].startswith("belle2 | silent for N s | not known | not known | ")
+        assert "belle2 must act" in problems(page) and "This instance, cms, must act" not in problems(page)
         if PICTURE:
             says(page, f"{silent} · {to_do}, data are incomplete at 1 peer".replace("N", "12"))
             page.screenshot(path=PICTURE, full_page=True)
         peers.close()
         says(page, f"cut off from atlas and belle2 for N s; not all complete as of then · {to_do}")
+        assert problems(page) == ["This instance, cms, must act", "2 peers are silent", f"{loser} must act", *conflict]
         node.kill()
         says(page, "the node does not run (last seen N s ago): start it with 'nsync serve' · " + to_do)
+        assert [row.split(" | ")[1] for row in rows(page)] == ["not running", "not known", "not known"]
         bed.processes[-1].stop()
         says(page, "the dashboard has ended: start it with 'nsync dashboard'")
+        expect(page.locator("#state")).to_have_class("old")

@@ -1,15 +1,18 @@
-"""Tests which DIDs `nsync did list` shows, and what it says of them, on each kind of database."""
+"""Tests which DIDs `nsync did list` and the search of the dashboard show, and what they say of
+them, on each kind of database."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Optional
 
 import pytest
 from sqlalchemy import insert
 
 from nsync import Did, Namespace, SigningKey, attach, dataset, file, trial_charter
-from nsync.admin.reports import did_list
+from nsync.admin.reports import did_list, did_search
 from nsync.admin.reports.did_list import HIDDEN, PARKED, DidFilter
+from nsync.admin.reports.did_search import SearchCursor
 from nsync.core.namespace.keys import Attachment, Attribute, Fact
 from nsync.core.namespace.ops import Assert
 from nsync.store import schema
@@ -63,3 +66,33 @@ def test_open_data_are_listed_with_what_is_missing_here(store: Namespace) -> Non
     assert listed(store, DidFilter(opendata="SUSPENDED")) == listed(store, DidFilter(home="cms")) == {}
     assert listed(store, DidFilter(scope="atlas.x", everything=True)) == {"atlas.x:d": NOT_COMPARED}
     assert len(listed(store, DidFilter(home="atlas", everything=True))) == 8
+
+
+def searched(store: Namespace, part: str) -> list[str]:
+    """Returns the results of all pages."""
+    found: list[str] = []
+    after: Optional[SearchCursor] = SearchCursor()
+    with reading(store.log.engine) as connection:
+        while after is not None:
+            dids, after = did_search.page(connection, CHARTER, part, after, lambda _: {})
+            assert len(dids) <= did_search.PAGE_DIDS
+            found += [str(one.did) for one in dids]
+    return found
+
+
+def test_a_search_finds_each_did_with_a_part_in_its_name_once(
+    store: Namespace, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(did_search, "PAGE_DIDS", 2)
+    monkeypatch.setattr(did_search, "COMPARED_MAX", 3)
+    names = ["a_b", "axb", "a%b", "A_B", "a\\b", "a?b", "a[x]b", "Ärger", "run1", "run10", "run2"]
+    datasets = [f"{scope}:{name}" for scope in ("atlas", "atlas.x") for name in sorted(names)]
+    files = [f"{did}.f" for did in datasets]
+    store.publish(*map(dataset, datasets), *(file(did, 1) for did in files), attach("atlas:run1", "atlas:absent"))
+
+    assert searched(store, "") == datasets
+    for part in ("a_b", "%", "_", "\\", "?", "[x]", "RUN1", "x:run", "Ärg", ".f", "atlas", "absent", "\0", "\ud800"):
+        expected = [did for did in [*datasets, *files] if part.lower() in did.lower()]
+        assert sorted(found := searched(store, part)) == sorted(expected), part
+        assert found == sorted(found, key=lambda did: did.endswith(".f")), "datasets come first"
+    assert searched(store, "x:r*0") == ["atlas.x:run10", "atlas.x:run10.f"]

@@ -1,5 +1,5 @@
 """Finds where the branches of each log end, as far as this instance has applied them. A manifest
-that closes a key names these ends (R5.1)."""
+that revokes a key names these last valid positions (R5.1)."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ from nsync.store.transaction import Transaction
 
 _OP = schema.op.c
 NAMED_MAX = 3
-"""How many facts describe a branch."""
+"""Limits the facts that describe a branch."""
 
 
 def applied_ends(connection: Connection, charter: Charter, signed_here: bool = False) -> dict[AuthorId, list[Place]]:
-    """Returns the applied ends of each author of `charter`, as far as they count. An author without
-    ops has none. With `signed_here`, returns only what this database has signed."""
+    """Returns the applied ends of each author of `charter`, as far as they are valid. An author
+    without ops has none. With `signed_here`, returns only what this database has signed."""
     log = Transaction(connection, charter)
     found: dict[AuthorId, list[Place]] = {key.author: [] for instance in charter.instances for key in instance.keys}
     for branch in log.heads().values():
@@ -36,7 +36,7 @@ def applied_ends(connection: Connection, charter: Charter, signed_here: bool = F
 
 
 class BranchEnd(NamedTuple):
-    """Describes one branch of a log, for the operator who closes its key."""
+    """Describes one branch of a log, for the operator who revokes its key."""
 
     end: Place
     since_ms: int

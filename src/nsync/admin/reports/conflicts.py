@@ -11,7 +11,7 @@ from typing import Any, NamedTuple, Optional
 
 from sqlalchemy import func, select
 
-from nsync.core.catalogue import collections, dids, identity, large_fields, opendata, readings
+from nsync.core.catalogue import collections, derive, dids, identity, large_fields, opendata, readings
 from nsync.core.catalogue.entries import Conflict
 from nsync.core.charter.charter import Charter
 from nsync.core.namespace.keys import Attachment, Constituent, Key, Rse, ends_of, fact_of, scope_of
@@ -47,6 +47,7 @@ RESOLVED_BY = {
     collections.CYCLE_RULE: Party.LOSER,
     collections.ATTACHABLE_RULE: Party.LOSER | Party.HOME_OF_CHILD,
     collections.CLOSED_RULE: Party.LOSER | Party.HOME,
+    derive.MARK_RULE: Party.HOME,
     opendata.CLOSE_RULE: Party.HOME,
     opendata.REOPEN_RULE: Party.LOSER,
     opendata.STATE_RULE: Party.HOME,

@@ -8,10 +8,10 @@ index. One page is in memory.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import NamedTuple, Optional
 
-from sqlalchemy import Connection, select
+from sqlalchemy import ColumnElement, Connection, select
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.charter.charter import Charter
@@ -20,18 +20,20 @@ from nsync.core.namespace.keys import Did
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.comparisons import COMPLETE, INCOMPLETE, NOT_COMPARED, Verdict
+from nsync.store.sql.long_keys import key_column
+from nsync.store.sql.queries import is_among
 from nsync.store.transaction import Transaction
 
 PAGE_DIDS = 1000
-"""How many DIDs are read at once."""
+"""Limits the DIDs that are read at once."""
 
 TYPES = {fields.FILE: "FILE", fields.DATASET: "DATASET", fields.CONTAINER: "CONTAINER"}
-"""The types of DIDs, as Rucio writes them."""
+"""Names the types of DIDs, as Rucio writes them."""
 
 PARKED, HIDDEN = "parked", "hidden"
 HERE = (COMPLETE, INCOMPLETE, PARKED, HIDDEN, NOT_COMPARED)
-"""How a DID can be here: as its comparison says, or else parked itself, or hidden by the
-operator."""
+"""Lists the states of a DID in this Rucio: the result of its comparison, unless it is parked or
+hidden."""
 
 Verdicts = Callable[[Mapping[Did, DidEntry]], Mapping[Did, Verdict]]
 """Returns the verdicts of those DIDs that are compared."""
@@ -63,7 +65,7 @@ class ListedDid(NamedTuple):
     """PUBLIC or SUSPENDED; None if it is only shared."""
     home: Optional[str]
     origin: str
-    """The instance that said first that it exists."""
+    """The instance that stated first that it exists."""
     here: str
     """One of HERE."""
     cause: str = ""
@@ -80,15 +82,22 @@ def dids(connection: Connection, charter: Charter, wanted: DidFilter, verdicts: 
         name = None if home is None else home.name
         if wanted.home in (None, name):
             for entries, batches in _pages(catalogue, scope, wanted):
-                found = verdicts(entries)
-                for did, entry in entries.items():
-                    verdict, batch = found.get(did, _UNCHECKED), batches.get(did.name)
-                    here = verdict.state if batch is None else HIDDEN if batch.startswith(schema.HIDDEN) else PARKED
-                    if wanted.here in (None, here):
-                        kind = TYPES[entry.identity.type]
-                        yield ListedDid(
-                            did, kind, entry.opendata, name, entry.origin, here, verdict.cause, verdict.text
-                        )
+                yield from (
+                    one for one in _listed(charter, entries, batches, verdicts) if wanted.here in (None, one.here)
+                )
+
+
+def described(connection: Connection, charter: Charter, wanted: Sequence[Did], verdicts: Verdicts) -> list[ListedDid]:
+    """Returns a few DIDs that the catalogue shows, as the list has them."""
+    found = Transaction(connection, charter).catalogue.entries(wanted)
+    entries = {did: one for did in wanted if isinstance(one := found.get(did), DidEntry)}
+    return list(_listed(charter, entries, parked_batches(connection, wanted), verdicts))
+
+
+def parked_batches(connection: Connection, wanted: Sequence[Did]) -> dict[Did, str]:
+    """Returns the batch of each of a few DIDs that is parked."""
+    keys = sorted(map(key_column, wanted))
+    return _batches(connection, is_among(connection, _PARKED.key, keys)) if keys else {}
 
 
 def can_be_stored(text: str) -> bool:
@@ -96,8 +105,8 @@ def can_be_stored(text: str) -> bool:
     return re.search("[\0\ud800-\udfff]", text) is None
 
 
-def _pages(catalogue: Catalogue, scope: str, wanted: DidFilter) -> Iterator[tuple[dict[Did, DidEntry], dict[str, str]]]:
-    """Yields the wanted DIDs of one scope with their entries, and the batch of each name that is
+def _pages(catalogue: Catalogue, scope: str, wanted: DidFilter) -> Iterator[tuple[dict[Did, DidEntry], dict[Did, str]]]:
+    """Yields the wanted DIDs of one scope with their entries, and the batch of each one that is
     parked."""
     kinds = _DID.type.is_not(None) if wanted.everything else _DID.type.in_(("C", "D"))
     query = select(_DID.name).where(_DID.scope == scope, kinds).order_by(_DID.name).limit(PAGE_DIDS)
@@ -105,14 +114,29 @@ def _pages(catalogue: Catalogue, scope: str, wanted: DidFilter) -> Iterator[tupl
     while names := catalogue.connection.execute(query.where(_DID.name > after)).scalars().all():
         after = names[-1]
         is_here = (_PARKED.scope == scope) & _PARKED.name.between(names[0], after)
-        rows = catalogue.connection.execute(select(_PARKED.name, _PARKED.batch).where(is_here))
-        batches = {name: batch for name, batch in rows}
+        batches = _batches(catalogue.connection, is_here)
         dids = [Did(scope, name) for name in names]
         entries = catalogue.entries(dids)
         yield (
             {did: one for did in dids if isinstance(one := entries[did], DidEntry) and _is_wanted(one, wanted)},
             batches,
         )
+
+
+def _batches(connection: Connection, condition: ColumnElement[bool]) -> dict[Did, str]:
+    rows = connection.execute(select(_PARKED.scope, _PARKED.name, _PARKED.batch).where(condition))
+    return {Did(scope, name): batch for scope, name, batch in rows}
+
+
+def _listed(
+    charter: Charter, entries: Mapping[Did, DidEntry], batches: Mapping[Did, str], verdicts: Verdicts
+) -> Iterator[ListedDid]:
+    found = verdicts(entries)
+    for did, entry in entries.items():
+        verdict, batch, home = found.get(did, _UNCHECKED), batches.get(did), charter.home(did.scope)
+        here = verdict.state if batch is None else HIDDEN if batch.startswith(schema.HIDDEN) else PARKED
+        name, kind = None if home is None else home.name, TYPES[entry.identity.type]
+        yield ListedDid(did, kind, entry.opendata, name, entry.origin, here, verdict.cause, verdict.text)
 
 
 def _is_wanted(entry: DidEntry, wanted: DidFilter) -> bool:

@@ -11,8 +11,9 @@ from typing import Optional
 
 from nsync.admin import names
 from nsync.admin.dialogue import Dialogue
-from nsync.admin.reports import did_list
+from nsync.admin.reports import did_list, did_search
 from nsync.admin.reports.did_list import DidFilter, ListedDid, Verdicts
+from nsync.admin.reports.did_search import SearchCursor, SearchPage
 from nsync.admin.reports.snapshot import snapshot
 from nsync.core.namespace.keys import Did
 from nsync.node import config
@@ -41,10 +42,16 @@ def dids(wanted: DidFilter, dialogue: Dialogue) -> Iterator[ListedDid]:
             dialogue.warn(text)
         if (text := unknown_schema(tx.connection)) is not None:
             dialogue.warn(text)
-        yield from did_list.dids(tx.connection, tx.charter, wanted, verdicts_of(tx))
+        yield from did_list.dids(tx.connection, tx.charter, wanted, _verdicts(tx))
 
 
-def verdicts_of(tx: RucioTransaction) -> Verdicts:
+def search(part: str, after: SearchCursor) -> SearchPage:
+    """Returns the next DIDs that have `part` in their name, as `did_search.page` finds them."""
+    with snapshot() as tx:
+        return did_search.page(tx.connection, tx.charter, part, after, _verdicts(tx))
+
+
+def _verdicts(tx: RucioTransaction) -> Verdicts:
     """Returns the source of verdicts. It has none if nsync cannot read the rows of this Rucio."""
     return CurrentVerdicts(tx) if unknown_schema(tx.connection) is None else lambda _: {}
 

@@ -1,4 +1,4 @@
-"""Tells who made which statements about a DID, and how far the instances are with them: for `nsync
+"""Reads who made which statements about a DID, and which instances have them: for `nsync
 log` and `nsync did status`.
 
 Statements are ordered by their stamps. A stamp is greater than all that its author had seen (R3.7).

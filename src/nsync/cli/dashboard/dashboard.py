@@ -1,17 +1,18 @@
-"""`nsync dashboard`: shows in a browser what the commands `status`, `peer list`, `conflict list`,
-`did status` and `log` say.
+"""`nsync dashboard`: serves a page with the state of this instance, its problems and its DIDs.
 
-    GET /              the page, with script.js and style.css
-    GET /state         what the page shows, as JSON. The page asks every 2 s.
-    GET /did?name=DID  what is known about one DID, as JSON
+    GET /               the page, with script.js and style.css
+    GET /state          the headline, the instances and the problems, as JSON; polled every 2 s
+    GET /dids?part=...  one page of the DIDs with this in their name, or of all collections
+    GET /did?name=DID   what is known about one DID
 
-It is a process of its own and reads only the database, so it also tells when the node does not run.
+It is a process of its own and reads only the database, so it also works while the node is down.
 """
 
 from __future__ import annotations
 
 import asyncio
 import json
+from collections.abc import Mapping
 from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
@@ -23,12 +24,11 @@ from aiohttp import web
 from aiohttp.typedefs import Handler, Middleware
 
 from nsync.cli import library
-from nsync.cli.data import texts
+from nsync.cli.dashboard import answers
 from nsync.cli.inputs import forms
 from nsync.cli.main import user_text
 from nsync.cli.options import examples
-from nsync.cli.output import TextTable, fail
-from nsync.clocks import wall_ms
+from nsync.cli.output import fail
 
 FILES = {"/": "index.html", "/script.js": "script.js", "/style.css": "style.css"}
 
@@ -39,19 +39,18 @@ HEADERS = {
     "Cache-Control": "no-store",
 }
 
-PEER_COLUMNS = 4
-"""The first columns of 'nsync peer list': the name, the last answer, the round trip and the
-clock."""
-
 
 @click.command(epilog=examples("nsync dashboard", "nsync dashboard --listen 127.0.0.1:9000"))
-@click.option("--listen", type=forms.ADDRESS, default="127.0.0.1:8480", show_default=True)
+@click.option("--listen", type=forms.ADDRESS, default="127.0.0.1:8480", show_default=True, help="Serve the page here.")
 def dashboard(listen: tuple[str, int]) -> None:
-    """Show in a browser how this instance and its peers are, and what needs a decision.
+    """Show the state of this instance and its peers in a browser, with each problem and who must
+    act on it.
 
-    The page changes nothing, and has no login: whoever reaches the address can read it. The command
-    reads only the database, so it can run on any machine that reaches it. Ctrl-C ends it. Exit
-    codes: 0 ended, 1 failed.
+    The page also lists the datasets, and finds a DID by a part of its name. It changes nothing, and
+    has no login: whoever reaches the address can read it. The command reads only the database, so
+    it can run on any machine that reaches it. Ctrl-C ends it.
+
+    Exit codes: 0 ended, 1 failed.
     """
     library.listings.instance_name()  # so that a wrong configuration ends the command
     host, port = listen
@@ -67,8 +66,8 @@ def _app(listen: str) -> web.Application:
     app.on_response_prepare.append(_add_headers)
     for path, name in FILES.items():
         app.router.add_get(path, partial(_send, Path(__file__).with_name(name)))
-    app.router.add_get("/state", partial(_answer, lambda _: _read_state()))
-    app.router.add_get("/did", partial(_answer, lambda request: _read_did(request.query.get("name", "").strip())))
+    for path, read in {"/state": answers.state, "/dids": answers.dids, "/did": answers.did}.items():
+        app.router.add_get(path, partial(_answer, read))
     return app
 
 
@@ -76,11 +75,11 @@ async def _send(path: Path, _: web.Request) -> web.FileResponse:
     return web.FileResponse(path)
 
 
-async def _answer(read: Callable[[web.Request], dict[str, Any]], request: web.Request) -> web.Response:
+async def _answer(read: Callable[[Mapping[str, str]], dict[str, Any]], request: web.Request) -> web.Response:
     """Returns as JSON what `read` finds in the database, or why it finds nothing. It runs in a
     thread."""
     try:
-        found, status = await asyncio.to_thread(read, request), 200
+        found, status = await asyncio.to_thread(read, request.query), 200
     except library.did_report.NoStatements as error:
         found, status = {"error": str(error)}, 404
     except Exception as error:
@@ -89,31 +88,6 @@ async def _answer(read: Callable[[web.Request], dict[str, Any]], request: web.Re
             raise
         found, status = {"error": text}, 503
     return web.json_response(found, status=status, dumps=partial(json.dumps, default=str))
-
-
-def _read_state() -> dict[str, Any]:
-    found = library.overview.report()
-    report, me = found.status.report, found.status.settings.me.name
-    peers = [texts.peer_row(one, wall_ms())[:PEER_COLUMNS] for one in found.peers]
-    homes = {name: home._replace(peers={me: home.here, **home.peers}) for name, home in report.homes.items()}
-    names = next((list(home.peers) for home in homes.values()), [me])  # they are the same for all homes
-    return {
-        "status": found.status.as_json(),
-        "exit_code": report.summary.exit_code,
-        "homes": texts.progress_table(homes, names)._asdict(),
-        "peers": TextTable(texts.PEER_COLUMNS[:PEER_COLUMNS], peers)._asdict(),
-        "decisions": found.decisions,
-    }
-
-
-def _read_did(name: str) -> dict[str, Any]:
-    found, log = library.did_report.status_and_log(library.did_report.did_in(name), texts.OPS_READ)
-    return {
-        "title": texts.did_title(found),
-        "instances": texts.did_table(found)._asdict(),
-        "here": "\n".join(texts.did_lines(found)),
-        "statements": [*map(texts.statement, log.statements), *["older statements are left out"] * log.cut],
-    }
 
 
 # ---- headers

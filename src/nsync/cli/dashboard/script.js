@@ -1,8 +1,9 @@
 // Shows what `nsync dashboard` reads from the database. Names and reasons come from other instances,
-// so every text goes through `textContent`.
+// so every text becomes a text node, and never markup.
 
 const PAUSE_MS = 2000
 const ANSWER_MS_MAX = 30000
+const RESULTS_MIN = 20  // a search goes on by itself until it has found so many
 const NO_ANSWER = {  // by the name of the error of `fetch`
   TypeError: "the dashboard has ended: start it with 'nsync dashboard'",
   TimeoutError: "the database does not answer: 'nsync doctor' says more",
@@ -11,94 +12,217 @@ const STATES = {0: 'good', 3: 'waits', 4: 'bad'}  // the exit codes of `nsync st
 
 const at = id => document.getElementById(id)
 
-/** Makes an element that holds a text, or other elements. */
+// ---- elements
+
+/** Makes an element that holds a text, or a list of texts and elements. Empty ones are left out. */
 function make(name, content, className = '') {
   const made = document.createElement(name)
   made.className = className
-  if (Array.isArray(content)) made.append(...content)
-  else made.textContent = content
+  made.append(...[content].flat().filter(Boolean))
   return made
 }
+
+/** Makes a link to a view of this page. The browser's history then leads back. */
+function link(text, view) {
+  return Object.assign(make('a', text), {href: `#${new URLSearchParams(view)}`})
+}
+
+function button(text, action, disabled = false) {
+  const made = Object.assign(make('button', text), {disabled})
+  made.dataset.action = action
+  return made
+}
+
+/** Makes a cell of a text, of a text with its tone, or of a DID. */
+function cell(value) {
+  if (value.did) return make('td', link(value.did, value), 'did')
+  return Array.isArray(value) ? make('td', ...value) : make('td', value)
+}
+
+/** Makes the parts of a table. Each cell has the name of its column, which a narrow screen shows. */
+function table({columns, rows}) {
+  const labelled = (value, i) => {
+    const made = cell(value)
+    made.dataset.label = columns[i]
+    return made
+  }
+  const head = make('tr', columns.map(text => make('th', text)))
+  return [make('thead', head), make('tbody', rows.map(row => make('tr', row.map(labelled))))]
+}
+
+const wideTable = found => make('div', make('table', table(found)), 'wide')
 
 /** Makes `shown` equal to `wanted`, and touches only what differs. So a selected text stays selected. */
 function update(shown, wanted) {
   if (shown.isEqualNode(wanted)) return
-  const [before, after] = [[...shown.children], [...wanted.children]]
-  if (after.length && before.length === after.length) after.forEach((child, i) => update(before[i], child))
+  const [before, after] = [[...shown.childNodes], [...wanted.childNodes]]
+  const isAlike = after.length && before.length === after.length && shown.cloneNode().isEqualNode(wanted.cloneNode())
+  if (isAlike) after.forEach((child, i) => update(before[i], child))
   else shown.replaceWith(wanted)
-}
-
-function table({columns, rows}) {
-  const head = make('tr', columns.map(text => make('th', text)))
-  return [make('thead', [head]), make('tbody', rows.map(row => make('tr', row.map(cell))))]
-}
-
-function cell(text) {
-  return make('td', text, text === 'all' ? 'good' : / ops (behind|ahead|apart)$/.test(text) ? 'waits' : '')
-}
-
-/** Makes a line that says what is wrong, and which command mends it or tells more. */
-function advice([text, command]) {
-  return make('li', [make('p', text), make('code', command)])
 }
 
 /** Shows `children` in the element `id`. */
 function show(id, children) {
   const wanted = at(id).cloneNode(false)
-  wanted.append(...children)
+  wanted.append(...children.filter(Boolean))
   update(at(id), wanted)
 }
 
-/** Shows the sentence. A screen reader reads it again only if more than its numbers has changed. */
-function say(text, state) {
+/** Returns the answer of the dashboard. Throws an error whose message says why there is none. */
+async function ask(path, parameters = {}) {
+  const url = `${path}?${new URLSearchParams(parameters)}`
+  const answer = await fetch(url, {signal: AbortSignal.timeout(ANSWER_MS_MAX)}).catch(error => {
+    throw new Error(NO_ANSWER[error.name] || error.message)
+  })
+  const found = await answer.json().catch(() => ({error: `the dashboard answered with status ${answer.status}`}))
+  if (found.error) throw new Error(found.error)
+  return found
+}
+
+// ---- the state
+
+/** Shows the headline. A screen reader reads it again only if more than its numbers has changed. */
+function showHeadline(text, tone) {
   const [summary, words] = [at('summary'), said => said.replace(/\d+/g, '')]
+  summary.className = tone
   if (summary.textContent === text) return
   summary.ariaLive = words(summary.textContent) === words(text) ? 'off' : 'polite'
   summary.textContent = text
-  summary.className = state
 }
 
-/** Returns the answer of the dashboard. Throws an error whose message says why there is none. */
-async function ask(path) {
-  const answer = await fetch(path, {signal: AbortSignal.timeout(ANSWER_MS_MAX)}).catch(error => {
-    throw new Error(NO_ANSWER[error.name] || error.message)
-  })
-  const found = await answer.json()
-  if (found.error) throw new Error(found.error)
-  return found
+function problemCase({subject, is_did, lines, command}) {
+  const line = ([label, text]) => label ? [make('dt', label), make('dd', text)] : [make('dd', text, 'whole')]
+  return make('li', [
+    subject && make('p', is_did ? link(subject, {did: subject}) : subject, 'subject'),
+    make('dl', lines.flatMap(line)),
+    command && make('code', command),
+  ])
+}
+
+function problemGroup({title, rule, others, cases, more, command}) {
+  return make('article', [
+    make('h3', [title, rule && ', by the merge rule: ', rule && make('q', rule)]),
+    others && make('p', others, 'unknown'),
+    make('ul', cases.map(problemCase)),
+    (more || command) && make('p', [more && `and ${more} more `, command && make('code', command)]),
+  ])
+}
+
+function showProblems({sections, left_out}) {
+  show('problems', [
+    ...sections.map(({heading, tone, groups}) => make('section', [make('h2', heading), ...groups.map(problemGroup)], tone)),
+    left_out.length && make('section', [make('h2', 'Not listed above'), ...left_out.map(text => make('p', text))], 'unknown'),
+  ])
+}
+
+const datasetPages = [{}]  // the parameters of each page up to the one that is shown
+let nextDatasets = null
+
+async function showDatasets() {
+  const page = datasetPages.at(-1)
+  const found = await ask('dids', page)
+  if (page !== datasetPages.at(-1)) return
+  const isFirst = datasetPages.length === 1
+  nextDatasets = found.next
+  show('datasets', [
+    found.rows.length ? wideTable(found) : make('p', 'none are shared yet'),
+    (found.next || !isFirst) && make('p', [button('Previous', 'previous', isFirst), button('Next', 'next', !found.next)]),
+  ])
+}
+
+/** Marks all that is shown as old, since it cannot be read again. */
+function showFailure(error) {
+  showHeadline(error.message, 'bad')
+  at('state').className = 'old'
 }
 
 async function refresh() {
   try {
     const state = await ask('state')
     document.title = at('name').textContent = `nsync at ${state.status.instance}`
-    say(state.status.summary, STATES[state.exit_code])
-    show('homes', table(state.homes))
-    show('peers', table(state.peers))
-    const [ofPeers, others] = [[], []]
-    for (const {code, text, command} of state.status.problems) {
-      (code.startsWith('peer-') ? ofPeers : others).push([text, command])
-    }
-    show('peer-problems', ofPeers.map(advice))
-    others.push(...state.decisions)
-    show('decisions', others.length ? others.map(advice) : [make('li', 'nothing')])
-    show('notes', state.status.notes.map(({text, command}) => advice([`note: ${text}`, command])))
+    showHeadline(state.status.summary, STATES[state.exit_code])
+    at('state').className = ''
+    for (const id of ['instances', 'homes', 'peers']) show(id, table(state[id]))
+    showProblems(state)
+    await showDatasets()
   } catch (error) {
-    say(error.message, 'bad')
+    showFailure(error)
   }
   setTimeout(refresh, PAUSE_MS)
 }
 
-at('search').addEventListener('submit', async event => {
-  event.preventDefault()
+// ---- the search, and one DID. The address says what is shown: #part=TEXT or #did=SCOPE:NAME.
+
+let view = {}
+
+function showFound(title, children) {
+  at('found').replaceChildren(make('header', [make('h2', title), link('Close', {})]), ...children.filter(Boolean))
+  at('found').hidden = false
+}
+
+/** Reads further results until there are enough. Each answer covers a limited number of names. */
+async function search(mine) {
+  const [title, wanted] = [['DIDs with ', make('q', mine.part)], mine.rows.length + RESULTS_MIN]
+  mine.isSearching = true
+  do {
+    const found = await ask('dids', {...mine.next, part: mine.part})
+    if (mine !== view) return
+    mine.rows.push(...found.rows)
+    mine.next = found.next
+    mine.isSearching = mine.next && mine.rows.length < wanted
+    showFound(title, [
+      mine.rows.length && wideTable({columns: found.columns, rows: mine.rows}),
+      mine.isSearching ? make('p', 'searching …') : mine.next && make('p', button('More', 'more')),
+      !mine.next && !mine.rows.length && make('p', 'No shared DID here has this in its name.'),
+      !mine.rows.length && mine.part.includes(':') && make('p', link('Open the DID with exactly this name', {did: mine.part})),
+    ])
+  } while (mine.isSearching)
+}
+
+async function showDid(mine) {
+  const found = await ask('did', {name: mine.did})
+  if (mine !== view) return
+  showFound([mine.did, ' ', make('span', ...found.opendata)], [
+    make('p', found.here), make('h3', found.title), wideTable(found.instances),
+    make('details', [make('summary', 'Statements'), make('ul', found.statements.map(text => make('li', text)))]),
+  ])
+}
+
+async function load(mine) {
   try {
-    const found = await ask(`did?${new URLSearchParams({name: at('did').value})}`)
-    at('found').replaceChildren(
-      make('p', found.title), make('table', table(found.instances)), make('p', found.here),
-      make('h3', 'Who said what'), make('ul', found.statements.map(text => make('li', text))))
+    await (mine.did ? showDid(mine) : search(mine))
   } catch (error) {
-    at('found').replaceChildren(make('p', error.message))
+    if (mine === view) showFound(mine.did || mine.part, [make('p', error.message)])
+  }
+}
+
+async function openView() {
+  const {did, part} = Object.fromEntries(new URLSearchParams(location.hash.slice(1)))
+  view = {did, part, rows: []}
+  if (!did && !part) return at('found').hidden = true
+  await load(view)
+  scrollTo(0, 0)
+  if (did) at('found').focus({preventScroll: true})
+}
+
+at('search').addEventListener('submit', event => {
+  event.preventDefault()
+  const before = location.hash
+  location.hash = new URLSearchParams({part: at('part').value.trim()})
+  if (location.hash === before) openView()
+})
+
+document.addEventListener('click', ({target}) => {
+  const {action} = target.dataset
+  if (action === 'more' && !view.isSearching) load(view)
+  if (action === 'previous' && datasetPages.length > 1) datasetPages.pop()
+  if (action === 'next' && nextDatasets) datasetPages.push(nextDatasets)
+  if (action === 'previous' || action === 'next') {
+    nextDatasets = null
+    showDatasets().catch(showFailure)
   }
 })
 
+addEventListener('hashchange', openView)
+openView()
 refresh()

@@ -83,7 +83,7 @@ def withdraw(did: str, undo: bool, json_: bool) -> None:
 
 
 def _print_withdrawn(did: str, result: Withdrawn) -> None:
-    click.echo(f"{did} is withdrawn; the node tells the peers. 'nsync did withdraw --undo {did}' shares it again")
+    click.echo(f"{did} is withdrawn; the node notifies the peers. 'nsync did withdraw --undo {did}' shares it again")
     if result.holds_shared:
         click.echo("some of its content stays shared: it is in a shared scope, or in other open data")
     if result.open_here:

@@ -32,7 +32,7 @@ def progress_table(homes: Mapping[str, HomeStatus], names: Sequence[str]) -> Tex
         (_scopes(home, row.scopes), *(_progress(row.peers[peer]) for peer in names))
         for home, row in sorted(homes.items())
     ]
-    return TextTable(("home of", *names), rows)
+    return TextTable(("organisation: scopes", *names), rows)
 
 
 def _scopes(home: str, scopes: Sequence[str]) -> str:
@@ -106,7 +106,10 @@ def did_lines(found: DidStatus) -> Iterator[str]:
     """Yields what this instance has of a DID, and what is wrong with it."""
     yield f"shown: {found.shown or 'nothing'}"
     if found.opendata == SUSPENDED:
-        yield "open data: SUSPENDED. Rucio's open-data listing leaves it out; it is still shared with the members"
+        yield (
+            "open data: SUSPENDED. Rucio's open-data listing leaves it out, but it is still shared;"
+            " 'nsync did withdraw' at its home takes it back"
+        )
     yield f"row in Rucio: {'yes' if found.has_row else 'no'}"
     if (verdict := found.verdict) is not None:
         why = f"{verdict.cause}: {verdict.text}" if verdict.cause else f"files: {verdict.files}"

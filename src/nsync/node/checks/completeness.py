@@ -14,7 +14,7 @@ from nsync.store import comparisons, withheld
 from nsync.store.catalogue import rules_version
 
 NAMED_MAX = 5
-"""How many cases a check names one by one."""
+"""Limits the cases that a check names one by one."""
 
 
 def incomplete(subject: Subject) -> Iterator[Fault]:
@@ -27,17 +27,18 @@ def incomplete(subject: Subject) -> Iterator[Fault]:
         )
     if (more := tally.faulty - len(named)) > 0:
         causes = ", ".join(f"{count} {cause}" for cause, count in tally.incomplete)
-        yield Fault(f"{more} more are incomplete; in all: {causes}", things=more)
+        yield Fault(f"{more} more are incomplete; in all: {causes}", things=more, is_rest=True)
 
 
 def incomplete_at_peers(subject: Subject) -> Iterator[Fault]:
-    """Finds the peers that have everything of the logs, and say that data are incomplete there."""
+    """Finds the peers that have all the logs, and report that data are incomplete there."""
     for peer in subject.summary.peers if subject.summary.runs else ():
         if peer.failing_s is None and peer.compared is not None and (count := peer.compared.incomplete):
             named = ", ".join(f"{did} ({cause})" for did, cause in peer.compared.examples)
             more = f", and {rest} more" if (rest := count - len(peer.compared.examples)) > 0 else ""
             yield Fault(
-                f"{peer.name} says that these are incomplete there: {named}{more}. 'nsync status' there says why"
+                f"{peer.name} reports these as incomplete there: {named}{more}. 'nsync status' there shows why",
+                who=peer.name,
             )
 
 
@@ -56,7 +57,7 @@ def _withheld(subject: Subject, codes: Collection[str]) -> Iterator[Fault]:
     named = list(islice(withheld.listing(subject.connection, codes, NAMED_MAX), NAMED_MAX)) if count else []
     yield from (Fault(f"{one}. To do: {one.fix}") for one in named)
     if (more := count - len(named)) > 0:
-        yield Fault(f"{'at least ' * (count == withheld.COUNT_MAX)}{more} more are withheld", things=more)
+        yield Fault(f"{'at least ' * (count == withheld.COUNT_MAX)}{more} more are withheld", things=more, is_rest=True)
 
 
 def old_members(subject: Subject) -> Iterator[Fault]:

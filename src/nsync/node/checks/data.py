@@ -19,14 +19,17 @@ from nsync.store.logs.damage import list_damage
 def branched_logs(subject: Subject) -> Iterator[Fault]:
     """Finds the logs that their instance has continued in several ways (R4.5)."""
     for one in subject.report.branched:
-        yield Fault(str(one), "nsync key rotate" if one.instance == subject.settings.me.name else None)
+        is_own = one.instance == subject.settings.me.name
+        yield Fault(str(one), "nsync key rotate") if is_own else Fault(str(one), who=one.instance)
 
 
 def refused_logs(subject: Subject) -> Iterator[Fault]:
     """Finds the logs of which nothing more is applied."""
     for name, log in subject.report.logs.items():
         if log.refused:
-            yield Fault(f"nothing more of {name} is applied: {log.refused}")
+            author = subject.settings.charter.by_author(log.author)
+            who = "" if author is None or author.name == subject.settings.me.name else author.name
+            yield Fault(f"nothing more of {name} is applied: {log.refused}", who=who)
 
 
 def damaged_segments(subject: Subject) -> Iterator[Fault]:
@@ -37,23 +40,17 @@ def damaged_segments(subject: Subject) -> Iterator[Fault]:
 
 
 def corrected_logs(subject: Subject) -> Iterator[Fault]:
-    """Tells what the reading of all segments has corrected."""
+    """Reports what the reading of all segments has corrected."""
     return map(Fault, subject.corrected)
 
 
 # ---- what came from others
 
 
-def parked_facts(subject: Subject) -> Iterator[Fault]:
-    """Counts the facts that do not fit into this Rucio."""
-    if count := subject.report.found.parked:
-        yield Fault(f"this Rucio cannot take {count} of the shared facts", things=count)
-
-
 def conflicts(subject: Subject) -> Iterator[Fault]:
     """Counts the statements that lost against others."""
     if count := subject.report.found.conflicts:
-        yield Fault(f"statements that a rule overruled: {count}", things=count)
+        yield Fault(f"statements that a merge rule overruled: {count}", things=count)
 
 
 def unprotected_replicas(subject: Subject) -> Iterator[Fault]:
@@ -66,7 +63,7 @@ def unprotected_replicas(subject: Subject) -> Iterator[Fault]:
 
 
 def misnamed_rses(subject: Subject) -> Iterator[Fault]:
-    """Finds lent RSEs whose names other instances cannot take, or that Rucio cannot read the
+    """Finds shared RSEs whose names other instances cannot take, or that Rucio cannot read the
     expression."""
     expression = subject.settings.rse_expression
     try:
@@ -79,14 +76,14 @@ def misnamed_rses(subject: Subject) -> Iterator[Fault]:
 
 
 def unreadable_files(subject: Subject) -> Iterator[Fault]:
-    """Finds public files that are at no lent RSE. It reads all public files."""
+    """Finds public files that are at no shared RSE. It reads all public files."""
     settings = subject.settings
     organisation = settings.charter.organisation(settings.me.organisation)
     prefixes = () if organisation is None else organisation.scopes
     try:
         found = outgoing(Session(bind=subject.connection), prefixes, settings.rse_expression)
     except ConfigError as error:
-        yield Fault(f"they were not looked at: {error}", "nsync doctor")
+        yield Fault(f"they were not checked: {error}", "nsync doctor")
         return
     for one in found.not_shared:
         yield Fault(

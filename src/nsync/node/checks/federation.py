@@ -1,4 +1,4 @@
-"""Checks the node, its peers, its clock, its keys, and the federation's documents."""
+"""Checks the node, its peers, its clock, its keys, and the charter and manifests."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def node_down(subject: Subject) -> Iterator[Fault]:
 
 
 def rolled_back(subject: Subject) -> Iterator[Fault]:
-    """Finds the nodes whose last transaction failed. A node tells only of itself."""
+    """Finds the nodes whose last transaction failed. A node reports only its own."""
     for failure in [subject.live.failure] if subject.live else subject.report.failures:
         if failure:
             yield Fault(f"a transaction was rolled back, and is tried again: {failure}")
@@ -48,17 +48,18 @@ def failing_peers(subject: Subject) -> Iterator[Fault]:
 
 
 def _failing(subject: Subject, what: str, answers: bool) -> Iterator[Fault]:
+    is_isolated = len(_peers(subject)) > 1 and subject.summary.is_cut_off  # then the cause is probably here
     for peer in _peers(subject):
         if peer.failing_s is not None and peer.answers is answers:
             text = f"the exchange with {peer.name} {what} for {age(peer.failing_s)}: {peer.reason}"
-            yield Fault(text, f"nsync peer ping {peer.name}")
+            yield Fault(text, f"nsync peer ping {peer.name}", who="" if answers or is_isolated else peer.name)
 
 
 def unreached(subject: Subject) -> Iterator[Fault]:
     """Finds the peers that this node reaches, and that cannot reach it."""
     for peer in _peers(subject):
         if peer.failing_s is None and peer.unreached:
-            yield Fault(f"{peer.name} cannot reach this node: {peer.unreached}; look at firewalls and names")
+            yield Fault(f"{peer.name} cannot reach this node: {peer.unreached}; check firewalls and host names")
 
 
 def _peers(subject: Subject) -> tuple[PeerSummary, ...]:
@@ -66,21 +67,21 @@ def _peers(subject: Subject) -> tuple[PeerSummary, ...]:
     return subject.summary.peers if subject.summary.runs else ()
 
 
-# ---- keys and documents
+# ---- keys, charter and manifests
 
 
 def closed_key(subject: Subject) -> Iterator[Fault]:
-    """Finds that nothing counts that this instance signs."""
+    """Finds that nothing is valid that this instance signs."""
     me = subject.settings.me
     if me.is_closed or subject.settings.charter.key_of(me.author) is None:
-        yield Fault("nothing is published: by the documents in force, the key of this instance is closed")
+        yield Fault("nothing is published: the manifest in effect has revoked the key of this instance")
 
 
 def old_keys(subject: Subject) -> Iterator[Fault]:
     """Finds that a rotation of the key has not ended."""
     me = subject.settings.me
     if old := [one.key.hex()[:12] for one in me.keys if one.ends is None and one.key != me.key]:
-        yield Fault(f"the old key {', '.join(old)} of {me.name} is still open")
+        yield Fault(f"the old key {', '.join(old)} of {me.name} is not revoked yet")
 
 
 def approvals(subject: Subject) -> Iterator[Fault]:
@@ -103,6 +104,6 @@ def unsigned(subject: Subject) -> Iterator[Fault]:
 
 
 def waiting_documents(subject: Subject) -> Iterator[Fault]:
-    """Finds documents that are stored here, and not in force."""
+    """Finds a charter or manifest that is stored here, and not in effect."""
     if subject.report.documents_wait:
-        yield Fault("newer documents are here, and take effect when the node runs with a Rucio version that it knows")
+        yield Fault("a new charter or manifest waits. Start the node, and see the check rucio_schema of 'nsync doctor'")

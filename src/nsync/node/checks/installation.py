@@ -60,7 +60,7 @@ def behind_pooler(subject: Subject) -> Iterator[Fault]:
     """Finds a connection pooler, behind which Rucio's own daemons may fail."""
     if pooler.is_pooled(subject.connection):
         yield Fault(
-            "a connection pooler stands before the database, so nsync prepares no statements. Rucio's daemons do: in"
+            "a connection pooler is in front of the database, so nsync prepares no statements. Rucio's daemons do: in"
             " transaction mode they need PgBouncer 1.21 or newer, with max_prepared_statements"
         )
 
@@ -150,7 +150,7 @@ def open_redirect(_: Subject) -> Iterator[Fault]:
     """Finds that Rucio serves /redirect, which needs no login."""
     if "redirect" in (_api("endpoints") or ["redirect"]) and "redirect" not in _api("endpoints_remove"):
         yield Fault(
-            "Rucio tells anybody the checksums and paths of private files at /redirect; '[api] endpoints_remove ="
+            "Rucio shows anybody the checksums and paths of private files at /redirect; '[api] endpoints_remove ="
             " redirect' closes it"
         )
 

@@ -1,7 +1,7 @@
 """Shows the table of checks in four ways.
 
 output                      checks up to    shows
-/health/ready               Cost.PROBE      fixed words, since anybody may ask
+/health/ready               Cost.PROBE      fixed words, since anybody may read them
 `status`, the dashboard     Cost.QUICK      each problem and each note
 the metrics                 Cost.QUICK      how many things each check has found
 `doctor`                    Cost.SLOW       each check, also those that found nothing
@@ -26,7 +26,7 @@ from nsync.store.logs import damage
 from nsync.transport.http.health import Reasons
 
 _LISTED = {"damaged-segment": "damaged", "corrected-log": "corrected"}
-"""The codes of which `doctor` lists each problem by itself, with the word before it. All other
+"""Has the codes of which `doctor` lists each problem by itself, with the word before it. All other
 problems of one name are one finding."""
 
 
@@ -35,7 +35,7 @@ class Finding(NamedTuple):
 
     check: str
     problem: Optional[str]
-    """The cause, the place, and the command that fixes it; None if all is well."""
+    """The cause, where it is, and the command that fixes it; None if all is well."""
     is_note: bool = False
 
 

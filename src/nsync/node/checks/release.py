@@ -56,7 +56,7 @@ def _priorities(rows: Rows) -> Iterator[Fault]:
         if without_null(rows.session):
             yield Fault(
                 f"release {release.installed()} can turn no operation of a protocol off, as the priorities in"
-                " rse_protocols are NOT NULL since Rucio 38; docs/operator/installing.md has the SQL that mends it"
+                " rse_protocols are NOT NULL since Rucio 38; docs/operator/installing.md has the SQL that fixes it"
             )
     elif names := with_wan_priority_zero(rows.session, rows.shared_rse_ids()):
         yield Fault(

@@ -1,4 +1,4 @@
-"""Says in one sentence how an instance is: its node, its peers, its data, and what is to be done.
+"""Summarises the state of an instance in one sentence: its node, peers and data, and what to do.
 
     the node runs, and all peers answer
         running · 2 of 2 peers answer · 41 public datasets, all complete everywhere · nothing to do
@@ -9,8 +9,8 @@
     the node does not run
         the node does not run (last seen 12 min ago): start it with 'nsync serve'
 
-Other problems follow at the end, in the order of the table of checks. `tests/unit/test_summary.py`
-has a row for each case. `nsync status` begins with the sentence.
+Other problems follow at the end, in the order of the table of checks. `nsync status` and the
+dashboard begin with the sentence.
 """
 
 from __future__ import annotations
@@ -20,16 +20,19 @@ from typing import Optional
 
 from nsync.node.checks.table import CHECKS
 from nsync.node.summary import InstanceSummary, PeerSummary, Problem
+from nsync.store.comparisons import COMPLETE, INCOMPLETE, NOT_COMPARED
 from nsync.wording import age
 
 NAMES_MAX = 3
-"""How many peers the sentence names one by one."""
+"""Limits the peers that the sentence names one by one."""
+
+NOT_ALL_COMPLETE, CATCHING_UP = "not all complete", "catching up"
 
 _SAID_OF_PEERS = ("peer-silent", "peer-fails")
 _HIDES_DATA = ("unknown-schema", "refused-log", "damaged-segment", "parked")
-"""The problems with which a public dataset may be missing here."""
+"""Lists the problems with which a public dataset may be missing here."""
 _UNSEEN = ("not-captured", "clock", "closed-key")
-"""The problems with which a change here does not lead to a new comparison."""
+"""Lists the problems with which a change here does not lead to a new comparison."""
 
 
 def sentence(here: InstanceSummary) -> str:
@@ -38,12 +41,13 @@ def sentence(here: InstanceSummary) -> str:
     if not here.runs:
         first = f"{problems[0].text}: start it with '{problems[0].command}'"
         return " · ".join([first, *_to_do(problems[1:])])
-    silent = [peer for peer in here.peers if not peer.answers and peer.failing_s is not None]
     rest = [problem for problem in problems if problem.code not in _SAID_OF_PEERS]
-    if silent and len(silent) == len(here.peers):
-        longest_s = max(peer.failing_s or 0 for peer in silent)
-        as_of = "still catching up" if here.waiting else _not_complete(here) or "complete"
-        return " · ".join([f"cut off from {_names(silent)} for {age(longest_s)}; {as_of} as of then", *_to_do(rest)])
+    if here.is_cut_off:
+        longest_s = max(peer.failing_s or 0 for peer in here.peers)
+        as_of = "still catching up" if here.waiting else not_complete(here) or "complete"
+        return " · ".join(
+            [f"cut off from {_names(here.peers)} for {age(longest_s)}; {as_of} as of then", *_to_do(rest)]
+        )
     end = _to_do(rest) or ([] if problems or here.is_behind else ["nothing to do"])
     return " · ".join(["running", _peers(here.peers), _data(here), *end])
 
@@ -72,7 +76,7 @@ def _data(here: InstanceSummary) -> str:
         if here.waiting or not here.tally.due:
             return f"{text}, still catching up" + (f" ({here.waiting} changes wait)" if here.waiting else "")
         return f"{text}, still comparing {here.tally.due}"
-    if (lacks := _not_complete(here)) is not None:
+    if (lacks := not_complete(here)) is not None:
         return f"{text}, {lacks}"
     if not count or not here.peers:
         return text
@@ -82,11 +86,11 @@ def _data(here: InstanceSummary) -> str:
     return ", ".join([f"{complete} here", *others])
 
 
-def _not_complete(here: InstanceSummary) -> Optional[str]:
+def not_complete(here: InstanceSummary) -> Optional[str]:
     """Says why the data here cannot be called complete; None if they can."""
     tally, codes = here.tally, {problem.code for problem in here.problems}
     if tally.faulty or codes.intersection(_HIDES_DATA):
-        return "not all complete"
+        return NOT_ALL_COMPLETE
     if codes.intersection(_UNSEEN) or tally.total < here.datasets or tally.due:
         return "not compared"
     if tally.unstated:
@@ -94,22 +98,26 @@ def _not_complete(here: InstanceSummary) -> Optional[str]:
     return f"{tally.hidden} hidden here wholly or in part" if tally.hidden else None
 
 
+def data_at(peer: PeerSummary) -> str:
+    """Returns the state of the data at a peer that answers, by its own report: COMPLETE,
+    INCOMPLETE, NOT_COMPARED or CATCHING_UP."""
+    if peer.parked is not None:
+        return INCOMPLETE
+    if peer.compared is None:
+        return NOT_COMPARED if peer.is_old and peer.has_all else CATCHING_UP
+    return INCOMPLETE if peer.compared.incomplete else NOT_COMPARED if peer.compared.uncompared else COMPLETE
+
+
 def _at_peers(peers: Sequence[PeerSummary]) -> list[str]:
-    """Says what keeps the answering peers from being complete, by their own word."""
-    groups: dict[str, list[PeerSummary]] = {
-        "incomplete at {}": [],
-        "not compared at {}": [],
-        "and {} still catching up": [],
+    """Says what keeps the answering peers from being complete."""
+    words = {
+        INCOMPLETE: "incomplete at {}",
+        NOT_COMPARED: "not compared at {}",
+        CATCHING_UP: "and {} still catching up",
     }
-    incomplete, uncompared, behind = groups.values()
-    for peer in (peer for peer in peers if peer.failing_s is None):
-        if peer.parked is not None:
-            incomplete.append(peer)
-        elif peer.compared is None:
-            (uncompared if peer.is_old and peer.has_all else behind).append(peer)
-        elif peer.compared.incomplete or peer.compared.uncompared:
-            (incomplete if peer.compared.incomplete else uncompared).append(peer)
-    return [words.format(_names(those)) for words, those in groups.items() if those]
+    answering = [peer for peer in peers if peer.failing_s is None]
+    groups = {text: [peer for peer in answering if data_at(peer) == state] for state, text in words.items()}
+    return [text.format(_names(those)) for text, those in groups.items() if those]
 
 
 def _to_do(problems: Sequence[Problem]) -> list[str]:

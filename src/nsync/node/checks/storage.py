@@ -1,4 +1,4 @@
-"""Checks the storage: what this instance lends, and whether it can use what others lend."""
+"""Checks the storage: what this instance shares, and whether it can use what others share."""
 
 from __future__ import annotations
 
@@ -22,20 +22,20 @@ from nsync.rucio_bridge.tables.lookup import external
 from nsync.rucio_bridge.tables.rows import RSES, LocalRse, Rows
 
 READS_MAX = 8
-"""How many RSEs are called at the same time."""
+"""Limits the RSEs that are called at the same time."""
 
 _Protocols = Mapping[str, Sequence[Row[Any]]]
 
 
 def unshared_rses(subject: Subject) -> Iterator[Fault]:
-    """Finds the RSEs that the operator lends and that cannot be shared. The node has noted them."""
+    """Finds the selected RSEs that cannot be shared. The node has recorded them."""
     for one in sorted(offers.stored(subject.connection).values()):
         if one.reason is not None:
             yield Fault(f"RSE {one.name} is not shared: {one.reason}")
 
 
 def mistyped_attributes(subject: Subject) -> Iterator[Fault]:
-    """Finds RSEs that were meant to be lent, and whose attribute does not match the expression."""
+    """Finds RSEs that were meant to be shared, but whose attribute misses the expression."""
     for one in shared_rses.mistyped(Session(bind=subject.connection), subject.settings.rse_expression):
         yield Fault(str(one), one.fix)
 
@@ -60,7 +60,7 @@ def sourceless_rses(subject: Subject) -> Iterator[Fault]:
 def _why_no_source(
     rse: LocalRse, protocols: Sequence[Row[Any]], near: Collection[LocalRse], targets: _Protocols
 ) -> Optional[str]:
-    """Asks what Rucio's conveyor asks of a source and a destination."""
+    """Checks what Rucio's conveyor needs of a source and a destination."""
     offered = {row.scheme for row in protocols if row.third_party_copy_read is not None}
     if not offered:
         return f"no protocol allows third-party copies; {rse.fact.instance} must allow them, or update nsync 0.2.0"
@@ -99,12 +99,12 @@ def unlisted_rses(subject: Subject) -> Iterator[Fault]:
 
 
 def closed_rses(subject: Subject) -> Iterator[Fault]:
-    """Finds the shared RSEs at which a stranger cannot read a file. It tries no tape, and no RSE
-    that is closed for reading."""
+    """Finds the shared RSEs at which an unauthenticated client cannot read a file. It tries no
+    tape, and no RSE that is closed for reading."""
     rows = _rows(subject)
-    lent = [rse for rse_id, rse in rows.rses(rows.shared_rse_ids()).items() if rse_id in rows.shared_rse_ids()]
+    shared = [rse for rse_id, rse in rows.rses(rows.shared_rse_ids()).items() if rse_id in rows.shared_rse_ids()]
     protocols, asked = rse_rows.protocol_rows(rows.session, rows.shared_rse_ids()), {}
-    for rse in sorted(lent, key=lambda rse: rse.name):
+    for rse in sorted(shared, key=lambda rse: rse.name):
         entry = rse_rows.own_entry(rse, protocols[rse.id])
         if storage.is_readable_disk(entry.attributes) and (path := _a_shared_path(rows, rse)):
             asked[rse.name] = (entry.protocols, path)
@@ -125,7 +125,7 @@ def _rows(subject: Subject) -> Rows:
 
 
 def _foreign(rows: Rows) -> tuple[list[LocalRse], _Protocols]:
-    """Returns the foreign RSEs that are still lent, and their protocols."""
+    """Returns the foreign RSEs that are still shared, and their protocols."""
     rses = [rse for rse in rows.all_rses() if rse.fact.instance != rows.instance and not rse.deleted]
     protocols = rse_rows.protocol_rows(rows.session, [rse.id for rse in rses])
     return sorted((rse for rse in rses if protocols[rse.id]), key=lambda rse: rse.name), protocols

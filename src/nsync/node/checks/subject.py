@@ -1,4 +1,4 @@
-"""Holds what the checks look at, and describes what they find."""
+"""Holds what the checks read, and describes what they find."""
 
 from __future__ import annotations
 
@@ -30,6 +30,10 @@ class Fault(NamedTuple):
     """The command that fixes it, if it is not the one in the row of the check."""
     things: int = 1
     """How many things this is about."""
+    who: str = ""
+    """The other instance that must act; empty if this one must."""
+    is_rest: bool = False
+    """Whether it only counts the things that are not named one by one."""
 
 
 class Needs(IntEnum):
@@ -53,7 +57,7 @@ class LiveNode(NamedTuple):
 
 
 class Subject:
-    """Reads one instance for one run of checks. Each part is read when a check first asks for it.
+    """Reads one instance for one run of checks. Each part is read when a check first needs it.
     Nothing is written."""
 
     def __init__(
@@ -111,7 +115,7 @@ class Subject:
 
     @cached_property
     def report(self) -> StatusReport:
-        """Returns what the database says of logs, peers and data. No check has run for it."""
+        """Returns what the database holds about logs, peers and data. No check has run for it."""
         return read_report(self.connection, self.settings, self.now_ms, self.schema_problem is None)
 
     @cached_property
@@ -121,5 +125,5 @@ class Subject:
 
     @cached_property
     def summary(self) -> InstanceSummary:
-        """Returns how the node and its peers are."""
+        """Returns the state of the node and its peers."""
         return self.report.summary._replace(runs=self.report.summary.runs or self.live is not None)

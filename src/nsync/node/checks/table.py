@@ -1,4 +1,4 @@
-"""Lists all checks, the most serious ones first. docs/operator/monitoring.md has the same rows.
+"""Lists all checks, the most serious first. docs/operator/troubleshooting.md has the same rows.
 
 Programs compare the codes, the names in `nsync doctor` and the keys of /health/ready. So those
 never change.
@@ -24,7 +24,7 @@ class Cost(IntEnum):
     """Every few seconds: `status`, the dashboard and the metrics. Its time must not grow with the
     number of files."""
     SLOW = 2
-    """When an operator asks: `doctor`. It may read all rows, call the network, and look at the
+    """On request: `doctor`. It may read all rows, call the network, and read the
     files of this host."""
 
 
@@ -50,7 +50,10 @@ class HealthCheck(NamedTuple):
 
     def run(self, subject: Subject) -> list[Problem]:
         """Returns what this check finds."""
-        return [Problem(self.code, one.text, one.fix or self.fix, one.things) for one in self.find(subject)]
+        return [
+            Problem(self.code, one.text, one.fix or self.fix, one.things, one.who, one.is_rest)
+            for one in self.find(subject)
+        ]
 
     def words(self, count: int) -> str:
         """Says in a few words that `count` such things are wrong."""
@@ -98,10 +101,10 @@ _ROWS = (
                 "nothing is published, as the clock here is wrong",
                 fix="nsync peer list"),
     HealthCheck("closed-key", QUICK, federation.closed_key,
-                "nothing is published, as the key here is closed",
+                "nothing is published, as the key here is revoked",
                 fix="nsync key rotate", doctor="keys"),
     HealthCheck("old-key", SLOW, federation.old_keys,
-                "an old key is still open",
+                "an old key is not revoked yet",
                 fix="nsync key rotate", doctor="keys"),
     HealthCheck("address", SLOW, installation.silent_address,
                 "the node does not answer at its address"),
@@ -130,7 +133,7 @@ _ROWS = (
                 "1 organisation waits for your approval", "{} organisations wait for your approval",
                 fix="nsync approve", doctor="join requests"),
     HealthCheck("documents-wait", QUICK, federation.waiting_documents,
-                "newer documents are not in force",
+                "a newer charter or manifest is not in effect",
                 fix="nsync doctor", doctor="documents"),
     HealthCheck("parked", QUICK, waiting.parked_facts,
                 "1 fact is parked", "{} facts are parked",
@@ -160,16 +163,16 @@ _ROWS = (
                 "1 dataset came back without a rule", "{} datasets came back without a rule",
                 fix="rucio rule add", needs=Needs.KNOWN_RUCIO, doctor="restored replicas"),
     HealthCheck("misnamed-rse", SLOW, data.misnamed_rses,
-                "a lent RSE has a name that others cannot take",
+                "a shared RSE has a name that others cannot take",
                 needs=Needs.KNOWN_RUCIO, doctor="rses"),
     HealthCheck("unshared-rse", QUICK, storage.unshared_rses,
-                "1 lent RSE is not shared", "{} lent RSEs are not shared",
+                "1 selected RSE cannot be shared", "{} selected RSEs cannot be shared",
                 fix="nsync doctor", needs=Needs.KNOWN_RUCIO, doctor="rses"),
     HealthCheck("mistyped-attribute", QUICK, storage.mistyped_attributes,
                 "1 RSE has a mistyped attribute", "{} RSEs have a mistyped attribute",
                 fix="rucio rse attribute set", needs=Needs.KNOWN_RUCIO, doctor="rses"),
     HealthCheck("closed-rse", SLOW, storage.closed_rses,
-                "a stranger cannot read at a shared RSE",
+                "an unauthenticated client cannot read at a shared RSE",
                 needs=Needs.KNOWN_RUCIO, is_note=True, doctor="reading as a stranger"),
     HealthCheck("no-source", SLOW, storage.sourceless_rses,
                 "a rule on foreign data could find no source",
@@ -205,13 +208,13 @@ _ROWS = (
                 "1 shared scope does not exist", "{} shared scopes do not exist",
                 needs=Needs.KNOWN_RUCIO, is_note=True, doctor="shared scopes"),
     HealthCheck("pooler", SLOW, installation.behind_pooler,
-                "a connection pooler stands before the database",
+                "a connection pooler is in front of the database",
                 needs=Needs.DATABASE, is_note=True, doctor="pooler"),
     HealthCheck("no-guests", SLOW, installation.no_guests,
                 "users of other instances cannot work here",
                 is_note=True, doctor="users of other instances"),
     HealthCheck("open-redirect", SLOW, installation.open_redirect,
-                "Rucio tells anybody about private files",
+                "Rucio lets anybody query private files",
                 is_note=True, doctor="redirect"),
 )
 # fmt: on

@@ -3,6 +3,7 @@ although it has left the shared namespace (R5.7, R5.8, R7.6)."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator
 from shlex import quote
 
@@ -10,6 +11,18 @@ from nsync.node.checks.completeness import NAMED_MAX
 from nsync.node.checks.subject import Fault, Subject
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.keeping.kept_copies import COUNT_MAX, KeptGroup
+
+_FOR_BOTH = re.compile(r"(else \S+ must change it|or the schema here must allow it)$")
+_FOR_THE_AUTHOR = re.compile(r"(must change it|must correct the replica)$")
+
+
+def who_can_unpark(batch: str, reason: str, instance: str) -> tuple[str, ...]:
+    """Returns who can remove the reason for which `instance` has parked a batch: that instance, the
+    author of the batch, or either. The end of the reason says so (materialise/checks.py)."""
+    author = batch.partition(" ")[0]
+    if _FOR_BOTH.search(reason):
+        return tuple(sorted({instance, author}))
+    return (author,) if _FOR_THE_AUTHOR.search(reason) else (instance,)
 
 
 def parked_facts(subject: Subject) -> Iterator[Fault]:
@@ -22,11 +35,12 @@ def parked_facts(subject: Subject) -> Iterator[Fault]:
 
 
 def parked_at_peers(subject: Subject) -> Iterator[Fault]:
-    """Finds the peers that say that they have parked something of this instance."""
+    """Finds the peers that report that they have parked something of this instance."""
     for peer in subject.summary.peers if subject.summary.runs else ():
         if peer.parked is not None:
             batch, reason = peer.parked
-            yield Fault(f"{peer.name} has parked {batch}{': ' * bool(reason)}{reason}. There may be more; ask there")
+            text = f"{peer.name} has parked {batch}{': ' * bool(reason)}{reason}. There may be more; ask there"
+            yield Fault(text, who=peer.name if who_can_unpark(batch, reason, peer.name) == (peer.name,) else "")
 
 
 def kept_rows(subject: Subject) -> Iterator[Fault]:
@@ -35,21 +49,21 @@ def kept_rows(subject: Subject) -> Iterator[Fault]:
     named = parked.first_kept(subject.connection, NAMED_MAX) if count else []
     yield from map(Fault, named)
     if (more := count - len(named)) > 0:
-        yield Fault(f"{more} more rows left the shared namespace and stay here", things=more)
+        yield Fault(f"{more} more rows left the shared namespace and stay here", things=more, is_rest=True)
 
 
 def last_copies(subject: Subject) -> Iterator[Fault]:
     """Finds the kept files of which no other instance offers a replica."""
     advice = (
-        "No other instance offers a replica, so this may be the last copy. If the home wants it back, tell it."
-        " Otherwise keep it under a rule of your own, or let it go: 'nsync did release'"
+        "No other instance offers a replica, so this may be the last copy. If the home wants it back, notify it."
+        " Otherwise keep it under a rule of your own, or release it: 'nsync did release'"
     )
     return _kept(subject, lambda group: group.last, advice)
 
 
 def kept_copies(subject: Subject) -> Iterator[Fault]:
     """Finds the kept files that other instances still offer."""
-    advice = "Other instances offer replicas too; 'nsync did release' lets the copies here go"
+    advice = "Other instances offer replicas too; 'nsync did release' releases the copies here"
     return _kept(subject, lambda group: 0 if group.last else group.files, advice)
 
 
@@ -65,4 +79,4 @@ def _kept(subject: Subject, count_of: Callable[[KeptGroup], int], advice: str) -
             count,
         )
     if rest := groups[NAMED_MAX:]:
-        yield Fault(f"{len(rest)} more rules keep such files", things=sum(map(count_of, rest)))
+        yield Fault(f"{len(rest)} more rules keep such files", things=sum(map(count_of, rest)), is_rest=True)

@@ -1,0 +1,144 @@
+"""Makes the JSON that the page of the dashboard reads. The page only lays out these texts."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from itertools import groupby
+from typing import TYPE_CHECKING, Any, Optional
+
+from nsync.admin.reports.did_list import HIDDEN, ListedDid
+from nsync.admin.reports.did_search import SearchCursor
+from nsync.cli import library
+from nsync.cli.data import texts
+from nsync.cli.output import TextTable
+from nsync.clocks import wall_ms
+from nsync.core.namespace.keys import PUBLIC, SUSPENDED
+from nsync.store.comparisons import COMPLETE, INCOMPLETE, NOT_COMPARED
+
+if TYPE_CHECKING:
+    from nsync.admin.reports.problems import Case, ProblemKind, Problems
+
+CASES_MAX = 5
+"""Limits the cases that the page shows of one group."""
+EFFECTS_MAX = 3
+"""Limits the incomplete collections that the page names under one case."""
+PEER_COLUMNS = 4
+"""Selects the first columns of 'nsync peer list': the name, the last answer, the round trip and the
+clock."""
+
+
+def state(_: Mapping[str, str]) -> dict[str, Any]:
+    """Returns the headline, the table of instances, the problems, and the details."""
+    found = library.overview.report()
+    report, me = found.status.report, found.status.settings.me.name
+    peers = [texts.peer_row(one, wall_ms())[:PEER_COLUMNS] for one in found.peers]
+    homes = {name: home._replace(peers={me: home.here, **home.peers}) for name, home in report.homes.items()}
+    names = next((list(home.peers) for home in homes.values()), [me])  # they are the same for all homes
+    rows = [[f"{name} (here)" if name == me else name, *cells] for name, *cells in found.instances]
+    return {
+        "status": found.status.as_json(),
+        "exit_code": report.summary.exit_code,
+        "instances": {"columns": library.instances.COLUMNS, "rows": rows},
+        "sections": _sections(found.problems, me),
+        "left_out": found.problems.left_out,
+        "homes": texts.progress_table(homes, names)._asdict(),
+        "peers": TextTable(texts.PEER_COLUMNS[:PEER_COLUMNS], peers)._asdict(),
+        "decisions": _decisions(found.problems),
+    }
+
+
+def dids(query: Mapping[str, str]) -> dict[str, Any]:
+    """Returns one page of the DIDs that have the text `part` in their name, or of all collections.
+    `next` has the parameters for the page after it."""
+    after = SearchCursor(query.get("files") == "yes", query.get("scope", ""), query.get("after", ""))
+    found, following = library.listings.search(query.get("part", "").strip(), after)
+    return {
+        "columns": ("DID", "type", "open data", "from", "here"),
+        "rows": list(map(_did_row, found)),
+        "next": following
+        and {"files": "yes" if following.in_files else "no", "scope": following.scope, "after": following.name},
+    }
+
+
+def did(query: Mapping[str, str]) -> dict[str, Any]:
+    """Returns the texts of `nsync did status` and `nsync log` about the DID `name`."""
+    named = library.did_report.did_in(query.get("name", "").strip())
+    found, log = library.did_report.status_and_log(named, texts.OPS_READ)
+    return {
+        "title": texts.did_title(found),
+        "opendata": _opendata(found.opendata) if found.shown else ("not shown", "unknown"),
+        "instances": texts.did_table(found)._asdict(),
+        "here": "\n".join(texts.did_lines(found)),
+        "statements": [*map(texts.statement, log.statements), *["older statements are left out"] * log.cut],
+    }
+
+
+def _did_row(one: ListedDid) -> list[Any]:
+    tone = {COMPLETE: "good", NOT_COMPARED: "unknown", HIDDEN: "unknown"}.get(one.here, "bad")
+    here = f"{one.here} ({one.cause})" if one.here == INCOMPLETE else one.here
+    return [
+        {"did": str(one.did)},
+        one.type.lower(),
+        _opendata(one.opendata) if one.opendata else "-",
+        one.origin,
+        (here, tone),
+    ]
+
+
+def _opendata(state: Optional[str]) -> tuple[str, str]:
+    return {PUBLIC: ("public", ""), SUSPENDED: ("SUSPENDED", "waits")}.get(state or "", ("", "unknown"))
+
+
+# ---- problems
+
+
+def _sections(problems: Problems, me: str) -> list[dict[str, Any]]:
+    """Returns the groups under the name of who must act."""
+
+    def heading(kind: ProblemKind) -> tuple[str, str]:
+        if me in kind.who:
+            return f"This instance, {me}, must act", "bad"
+        return (f"{' or '.join(kind.who)} must act", "waits") if kind.who else ("Nobody must act", "unknown")
+
+    return [
+        {"heading": text, "tone": tone, "groups": [_group(kind, problems.groups[kind], me) for kind in kinds]}
+        for (text, tone), kinds in groupby(problems.groups, heading)
+    ]
+
+
+def _group(kind: ProblemKind, cases: list[Case], me: str) -> dict[str, Any]:
+    others = [name for name in kind.who if name != me] if me in kind.who else []
+    return {
+        "title": kind.title,
+        "rule": kind.rule,
+        "others": f"{' or '.join(others)} can resolve this too" if others else "",
+        "cases": [_case(one, me) for one in cases[:CASES_MAX]],
+        "more": max(0, len(cases) - CASES_MAX),
+        "command": kind.command,
+    }
+
+
+def _case(case: Case, me: str) -> dict[str, Any]:
+    effects = [
+        f"{'it' if name == case.subject else name} is incomplete {_places(instances, me)}"
+        for name, instances in case.incomplete.items()
+    ]
+    more = [f"and so are {len(effects) - EFFECTS_MAX} more"] * (len(effects) > EFFECTS_MAX)
+    lines = [*case.lines, *[("result", "; ".join([*effects[:EFFECTS_MAX], *more]))] * bool(effects)]
+    lines += [("also", f"{case.alike} more like it")] * bool(case.alike)
+    return {"subject": case.subject, "is_did": case.is_did, "lines": lines, "command": case.command}
+
+
+def _places(instances: list[str], me: str) -> str:
+    *first, last = ("here" if name == me else f"at {name}" for name in instances)
+    return f"{', '.join(first)} and {last}" if first else last
+
+
+def _decisions(problems: Problems) -> list[tuple[str, str]]:
+    """Returns the first conflicts and parked facts as plain texts, each with a command."""
+    return [
+        ("\n".join([one.subject, *(f"{label}: {text}" for label, text in one.lines)]), kind.command)
+        for kind, cases in problems.groups.items()
+        if kind.code in ("conflict", "parked")
+        for one in cases[:CASES_MAX]
+    ]
