@@ -16,6 +16,7 @@ import pytest
 import nsync
 from nsync import daemon
 from tests.compatibility import declared, make, observed
+from tests.support import json_page
 
 ROOT = Path(__file__).parents[2]
 
@@ -47,12 +48,16 @@ def test_commands_and_their_options_hold() -> None:
 
 
 def test_what_operators_and_their_programs_read_holds(template_database: Path, tmp_path: Path) -> None:
-    assert missing("operators", observed.operators(template_database, tmp_path)) == []
+    lines = observed.operators(template_database, tmp_path)
+    assert missing("operators", lines) == []
+    assert json_page.undocumented(lines) == []
 
 
 @pytest.mark.servers
 def test_what_users_and_their_programs_read_holds(tmp_path: Path) -> None:
-    assert missing("users", observed.users(tmp_path)) == []
+    lines = set(observed.users(tmp_path))
+    assert missing("users", lines) == []
+    assert json_page.undocumented(lines) == []
 
 
 @pytest.mark.long

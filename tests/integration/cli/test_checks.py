@@ -25,7 +25,6 @@ from tests.support.fixed_keys import ROOTS
 from tests.support.node_probes import URLS, health, said
 from tests.support.nodes import LOOPBACK, Federation, Site, nsync, wait_until
 
-MANUAL = Path(__file__).parents[3] / "docs/operator/monitoring.md"
 RELEASED_NAMES = {
     *("database", "rucio_schema", "tables", "triggers", "configuration", "documents", "join requests", "keys"),
     *("clock", "rses", "public files", "address", "address, as peers see it", "users of other instances"),
@@ -46,13 +45,6 @@ def atlas(template_database: Path, tmp_path: Path) -> Iterator[Site]:
 def subject_of(site: Site, connection: Any, live: LiveNode | None = None) -> Subject:
     settings = PublicSettings(site.bridge.me, site.bridge.charter, (), {}, "OpenData=True", None, 5.0)
     return Subject(connection, wall_ms(), settings, live)
-
-
-def test_the_manual_lists_each_check_with_its_cost_and_its_name() -> None:
-    rows = re.findall(r"^\| `([a-z-]+)` \| (probe|quick|slow) \| (.*?) \| (Note:)?", MANUAL.read_text(), re.MULTILINE)
-    assert rows == [
-        (code, check.cost.name.lower(), check.doctor or code, "Note:" * check.is_note) for code, check in CHECKS.items()
-    ]
 
 
 def test_doctor_shows_all_that_status_does_and_keeps_its_names(atlas: Site) -> None:

@@ -1,4 +1,4 @@
-"""Tests that the examples run as they are, and that the README shows the first one."""
+"""Tests that the examples run as they are, and that the page on Python shows the first one."""
 
 from __future__ import annotations
 
@@ -66,6 +66,7 @@ def test_an_example_is_short_and_needs_nothing_of_the_tests(name: str) -> None:
     assert not re.search(r"^(from|import) tests\b", text, re.MULTILINE)
 
 
-def test_the_readme_prints_the_first_example_as_it_stands() -> None:
-    (shown,) = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(encoding="utf-8"), re.DOTALL)
+def test_the_page_on_python_prints_the_first_example_as_it_stands() -> None:
+    page = (ROOT / "docs/reference/python.md").read_text(encoding="utf-8")
+    shown = re.findall(r"```python\n(.*?)```", page, re.DOTALL)[0]
     assert (EXAMPLES / "hello.py").read_text(encoding="utf-8").split('"""\n', 1)[1].strip() == shown.strip()
