@@ -1,4 +1,4 @@
-"""Lists the planted faults: what is broken, and which test must find it.
+"""Lists the faults of the mutation tests: what is broken, and which test must find it.
 
 A fault replaces one function of nsync in every module that has it. If you find a way to break a
 promise that is not in this list, add it. If no test finds the fault, write one.
@@ -261,7 +261,7 @@ FAULTS = (
     ),
     # ---- readings
     Fault(
-        "all statements about a key count, not only the maximal ones",
+        "all statements about a key are in effect, not only the maximal ones",
         function(crdt.maximal, lambda slots, past: list(slots)),
         f"{CONCURRENCY}::test_the_home_reopens_what_a_grantee_closed",
     ),
@@ -333,7 +333,7 @@ FAULTS = (
         f"{INVARIANTS}::test_invariant_02_the_bytes_of_a_file_are_one_for_ever",
     ),
     Fault(
-        "the last content that an author gave to a file counts, not the first one",
+        "the last content that an author gave to a file is shown, not the first one",
         method(Statements, "_claims", lambda self, did, its, slots: [slot for slot in slots if not slot.retract]),
         f"{INVARIANTS}::test_invariant_02_a_name_that_was_removed_keeps_its_bytes",
     ),
@@ -538,7 +538,7 @@ FAULTS = (
         f"{HISTORIES}::test_everything_done_once_keeps_the_promises",
     ),
     Fault(
-        "Rucio's judge is not told of new attachments",
+        "Rucio's judge is not notified of new attachments",
         method(CollectionWriter, "_queue_rule_evaluation", lambda self: None),
         f"{CONFLICTS}::test_a_local_rule_covers_what_is_attached_later",
     ),

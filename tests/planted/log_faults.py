@@ -169,7 +169,7 @@ LOG_FAULTS = (
         f"{STORIES}[time releases what the clock guard held]",
     ),
     Fault(
-        "only the part of a log before its branches counts",
+        "only the part of a log before its branches is valid",
         function(branches.counted_until, _void_beside_another(branches.counted_until)),
         f"{STORIES}[a restored instance gets back what it had shared]",
     ),
@@ -291,7 +291,7 @@ LOG_FAULTS = (
         f"{STORE}::test_what_a_home_had_not_seen_when_it_revoked_a_grant_is_void",
     ),
     Fault(
-        "what a closed key signs after its end still counts",
+        "what a revoked key signs after its last valid position stays valid",
         function(branches.counted_until, lambda tree, ends: dict.fromkeys(tree, branches.OPEN)),
         f"{STORE}::test_what_a_log_says_after_the_end_that_the_charter_names_is_shown_no_more",
     ),
@@ -318,22 +318,22 @@ LOG_FAULTS = (
         f"{PEERS}::test_when_the_clock_here_is_put_right_it_is_right_at_once",
     ),
     Fault(
-        "after a jump of the clock, a peer is not asked for days",
+        "after a jump of the clock, a peer is not polled for days",
         method(peer_state, "BACKOFF_MS_MAX", NEVER_MS),
         f"{PEERS}::test_no_pause_outlasts_a_clock_that_jumped",
     ),
     Fault(
-        "a charter counts when one organisation has signed it",
+        "a charter is valid when one organisation has signed it",
         method(KnownDocuments, "_is_valid", lambda *_: True),
         "unit.core.charter.test_documents::test_half_is_not_enough_and_signatures_add_up",
     ),
     Fault(
-        "a key no longer counts if the newest manifest leaves it out",
+        "a key is no longer valid if the newest manifest leaves it out",
         wrapped(KnownDocuments, "_ranked", _only_the_newest),
         "unit.core.charter.test_documents::test_a_manifest_that_leaves_out_a_key_revokes_nothing",
     ),
     Fault(
-        "the longest line of charters counts, even without the version by which an organisation joined",
+        "the longest chain of charters wins, even without the version by which an organisation joined",
         method(KnownDocuments, "_confirms_membership", lambda *_: True),
         "unit.core.charter.test_documents::test_nobody_goes_back_behind_the_version_by_which_he_joined",
     ),

@@ -30,7 +30,7 @@ LOOK_S_MAX = 30.0
 
 
 class PeerStore(Protocol):
-    """Stores the records of peers (store.reports.peer_table.PeerTable). Every call is a
+    """Stores the records of peers (store.peers.peer_table.PeerTable). Every call is a
     transaction, and is made off the event loop."""
 
     def load(self) -> list[PeerRecord]:

@@ -1,1 +1,1 @@
-"""Publishes what users of this Rucio do: finds changed rows and makes signed changesets of them."""
+"""Notices which rows users of this Rucio have changed: by triggers, polls and audits."""

@@ -55,7 +55,7 @@ class NewFiles:
     """Finds new files within one transaction."""
 
     def __init__(self, tx: RucioTransaction, shared_scopes: Collection[str], withholds: bool) -> None:
-        """`withholds`: whether anything is withheld here."""
+        """Prepares one drain. `withholds` says whether anything is withheld here."""
         self._withholds = withholds
         self.compared_in: set[Fact] = set()
         """The collections and archives of the packed files that agree with their sheets."""

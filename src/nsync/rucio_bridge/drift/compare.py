@@ -16,7 +16,7 @@ difference has a standing:
                depends on it.
   parked       It does not fit this Rucio ('nsync conflict list'). It is only counted.
 
-Private rows are never reported. The same rule as in `capture` decides what is private. Only what
+Private rows are never reported. The same rule as in `drain` decides what is private. Only what
 the catalogue has is compared, so no sizes of collections, no accounts and no dates. This instance's
 own replicas are compared if their RSE is shared.
 """

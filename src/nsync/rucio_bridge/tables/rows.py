@@ -1,6 +1,6 @@
 """Reads Rucio's rows as catalogue entries, so that rows and catalogue can be compared directly.
 
-`capture` publishes the rows that differ from the catalogue, and `materialise` writes the entries
+`drain` publishes the rows that differ from the catalogue, and `materialise` writes the entries
 that differ from the rows. Both use the same comparison (`matches`).
 """
 

@@ -36,6 +36,7 @@ class Indexer:
     def __init__(self, catalogue: Catalogue, deriver: Optional[Deriver]) -> None:
         """Prepares to index. Without a `deriver`, nobody collects the keys."""
         self.catalogue, self._deriver = catalogue, deriver
+        self.connection, self.branches, self.statements = catalogue.connection, catalogue.branches, catalogue.statements
         self.statement_count = 0
         """How many statements were indexed."""
         self.revocations: list[LogPosition] = []
@@ -44,9 +45,9 @@ class Indexer:
 
     def index_segment(self, branch: BranchRow, header: Header, ops: Sequence[bytes]) -> None:
         """Indexes the ops of a segment, and hands their keys to the deriver."""
-        if self.catalogue.statements.hashes is NO_HASHES:
-            self.catalogue.statements.hashes = create_name_hashes(self.catalogue.connection)
-        index_rows = IndexRows(self.catalogue.statements.hashes, branch.id)
+        if self.statements.hashes is NO_HASHES:
+            self.statements.hashes = create_name_hashes(self.connection)
+        index_rows = IndexRows(self.statements.hashes, branch.id)
         decided: list[tuple[str, int, int]] = []
         grants, revocations = [], []
         instance = self.catalogue.charter.name_of(branch.author)
@@ -56,21 +57,18 @@ class Indexer:
                 op = read_op(header.stamp, wire, len(raw))
                 decided += self._index_op(LogPosition(branch.id, seq), op, instance, index_rows)
             elif wire[0] == SHEET_KIND:
-                sheet = self.catalogue.statements.reader.remember_sheet(branch.id, seq, header.stamp, read_sheet(wire))
+                sheet = self.statements.reader.remember_sheet(branch.id, seq, header.stamp, read_sheet(wire))
                 for position, op in self._index_sheet(sheet, instance, index_rows):
                     decided += self._index_op(position, op, instance, index_rows)
             elif wire[0] == GRANT_KIND:
                 grants.append((branch.id, seq))
             elif wire[0] == REVOKE_KIND:
                 revocations.append((branch.id, seq, wire[1], wire[2]))
-        bulk_insert(self.catalogue.connection, schema.about.name, INDEX_COLUMNS, sorted(index_rows.rows))
-        bulk_insert(self.catalogue.connection, schema.decider.name, ("home", "branch", "seq"), decided)
-        bulk_insert(self.catalogue.connection, schema.grant.name, ("branch", "seq"), grants)
+        bulk_insert(self.connection, schema.about.name, INDEX_COLUMNS, sorted(index_rows.rows))
+        bulk_insert(self.connection, schema.decider.name, ("home", "branch", "seq"), decided)
+        bulk_insert(self.connection, schema.grant.name, ("branch", "seq"), grants)
         bulk_insert(
-            self.catalogue.connection,
-            schema.revocation.name,
-            ("branch", "seq", "grant_segment", "grant_seq"),
-            revocations,
+            self.connection, schema.revocation.name, ("branch", "seq", "grant_segment", "grant_seq"), revocations
         )
         self.revocations += [LogPosition(branch.id, seq) for _, seq, _, _ in revocations]
 
@@ -81,7 +79,7 @@ class Indexer:
         self.statement_count += len(op.values)
         index_rows.add(position.seq, op.values)
         if self._deriver is not None:
-            self.catalogue.statements.reader.remember(position, op)
+            self.statements.reader.remember(position, op)
             self._deriver.changed_keys.update(op.values)
         deciders, is_void = who_decides(self.catalogue.charter, op.values, instance)
         if deciders or is_void:
@@ -104,20 +102,17 @@ class Indexer:
                     self._deriver.sheets.append(SheetFiles(branch, first, len(sheet.names), packed))
                 self.statement_count += len(packed)
                 last = LogPosition(branch, first + packed[-1])
-                self.catalogue.statements.reader.remember(last, stored.op(last.seq))  # for the deriver
+                self.statements.reader.remember(last, stored.op(last.seq))  # for the deriver
         for index in alone:
             yield LogPosition(branch, first + index), stored.op(first + index)
 
     def count_void(self) -> int:
         """Returns how many of the indexed statements are void."""
-        count = 0
-        for position, op in self.catalogue.statements.ops(self._unjudged):
+        count, rulings = 0, self.catalogue.rulings
+        for position, op in self.statements.ops(self._unjudged):
             for key in op.values:
-                slot = self.catalogue.statements.slot_of(key, position, op)
-                count += (
-                    not self.catalogue.branches.counts(position)
-                    or self.catalogue.rulings.ruling(key_of(key), slot).standing == VOID
-                )
+                slot = self.statements.slot_of(key, position, op)
+                count += not self.branches.counts(position) or rulings.ruling(key_of(key), slot).standing == VOID
         return count
 
 
