@@ -79,7 +79,11 @@ class Explanation(NamedTuple):
             *(f"    {line.author} {line.seq}, {line.time}: {line.said}: {line.standing}" for line in self.lines),
         ]
         for conflict in self.conflicts:
-            found += [f"  conflict: {conflict.rule}", f"    shown: {conflict.winner}", f"    lost: {conflict.loser}"]
+            found += [
+                f"  conflict: {conflict.rule}",
+                f"    in effect: {conflict.winner}",
+                f"    overruled: {conflict.loser}",
+            ]
             found += [f"    stamps: {conflict.stamps}"] if conflict.stamps else []
         return "\n".join([*found, "  to change it:", *(f"    {change}" for change in self.changes)])
 
