@@ -19,7 +19,7 @@ from nsync.rucio_bridge.host.engine import get_engine
 from nsync.store.logs.progress import LogStatus
 
 
-class InstanceStatus(NamedTuple):
+class CheckedInstance(NamedTuple):
     """Holds the result of the quick checks, and what they have read."""
 
     settings: PublicSettings
@@ -66,7 +66,7 @@ class InstanceStatus(NamedTuple):
         }
 
 
-def report() -> InstanceStatus:
+def report() -> CheckedInstance:
     """Checks the instance that rucio.cfg names. It needs no key, and writes nothing. Raises
     ConfigError."""
     settings = config.read_public()
@@ -74,9 +74,9 @@ def report() -> InstanceStatus:
         return report_of(connection, settings, wall_ms())
 
 
-def report_of(connection: Connection, settings: PublicSettings, now_ms: int) -> InstanceStatus:
+def report_of(connection: Connection, settings: PublicSettings, now_ms: int) -> CheckedInstance:
     """Checks the instance whose database `connection` leads to."""
-    return InstanceStatus(settings, checked_report(Subject(connection, now_ms, settings)))
+    return CheckedInstance(settings, checked_report(Subject(connection, now_ms, settings)))
 
 
 def _problem_json(one: Problem) -> dict[str, object]:

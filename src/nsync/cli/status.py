@@ -14,7 +14,7 @@ from nsync.cli.options import examples, json_option
 from nsync.cli.output import add_row, as_json
 
 if TYPE_CHECKING:
-    from nsync.admin.status import InstanceStatus
+    from nsync.admin.status import CheckedInstance
     from nsync.node.status_report import StatusReport
 
 
@@ -39,7 +39,7 @@ def status(json_: bool) -> None:
     raise SystemExit(found.report.summary.exit_code)
 
 
-def _print(found: InstanceStatus) -> None:
+def _print(found: CheckedInstance) -> None:
     report = found.report
     click.echo(found.headline)
     for problem in report.summary.problems:

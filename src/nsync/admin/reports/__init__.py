@@ -1,1 +1,1 @@
-"""Reads what operators ask about DIDs, logs and peers."""
+"""Reads the reports about DIDs, conflicts, problems and logs. Nothing here writes."""

@@ -10,7 +10,7 @@ from nsync.admin.reports import instances, problems
 from nsync.admin.reports.instances import InstanceRow
 from nsync.admin.reports.problems import Problems
 from nsync.admin.reports.snapshot import snapshot
-from nsync.admin.status import InstanceStatus
+from nsync.admin.status import CheckedInstance
 from nsync.clocks import wall_ms
 from nsync.node import config
 
@@ -18,7 +18,7 @@ from nsync.node import config
 class Overview(NamedTuple):
     """Holds the state of one instance and its peers."""
 
-    status: InstanceStatus
+    status: CheckedInstance
     instances: list[InstanceRow]
     problems: Problems
     peers: list[PeerReport]

@@ -16,6 +16,8 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import NamedTuple
 
+from sqlalchemy import select
+
 from nsync.admin.reports import conflicts, did_list
 from nsync.admin.reports.conflicts import home_instances, subject_of
 from nsync.core.namespace.keys import Did, Key, ends_of, fact_of
@@ -25,11 +27,12 @@ from nsync.node.summary import InstanceSummary, Problem
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.completeness.causes import FIX_UNREADABLE_HERE
 from nsync.rucio_bridge.database import RucioTransaction
-from nsync.store import comparisons, withheld
+from nsync.store import comparisons, schema, withheld
 from nsync.store.comparisons import Verdict
+from nsync.store.sql.long_keys import key_in
 
 READ_MAX = 500
-"""Limits the rows that are read of each kind of problem. The page asks every few seconds."""
+"""Limits the rows that are read of each kind of problem. The page polls every few seconds."""
 
 CAUSES = {
     comparisons.WITHHELD: ("its home withholds a part", True),
@@ -45,6 +48,10 @@ CAUSES = {
 }
 """Words why a collection is incomplete, and tells whether its home must act. Otherwise the instance
 must act at which it is incomplete."""
+
+_PARKED = schema.parked.c
+_IS_A_CAUSE = _PARKED.is_cause & ~_PARKED.batch.endswith(parked.LEFT) & ~_PARKED.batch.startswith(schema.HIDDEN)
+"""Selects the facts that this Rucio cannot take, without those that are kept or hidden."""
 
 _CAUSE_OF_CHECK = {"outside-prefixes": comparisons.WITHHELD}
 """Names the cause that a check stands for, where that is not its code."""
@@ -158,16 +165,15 @@ class _Grouping:
 
     def _parked(self) -> None:
         command = CHECKS["parked"].fix
-        found = parked.listing(self.tx.session, causes=True) if self.counts["parked"] else ()
-        wanted = (one for one in found if one.reason != parked.HIDDEN_REASON and not one.batch.endswith(parked.LEFT))
-        for count, one in enumerate(islice(wanted, READ_MAX + 1)):
-            if count == READ_MAX:
-                self.left_out.append(f"more parked facts: {command}")
-                break
-            who = waiting.who_can_unpark(one.batch, one.reason, self.me)
+        query = select(schema.parked).where(_IS_A_CAUSE).order_by(_PARKED.since_ms, _PARKED.batch, _PARKED.key)
+        rows = self.tx.connection.execute(query.limit(READ_MAX + 1)).all() if self.counts["parked"] else []
+        for row in rows[:READ_MAX]:
+            who = waiting.who_can_unpark(row.batch, row.reason, self.me)
             kind = ProblemKind("parked", who, "Parked: this Rucio cannot take it", command)
-            case = _case(one.fact, [("reason", one.reason), ("changeset", one.batch)])
-            self._add(kind, case, one.reason, one.reason, one.batch)
+            case = _case(key_in(row), [("reason", row.reason), ("changeset", row.batch)])
+            self._add(kind, case, row.reason, row.reason, row.batch)
+        if len(rows) > READ_MAX:
+            self.left_out.append(f"more parked facts: {command}")
 
     def _withheld(self) -> None:
         command, count = CHECKS["withheld"].fix, self.counts["withheld"] + self.counts["outside-prefixes"]

@@ -173,7 +173,7 @@ _ROWS = (
                 fix="rucio rse attribute set", needs=Needs.KNOWN_RUCIO, doctor="rses"),
     HealthCheck("closed-rse", SLOW, storage.closed_rses,
                 "an unauthenticated client cannot read at a shared RSE",
-                needs=Needs.KNOWN_RUCIO, is_note=True, doctor="reading as a stranger"),
+                needs=Needs.KNOWN_RUCIO, is_note=True, doctor="unauthenticated read"),
     HealthCheck("no-source", SLOW, storage.sourceless_rses,
                 "a rule on foreign data could find no source",
                 needs=Needs.KNOWN_RUCIO, is_note=True, doctor="transfers"),
