@@ -32,7 +32,11 @@ def conflict() -> None:
     """Show merge conflicts, and changes that cannot be written into this Rucio."""
 
 
-@conflict.command("list", epilog=examples("nsync conflict list", "nsync conflict list --all"))
+@conflict.command(
+    "list",
+    short_help="List conflicts and parked facts, and who must act.",
+    epilog=examples("nsync conflict list", "nsync conflict list --all"),
+)
 @click.option(
     "--all", "all_", is_flag=True, help=f"List more than {LISTED_MAX} facts for each reason, and those that only wait."
 )
@@ -56,7 +60,10 @@ def list_(all_: bool, json_: bool) -> None:
         raise SystemExit(exit_codes.ATTENTION)
 
 
-@conflict.command(epilog=examples("nsync conflict show atlas.open:run1", "nsync conflict show 'atlas 12-40'"))
+@conflict.command(
+    short_help="Show those of one DID, scope, RSE or batch in detail.",
+    epilog=examples("nsync conflict show atlas.open:run1", "nsync conflict show 'atlas 12-40'"),
+)
 @click.argument("what", type=forms.NAME)
 @json_option("Print everything as JSON.")
 def show(what: str, json_: bool) -> None:
@@ -128,7 +135,10 @@ def accept(batch: str, partial: bool, dry_run: bool, yes: bool, json_: bool) -> 
         click.echo("accepted: the node writes what fits within 30 s")
 
 
-@conflict.command(epilog=examples("nsync conflict publish 'cms 12-40 left'"))
+@conflict.command(
+    short_help="Publish local data again that another instance removed.",
+    epilog=examples("nsync conflict publish 'cms 12-40 left'"),
+)
 @click.argument("batch", type=forms.NAME)
 @yes_option()
 @json_option()

@@ -74,7 +74,11 @@ def explain(did: str, field: Optional[str], limit: int, json_: bool) -> None:
         click.echo(f"parked here: {fact}\n  {reason}")
 
 
-@click.command("status", epilog=examples("nsync did status atlas.open:run1"))
+@click.command(
+    "status",
+    short_help="Show the state of one DID, here and at the peers.",
+    epilog=examples("nsync did status atlas.open:run1"),
+)
 @click.argument("did", type=forms.DID)
 @_limit_option
 @json_option()

@@ -19,7 +19,11 @@ from nsync.store.comparisons import INCOMPLETE
 STATES = {"public": PUBLIC, "suspended": SUSPENDED}
 
 
-@click.command("list", epilog=examples("nsync did list --home atlas", "nsync did list --here incomplete"))
+@click.command(
+    "list",
+    short_help="List open data, and whether this Rucio has them.",
+    epilog=examples("nsync did list --home atlas", "nsync did list --here incomplete"),
+)
 @click.option("--home", type=forms.NAME, help="Only the scopes of this organisation.")
 @click.option("--scope", type=forms.NAME, help="Only this scope.")
 @click.option("--state", type=click.Choice(tuple(STATES)), help="Only open data in this state.")
@@ -53,7 +57,7 @@ def list_(
         click.echo(f"{one.did}  {one.type.lower()}  {state}  {one.origin}  {one.here}{cause}")
 
 
-@click.command(epilog=examples("nsync did withheld"))
+@click.command(short_help="List what cannot be shared, and why.", epilog=examples("nsync did withheld"))
 @json_option()
 def withheld(json_: bool) -> None:
     """List what this Rucio holds for shared data and cannot share: the DID, the field, the reason,

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from nsync.rucio_bridge.operations.withdrawing import Withdrawn
 
 
-@click.command(epilog=examples("nsync did hide atlas.open:run1"))
+@click.command(short_help="Take a foreign DID out of this Rucio.", epilog=examples("nsync did hide atlas.open:run1"))
 @click.argument("did", type=forms.DID)
 @json_option()
 def hide(did: str, json_: bool) -> None:
@@ -41,7 +41,7 @@ def hide(did: str, json_: bool) -> None:
         click.echo(f"{did} is hidden here; 'nsync did unhide {did}' shows it again")
 
 
-@click.command(epilog=examples("nsync did unhide atlas.open:run1"))
+@click.command(short_help="Show a hidden DID in this Rucio again.", epilog=examples("nsync did unhide atlas.open:run1"))
 @click.argument("did", type=forms.DID)
 @json_option()
 def unhide(did: str, json_: bool) -> None:
@@ -58,7 +58,10 @@ def unhide(did: str, json_: bool) -> None:
         click.echo(f"the node shows {did} again within 30 s")
 
 
-@click.command(epilog=examples("nsync did withdraw atlas.open:run1", "nsync did withdraw --undo atlas.open:run1"))
+@click.command(
+    short_help="Take an own DID out of the shared namespace.",
+    epilog=examples("nsync did withdraw atlas.open:run1", "nsync did withdraw --undo atlas.open:run1"),
+)
 @click.argument("did", type=forms.DID)
 @click.option("--undo", is_flag=True, help="End the withdrawal, so that DID is shared like any other.")
 @json_option()
@@ -91,7 +94,7 @@ def _print_withdrawn(did: str, result: Withdrawn) -> None:
         click.echo(f"the open-data listing of this Rucio still shows it, through {holders}: suspend that, or detach it")
 
 
-@click.command(epilog=examples("nsync did withdrawn"))
+@click.command(short_help="List the withdrawn DIDs.", epilog=examples("nsync did withdrawn"))
 @json_option()
 def withdrawn(json_: bool) -> None:
     """List the DIDs that 'nsync did withdraw' keeps out of the shared namespace.
@@ -105,7 +108,10 @@ def withdrawn(json_: bool) -> None:
         click.echo("\n".join(f"{did}  since {time_of(Stamp(ms, 0))}" for did, ms in found) or "nothing is withdrawn")
 
 
-@click.command(epilog=examples("nsync did kept", "nsync did kept atlas.open:run1"))
+@click.command(
+    short_help="List the copies that replication rules keep.",
+    epilog=examples("nsync did kept", "nsync did kept atlas.open:run1"),
+)
 @click.argument("did", type=forms.DID, required=False)
 @json_option()
 def kept(did: Optional[str], json_: bool) -> None:
@@ -143,7 +149,7 @@ def _print_kept(found: Iterable[KeptFile]) -> None:
             click.echo(f"  {one.did}  at {', '.join(one.rses) or 'no RSE'}  {why}{warning}")
 
 
-@click.command(epilog=examples("nsync did release atlas.open:run1"))
+@click.command(short_help="Release kept copies.", epilog=examples("nsync did release atlas.open:run1"))
 @click.argument("dids", type=forms.DID, nargs=-1, required=True)
 @click.option("--last-copies", is_flag=True, help="Also release what may be the last copy in the federation.")
 @json_option()
