@@ -146,7 +146,7 @@ def test_a_database_from_before_the_release_is_refused_and_not_changed(store_url
 
 
 def test_the_tables_beside_a_rucio_are_upgraded_only_by_its_operator(store_url: str) -> None:
-    install = "import sys; from nsync.store import migrations as m; from nsync.store.sql.stand_alone import open_store"
+    install = "import sys; from nsync.store import migrations as m; from nsync.store.sql.transactions import open_store"
     released.python(released.RELEASED, f"{install}; m.upgrade(open_store(sys.argv[1]))", store_url)
     run(store_url, "CREATE TABLE dids (name INTEGER)")
     with pytest.raises(ConfigError, match="run 'nsync bridge install'"):

@@ -18,6 +18,7 @@ from typing import Any, Callable, Optional
 
 import aiohttp
 import pytest
+import zstandard
 
 from nsync.clocks import monotonic_ms
 from nsync.core.charter.charter import Instance
@@ -563,7 +564,7 @@ async def test_the_client_dials_from_the_address_it_is_given_and_through_no_prox
 async def test_the_client_believes_no_server() -> None:
     """Redirects, encodings, endless answers and compressed bombs end in an error that names the
     peer."""
-    bomb = messages.zstandard.ZstdCompressor().compress(bytes(1 << 28))
+    bomb = zstandard.ZstdCompressor().compress(bytes(1 << 28))
     answers = {
         b"HTTP/1.1 302 Found\r\nLocation: http://127.0.0.1:1/\r\nContent-Length: 0\r\n\r\n": "unexpected answer 302",
         b"HTTP/1.1 200 OK\r\nContent-Encoding: gzip\r\nContent-Length: 0\r\n\r\n": "unexpected answer 200",

@@ -218,7 +218,7 @@ class RequestChecks:
 def _slot(slots: Counter[str], name: str) -> Iterator[None]:
     """Takes one of `slots` for the peer `name`. Raises TransportError if none is free."""
     if slots[name] >= PEER_REQUESTS_MAX or sum(slots.values()) >= REQUESTS_MAX:
-        metrics.LIMIT_HITS.labels("slots").inc()
+        metrics.LIMIT_HITS.labels("places").inc()
         raise TransportError(f"busy with {slots[name]} requests of {name} and {sum(slots.values())} in all")
     slots[name] += 1
     try:
