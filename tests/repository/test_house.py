@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import ast
+import re
 from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
+
+import pytest
 
 import nsync
 
 SOURCE = Path(nsync.__file__).parent
 ROOT = Path(__file__).parents[2]
 MODULES_MAX = 12
+LINES_MAX = 400
 
 
 def _types(path: Path) -> Iterator[str]:
@@ -37,6 +41,39 @@ def test_a_folder_can_be_read_at_a_glance() -> None:
     folders = [SOURCE, *(path for path in SOURCE.rglob("*") if path.is_dir() and path.name != "__pycache__")]
     modules = {str(folder.relative_to(SOURCE)): {path.stem for path in folder.glob("*.py")} for folder in folders}
     assert {name: its for name, its in modules.items() if len(its - {"__init__", "__main__"}) > MODULES_MAX} == {}
+
+
+def test_a_file_is_short_enough_for_one_job() -> None:
+    lines = {
+        str(path.relative_to(SOURCE)): path.read_text(encoding="utf-8").count("\n") for path in SOURCE.rglob("*.py")
+    }
+    assert {name: count for name, count in lines.items() if count > LINES_MAX} == {}
+
+
+@pytest.mark.parametrize(
+    ("pattern", "home"),
+    [
+        (r'option\(\s*"--json"', "cli/options.py"),
+        (r'option\(\s*"--yes"', "cli/options.py"),
+        (r"(?m)^(EXIT_\w+|ATTENTION) = \d", "exit_codes.py"),
+    ],
+)
+def test_what_all_commands_share_is_declared_once(pattern: str, home: str) -> None:
+    found = {
+        str(path.relative_to(SOURCE))
+        for path in SOURCE.rglob("*.py")
+        if re.search(pattern, path.read_text(encoding="utf-8"))
+    }
+    assert found == {home}
+
+
+def test_help_messages_and_manual_use_the_words_of_the_field() -> None:
+    pages = [ROOT / "README.md", *ROOT.glob("docs/**/*.md"), *SOURCE.rglob("*.py"), *SOURCE.glob("cli/dashboard/*.js")]
+    home_made = re.compile(
+        r"\b(mend(s|ed)?|lend(s|ing)?|public\s+hal(f|ves)|(closed|open)\s+key|key\s+is\s+closed|in\s+force)\b", re.I
+    )
+    found = {str(path): match[0] for path in pages if (match := home_made.search(path.read_text(encoding="utf-8")))}
+    assert found == {}
 
 
 def test_examples_import_only_the_package_nsync() -> None:
