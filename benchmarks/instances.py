@@ -136,8 +136,8 @@ def on_sqlite(directory: Path, name: str, shared: Sequence[str] = (), like: Path
     template = like or sqlite_template()
     from tests.support.databases.instances import Instance
 
-    with tempfile.TemporaryDirectory(dir=directory) as place:
-        instance = Instance(template, Path(place), name, shared)
+    with tempfile.TemporaryDirectory(dir=directory) as folder:
+        instance = Instance(template, Path(folder), name, shared)
         yield instance
         instance.close()
 
@@ -191,7 +191,7 @@ def _serving_cpu_s(instance: Any) -> dict[int, float]:
     connections are kept. The file `stat` would count them only in steps of 10 ms."""
     found = {}
     if instance.engine.dialect.name == "postgresql":
-        assert Path("/proc/self/schedstat").exists(), "this kernel does not tell the CPU time of the database"
+        assert Path("/proc/self/schedstat").exists(), "this kernel does not report the CPU time of the database"
         for (pid,) in instance.query("SELECT pid FROM pg_stat_activity WHERE datname = current_database()"):
             with suppress(FileNotFoundError):
                 found[pid] = int(Path(f"/proc/{pid}/schedstat").read_text().split()[0]) / 1e9

@@ -45,7 +45,7 @@ def measure(directory: Path, entries: int) -> Iterator[Row]:
                 def work() -> None:
                     for _ in range(REQUESTS):
                         assert ask(client, token, "GET", PATH).status_code == 200
-                        if token == own:  # a permission is asked for too
+                        if token == own:  # a permission is checked too
                             assert (
                                 ask(client, token, "POST", f"{PATH}/meta/campaign", {"value": "x"}).status_code == 201
                             )
