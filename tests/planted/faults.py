@@ -59,12 +59,14 @@ class Fault(NamedTuple):
 
 
 def function(original: Callable[..., Any], fake: Callable[..., Any]) -> Callable[[Patch], None]:
-    """Returns a function that replaces `original` by `fake` in every module of nsync that has
-    it."""
+    """Returns a function that replaces `original` by `fake` in every module of nsync and of the
+    reference implementation that has it."""
 
     def plant(patch: Patch) -> None:
         found = 0
-        for module in [module for name, module in sys.modules.items() if name.startswith("nsync.")]:
+        for module in [
+            module for name, module in sys.modules.items() if name.startswith(("nsync.", "tests.reference."))
+        ]:
             for name, value in list(vars(module).items()):
                 if value is original:
                     patch.setattr(module, name, fake)
