@@ -62,6 +62,8 @@ MEET_S_MAX = 5.0
 
 APPLY_S = 0.2
 """How often a node that runs once applies what an exchange has brought so far."""
+AUDIT_WAIT_S = 10.0
+"""Limits how long a node that runs once waits for open transactions, such as autovacuum's."""
 PROGRESS_S = 5.0
 """How often the node logs its progress while it is catching up."""
 CHECK_S = 15.0
@@ -167,12 +169,23 @@ class Node:
     async def _once(self) -> list[SyncReport]:
         before = await self.gossip.sync_once()  # first: a restored database gets its own log back from the peers
         await self._work_until_idle()
+        held_up = await self._await_audit()
         await self._compare_all()
         reports = await self._drain(before)
         await self._run_job(lambda: self.bridge.retry_parked(wall_ms()))
         await self._compare_all()
         await self.peer_table_writer.write()
+        if held_up and (held_up := await self._write(self.bridge.held_up_audit)):
+            raise ConfigError(f"not everything is published and applied; run this again. An audit waits: {held_up}")
         return reports
+
+    async def _await_audit(self) -> Optional[str]:
+        """Waits while open transactions hold up an audit. Describes it if they last too long."""
+        end = time.monotonic() + AUDIT_WAIT_S
+        while (held_up := await self._write(self.bridge.held_up_audit)) and time.monotonic() < end:
+            await asyncio.sleep(APPLY_S)
+            await self._work_until_idle()
+        return held_up
 
     async def _compare_all(self) -> None:
         """Compares what is due now. What changes meanwhile is left for the next run."""

@@ -209,6 +209,11 @@ class Bridge:
         """
         return self._worker.step(now_ms, publish_only)
 
+    def held_up_audit(self) -> Optional[str]:
+        """Describes an audit that waits for open transactions; None if none does."""
+        with self.database.quick_read() as tx:
+            return audit.held_up(tx.connection)
+
     # ---- whether public collections are complete
 
     def read_due(self) -> list[Compared]:

@@ -3,16 +3,22 @@ what a peer claims, or how little comes in one round."""
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import closing
 from pathlib import Path
 
 import pytest
+from sqlalchemy import text
 
 import nsync.node.node
+import nsync.node.start
 from nsync.core.charter.charter import Place
 from nsync.core.log.heads import Head, Receipt, StoredSegment
 from nsync.core.namespace.ops import ACKNOWLEDGE
+from nsync.errors import ConfigError
 from nsync.node.config import Settings
+from nsync.rucio_bridge.capture import audit
 from nsync.store.logs import append
 from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Transaction
@@ -22,7 +28,9 @@ from nsync.transport.http.server import Server
 from nsync.transport.ports import AsyncLog
 from tests.support.fixed_keys import KEYS
 from tests.support.network.in_process import on_a_loop
+from tests.support.network.postgres_nodes import places
 from tests.support.nodes import LOOPBACK, Federation, Site, applied
+from tests.support.programs.postgres import Server as PostgresServer
 
 ROOM = 16
 COUNT = 10 * ROOM + 5
@@ -105,10 +113,38 @@ async def test_a_backlog_comes_whole_beside_a_peer_that_boasts(
     assert belle2 is not None
     liar = Listener(Server(bed.charter, belle2, AsyncLog(BoastingLog(belle2.author), None)).app())
     await liar.start(LOOPBACK, bed.ports["belle2"])
-    monkeypatch.setattr(nsync.node.node, "get_engine", lambda: cms.engine)
+    monkeypatch.setattr(nsync.node.start, "get_engine", lambda: cms.engine)
     reports = {report.peer: report for report in await nsync.node.node.Node(settings(cms)).run_once()}
     await liar.stop()
     assert reports["atlas"].pulled == COUNT and not reports["atlas"].error
     assert reports["belle2"].error
     assert applied(cms.path, atlas.author) == COUNT
     served.stop()
+
+
+@pytest.mark.postgres
+@pytest.mark.parametrize("ends", [True, False])
+@on_a_loop
+async def test_it_does_not_end_well_while_an_open_transaction_holds_up_an_audit(
+    bed: Federation,
+    postgres_server: PostgresServer,
+    rucio_on_postgres: str,
+    monkeypatch: pytest.MonkeyPatch,
+    ends: bool,
+) -> None:
+    """After an installation, nothing is applied before the first audit."""
+    with postgres_server.database(template=rucio_on_postgres) as url, closing(places(bed, url, "cms", [], 1)[0]) as cms:
+        monkeypatch.setattr(nsync.node.start, "get_engine", lambda: cms.engine)
+        monkeypatch.setattr(nsync.node.node, "AUDIT_WAIT_S", 60.0 if ends else 0.5)
+        with cms.engine.connect() as other:
+            other.execute(text("SELECT pg_current_xact_id()"))
+            running = asyncio.ensure_future(nsync.node.node.Node(settings(cms)).run_once())
+            if not ends:
+                with pytest.raises(ConfigError, match=r"not everything is published and applied.*session \d+"):
+                    await running
+                return
+            while not (running.done() or cms.bridge.held_up_audit()):
+                await asyncio.sleep(0.05)
+            other.rollback()
+            await running
+            assert audit.pending(other) == []

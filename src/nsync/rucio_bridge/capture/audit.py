@@ -135,6 +135,14 @@ def pending(connection: Connection) -> list[str]:
     return found
 
 
+def held_up(connection: Connection) -> Optional[str]:
+    """Describes an audit that waits for open transactions; None if none does."""
+    for mark in connection.execute(select(schema.audit)):
+        if (transaction := _progress_of(mark).transaction) is not None:
+            return f"{_text_of(mark)}{_waits_for(connection, transaction)}"
+    return None
+
+
 def _text_of(mark: Row[Any]) -> str:
     return _TEXTS.get(mark.reason, str(mark.reason))
 
