@@ -126,7 +126,8 @@ def _print(findings: Differences, repaired: Optional[RepairResult]) -> None:
 
 def _lines(one: Difference) -> Iterable[str]:
     field = f" {one.field}" if one.field else ""
-    yield f"{one.fact}:{field} {one.what} ({one.standing}; {one.owner} decides)"
+    what = "extra row" if one.what == "row too much" else one.what  # JSON keeps the released value
+    yield f"{one.fact}:{field} {what} ({one.standing}; {one.owner} decides)"
     if one.field:
         yield f"  catalogue: {_text(one.catalogue)}"
         yield f"  row:       {_text(one.row)}"

@@ -62,6 +62,15 @@ class StatusReport(NamedTuple):
     """Why the last transactions of running nodes were rolled back."""
 
 
+def has_left(settings: PublicSettings) -> bool:
+    """Tells whether the organisation has left the charter, or this instance has revoked all its
+    keys by leaving."""
+    organisation, keys = settings.charter.organisation(settings.me.organisation), settings.me.keys
+    return (organisation is not None and organisation.has_left) or (
+        bool(keys) and all(one.ends is not None for one in keys)
+    )
+
+
 def read_report(connection: Connection, settings: PublicSettings, now_ms: int, knows_rucio: bool) -> StatusReport:
     """Reads everything from one database. Rucio's own rows are read only with `knows_rucio`.
 
@@ -82,6 +91,7 @@ def read_report(connection: Connection, settings: PublicSettings, now_ms: int, k
         datasets=opendata.count_public_datasets(connection) if knows_rucio else 0,
         waiting=lacking + found.outbox + len(audits),
         tally=comparisons.tally(connection),
+        has_left=has_left(settings),
     )
     return StatusReport(
         summary=summary,

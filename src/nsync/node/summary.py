@@ -69,6 +69,8 @@ class InstanceSummary(NamedTuple):
     """What they have found that needs no attention."""
     tally: Tally = Tally()
     """How the public collections here compare with what their homes hold."""
+    has_left: bool = False
+    """Tells that this instance has left the federation, or was expelled."""
 
     @property
     def exit_code(self) -> int:

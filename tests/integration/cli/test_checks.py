@@ -77,6 +77,12 @@ def test_a_note_changes_neither_the_exit_code_nor_readiness(atlas: Site) -> None
         assert outputs.readiness(subject) == {}
 
 
+def test_an_expulsion_is_not_shown_as_the_wish_of_the_member(atlas: Site) -> None:
+    ROOTS["atlas"].save(atlas.home / "root.key")
+    assert "can never come back" in nsync(atlas, "charter", "expel", "belle2", "--yes").stderr
+    assert nsync(atlas, "approve").stdout.startswith("belle2 is to be EXPELLED, as atlas proposed")
+
+
 def test_readiness_repeats_nothing_that_a_check_has_found(atlas: Site) -> None:
     with atlas.engine.connect() as connection:
         reasons = outputs.readiness(subject_of(atlas, connection, LiveNode("secret error", "secret offset")))

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from rucio.db.sqla.constants import OpenDataDIDState
 
 from nsync.peer_record import PeerRecord
 from nsync.store.peers.peer_table import PeerTable
@@ -138,3 +139,15 @@ def test_a_did_tells_who_said_what_why_it_shows_so_and_how_far_it_has_come(sites
         "there are statements about closed, doi, opendata, project"
         in nsync(cms, "explain", "atlas:d1", "campaign").stderr
     )
+
+
+def test_an_own_did_that_was_never_shared_says_its_state(sites: list[Site]) -> None:
+    atlas, _ = sites
+    atlas.add_scope("atlas.private")
+    for name in ("draft", "suspended"):
+        atlas.publish_dataset("atlas.private", name, files=1)
+    atlas.edit("UPDATE dids_opendata SET state = 'D' WHERE name = 'draft'")
+    atlas.set_open_data("atlas.private", "suspended", state=OpenDataDIDState.SUSPENDED)
+    atlas.work()
+    assert "it is DRAFT" in nsync(atlas, "did", "status", "atlas.private:draft").stderr
+    assert "it is SUSPENDED in this Rucio" in nsync(atlas, "did", "status", "atlas.private:suspended").stderr

@@ -151,7 +151,11 @@ def test_from_the_first_member_to_the_last(members: dict[str, NewMember]) -> Non
     assert cta.shows("cta.open") >= {"c1", "c2", "c3", "c4"}, "its own Rucio stays as it is"
     assert "cta wants to leave" in ska.says("approve")
     assert "is in effect" in ska.says("approve", "cta", "--yes"), "two of three have signed"
-    dune.says("leave", "--yes")
+    assert "that is final" in cta.says("join", ska.invitation(), *cta.described, code=1)
+    said = cta.says("status", code=4)
+    assert said.startswith("this instance has left") and "bridge install" not in said and "key rotate" not in said
+    assert "is in the federation 'opendata', with dune\n" in ska.says("init", "--yes")
+    assert "can never come back" in dune.says("leave", "--yes")
     publishes(dune, "afterwards")
     wait_until(lambda: "dune wants to leave" in ska.says("approve"), ska.said)
     for member in members.values():

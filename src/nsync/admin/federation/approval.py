@@ -41,8 +41,12 @@ class Asked(NamedTuple):
     """Names a proposal that has it; None for a request to join."""
     url: Optional[str] = None
     """Says where the node of a newcomer will answer."""
+    signers: Sequence[str] = ()
+    """Names the organisations that have signed the proposal."""
 
     def __str__(self) -> str:
+        if "left" in self.entry and self.entry["name"] not in self.signers:
+            return f"{self.entry['name']} is to be EXPELLED, as {' and '.join(self.signers) or 'a member'} proposed"
         what = "leave" if "left" in self.entry else f"join, with the scopes {', '.join(self.entry['scopes'])}"
         return f"{self.entry['name']} wants to {self.prefixes or what}"
 
@@ -63,8 +67,7 @@ def approve(
     known, waiting = pending()
     chosen = [_chosen(waiting, name, proposal) for name in organisations]
     for one in chosen:
-        if one.url is not None:
-            dialogue.note(f"{one.entry['name']} will answer at {one.url}")
+        dialogue.note(str(one) if one.url is None else f"{one.entry['name']} will answer at {one.url}")
     made = [_signed_by_others(known, chosen) or amendments.charter_with(known, [one.entry for one in chosen])]
     return stored.states(stored.save(get_engine(), sign(known, made, signing, root_key, dialogue)), made)
 
@@ -79,6 +82,7 @@ def expel(organisation: str, signing: Signing, dialogue: Dialogue) -> list[Docum
     if (unknown := names.no_member(known.charter(), organisation)) is not None:
         raise ConfigError(unknown)
     made = [amendments.charter_with(known, [amendments.leaving(known, organisation, ends)])]
+    dialogue.note(f"Once it is expelled, {organisation} can never come back with this name or its scope prefixes.")
     return stored.states(stored.save(engine, sign(known, made, signing, settings.root_key, dialogue)), made)
 
 
@@ -88,9 +92,10 @@ def _waiting(known: KnownDocuments, requests: Mapping[str, JoinRequest]) -> list
     found: dict[tuple[str, str], Asked] = {}
     for document in (one.document for one in known.proposals if one.document.kind == CHARTER):
         changed, words = amendments.changed_in(document, known), prefixes.proposed_changes(document, known)
+        signers = [one.name for one in known.charter().organisations if not one.roots.isdisjoint(document.signatures)]
         for entry in document.body["organisations"]:
             if entry["name"] in changed:
-                one = Asked(entry, words.get(entry["name"], ""), document.hash.hex()[:ID_DIGITS])
+                one = Asked(entry, words.get(entry["name"], ""), document.hash.hex()[:ID_DIGITS], signers=signers)
                 found[entry["name"], one.prefixes] = one
     found.update({(name, ""): Asked(one.organisation, url=one.url) for name, one in requests.items()})
     return list(found.values())

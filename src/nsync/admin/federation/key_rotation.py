@@ -61,6 +61,7 @@ def rotate(signing: Signing, dialogue: Dialogue, stolen: bool = False, keep: Seq
     positions in `keep`. Without `stolen`, `keep` only adds these positions to revoked keys.
     """
     keys = _Keys(config.read(), signing, dialogue)
+    stored.require_present(stored.known(get_engine()), keys.settings.me.organisation)
     keys.warn_of_unknown(keep)
     if keep and not stolen:
         keys.keep(keep)

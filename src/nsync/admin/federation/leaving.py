@@ -54,16 +54,23 @@ def leave(signing: Signing, dialogue: Dialogue, forget: bool = False) -> Departu
             else "stays with the others"
         )
         dialogue.note(f"What {me.name} has published {fate}.")
+        if is_last := _is_last_instance(settings):
+            dialogue.note(f"{me.organisation} can never come back with this name or its scope prefixes.")
         dialogue.confirm(f"Leave the federation {settings.charter.name!r}?")
         ends = _end_log(settings, bridge, dialogue, forget)
         amendments.close_keys(entry, [one.key for one in me.keys], ends)
         made.append(amendments.manifest_with(known, me.organisation, entry))
-        organisation = settings.charter.organisation(me.organisation)
-        if organisation is not None and all(one.is_closed or one.name == me.name for one in organisation.instances):
+        if is_last:
             made.append(amendments.charter_with(known, [amendments.leaving(known, me.organisation, ends)]))
         known = stored.save(bridge.engine, sign(known, made, signing, settings.root_key, dialogue))
     stored.send(known, [one for one in settings.charter.instances if one.name != me.name and not one.is_closed])
     return Departure(me.name, stored.states(known, made))
+
+
+def _is_last_instance(settings: Settings) -> bool:
+    """Tells whether the organisation has no other instance that signs."""
+    me, organisation = settings.me, settings.charter.organisation(settings.me.organisation)
+    return organisation is not None and all(one.is_closed or one.name == me.name for one in organisation.instances)
 
 
 def _end_log(settings: Settings, bridge: Bridge, dialogue: Dialogue, forget: bool) -> Ends:

@@ -68,6 +68,7 @@ def found(
     site = InstanceSetup(given.directory, dialogue)
     known = site.known()
     site.wanted = wishes(known, given)
+    stored.require_present(known, site.wanted.organisation)
     organisation, made = site.wanted.organisation, list[Document]()
     if not len(known):
         if removed_dois:
@@ -101,6 +102,7 @@ def join(invited: Invitation, given: SiteOptions, signing: Signing, dialogue: Di
     site = InstanceSetup(given.directory, dialogue)
     theirs = _fetch(invited)
     site.wanted = wishes(theirs, given)
+    stored.require_present(theirs, site.wanted.organisation)
     entry = site.organisation(signing)
     amended = _other_prefixes(theirs, site.wanted) if _member(theirs, entry) else []
     made = [*amended, *_manifest(theirs, site, [])]
@@ -165,7 +167,7 @@ def _outcome(site: InstanceSetup, known: KnownDocuments, made: Sequence[Document
             "The prefixes stay as they are until enough members have approved. Your node notifies them, and they run"
             f" 'nsync approve {mine}'"
         )
-    others = [one.name for one in charter.organisations if one.name != mine]
+    others = [one.name for one in charter.organisations if one.name != mine and not one.has_left]
     return Joined(site.wanted.name, charter.name, others, stored.states(known, made), site.files)
 
 

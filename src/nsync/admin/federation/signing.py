@@ -72,8 +72,8 @@ def sign(
     if signing.export is not None:
         write_export(signing.export, known, made)
         raise Exported(
-            f"{signing.export} is written. Where the root key is, run 'nsync charter sign {signing.export.name}', and"
-            " then this command with --import in place of --export"
+            f"{signing.export} is written. Where the root key is, run 'nsync charter sign {signing.export.name}"
+            " --root ROOT_KEY', and then this command with --import in place of --export"
         )
     return _sign_here(known, made, signing.keys(default), dialogue)
 

@@ -69,6 +69,17 @@ def send(known: KnownDocuments, peers: Iterable[Instance]) -> None:
         )
 
 
+def require_present(known: KnownDocuments, organisation: str) -> None:
+    """Raises ConfigError if `organisation` has left the federation, or was expelled."""
+    member = known.charter().organisation(organisation) if len(known) else None
+    if member is not None and member.has_left:
+        raise ConfigError(
+            f"{organisation} has left the federation {known.charter().name!r}, or was expelled, and that is final. To"
+            " come back, run 'nsync bridge remove --tables', remove [nsync] from rucio.cfg, and join with another"
+            " --name and other scope prefixes"
+        )
+
+
 def states(known: KnownDocuments, made: Iterable[Document]) -> list[DocumentState]:
     """Returns the states of the documents `made` among all that are `known`."""
     missing = {one.document.hash: one.missing for one in known.proposals}

@@ -18,7 +18,7 @@ from nsync.core.catalogue.entries import DidEntry
 from nsync.core.catalogue.explain import Explanation
 from nsync.core.catalogue.readings import shown
 from nsync.core.log.heads import Head
-from nsync.core.namespace.keys import Did, Fact, fact_of, key_bytes
+from nsync.core.namespace.keys import PUBLIC, SUSPENDED, Did, Fact, fact_of, key_bytes
 from nsync.errors import NsyncError
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.completeness.verdicts import CurrentVerdicts
@@ -160,6 +160,14 @@ def _why_unknown(tx: RucioTransaction, did: Did) -> str:
     for one in withheld.of(tx.connection, [did]):
         return f"it is withheld: {one}; {one.fix}"
     home, missing = tx.charter.home(did.scope), names.no_did(tx.connection, tx.charter, did)
+    row = tx.rows.read([did]).get(did)
+    if isinstance(row, DidEntry) and tx.charter.is_home(tx.me, did.scope) and row.opendata != PUBLIC:
+        state = "SUSPENDED" if row.opendata == SUSPENDED else "DRAFT, or no open data,"
+        return (
+            f"no statement about {did} is applied here: it is {state} in this Rucio, and was never shared. It is shared"
+            " when it, or a collection that holds it, is PUBLIC, or when its scope is in [nsync] shared_scopes. If that"
+            " is so, 'nsync status' shows why it is not published yet"
+        )
     whose = "the charter delegates its scope to nobody" if home is None else f"its home is {home.name}"
     return (
         f"no statement about {did} is applied here; {whose}. 'nsync status' shows what is not here yet, "

@@ -89,8 +89,9 @@ def _print_withdrawn(did: str, result: Withdrawn) -> None:
     click.echo(f"{did} is withdrawn; the node notifies the peers. 'nsync did withdraw --undo {did}' shares it again")
     if result.holds_shared:
         click.echo("some of its content stays shared: it is in a shared scope, or in other open data")
-    if result.open_here:
-        holders = ", ".join(map(str, result.open_here))
+    if did in map(str, result.open_here):
+        click.echo(f"the open-data listing of this Rucio still shows it: make {did} SUSPENDED")
+    if holders := ", ".join(one for one in map(str, result.open_here) if one != did):
         click.echo(f"the open-data listing of this Rucio still shows it, through {holders}: suspend that, or detach it")
 
 

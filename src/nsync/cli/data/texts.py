@@ -106,8 +106,9 @@ def did_lines(found: DidStatus) -> Iterator[str]:
     """Yields what this instance has of a DID, and what is wrong with it."""
     yield f"shown: {found.shown or 'nothing'}"
     if found.opendata == SUSPENDED:
+        listing = "may still show it here, as rows are parked" if found.parked else "leaves it out"
         yield (
-            "open data: SUSPENDED. Rucio's open-data listing leaves it out, but it is still shared;"
+            f"open data: SUSPENDED. Rucio's open-data listing {listing}, and it is still shared;"
             " 'nsync did withdraw' at its home takes it back"
         )
     yield f"row in Rucio: {'yes' if found.has_row else 'no'}"

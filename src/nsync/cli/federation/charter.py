@@ -90,15 +90,14 @@ def show_charter(json_: bool) -> None:
         for member in one.instances:
             click.echo(f"  {member.name} at {member.url}{f', Rucio at {member.rucio}' if member.rucio else ''}")
             for key in member.keys:
-                click.echo(
-                    f"    {key.key.hex()} {'signs' if key.ends is None else 'revoked, valid up to ' + _up_to(key.ends)}"
-                )
+                click.echo(f"    {key.key.hex()} {'signs' if key.ends is None else _revoked(key.ends)}")
     for proposal in known.proposals:
         click.echo(f"{amendments.title(proposal.document)} waits for signatures: {'; '.join(proposal.missing)}")
 
 
-def _up_to(ends: Sequence[Place]) -> str:
-    return ", ".join(f"{end.seq}:{end.hash.hex()}" for end in ends) or "its beginning"
+def _revoked(ends: Sequence[Place]) -> str:
+    positions = ", ".join(f"{end.seq}:{end.hash.hex()}" for end in ends)
+    return f"revoked, valid up to {positions}" if ends else "revoked, and nothing that it signed is valid"
 
 
 def _content(current: Charter) -> dict[str, Any]:

@@ -21,6 +21,9 @@ def leave(forget: bool, signing: Signing, terminal: Terminal, json_: bool) -> No
     their logs in any case. Nothing changes in this Rucio, except that nothing is captured any more.
     Let the node run until this command has ended.
 
+    With its last instance the organisation leaves. It can never come back with the same name or
+    scope prefixes.
+
     Exit codes: 0 done, 1 failed.
     """
     departure = library.leaving.leave(signing, terminal, forget)

@@ -50,7 +50,10 @@ class Quorum(NamedTuple):
         """Returns `document` with the signatures that it lacks."""
         lacking = [one for one in self.organisations if not has_signed(document, one)]
         texts = [
-            f"{one.name} has {_count(document, one)} valid signatures of the {one.threshold} needed" for one in lacking
+            f"{one.name} has not signed"
+            if one.threshold == 1
+            else f"{one.name} has {_count(document, one)} valid signatures of the {one.threshold} needed"
+            for one in lacking
         ]
         signed = len(self.organisations) - len(lacking)
         count = f"{signed} of the {self.needed} organisations needed have signed {self.what}"

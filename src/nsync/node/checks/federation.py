@@ -16,7 +16,7 @@ from nsync.wording import age
 def node_down(subject: Subject) -> Iterator[Fault]:
     """Finds that no node runs on this database."""
     here = subject.summary
-    if not here.runs:
+    if not here.runs and not here.has_left:
         seen = "it has never run here" if here.seen_s is None else f"last seen {age(here.seen_s)} ago"
         yield Fault(f"the node does not run ({seen})")
 
@@ -63,8 +63,9 @@ def unreached(subject: Subject) -> Iterator[Fault]:
 
 
 def _peers(subject: Subject) -> tuple[PeerSummary, ...]:
-    """Returns the peers. What is known of them is old if no node runs, so there are none then."""
-    return subject.summary.peers if subject.summary.runs else ()
+    """Returns the peers. There are none if no node runs, since what is known of them is old, and
+    none after leaving."""
+    return subject.summary.peers if subject.summary.runs and not subject.summary.has_left else ()
 
 
 # ---- keys, charter and manifests
@@ -73,7 +74,12 @@ def _peers(subject: Subject) -> tuple[PeerSummary, ...]:
 def closed_key(subject: Subject) -> Iterator[Fault]:
     """Finds that nothing is valid that this instance signs."""
     me = subject.settings.me
-    if me.is_closed or subject.settings.charter.key_of(me.author) is None:
+    if subject.has_left:
+        text = (
+            f"{me.name} has left the federation, or was expelled; stop its node. 'nsync charter show' has the details"
+        )
+        yield Fault(text, "nsync bridge remove --tables")
+    elif me.is_closed or subject.settings.charter.key_of(me.author) is None:
         yield Fault("nothing is published: the manifest in effect has revoked the key of this instance")
 
 

@@ -37,7 +37,7 @@ def unknown_schema(subject: Subject) -> Iterator[Fault]:
 
 def missing_triggers(subject: Subject) -> Iterator[Fault]:
     """Finds triggers that are missing or switched off."""
-    if not _is_polled(subject) and (missing := triggers.missing(subject.connection)):
+    if not _is_polled(subject) and (missing := triggers.missing(subject.connection)) and not subject.has_left:
         yield Fault(
             f"what users of this Rucio change is not captured, as {len(missing)} triggers are missing or switched off:"
             f" {some_of(missing)}"

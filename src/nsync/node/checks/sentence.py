@@ -38,6 +38,8 @@ _UNSEEN = ("not-captured", "clock", "closed-key")
 def sentence(here: InstanceSummary) -> str:
     """Returns the sentence."""
     problems = here.problems
+    if here.has_left:
+        return "this instance has left the federation, or was expelled: nothing is published or received"
     if not here.runs:
         first = f"{problems[0].text}: start it with '{problems[0].command}'"
         return " · ".join([first, *_to_do(problems[1:])])

@@ -12,7 +12,7 @@ from sqlalchemy import Connection
 from nsync.errors import ConfigError
 from nsync.node import config
 from nsync.node.config import PublicSettings
-from nsync.node.status_report import StatusReport, read_report
+from nsync.node.status_report import StatusReport, has_left, read_report
 from nsync.node.summary import InstanceSummary
 from nsync.rucio_bridge.host.engine import engine_problem
 from nsync.rucio_bridge.host.schema_version import unknown_schema
@@ -117,6 +117,11 @@ class Subject:
     def report(self) -> StatusReport:
         """Returns what the database holds about logs, peers and data. No check has run for it."""
         return read_report(self.connection, self.settings, self.now_ms, self.schema_problem is None)
+
+    @property
+    def has_left(self) -> bool:
+        """Tells whether this instance is known to have left the federation, or to be expelled."""
+        return self.has(Needs.SETTINGS) and has_left(self.settings)
 
     @cached_property
     def kept(self) -> list[KeptGroup]:

@@ -55,8 +55,9 @@ def kept_rows(subject: Subject) -> Iterator[Fault]:
 def last_copies(subject: Subject) -> Iterator[Fault]:
     """Finds the kept files of which no other instance offers a replica."""
     advice = (
-        "No other instance offers a replica, so this may be the last copy. If the home wants it back, notify it."
-        " Otherwise keep it under a rule of your own, or release it: 'nsync did release'"
+        "No other instance offers a replica, so this may be the last copy. The home has taken the files out,"
+        " perhaps on purpose ('nsync log' shows who and when): ask it. Then keep them under a rule of your own, or"
+        " release them: 'nsync did release'"
     )
     return _kept(subject, lambda group: group.last, advice)
 
