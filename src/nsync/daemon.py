@@ -40,7 +40,7 @@ _MODULE_OF = {"Settings": "nsync.node.config", "SyncReport": "nsync.transport.go
 LOG = logging.getLogger(__name__)
 
 KEY_CHECK_S = 2.0
-"""How often the node looks whether its key file was replaced ('nsync key rotate')."""
+"""Says how often the node looks whether its key file was replaced ('nsync key rotate')."""
 
 
 def run(once: bool = False, sleep_time: Optional[float] = None, bulk: Optional[int] = None) -> list[SyncReport]:

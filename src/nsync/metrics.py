@@ -34,7 +34,7 @@ LIMITS = (
     "bytes",
     "segments",
 )
-"""The limits that are counted. docs/operator/monitoring.md says what each one means."""
+"""Holds the limits that are counted. docs/operator/monitoring.md says what each one means."""
 
 REFUSED_SEGMENTS = Counter("nsync_refused_segments", "Segments that were refused", ["sender"])
 LIMIT_HITS = Counter("nsync_limit_hits", "Connections and requests that were refused because of a limit", ["limit"])
@@ -53,7 +53,7 @@ class FoundByChecks(Collector):
         self.problems: Mapping[str, int] = {}
         self.notes: Mapping[str, int] = {}
         self.collections: Mapping[tuple[str, str], int] = {}
-        """How many public collections there are, by state and cause."""
+        """Says how many public collections there are, by state and cause."""
 
     def clear(self) -> None:
         """Forgets all values. An old 0 would say that all is well."""

@@ -36,12 +36,12 @@ from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Transaction
 
 PULL_BYTES = 8 << 20
-"""How many bytes one step of `pull` copies at most."""
+"""Says how many bytes one step of `pull` copies at most."""
 PAGE_DIDS = 1000
-"""How many DIDs are read at once."""
+"""Says how many DIDs are read at once."""
 
 Name = Union[str, Did]
-"""A DID, or its text "scope:name"."""
+"""Stands for a DID, or its text "scope:name"."""
 
 
 class Namespace:
@@ -49,10 +49,10 @@ class Namespace:
 
     def __init__(self, log: PeerLog, key: Optional[SigningKey] = None, moment: Optional[Transaction] = None) -> None:
         self.log = log
-        """The logs in this database, as peers read and extend them."""
+        """Holds the logs in this database, as peers read and extend them."""
         self._key = key
         self._moment = moment
-        """The transaction that answers all questions from one snapshot. If it is None, each
+        """Holds the transaction that answers all questions from one snapshot. If it is None, each
         question has a transaction of its own."""
         self._opened = ExitStack()
 

@@ -14,31 +14,32 @@ class PeerRecord(NamedTuple):
 
     name: str
     written_ms: int = 0
-    """When this record was written."""
+    """Says when this record was written."""
     contact_ms: Optional[int] = None
-    """When the peer last answered."""
+    """Says when the peer last answered."""
     round_trip_ms: Optional[int] = None
     offset_ms: Optional[int] = None
-    """How far the peer's clock is ahead of the local one; negative if it is behind."""
+    """Says how far the peer's clock is ahead of the local one; negative if it is behind."""
     heads: Optional[tuple[Head, ...]] = None
-    """The ends of its logs, as the peer last reported them; None if it never did."""
+    """Holds the ends of its logs, as the peer last reported them; None if it never did."""
     heads_ms: Optional[int] = None
-    """When the peer reported its heads."""
+    """Says when the peer reported its heads."""
     bytes_in: int = 0
     bytes_out: int = 0
     failures: int = 0
-    """How many attempts have failed in a row."""
+    """Says how many attempts have failed in a row."""
     since_ms: Optional[int] = None
-    """When the first of these attempts failed."""
+    """Says when the first of these attempts failed."""
     next_try_ms: Optional[int] = None
-    """When the peer is tried again, if the last attempt failed."""
+    """Says when the peer is tried again, if the last attempt failed."""
     reason: str = ""
-    """Why the last attempt failed; empty for a healthy peer."""
+    """Says why the last attempt failed; empty for a healthy peer."""
     unreached: str = ""
-    """Why the peer cannot reach this instance, as it reported in its last answer; empty if it
+    """Says why the peer cannot reach this instance, as it reported in its last answer; empty if it
     can."""
     version: Optional[str] = None
-    """The release of nsync that the peer reported in its last answer. It is empty if it reported
-    none, which means 0.2.0; None if it never answered."""
+    """Holds the release of nsync that the peer reported in its last answer. It is empty if it
+    reported none, which means 0.2.0; None if it never answered."""
     compared: Optional[PeerWord] = None
-    """What the peer reported of its comparisons in its last answer; None if it reported nothing."""
+    """Says what the peer reported of its comparisons in its last answer; None if it reported
+    nothing."""

@@ -20,11 +20,11 @@ class CheckResult(NamedTuple):
 
     check: str
     problem: Optional[str]
-    """The cause, and the command that fixes it; None if all is well."""
+    """Holds the cause, and the command that fixes it; None if all is well."""
     is_note: bool = False
-    """Whether the problem needs no attention."""
+    """Tells whether the problem needs no attention."""
     release: Optional[str] = None
-    """The release of Rucio. Only the check `rucio` has it."""
+    """Holds the release of Rucio. Only the check `rucio` has it."""
 
     @property
     def needs_attention(self) -> bool:

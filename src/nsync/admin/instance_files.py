@@ -25,9 +25,9 @@ class InstanceFiles(NamedTuple):
     """Names the files of one instance. All except rucio.cfg lie in one directory."""
 
     config: Path
-    """The rucio.cfg of the server and the daemons."""
+    """Holds the rucio.cfg of the server and the daemons."""
     key: Path
-    """The key that the node signs with."""
+    """Holds the key that the node signs with."""
 
     @property
     def directory(self) -> Path:

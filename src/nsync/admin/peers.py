@@ -64,7 +64,7 @@ class PingResult(NamedTuple):
 
     round_trip_ms: Optional[int]
     offset_ms: Optional[int]
-    """How far the peer's clock is ahead of the local one; negative if it is behind."""
+    """Says how far the peer's clock is ahead of the local one; negative if it is behind."""
     error: Optional[NsyncError]
 
 

@@ -203,8 +203,8 @@ def user_text(error: Exception) -> Optional[str]:
 
 
 _OF_THE_DATABASE = {"OperationalError", "InternalError", "UndefinedTable", "DatabaseException"}
-"""The errors of a database that does not answer, is full, may not be written, or lacks tables.
-Other errors mean that a statement of nsync is wrong."""
+"""Holds the errors of a database that does not answer, is full, may not be written, or lacks
+tables. Other errors mean that a statement of nsync is wrong."""
 
 
 def main() -> None:

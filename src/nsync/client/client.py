@@ -24,7 +24,7 @@ from nsync.rucio_bridge.host import release
 
 INSTANCES = "Nsync-Instances"
 ORIGIN = "nsync_origin"
-"""The attribute of a foreign RSE that names its instance."""
+"""Holds the attribute of a foreign RSE that names its instance."""
 
 
 class NsyncClient(Patient, BaseClient):  # type: ignore[misc]  # Rucio has no types

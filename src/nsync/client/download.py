@@ -28,7 +28,8 @@ from nsync.client.local_names import LocalNames, check_path
 from nsync.client.patience import Patient
 
 Listed = dict[str, Any]
-"""A file as Rucio's download client knows it: `did`, `bytes`, checksums, and `sources`."""
+"""Stands for a file as Rucio's download client knows it: `did`, `bytes`, checksums, and
+`sources`."""
 
 
 class SelectingClient(Patient, Client):  # type: ignore[misc]  # Rucio has no types

@@ -17,7 +17,7 @@ from nsync import __version__
 TRIES_MAX = 20
 """Limits the repetitions of a request. A busy server asks for one second each time."""
 WAIT_S_MAX = 60
-"""A server that asks for a longer wait is not waited for: the user gets its error."""
+"""Holds a server that asks for a longer wait is not waited for: the user gets its error."""
 
 
 class _WhenTold(Retry):  # type: ignore[misc]  # urllib3 1 has no types

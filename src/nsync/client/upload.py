@@ -23,9 +23,9 @@ from nsync.failpoints import failpoint
 LOG = logging.getLogger(__name__)
 
 AT_ONCE = 4
-"""How many files are read or sent at a time."""
+"""Says how many files are read or sent at a time."""
 PART = 10
-"""How many files use one connection. A connection takes longer than a small file."""
+"""Says how many files use one connection. A connection takes longer than a small file."""
 
 File = Mapping[str, Any]
 OnStored = Callable[[int], object]
@@ -43,7 +43,7 @@ class UploadTarget(NamedTuple):
     rse: str
     vo: str
     token: Optional[str]
-    """The token for the storage. Without one, Rucio's protocols use the X.509 proxy."""
+    """Holds the token for the storage. Without one, Rucio's protocols use the X.509 proxy."""
     find_missing: Callable[[], Collection[str]]
     """Returns the files that are not registered at the RSE. Raises an error if one of the names has
     other content now."""

@@ -56,8 +56,8 @@ class Slot(NamedTuple):
     retract: bool
     value: Any
     segment: bytes = b""
-    """The hash of the segment, where the log has another branch at this position. Two clones can
-    sign at the same time."""
+    """Holds the hash of the segment, where the log has another branch at this position. Two clones
+    can sign at the same time."""
 
     @property
     def order(self) -> tuple[Stamp, bytes, int, bytes]:

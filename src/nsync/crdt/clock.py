@@ -10,13 +10,13 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 AHEAD_MS_MAX = 60_000
-"""How far ahead of local time the stamp of a segment may be. A segment beyond it waits until local
-time catches up (R3.7)."""
+"""Says how far ahead of local time the stamp of a segment may be. A segment beyond it waits until
+local time catches up (R3.7)."""
 
 
 STAMP_MAX = 1 << 48
-"""The greatest value of each part of a stamp: the year 10889, and more statements than fit into a
-millisecond."""
+"""Holds the greatest value of each part of a stamp: the year 10889, and more statements than fit
+into a millisecond."""
 
 
 class Stamp(NamedTuple):

@@ -31,14 +31,14 @@ from nsync.transport.gossip import Gossip
 LOG = logging.getLogger(__name__)
 
 QUIET_S = 0.3
-"""How long the node waits after a change before it compares. More changes often follow."""
+"""Says how long the node waits after a change before it compares. More changes often follow."""
 LOOK_S = 5.0
-"""How often it looks without a reason: another process may have marked a collection."""
+"""Says how often it looks without a reason: another process may have marked a collection."""
 
 REASON_CHARS_MAX = 300
-"""How much of the reason of a parked batch a peer is told."""
+"""Says how much of the reason of a parked batch a peer is told."""
 _FOR_AUTHORS = ("must change it", "must correct the replica", "the schema here must allow it")
-"""How the reasons end that ask the author to act."""
+"""Says how the reasons end that ask the author to act."""
 
 RunJob = Callable[[Callable[[], WorkReport]], Awaitable[WorkReport]]
 """Runs a job in the thread that writes."""

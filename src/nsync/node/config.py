@@ -60,26 +60,27 @@ class Settings:
     source_address: Optional[str]
     shared_scopes: tuple[str, ...]
     scope_map: Mapping[str, str]
-    """The scopes of other organisations that have another name in this Rucio, with these names."""
+    """Holds the scopes of other organisations that have another name in this Rucio, with these
+    names."""
     rse_expression: str
     polling: Optional[PollingSettings]
-    """How Rucio's tables are polled for changes; None if triggers capture them."""
+    """Says how Rucio's tables are polled for changes; None if triggers capture them."""
     audit_interval_s: float
-    """How often everything is audited. With 0, this happens only on request."""
+    """Says how often everything is audited. With 0, this happens only on request."""
     sleep_time_s: float
     gossip_interval_s: float
     metrics: Optional[tuple[str, int]]
-    """The address that serves Prometheus metrics; None for no metrics."""
+    """Holds the address that serves Prometheus metrics; None for no metrics."""
     tls: Optional[ssl.SSLContext]
-    """The TLS context for connections from peers; None if a proxy ends TLS, or if all nodes are on
-    this host."""
+    """Holds the TLS context for connections from peers; None if a proxy ends TLS, or if all nodes
+    are on this host."""
     is_new: bool = False
-    """Whether collections of other instances are new to Rucio's transmogrifier, so that local
+    """Tells whether collections of other instances are new to Rucio's transmogrifier, so that local
     subscriptions match them."""
     bulk: int = BULK
-    """How many rows a full audit reads in one transaction."""
+    """Says how many rows a full audit reads in one transaction."""
     private_metadata: tuple[str, ...] = ()
-    """The keys of metadata that never leave this Rucio."""
+    """Holds the keys of metadata that never leave this Rucio."""
     storage: StorageSettings = StorageSettings()  # noqa: RUF009 - a tuple
     egress: EgressProxy = DIRECT
 

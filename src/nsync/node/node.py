@@ -52,22 +52,22 @@ from nsync.transport.ports import AsyncLog
 LOG = logging.getLogger(__name__)
 
 RETRY_PARKED_S = 30.0
-"""How often parked facts are tried again. This is how long an operator waits at most after removing
-the cause."""
+"""Says how often parked facts are tried again. This is how long an operator waits at most after
+removing the cause."""
 FAILED_PAUSE_S = 5.0
-"""How long the node waits after a database error before it tries again."""
+"""Says how long the node waits after a database error before it tries again."""
 
 MEET_S_MAX = 5.0
-"""How long a starting node waits for its peers before it signs."""
+"""Says how long a starting node waits for its peers before it signs."""
 
 APPLY_S = 0.2
-"""How often a node that runs once applies what an exchange has brought so far."""
+"""Says how often a node that runs once applies what an exchange has brought so far."""
 AUDIT_WAIT_S = 10.0
 """Limits how long a node that runs once waits for open transactions, such as autovacuum's."""
 PROGRESS_S = 5.0
-"""How often the node logs its progress while it is catching up."""
+"""Says how often the node logs its progress while it is catching up."""
 CHECK_S = 15.0
-"""How often the checks run for the metrics. Prometheus seldom asks more often."""
+"""Says how often the checks run for the metrics. Prometheus seldom asks more often."""
 
 T = TypeVar("T")
 

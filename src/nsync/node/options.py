@@ -20,11 +20,11 @@ SECTION = "nsync"
 PORT_MAX = 65535
 BULK_MAX = 100_000
 SECONDS_MAX = 86_400
-"""The greatest interval of all options: one day. Anything longer would mean that nsync is switched
-off."""
+"""Holds the greatest interval of all options: one day. Anything longer would mean that nsync is
+switched off."""
 
 _ASKED = {"key", "tls_cert", "tls_key"}
-"""The names of the options for key files, and of all others that were looked for."""
+"""Holds the names of the options for key files, and of all others that were looked for."""
 
 
 def address(name: str, value: str) -> tuple[str, int]:

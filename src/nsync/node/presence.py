@@ -26,7 +26,7 @@ class Presence:
         self._heartbeat_thread = ThreadPoolExecutor(1, "nsync-beat")
         self._heartbeats = Heartbeats(payload)
         self.failure = ""
-        """Why the last transaction was rolled back; empty if it was not."""
+        """Says why the last transaction was rolled back; empty if it was not."""
         self._failure_changed = asyncio.Event()
 
     async def keep_beating(self) -> None:

@@ -42,7 +42,8 @@ WantedBy=multi-user.target
 """
 
 _INHERITED = ("PYTHONPATH", "RUCIO_HOME", "RUCIO_POLICY_PACKAGE", "SSL_CERT_DIR", "SSL_CERT_FILE")
-"""The variables by which the node finds the same policy package and authorities as the command."""
+"""Holds the variables by which the node finds the same policy package and authorities as the
+command."""
 
 _START = (("daemon-reload",), ("reenable", NAME), ("restart", NAME))
 """`reenable` also removes the links that nsync 0.2.0 has made."""

@@ -44,22 +44,22 @@ class StatusReport(NamedTuple):
     logs: dict[str, progress.LogStatus]
     waits: dict[bytes, str]
     clock: Optional[str]
-    """Why the node signs nothing at the moment; None if it may sign."""
+    """Says why the node signs nothing at the moment; None if it may sign."""
     homes: dict[str, HomeStatus]
     progress: Progress
     audits: Sequence[str]
-    """The audits that are to be done."""
+    """Holds the audits that are to be done."""
     damaged: Sequence[Damage]
-    """The damaged segments that a peer has to send again."""
+    """Holds the damaged segments that a peer has to send again."""
     branched: Sequence[BranchedLog]
     returned: Sequence[Returned]
-    """The replicas that a restored Rucio got back, and that no rule protects."""
+    """Holds the replicas that a restored Rucio got back, and that no rule protects."""
     unsigned: Sequence[str]
-    """The proposals that this organisation has signed, and who has yet to sign."""
+    """Holds the proposals that this organisation has signed, and who has yet to sign."""
     documents_wait: bool
-    """Whether a newer charter or manifest is here, and not in effect yet."""
+    """Tells whether a newer charter or manifest is here, and not in effect yet."""
     failures: Sequence[str]
-    """Why the last transactions of running nodes were rolled back."""
+    """Says why the last transactions of running nodes were rolled back."""
 
 
 def has_left(settings: PublicSettings) -> bool:

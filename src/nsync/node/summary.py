@@ -16,17 +16,17 @@ class Problem(NamedTuple):
     """Describes something that an operator should know."""
 
     code: str
-    """What it is, for programs: the code of its check."""
+    """Says what it is, for programs: the code of its check."""
     text: str
-    """What is wrong, with the names and the reason."""
+    """Says what is wrong, with the names and the reason."""
     command: str
-    """The command that fixes it, or shows how."""
+    """Holds the command that fixes it, or shows how."""
     things: int = 1
-    """How many things of this kind there are."""
+    """Says how many things of this kind there are."""
     who: str = ""
-    """The other instance that must act; empty if this one must."""
+    """Holds the other instance that must act; empty if this one must."""
     is_rest: bool = False
-    """Whether it only counts the things that are not named one by one."""
+    """Tells whether it only counts the things that are not named one by one."""
 
 
 class PeerSummary(NamedTuple):
@@ -38,37 +38,37 @@ class PeerSummary(NamedTuple):
     """For how long each exchange with it has failed; None if the last one worked, or there was
     none."""
     reason: str = ""
-    """Why it fails."""
+    """Says why it fails."""
     has_all: bool = True
-    """Whether it has everything that is here, by its last report."""
+    """Tells whether it has everything that is here, by its last report."""
     unreached: str = ""
-    """Why it cannot reach this node; empty if it can."""
+    """Says why it cannot reach this node; empty if it can."""
     is_old: bool = False
-    """Whether it runs nsync 0.2.0, which does not compare."""
+    """Tells whether it runs nsync 0.2.0, which does not compare."""
     compared: Optional[PeerWord] = None
-    """What it has found, if it has applied the same logs as this instance and compared all."""
+    """Says what it has found, if it has applied the same logs as this instance and compared all."""
     parked: Optional[tuple[str, str]] = None
-    """The newest batch of this instance that it has parked, with the reason."""
+    """Holds the newest batch of this instance that it has parked, with the reason."""
 
 
 class InstanceSummary(NamedTuple):
     """Holds what the sentence is made of."""
 
     runs: bool
-    """Whether a node runs."""
+    """Tells whether a node runs."""
     seen_s: Optional[int]
-    """How long ago a node was seen; None if there never was one."""
+    """Says how long ago a node was seen; None if there never was one."""
     peers: tuple[PeerSummary, ...]
     datasets: int
-    """How many public datasets this Rucio has."""
+    """Says how many public datasets this Rucio has."""
     waiting: int
-    """How many ops and captured rows are still to be fetched, applied or published here."""
+    """Says how many ops and captured rows are still to be fetched, applied or published here."""
     problems: tuple[Problem, ...] = ()
-    """What the checks have found, the most serious things first."""
+    """Says what the checks have found, the most serious things first."""
     notes: tuple[Problem, ...] = ()
-    """What they have found that needs no attention."""
+    """Says what they have found that needs no attention."""
     tally: Tally = Tally()
-    """How the public collections here compare with what their homes hold."""
+    """Says how the public collections here compare with what their homes hold."""
     has_left: bool = False
     """Tells that this instance has left the federation, or was expelled."""
 

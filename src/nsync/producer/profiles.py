@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Optional
 
 RELEASES_MAX = 999_999
-"""The highest number of a release. Names give it six digits."""
+"""Holds the highest number of a release. Names give it six digits."""
 
 
 @dataclass(frozen=True)
@@ -47,14 +47,14 @@ class Profile:
     """
 
     scopes: tuple[str, ...]
-    """The scopes of the experiment. Releases lie in the first one."""
+    """Holds the scopes of the experiment. Releases lie in the first one."""
     container: Optional[str]
     dataset: str
-    """The name of the dataset, which may refer to the `{container}`."""
+    """Holds the name of the dataset, which may refer to the `{container}`."""
     file: str
     metadata: Mapping[str, object] = field(default_factory=dict)
     own_dataset: Optional[str] = None
-    """The name of the dataset where the experiment's own policy refuses flat names. There the
+    """Holds the name of the dataset where the experiment's own policy refuses flat names. There the
     container is the record."""
 
     @property

@@ -14,7 +14,7 @@ from typing import Callable, Optional
 from nsync.producer.release import Made, ReleaseOrder, make
 
 ORDERS_A_WORKER = 2
-"""How many orders each worker has: one to carry out, and one that waits."""
+"""Says how many orders each worker has: one to carry out, and one that waits."""
 
 
 @dataclass
@@ -29,7 +29,7 @@ class SiteProgress:
     """Files that this run added."""
     bytes: int = 0
     behind_s: float = 0.0
-    """How much later than planned the last order began."""
+    """Says how much later than planned the last order began."""
 
     def add(self, made: Made) -> None:
         self.releases += 1
@@ -38,7 +38,7 @@ class SiteProgress:
 
 
 OnRelease = Callable[[SiteProgress, ReleaseOrder, Optional[BaseException]], None]
-"""A callback for each order that ended, with the error if it failed."""
+"""Stands for a callback for each order that ended, with the error if it failed."""
 
 
 class Producer:

@@ -31,7 +31,8 @@ from nsync.testbed.snapshot import shared_rows
 from nsync.testbed.supervisor import Say
 
 VISIBLE_TIMEOUT_S = 90
-"""How long the demonstration waits for the instances to agree. Usually they need some seconds."""
+"""Says how long the demonstration waits for the instances to agree. Usually they need some
+seconds."""
 
 POLL_S = 0.1
 
@@ -63,7 +64,7 @@ PUBLIC, SUSPENDED = "P", "S"
 
 SCOPE = "atlas.common"
 SHARE = f"atlas={SCOPE}"
-"""The scope that the testbed must share, in the form of 'nsync testbed up --share'."""
+"""Holds the scope that the testbed must share, in the form of 'nsync testbed up --share'."""
 
 
 class DemoFailed(NsyncError):
@@ -81,17 +82,17 @@ class InstanceResult:
     replicas: int
     conflicts: int
     visible_s: float
-    """The time from PUBLIC in its own database until the release is complete at the last peer. This
-    is the slowest release, without the time of the partition."""
+    """Holds the time from PUBLIC in its own database until the release is complete at the last
+    peer. This is the slowest release, without the time of the partition."""
 
 
 @dataclass(frozen=True)
 class Report:
     rows: tuple[InstanceResult, ...]
     downloaded_files: int
-    """How many files of other instances were downloaded with the correct SHA-256."""
+    """Says how many files of other instances were downloaded with the correct SHA-256."""
     healed_s: float
-    """The time from the end of the partition until the rows are equal everywhere."""
+    """Holds the time from the end of the partition until the rows are equal everywhere."""
 
 
 def run(layout: Layout, file_count: int, say: Say) -> Report:

@@ -22,13 +22,13 @@ from nsync.testbed.process import ProcessId
 from nsync.testbed.programs.postgresql import url
 
 NAMES = ("atlas", "cms", "belle2", "lab4", "lab5", "lab6", "lab7", "lab8", "lab9")
-"""The names of the instances, in order. More than nine Rucio servers are too many for one
+"""Holds the names of the instances, in order. More than nine Rucio servers are too many for one
 machine."""
 
 LOOPBACK = "127.0.0.1"
 
 DATABASES = ("postgresql", "sqlite")
-"""The kinds of databases. The first one is the default if it can run here."""
+"""Holds the kinds of databases. The first one is the default if it can run here."""
 
 POLICIES = ("generic", "experiments")
 """Whose rules for names the instances have. The first one is the default."""
@@ -38,10 +38,10 @@ EXPERIMENTS = {
     "cms": "nsync.testbed.policies.cms",
     "belle2": "nsync.testbed.policies.belle2",
 }
-"""The policy packages of experiments."""
+"""Holds the policy packages of experiments."""
 
 STORAGES = ("https", "files", "xrootd")
-"""How clients can reach the files of an instance. The first one is the default."""
+"""Says how clients can reach the files of an instance. The first one is the default."""
 
 
 @dataclass(frozen=True)
@@ -54,27 +54,29 @@ class RucioInstance:
     server_port: int
     node_port: int
     proxy_port: int
-    """The port in the charter, where peers reach the node. The network behind it can be cut."""
+    """Holds the port in the charter, where peers reach the node. The network behind it can be
+    cut."""
     source_address: str
-    """The loopback address from which the node connects, so that the network knows who calls."""
+    """Holds the loopback address from which the node connects, so that the network knows who
+    calls."""
     storage_type: str = "files"
-    """How clients reach the files: one of STORAGES."""
+    """Says how clients reach the files: one of STORAGES."""
     storage_port: int = 0
-    """The port of the server for the files; 0 if everybody reads them from the disk."""
+    """Holds the port of the server for the files; 0 if everybody reads them from the disk."""
     policy: str = ""
-    """The policy package of Rucio; "" for its generic policy."""
+    """Holds the policy package of Rucio; "" for its generic policy."""
     shared_scopes: tuple[str, ...] = ()
     initialised: bool = False
-    """Whether the database was created completely."""
+    """Tells whether the database was created completely."""
     joined: bool = False
-    """Whether it is in the federation."""
+    """Tells whether it is in the federation."""
     database: Optional[str] = None
-    """The URL of an empty database elsewhere, such as PostgreSQL; None for a SQLite file below
-    `home`."""
+    """Holds the URL of an empty database elsewhere, such as PostgreSQL; None for a SQLite file
+    below `home`."""
     daemons: bool = False
-    """Whether Rucio's daemons run, with the stand-in for FTS."""
+    """Tells whether Rucio's daemons run, with the stand-in for FTS."""
     fts_port: int = 0
-    """The port of the stand-in for FTS; 0 until the daemons run for the first time."""
+    """Holds the port of the stand-in for FTS; 0 until the daemons run for the first time."""
 
     @property
     def fts_url(self) -> str:

@@ -28,7 +28,7 @@ from nsync.rucio_bridge.tables.rse_names import shared_rse
 from nsync.store.sql.long_keys import key_column
 
 SharedRows = dict[str, frozenset[tuple[Any, ...]]]
-"""The rows of each table."""
+"""Stands for the rows of each table."""
 
 
 def _shown(table: str) -> str:
@@ -45,7 +45,7 @@ _FLAGS = ("monotonic", "hidden", "obsolete", "transient")
 _METADATA = ", ".join((*_TEXTS, *_NUMBERS, *(f"coalesce({name}, FALSE)" for name in _FLAGS)))
 
 _OPEN = f"{_shown('o')} JOIN dids_opendata s ON s.scope = o.scope AND s.name = o.name AND s.state <> 'D'"
-"""What a draft has is not shared."""
+"""Says what a draft has is not shared."""
 
 _QUERIES = {
     "scopes": "SELECT s.scope FROM scopes s JOIN nsync_entry e ON e.scope = s.scope",

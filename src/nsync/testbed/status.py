@@ -33,7 +33,7 @@ class InstanceStatus:
 
     name: str
     services: Mapping[str, Service]
-    """The Rucio server, the storage unless it is a directory, the nsync node, and Rucio's
+    """Holds the Rucio server, the storage unless it is a directory, the nsync node, and Rucio's
     daemons if they were asked for. The URL of the daemons is that of the stand-in for FTS."""
     cut: bool
     client_config: str

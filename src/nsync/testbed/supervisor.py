@@ -33,7 +33,7 @@ from nsync.testbed.programs.proxy import Network
 from nsync.testbed.status import answers
 
 STEP_TIMEOUT_S = 120
-"""The time limit for one step of the start. The databases of nine instances take 20 s on two
+"""Holds the time limit for one step of the start. The databases of nine instances take 20 s on two
 cores."""
 
 POLL_S = 0.1
@@ -41,14 +41,14 @@ POLL_S = 0.1
 DEFAULT_COUNT = 3
 
 SERVICES = ("server", "storage", "node", "daemons")
-"""The roles of the children that keep running for each instance. The other roles are steps of the
-start."""
+"""Holds the roles of the children that keep running for each instance. The other roles are steps of
+the start."""
 
 DATABASE = "postgresql"
-"""The role of the database server of all instances."""
+"""Holds the role of the database server of all instances."""
 
 Say = Callable[[str], None]
-"""A callback that prints a line of progress."""
+"""Stands for a callback that prints a line of progress."""
 
 
 class StartFailed(NsyncError):

@@ -28,18 +28,18 @@ from nsync.transport.protocol import messages, sync_plan
 from nsync.transport.pull_claims import PullClaims
 
 PUSH_OPS_MAX = 4096
-"""How many ops are pushed to a peer that could pull: one full segment. A peer that lacks more may
-ask several peers for it at once."""
+"""Says how many ops are pushed to a peer that could pull: one full segment. A peer that lacks more
+may ask several peers for it at once."""
 PUSH_BYTES_MAX = 1 << 18
-"""The size of one push. If the connection breaks, a push is lost as a whole, while a pull keeps
-every complete frame. A push may also bring what the peer is pulling at the same time."""
+"""Holds the size of one push. If the connection breaks, a push is lost as a whole, while a pull
+keeps every complete frame. A push may also bring what the peer is pulling at the same time."""
 
 INVALID_SEGMENTS_MAX = 256
 """After how many invalid segments a pull ends. A single mistake must not stop the rest."""
 
 WAITED_MS_MAX = 20_000
-"""How long one stream waits for room in total. Some batches have arrived before the next byte is
-read, and a sender closes the connection if nothing is read for 30 s (listener.WRITE_S_MAX)."""
+"""Says how long one stream waits for room in total. Some batches have arrived before the next byte
+is read, and a sender closes the connection if nothing is read for 30 s (listener.WRITE_S_MAX)."""
 
 
 class Peer(Protocol):
@@ -49,8 +49,8 @@ class Peer(Protocol):
     def name(self) -> str: ...
 
     documents: Optional[bytes]
-    """The digest of the documents that the peer knows, from its last answer to hello. None if it
-    reported none."""
+    """Holds the digest of the documents that the peer knows, from its last answer to hello. None if
+    it reported none."""
 
     async def exchange_documents(self, digests: Collection[bytes], texts: Sequence[str]) -> messages.Documents:
         """Sends the digests of all documents that are known here and the texts of some that the
@@ -94,21 +94,21 @@ class Exchange:
         self._last_heads = last_heads
         self._claimed: Collection[bytes] = ()
         self._heads: frozenset[Head] = frozenset()
-        """The heads here when they were last read."""
+        """Holds the heads here when they were last read."""
         self._is_stopped = False
         self._waited_ms = 0
         self._pulled_before = 0
-        """The value of `pulled` when the present pull began."""
+        """Holds the value of `pulled` when the present pull began."""
         self._invalid = 0
         self._failure: Optional[NsyncError] = None
         self.answered = False
-        """Whether the peer gave any answer."""
+        """Tells whether the peer gave any answer."""
         self.peer_heads: Optional[Sequence[Head]] = None
-        """The heads that the peer reported in this exchange."""
+        """Holds the heads that the peer reported in this exchange."""
         self.pulled = 0
-        """How many segments from the peer were new here."""
+        """Says how many segments from the peer were new here."""
         self.pushed = 0
-        """How many segments from here were new to the peer."""
+        """Says how many segments from here were new to the peer."""
         self.postponed: Sequence[Head] = ()
         """Heads of the peer that were not pulled from it, because other peers are asked for them,
         or because too many segments wait here."""

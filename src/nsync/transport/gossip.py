@@ -48,24 +48,24 @@ from nsync.transport.pull_claims import CLAIM_MS, PullClaims
 logger = logging.getLogger("nsync.transport.gossip")
 
 INTERVAL_S = 5.0
-"""The usual time between two rounds of anti-entropy."""
+"""Holds the usual time between two rounds of anti-entropy."""
 ASKED_PEERS_MAX = 3
-"""How many peers one round of anti-entropy polls."""
+"""Says how many peers one round of anti-entropy polls."""
 FEW_PEERS = 8
 """Up to this number of peers, an instance has an exchange with all of them when it has published
 something."""
 RELAY_PEERS_MAX = 4
 """With how many peers an instance has an exchange after it has stored segments of others."""
 RELAY_S_MAX = 0.5
-"""The longest delay before segments of others are passed on. Usually their author was faster, and
-the exchange costs one small round trip."""
+"""Holds the longest delay before segments of others are passed on. Usually their author was faster,
+and the exchange costs one small round trip."""
 START_S_PER_PEER = 0.02
-"""The average pause between two first exchanges in a large federation. When the process starts,
-perhaps all others have just started, too."""
+"""Holds the average pause between two first exchanges in a large federation. When the process
+starts, perhaps all others have just started, too."""
 ROOM_S_MIN = 0.25
-"""The shortest time between two attempts to store the same batch."""
+"""Holds the shortest time between two attempts to store the same batch."""
 ROOM_S_MAX = 2.0
-"""How long a stream waits for something to be applied here, when too many segments wait."""
+"""Says how long a stream waits for something to be applied here, when too many segments wait."""
 
 
 Connect = Callable[[], AbstractAsyncContextManager[Callable[[Instance, Meter], Peer]]]
@@ -78,11 +78,11 @@ class SyncReport(NamedTuple):
 
     peer: str
     pulled: int
-    """How many segments from the peer were new here."""
+    """Says how many segments from the peer were new here."""
     pushed: int
-    """How many segments from here were new to the peer."""
+    """Says how many segments from here were new to the peer."""
     error: str
-    """The failure; empty when all went well."""
+    """Holds the failure; empty when all went well."""
 
 
 class Gossip:
@@ -112,14 +112,14 @@ class Gossip:
         self._flood = Flood(me.name, log, rng, lambda name: self._links[name].is_healthy)
         self._claims = PullClaims(lambda: sum(link.is_healthy for link in self._links.values()), self._on_release)
         self._releases = 0
-        """How often claims were released."""
+        """Says how often claims were released."""
         self._relay_timer: Optional[asyncio.TimerHandle] = None
         self._postponed_timer: Optional[asyncio.TimerHandle] = None
         self._applied = asyncio.Event()
         self.all_met = asyncio.Event()
         """Is set when every peer was polled once since `run`, with or without an answer."""
         self.word: Optional[PeerWord] = None
-        """What this instance reports of its comparisons in each answer to hello. The node sets
+        """Says what this instance reports of its comparisons in each answer to hello. The node sets
         it."""
         log.add_listener(self.received)
 

@@ -17,8 +17,8 @@ from nsync.transport.peer_state import Meter, PeerState
 logger = logging.getLogger("nsync.transport.gossip")
 
 FAILURES_UNLOGGED = 1
-"""How many failures in a row are not logged. A node is silent for a moment whenever documents of
-the federation change."""
+"""Says how many failures in a row are not logged. A node is silent for a moment whenever documents
+of the federation change."""
 
 
 class PeerLink:
@@ -29,18 +29,18 @@ class PeerLink:
         self.state = PeerState(peer.name)
         self.meter = Meter()
         self.exchange: Optional[Exchange] = None
-        """The exchange that is running."""
+        """Holds the exchange that is running."""
         self.is_met = False
-        """Whether the peer was polled once since `Gossip.run`, with or without an answer."""
+        """Tells whether the peer was polled once since `Gossip.run`, with or without an answer."""
         self.busy = asyncio.Lock()
         self.woken = asyncio.Event()
         self.reset = asyncio.Event()
         """Ends the back-off."""
         self.is_whole_due = False
-        """Whether the next exchange is a whole one. Otherwise only `told` and `postponed` are
+        """Tells whether the next exchange is a whole one. Otherwise only `told` and `postponed` are
         pulled."""
         self.told: Sequence[Head] = ()
-        """The heads that the peer has announced since the last exchange."""
+        """Holds the heads that the peer has announced since the last exchange."""
         self.postponed: Sequence[Head] = ()
         """Heads of the peer that were left to other peers."""
 

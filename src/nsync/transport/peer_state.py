@@ -38,33 +38,33 @@ from nsync.core.log.heads import Head, PeerWord
 from nsync.peer_record import PeerRecord
 
 BACKOFF_MS_MIN = 100
-"""The shortest pause: a peer that refuses connections must not be called in a loop."""
+"""Holds the shortest pause: a peer that refuses connections must not be called in a loop."""
 
 BACKOFF_MS_FIRST = 1_000
-"""The longest possible pause after the first failure."""
+"""Holds the longest possible pause after the first failure."""
 BACKOFF_MS_MAX = 60_000
-"""The longest possible pause. A peer that works again is found within a minute, even if it cannot
-reach this instance."""
+"""Holds the longest possible pause. A peer that works again is found within a minute, even if it
+cannot reach this instance."""
 
 CALLED_MS_MIN = 10_000
-"""The time between two tries of a peer that sends requests and does not answer any."""
+"""Holds the time between two tries of a peer that sends requests and does not answer any."""
 
 SIGN_AHEAD_MS_MAX = 30_000
-"""How far the clock here may be ahead of the median of the peers' clocks. Beyond that nothing is
-signed (R3.7)."""
+"""Says how far the clock here may be ahead of the median of the peers' clocks. Beyond that nothing
+is signed (R3.7)."""
 
 CLOCK_HEADER = "Nsync-Time"
-"""The header of every answer that has the wall time of the server, in ms since 1970."""
+"""Holds the header of every answer that has the wall time of the server, in ms since 1970."""
 
 SAMPLES = 5
-"""How many answers the median of a peer's clock is made of. One slow or wrong answer changes
+"""Says how many answers the median of a peer's clock is made of. One slow or wrong answer changes
 nothing."""
 
 CLOCK_MS_MAX = 1 << 48
-"""The greatest time that a peer may report. Stamps have the same limit."""
+"""Holds the greatest time that a peer may report. Stamps have the same limit."""
 
 CLOCK_AGE_MS_MAX = 600_000
-"""How long a peer's clock is used after its last answer."""
+"""Says how long a peer's clock is used after its last answer."""
 
 
 @dataclass(frozen=True)
@@ -74,19 +74,19 @@ class PeerState:
     name: str
     last_contact_ms: Optional[int] = None
     failures: int = 0
-    """The number of failures in a row."""
+    """Holds the number of failures in a row."""
     since_ms: Optional[int] = None
-    """When this row of failures began."""
+    """Says when this row of failures began."""
     next_try_ms: int = 0
     reason: str = ""
-    """The reason of the last failure; empty for a healthy peer."""
+    """Holds the reason of the last failure; empty for a healthy peer."""
     silent: bool = False
-    """Whether the peer gave no answer at all at the last failure."""
+    """Tells whether the peer gave no answer at all at the last failure."""
     called_ms: Optional[int] = None
-    """When a request of this peer last ended a pause in this row of failures."""
+    """Says when a request of this peer last ended a pause in this row of failures."""
     is_unreachable: bool = False
-    """Whether the peer has called since these failures began, and gave no answer afterwards. So it
-    runs, and its URL does not lead to it."""
+    """Tells whether the peer has called since these failures began, and gave no answer afterwards.
+    So it runs, and its URL does not lead to it."""
 
     def answered(self, now_ms: int) -> PeerState:
         return replace(self, last_contact_ms=now_ms)
@@ -126,16 +126,17 @@ class Meter:
         self.round_trip_ms: Optional[int] = None
         self.heads: Optional[tuple[Head, ...]] = None
         self.unreached = ""
-        """Why the peer cannot reach this instance, as it reported in its last answer; empty if it
-        can."""
+        """Says why the peer cannot reach this instance, as it reported in its last answer; empty if
+        it can."""
         self.version: Optional[str] = None
-        """The release that the peer reported in its last answer to hello (PeerRecord.version)."""
+        """Holds the release that the peer reported in its last answer to hello
+        (PeerRecord.version)."""
         self.compared: Optional[PeerWord] = None
-        """What the peer reported of its comparisons in that answer."""
+        """Says what the peer reported of its comparisons in that answer."""
         self._heads_ms = 0
         self._clock_ms = 0
         self._ahead_ms: deque[int] = deque(maxlen=SAMPLES)
-        """The peer's wall time minus the steady time here, for each of the last answers."""
+        """Holds the peer's wall time minus the steady time here, for each of the last answers."""
 
     def count_bytes(self, received: int, sent: int) -> None:
         """Adds bytes that came from the peer and bytes that went to it."""

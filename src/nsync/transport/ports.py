@@ -65,11 +65,12 @@ class SegmentLog(Protocol):
 
 
 OnReceived = Callable[[], None]
-"""A callback for new segments or documents from elsewhere, called on the event loop when they are
-durable. It must not block."""
+"""Stands for a callback for new segments or documents from elsewhere, called on the event loop when
+they are durable. It must not block."""
 
 OnBatch = Callable[[Sequence[bytes]], Awaitable[bool]]
-"""A callback for one batch of pulled frames. It returns True when it wants the next batch."""
+"""Stands for a callback for one batch of pulled frames. It returns True when it wants the next
+batch."""
 
 
 class AsyncLog:

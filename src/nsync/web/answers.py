@@ -21,11 +21,12 @@ from nsync.web.guests import Guest, reading
 from nsync.web.rights import DidName, Rights
 
 LINES = 500
-"""How many lines of an answer are checked together."""
+"""Says how many lines of an answer are checked together."""
 
 _SHARED = {"scope", "name", "did_type", "is_open", "bytes", "length", "md5", "adler32", "closed_at", "is_archive"}
 PRIVATE = {column.name for column in DIDS.c} - _SHARED - {*COLUMNS, *FLAGS, *fields.METADATA}
-"""The columns of a DID that concern only this instance, such as the account and the expiry date."""
+"""Holds the columns of a DID that concern only this instance, such as the account and the expiry
+date."""
 
 Chunks = Iterable[bytes]
 Filter = Callable[[Guest, Chunks], Iterator[bytes]]

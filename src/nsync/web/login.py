@@ -24,7 +24,7 @@ from nsync.web.storage import token_forms
 
 TOKEN, EXPIRES, ACCOUNT = "X-Rucio-Auth-Token", "X-Rucio-Auth-Token-Expires", "X-Rucio-Auth-Account"
 WHY_JWT = "Nsync-Why-Jwt"
-"""The header that says why a token is not opaque. `nsync login` shows it."""
+"""Holds the header that says why a token is not opaque. `nsync login` shows it."""
 
 
 def log_in(instance: str, account: str, method: str) -> flask.Response:

@@ -47,10 +47,10 @@ VERBS = {
     "set_metadata": "meta",
     "set_metadata_bulk": "meta",
 }
-"""The verb that a grant must have for each action of Rucio."""
+"""Holds the verb that a grant must have for each action of Rucio."""
 
 _READS = "get_local_account_usage"
-"""The only permission that Rucio asks for on a path where guests read. It is their own
+"""Holds the only permission that Rucio asks for on a path where guests read. It is their own
 account's."""
 _NEVER = ("skip_availability_check", "get_signed_url")
 """Actions that Rucio asks about during other requests. Guests can never do them."""

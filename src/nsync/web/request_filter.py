@@ -39,7 +39,8 @@ from nsync.web.routes import ROUTES, Route
 LOG = logging.getLogger(__name__)
 
 BODY_BYTES_MAX = 10 << 20
-"""How long the body of a guest's request may be. 1000 files fit, which is Rucio's own limit."""
+"""Says how long the body of a guest's request may be. 1000 files fit, which is Rucio's own
+limit."""
 
 _UNCHECKED = ("/auth/", "/nsync/")
 """Paths whose requests are not checked here. A client that logs in again also sends its old token.

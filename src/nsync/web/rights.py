@@ -45,7 +45,8 @@ _DIDS, _SHARED = models.DataIdentifier, schema.shared.c
 
 
 EXPRESSION_CHARS_MAX = 1000
-"""How long an RSE expression may be. Rucio needs a minute for one of some hundred kilobytes."""
+"""Says how long an RSE expression may be. Rucio needs a minute for one of some hundred
+kilobytes."""
 
 
 class DidName(NamedTuple):
@@ -169,11 +170,12 @@ class Call:
 
     rights: Rights
     args: Mapping[str, Any]
-    """The parts of the path."""
+    """Holds the parts of the path."""
     body: Any
-    """The JSON of the request. A check can replace it, for example to leave out private RSEs."""
+    """Holds the JSON of the request. A check can replace it, for example to leave out private
+    RSEs."""
     answer: Optional[flask.Response] = None
-    """The whole answer, if the check has made it. Then Rucio does not get the request."""
+    """Holds the whole answer, if the check has made it. Then Rucio does not get the request."""
 
     @property
     def did(self) -> DidName:

@@ -33,11 +33,11 @@ class Route:
 
     check: Callable[[Call], None]
     fields: Optional[Collection[str]] = ()
-    """The query parameters of a GET, or the fields of the JSON otherwise, that Rucio may get. None
-    if the check answers itself."""
+    """Holds the query parameters of a GET, or the fields of the JSON otherwise, that Rucio may get.
+    None if the check answers itself."""
     writes: bool = False
     filters: Mapping[str, Filter] = field(default_factory=dict)
-    """The filter for each content type."""
+    """Holds the filter for each content type."""
 
     def allowed(self, given: Mapping[str, Any]) -> dict[str, Any]:
         """Returns what Rucio may get of the parameters or fields `given`. Raises AccessDenied if a
@@ -97,7 +97,7 @@ def _search(call: Call) -> None:
 # ---- the table
 
 _IGNORED = ("ignore_availability", "notify", "priority")
-"""What Rucio's client says in each rule. Guests get the defaults."""
+"""Says what Rucio's client says in each rule. Guests get the defaults."""
 _ID = re.compile(r"[0-9a-f]{32}")
 _LINES = {"application/x-json-stream": answers.lines, "application/json": answers.lines}
 _RULES = dict.fromkeys(_LINES, answers.rules)

@@ -23,11 +23,12 @@ from nsync.web.rights import Call, DidName, dids_in, objects_in
 _DID = models.DataIdentifier
 
 RULE = frozenset(("account", "copies", "rse_expression", "grouping", "lifetime", "activity", "comment"))
-"""What a guest can say about a rule."""
+"""Says what a guest can say about a rule."""
 FILE = frozenset(("scope", "name", "type", "bytes", "adler32", "md5", "meta", "state", "account"))
-"""What a guest can say about a file. `pfn` is missing: the RSE decides where the file is stored."""
+"""Says what a guest can say about a file. `pfn` is missing: the RSE decides where the file is
+stored."""
 OWN_COLUMNS = {"lifetime", "guid", *DIDS.c.keys()} - (FILTERS - {"name", "length", "bytes", "created_at"})
-"""The metadata that only this instance or Rucio itself can set."""
+"""Holds the metadata that only this instance or Rucio itself can set."""
 
 
 # ---- DIDs

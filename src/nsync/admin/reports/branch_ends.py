@@ -40,11 +40,11 @@ class BranchEnd(NamedTuple):
 
     end: Place
     since_ms: int
-    """The stamp of the first op that only this branch has."""
+    """Holds the stamp of the first op that only this branch has."""
     ops: int
-    """How many ops only this branch has."""
+    """Says how many ops only this branch has."""
     about: tuple[str, ...]
-    """The first DIDs and other facts that these ops name."""
+    """Holds the first DIDs and other facts that these ops name."""
     signed_here: bool
 
     def __str__(self) -> str:

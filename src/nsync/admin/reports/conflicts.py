@@ -28,13 +28,14 @@ class Party(Flag):
     """Names an instance by its part in a conflict."""
 
     LOSER = auto()
-    """The instance whose statement was overruled."""
+    """Holds the instance whose statement was overruled."""
     WINNER = auto()
     HOME = auto()
-    """The instances of the home of the DID; for an attachment, of the collection."""
+    """Holds the instances of the home of the DID; for an attachment, of the collection."""
     HOME_OF_CHILD = auto()
     LINKER = auto()
-    """The instances that made an attachment. The texts of these conflicts name no instance."""
+    """Holds the instances that made an attachment. The texts of these conflicts name no
+    instance."""
 
 
 RESOLVED_BY = {
@@ -63,7 +64,7 @@ class OpenConflict(NamedTuple):
     key: Key
     conflict: Conflict
     who: tuple[str, ...]
-    """The instances of which one must act. It is empty if all that could have left."""
+    """Holds the instances of which one must act. It is empty if all that could have left."""
 
     @property
     def subject(self) -> str:

@@ -53,7 +53,7 @@ class DidFilter(NamedTuple):
     here: Optional[str] = None
     """One of HERE."""
     everything: bool = False
-    """Whether files are wanted too, and DIDs that are shared and not open."""
+    """Tells whether files are wanted too, and DIDs that are shared and not open."""
 
 
 class ListedDid(NamedTuple):
@@ -65,11 +65,11 @@ class ListedDid(NamedTuple):
     """PUBLIC or SUSPENDED; None if it is only shared."""
     home: Optional[str]
     origin: str
-    """The instance that stated first that it exists."""
+    """Holds the instance that stated first that it exists."""
     here: str
     """One of HERE."""
     cause: str = ""
-    """Why it is not complete, for programs."""
+    """Says why it is not complete, for programs."""
     why: str = ""
 
 

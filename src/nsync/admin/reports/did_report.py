@@ -45,7 +45,7 @@ class DidLog(NamedTuple):
     did: Did
     statements: list[StatementReport]
     cut: bool
-    """Whether there are older ones."""
+    """Tells whether there are older ones."""
 
     def as_json(self) -> dict[str, Any]:
         """Returns what `nsync log --json` prints."""
@@ -90,7 +90,7 @@ class DidStatus(NamedTuple):
     verdict: Optional[Verdict]
     withheld: list[Withheld]
     cut: bool
-    """Whether there are older changesets."""
+    """Tells whether there are older changesets."""
 
     def as_json(self) -> dict[str, Any]:
         """Returns what `nsync did status --json` prints."""

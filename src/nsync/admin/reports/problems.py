@@ -61,14 +61,14 @@ class ProblemKind(NamedTuple):
     """Describes what the cases of one group have in common."""
 
     code: str
-    """The code of the check."""
+    """Holds the code of the check."""
     who: tuple[str, ...]
-    """The instances of which one must act; empty if nobody must."""
+    """Holds the instances of which one must act; empty if nobody must."""
     title: str
     command: str = ""
-    """The command that lists all cases, or that fixes them."""
+    """Holds the command that lists all cases, or that fixes them."""
     rule: str = ""
-    """The merge rule that decided; only for conflicts."""
+    """Holds the merge rule that decided; only for conflicts."""
 
 
 @dataclass
@@ -76,16 +76,17 @@ class Case:
     """Describes one thing that is wrong."""
 
     subject: str
-    """The DID, scope or RSE that is concerned; empty if the text names it."""
+    """Holds the DID, scope or RSE that is concerned; empty if the text names it."""
     lines: Sequence[tuple[str, str]]
-    """What is wrong, and what to do: texts with their labels."""
+    """Says what is wrong, and what to do: texts with their labels."""
     is_did: bool = False
     command: str = ""
-    """The command that fixes it, if it is not that of its group."""
+    """Holds the command that fixes it, if it is not that of its group."""
     alike: int = 0
-    """How many more such problems the subject has, or how many more facts have this reason."""
+    """Says how many more such problems the subject has, or how many more facts have this reason."""
     incomplete: dict[str, list[str]] = field(default_factory=dict)
-    """The collections that it leaves incomplete, each with the instances at which they are."""
+    """Holds the collections that it leaves incomplete, each with the instances at which they
+    are."""
 
 
 class Problems(NamedTuple):
@@ -93,7 +94,7 @@ class Problems(NamedTuple):
 
     groups: dict[ProblemKind, list[Case]]
     left_out: list[str]
-    """What was not read, since there is too much of it."""
+    """Says what was not read, since there is too much of it."""
 
     def to_do(self) -> Counter[str]:
         """Returns on how many cases each instance must or can act."""
@@ -114,11 +115,12 @@ class _Grouping:
         self.groups: dict[ProblemKind, dict[str, Case]] = {}
         self.left_out: list[str] = []
         self.covered: set[str] = set()
-        """The codes of the checks whose problems are in the groups already."""
+        """Holds the codes of the checks whose problems are in the groups already."""
         self.causes: dict[tuple[str, str], Case] = {}
-        """The cases by cause, and by their subject or a text with which a verdict names them."""
+        """Holds the cases by cause, and by their subject or a text with which a verdict names
+        them."""
         self.tasks: dict[tuple[str, str], Case] = {}
-        """The cases by an instance that must act, and their subject."""
+        """Holds the cases by an instance that must act, and their subject."""
 
     def run(self) -> Problems:
         self._conflicts()

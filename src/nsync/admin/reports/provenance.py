@@ -37,7 +37,7 @@ class StatementReport(NamedTuple):
     about: Key
     said: str
     standing: str
-    """Whether it is effective, waits, void or superseded."""
+    """Tells whether it is effective, waits, void or superseded."""
     why: str
 
 
@@ -46,10 +46,10 @@ class DidHistory(NamedTuple):
 
     positions: tuple[LogPosition, ...]
     keys: tuple[Key, ...]
-    """The keys of their statements: the DID, its attributes, and its attachments, constituents and
-    replicas."""
+    """Holds the keys of their statements: the DID, its attributes, and its attachments,
+    constituents and replicas."""
     cut: bool
-    """Whether there are older ops."""
+    """Tells whether there are older ops."""
 
 
 def did_history(state: Catalogue, did: Did, newest: int) -> DidHistory:
@@ -126,11 +126,11 @@ class InstanceProgress(NamedTuple):
     """Tells how far an instance is with the changesets that have statements about a DID."""
 
     said: int
-    """How many of them are its own."""
+    """Says how many of them are its own."""
     has: Optional[int]
-    """How many of them the instance reported to have; None if it reported nothing."""
+    """Says how many of them the instance reported to have; None if it reported nothing."""
     saw: int
-    """How many of them are in the past of its newest changeset that is here."""
+    """Says how many of them are in the past of its newest changeset that is here."""
 
 
 class DidProgress(NamedTuple):
@@ -139,7 +139,7 @@ class DidProgress(NamedTuple):
 
     changesets: int
     acknowledged: int
-    """How many of them the home has made itself, or has seen."""
+    """Says how many of them the home has made itself, or has seen."""
     instances: Mapping[str, InstanceProgress]
 
 

@@ -37,10 +37,10 @@ class BatchReport(NamedTuple):
     """Describes a parked batch."""
 
     waits: dict[str, int]
-    """How many facts of each kind it has."""
+    """Says how many facts of each kind it has."""
     since: str
     accept: str
-    """What accepting it would do, as far as this is known without trying it."""
+    """Says what accepting it would do, as far as this is known without trying it."""
 
 
 class Unresolved:
@@ -52,7 +52,7 @@ class Unresolved:
         self.instance = tx.me.name
         self.conflicts = conflicts.listing(tx, name)
         self.batches = self._counts()
-        """How many of these facts each batch has, the oldest batch first."""
+        """Says how many of these facts each batch has, the oldest batch first."""
 
     def __bool__(self) -> bool:
         return bool(self.conflicts or self.batches)

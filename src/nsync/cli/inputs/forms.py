@@ -25,7 +25,7 @@ from nsync.core.namespace.keys import Did
 
 PORT_MAX = 65535
 CHARS_MAX = 4096
-"""The length of a path on Linux. No name of Rucio or nsync is as long."""
+"""Holds the length of a path on Linux. No name of Rucio or nsync is as long."""
 
 _HOST = re.compile(r"(?:[A-Za-z0-9_-]{1,63}\.)*[A-Za-z0-9_-]{1,63}\.?")
 _TIMES = [
@@ -218,7 +218,7 @@ def _place(text: str) -> Place:
 
 
 NAME = Form("name", str)
-"""A name of something that exists. The command looks it up, with `names`."""
+"""Holds a name of something that exists. The command looks it up, with `names`."""
 DID = Form("did", _did)
 URL = Form("url", _url)
 ADDRESS = Form("address:port", _address)

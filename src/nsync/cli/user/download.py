@@ -18,7 +18,7 @@ from nsync.cli.options import examples, json_option
 from nsync.cli.output import as_json, fail
 
 AT_ONCE = 4
-"""How many files are fetched at a time."""
+"""Says how many files are fetched at a time."""
 
 
 @click.command(

@@ -24,8 +24,8 @@ from nsync.wording import choices
 _TOKEN = "X-Rucio-Auth-Token"  # noqa: S105 - the name of a header
 _WHY_JWT = "Nsync-Why-Jwt"
 _SAVED = "nsync"
-"""The section of a configuration from `nsync login`. It names the user's own configuration and
-account."""
+"""Holds the section of a configuration from `nsync login`. It names the user's own configuration
+and account."""
 
 
 @click.command(epilog=examples('eval "$(nsync login atlas)"', 'eval "$(nsync login)"'))

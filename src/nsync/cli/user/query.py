@@ -25,7 +25,7 @@ SHOW = {
     "metadata": "get_metadata",
     "replicas": "list_replicas",
 }
-"""What can be shown of one DID, with the client's verb for it."""
+"""Says what can be shown of one DID, with the client's verb for it."""
 
 
 @click.command(

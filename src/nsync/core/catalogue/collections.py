@@ -39,7 +39,7 @@ CLOSED_RULE = "only its home changes what a closed collection holds"  # R6.2
 CYCLE_RULE = "a container cannot contain itself, directly or through others"  # R6.3
 
 CHILD_TYPES = {DATASET: (FILE,), CONTAINER: (DATASET, CONTAINER), FILE: ()}
-"""The types that a DID of each type may hold."""
+"""Holds the types that a DID of each type may hold."""
 
 _PLURALS = {DATASET: "datasets", CONTAINER: "containers"}
 
@@ -48,9 +48,9 @@ class Candidate(NamedTuple):
     """Holds an attachment that every rule about it alone shows."""
 
     statement: Slot
-    """The statement that gives the attachment its key among others."""
+    """Holds the statement that gives the attachment its key among others."""
     holds: str
-    """The type of its child."""
+    """Holds the type of its child."""
 
 
 def type_conflict(edge: Attachment, parent: Identity, child: Identity) -> Optional[Conflict]:
@@ -65,10 +65,10 @@ class ClosedCollection(NamedTuple):
     """Tells what closed a collection, and what its home has seen of its content."""
 
     closed_by: Slot
-    """The newest statement that closes it: a close, or an open-data state."""
+    """Holds the newest statement that closes it: a close, or an open-data state."""
     home_statements: Sequence[Slot]
-    """The statements of its home about open and closed. An attachment is accepted if one of them
-    had seen it."""
+    """Holds the statements of its home about open and closed. An attachment is accepted if one of
+    them had seen it."""
 
 
 def closed_collection(

@@ -44,24 +44,25 @@ from nsync.core.namespace.keys import (
 from nsync.core.namespace.storage import shown_storage
 
 VERSION = 4
-"""The version of the rules. A catalogue that was derived by other rules must be derived again."""
+"""Holds the version of the rules. A catalogue that was derived by other rules must be derived
+again."""
 
 _OF_RSES = (fields.STORAGE, fields.PROTOCOLS, fields.ATTRIBUTES)
 
 UNREAD_FIELDS = {2: (fields.LARGE_PREFIX, fields.INVENTORY, *_OF_RSES), 3: _OF_RSES}
-"""The earlier versions of the rules that differ from this one only by fields that they did not
-read, or read otherwise, with the beginnings of these fields. Only facts with such fields must be
-derived again."""
+"""Holds the earlier versions of the rules that differ from this one only by fields that they did
+not read, or read otherwise, with the beginnings of these fields. Only facts with such fields must
+be derived again."""
 
 CHANGED_KEYS_MAX = 1 << 14
-"""How many keys are derived together. A revocation may touch everything that a grantee ever
+"""Says how many keys are derived together. A revocation may touch everything that a grantee ever
 stated."""
 
 MARK_RULE = "of concurrent statements about a scope, 'not attachable' wins"  # R5.5
 
 _LINKS = (fields.ATTACHMENT, fields.CONSTITUENT, fields.REPLICA)
 _CLOSING = (fields.CLOSED, fields.OPENDATA)
-"""The fields that decide whether a collection is closed."""
+"""Holds the fields that decide whether a collection is closed."""
 
 
 def derive(state: State, reader: SlotReader, changed_keys: Collection[Key]) -> Derived:

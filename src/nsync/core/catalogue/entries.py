@@ -45,7 +45,8 @@ class DidEntry(NamedTuple):
     meta: tuple[tuple[str, Any], ...] = ()
     content: str = ""
     inventory: Optional[fields.Inventory] = None
-    """What the Rucio of its home holds in this public collection, if the home has stated that."""
+    """Says what the Rucio of its home holds in this public collection, if the home has stated
+    that."""
 
     def stated(self) -> dict[str, Any]:
         """Returns the value of each field that a row of Rucio stands for, and that has one. A flag
@@ -64,7 +65,7 @@ class DidEntry(NamedTuple):
 
 
 _STATED = slice(2, 10)
-"""The fields of a DidEntry from `closed` to `obsolete`. They have the names of their keys."""
+"""Holds the fields of a DidEntry from `closed` to `obsolete`. They have the names of their keys."""
 
 
 class AttachmentEntry(NamedTuple):
@@ -120,8 +121,8 @@ class Conflict(NamedTuple):
     loser: str
     resolve: str
     stamps: str = ""
-    """When the statements were made, by their authors' clocks: `winner …, loser …`. The winner is
-    left out if it is not a single statement."""
+    """Says when the statements were made, by their authors' clocks: `winner …, loser …`. The winner
+    is left out if it is not a single statement."""
 
 
 def stamps_of(winner: Optional[Slot], loser: Slot) -> str:

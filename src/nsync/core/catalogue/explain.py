@@ -33,7 +33,7 @@ decides."""
 
 
 SUPERSEDED = "superseded"
-"""The outcome of a statement that a later one has answered."""
+"""Holds the outcome of a statement that a later one has answered."""
 
 
 class RuledStatement(NamedTuple):
@@ -54,7 +54,7 @@ class StatementLine(NamedTuple):
     outcome: str
     """EFFECTIVE, WAITING, VOID or SUPERSEDED, for programs."""
     standing: str
-    """The same for people, with the reason."""
+    """Holds the same for people, with the reason."""
 
 
 class Explanation(NamedTuple):
@@ -63,13 +63,14 @@ class Explanation(NamedTuple):
     key: Key
     shows: str
     rule: Optional[str]
-    """The rule that preferred one statement to others; None if there was nothing to decide."""
+    """Holds the rule that preferred one statement to others; None if there was nothing to
+    decide."""
     lines: tuple[StatementLine, ...]
-    """The statements, in the order of their stamps."""
+    """Holds the statements, in the order of their stamps."""
     conflicts: tuple[Conflict, ...]
-    """The conflicts of the fact."""
+    """Holds the conflicts of the fact."""
     changes: tuple[str, ...]
-    """What would change the result."""
+    """Says what would change the result."""
 
     def text(self) -> str:
         """Returns the explanation as text, with several lines."""

@@ -12,10 +12,10 @@ from nsync.core.namespace.keys import CONTAINER, Attachment, Constituent, Did, F
 from nsync.crdt import Slot
 
 LinkEnd = Union[Did, Rse]
-"""What attachments, constituents and replicas link."""
+"""Says what attachments, constituents and replicas link."""
 
 Link = Union[Attachment, Constituent, Replica]
-"""A fact that links two others. Rucio has foreign keys for it."""
+"""Stands for a fact that links two others. Rucio has foreign keys for it."""
 
 
 class DidStatements(NamedTuple):
@@ -23,10 +23,10 @@ class DidStatements(NamedTuple):
     (`keys.anchor_of`)."""
 
     slots: Mapping[Key, Sequence[Slot]]
-    """The effective slots of the DID and its attributes, of the attachments and constituents whose
-    child it is, and of its replicas and their attributes."""
+    """Holds the effective slots of the DID and its attributes, of the attachments and constituents
+    whose child it is, and of its replicas and their attributes."""
     claims: Sequence[Slot]
-    """The first effective claims of its identity by each instance (R3.6)."""
+    """Holds the first effective claims of its identity by each instance (R3.6)."""
 
 
 NO_STATEMENTS = DidStatements({}, ())
@@ -89,10 +89,10 @@ class Derived(NamedTuple):
     entries: Mapping[Fact, Optional[Entry]]
     conflicts: Mapping[Fact, Sequence[Conflict]]
     before: Mapping[Fact, Optional[Entry]]
-    """What was shown before, as far as `derive` had to read it."""
+    """Says what was shown before, as far as `derive` had to read it."""
     ends: Collection[LinkEnd]
-    """The datasets, archives and RSEs whose other links (`State.links_to`) must be derived next.
-    These can be millions, and none depends on another, so the caller can do it in parts."""
+    """Holds the datasets, archives and RSEs whose other links (`State.links_to`) must be derived
+    next. These can be millions, and none depends on another, so the caller can do it in parts."""
 
 
 class CatalogueUpdate:
@@ -105,7 +105,7 @@ class CatalogueUpdate:
         self.entries: dict[Fact, Optional[Entry]] = {}
         self.conflicts: dict[Fact, list[Conflict]] = {}
         self.statements: dict[Did, DidStatements] = {}
-        """The statements about DIDs that were read."""
+        """Holds the statements about DIDs that were read."""
         self._before: dict[Fact, Optional[Entry]] = {}
 
     def load_entries(self, facts: Iterable[Fact]) -> None:

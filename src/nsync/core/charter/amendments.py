@@ -15,7 +15,7 @@ from nsync.core.charter.quorum import Proposal
 from nsync.errors import ConfigError
 
 Ends = Mapping[AuthorId, Sequence[Place]]
-"""The last valid positions on the branches of each author's log."""
+"""Stands for the last valid positions on the branches of each author's log."""
 
 
 def charter_with(known: KnownDocuments, entries: Iterable[ListedEntry]) -> Document:

@@ -16,10 +16,10 @@ from typing import Callable, NamedTuple, NewType, Optional
 from nsync.core.namespace.keys import Key, scope_of
 
 AuthorId = NewType("AuthorId", bytes)
-"""The id of an author, 16 bytes: the hash of the key that signs."""
+"""Stands for the id of an author, 16 bytes: the hash of the key that signs."""
 
 FederationId = NewType("FederationId", bytes)
-"""The id of a federation, 16 bytes: the hash of the first version of its charter."""
+"""Stands for the id of a federation, 16 bytes: the hash of the first version of its charter."""
 
 Verify = Callable[[bytes, str, bytes, bytes], bool]
 """(public key, purpose, message, signature) → valid; `nsync.signing.verify`."""
@@ -28,7 +28,7 @@ ID_BYTES = 16
 
 
 HOMES_MAX = 10_000
-"""How many scopes a charter remembers the home of. It is asked several times for each DID."""
+"""Says how many scopes a charter remembers the home of. It is asked several times for each DID."""
 
 
 def author_id(key: bytes) -> AuthorId:
@@ -55,8 +55,8 @@ class InstanceKey(NamedTuple):
     author: AuthorId
     key: bytes
     ends: Optional[tuple[Place, ...]] = None
-    """The last valid positions of a revoked key; None while the key is valid. What does not lead to
-    one of them is void."""
+    """Holds the last valid positions of a revoked key; None while the key is valid. What does not
+    lead to one of them is void."""
 
 
 @dataclass(frozen=True)
@@ -64,17 +64,17 @@ class Instance:
     """Describes one Rucio installation of an organisation."""
 
     name: str
-    """The name of its organisation, or that name with a hyphen and more."""
+    """Holds the name of its organisation, or that name with a hyphen and more."""
     url: str
-    """The address at which its node answers."""
+    """Holds the address at which its node answers."""
     keys: tuple[InstanceKey, ...]
     """All keys that it signs or signed with. The last one is in use."""
     tls: tuple[bytes, ...] = ()
     """Its TLS pins: the SHA-256 of each SubjectPublicKeyInfo that its server may have
     (transport.http.tls)."""
     rucio: Optional[str] = None
-    """The address of its Rucio server, where users of other instances work; None if it has not
-    published one."""
+    """Holds the address of its Rucio server, where users of other instances work; None if it has
+    not published one."""
 
     @property
     def organisation(self) -> str:
@@ -111,13 +111,13 @@ class Organisation:
 
     name: str
     roots: frozenset[bytes]
-    """The public root keys that sign for it."""
+    """Holds the public root keys that sign for it."""
     threshold: int
-    """How many root keys must sign."""
+    """Says how many root keys must sign."""
     scopes: tuple[str, ...]
-    """The prefixes of the scopes whose home it is."""
+    """Holds the prefixes of the scopes whose home it is."""
     dois: tuple[str, ...] = ()
-    """The prefixes of the DOIs that it decides about."""
+    """Holds the prefixes of the DOIs that it decides about."""
     has_left: bool = False
     instances: tuple[Instance, ...] = ()
 
@@ -136,7 +136,7 @@ class Charter:
     federation: FederationId
     organisations: tuple[Organisation, ...]
     hash: bytes = b""
-    """The hash of all that it says. Two nodes with an equal hash use the same charter."""
+    """Holds the hash of all that it says. Two nodes with an equal hash use the same charter."""
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "_by_author", {key.author: i for i in self.instances for key in i.keys})

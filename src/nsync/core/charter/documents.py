@@ -38,22 +38,23 @@ FORMAT = 1
 KEY_BYTES = 32
 DOCUMENT_BYTES_MAX = 1 << 20
 ORGANISATIONS_MAX = 1000
-"""How many organisations a charter may name."""
+"""Says how many organisations a charter may name."""
 INSTANCES_MAX = 64
-"""How many instances one organisation may have."""
+"""Says how many instances one organisation may have."""
 KEYS_MAX = 1000
-"""How many keys a manifest may name: all that the instances of the organisation ever signed
+"""Says how many keys a manifest may name: all that the instances of the organisation ever signed
 with."""
 ORGANISATION_NAME = re.compile(r"[a-z][a-z0-9]*")
 INSTANCE_NAME = re.compile(r"[a-z][a-z0-9]*(?:-[a-z0-9]+)*")
-"""The form of an instance's name. Accounts (`nsync-<name>`, at most 25 characters) and RSE prefixes
-(`<NAME>_`) are made of it."""
+"""Holds the form of an instance's name. Accounts (`nsync-<name>`, at most 25 characters) and RSE
+prefixes (`<NAME>_`) are made of it."""
 _RUCIO_URL = re.compile(r"https?://[A-Za-z0-9.:\[\]-]{1,255}(?:/[A-Za-z0-9._~-]{1,64}){0,8}")
-"""The form of a Rucio server's address. Clients write it into configuration files and shells."""
+"""Holds the form of a Rucio server's address. Clients write it into configuration files and
+shells."""
 NAME_LENGTH_MAX = 19
 PIN_BYTES = 32
 PINS_MAX = 8
-"""How many TLS pins one instance may have: for the key in use, the next one, and some more for
+"""Says how many TLS pins one instance may have: for the key in use, the next one, and some more for
 several proxies."""
 
 
@@ -74,7 +75,7 @@ class Document:
     kind: str
     """CHARTER or MANIFEST."""
     body: Mapping[str, Any]
-    """What the root keys sign."""
+    """Says what the root keys sign."""
     signatures: Mapping[bytes, bytes]
     """Public key → signature."""
 
@@ -117,7 +118,7 @@ class CharterBody(NamedTuple):
     version: int
     federation: FederationId
     previous: Optional[bytes]
-    """The hash of the version before; None for the first one."""
+    """Holds the hash of the version before; None for the first one."""
     organisations: tuple[Organisation, ...]
     closed: Mapping[bytes, tuple[Place, ...]]
     """Keys of organisations that have left → their last valid positions."""

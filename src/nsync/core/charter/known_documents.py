@@ -52,10 +52,10 @@ from nsync.errors import ConfigError
 NO_CHARTER = "this database belongs to no federation yet; found one with 'nsync init', or join one with 'nsync join'"
 
 PROPOSALS_MAX = 16
-"""How many documents without enough signatures are kept for one root key."""
+"""Says how many documents without enough signatures are kept for one root key."""
 MANIFESTS_BYTES_MAX = 4 << 20
-"""How many bytes the manifests of one organisation may have together: enough for a new address each
-week for twenty years."""
+"""Says how many bytes the manifests of one organisation may have together: enough for a new address
+each week for twenty years."""
 
 DocumentBody = Union[CharterBody, ManifestBody]
 
@@ -70,7 +70,7 @@ class Membership(NamedTuple):
 
     organisation: str
     version: bytes
-    """The hash of the first version that listed the organisation."""
+    """Holds the hash of the first version that listed the organisation."""
 
 
 class KnownDocuments:
@@ -81,7 +81,7 @@ class KnownDocuments:
 
     def __init__(self) -> None:
         self._documents: dict[bytes, Document] = {}
-        """The documents by hash, with valid signatures only."""
+        """Holds the documents by hash, with valid signatures only."""
         self._bodies: dict[bytes, DocumentBody] = {}
 
     @classmethod

@@ -49,7 +49,7 @@ class RecordedGrant(NamedTuple):
 
     dot: Dot
     segment: bytes
-    """The hash of its segment, by which a revocation names it."""
+    """Holds the hash of its segment, by which a revocation names it."""
     grant: Grant
     revocations: tuple[Dot, ...]
 
@@ -82,11 +82,11 @@ class LogView(Past, Protocol):
 
 
 Position = tuple[Stamp, bool]
-"""When a home makes a statement (False), or first sees it (True). Stamps say when, since positions
-in a log with branches have no order (R3.6)."""
+"""Says when a home makes a statement (False), or first sees it (True). Stamps say when, since
+positions in a log with branches have no order (R3.6)."""
 
 NEVER: Position = (Stamp(1 << 62, 0), True)
-"""The position of statements that the home has not acknowledged: after all others."""
+"""Holds the position of statements that the home has not acknowledged: after all others."""
 
 
 class Rulings:

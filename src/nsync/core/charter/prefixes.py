@@ -19,7 +19,7 @@ from nsync.core.charter.known_documents import KnownDocuments
 from nsync.errors import ConfigError
 
 ListedEntry = Mapping[str, Any]
-"""What a charter says about an organisation, or a manifest about an instance."""
+"""Says what a charter says about an organisation, or a manifest about an instance."""
 
 
 def meant_prefixes(text: str) -> list[str]:

@@ -17,10 +17,10 @@ class Proposal(NamedTuple):
 
     document: Document
     missing: tuple[str, ...]
-    """The signatures that it lacks: a text that counts them, then one text for each
+    """Holds the signatures that it lacks: a text that counts them, then one text for each
     organisation."""
     asked: tuple[str, ...]
-    """The names of these organisations."""
+    """Holds the names of these organisations."""
 
 
 class Quorum(NamedTuple):
@@ -28,9 +28,9 @@ class Quorum(NamedTuple):
 
     organisations: Sequence[Organisation]
     needed: int
-    """How many of them must sign."""
+    """Says how many of them must sign."""
     what: str
-    """The name of the document in texts."""
+    """Holds the name of the document in texts."""
 
     @classmethod
     def of_charter(cls, body: CharterBody, charters: Mapping[bytes, CharterBody]) -> Quorum:

@@ -20,9 +20,9 @@ VERB_SETS = {
     "publish": ("publish", "suspend"),
     "remove": (REMOVE,),
 }
-"""The sets of verbs that an operator can grant with one word."""
+"""Holds the sets of verbs that an operator can grant with one word."""
 WRITING_VERBS = frozenset((*VERB_SETS["write"], *VERB_SETS["publish"], REMOVE)) - {"upload"}
-"""The verbs that let an instance make statements about a scope."""
+"""Holds the verbs that let an instance make statements about a scope."""
 
 _OF_FACT: dict[type, str] = {Did: "create", Attachment: "attach", Constituent: "attach", Replica: "replica"}
 

@@ -14,13 +14,13 @@ from collections.abc import Collection, Mapping
 from typing import NamedTuple, Optional, Protocol
 
 BRANCHES_MAX = 64
-"""How many branches one author may have. A database is restored now and then, and two machines that
-run at once make one more. Only an attacker makes more. Then the honest instance continues with
+"""Says how many branches one author may have. A database is restored now and then, and two machines
+that run at once make one more. Only an attacker makes more. Then the honest instance continues with
 another key, which is another author. The limit does not hold for segments that another
 organisation's segment names (R4.6)."""
 
 OPEN = (1 << 63) - 1
-"""The end of a branch that is valid to its very end, however long it becomes."""
+"""Holds the end of a branch that is valid to its very end, however long it becomes."""
 
 
 class Branch(Protocol):
@@ -43,8 +43,8 @@ class LogPosition(NamedTuple):
 
 
 BranchPath = tuple[LogPosition, ...]
-"""The path from the beginning of a log to a position: each branch on it, with the last seq on that
-branch."""
+"""Stands for the path from the beginning of a log to a position: each branch on it, with the last
+seq on that branch."""
 
 
 def path_to(branches: Mapping[int, Branch], position: LogPosition) -> BranchPath:

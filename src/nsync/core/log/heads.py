@@ -13,13 +13,13 @@ from nsync.core.log.segment import NO_HASH
 from nsync.core.namespace import codec
 
 BEGINNING = Place(0, NO_HASH)
-"""The position before the first op, which every log has."""
+"""Holds the position before the first op, which every log has."""
 
 REFUSALS_LOGGED_MAX = 8
-"""How many refusals of one batch go to the log. A peer can cause any number of them."""
+"""Says how many refusals of one batch go to the log. A peer can cause any number of them."""
 
 EXAMPLES_MAX = 3
-"""How many incomplete collections a peer names. They must fit into an HTTP header."""
+"""Says how many incomplete collections a peer names. They must fit into an HTTP header."""
 
 
 class RefusalCode(IntEnum):
@@ -27,9 +27,10 @@ class RefusalCode(IntEnum):
     wire."""
 
     INVALID = 0
-    """The segment breaks a rule, which the text names."""
+    """Holds the segment breaks a rule, which the text names."""
     GAP = 1
-    """The segment continues one that is not stored here. Whoever sends that one too is accepted."""
+    """Holds the segment continues one that is not stored here. Whoever sends that one too is
+    accepted."""
     NO_ROOM = 2
     """Too many segments of its author wait here to be applied. It is accepted later."""
 
@@ -50,17 +51,17 @@ class StoredSegment(NamedTuple):
     """Holds a segment of the log as it goes over the wire."""
 
     author: bytes
-    """The id of its author, 16 bytes."""
+    """Holds the id of its author, 16 bytes."""
     first: int
-    """The seq of its first op."""
+    """Holds the seq of its first op."""
     last: int
-    """The seq of its last op."""
+    """Holds the seq of its last op."""
     frame: bytes
-    """The signed segment, exactly as it is stored."""
+    """Holds the signed segment, exactly as it is stored."""
     prev: bytes
-    """The hash of the header that it continues; 16 zero bytes for the first segment."""
+    """Holds the hash of the header that it continues; 16 zero bytes for the first segment."""
     hash: bytes
-    """The hash of its own header."""
+    """Holds the hash of its own header."""
 
 
 class Head(NamedTuple):
@@ -70,16 +71,16 @@ class Head(NamedTuple):
     author: bytes
     seq: int
     hash: bytes
-    """The hash of the header of the last stored segment, 16 bytes."""
+    """Holds the hash of the header of the last stored segment, 16 bytes."""
 
 
 class Receipt(NamedTuple):
     """Tells what became of a batch of frames."""
 
     stored: int
-    """How many new segments are now durable. Those that were known already do not count."""
+    """Says how many new segments are now durable. Those that were known already do not count."""
     refusals: tuple[Refusal, ...]
-    """The reason for each refused segment."""
+    """Holds the reason for each refused segment."""
 
     @property
     def invalid(self) -> tuple[Refusal, ...]:
@@ -97,13 +98,13 @@ class PeerWord(NamedTuple):
     exchange, and is in no log."""
 
     applied: bytes
-    """The `heads_digest` of the heads that it has applied, 16 bytes."""
+    """Holds the `heads_digest` of the heads that it has applied, 16 bytes."""
     pending: int
-    """How many public collections it has still to compare."""
+    """Says how many public collections it has still to compare."""
     uncompared: int
-    """How many it cannot compare, because their home states nothing."""
+    """Says how many it cannot compare, because their home states nothing."""
     incomplete: int
-    """How many differ from what their home states."""
+    """Says how many differ from what their home states."""
     examples: tuple[tuple[str, str], ...]
     """At most EXAMPLES_MAX of the incomplete ones: the text of the DID, and the code of the
     cause."""

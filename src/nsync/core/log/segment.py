@@ -24,16 +24,16 @@ from nsync.errors import RejectedSegment
 FORMAT = 1
 OPS_MAX = 4096
 OPS_BYTES_MAX = 1 << 20
-"""How many bytes the ops of one segment may have together. A receiver holds them in memory to
+"""Says how many bytes the ops of one segment may have together. A receiver holds them in memory to
 verify the segment."""
 FRAME_BYTES_MAX = OPS_BYTES_MAX + (1 << 16)
-"""How many bytes a segment may have, with its header (43 bytes for each dep), signature and
+"""Says how many bytes a segment may have, with its header (43 bytes for each dep), signature and
 lengths."""
 CHANGESET_SEGMENTS_MAX = 256
 DEPS_MAX = 1000
 SIGNATURE_BYTES = 64
 NO_HASH = bytes(ID_BYTES)
-"""What the first segment of a log names as its predecessor."""
+"""Says what the first segment of a log names as its predecessor."""
 
 
 class Dep(NamedTuple):
@@ -57,7 +57,7 @@ class Header(NamedTuple):
     stamp: Stamp
     deps: tuple[Dep, ...]
     body: bytes
-    """The hash of the ops (`body_hash`)."""
+    """Holds the hash of the ops (`body_hash`)."""
     commit: bool
 
     @property
@@ -165,7 +165,7 @@ class Tip(NamedTuple):
     hash: bytes
     stamp: Stamp
     open_segments: int
-    """How many segments follow the last commit flag."""
+    """Says how many segments follow the last commit flag."""
 
 
 EMPTY = Tip(0, NO_HASH, Stamp(0, 0), 0)

@@ -20,10 +20,10 @@ import msgpack
 from nsync.errors import RejectedSegment
 
 DEPTH_MAX = 8
-"""How deep arrays may be nested. An op needs 5 levels at most."""
+"""Says how deep arrays may be nested. An op needs 5 levels at most."""
 ITEMS_MAX = 256
-"""How many values an array may have, unless the caller says otherwise. A hostile input then costs 2
-MiB at most."""
+"""Says how many values an array may have, unless the caller says otherwise. A hostile input then
+costs 2 MiB at most."""
 
 
 class _Packer(threading.local):

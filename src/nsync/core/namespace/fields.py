@@ -21,7 +21,7 @@ from nsync.core.namespace.canonical_json import check_json, check_json_object
 from nsync.errors import RejectedSegment
 
 SCOPE, DID, ATTACHMENT, CONSTITUENT, RSE, REPLICA, ATTRIBUTE = range(1, 8)
-"""The tags that keys begin with on the wire."""
+"""Holds the tags that keys begin with on the wire."""
 
 TEXT_CHARS_MAX = 255
 NAME_CHARS_MAX = 1024
@@ -29,12 +29,12 @@ PATH_CHARS_MAX = 1024
 PROTOCOLS_MAX = 16
 ATTRIBUTES_MAX = 64
 BYTES_MAX = 1 << 50
-"""How many bytes a file may have: 1 PiB. The sizes of thousands of files still add up within the 63
-bits of Rucio's columns."""
+"""Says how many bytes a file may have: 1 PiB. The sizes of thousands of files still add up within
+the 63 bits of Rucio's columns."""
 EVENTS_MAX = 1 << 50
-"""How many events a file may have, for the same reason."""
+"""Says how many events a file may have, for the same reason."""
 NUMBER_MAX = (1 << 63) - 1
-"""The greatest number that a BIGINT column holds."""
+"""Holds the greatest number that a BIGINT column holds."""
 
 ADLER32_BYTES = 4
 MD5_BYTES = 16
@@ -42,13 +42,14 @@ GUID_BYTES = 16
 INVENTORY_DIGEST_BYTES = 16
 
 FILE, DATASET, CONTAINER = "F", "D", "C"
-"""The types of DIDs, by Rucio's letters."""
+"""Holds the types of DIDs, by Rucio's letters."""
 
 PUBLIC, SUSPENDED = "PUBLIC", "SUSPENDED"
-"""The open-data states that are shared. A draft is an entry without a state."""
+"""Holds the open-data states that are shared. A draft is an entry without a state."""
 
 STATES = AVAILABLE, BAD, TEMPORARY_UNAVAILABLE = "AVAILABLE", "BAD", "TEMPORARY_UNAVAILABLE"
-"""The states of a replica that concern other instances. A replica without a state is AVAILABLE.
+"""Holds the states of a replica that concern other instances. A replica without a state is
+AVAILABLE.
 
 BAD and TEMPORARY_UNAVAILABLE are decisions of the storage's owner about a replica that stays in the
 namespace. Nobody should read it there now, and it can become available again without a new path.
@@ -120,11 +121,11 @@ class Inventory(NamedTuple):
 
     files: int
     content: bytes
-    """The digest of all attachments and constituents, each with the identity of its child."""
+    """Holds the digest of all attachments and constituents, each with the identity of its child."""
     metadata: bytes
-    """The digest of the shared fields of the collection and of all that is in it."""
+    """Holds the digest of the shared fields of the collection and of all that is in it."""
     lacks: str = ""
-    """Why the home cannot share all of it, as a code; empty if it can."""
+    """Says why the home cannot share all of it, as a code; empty if it can."""
 
 
 def inventory_in(value: Any) -> Optional[Inventory]:
@@ -264,14 +265,15 @@ def _doi(value: Any) -> None:
 
 
 _DOI = re.compile(r"10\.\d{4,9}/[-._;()/:A-Za-z0-9]+", re.ASCII)
-"""The form of a DOI, as Rucio's core/opendata.py checks it."""
+"""Holds the form of a DOI, as Rucio's core/opendata.py checks it."""
 
 FILE_IDENTITY: Mapping[str, Check] = {
     "bytes": _number(0, BYTES_MAX),
     "adler32": _bytes(ADLER32_BYTES),
     "md5": _bytes(MD5_BYTES),
 }
-"""The columns of Rucio's `dids` that hold the identity of a file, in the order of Identity."""
+"""Holds the columns of Rucio's `dids` that hold the identity of a file, in the order of
+Identity."""
 
 METADATA: Mapping[str, Check] = {
     "events": _number(0, EVENTS_MAX),
@@ -290,7 +292,7 @@ METADATA: Mapping[str, Check] = {
     "phys_group": _text(),
     "transient": _flag(),
 }
-"""The metadata columns of Rucio's `dids` that are shared, by their names there.
+"""Holds the metadata columns of Rucio's `dids` that are shared, by their names there.
 
 Some columns are not shared, since they follow from shared facts: bytes, adler32, md5 (identity);
 length, and bytes and events of collections (content); is_archive, constituent (constituents);

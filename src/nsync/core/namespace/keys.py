@@ -37,10 +37,11 @@ from nsync.errors import RejectedSegment
 
 SCOPE_CHARS_MAX = 255
 FIELD_CHARS_MAX = 260
-"""How long the name of a field may be: the prefix of JSON metadata, and a key of 255 characters."""
+"""Says how long the name of a field may be: the prefix of JSON metadata, and a key of 255
+characters."""
 
 Wire = tuple[Any, ...]
-"""A key or a statement as plain tuples, as the codec returns it."""
+"""Stands for a key or a statement as plain tuples, as the codec returns it."""
 
 
 _new = tuple.__new__
@@ -204,7 +205,7 @@ _LIMITS: dict[int, tuple[int, ...]] = {
     fields.RSE: (NAME_CHARS_MAX,) * 2,
     fields.REPLICA: (SCOPE_CHARS_MAX, NAME_CHARS_MAX) + (NAME_CHARS_MAX,) * 2,
 }
-"""How long each name of a fact may be, by kind of fact."""
+"""Says how long each name of a fact may be, by kind of fact."""
 
 
 def fact_of(key: Key) -> Fact:

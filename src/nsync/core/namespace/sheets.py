@@ -23,24 +23,24 @@ from nsync.errors import RejectedSegment
 
 SHEET_KIND = 5
 FILES_MAX = 4096
-"""How many files a sheet may have: as many as a segment may have ops."""
+"""Says how many files a sheet may have: as many as a segment may have ops."""
 LINKS_MAX = 16
-"""How many collections and archives may hold the files of a sheet, and at how many RSEs they may
-be."""
+"""Says how many collections and archives may hold the files of a sheet, and at how many RSEs they
+may be."""
 SHEET_BYTES_MAX = 1 << 19
-"""How many bytes a sheet may have. Checksums and GUIDs cannot be compressed, and take 36 bytes a
-file."""
+"""Says how many bytes a sheet may have. Checksums and GUIDs cannot be compressed, and take 36 bytes
+a file."""
 COLUMN_BYTES_MAX = 1 << 10
-"""How many bytes the columns may have for each file, so that a small sheet does not become large in
-memory."""
+"""Says how many bytes the columns may have for each file, so that a small sheet does not become
+large in memory."""
 
 NAME_CHARS_MAX = 375
-"""How long the names of files may be. Every database can index them, in any alphabet. No Rucio
+"""Says how long the names of files may be. Every database can index them, in any alphabet. No Rucio
 accepts longer ones."""
 
 SIZE = "bytes"
 _LEVEL = 3
-"""The compression level: the default of zstd."""
+"""Holds the compression level: the default of zstd."""
 
 
 class Holder(NamedTuple):
@@ -58,7 +58,7 @@ class Location(NamedTuple):
     instance: str
     rse: str
     paths: Optional[Sequence[str]]
-    """The path of each file; None if all paths follow from the names (`hashed_paths`)."""
+    """Holds the path of each file; None if all paths follow from the names (`hashed_paths`)."""
 
 
 class Sheet(NamedTuple):
@@ -68,10 +68,10 @@ class Sheet(NamedTuple):
     holders: Sequence[Holder]
     places: Sequence[Location]
     same: Mapping[str, Any]
-    """The fields that have one value for all files."""
+    """Holds the fields that have one value for all files."""
     names: Sequence[str]
     columns: Mapping[str, Sequence[Any]]
-    """The other fields, each with a value for every file."""
+    """Holds the other fields, each with a value for every file."""
 
     def statements(self, index: int) -> dict[Wire, Any]:
         """Returns what the op of one file states: the value of each wire key. This op is never

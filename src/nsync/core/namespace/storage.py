@@ -21,7 +21,7 @@ from nsync.core.namespace import codec, fields
 from nsync.core.namespace.fields import Protocol
 
 PRIORITY_MAX = (1 << 31) - 1
-"""The greatest priority that Rucio's columns hold."""
+"""Holds the greatest priority that Rucio's columns hold."""
 DIGEST_BYTES = 8
 
 TAPE, DOWN = ("rse_type", "TAPE"), ("availability_read", "False")

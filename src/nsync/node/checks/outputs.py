@@ -35,7 +35,7 @@ class Finding(NamedTuple):
 
     check: str
     problem: Optional[str]
-    """The cause, where it is, and the command that fixes it; None if all is well."""
+    """Holds the cause, where it is, and the command that fixes it; None if all is well."""
     is_note: bool = False
 
 

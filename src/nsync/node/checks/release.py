@@ -17,7 +17,7 @@ _SHARED_PLUGINS = (
     "rucio.core.did_meta_plugins.json_meta.JSONDidMeta",
     "nsync.rucio_bridge.plugin.NsyncDidMeta",
 )
-"""The metadata plugins that keep their values in Rucio's own tables, or keep none."""
+"""Holds the metadata plugins that keep their values in Rucio's own tables, or keep none."""
 
 
 def warnings() -> list[str]:

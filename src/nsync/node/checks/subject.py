@@ -25,15 +25,15 @@ class Fault(NamedTuple):
     """Describes one thing that a check has found."""
 
     text: str
-    """What is wrong, with the names and the reason."""
+    """Says what is wrong, with the names and the reason."""
     fix: Optional[str] = None
-    """The command that fixes it, if it is not the one in the row of the check."""
+    """Holds the command that fixes it, if it is not the one in the row of the check."""
     things: int = 1
-    """How many things this is about."""
+    """Says how many things this is about."""
     who: str = ""
-    """The other instance that must act; empty if this one must."""
+    """Holds the other instance that must act; empty if this one must."""
     is_rest: bool = False
-    """Whether it only counts the things that are not named one by one."""
+    """Tells whether it only counts the things that are not named one by one."""
 
 
 class Needs(IntEnum):
@@ -41,7 +41,7 @@ class Needs(IntEnum):
 
     DATABASE = 0
     TABLES = 1
-    """A database that suits nsync, with the nsync tables at the revision of this nsync."""
+    """Holds a database that suits nsync, with the nsync tables at the revision of this nsync."""
     SETTINGS = 2
     KNOWN_RUCIO = 3
     """Rucio's tables are as nsync knows them, so its rows can be read."""
@@ -51,9 +51,9 @@ class LiveNode(NamedTuple):
     """Holds what a node knows about itself. It is newer than what the node has written down."""
 
     failure: str
-    """Why its last transaction was rolled back; empty if it was not."""
+    """Says why its last transaction was rolled back; empty if it was not."""
     clock: Optional[str]
-    """Why it signs nothing (R3.7); None if it may sign."""
+    """Says why it signs nothing (R3.7); None if it may sign."""
 
 
 class Subject:
@@ -72,7 +72,7 @@ class Subject:
         self.now_ms = now_ms
         self.live = live
         self.corrected: Sequence[str] = ()
-        """What 'nsync doctor --segments' has just corrected in the stored logs."""
+        """Says what 'nsync doctor --segments' has just corrected in the stored logs."""
         self._settings = settings
 
     def has(self, needs: Needs) -> bool:

@@ -35,14 +35,15 @@ class HealthCheck(NamedTuple):
     cost: Cost
     find: Callable[[Subject], Iterable[Fault]]
     one: str
-    """What is wrong, in a few words. They name nothing, so anybody may read them."""
+    """Says what is wrong, in a few words. They name nothing, so anybody may read them."""
     several: str = ""
-    """The same for several things, with {} for their number."""
+    """Holds the same for several things, with {} for their number."""
     fix: str = ""
-    """The command that fixes it, or shows how; empty if the text of each fault says what to do."""
+    """Holds the command that fixes it, or shows how; empty if the text of each fault says what to
+    do."""
     needs: Needs = Needs.SETTINGS
     is_note: bool = False
-    """Whether the operator may want it so, or can only wait. A note changes no exit code."""
+    """Tells whether the operator may want it so, or can only wait. A note changes no exit code."""
     doctor: Optional[str] = None
     """Its name in `nsync doctor`, if that is not its code."""
     ready: Optional[str] = None

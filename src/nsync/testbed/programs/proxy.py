@@ -21,8 +21,8 @@ from nsync.testbed.layout import LOOPBACK, RucioInstance
 
 POLL_S = 0.1
 BUFFER_BYTES = 1 << 16
-"""How many bytes are held for each direction. A slow reader slows down the writer, as in a real
-network."""
+"""Says how many bytes are held for each direction. A slow reader slows down the writer, as in a
+real network."""
 
 
 def write_cut(path: Path, names: Iterable[str]) -> None:
@@ -48,8 +48,8 @@ class Network:
         self._partition = partition
         self._cut = read_cut(partition)
         self._links: dict[asyncio.Task[None], frozenset[object]] = {}
-        """The task of each open connection, with the names of its two ends. The name is None for a
-        caller that is no node."""
+        """Holds the task of each open connection, with the names of its two ends. The name is None
+        for a caller that is no node."""
         self._servers: list[asyncio.Server] = []
 
     @property

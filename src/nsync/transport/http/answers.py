@@ -17,13 +17,14 @@ from nsync.transport.protocol import frame_stream, messages
 from nsync.transport.threads import OFFLOAD_BYTES_MIN, offload
 
 IDLE_S_MAX = 30.0
-"""The time between two reads. The peer may be waiting for its database."""
+"""Holds the time between two reads. The peer may be waiting for its database."""
 PIECE_BYTES_MIN = 1 << 20
-"""How much of a stream is decompressed at once. A piece is at most one frame longer."""
+"""Says how much of a stream is decompressed at once. A piece is at most one frame longer."""
 AHEAD_PIECES_MAX = 2
-"""How many pieces are decompressed while a batch is being stored. So a pull holds some 8 MiB."""
+"""Says how many pieces are decompressed while a batch is being stored. So a pull holds some 8
+MiB."""
 BATCH_MS_MAX = 1000
-"""How often frames are stored at least, however slowly they come."""
+"""Says how often frames are stored at least, however slowly they come."""
 
 
 class FrameBatch:

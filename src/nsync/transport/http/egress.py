@@ -17,9 +17,9 @@ class EgressProxy(NamedTuple):
     """Describes the way out of a site."""
 
     url: Optional[str] = None
-    """The address of the proxy, perhaps with a user and a password; None for no proxy."""
+    """Holds the address of the proxy, perhaps with a user and a password; None for no proxy."""
     direct: tuple[str, ...] = ()
-    """The hosts that are called without it. A name stands for all names below it too."""
+    """Holds the hosts that are called without it. A name stands for all names below it too."""
 
     def for_url(self, url: str) -> Optional[str]:
         """Returns the proxy through which `url` is called; None if it is called directly. Without

@@ -22,13 +22,14 @@ from aiohttp import web
 logger = logging.getLogger("nsync.transport.http.health")
 
 CHECK_S_MIN = 1.0
-"""How long one answer is used."""
+"""Says how long one answer is used."""
 
 CHECK_S_MAX = 5.0
-"""How long the checks may take, with the time that they wait for the database."""
+"""Says how long the checks may take, with the time that they wait for the database."""
 
 Reasons = dict[str, str]
-"""The problems of a node by name, each with what to do about it. Empty if there are none."""
+"""Stands for the problems of a node by name, each with what to do about it. Empty if there are
+none."""
 
 NO_DATABASE = {"database": "the database does not answer; see the node's log"}
 

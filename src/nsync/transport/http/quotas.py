@@ -37,27 +37,27 @@ from typing import NamedTuple, Optional, Protocol
 from nsync.errors import TransportError
 
 REQUESTS, SIGNATURES, CPU_MS, BODY_BYTES = "requests", "signatures", "cpu_ms", "body_bytes"
-"""The names of the budgets."""
+"""Holds the names of the budgets."""
 BYTES, SEGMENTS = "bytes", "segments"
-"""The names of the limits on reserved memory."""
+"""Holds the names of the limits on reserved memory."""
 
 PEER_BYTES_MAX = 24 << 20
-"""How many bytes one peer may reserve: two pushes of one batch that cannot be compressed, each as
-sent and as decompressed."""
+"""Says how many bytes one peer may reserve: two pushes of one batch that cannot be compressed, each
+as sent and as decompressed."""
 BYTES_MAX = 48 << 20
-"""How many bytes all peers may reserve."""
+"""Says how many bytes all peers may reserve."""
 SMALL_BYTES = 64 << 10
-"""How many bytes each request may reserve, whatever all others have reserved."""
+"""Says how many bytes each request may reserve, whatever all others have reserved."""
 PEER_SEGMENTS_MAX = 32_768
-"""How many segments of one peer may be on their way into the database."""
+"""Says how many segments of one peer may be on their way into the database."""
 RETRY_S_MAX = 60
-"""The longest time that a peer is asked to wait."""
+"""Holds the longest time that a peer is asked to wait."""
 
 BODY_GRACE_S = 5.0
-"""The time in which a body may come at any rate."""
+"""Holds the time in which a body may come at any rate."""
 BODY_BYTES_PER_S_MIN = 16 << 10
-"""The slowest rate of a body after BODY_GRACE_S: 128 kbit/s are enough for the new segments of any
-federation."""
+"""Holds the slowest rate of a body after BODY_GRACE_S: 128 kbit/s are enough for the new segments
+of any federation."""
 
 
 class Budget(NamedTuple):
@@ -75,8 +75,8 @@ PEER_BUDGETS = {
 }
 
 REFUSAL_LOG_BUDGET = Budget(0.2, 20)
-"""How many refused requests of one caller are logged. Unauthenticated clients can cause any number
-of them."""
+"""Says how many refused requests of one caller are logged. Unauthenticated clients can cause any
+number of them."""
 
 
 class LimitReached(TransportError):

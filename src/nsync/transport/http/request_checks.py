@@ -52,24 +52,24 @@ from nsync.transport.threads import ON_CPU_MS, offload
 logger = logging.getLogger("nsync.transport.http.server")
 
 REQUESTS_MAX = 16
-"""How many requests of members are answered at the same time, and how many streams. It bounds the
-queue before the log."""
+"""Says how many requests of members are answered at the same time, and how many streams. It bounds
+the queue before the log."""
 
 PEER_REQUESTS_MAX = 2
-"""How many of these request slots one peer may take."""
+"""Says how many of these request slots one peer may take."""
 
 RETRY_AFTER_S = 1
-"""How long a caller is asked to wait when this instance is busy."""
+"""Says how long a caller is asked to wait when this instance is busy."""
 
 LIMIT_DELAY_S = 1.0
-"""How long the answer to a member over its budget is delayed. It takes no request slot
+"""Says how long the answer to a member over its budget is delayed. It takes no request slot
 meanwhile."""
 
 UNAUTHENTICATED_BUDGET = Budget(5, 50)
-"""How many requests unauthenticated clients may make in all."""
+"""Says how many requests unauthenticated clients may make in all."""
 
 UNAUTHENTICATED = ""
-"""The name for all callers who are not known."""
+"""Holds the name for all callers who are not known."""
 
 
 class _CpuTime:

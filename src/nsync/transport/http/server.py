@@ -42,10 +42,10 @@ class Verb(NamedTuple):
 
     name: str
     bytes_max: int
-    """The size of the body."""
+    """Holds the size of the body."""
     answer: Answer
     streams: bool = False
-    """Whether the answer is a stream, which can take minutes."""
+    """Tells whether the answer is a stream, which can take minutes."""
 
 
 class Server:

@@ -37,8 +37,8 @@ from nsync.core.charter.saved_text import decoded
 from nsync.errors import ConfigError
 
 CERTIFICATE_DAYS = 36_500
-"""How long a new certificate is valid. Peers compare its pin and ignore its dates. A new manifest
-ends the use of a pin."""
+"""Says how long a new certificate is valid. Peers compare its pin and ignore its dates. A new
+manifest ends the use of a pin."""
 
 
 def client_context(peer: Instance) -> Union[ssl.SSLContext, bool]:

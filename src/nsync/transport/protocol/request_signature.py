@@ -31,14 +31,15 @@ from nsync.errors import NotAuthorised
 from nsync.signing import SIGNATURE_BYTES, verify
 
 WINDOW_MS = 60_000
-"""How far the clocks of two peers may differ, with the time that the request needs."""
+"""Says how far the clocks of two peers may differ, with the time that the request needs."""
 
 NONCE_BYTES = 16
 NONCES_PER_PEER_MAX = 10_000
-"""How many requests one peer may make within 2 × WINDOW_MS: about 80 a second for two minutes."""
+"""Says how many requests one peer may make within 2 × WINDOW_MS: about 80 a second for two
+minutes."""
 
 HEADER_LENGTH_MAX = 512
-"""The length of the Authorization header's value."""
+"""Holds the length of the Authorization header's value."""
 
 
 class Signer(Protocol):

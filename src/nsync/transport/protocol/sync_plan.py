@@ -23,8 +23,8 @@ from nsync.core.log.heads import Head, StoredSegment, heads_digest
 from nsync.transport.protocol import messages
 
 Have = Mapping[bytes, Sequence[Place]]
-"""The logs that a caller wants to pull: for each author, positions of its log that the caller has,
-the newest first. No positions mean that it has nothing of the log."""
+"""Stands for the logs that a caller wants to pull: for each author, positions of its log that the
+caller has, the newest first. No positions mean that it has nothing of the log."""
 
 
 digest = heads_digest

@@ -14,7 +14,7 @@ from rucio.common.config import config_get
 from nsync.errors import ConfigError
 
 THREADS = 4
-"""How many threads a process has in Rucio's image. mod_wsgi tells the real number."""
+"""Says how many threads a process has in Rucio's image. mod_wsgi tells the real number."""
 REQUESTS_PER_S = 10
 """At this rate a process works for one guest a quarter of its time (web.limits.shares)."""
 NUMBER_MAX = 100_000
@@ -25,9 +25,9 @@ class ServerLimits(NamedTuple):
 
     server_threads: int
     guest_requests_per_s: int
-    """The rate of one guest. All guests of one instance together have twice as much."""
+    """Holds the rate of one guest. All guests of one instance together have twice as much."""
     guest_requests_at_once: int
-    """How many threads the guests of one instance can take."""
+    """Says how many threads the guests of one instance can take."""
 
 
 OPTIONS = ServerLimits._fields

@@ -23,10 +23,11 @@ from nsync.web.limits.shares import GuestName, ThreadShares
 LOG = logging.getLogger(__name__)
 
 SHORT_BYTES_MAX = 16 << 10
-"""An answer of this size fits into the buffer of a socket, so a slow reader holds no thread."""
+"""Holds an answer of this size fits into the buffer of a socket, so a slow reader holds no
+thread."""
 
 _TURN = "nsync.turn"
-"""The key in the WSGI environment. An inner request inherits it, and is not counted again."""
+"""Holds the key in the WSGI environment. An inner request inherits it, and is not counted again."""
 
 
 class GuestTurn:
@@ -36,7 +37,7 @@ class GuestTurn:
         self._shares, self._caller, self._has_ended = shares(), caller, False
         self._begins_s = begins_s
         self.environ: Optional[object] = flask.request.environ
-        """The request whose end ends the turn; None if the end of its answer does."""
+        """Holds the request whose end ends the turn; None if the end of its answer does."""
 
     def end(self) -> None:
         """Gives the thread back. Does nothing the second time."""

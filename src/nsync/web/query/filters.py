@@ -30,7 +30,7 @@ TYPES = {
     "file": (DIDType.FILE,),
 }
 FILTERS = frozenset(("name", "length", "bytes", "created_at", *COLUMNS)) - {"guid", "transient"}
-"""The columns by which one can filter."""
+"""Holds the columns by which one can filter."""
 
 Groups = Sequence[Mapping[str, str]]
 """Groups of conditions. A DID is found if it meets all conditions of one group."""

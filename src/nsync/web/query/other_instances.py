@@ -25,11 +25,13 @@ from nsync.web.limits.silence import SilentServers
 from nsync.web.query.replies import Reply, read_lines
 
 ANSWER_S_MAX = 4.0
-"""How long an answer may take, from the first connection to its last byte."""
+"""Says how long an answer may take, from the first connection to its last byte."""
 SLOW_S = 1.0
-"""An instance that fails later than this counts as silent. A quick failure holds no thread."""
+"""Holds an instance that fails later than this counts as silent. A quick failure holds no
+thread."""
 SPREAD_S = 0.2
-"""How much later than `Retry-After` a question can be repeated, so that not all come together."""
+"""Says how much later than `Retry-After` a question can be repeated, so that not all come
+together."""
 LINES_MAX = 100_000
 PROBLEM_CHARS_MAX = 200
 

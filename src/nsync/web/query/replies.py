@@ -13,7 +13,7 @@ from typing import Any, NamedTuple, Optional
 from nsync.web.rights import DidName
 
 Line = dict[str, Any]
-"""What Rucio says about a DID. `instances` has the names of those who say so."""
+"""Says what Rucio says about a DID. `instances` has the names of those who say so."""
 
 
 class Reply(NamedTuple):
@@ -21,11 +21,11 @@ class Reply(NamedTuple):
 
     lines: Sequence[Line] = ()
     problem: Optional[str] = None
-    """Why it has no answer; None in the normal case."""
+    """Says why it has no answer; None in the normal case."""
     has_more: bool = False
-    """Whether more DIDs follow after these."""
+    """Tells whether more DIDs follow after these."""
     is_absent: bool = False
-    """Whether it says that there is no such DID."""
+    """Tells whether it says that there is no such DID."""
 
 
 def read_lines(raw: bytes) -> list[Line]:

@@ -25,10 +25,10 @@ from nsync.web.query.replies import Line
 from nsync.web.rights import DidName
 
 DIDS_MAX = 1000
-"""How many DIDs a page has at most."""
+"""Says how many DIDs a page has at most."""
 
 Conditions = tuple[tuple[tuple[str, str], ...], ...]
-"""The same as filters.Groups, as a key for a cache."""
+"""Stands for the same as filters.Groups, as a key for a cache."""
 
 _DID, _PARKED = schema.did.c, schema.parked.c
 
@@ -42,7 +42,7 @@ class Wanted(NamedTuple):
     type: str = "all"
     filters: Groups = ()
     after: Optional[DidName] = None
-    """The last DID of the page before."""
+    """Holds the last DID of the page before."""
     limit: int = DIDS_MAX
 
 

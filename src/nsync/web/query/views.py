@@ -53,13 +53,14 @@ from nsync.web.rights import DidName, Rights
 TOKEN = "X-Rucio-Auth-Token"  # noqa: S105 - the name of a header
 
 INSTANCES = "Nsync-Instances"
-"""The header that tells for each instance how old its data are, or why it has not answered."""
+"""Holds the header that tells for each instance how old its data are, or why it has not
+answered."""
 
 PARTS = ("dids", "files", "meta")
-"""What can be asked about a DID: its content, all files in it, and its metadata."""
+"""Says what can be asked about a DID: its content, all files in it, and its metadata."""
 
 ASKED = ("name", "type", "filters", "doi", "after")
-"""The parameters of a search that other instances get too."""
+"""Holds the parameters of a search that other instances get too."""
 
 _DOI = models.OpenDataDOI
 
@@ -72,9 +73,9 @@ class Asker(NamedTuple):
     """None for own users."""
     host: Host
     swaps: Mapping[str, str]
-    """The scopes that have another name in this Rucio."""
+    """Holds the scopes that have another name in this Rucio."""
     instances: Optional[list[str]]
-    """The instances to query; None if this one answers for all."""
+    """Holds the instances to query; None if this one answers for all."""
 
 
 def answered(view: Callable[..., flask.Response]) -> Callable[..., flask.Response]:

@@ -17,7 +17,7 @@ from rucio.common.exception import RSEProtocolNotSupported
 from rucio.rse import rsemanager
 
 RseSettings = Mapping[str, Any]
-"""An RSE with its protocols, as Rucio's `get_rse_protocols` returns it."""
+"""Stands for an RSE with its protocols, as Rucio's `get_rse_protocols` returns it."""
 ProtocolSettings = Mapping[str, Any]
 
 READING = ("read", "third_party_copy_read")
@@ -30,7 +30,7 @@ RSE_FIELDS = (
 PROTOCOL_FIELDS = ("scheme", "hostname", "port", "prefix", "impl")
 
 ASK_THE_SERVER = "computed-by-the-server"
-"""A path algorithm that no client has. Rucio's client then asks `GET /rses/RSE/lfns2pfns`."""
+"""Holds a path algorithm that no client has. Rucio's client then asks `GET /rses/RSE/lfns2pfns`."""
 _WITH_USER = ("rucio.rse.protocols.ssh.", "rucio.rse.protocols.rclone.")
 
 

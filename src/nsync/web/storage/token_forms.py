@@ -28,7 +28,7 @@ from nsync.web.query.other_instances import Received
 LOG = logging.getLogger(__name__)
 
 FORMS = "Nsync-Token-Forms"
-"""The header of `/nsync/instances` that lists the forms that a server reads."""
+"""Holds the header of `/nsync/instances` that lists the forms that a server reads."""
 JWT, OPAQUE = "jwt", "opaque"
 
 

@@ -56,7 +56,7 @@ from nsync.web.uploads import grants
 
 FILES_MAX = 1000
 RESERVED_S = 24 * 3600
-"""How long a name stays reserved."""
+"""Says how long a name stays reserved."""
 
 FIELDS = {"scope": str, "name": str, "bytes": int, "adler32": str, "md5": str}
 _CHECKSUMS = re.compile(r"[0-9a-f]{8} [0-9a-f]{32}")
@@ -75,7 +75,7 @@ class Upload(NamedTuple):
     files: Sequence[Mapping[str, Any]]
     issuer: str
     owner: str
-    """The user: the account here, or ACCOUNT@INSTANCE for a user of another instance."""
+    """Holds the user: the account here, or ACCOUNT@INSTANCE for a user of another instance."""
 
 
 class _Undo(Exception):
@@ -87,11 +87,11 @@ class Missing(NamedTuple):
 
     rse_id: str
     new: Sequence[Mapping[str, Any]]
-    """The files that are not known yet."""
+    """Holds the files that are not known yet."""
     stored: Sequence[Mapping[str, Any]]
-    """The files without a replica at the RSE."""
+    """Holds the files without a replica at the RSE."""
     loose: Sequence[Mapping[str, Any]]
-    """The files that are not in the dataset."""
+    """Holds the files that are not in the dataset."""
 
 
 def reserve() -> flask.Response:
