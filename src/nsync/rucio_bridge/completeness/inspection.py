@@ -87,6 +87,8 @@ class Inspector:
     def _only_here(self, root: Did, causes: Causes) -> Optional[Verdict]:
         for one in withheld.of(self.tx.connection, [root]):
             causes.add(codes.WITHHELD, str(one), one.fix)
+        if not causes.found and (waits := parked.reasons(self.tx.connection, [root]).get(root)) is not None:
+            causes.add(codes.PARKED, f"{root} is PUBLIC in this Rucio, and not in the shared namespace: {waits}")
         if not causes.found:
             fix = f"'nsync explain {root} opendata' says why"
             causes.add(codes.EDITED, f"{root} is PUBLIC in this Rucio, and not in the shared namespace", fix)

@@ -89,7 +89,7 @@ class Repair:
         state, rows = self.tx.catalogue, self.tx.rows
         drifts: dict[Fact, set[str]] = {}
         others: set[Fact] = set()
-        for one in self._comparison.differences_of(found.facts):
+        for one in self._comparison.differences_of(found.facts | self._links_of_extra(found.facts)):
             if one.standing == DRIFT:
                 drifts.setdefault(one.fact, set()).add(EXTRA if one.what == EXTRA else one.field)
             else:
@@ -106,6 +106,15 @@ class Repair:
         self._without_tombstones(rows, [fact for fact in wanted if isinstance(fact, Replica)])
         done = self._materialise(set(wanted), now_ms)
         return RepairResult(tuple(sorted(done, key=key_bytes)), self.left, found.more)
+
+    def _links_of_extra(self, facts: Collection[Fact]) -> set[Fact]:
+        """Returns the links in DIDs that nsync wrote and the catalogue does not show. The
+        comparison does not list them, and they would hold both their ends."""
+        dids = {fact for fact in facts if isinstance(fact, Did)}
+        owners = self._owners(dids - self.tx.catalogue.entries(dids).keys())
+        extra = {did for did, owner in owners.items() if owner in self._proxies}
+        links = (link for link in self.tx.rows.links_to(extra) if isinstance(link, (Attachment, Constituent)))
+        return {link for link in links if ends_of(link)[0] in extra}
 
     # ---- what is not touched
 

@@ -45,7 +45,7 @@ class ChangedFields:
     def __init__(self, tx: RucioTransaction, is_captured: bool, repairs: Optional[RowTarget]) -> None:
         """`is_captured`: the changes were just read from the rows here. `repairs` decides instead
         what each row is to be, because the operator has asked for a repair."""
-        self._tx, self._is_captured, self._repairs = tx, is_captured, repairs
+        self._tx, self.is_captured, self._repairs = tx, is_captured, repairs
         self.has_parked = parked.has_any(tx.session)
         self._has_unwritten = tx.connection.execute(select(_UNWRITTEN.id).limit(1)).first() is not None
         self._later: dict[Fact, set[str]] = {}
@@ -87,7 +87,7 @@ class ChangedFields:
             Attribute(did, field)
             for did in stated
             for field in found[did]
-            if self._is_captured or field not in stated[did]
+            if self.is_captured or field not in stated[did]
         ]
         for key in self._not_asked_for(doubtful, both):
             found[key.fact].remove(key.field)
@@ -129,14 +129,15 @@ class ChangedFields:
                 its += slots.get(Attribute(key.fact, fields.OPENDATA), ())
             is_mine = bool(its) and all(reader.name(one.dot.author) == tx.me.name for one in maximal(its, reader.past))
             has_no_room = key.field not in _LATER and key.field not in entry.stated() and _has_value(reader, key, its)
-            if has_no_room or (is_mine and (self._is_captured or key.field in tx.private.public_values(row))):
+            if has_no_room or (is_mine and (self.is_captured or key.field in tx.private.public_values(row))):
                 yield key
 
     # ---- what waits
 
     def note_waiting(self, part: ChangedEntries, rows: Mapping[Fact, Entry], waiting: Collection[Fact]) -> None:
         """Keeps the changed fields of those DIDs in `part` that are about to be parked and have a
-        row."""
+        row. Of one that has left, any field may be another when it comes back."""
+        self.note_written([did for did in waiting if isinstance(did, Did) and part[did] is None])
         for did, names in self._to_write(part, {did: rows[did] for did in waiting if did in rows}).items():
             self.note(did, dict.fromkeys(names))
 

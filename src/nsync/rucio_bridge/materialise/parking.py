@@ -4,6 +4,9 @@ At the first fact that does not fit, the writing ends, and the other parts are o
 more reasons. Then all is undone and parked. A foreign RSE always waits alone, and so do the facts
 of a batch that the operator has accepted partially (`parked.waiting_alone`). The others are then
 written without them, and without what depends on them by key.
+
+A removal waits like any other change, and is made with its batch. Only a suspension never waits: it
+needs no other row, and deletes nothing.
 """
 
 from __future__ import annotations
@@ -12,14 +15,17 @@ import logging
 from collections.abc import Collection, Mapping
 from typing import Any, Optional
 
-from nsync.core.catalogue.entries import DidEntry
+from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Fact, Rse, ends_of, key_bytes
+from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Rse, ends_of, key_bytes
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.materialise.changed_fields import ChangedFields
+from nsync.rucio_bridge.materialise.changed_fields import ChangedFields, RowTargets
 from nsync.rucio_bridge.materialise.checks import EntryChecks
+from nsync.rucio_bridge.materialise.removals import Removal
+from nsync.rucio_bridge.materialise.staging import Stage
 from nsync.rucio_bridge.parked import Batch, BatchKind
+from nsync.rucio_bridge.tables import opendata
 from nsync.store.catalogue.changes import ChangedEntries
 
 LOG = logging.getLogger(__name__)
@@ -43,7 +49,11 @@ class Parking:
         self.session, self.catalogue, self.rows = tx.session, tx.catalogue, tx.rows
         self.checks, self.changed, self._instance = checks, changed, tx.me.name
         self.batch, self.now_ms = batch, now_ms
-        self._has_parked = changed.has_parked
+        self._has_parked, self._is_captured = changed.has_parked, changed.is_captured
+        self._removal = Removal(tx, Stage(tx.session))
+        self._of_users: set[Fact] = set()
+        """The facts that left, and whose rows local users made. A fact may be listed again after it
+        was released."""
         self._waiting_alone: dict[Fact, str] = {}
         """The facts that wait alone, with their reasons."""
         self._dependants: set[Fact] = set()
@@ -101,11 +111,14 @@ class Parking:
 
     def were_here(self, gone: list[Fact]) -> list[Fact]:
         """Leaves out what has been waiting all the time. A row with such a name is a different one,
-        made by local users."""
+        made by local users, unless its account shows that nsync wrote it."""
         if not self._has_parked or not gone:
             return gone
         never = parked.among(self.session, gone, had_row=(False,))
-        return [fact for fact in gone if fact not in never]
+        here = self.rows.read([fact for fact in gone if fact in never]).keys()
+        written = self._removal.written_by_nsync(here)
+        self._of_users |= here - written
+        return [fact for fact in gone if (fact in written or fact not in never) and fact not in self._of_users]
 
     # ---- what does not fit, and what stays
 
@@ -166,9 +179,16 @@ class Parking:
         had_row = {fact for fact in waits if _is_of(actual.get(fact), part[fact])}
         self.release(reasons.keys() - waits.keys())
         self.changed.note_waiting(part, actual, waits)
+        self._suspend_alone(part, actual, had_row)
         self._park_each(waits, had_row)
         for fact in reasons:
             del part[fact]
+
+    def _suspend_alone(self, part: ChangedEntries, actual: Mapping[Fact, Entry], had_row: Collection[Fact]) -> None:
+        dids = [fact for fact in had_row if _state(part[fact]) == fields.SUSPENDED]
+        targets = self.changed.targets(part, actual) if dids else {}
+        private = self.checks.in_private_scopes(dids)
+        self._suspend({did: targets[did] for did in dids if did in targets and did not in private}, actual)
 
     def _why_alone(self, fact: Fact) -> Optional[str]:
         if fact in self._waiting_alone:
@@ -206,12 +226,16 @@ class Parking:
             LOG.exception("changeset %s cannot be written here", self.batch.name)
 
     def park_unread(self, why: str, is_captured: bool) -> None:
-        """Parks all changed facts. It assumes that those which left have rows, and that the others
-        have none unless they were just captured. So no removal is published for a missing row."""
+        """Parks all changed facts. It assumes that those which others removed have rows, and that
+        the others have none unless they were just captured. So no removal is published for a
+        missing row, and no row is removed for an own withdrawal."""
         self.reasons = {self._first(): why}
         for part in (part for kind in FACTS for part in self.catalogue.changes.parts(kind)):
-            had_row = {fact for fact, entry in part.items() if entry is None or is_captured}
-            had_row |= part.before.keys() - parked.among(self.session, part.keys(), had_row=(False,))
+            gone = {fact for fact, entry in part.items() if entry is None}
+            had_row = part.before.keys() - gone if is_captured else part.before.keys() | gone
+            had_row -= parked.among(self.session, part.keys(), had_row=(False,))
+            if is_captured:
+                had_row |= (part.keys() - gone) | (gone & parked.among(self.session, gone, had_row=(True,)))
             self._park(part.keys(), self.reasons, self.batch, had_row)
 
     def _first(self) -> Fact:
@@ -228,14 +252,35 @@ class Parking:
                 self.take_out_alone(part, of_rses=True)
                 actual, private = self.rows.read(part.keys()), self.checks.in_private_scopes(part.keys())
                 in_private_scope = {fact for fact in private if part[fact] is not None}
-                waits = self.changed.targets(part, actual).keys() - private.keys() | in_private_scope
-                waits |= part.keys() & self.reasons.keys()
+                targets = self._to_write(part, actual, private)
+                if suspended := self._suspend(targets, actual):
+                    actual.update(self.rows.read(suspended))
+                    targets = self._to_write(part, actual, private)
+                waits = targets.keys() | in_private_scope | part.keys() & self.reasons.keys()
                 had_row = {fact for fact in waits if _is_of(actual.get(fact), part[fact])}
+                had_row |= {fact for fact, entry in targets.items() if entry is None}
                 self.changed.note_waiting(part, actual, waits)
                 self.release(part.keys() - waits)
                 alone = parked.waiting_alone(self.session, waits) if self._has_parked else set()
                 self._park_each({fact: self.reasons[fact] for fact in alone & self.reasons.keys()}, had_row)
                 self._park(waits - alone, self.reasons, together, had_row)
+
+    def _to_write(self, part: ChangedEntries, actual: Mapping[Fact, Entry], private: Collection[Fact]) -> RowTargets:
+        """Returns the rows that the batch would write or remove if it fitted."""
+        targets = {fact: entry for fact, entry in self.changed.targets(part, actual).items() if fact not in private}
+        gone = set(self.were_here([fact for fact, entry in targets.items() if entry is None]))
+        if self._is_captured:  # a retry would take an own withdrawal for the word of another
+            gone -= self._removal.retracted([fact for fact in gone if isinstance(fact, Did)])
+            gone -= self._removal.own_links([one for one in gone if isinstance(one, (Attachment, Constituent))], True)
+        return {fact: entry for fact, entry in targets.items() if entry is not None or fact in gone}
+
+    def _suspend(self, targets: RowTargets, actual: Mapping[Fact, Entry]) -> list[Did]:
+        """Suspends the PUBLIC rows that wait to be suspended or removed. Returns them."""
+        public = [did for did in targets if isinstance(did, Did) and _state(actual.get(did)) == fields.PUBLIC]
+        dids = [did for did in public if _state(targets[did]) == fields.SUSPENDED and _is_of(actual[did], targets[did])]
+        dids += self._removal.removable([did for did in public if targets[did] is None])
+        opendata.suspend(self.session, dids)
+        return dids
 
     def _park(
         self, facts: Collection[Fact], reasons: Mapping[Any, str], batch: Batch, had_row: Collection[Fact] = ()
@@ -243,6 +288,10 @@ class Parking:
         if facts and parked.park(self.session, batch.name, facts, reasons, self.now_ms, had_row, self._dependants):
             self._new_count += len(facts)
             self._new_reasons.update(reasons.values())
+
+
+def _state(entry: Optional[Entry]) -> Optional[str]:
+    return entry.opendata if isinstance(entry, DidEntry) else None
 
 
 def _is_of(row: Any, entry: Any) -> bool:

@@ -155,6 +155,16 @@ class Removal:
         rows = look_up(self.session, "d.scope, d.name, d.account", f"{DIDS.name} d", ("d.scope", "d.name"), own)
         return set(dids) - {Did(external(scope), name) for scope, name, account in rows if account not in self._foreign}
 
+    def written_by_nsync(self, facts: Collection[Fact]) -> set[Fact]:
+        """Returns those of `facts` that name only DIDs of other organisations, whose rows no local
+        account has made."""
+        named = {fact: [one for one in (fact, *ends_of(fact)) if isinstance(one, Did)] for fact in facts}
+        dids = {did for its in named.values() for did in its if not is_home(self.charter, self.instance, did)}
+        wanted = list(map(names_of, dids))
+        rows = look_up(self.session, "d.scope, d.name, d.account", f"{DIDS.name} d", ("d.scope", "d.name"), wanted)
+        written = {Did(external(scope), name) for scope, name, account in rows if account in self._foreign}
+        return {fact for fact, its in named.items() if its and written.issuperset(its)}
+
     def dids(self, dids: Collection[Did]) -> dict[Did, str]:
         """Deletes those of the `removable` DIDs on which nothing local depends. Suspends the
         others, and returns them with their reasons."""

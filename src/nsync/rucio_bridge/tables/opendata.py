@@ -114,6 +114,11 @@ def write(session: Session, desired: Mapping[Fact, Optional[Entry]], actual: Map
         _put_documents(session, moved)
 
 
+def suspend(session: Session, dids: Collection[Did]) -> None:
+    """Suspends open data, and changes nothing else of them."""
+    _put(session, OPEN.name, "state", [{**_new(did), "value": OpenDataDIDState.SUSPENDED.value} for did in dids])
+
+
 def _put_documents(session: Session, moved: Collection[tuple[Did, DidEntry, Optional[DidEntry]]]) -> None:
     changed = [(did, entry) for did, entry, row in moved if fields.OPENDATA_META in differences(entry, row or _EMPTY)]
     kept = [{**_new(did), "value": entry.opendata_meta} for did, entry in changed if entry.opendata_meta is not None]
