@@ -17,11 +17,11 @@ from nsync.store.transaction import Applied
 LOG = logging.getLogger(__name__)
 
 HOLD_MS_MAX = 100
-"""How long a run of changesets may hold SQLite's only write lock. One large changeset may hold it
-longer."""
+"""Says how long a run of changesets may hold SQLite's only write lock. One large changeset may hold
+it longer."""
 
 SKIP_MS = 60_000
-"""How long an author is skipped after its changeset failed for an unknown reason. An error
+"""Says how long an author is skipped after its changeset failed for an unknown reason. An error
 while rows are written is none: it parks the changeset."""
 
 
@@ -35,7 +35,7 @@ class Applier:
         self._publisher = publisher
         self._writer = writer
         self._skipped_until: dict[bytes, int] = {}
-        """The authors whose next changeset failed, and until when (ms) they are skipped."""
+        """Holds the authors whose next changeset failed, and until when (ms) they are skipped."""
 
     def apply(self, tx: RucioTransaction, now_ms: int, began: float, mine: list[Applied]) -> list[Applied]:
         """Applies changesets until there are no more, or the lock was held for HOLD_MS_MAX. It

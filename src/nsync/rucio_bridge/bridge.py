@@ -51,11 +51,11 @@ class _SeenGrants(NamedTuple):
     """Holds what the last check of the grants has found."""
 
     counts: tuple[int, int]
-    """How many grants and revocations there were."""
+    """Says how many grants and revocations there were."""
     next_end_ms: float
-    """When the next grant ends."""
+    """Says when the next grant ends."""
     scopes: Collection[str]
-    """The granted scopes that are shared."""
+    """Holds the granted scopes that are shared."""
 
 
 class Bridge:
@@ -109,17 +109,17 @@ class Bridge:
         self._verify = verify
         self._worker = Worker(self.database, self.peer_log, self.publisher, self._applier, self._writer)
         self._retried = ""
-        """The parked batch that was tried last."""
+        """Holds the parked batch that was tried last."""
         self._grants = _SeenGrants((0, 0), math.inf, ())
 
     @property
     def engine(self) -> Engine:
-        """The engine of the database that Rucio and nsync share."""
+        """Returns the engine of the database that Rucio and nsync share."""
         return self.database.engine
 
     @property
     def charter(self) -> Charter:
-        """The charter by which this process reads the database."""
+        """Returns the charter by which this process reads the database."""
         return self.database.charter
 
     @property

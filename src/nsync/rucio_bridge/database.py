@@ -52,7 +52,7 @@ class RucioTransaction(Transaction):
 
     @property
     def private(self) -> PrivateKeys:
-        """The keys of metadata that never leave this Rucio."""
+        """Returns the keys of metadata that never leave this Rucio."""
         if self._private is None:
             self._private = private_values.stored(self.connection)
         return self._private
@@ -71,7 +71,7 @@ class RucioDatabase:
         self.me = me
         self._sessions = sessionmaker(bind=engine)
         self.unknown_schema: Optional[str] = None
-        """Why nsync writes no rows into this Rucio, as last logged; None while it does."""
+        """Says why nsync writes no rows into this Rucio, as last logged; None while it does."""
 
     @contextmanager
     def quick_read(self) -> Iterator[RucioTransaction]:

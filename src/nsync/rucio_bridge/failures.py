@@ -16,17 +16,17 @@ from nsync.errors import CharterChanged, DamagedSegment
 from nsync.store.sql.transactions import StaleSnapshot
 
 REASON_CHARS_MAX = 500
-"""How much of the text of an error goes into a reason."""
+"""Says how much of the text of an error goes into a reason."""
 
 REFUSED, UNEXPECTED = "Rucio refused the rows", "an unexpected error ended the writing of the rows"
-"""How the reasons for errors begin."""
+"""Says how the reasons for errors begin."""
 
 _PASSING = (StaleSnapshot, DamagedSegment, CharterChanged, InterruptedError, exc.TimeoutError, exc.DisconnectionError)
 _PASSING_STATES = ("08", "25006", "25P03", "40", "53", "55", "57", "58", "XX")
-"""The SQLSTATEs of PostgreSQL for: no connection, a standby, a session that was idle for too long,
-a conflict, no room, a lock, a shutdown or timeout, a failed disk, and a damaged database."""
+"""Holds the SQLSTATEs of PostgreSQL for: no connection, a standby, a session that was idle for too
+long, a conflict, no room, a lock, a shutdown or timeout, a failed disk, and a damaged database."""
 _LASTING_TEXTS = ("integer overflow", "too big", "too many SQL")
-"""The errors about rows that SQLite reports like those of its availability."""
+"""Holds the errors about rows that SQLite reports like those of its availability."""
 
 
 def is_passing(error: BaseException) -> bool:

@@ -25,7 +25,8 @@ from nsync.store.sql.queries import chunks, is_among
 _PARKED = schema.parked.c
 _IS_HIDDEN = _PARKED.batch.startswith(schema.HIDDEN) & _PARKED.is_cause
 BATCH_CHARS_MAX = 100
-"""How much of the name of a hidden DID is in the name of its batch, which has 128 characters."""
+"""Says how much of the name of a hidden DID is in the name of its batch, which has 128
+characters."""
 
 LEFT = " left"
 """Ends the name of a batch of facts that left the namespace and stay in this Rucio. They wait apart
@@ -52,7 +53,7 @@ class Batch(NamedTuple):
     """Identifies a batch. The table and the commands have its `name`."""
 
     changeset: str
-    """The name of the changeset, or of what else has changed the entries."""
+    """Holds the name of the changeset, or of what else has changed the entries."""
     kind: BatchKind
 
     @classmethod
@@ -89,7 +90,7 @@ class ParkedFact(NamedTuple):
     batch: str
     reason: str
     is_cause: bool
-    """Whether the fact itself does not fit. Otherwise it only waits for another fact."""
+    """Tells whether the fact itself does not fit. Otherwise it only waits for another fact."""
     since_ms: int
 
 
@@ -98,7 +99,7 @@ class ParkedBatch(NamedTuple):
 
     facts: int
     causes: int
-    """How many of the facts do not fit themselves."""
+    """Says how many of the facts do not fit themselves."""
     since_ms: int
 
 

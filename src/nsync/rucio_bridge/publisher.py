@@ -60,11 +60,11 @@ class Publisher:
         """Finds changed rows where there are no triggers."""
         self.audit_interval_ms = int(audit_interval_s * 1000)
         self.held_back: Optional[str] = None
-        """Why nothing may be signed for now; the node sets it (R3.7)."""
+        """Says why nothing may be signed for now; the node sets it (R3.7)."""
         self._silent: Optional[str] = None
-        """Why nothing is signed, as last logged."""
+        """Says why nothing is signed, as last logged."""
         self._misselects: Optional[str] = None
-        """What is wrong with the expression for RSEs, as last logged."""
+        """Says what is wrong with the expression for RSEs, as last logged."""
 
     # ---- what may be signed
 

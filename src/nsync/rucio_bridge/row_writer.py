@@ -22,11 +22,11 @@ class RowWriter:
         match them."""
         self._is_new = is_new
         self._clashed: set[str] = set()
-        """The batches whose rows met rows that Rucio had committed since their transaction began.
-        They are tried again."""
+        """Holds the batches whose rows met rows that Rucio had committed since their transaction
+        began. They are tried again."""
         self._failed: dict[str, str] = {}
-        """The batches that could not even be parked, with the reasons. The next try parks them
-        without reading a row."""
+        """Holds the batches that could not even be parked, with the reasons. The next try parks
+        them without reading a row."""
 
     def write(self, tx: RucioTransaction, batch: str, now_ms: int, is_captured: bool = False) -> bool:
         """Writes the rows of all changed entries, and tells whether all of them are written.

@@ -34,7 +34,7 @@ from nsync.store.transaction import Applied, Transaction
 LOG = logging.getLogger(__name__)
 
 STUCK_MS = 2000
-"""How long to leave segments alone that wait for others or for the clock, while nothing new
+"""Says how long to leave segments alone that wait for others or for the clock, while nothing new
 comes."""
 
 
@@ -42,19 +42,20 @@ class WorkReport(NamedTuple):
     """Says what one call has done."""
 
     published: int
-    """How many ops this instance has published."""
+    """Says how many ops this instance has published."""
     applied: tuple[Applied, ...]
-    """The changesets that took effect, this instance's own included."""
+    """Holds the changesets that took effect, this instance's own included."""
     held_ms: float
-    """How long the write lock was held."""
+    """Says how long the write lock was held."""
     released: int = 0
-    """How many batches are not parked any more."""
+    """Says how many batches are not parked any more."""
     audited: bool = False
-    """Whether a part of an audit or of the comparisons was done, or of a sweep that goes on."""
+    """Tells whether a part of an audit or of the comparisons was done, or of a sweep that goes
+    on."""
 
     @property
     def idle(self) -> bool:
-        """Whether there was nothing to do."""
+        """Tells whether there was nothing to do."""
         return self.published == 0 and not self.applied and not self.audited
 
 
@@ -65,7 +66,7 @@ class _Stuck(NamedTuple):
     """Notes that no waiting segment could be applied."""
 
     newest: int
-    """The arrival number of the newest segment at that time."""
+    """Holds the arrival number of the newest segment at that time."""
     until_ms: int
     """Until when the segments are left alone, unless a newer one arrives."""
 
@@ -84,7 +85,7 @@ class Worker:
         it or beside another release of Rucio."""
         self._stuck = _Stuck(0, 0)
         self._retry_documents_at = 0
-        """When (ms) to try again to apply new documents."""
+        """Says when (ms) to try again to apply new documents."""
 
     def step(self, now_ms: int, publish_only: bool) -> WorkReport:
         """Does what is due, in one transaction (`Bridge.work`). It takes the write lock only if

@@ -32,13 +32,14 @@ CAUSES = (WITHHELD, CONFLICT, LOST, PARKED, REMOVED, EDITED, TAKEN, NO_JSON, DIF
     "unreadable",
     "hidden",
 )
-"""Why a collection can be incomplete. Of several causes, the first one is named."""
+"""Says why a collection can be incomplete. Of several causes, the first one is named."""
 
 DUE, UNSTATED = "due", "unstated"
-"""Why it is not compared: something has changed since, or its home has not stated what it holds."""
+"""Says why it is not compared: something has changed since, or its home has not stated what it
+holds."""
 
 Version = tuple[int, int]
-"""How often a collection had changed since its last comparison, and when that was."""
+"""Says how often a collection had changed since its last comparison, and when that was."""
 
 _ROW = schema.comparison.c
 _AT = (_ROW.scope == bindparam("at_scope")) & (_ROW.name == bindparam("at_name"))
@@ -50,11 +51,11 @@ class Verdict(NamedTuple):
     state: str
     """COMPLETE, INCOMPLETE or NOT_COMPARED."""
     cause: str = ""
-    """Why it is not complete, for programs."""
+    """Says why it is not complete, for programs."""
     text: str = ""
     fix: str = ""
     files: int = 0
-    """How many files this Rucio has in it."""
+    """Says how many files this Rucio has in it."""
 
 
 IS_DUE = Verdict(NOT_COMPARED, DUE, "it has changed, and the node has not compared it since")
@@ -67,21 +68,21 @@ class Tally(NamedTuple):
     due: int = 0
     unstated: int = 0
     incomplete: tuple[tuple[str, int], ...] = ()
-    """How many are incomplete, by cause."""
+    """Says how many are incomplete, by cause."""
 
     @property
     def hidden(self) -> int:
-        """How many are incomplete only because the operator hides something."""
+        """Says how many are incomplete only because the operator hides something."""
         return dict(self.incomplete).get(HIDDEN, 0)
 
     @property
     def faulty(self) -> int:
-        """How many are incomplete for other causes."""
+        """Says how many are incomplete for other causes."""
         return sum(count for _, count in self.incomplete) - self.hidden
 
     @property
     def total(self) -> int:
-        """How many public collections there are."""
+        """Says how many public collections there are."""
         return self.complete + self.due + self.unstated + sum(count for _, count in self.incomplete)
 
 

@@ -21,11 +21,11 @@ from nsync.store.sql import named_values
 
 _KNOWN, _DIGEST = "documents", "documents digest"
 _READ_BY, _HASHES, _JOINED = "charter", "charter hashes", "joined by"
-"""The names of the stored values: the documents in effect, the hash of the charter that they make
-with their digest, and the version of the charter by which this organisation joined."""
+"""Holds the names of the stored values: the documents in effect, the hash of the charter that they
+make with their digest, and the version of the charter by which this organisation joined."""
 
 NONE = bytes(16)
-"""The digest of an empty set of documents."""
+"""Holds the digest of an empty set of documents."""
 
 
 def known(connection: Connection) -> KnownDocuments:

@@ -32,11 +32,11 @@ from nsync.store.transaction import Transaction, decode_batch
 LOG = logging.getLogger(__name__)
 
 REFUSED_TOLD_S = 60.0
-"""How often the log reports refused segments of one peer. The metric counts all of them."""
+"""Says how often the log reports refused segments of one peer. The metric counts all of them."""
 REFUSED_DOCUMENT_S = 60.0
-"""How long this node answers that it knows a refused document. Otherwise peers would send it with
-every exchange, and leave no room for others. It may be accepted later, when the documents that it
-refers to are here."""
+"""Says how long this node answers that it knows a refused document. Otherwise peers would send it
+with every exchange, and leave no room for others. It may be accepted later, when the documents that
+it refers to are here."""
 
 
 class _Verified(NamedTuple):
@@ -46,7 +46,7 @@ class _Verified(NamedTuple):
     charter: Charter
     segments: Sequence[Segment]
     refused: Sequence[Refusal]
-    """Why the other frames hold no valid segments."""
+    """Says why the other frames hold no valid segments."""
 
 
 class PeerLog:
@@ -58,13 +58,13 @@ class PeerLog:
         self.charter = charter
         self._verify = verify
         self._refused: dict[bytes, float] = {}
-        """The digests of refused documents. The value is the time (s of the monotonic clock) until
-        which peers should not send them."""
+        """Holds the digests of refused documents. The value is the time (s of the monotonic clock)
+        until which peers should not send them."""
         self._told_s: dict[str, float] = {}
-        """When the log last reported refused segments of each peer."""
+        """Says when the log last reported refused segments of each peer."""
         self._full: Optional[_Verified] = None
-        """The last batch, if there was no room for some of it. The peer will send the same batch
-        again."""
+        """Holds the last batch, if there was no room for some of it. The peer will send the same
+        batch again."""
 
     def _transaction(self, connection: Connection) -> Transaction:
         return Transaction(connection, self.charter)

@@ -17,10 +17,10 @@ from nsync.signing import PUBLIC_BYTES, SIGNATURE_BYTES, SigningKey, verify
 from nsync.store.sql import named_values
 
 LIFETIME_S = 24 * 3600
-"""How long a token key is valid."""
+"""Says how long a token key is valid."""
 RENEW_S = LIFETIME_S // 2
-"""How long before its end a token key is replaced. So the servers still have a valid key when the
-node is down for half a day."""
+"""Says how long before its end a token key is replaced. So the servers still have a valid key when
+the node is down for half a day."""
 
 _KEPT, _PURPOSE, _TIME_BYTES = "token key", "token-key", 8
 CERTIFICATE_BYTES = ID_BYTES + PUBLIC_BYTES + _TIME_BYTES + SIGNATURE_BYTES

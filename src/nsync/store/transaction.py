@@ -67,7 +67,7 @@ class Transaction:
         self._waiting = WaitingChangesets(connection, self.branches)
         self._catalogue: Optional[Catalogue] = None
         self.applying: Optional[bytes] = None
-        """The author of the changeset that is being applied, for the caller to use after an
+        """Holds the author of the changeset that is being applied, for the caller to use after an
         error."""
 
     @property

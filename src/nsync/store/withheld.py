@@ -37,12 +37,12 @@ FIXES = {
         " with 'nsync did withdraw --undo'"
     ),
 }
-"""What to do, by the code of the reason."""
+"""Says what to do, by the code of the reason."""
 
 NAME_CHARS_MAX = 600
-"""How much of a fact is printed. The length of its name may be the reason."""
+"""Says how much of a fact is printed. The length of its name may be the reason."""
 COUNT_MAX = 10_000
-"""How many rows are counted for a summary, which must not take longer with a million."""
+"""Says how many rows are counted for a summary, which must not take longer with a million."""
 
 _WITHHELD = schema.withheld.c
 
@@ -54,12 +54,12 @@ class Withheld(NamedTuple):
     field: str
     """Empty for the fact as a whole. It is safe to print."""
     code: str
-    """A key of FIXES."""
+    """Holds a key of FIXES."""
     reason: str
 
     @property
     def did(self) -> Optional[Did]:
-        """The DID that is concerned; for an attachment, the child."""
+        """Returns the DID that is concerned; for an attachment, the child."""
         fact = self.fact
         if isinstance(fact, (Attachment, Constituent)):
             return fact.child
@@ -67,7 +67,7 @@ class Withheld(NamedTuple):
 
     @property
     def fix(self) -> str:
-        """What the curator or the operator can do."""
+        """Says what the curator or the operator can do."""
         return FIXES[self.code].format(scope=scope_of(self.did or self.fact))
 
     def as_json(self) -> dict[str, Optional[str]]:

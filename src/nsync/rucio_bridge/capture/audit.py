@@ -48,12 +48,12 @@ from nsync.store.sql.queries import chunks
 LOG = logging.getLogger(__name__)
 
 ROWS_MAX = 8192
-"""How many rows go into the outbox at once, and so into one changeset: two sheets of files. The
-write lock is held for about a second."""
+"""Says how many rows go into the outbox at once, and so into one changeset: two sheets of files.
+The write lock is held for about a second."""
 
 PAUSE_MS = 600_000
-"""The shortest time between two full audits that triggers request. A trigger that always fails must
-not keep the node busy."""
+"""Holds the shortest time between two full audits that triggers request. A trigger that always
+fails must not keep the node busy."""
 
 PERIODIC = "from time to time"
 PUBLISHED = "data became public"
@@ -66,10 +66,10 @@ _TEXTS = {OTHER_RSES: "other RSEs are shared", MOVED: "the name or the paths of 
 stay."""
 
 ROOTS_MAX = 1000
-"""How many DIDs one mark may name."""
+"""Says how many DIDs one mark may name."""
 
 _AUDITED = "audited"
-"""The name of the stored value that says when the last full audit ended (ms)."""
+"""Holds the name of the stored value that says when the last full audit ended (ms)."""
 
 
 class _Progress(NamedTuple):

@@ -31,10 +31,10 @@ _IN_A_SCOPE = ("scopes", "dids", "contents", "archive_contents")
 _ORDER = {"scopes": "scope", "rses": "rse", "dids_opendata": "scope, name", "contents": "name, child_scope, child_name"}
 _ORDER["archive_contents"] = _ORDER["contents"]
 _SHOWN, _PACKED = "nsync_entry", "nsync_did"
-"""The tables that name what the catalogue shows."""
+"""Holds the tables that name what the catalogue shows."""
 
 Unit = tuple[str, Optional[str]]
-"""A table to read, and the scope to which it is limited."""
+"""Stands for a table to read, and the scope to which it is limited."""
 
 MayWriteIn = Callable[[str], bool]
 """Tells whether this instance may write anything in a scope."""
@@ -56,7 +56,7 @@ class AuditPart:
         self.may_write_in = may_write_in
         self.mark = mark
         self._rses = sorted(once_shared) if mark.rses is None else json.loads(mark.rses)
-        """The RSEs whose replicas are named one by one."""
+        """Holds the RSEs whose replicas are named one by one."""
         self._shared = set(self.connection.execute(select(schema.shared_scope.c.scope)).scalars())
 
     def fill(self, begun: Optional[Unit], after: Sequence[str], rows_max: int) -> Optional[tuple[Unit, Sequence[str]]]:
@@ -167,7 +167,7 @@ _IS_ALONE = """
      NOT EXISTS (SELECT 1 FROM nsync_shared_scope s WHERE s.scope = r.scope) AND
      (SELECT k.type FROM nsync_did k WHERE k.scope = r.scope AND k.name = r.child_name) IS NULL)
     """
-"""The condition for a row that is not read together with its child."""
+"""Holds the condition for a row that is not read together with its child."""
 
 _GONE_FILES = """
     INSERT INTO nsync_outbox (kind, a, b)

@@ -23,7 +23,7 @@ from nsync.rucio_bridge.tables.rse_names import FORMER
 
 DID, ATTACHMENT, REPLICA, RSE, SCOPE, CONSTITUENT = "did", "attachment", "replica", "rse", "scope", "constituent"
 CLOSURE, RANGE = "closure", "range"
-"""The kinds of outbox rows, with what their columns a, b, c and d name:
+"""Holds the kinds of outbox rows, with what their columns a, b, c and d name:
 
   did          scope, name
   attachment   scope, name, child scope, child name
@@ -45,12 +45,12 @@ class CapturedTable(NamedTuple):
     table: str
     kind: str
     names: Sequence[str]
-    """The columns that name a row."""
+    """Holds the columns that name a row."""
     columns: Sequence[str]
-    """The columns whose update is captured."""
+    """Holds the columns whose update is captured."""
     shared: str
-    """The SQL condition for a row that may be shared. `{row}` stands for the row, `{schema}` for
-    the schema of nsync's tables: empty, or with a dot at its end."""
+    """Holds the SQL condition for a row that may be shared. `{row}` stands for the row, `{schema}`
+    for the schema of nsync's tables: empty, or with a dot at its end."""
 
     @property
     def events(self) -> tuple[str, ...]:
@@ -76,11 +76,11 @@ _ROWS = {
 }
 _FOUND = (f"WHEN '{kind}' THEN (SELECT 1 FROM {row} LIMIT 1) = 1" for kind, row in _ROWS.items())
 ROW_IS_THERE = f"CASE o.kind {' '.join(_FOUND)} END"
-"""The SQL condition that Rucio has the row which a row `o` of the outbox names. With LIMIT,
+"""Holds the SQL condition that Rucio has the row which a row `o` of the outbox names. With LIMIT,
 PostgreSQL looks it up, and never reads the whole table."""
 
 OutboxRow = tuple[Optional[str], ...]
-"""A row of the outbox: kind, a, b, c, d."""
+"""Stands for a row of the outbox: kind, a, b, c, d."""
 
 
 def outbox_row(fact: Fact, instance: str, rses: Mapping[str, str]) -> Optional[OutboxRow]:
@@ -115,8 +115,8 @@ _RSE = (
     *("rse", "deterministic", "deleted", "rse_type", "volatile", "staging_area"),
     *("availability_read", "availability_write", "availability_delete", "qos_class"),
 )
-"""The columns that are shared, or that the expression for shared RSEs may name. The other columns
-are attributes too, and are captured as such."""
+"""Holds the columns that are shared, or that the expression for shared RSEs may name. The other
+columns are attributes too, and are captured as such."""
 _PROTOCOL = (
     *("scheme", "hostname", "port", "prefix", "impl", "extended_attributes"),
     *("read_lan", "read_wan", "third_party_copy_read"),

@@ -24,11 +24,11 @@ from sqlalchemy.exc import DBAPIError
 LOG = logging.getLogger(__name__)
 
 LOOK_S = 0.2
-"""The time between two checks, and the shortest time between two wake-ups. All that is committed
-within it goes into one changeset, so a busy Rucio makes at most five a second."""
+"""Holds the time between two checks, and the shortest time between two wake-ups. All that is
+committed within it goes into one changeset, so a busy Rucio makes at most five a second."""
 
 RETRY_S = 5.0
-"""How long to wait after the watch has failed."""
+"""Says how long to wait after the watch has failed."""
 
 Wake = Callable[[], None]
 T = TypeVar("T")

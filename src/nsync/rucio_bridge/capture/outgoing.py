@@ -20,7 +20,7 @@ class NotShared(NamedTuple):
     """Says that public files have no replica that other instances can read."""
 
     rse: str
-    """Where they have one, and which is not shared."""
+    """Says where they have one, and which is not shared."""
     files: int
 
 
@@ -31,7 +31,7 @@ class Outgoing(NamedTuple):
     files: int
     scopes: tuple[str, ...]
     shared_at: tuple[str, ...]
-    """The RSEs that are shared."""
+    """Holds the RSEs that are shared."""
     not_shared: tuple[NotShared, ...]
 
     def __str__(self) -> str:

@@ -18,7 +18,7 @@ from nsync.rucio_bridge.capture.triggers_postgresql import Trigger
 from nsync.store.sql import named_values
 
 _KNOWN = "partitions"
-"""The name of the stored value with the partitions that the node has seen last."""
+"""Holds the name of the stored value with the partitions that the node has seen last."""
 
 _PARTITIONS = text(
     """

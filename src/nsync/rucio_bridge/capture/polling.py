@@ -45,10 +45,11 @@ from nsync.store.catalogue.changes import Changes
 from nsync.store.sql import named_values
 
 ROWS_MAX = 20_000
-"""How many rows go into the outbox at once. A larger transaction of Rucio is published in parts."""
+"""Says how many rows go into the outbox at once. A larger transaction of Rucio is published in
+parts."""
 
 _MARK = "polled"
-"""The name of the stored value that says how far sweeps have come."""
+"""Holds the name of the stored value that says how far sweeps have come."""
 
 
 class _Mark(NamedTuple):
@@ -68,9 +69,9 @@ class PollingSettings(NamedTuple):
     """Holds what an operator has configured for polling."""
 
     interval_s: float
-    """The time from the beginning of one sweep to the next."""
+    """Holds the time from the beginning of one sweep to the next."""
     overlap_s: float
-    """How far before the beginning of the last sweep a sweep starts to read stamps."""
+    """Says how far before the beginning of the last sweep a sweep starts to read stamps."""
 
 
 class Poller:

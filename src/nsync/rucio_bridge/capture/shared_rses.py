@@ -38,11 +38,11 @@ from nsync.store import schema
 LOG = logging.getLogger(__name__)
 
 NAME_CHARS_MAX = 235
-"""How long the name of a shared RSE can be. Rucio holds 255 characters, and other instances put the
-name of this one and a `_` before it."""
+"""Says how long the name of a shared RSE can be. Rucio holds 255 characters, and other instances
+put the name of this one and a `_` before it."""
 _ATTRIBUTES = models.RSEAttrAssociation.__table__
 _NONE_SELECTED = "empty set"
-"""What Rucio's parser says about a correct expression that selects nothing."""
+"""Says what Rucio's parser says about a correct expression that selects nothing."""
 _TERM = re.compile(r"(?<![\w.<>=-])([\w.-]+)(?:=([\w-]+))?(?![\w.<>=-])")
 """KEY=VALUE in an expression, or KEY for KEY=True."""
 _EXCLUDED = re.compile(r"\\(?:\([^)]*\)|[^|&\\]*)")

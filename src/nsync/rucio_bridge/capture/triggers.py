@@ -31,12 +31,12 @@ from nsync.store.sql.transactions import writing
 PREFIX = "nsync_capture_"
 
 LOCK_WAIT_MS_MAX = 2000
-"""How long PostgreSQL may wait for a table whose trigger is made or dropped. Rucio's own writers
-queue behind it."""
+"""Says how long PostgreSQL may wait for a table whose trigger is made or dropped. Rucio's own
+writers queue behind it."""
 TRIES_MAX = 30
 
 _LOCKED = ("55P03", "40P01")
-"""The SQLSTATEs lock_not_available and deadlock_detected."""
+"""Holds the SQLSTATEs lock_not_available and deadlock_detected."""
 
 
 def wanted(connection: Connection) -> list[Trigger]:

@@ -16,7 +16,7 @@ from nsync.store import schema
 from nsync.store.sql.long_keys import key_in
 
 DIDS_MAX = 5000
-"""How many DIDs of the catalogue one transaction reads."""
+"""Says how many DIDs of the catalogue one transaction reads."""
 
 BEGINNING = ("", "")
 
@@ -26,7 +26,7 @@ class Withdrawal(NamedTuple):
 
     ops: list[bytes]
     until: Optional[tuple[str, str]]
-    """The scope and name after which the next part begins; None at the end."""
+    """Holds the scope and name after which the next part begins; None at the end."""
 
 
 def next_withdrawal(tx: RucioTransaction, after: tuple[str, str]) -> Withdrawal:

@@ -20,7 +20,7 @@ from nsync.store import withheld
 from nsync.store.comparisons import INCOMPLETE, Verdict
 
 TEXT_CHARS_MAX = 600
-"""How long the example of a cause may be."""
+"""Says how long the example of a cause may be."""
 
 FIXES = {
     codes.WITHHELD: "'nsync did withheld' at {home} lists what is withheld, and what to do",
@@ -41,7 +41,7 @@ FIXES = {
         " the archive to open data"
     ),
 }
-"""What to do, by cause."""
+"""Says what to do, by cause."""
 FIX_UNREADABLE_HERE = (
     "another instance offers a replica, so the cause is in this Rucio: see whether its RSE is parked"
     " ('nsync conflict list') or cannot be read ('rucio rse show'),"
@@ -53,7 +53,7 @@ AT_HOME = {
     codes.CONFLICT: "a merge rule has overruled some of what {home} holds",
     codes.LOST: "files were lost at {home} after it was closed",
 }
-"""The causes that an inventory names, and how other instances name them."""
+"""Holds the causes that an inventory names, and how other instances name them."""
 
 
 def fix_of_unreadable(tx: RucioTransaction, did: Did) -> str:
@@ -94,7 +94,7 @@ class Causes:
 
     @property
     def found(self) -> list[str]:
-        """The causes, in their order."""
+        """Returns the causes, in their order."""
         return [cause for cause in codes.CAUSES if cause in self._counts]
 
     def verdict(self, files: int) -> Optional[Verdict]:

@@ -24,7 +24,7 @@ from nsync.store.sql.queries import chunks
 
 _AT = ("c.scope", "c.name")
 _READABLE = "readable RSEs"
-"""The name of the stored value with the RSEs that could be read at the last check."""
+"""Holds the name of the stored value with the RSEs that could be read at the last check."""
 
 
 class DueCollections:
@@ -33,7 +33,7 @@ class DueCollections:
     def __init__(self, tx: RucioTransaction) -> None:
         self._tx = tx
         self.found: set[Did] = set()
-        """The public collections that hold something that was added, at any depth."""
+        """Holds the public collections that hold something that was added, at any depth."""
         self._public: set[Did] = set()
 
     def add(self, facts: Iterable[Fact], entries: Optional[Mapping[Fact, Optional[Entry]]] = None) -> None:

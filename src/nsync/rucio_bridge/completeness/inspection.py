@@ -34,9 +34,9 @@ from nsync.store.comparisons import COMPLETE, NOT_COMPARED, UNSTATED, Verdict
 from nsync.store.sql.gc_pause import collector_paused
 
 PART_MEMBERS = 1000
-"""How many DIDs are in memory at once."""
+"""Says how many DIDs are in memory at once."""
 SUSPECTS_MAX = 50_000
-"""How many rows of each list of troubles are read. With more, every DID is compared with the
+"""Says how many rows of each list of troubles are read. With more, every DID is compared with the
 catalogue."""
 
 
@@ -46,7 +46,7 @@ class Inspected(NamedTuple):
     verdict: Optional[Verdict]
     """None if it is not public any more."""
     inventory: Optional[Inventory] = None
-    """What this instance has to state; None if nothing."""
+    """Says what this instance has to state; None if nothing."""
 
 
 class Inspector:
@@ -58,8 +58,8 @@ class Inspector:
 
     @cached_property
     def suspects(self) -> Optional[set[Any]]:
-        """The DIDs of which something is withheld, overruled, parked or not written; None for
-        all."""
+        """Returns the DIDs of which something is withheld, overruled, parked or not written; None
+        for all."""
         found: set[Any] = set()
         for table in (schema.withheld, schema.conflict, schema.parked, schema.unwritten):
             rows = self.tx.connection.execute(select(table.c.key, table.c.whole).limit(SUSPECTS_MAX)).all()
@@ -107,7 +107,7 @@ class _Inspection:
         self.collections = self.tx.rows.collections_below([root.did], set)
         self.causes = Causes(root.did, self.home)
         self.counts: Counter[tuple[str, ...]] = Counter()
-        """How many DIDs each collection holds, by its scope and name."""
+        """Says how many DIDs each collection holds, by its scope and name."""
 
     def run(self) -> Inspected:
         held = self._pass(thorough=False)

@@ -25,7 +25,7 @@ from nsync.store import comparisons, schema
 from nsync.store.comparisons import COMPLETE, IS_DUE, Verdict
 
 OUTBOX_MAX = 10_000
-"""How many captured changes are read. With more, no result is valid."""
+"""Says how many captured changes are read. With more, no result is valid."""
 
 
 class CurrentVerdicts:
@@ -44,7 +44,7 @@ class CurrentVerdicts:
 
     @cached_property
     def _changed(self) -> Optional[set[Did]]:
-        """The public collections that the outbox concerns; None for all."""
+        """Returns the public collections that the outbox concerns; None for all."""
         box = schema.outbox.c
         rows = self._tx.session.execute(select(box.kind, box.a, box.b, box.c, box.d).limit(OUTBOX_MAX)).all()
         if len(rows) == OUTBOX_MAX or any(row.kind in (RSE, RANGE) for row in rows):

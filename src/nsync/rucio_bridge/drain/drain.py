@@ -61,7 +61,7 @@ class Capture:
         self._withheld = WithheldList(tx.connection)
         self._due = DueCollections(tx)
         self._restated = DueCollections(tx)
-        """The public collections whose inventory is outdated by this changeset."""
+        """Holds the public collections whose inventory is outdated by this changeset."""
 
     def drain(self) -> Optional[Drained]:
         """Returns ops for all that has changed; None if the outbox is empty. Call `forget` once

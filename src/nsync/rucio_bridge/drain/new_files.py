@@ -38,7 +38,7 @@ from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.queries import chunks, using_indexes
 
 FILES_MIN = 32
-"""How many files a sheet has at least. For fewer of them, single facts cost less."""
+"""Says how many files a sheet has at least. For fewer of them, single facts cost less."""
 
 
 class _SheetGroup(NamedTuple):
@@ -48,7 +48,7 @@ class _SheetGroup(NamedTuple):
     """Their shared collections and archives; None if that is not known yet."""
     rse_ids: tuple[str, ...]
     is_new: bool
-    """Whether they are new. Otherwise they are packed."""
+    """Tells whether they are new. Otherwise they are packed."""
 
 
 class NewFiles:
@@ -58,23 +58,23 @@ class NewFiles:
         """Prepares one drain. `withholds` says whether anything is withheld here."""
         self._withholds = withholds
         self.compared_in: set[Fact] = set()
-        """The collections and archives of the packed files that agree with their sheets."""
+        """Holds the collections and archives of the packed files that agree with their sheets."""
         self.tx, self.session, self.rows = tx, tx.session, tx.rows
         self._shared_scopes = shared_scopes
         self._opening: set[Did] = set()
         """Collections that begin to be shared, since something PUBLIC holds them."""
         self._sharing: dict[Did, Optional[bool]] = {}
         self.ops: list[bytes] = []
-        """The sheets."""
+        """Holds the sheets."""
         self.samples: list[Statement] = []
-        """What is stated about one file of each sheet, for what must be stated with it."""
+        """Says what is stated about one file of each sheet, for what must be stated with it."""
         self._paths: dict[str, dict[str, str]] = {}
-        """The paths that may not be those of `hash`, by RSE and file, of the last part."""
+        """Holds the paths that may not be those of `hash`, by RSE and file, of the last part."""
         self.candidates = SheetCandidates(tx.session)
 
     @property
     def holders(self) -> set[Fact]:
-        """The collections and archives of the files in sheets."""
+        """Returns the collections and archives of the files in sheets."""
         links = (one.key for one in self.samples if isinstance(one.key, (Attachment, Constituent)))
         return {Did(*link[1:3]) for link in links}
 

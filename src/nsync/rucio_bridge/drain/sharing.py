@@ -29,18 +29,18 @@ class Sharing:
         self.charter, self.me = tx.charter, tx.me
         self.scopes = set(tx.session.execute(select(schema.shared_scope.c.scope)).scalars())
         self.new_files: Optional[NewFiles] = None
-        """The new files that are published together, while the outbox is drained."""
+        """Holds the new files that are published together, while the outbox is drained."""
         self.opened_unseen: set[Did] = set()
-        """What became PUBLIC in scopes that are not shared. No trigger has reported what others
-        changed there in the meantime (`audit.request_for_dids`)."""
+        """Says what became PUBLIC in scopes that are not shared. No trigger has reported what
+        others changed there in the meantime (`audit.request_for_dids`)."""
         self.late: set[Attachment] = set()
-        """What was attached to open data after their reopening. It is not public until they are
-        closed again (R6.5)."""
+        """Says what was attached to open data after their reopening. It is not public until they
+        are closed again (R6.5)."""
         self._reopened: set[Did] = set()
 
     @cached_property
     def has_withdrawn(self) -> bool:
-        """Whether the operator has withdrawn any DID."""
+        """Tells whether the operator has withdrawn any DID."""
         return withdrawn.has_any(self.session.connection())
 
     @property

@@ -21,7 +21,7 @@ from nsync.rucio_bridge.tables.rows import Excluded
 from nsync.store.sql.queries import avoiding_plans, chunks, is_among, plain_rows
 
 PART_FILES = 1 << 14
-"""How many files are read at once."""
+"""Says how many files are read at once."""
 
 _TABLE = Table(
     "nsync_in_sheet",
@@ -43,7 +43,7 @@ class SheetCandidates:
         self._session = session
         self._is_made = False
         self._parts = 0
-        """How many parts were added."""
+        """Says how many parts were added."""
 
     @property
     def excluded(self) -> Excluded:
@@ -132,7 +132,7 @@ class FilePart:
         self.positions: dict[str, Optional[LogPosition]] = {
             name: None if branch is None else LogPosition(branch, seq) for name, branch, seq in self._all(_NAMES)
         }
-        """The position of the op of each packed file, and None for each new one."""
+        """Holds the position of the op of each packed file, and None for each new one."""
         ((first, last),) = self._all(_ENDS)
         self._values.update(first=first, last=last, most=2 * len(self.positions))
         self._source = _ONE_BY_ONE if self._all(_TOO_MANY) else _BETWEEN

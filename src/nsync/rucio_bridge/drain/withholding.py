@@ -24,7 +24,7 @@ from nsync.store.withheld import Withheld
 LOG = logging.getLogger(__name__)
 
 WARNINGS_MAX = 10
-"""How many withheld things one drain names in the log."""
+"""Says how many withheld things one drain names in the log."""
 
 
 def refusal(statement: Statement) -> Optional[Withheld]:

@@ -54,13 +54,13 @@ from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.gc_pause import collector_paused
 
 PART_FACTS = 5000
-"""How many facts are in memory together, with their entries and rows."""
+"""Says how many facts are in memory together, with their entries and rows."""
 OUTBOX_MAX = 100_000
-"""How many names in the outbox are read. If there are more, everything that this instance may
+"""Says how many names in the outbox are read. If there are more, everything that this instance may
 publish counts as unpublished."""
 
 AVAILABILITY = "availability"
-"""The field of a file that tells whether it is lost. It is not shared."""
+"""Holds the field of a file that tells whether it is lost. It is not shared."""
 MISSING, EXTRA, OTHER = "missing row", "row too much", "other value"
 STANDINGS = DRIFT, UNHEARD, UNPUBLISHED, OUTRULED, WITHHELD, KEPT, PARKED = (
     "drift",
@@ -73,7 +73,7 @@ STANDINGS = DRIFT, UNHEARD, UNPUBLISHED, OUTRULED, WITHHELD, KEPT, PARKED = (
 )
 
 Pair = tuple[Optional[Entry], Optional[Entry]]
-"""The catalogue's entry, and the entry that the row amounts to."""
+"""Stands for the catalogue's entry, and the entry that the row amounts to."""
 
 
 class Difference(NamedTuple):
@@ -87,13 +87,13 @@ class Difference(NamedTuple):
     row: Any
     standing: str
     owner: str
-    """Who decides about it: the home of the scope, or the instance of the RSE."""
+    """Says who decides about it: the home of the scope, or the instance of the RSE."""
     why: str = ""
-    """Why the row is kept or withheld, or why no repair helps."""
+    """Says why the row is kept or withheld, or why no repair helps."""
 
     @property
     def resolve(self) -> str:
-        """What resolves the difference."""
+        """Says what resolves the difference."""
         if self.standing in (KEPT, WITHHELD):
             return self.why
         if self.standing == UNPUBLISHED:
@@ -125,9 +125,9 @@ class Comparison:
         self.charter, self.me = tx.charter, tx.me
         self.sharing, self.maker = Sharing(tx), StatementMaker(tx)
         self.compared = 0
-        """How many entries of the catalogue were compared."""
+        """Says how many entries of the catalogue were compared."""
         self.counts: Counter[str] = Counter()
-        """How many differences have each standing. For PARKED it counts facts."""
+        """Says how many differences have each standing. For PARKED it counts facts."""
 
     def differences(self, scope: Optional[str] = None) -> Iterator[Difference]:
         """Yields all differences, or those in one scope."""
@@ -315,13 +315,13 @@ class Comparison:
 
     @cached_property
     def _audited(self) -> Optional[set[Optional[str]]]:
-        """The scopes for which audits are requested; None for all."""
+        """Returns the scopes for which audits are requested; None for all."""
         asked = set(self.session.execute(select(schema.audit.c.scope)).scalars())
         return None if None in asked else asked
 
     @cached_property
     def _outbox(self) -> Optional[set[Fact]]:
-        """The facts that the outbox names; None if there are too many."""
+        """Returns the facts that the outbox names; None if there are too many."""
         columns = schema.outbox.c
         if self.session.execute(select(func.count()).select_from(schema.outbox)).scalar_one() > OUTBOX_MAX:
             return None

@@ -37,9 +37,9 @@ from nsync.store.sql.fact_set import FactSet
 LOG = logging.getLogger(__name__)
 
 FACTS_MAX = 100_000
-"""How many facts one transaction repairs. The next call repairs the others."""
+"""Says how many facts one transaction repairs. The next call repairs the others."""
 BATCH = "repair of drift"
-"""How reasons and the table of parked facts name what a repair writes."""
+"""Says how reasons and the table of parked facts name what a repair writes."""
 
 _LOCKS = models.ReplicaLock.__table__
 _DATASET_LOCKS = models.DatasetLock.__table__
@@ -50,11 +50,11 @@ class RepairResult(NamedTuple):
     """Says what a repair has done."""
 
     written: tuple[Fact, ...]
-    """The facts whose rows agree with the catalogue again."""
+    """Holds the facts whose rows agree with the catalogue again."""
     left: dict[Fact, str]
-    """The facts that still drift, each with the reason."""
+    """Holds the facts that still drift, each with the reason."""
     more: bool
-    """Whether there was too much for one transaction."""
+    """Tells whether there was too much for one transaction."""
 
 
 class DriftedFacts(NamedTuple):

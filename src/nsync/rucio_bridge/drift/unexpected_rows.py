@@ -28,11 +28,11 @@ from nsync.rucio_bridge.tables.scope_names import swapped_sql
 from nsync.store import schema
 
 ROWS_MAX = 10_000
-"""How many rows are in memory together."""
+"""Says how many rows are in memory together."""
 
 RowGroup = tuple[int, str]
-"""The rows that are counted together: a kind of facts, and the scope that has their rows, or for
-replicas the id of their RSE."""
+"""Stands for the rows that are counted together: a kind of facts, and the scope that has their
+rows, or for replicas the id of their RSE."""
 
 _SHOWN = "(SELECT 1 FROM nsync_did e WHERE e.scope = :shown AND e.name = c.name AND e.type IS NOT NULL LIMIT 1)"
 """Finds a DID in the catalogue through the index. For an EXISTS, PostgreSQL would make a join,
@@ -56,7 +56,7 @@ class _Source(NamedTuple):
     group: RowGroup
     table: Table
     columns: Sequence[str]
-    """The columns that name a row, in the order of its index."""
+    """Holds the columns that name a row, in the order of its index."""
     where: str
     values: Mapping[str, Any]
 

@@ -27,7 +27,7 @@ from nsync.rucio_bridge.host.server_file import not_set
 from nsync.store.sql import pooler
 
 OLDEST = 14
-"""The oldest PostgreSQL that the tests run with."""
+"""Holds the oldest PostgreSQL that the tests run with."""
 
 
 def get_engine() -> Engine:

@@ -17,7 +17,7 @@ LOG = logging.getLogger(__name__)
 
 EXECUTABLE = "rucio-nsync"
 BEAT_S = 10
-"""The time between two heartbeats. Rucio takes a daemon for dead after ten times as long."""
+"""Holds the time between two heartbeats. Rucio takes a daemon for dead after ten times as long."""
 
 
 class Heartbeats:

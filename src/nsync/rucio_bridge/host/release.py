@@ -31,10 +31,10 @@ from nsync.core.namespace.storage import PRIORITY_MAX, StorageProtocol
 from nsync.errors import ConfigError
 
 TESTED = ("38.6.4", "39.4.2", "40.4.2", "41.5.1")
-"""The releases with which the tests run, one of each line."""
+"""Holds the releases with which the tests run, one of each line."""
 
 _ASKS_PERMISSION_SINCE = ("38.6.3", "41.5.0")
-"""The releases that first ask who may change open data. The lines 39 and 40 have none."""
+"""Holds the releases that first ask who may change open data. The lines 39 and 40 have none."""
 
 _SERVER, _CLIENT = "rucio", "rucio-clients"
 

@@ -72,7 +72,7 @@ _NAMED = " OR ".join(
 query of the database's own catalogue."""
 
 _NO_SUCH = ("42", "no such")
-"""How the error for a missing column or table begins: its SQLSTATE on PostgreSQL, its text on
+"""Says how the error for a missing column or table begins: its SQLSTATE on PostgreSQL, its text on
 SQLite."""
 
 

@@ -21,13 +21,13 @@ from nsync.store import schema
 LOG = logging.getLogger(__name__)
 
 KEPT_SCOPE = "nsync.kept"
-"""The private scope of these containers."""
+"""Holds the private scope of these containers."""
 NAME_CHARS_MAX = 200
-"""How long the name of a container may be. Rucio allows 250, and an ending is added."""
+"""Says how long the name of a container may be. Rucio allows 250, and an ending is added."""
 
 _Rule = models.ReplicationRule
 _OF_DATASETS = (models.DatasetLock.__table__, models.CollectionReplica.__table__)
-"""The tables that Rucio's daemons fill for each dataset below a rule."""
+"""Holds the tables that Rucio's daemons fill for each dataset below a rule."""
 
 
 class Keeping(NamedTuple):
@@ -39,18 +39,18 @@ class Keeping(NamedTuple):
 
     @property
     def dataset(self) -> str:
-        """The name of the dataset with the kept files."""
+        """Returns the name of the dataset with the kept files."""
         return f"{self.container}.files"
 
     @property
     def inner(self) -> str:
-        """The name of the container around that dataset, if the rule was made for a container:
-        Rucio does not mix datasets and containers."""
+        """Returns the name of the container around that dataset, if the rule was made for a
+        container: Rucio does not mix datasets and containers."""
         return f"{self.container}.more"
 
     @property
     def names(self) -> tuple[str, str, str]:
-        """The names of all its collections."""
+        """Returns the names of all its collections."""
         return self.container, self.inner, self.dataset
 
 

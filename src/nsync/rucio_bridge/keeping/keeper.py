@@ -34,7 +34,8 @@ _LEAVING = Table(
     prefixes=["TEMPORARY"],
     postgresql_on_commit="DELETE ROWS",
 )
-"""The files that were below a detachment, with each rule that protects a local copy of them."""
+"""Holds the files that were below a detachment, with each rule that protects a local copy of
+them."""
 
 
 class Keeper:
@@ -43,11 +44,11 @@ class Keeper:
     def __init__(self, tx: RucioTransaction, stage: Stage) -> None:
         self._tx, self._session, self._stage = tx, tx.session, stage
         self._ruled: set[Did] = set()
-        """The collections with rules above a detachment."""
+        """Holds the collections with rules above a detachment."""
         self._filled: set[Did] = set()
-        """The collections that got content."""
+        """Holds the collections that got content."""
         self.told: list[str] = []
-        """What was kept, for the log."""
+        """Says what was kept, for the log."""
 
     def note_detaching(self, links: Collection[Attachment]) -> None:
         """Notes the protected files below these attachments. Call it while they are there."""
@@ -132,8 +133,8 @@ _LOCK = f"""
         AND CAST(q.state AS VARCHAR(1)) IN ('G', 'S', 'D')
     )) AND NOT EXISTS (SELECT 1 FROM rse_attr_map a WHERE a.rse_id = c.rse_id AND a.key = '{ORIGIN}')
     """
-"""The rule and the file of a lock, and whether it protects a copy at a local RSE. A transfer that
-FTS has got counts as a copy: Rucio learns only later that its bytes have arrived."""
+"""Holds the rule and the file of a lock, and whether it protects a copy at a local RSE. A transfer
+that FTS has got counts as a copy: Rucio learns only later that its bytes have arrived."""
 
 _IS_BELOW = """
     EXISTS (
@@ -150,8 +151,8 @@ _IS_BELOW = """
         )) IS TRUE
     )
     """
-"""The condition that a file lies in the collection `:scope`:`:name`, at any depth. With IS TRUE,
-PostgreSQL hashes the datasets once."""
+"""Holds the condition that a file lies in the collection `:scope`:`:name`, at any depth. With IS
+TRUE, PostgreSQL hashes the datasets once."""
 
 _STILL_BELOW = text(
     f"DELETE FROM {_LEAVING.name} WHERE rule = :rule AND"

@@ -15,7 +15,7 @@ from nsync.rucio_bridge.keeping.containers import KEPT_SCOPE, Keeping
 from nsync.rucio_bridge.tables.rse_names import ORIGIN
 
 COUNT_MAX = 10_000
-"""How many files of one rule are counted for a summary, which must not take longer with a
+"""Says how many files of one rule are counted for a summary, which must not take longer with a
 million."""
 
 
@@ -26,16 +26,16 @@ class KeptFile(NamedTuple):
     rule: str
     account: str
     rule_did: str
-    """The collection that the rule was made for."""
+    """Holds the collection that the rule was made for."""
     dataset: str
-    """The local dataset that holds the file now."""
+    """Holds the local dataset that holds the file now."""
     taken_from: str
     changeset: str
     since_ms: int
     rses: tuple[str, ...]
-    """Where the rule locks it."""
+    """Says where the rule locks it."""
     may_be_last: bool
-    """Whether no other instance offers an available replica."""
+    """Tells whether no other instance offers an available replica."""
 
 
 class KeptGroup(NamedTuple):
@@ -43,9 +43,9 @@ class KeptGroup(NamedTuple):
 
     example: KeptFile
     files: int
-    """How many files it keeps, up to COUNT_MAX."""
+    """Says how many files it keeps, up to COUNT_MAX."""
     last: int
-    """How many of these may be the last copies."""
+    """Says how many of these may be the last copies."""
 
 
 class Released(NamedTuple):

@@ -81,7 +81,7 @@ class Attempt:
         self.removal = Removal(tx, stage)
         self.keeper = Keeper(tx, stage)
         self.published_drafts: set[Fact] = set()
-        """The drafts here that others have made open data."""
+        """Holds the drafts here that others have made open data."""
         self.rows.forget_rses()
         self.catalogue.changes.forget(*_Later)
         parking.begin()

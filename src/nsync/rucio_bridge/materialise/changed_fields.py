@@ -36,7 +36,7 @@ RowTarget = Callable[[Optional[Entry], Optional[Entry]], Optional[Entry]]
 
 _UNWRITTEN = schema.unwritten.c
 _LATER = frozenset((fields.CLOSED, fields.OPENDATA, fields.DOI, fields.RECORD, fields.OPENDATA_META))
-"""The fields that are written after all parts were read."""
+"""Holds the fields that are written after all parts were read."""
 
 
 class ChangedFields:

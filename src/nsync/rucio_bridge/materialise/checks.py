@@ -127,7 +127,7 @@ class EntryChecks:
 
     @cached_property
     def _shared_scopes(self) -> set[str]:
-        """The scopes that the operator shares. They are not private."""
+        """Returns the scopes that the operator shares. They are not private."""
         return set(self.session.execute(select(schema.shared_scope.c.scope)).scalars())
 
     @cached_property
@@ -192,7 +192,7 @@ _SCOPES = {
     fields.RSE: (),
     fields.REPLICA: (1,),
 }
-"""Where the scopes are in a fact of each kind."""
+"""Says where the scopes are in a fact of each kind."""
 
 
 def _scope_reason(scope: str) -> Optional[str]:

@@ -54,7 +54,7 @@ from nsync.rucio_bridge.tables.rows import CONTENTS, DIDS, REPLICAS, LocalRse, f
 from nsync.store.sql.queries import using_indexes
 
 _OF_FILES = ("bytes", "adler32", "md5", "guid", "events")
-"""The columns that an attachment copies from a file."""
+"""Holds the columns that an attachment copies from a file."""
 _OF_REPLICAS = ("bytes", "adler32", "md5")
 _EDGE = ("scope", "name", "child_scope", "child_name")
 _REPLICA = ("scope", "name", "rse_id")
@@ -72,7 +72,7 @@ class Inserts:
         self.stage = stage
         self.is_new = is_new
         self.written: Counter[str] = Counter()
-        """How many rows were added, by what they are."""
+        """Says how many rows were added, by what they are."""
 
     # ---- DIDs
 

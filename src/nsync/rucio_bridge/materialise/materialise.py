@@ -59,7 +59,7 @@ class Materialise:
         self.prerequisites = Prerequisites(tx)
         self.changed = ChangedFields(tx, is_captured, repairs)
         self.to_read_again: set[Fact] = set()
-        """What the next drain must read, after `run`."""
+        """Says what the next drain must read, after `run`."""
 
     def run(self, batch: str, now_ms: int) -> bool:
         """Writes what changed (`Catalogue.changes`), or parks it. Tells whether all of it is

@@ -31,13 +31,14 @@ from nsync.store.catalogue.changes import ChangedEntries
 LOG = logging.getLogger(__name__)
 
 REASONS_MAX = 1000
-"""How many facts of one call get a reason of their own. The others wait with them."""
+"""Says how many facts of one call get a reason of their own. The others wait with them."""
 ALONE_MAX = 100_000
-"""How many facts of one call can wait alone. If more do not fit, nothing is written. Each takes
-some 500 bytes of memory."""
+"""Says how many facts of one call can wait alone. If more do not fit, nothing is written. Each
+takes some 500 bytes of memory."""
 
 FACTS = (fields.SCOPE, fields.RSE, fields.DID, fields.ATTACHMENT, fields.CONSTITUENT, fields.REPLICA)
-"""The lists of changes in the order in which they are written: what others refer to comes first."""
+"""Holds the lists of changes in the order in which they are written: what others refer to comes
+first."""
 
 
 class Parking:
@@ -52,35 +53,36 @@ class Parking:
         self._has_parked, self._is_captured = changed.has_parked, changed.is_captured
         self._removal = Removal(tx, Stage(tx.session))
         self._of_users: set[Fact] = set()
-        """The facts that left, and whose rows local users made. A fact may be listed again after it
-        was released."""
+        """Holds the facts that left, and whose rows local users made. A fact may be listed again
+        after it was released."""
         self._waiting_alone: dict[Fact, str] = {}
-        """The facts that wait alone, with their reasons."""
+        """Holds the facts that wait alone, with their reasons."""
         self._dependants: set[Fact] = set()
-        """The facts that would fit, but wait for another one."""
+        """Holds the facts that would fit, but wait for another one."""
         self._without_row: set[Fact] = set()
-        """The waiting facts that have no row here. What depends on them can have none either."""
+        """Holds the waiting facts that have no row here. What depends on them can have none
+        either."""
         self._parked_before = parked.count(tx.session, batch.name) if self._has_parked else 0
-        """How many facts of the batch were parked before."""
+        """Says how many facts of the batch were parked before."""
         self.begin()
 
     def begin(self) -> None:
         """Prepares each try."""
         self.reasons: dict[Fact, str] = {}
-        """The facts that do not fit in this try."""
+        """Holds the facts that do not fit in this try."""
         self._missing_ends: set[Fact] = set()
-        """The DIDs and RSEs that refused facts need, and that this Rucio lacks."""
+        """Holds the DIDs and RSEs that refused facts need, and that this Rucio lacks."""
         self._has_kept = False
         self._new_count, self._new_reasons = 0, set[str]()
 
     @property
     def is_whole(self) -> bool:
-        """Whether nothing of the batch waits or stays."""
+        """Tells whether nothing of the batch waits or stays."""
         return not self.reasons and not self._has_kept and not self._waiting_alone
 
     @property
     def is_as_before(self) -> bool:
-        """Whether this was another try of a parked batch, and all of it waits as it did."""
+        """Tells whether this was another try of a parked batch, and all of it waits as it did."""
         return (
             bool(self._parked_before)
             and not self._new_count

@@ -50,7 +50,7 @@ _IN_USE = """(
     WHERE r.lock_cnt <> 0
     OR (SELECT 1 FROM sources s WHERE s.scope = r.scope AND s.name = r.name AND s.rse_id = r.rse_id LIMIT 1) = 1
     ) c"""
-"""The replicas that a rule locks, or that a transfer reads."""
+"""Holds the replicas that a rule locks, or that a transfer reads."""
 _NAMED = ("c.scope", "c.name")
 _REPLICA = ("scope", "name", "rse_id")
 _EDGE = ("scope", "name", "child_scope", "child_name")
@@ -64,7 +64,7 @@ class Removal:
         self.session, self.rows, self.charter, self.instance = tx.session, tx.rows, tx.charter, tx.me.name
         self.stage, self.catalogue = stage, tx.catalogue
         self.removed: Counter[str] = Counter()
-        """How many rows were removed, by what they were."""
+        """Says how many rows were removed, by what they were."""
         self._foreign = frozenset(InternalAccount(account_of(one.name)).internal for one in tx.charter.organisations)
 
     def attachments(self, edges: Collection[Attachment]) -> None:
@@ -246,5 +246,5 @@ _HOLDERS: tuple[tuple[Any, ...], ...] = (
     ("requests", models.Request.__table__, ("scope", "name")),
     ("virtual placements", models.VirtualPlacements.__table__, ("scope", "name")),
 )
-"""The tables that refer to a DID, and so keep its row. Its open-data row and its dataset replicas
-are not among them: they are deleted with the DID."""
+"""Holds the tables that refer to a DID, and so keep its row. Its open-data row and its dataset
+replicas are not among them: they are deleted with the DID."""

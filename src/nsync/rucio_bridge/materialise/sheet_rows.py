@@ -34,17 +34,17 @@ from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.queries import avoiding_plans
 
 PART_FILES, PART_SHEETS = 1 << 14, 256
-"""How many files, or how many sheets, are enough to be written together."""
+"""Says how many files, or how many sheets, are enough to be written together."""
 
 _CHECKSUMS = ("adler32", "md5")
 _HEX = (*_CHECKSUMS, "guid")
-"""The fields whose bytes Rucio has as text."""
+"""Holds the fields whose bytes Rucio has as text."""
 _FIELDS = (*fields.FILE_IDENTITY, *COLUMNS)
 _OF_FILES = ("bytes", "adler32", "md5", "guid", "events")
 _OF_REPLICAS = ("bytes", "adler32", "md5")
 
 _Values = Mapping[str, ColumnElement[Any]]
-"""The SQL for the value of each field of a staged file."""
+"""Stands for the SQL for the value of each field of a staged file."""
 
 
 class SheetRows:
@@ -54,9 +54,9 @@ class SheetRows:
         self.session, self.rows, self.instance, self.packed = tx.session, tx.rows, tx.me.name, tx.catalogue.packed
         self.inserts, self.checks, self.prerequisites = inserts, checks, needed
         self.datasets: set[Did] = set()
-        """The datasets that got files."""
+        """Holds the datasets that got files."""
         self.holders: set[Did] = set()
-        """The same, with the archives."""
+        """Holds the same, with the archives."""
 
     def add(self, new: Iterable[SheetFiles]) -> bool:
         """Adds the rows of all these files. Returns False if one of them may not fit. The caller

@@ -69,9 +69,9 @@ FILES = _staged(
     *_text("name", "path", "adler32", "md5"),
     *(Column(name, Uuid) if name == "guid" else _metadata(name) for name in COLUMNS),
 )
-"""The new files of some sheets, each with the number of its sheet."""
+"""Holds the new files of some sheets, each with the number of its sheet."""
 DATASETS = _staged("sheet_datasets", *_number("sheet"), *_text("scope", "name"))
-"""The datasets that hold the files of these sheets."""
+"""Holds the datasets that hold the files of these sheets."""
 NAMES = _staged("names", *_text("scope", "name"))
 EDGES = _staged("edges", *_text("scope", "name", "child_scope", "child_name"))
 STAGED_REPLICAS = _staged("places", *_text("scope", "name", "rse_id", "path", "state"))
@@ -82,7 +82,7 @@ RESIZED = _staged("resized", *_text("scope", "name"))
 """Gathered: the collections whose sizes may have changed."""
 SIZES = _staged("sizes", *_text("scope", "name"), *_number("length", "bytes", "events"))
 COUNTED = _staged("counted", *_text("scope", "name"), *_number("is_shown"))
-"""The datasets whose replicas at foreign RSEs are counted."""
+"""Holds the datasets whose replicas at foreign RSEs are counted."""
 DATASET_REPLICAS = _staged(
     "dataset_replicas",
     *_text("scope", "name", "rse_id"),
@@ -96,7 +96,7 @@ class Stage:
     def __init__(self, session: Session) -> None:
         self.session = session
         self.used: set[str] = set()
-        """The names of the tables that this transaction has used."""
+        """Holds the names of the tables that this transaction has used."""
 
     def put(self, table: Table, rows: Sequence[tuple[Any, ...]], columns: Sequence[str] = ()) -> Table:
         """Replaces the content of `table` by `rows`. Returns the table."""

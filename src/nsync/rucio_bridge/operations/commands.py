@@ -27,10 +27,10 @@ from nsync.rucio_bridge.tables import scope_names
 from nsync.store.transaction import Applied
 
 RECORD_IDS = "record ids"
-"""The name of the batch of all DIDs that are here without their record id."""
+"""Holds the name of the batch of all DIDs that are here without their record id."""
 
 KEEPINGS = " containers of kept copies"
-"""The name under which these are checked. It comes first: they may hold rows of batches."""
+"""Holds the name under which these are checked. It comes first: they may hold rows of batches."""
 
 KEPT_ROWS_MAX = 1000
 """Up to how many rows that only stay a batch is tried each time."""
@@ -42,9 +42,9 @@ class Accepted(NamedTuple):
     """Says what accepting a batch partially does."""
 
     written: int
-    """How many facts are written."""
+    """Says how many facts are written."""
     rest: tuple[parked.ParkedFact, ...]
-    """The facts that stay parked."""
+    """Holds the facts that stay parked."""
 
 
 InspectDryRun = Callable[[Session, list[Applied], bool], None]

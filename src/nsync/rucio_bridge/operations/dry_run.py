@@ -21,26 +21,26 @@ from nsync.store import schema
 from nsync.store.transaction import Applied
 
 MS_MAX = 20_000
-"""How long a dry run may take. Other writers wait for their turn for 30 s."""
+"""Says how long a dry run may take. Other writers wait for their turn for 30 s."""
 
 Counts = dict[str, int]
-"""How many statements there are, by what they are about."""
+"""Says how many statements there are, by what they are about."""
 
 
 class DryRun(NamedTuple):
     """Says what a node would do."""
 
     published: Counts
-    """The statements that it would publish."""
+    """Holds the statements that it would publish."""
     changesets: Counts
-    """How many changesets it would apply, by the instance that signed them."""
+    """Says how many changesets it would apply, by the instance that signed them."""
     applied: Counts
-    """The statements in these changesets."""
+    """Holds the statements in these changesets."""
     parked: list[tuple[str, str]]
-    """What it would park anew, with the reasons."""
+    """Says what it would park anew, with the reasons."""
     is_all: bool
-    """Whether this is all that there is to do. Otherwise there was no time for more, or an audit
-    waits for running transactions of Rucio."""
+    """Tells whether this is all that there is to do. Otherwise there was no time for more, or an
+    audit waits for running transactions of Rucio."""
 
 
 def dry_run(bridge: Bridge, shared_scopes: Sequence[str], scope_map: Mapping[str, str], now_ms: int) -> DryRun:

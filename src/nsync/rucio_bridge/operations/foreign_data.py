@@ -32,7 +32,7 @@ from nsync.rucio_bridge.tables.metadata import CONTENTS
 from nsync.rucio_bridge.tables.rows import DIDS
 
 COLLECTIONS_MAX, DIDS_MAX, LINKS_MAX = 100, 5000, 10_000
-"""How many collections, DIDs and attachments one transaction deals with: about a second."""
+"""Says how many collections, DIDs and attachments one transaction deals with: about a second."""
 
 _RULES, _LOCKS = models.ReplicationRule.__table__, models.DatasetLock.__table__
 _PLACE = ("c.scope", "c.name")
@@ -46,9 +46,9 @@ class Removed(NamedTuple):
     """Counts what was removed, and what stays."""
 
     removed: Counter[str]
-    """How many DIDs, attachments, replicas, RSEs and accounts were removed."""
+    """Says how many DIDs, attachments, replicas, RSEs and accounts were removed."""
     left: Counter[str]
-    """How many DIDs stay, by what holds them here."""
+    """Says how many DIDs stay, by what holds them here."""
 
 
 class BroughtData:

@@ -25,11 +25,11 @@ class Withdrawn(NamedTuple):
     """Says how a DID is after a withdrawal, or after its end."""
 
     shared: bool
-    """Whether the shared namespace shows it."""
+    """Tells whether the shared namespace shows it."""
     open_here: tuple[Did, ...]
-    """The PUBLIC DIDs through which the open-data listing of this Rucio shows it."""
+    """Holds the PUBLIC DIDs through which the open-data listing of this Rucio shows it."""
     holds_shared: bool
-    """Whether something that it holds is shared."""
+    """Tells whether something that it holds is shared."""
 
 
 def withdraw(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int) -> Withdrawn:

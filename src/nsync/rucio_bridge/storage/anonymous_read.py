@@ -17,7 +17,7 @@ from urllib.parse import quote, urljoin, urlsplit
 from nsync.core.namespace.storage import StorageProtocol
 
 TIMEOUT_S = 3.0
-"""How long the storage has for each step. An operator waits for the answer."""
+"""Says how long the storage has for each step. An operator waits for the answer."""
 REDIRECTIONS_MAX = 3
 
 _HTTP = {"https": "https", "davs": "https", "http": "http", "dav": "http"}

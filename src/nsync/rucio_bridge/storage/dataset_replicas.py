@@ -28,9 +28,10 @@ from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.queries import using_indexes
 
 FILES_MAX = 10_000
-"""How many files a dataset may have that is counted with its changeset."""
+"""Says how many files a dataset may have that is counted with its changeset."""
 PAUSE_TIMES = 10
-"""How many times as long as it has counted large datasets a node waits before it does so again."""
+"""Says how many times as long as it has counted large datasets a node waits before it does so
+again."""
 
 _LARGE = "large datasets"
 

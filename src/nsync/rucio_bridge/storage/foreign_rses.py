@@ -34,8 +34,8 @@ _FOREIGN = {
     "availability_write": False,
     "availability_delete": False,
 }
-"""The properties of a new foreign RSE: each replica has its own path, and nothing is ever written
-there."""
+"""Holds the properties of a new foreign RSE: each replica has its own path, and nothing is ever
+written there."""
 
 
 def write(session: Session, fact: Rse, entry: RseEntry, local: Optional[LocalRse]) -> None:

@@ -29,17 +29,17 @@ class Offer(NamedTuple):
 
     name: str
     entry: str = ""
-    """The digest of its entry."""
+    """Holds the digest of its entry."""
     paths: str = ""
-    """The digest of what its paths depend on."""
+    """Holds the digest of what its paths depend on."""
     reason: Optional[str] = None
-    """Why it is not shared, and what to do; None if it is shared."""
+    """Says why it is not shared, and what to do; None if it is shared."""
     misfit: Optional[list[str]] = None
-    """The scope and name of a file that had no single path there."""
+    """Holds the scope and name of a file that had no single path there."""
 
     @property
     def is_shared(self) -> bool:
-        """Whether the RSE is selected, and can be shared."""
+        """Tells whether the RSE is selected, and can be shared."""
         return bool(self.entry) and self.reason is None
 
 

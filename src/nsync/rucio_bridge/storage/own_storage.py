@@ -31,7 +31,7 @@ from nsync.rucio_bridge.tables.rows import RSES, Rows
 from nsync.rucio_bridge.tables.rse_names import ORIGIN
 
 BATCH = "foreign RSEs at this site's storage"
-"""How the table of parked facts names the RSEs that a later change here has parked."""
+"""Says how the table of parked facts names the RSEs that a later change here has parked."""
 
 _LOOPBACK, _MOUNTED = "localhost", "file:"
 
@@ -53,7 +53,7 @@ class OwnStorage:
         self._rows, allowed = rows, settings.allowed(rows.session.connection())
         self._allowed = [area for url in allowed or () for area in _areas(_protocol_at(url))]
         self._own: dict[str, set[tuple[_StorageArea, str]]] = defaultdict(set)
-        """The areas by host, each with the name of its RSE."""
+        """Holds the areas by host, each with the name of its RSE."""
         self._foreign: dict[str, list[StorageProtocol]] = {}
         if allowed is not None:
             self._read()

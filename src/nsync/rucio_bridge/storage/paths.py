@@ -21,7 +21,7 @@ from nsync.rucio_bridge.storage.rse_rows import LocalRse, protocol_rows
 from nsync.rucio_bridge.tables.scope_names import swapped
 
 _OWN_PATHS = ("rucio.rse.protocols.cache.", "rucio.rse.protocols.http_cache.")
-"""The protocol classes that ask no algorithm. Their path is SCOPE/NAME."""
+"""Holds the protocol classes that ask no algorithm. Their path is SCOPE/NAME."""
 _URL = re.compile(r"\w+://")
 """Matches a path that Rucio's gfal protocol takes for the whole address."""
 _PROBE = ("nsync", "probe")
@@ -37,17 +37,17 @@ class PathRule:
         chosen = rse.attributes.get(RseAttr.LFN2PFN_ALGORITHM) or "default"
         self.algorithm = str(RSEDeterministicTranslation._DEFAULT_LFN2PFN if chosen == "default" else chosen)
         self.misfit: Optional[tuple[str, str]] = None
-        """The scope and name of the last file that had no single path."""
+        """Holds the scope and name of the last file that had no single path."""
 
     @property
     def is_known(self) -> bool:
-        """Whether this process has the algorithm, or the RSE needs none."""
+        """Tells whether this process has the algorithm, or the RSE needs none."""
         return not self._rse.deterministic or _function(self.algorithm) is not None
 
     @property
     def is_hashed(self) -> bool:
-        """Whether Rucio's own algorithm `hash` makes all paths. Then Rucio need not be asked for
-        each file (`sheets.hashed_paths`)."""
+        """Tells whether Rucio's own algorithm `hash` makes all paths. Then Rucio need not be asked
+        for each file (`sheets.hashed_paths`)."""
         return self._rse.deterministic and self.algorithm == "hash" and self._is_stock and not self._has_own_paths
 
     def path(self, scope: str, name: str, stored: Optional[str]) -> str:
@@ -84,8 +84,8 @@ class PathRule:
 
     @cached_property
     def _settings(self) -> dict[str, Any]:
-        """What Rucio gives to an algorithm. It takes three attributes from its cache, so these are
-        replaced."""
+        """Says what Rucio gives to an algorithm. It takes three attributes from its cache, so these
+        are replaced."""
         attributes, verifies = self._rse.attributes, self._rse.attributes.get(RseAttr.VERIFY_CHECKSUM)
         return {
             **get_rse_protocols(self._rse.id, session=self._session),

@@ -21,17 +21,18 @@ SHARED_ATTRIBUTES = (
     *("OpenData", "istape", "staging_required", "restricted_read"),
     *("verify_checksum", "supported_checksums", "simulate_multirange", "use_ipv4"),
 )
-"""The attributes that Rucio reads of a source. The others control the local Rucio, or its
+"""Holds the attributes that Rucio reads of a source. The others control the local Rucio, or its
 credentials: they are neither published nor accepted from peers."""
 SHARED_COLUMNS = (storage.TAPE, storage.DOWN, ("volatile", "True"), ("staging_area", "True"))
-"""The columns of `rses` that are shared, each with the value that is not its default."""
+"""Holds the columns of `rses` that are shared, each with the value that is not its default."""
 
 DOWNTIME = "nsync_downtime"
-"""The attribute of a foreign RSE while its instance has closed it for reading. Its value says
+"""Holds the attribute of a foreign RSE while its instance has closed it for reading. Its value says
 whether it was open here before. So an RSE that the local operator has closed stays closed."""
 
 NOT_SHARED = RseEntry((), ())
-"""What is published of an RSE that was shared once, and is not shared, renamed or deleted now."""
+"""Says what is published of an RSE that was shared once, and is not shared, renamed or deleted
+now."""
 
 PROTOCOLS = models.RSEProtocol.__table__
 _WRITING = ("write_lan", "write_wan", "delete_lan", "delete_wan", "third_party_copy_write")
@@ -51,7 +52,7 @@ class LocalRse(NamedTuple):
     fact: Rse
     deterministic: bool
     deleted: bool
-    """Whether it was deleted. Its name still tells where replicas were."""
+    """Tells whether it was deleted. Its name still tells where replicas were."""
     attributes: Mapping[str, Any]
     columns: Attributes = ()
     """Those of SHARED_COLUMNS that it has."""

@@ -24,7 +24,7 @@ from sqlalchemy.orm import Session
 from nsync.store import schema
 
 UPLOADS_MAX = 1000
-"""How many files are handed over at once."""
+"""Says how many files are handed over at once."""
 
 _UPLOAD = schema.upload.c
 _REPLICA, _DARK = models.RSEFileAssociation, models.QuarantinedReplica

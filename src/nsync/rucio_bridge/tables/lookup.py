@@ -27,10 +27,10 @@ from nsync.rucio_bridge.tables.scope_names import swapped
 from nsync.store.sql.queries import chunks
 
 KEYS_MAX = 10_000
-"""How many keys one statement has: their names take a few MiB at most."""
+"""Says how many keys one statement has: their names take a few MiB at most."""
 
 ROWS = 1000
-"""How many rows are read at once."""
+"""Says how many rows are read at once."""
 
 Names = tuple[str, ...]
 """Names of columns, or the values of these columns in one row."""

@@ -28,7 +28,7 @@ DOIS = models.OpenDataDOI.__table__
 DOCUMENTS = models.OpenDataMeta.__table__
 
 STATES = {OpenDataDIDState.PUBLIC.value: keys.PUBLIC, OpenDataDIDState.SUSPENDED.value: keys.SUSPENDED}
-"""The states of the catalogue by the values of Rucio's column. A draft counts as no state."""
+"""Holds the states of the catalogue by the values of Rucio's column. A draft counts as no state."""
 _LETTERS = {state: letter for letter, state in STATES.items()}
 
 

@@ -21,7 +21,7 @@ from nsync.core.namespace.canonical_json import written
 from nsync.store.sql import named_values
 
 OF_DRAFTS = (fields.DOI, fields.RECORD, fields.OPENDATA_META)
-"""The fields that wait until a DID is PUBLIC."""
+"""Holds the fields that wait until a DID is PUBLIC."""
 
 _STORED = "private metadata"
 

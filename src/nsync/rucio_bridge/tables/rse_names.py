@@ -12,9 +12,10 @@ from typing import Any
 from nsync.core.namespace.keys import Rse
 
 ORIGIN = "nsync_origin"
-"""The attribute of a foreign RSE that names its instance."""
+"""Holds the attribute of a foreign RSE that names its instance."""
 SHARED_NAME = "nsync_rse"
-"""The attribute with the shared name of a foreign RSE, if the operator chose its name here."""
+"""Holds the attribute with the shared name of a foreign RSE, if the operator chose its name
+here."""
 FORMER = "former:"
 """Comes before a name that no RSE of this instance has any more, in place of an id in the
 outbox."""

@@ -23,7 +23,7 @@ from nsync.store.logs.op_reader import DecodedOp
 _DECIDER = schema.decider.c
 
 UNACKNOWLEDGED_MAX = 4096
-"""How many ops of other organisations in its scopes a home may leave unacknowledged."""
+"""Says how many ops of other organisations in its scopes a home may leave unacknowledged."""
 
 
 def owes_acknowledgement(state: Catalogue, me: Instance) -> bool:

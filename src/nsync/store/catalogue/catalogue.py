@@ -44,7 +44,7 @@ class Catalogue:
         self.connection = connection
         self.branches = branches
         self.rulings = Rulings(branches.charter, branches)
-        """The rulings on statements, as the logs and the charter are now."""
+        """Holds the rulings on statements, as the logs and the charter are now."""
 
     def renew_rulings(self) -> None:
         """Judges all statements anew, because the logs or the charter have changed."""

@@ -22,7 +22,7 @@ from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.gc_pause import collector_paused
 
 PART_FACTS = 1 << 14
-"""How many facts are in memory at once, with their entries and rows."""
+"""Says how many facts are in memory at once, with their entries and rows."""
 
 _TABLE = "nsync_changed"
 _MAKE = {
@@ -47,7 +47,7 @@ class ChangedEntries(dict[Fact, Optional[Entry]]):
     def __init__(self) -> None:
         super().__init__()
         self.before: dict[Fact, Entry] = {}
-        """The entries that DIDs had before the change, if they were shown."""
+        """Holds the entries that DIDs had before the change, if they were shown."""
 
 
 ReadEntries = Callable[[Collection[Fact]], Mapping[Fact, Entry]]
@@ -58,11 +58,11 @@ class SheetFiles(NamedTuple):
 
     branch: int
     first: int
-    """The number of the op about the first file of the sheet."""
+    """Holds the number of the op about the first file of the sheet."""
     size: int
-    """How many files the sheet has."""
+    """Says how many files the sheet has."""
     indexes: Sequence[int]
-    """Which files of the sheet these are."""
+    """Says which files of the sheet these are."""
 
 
 class Changes:
@@ -75,8 +75,8 @@ class Changes:
         self._counts: dict[int, int] = {}
         self._is_made = False
         self.sheets: list[SheetFiles] = []
-        """The new files that came in sheets, and are shown as these state them. Their facts are in
-        no list."""
+        """Holds the new files that came in sheets, and are shown as these state them. Their facts
+        are in no list."""
 
     def __len__(self) -> int:
         """Returns the number of facts in all lists, and of files in sheets."""

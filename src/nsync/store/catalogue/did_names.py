@@ -24,7 +24,8 @@ from nsync.store.sql.queries import chunks, plain_rows
 _DID = schema.did.c
 
 POSITIONS_KEPT = 1 << 14
-"""How many answers about packed files are kept. The same DIDs are asked for again and again."""
+"""Says how many answers about packed files are kept. The same DIDs are asked for again and
+again."""
 
 
 class DidNames:
@@ -33,7 +34,7 @@ class DidNames:
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
         self._positions: dict[Did, Optional[LogPosition]] = {}
-        """Where packed files have their ops, and None for other DIDs, as far as was asked."""
+        """Says where packed files have their ops, and None for other DIDs, as far as was asked."""
         self._new: set[Did] = set()
         """Those of these DIDs that have no row."""
 

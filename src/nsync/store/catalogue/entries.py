@@ -20,8 +20,8 @@ from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.queries import chunks, is_among
 
 ChangedFact = tuple[int, bytes, Optional[bytes], Optional[bytes]]
-"""A fact whose entry changed: its kind, its values of the columns `key` and `whole`, and for a DID
-that was shown the entry before."""
+"""Stands for a fact whose entry changed: its kind, its values of the columns `key` and `whole`, and
+for a DID that was shown the entry before."""
 
 _first, _key = itemgetter(0), itemgetter(1)
 _ENTRY, _CONFLICT = schema.entry.c, schema.conflict.c
@@ -171,7 +171,7 @@ class CatalogueTables:
 
 
 _NAMES = {fields.SCOPE: 1, fields.DID: 2, fields.ATTACHMENT: 4, fields.CONSTITUENT: 4, fields.REPLICA: 4}
-"""The kinds of facts in a scope, with the number of names in their keys."""
+"""Holds the kinds of facts in a scope, with the number of names in their keys."""
 
 
 def _prefix(kind: int, scope: str) -> bytes:

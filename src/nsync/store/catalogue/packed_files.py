@@ -24,7 +24,7 @@ from nsync.store.logs.op_reader import DecodedOp
 from nsync.store.sql.bulk_insert import bulk_insert
 
 PackedOps = Mapping[Did, tuple[LogPosition, DecodedOp]]
-"""The ops of packed files, by file."""
+"""Stands for the ops of packed files, by file."""
 
 
 class PackedFiles:

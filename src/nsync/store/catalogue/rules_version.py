@@ -18,7 +18,7 @@ from nsync.store.catalogue.statements import Statements
 from nsync.store.sql import long_keys, named_values
 
 RULES_VERSION = "catalogue"
-"""The name of the stored value."""
+"""Holds the name of the stored value."""
 
 _LARGE = "last large value"
 _CURRENT = b"%d" % VERSION

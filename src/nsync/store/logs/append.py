@@ -29,7 +29,7 @@ from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.queries import chunks, is_among
 
 WAITING_SEGMENTS_MAX = 1024
-"""How many segments of one branch may be stored and not applied yet. This is room for four
+"""Says how many segments of one branch may be stored and not applied yet. This is room for four
 changesets of the largest size."""
 
 _SEGMENT, _BRANCH = schema.segment.c, schema.branch.c

@@ -34,8 +34,8 @@ _DAMAGED = select(func.min(schema.damaged.c.first)).where(schema.damaged.c.branc
 
 
 _OWN = "own "
-"""The prefix of a stored value's name. The value tells on which branch this database signs as one
-author."""
+"""Holds the prefix of a stored value's name. The value tells on which branch this database signs as
+one author."""
 
 
 class BranchRow(NamedTuple):
@@ -56,7 +56,7 @@ class BranchRow(NamedTuple):
     applied_stamp_logical: Optional[int]
     refused: Optional[str]
     damaged: Optional[int]
-    """The first damaged op (store.logs.damage); None in the normal case."""
+    """Holds the first damaged op (store.logs.damage); None in the normal case."""
 
     @property
     def head(self) -> Optional[Dep]:

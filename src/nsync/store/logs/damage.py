@@ -36,8 +36,8 @@ NOBODY_HAS_IT = "no known peer has it; if this does not change, only a backup of
 REBUILD = "; run 'nsync bridge rebuild' to correct what was derived from it while it was damaged"
 
 PAGE_SEGMENTS, PAGE_OPS = 256, 1024
-"""How many segments and ops are read at once: at most 11 MiB and 64 MiB, and usually less than 1
-MiB."""
+"""Says how many segments and ops are read at once: at most 11 MiB and 64 MiB, and usually less than
+1 MiB."""
 
 LOG = logging.getLogger(__name__)
 
@@ -48,12 +48,12 @@ class Damage(NamedTuple):
     """Describes a damaged part of a log, which a peer has to send again."""
 
     log: str
-    """The name of the instance that wrote it."""
+    """Holds the name of the instance that wrote it."""
     first: int
     last: int
     reason: str
     peers: tuple[str, ...]
-    """The peers that have it, by the heads that they last reported."""
+    """Holds the peers that have it, by the heads that they last reported."""
 
     def __str__(self) -> str:
         then = (
@@ -170,7 +170,7 @@ def _place_before(connection: Connection, branch: BranchRow, first: int) -> Opti
 
 
 OnProgress = Callable[[int, int], None]
-"""A callback that gets the number of ops read so far, and the number of all ops."""
+"""Stands for a callback that gets the number of ops read so far, and the number of all ops."""
 
 
 def check(engine: Engine, charter: Charter, verify: Verify, on_progress: OnProgress) -> list[str]:
@@ -210,9 +210,9 @@ class _BranchCheck:
         self._ops = self._read_ops()
         self._next = next(self._ops, None)
         self.tip = EMPTY
-        """The end of the last intact segment."""
+        """Holds the end of the last intact segment."""
         self.applied: Optional[Tip] = None
-        """The segment up to which the branch is applied."""
+        """Holds the segment up to which the branch is applied."""
 
     def run(self, on_progress: Callable[[int], None]) -> Iterator[DamagedSegment]:
         """Returns the damaged parts, each from one intact segment to the next. `on_progress` gets

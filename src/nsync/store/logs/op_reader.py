@@ -19,15 +19,15 @@ _OPS_OF_BRANCH = select(_OP.seq, _OP.stamp_ms, _OP.stamp_logical, _OP.raw).where
 _SHEET_WITH = _OPS_OF_BRANCH.where(_OP.seq <= bindparam("seq")).order_by(_OP.seq.desc()).limit(1)
 
 OPS_KEPT = 1 << 15
-"""How many decoded ops one transaction keeps. One op often has statements about several keys that
-are asked for."""
+"""Says how many decoded ops one transaction keeps. One op often has statements about several keys
+that are asked for."""
 
 OPS_BYTES_MAX = 16 << 20
-"""How many bytes these ops may have together in their stored form, in which one has up to 64 KiB.
-Decoded, OPS_KEPT usual ones take about 35 MB, and the worst ones up to 250 MB."""
+"""Says how many bytes these ops may have together in their stored form, in which one has up to 64
+KiB. Decoded, OPS_KEPT usual ones take about 35 MB, and the worst ones up to 250 MB."""
 
 SHEET_OP_BYTES = 512
-"""How many bytes the op of a file in a sheet is taken to have."""
+"""Says how many bytes the op of a file in a sheet is taken to have."""
 
 RETRACT = None
 """Marks a Retract where an Assert has its value. No value is None."""
@@ -38,7 +38,7 @@ class DecodedOp(NamedTuple):
 
     stamp: Stamp
     values: Mapping[Any, Any]
-    """The value of each wire key; RETRACT if the statement is a Retract."""
+    """Holds the value of each wire key; RETRACT if the statement is a Retract."""
     size: int
     """Its size in bytes, as it is stored."""
 
@@ -64,7 +64,7 @@ class OpReader:
         self._ops: dict[LogPosition, DecodedOp] = {}
         self._bytes = 0
         self._sheet: Optional[StoredSheet] = None
-        """The sheet that was read last. Its ops are often read one after the other."""
+        """Holds the sheet that was read last. Its ops are often read one after the other."""
 
     def remember(self, position: LogPosition, op: DecodedOp) -> None:
         """Keeps an op that is already decoded."""

@@ -22,7 +22,7 @@ from nsync.store.transaction import Transaction
 _BRANCH, _OP = schema.branch.c, schema.op.c
 
 _PARKED_BY_NSYNC = select(schema.parked.c.key).where(~schema.parked.c.batch.startswith(schema.HIDDEN)).subquery()
-"""What this Rucio cannot take, without what its operator hides."""
+"""Says what this Rucio cannot take, without what its operator hides."""
 
 
 class LogStatus(NamedTuple):
@@ -30,11 +30,11 @@ class LogStatus(NamedTuple):
 
     author: bytes
     stored: int
-    """The seq of the last stored op."""
+    """Holds the seq of the last stored op."""
     applied: int
-    """The seq of the last applied op."""
+    """Holds the seq of the last applied op."""
     refused: Optional[str]
-    """Why nothing of the log is applied from some segment on; None in the normal case."""
+    """Says why nothing of the log is applied from some segment on; None in the normal case."""
 
 
 class Status(NamedTuple):
@@ -44,7 +44,7 @@ class Status(NamedTuple):
     conflicts: int
     parked: int
     outbox: int
-    """How many changed rows are captured and not published yet."""
+    """Says how many changed rows are captured and not published yet."""
 
 
 def status(connection: Connection) -> Status:
@@ -79,13 +79,13 @@ class Progress(NamedTuple):
     """Tells how much this instance has of all that it and its peers have."""
 
     segments: int
-    """How many segments are stored here."""
+    """Says how many segments are stored here."""
     stored: int
-    """How many ops are stored here."""
+    """Says how many ops are stored here."""
     applied: int
-    """How many ops are applied here."""
+    """Says how many ops are applied here."""
     known: int
-    """How many ops exist, as far as this instance or one of its peers knows."""
+    """Says how many ops exist, as far as this instance or one of its peers knows."""
 
     @property
     def behind(self) -> bool:
@@ -134,7 +134,7 @@ class BranchedLog(NamedTuple):
     instance: str
     branches: int
     since_ms: int
-    """The stamp of the first op on the second branch."""
+    """Holds the stamp of the first op on the second branch."""
 
     def __str__(self) -> str:
         return (

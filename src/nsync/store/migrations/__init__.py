@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 VERSION_TABLE = "nsync_alembic_version"
 
 FIRST = "0001"
-"""The revision of release 0.2.0. It stored no revision in a database of its own."""
+"""Holds the revision of release 0.2.0. It stored no revision in a database of its own."""
 UNRELEASED = "before 0.2.0"
 """Stands for the revision of tables from before the first release, whatever they have stored."""
 

@@ -10,10 +10,10 @@ from collections.abc import Mapping, Set
 from typing import Optional
 
 COUNTED_TWICE = ("0002", "0003", "0004", "0005", "0006")
-"""The revisions that tables from before 0.2.0 may have, beside 0001."""
+"""Holds the revisions that tables from before 0.2.0 may have, beside 0001."""
 
 ADDED_BY_0002 = "nsync_comparison"
-"""A table that no nsync before 0.2.0 had."""
+"""Holds a table that no nsync before 0.2.0 had."""
 
 COLUMNS_OF_0001 = {
     "nsync_about": "node key branch seq",
@@ -46,7 +46,7 @@ COLUMNS_OF_0001 = {
     "nsync_step": "branch other position seq",
     "nsync_upload": "scope name rse_id owner adler32 md5 until_ms",
 }
-"""The columns of release 0.2.0, by table. They never change."""
+"""Holds the columns of release 0.2.0, by table. They never change."""
 
 
 def is_unreleased(revision: Optional[str], columns: Mapping[str, Set[str]]) -> bool:

@@ -26,13 +26,13 @@ outbox = Table(
     Column("c", String(1024)),
     Column("d", String(1024)),
 )
-"""The names of changed Rucio rows that are not published yet. The triggers of the bridge fill it
-(R7.1)."""
+"""Holds the names of changed Rucio rows that are not published yet. The triggers of the bridge fill
+it (R7.1)."""
 
 shared_scope = Table(
     "nsync_shared_scope", metadata, Column("scope", String(255), primary_key=True), sqlite_with_rowid=False
 )
-"""The scopes that this instance shares. The triggers read it."""
+"""Holds the scopes that this instance shares. The triggers read it."""
 
 scope_name = Table(
     "nsync_scope_name",
@@ -42,10 +42,11 @@ scope_name = Table(
     UniqueConstraint("local", name="nsync_scope_name_local"),
     sqlite_with_rowid=False,
 )
-"""The foreign scopes that have another name in this Rucio (rucio_bridge.tables.scope_names)."""
+"""Holds the foreign scopes that have another name in this Rucio
+(rucio_bridge.tables.scope_names)."""
 
 lent = Table("nsync_lent", metadata, Column("rse_id", String(32), primary_key=True), sqlite_with_rowid=False)
-"""The RSEs whose replicas this instance shares, by their ids without dashes
+"""Holds the RSEs whose replicas this instance shares, by their ids without dashes
 (rucio_bridge.capture.shared_rses)."""
 
 upload = Table(
@@ -60,8 +61,8 @@ upload = Table(
     Column("until_ms", BigInteger, nullable=False),
     sqlite_with_rowid=False,
 )
-"""The names whose files are being uploaded, by Rucio's names, each with its user and its checksums
-(web.uploads)."""
+"""Holds the names whose files are being uploaded, by Rucio's names, each with its user and its
+checksums (web.uploads)."""
 
 returned = Table(
     "nsync_returned",
@@ -84,9 +85,9 @@ audit = Table(
     Column("rses", Text),
     Column("place", Text),
 )
-"""The audits that are to be done, each with its reason: of everything that may be shared, of one
-scope, of all below some DIDs (`roots`), or of the replicas at some RSEs (`rses`). `place` tells how
-far an audit has come (rucio_bridge.capture.audit)."""
+"""Holds the audits that are to be done, each with its reason: of everything that may be shared, of
+one scope, of all below some DIDs (`roots`), or of the replicas at some RSEs (`rses`). `place` tells
+how far an audit has come (rucio_bridge.capture.audit)."""
 
 parked = Table(
     "nsync_parked",
@@ -104,7 +105,7 @@ parked = Table(
     Index("nsync_parked_did", "scope", "name", **partial_index("name IS NOT NULL")),
     sqlite_with_rowid=False,
 )
-"""The facts whose entries are not materialised here, by batch (R7.6, rucio_bridge.parked).
+"""Holds the facts whose entries are not materialised here, by batch (R7.6, rucio_bridge.parked).
 
 `is_cause` is set if the fact has a reason of its own, and does not only wait for another one.
 `had_row` is set if Rucio had a row for it. `scope` and `name` are filled for DIDs.
@@ -124,7 +125,7 @@ unwritten = Table(
     Column("reason", Text),
     Index("nsync_unwritten_key", "key"),
 )
-"""The fields of DIDs whose shared value has changed, and is not in their rows yet. Without a
+"""Holds the fields of DIDs whose shared value has changed, and is not in their rows yet. Without a
 `reason`, the field waits because its DID is parked (rucio_bridge.materialise.changed_fields)."""
 
 withheld = Table(
@@ -139,7 +140,7 @@ withheld = Table(
     Index("nsync_withheld_key", "key"),
     Index("nsync_withheld_code", "code"),
 )
-"""The facts and fields that this Rucio holds for shared data, and that cannot be shared
+"""Holds the facts and fields that this Rucio holds for shared data, and that cannot be shared
 (store.withheld)."""
 
 expired = Table(
@@ -150,7 +151,7 @@ expired = Table(
     Column("child_scope", String(255), primary_key=True),
     Column("child_name", String(1024), primary_key=True),
 )
-"""What the undertaker has taken out of closed collections, by Rucio's names
+"""Says what the undertaker has taken out of closed collections, by Rucio's names
 (rucio_bridge.completeness.losses)."""
 
 keeping = Table(
@@ -160,8 +161,8 @@ keeping = Table(
     Column("scope", String(255), nullable=False),
     Column("name", String(1024), nullable=False),
 )
-"""The local containers that keep copies for a rule, each with the DID that the rule was made for,
-by Rucio's names (rucio_bridge.keeping)."""
+"""Holds the local containers that keep copies for a rule, each with the DID that the rule was made
+for, by Rucio's names (rucio_bridge.keeping)."""
 
 kept_file = Table(
     "nsync_kept_file",
@@ -173,7 +174,8 @@ kept_file = Table(
     Column("changeset", String(128), nullable=False),
     Column("since_ms", BigInteger, nullable=False),
 )
-"""Why each file in these containers is kept: which changeset took it out of which collection."""
+"""Says why each file in these containers is kept: which changeset took it out of which
+collection."""
 
 withdrawn = Table(
     "nsync_withdrawn",
@@ -182,7 +184,7 @@ withdrawn = Table(
     Column("name", String(1024), primary_key=True),
     Column("since_ms", BigInteger, nullable=False),
 )
-"""The DIDs that the operator has taken out of the shared namespace (store.withdrawn)."""
+"""Holds the DIDs that the operator has taken out of the shared namespace (store.withdrawn)."""
 
 comparison = Table(
     "nsync_comparison",
@@ -199,5 +201,5 @@ comparison = Table(
     Index("nsync_comparison_due", "compared_ms", **partial_index("due > 0")),
     sqlite_with_rowid=False,
 )
-"""The public collections, each with the result of its last comparison with what its home holds.
-`due` counts the changes since then (store.comparisons)."""
+"""Holds the public collections, each with the result of its last comparison with what its home
+holds. `due` counts the changes since then (store.comparisons)."""

@@ -26,8 +26,8 @@ entry = Table(
     Index("nsync_entry_scope", "scope", **partial_index("scope IS NOT NULL")),
     sqlite_with_rowid=False,
 )
-"""The catalogue: what is shown of each fact, by key (store.sql.long_keys). `scope` is filled for
-scopes. What a sheet says about packed files has no entries (`did`)."""
+"""Holds the catalogue: what is shown of each fact, by key (store.sql.long_keys). `scope` is filled
+for scopes. What a sheet says about packed files has no entries (`did`)."""
 
 did = Table(
     "nsync_did",
@@ -60,4 +60,4 @@ conflict = Table(
     Column("stamps", Text, nullable=False),
     Index("nsync_conflict_key", "key"),
 )
-"""The statements that a rule of the catalogue has overruled."""
+"""Holds the statements that a rule of the catalogue has overruled."""

@@ -43,7 +43,7 @@ peer = Table(
     Column("compared", LargeBinary),
     sqlite_with_rowid=False,
 )
-"""What the node last recorded about each peer (nsync.peer_record). `reset_ms` is set if an
+"""Says what the node last recorded about each peer (nsync.peer_record). `reset_ms` is set if an
 operator wants the peer to be tried now."""
 
 node = Table(
@@ -55,4 +55,4 @@ node = Table(
     Column("problem", Text, nullable=False),
     sqlite_with_rowid=False,
 )
-"""The nodes that run on this database, or ran last (store.peers.running_nodes)."""
+"""Holds the nodes that run on this database, or ran last (store.peers.running_nodes)."""

@@ -14,18 +14,18 @@ from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
 RowValues = tuple[Any, ...]
-"""The values of one row, in the order of its columns."""
+"""Stands for the values of one row, in the order of its columns."""
 
 PARAMETERS_MAX = 900
-"""How many parameters one statement binds on SQLite. Every build of SQLite accepts 999. More of
-them make nothing faster."""
+"""Says how many parameters one statement binds on SQLite. Every build of SQLite accepts 999. More
+of them make nothing faster."""
 
 FEW_ROWS = 300
 """Up to this number of rows, PostgreSQL is faster with one statement for each row than with a
 temporary table, which takes 4 ms to create."""
 
 _UUID = 2950
-"""The number of PostgreSQL's type uuid."""
+"""Holds the number of PostgreSQL's type uuid."""
 
 
 def bulk_insert(

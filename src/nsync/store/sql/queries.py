@@ -19,8 +19,8 @@ from sqlalchemy import (
 )
 
 CHUNK = 400
-"""How many keys one statement may ask for. This is below the limit of bound parameters of every
-database."""
+"""Says how many keys one statement may ask for. This is below the limit of bound parameters of
+every database."""
 
 T = TypeVar("T")
 

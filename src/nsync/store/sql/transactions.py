@@ -56,7 +56,7 @@ _SETTINGS = (
     "SET LOCAL lock_timeout = {wait_ms}; SET LOCAL idle_in_transaction_session_timeout = '{idle_s}s'; "
     "SET LOCAL jit = off; SET LOCAL plan_cache_mode = force_custom_plan; SET LOCAL work_mem = '32MB'"
 )
-"""The settings of a writing transaction on PostgreSQL.
+"""Holds the settings of a writing transaction on PostgreSQL.
 
 JIT is off: for a table that was just filled, PostgreSQL expects a long query, and compiles 0.4 s
 for a query of 2 ms. Plans are made for the given keys: a generic plan for 400 keys compares each
@@ -65,7 +65,7 @@ the names of 50 000 files would be sorted on disk.
 """
 _IF_THERE = "DO $$ BEGIN IF to_regclass('{table}') IS NOT NULL THEN {lock}; END IF; END $$"
 LOCK_KEY = "hashtextextended('nsync writes in ' || current_schema(), 0)"
-"""The key of the advisory lock, one for each schema. PostgreSQL keeps the locks of different
+"""Holds the key of the advisory lock, one for each schema. PostgreSQL keeps the locks of different
 databases apart."""
 _ADVISORY = text(
     f"SELECT pg_advisory_xact_lock({LOCK_KEY}), current_setting('transaction_isolation') AS level, "
@@ -75,11 +75,11 @@ _REPEATABLE_READ = "nsync repeatable read"
 """Marks a connection whose transactions run as REPEATABLE READ."""
 
 CONFLICTS_MAX = 8
-"""How many times a transaction is repeated after a conflict."""
+"""Says how many times a transaction is repeated after a conflict."""
 _CONFLICTS = ("40001", "40P01")
-"""The codes of serialization_failure and deadlock_detected."""
+"""Holds the codes of serialization_failure and deadlock_detected."""
 _KEY_VIOLATIONS = ("23503", "23505")
-"""The codes of foreign_key_violation and unique_violation."""
+"""Holds the codes of foreign_key_violation and unique_violation."""
 
 T = TypeVar("T")
 Method = TypeVar("Method", bound=Callable[..., Any])

@@ -18,7 +18,7 @@ from nsync.store.sql.queries import chunks
 from nsync.store.update.deriver import Deriver
 
 PART_OPS = 4096
-"""How many ops are read at once."""
+"""Says how many ops are read at once."""
 
 CountedLogs = Mapping[bytes, Mapping[int, int]]
 """Says how far each branch of each log is valid, by author (`Branches.counted_until`)."""

@@ -22,7 +22,7 @@ from nsync.store.update.indexer import who_decides
 from nsync.store.update.updater import Updater
 
 PART_OPS = 4096
-"""How many ops are read at once."""
+"""Says how many ops are read at once."""
 
 
 def adopt(state: Catalogue, charter: Charter) -> None:

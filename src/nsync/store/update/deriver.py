@@ -23,7 +23,7 @@ from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.queries import chunks
 
 PART_LINKS = 4096
-"""How many links of changed DIDs and RSEs are derived at once."""
+"""Says how many links of changed DIDs and RSEs are derived at once."""
 PART_SHEETS = 64
 """About how many sheets the rules decide at once."""
 
@@ -42,9 +42,9 @@ class Deriver:
         self.late_attachments, self.claimants = catalogue.late_attachments, catalogue.claimants
         self.dids_in = catalogue.dids_in
         self.changed_keys: set[Any] = set()
-        """The keys whose entries must be derived again, in their wire form."""
+        """Holds the keys whose entries must be derived again, in their wire form."""
         self.sheets: list[SheetFiles] = []
-        """The sheets that are not derived yet."""
+        """Holds the sheets that are not derived yet."""
         self.single_files: list[SheetFiles] = []
         """New files in sheets about which the rules have decided one by one."""
 

@@ -38,10 +38,10 @@ class Indexer:
         self.catalogue, self._deriver = catalogue, deriver
         self.connection, self.branches, self.statements = catalogue.connection, catalogue.branches, catalogue.statements
         self.statement_count = 0
-        """How many statements were indexed."""
+        """Says how many statements were indexed."""
         self.revocations: list[LogPosition] = []
         self._unjudged: list[LogPosition] = []
-        """The ops that may be void."""
+        """Holds the ops that may be void."""
 
     def index_segment(self, branch: BranchRow, header: Header, ops: Sequence[bytes]) -> None:
         """Indexes the ops of a segment, and hands their keys to the deriver."""

@@ -22,7 +22,7 @@ from nsync.store.update.deriver import Deriver
 PART_OPS = 1 << 11
 """After how many ops a part ends, with its last segment. Larger parts take longer for each op."""
 READ_SEGMENTS = 1024
-"""How many segments are read from the database at once."""
+"""Says how many segments are read from the database at once."""
 
 _SEGMENT = schema.segment.c
 
@@ -39,9 +39,9 @@ class Rebuilt(NamedTuple):
     """Says what a rebuild has done."""
 
     ops: int
-    """How many ops were read."""
+    """Says how many ops were read."""
     single_files: Sequence[SheetFiles]
-    """The files in sheets about which the rules have decided one by one."""
+    """Holds the files in sheets about which the rules have decided one by one."""
 
 
 def rebuild(state: Catalogue) -> Rebuilt:
