@@ -26,6 +26,7 @@ from nsync.transport.gossip import Gossip
 from nsync.transport.http.listener import Listener
 from nsync.transport.http.server import Server
 from nsync.transport.ports import AsyncLog
+from tests.support.databases.rucio_postgres import PostgresInstance
 from tests.support.fixed_keys import KEYS
 from tests.support.network.in_process import on_a_loop
 from tests.support.network.postgres_nodes import places
@@ -136,7 +137,7 @@ async def test_it_does_not_end_well_while_an_open_transaction_holds_up_an_audit(
     with postgres_server.database(template=rucio_on_postgres) as url, closing(places(bed, url, "cms", [], 1)[0]) as cms:
         monkeypatch.setattr(nsync.node.start, "get_engine", lambda: cms.engine)
         monkeypatch.setattr(nsync.node.node, "AUDIT_WAIT_S", 60.0 if ends else 0.5)
-        with cms.engine.connect() as other:
+        with closing(PostgresInstance(url, "cms")) as user, user.engine.connect() as other:
             other.execute(text("SELECT pg_current_xact_id()"))
             running = asyncio.ensure_future(nsync.node.node.Node(settings(cms)).run_once())
             if not ends:
