@@ -51,7 +51,7 @@ def deliver(engine: Engine, story: Story, rng: random.Random) -> dict[str, Any]:
     charter = charters.pop(0) if rng.random() < 0.5 else charters[-1]
     frames = [segment.frame for segment in story.segments]
     late = rng.random() < 0.3
-    """Whether new charters come only after all segments."""
+    """Tells whether new charters come only after all segments."""
     deliveries = frames + rng.sample(frames, len(frames) // 3)
     rng.shuffle(deliveries)
     while deliveries or charter is not story.charters[-1]:
