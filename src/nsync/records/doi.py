@@ -1,0 +1,48 @@
+"""Reads a DOI in the forms that people paste. A DOI is only text here: no resolver is asked."""
+
+from __future__ import annotations
+
+import re
+from typing import Optional
+from urllib.parse import quote, unquote
+
+_LABEL = re.compile(r"(?:urn:doi:|info:doi/|doi\s*:?)\s*", re.IGNORECASE)
+_RESOLVER = re.compile(r"(?:https?://)?(?:(?:dx\.|www\.)?doi\.org|hdl\.handle\.net)/([^?#]*).*", re.IGNORECASE)
+_BARE = re.compile(r"10\.[0-9][0-9.]*/\S+")
+_INVISIBLE = dict.fromkeys(map(ord, "\u00ad\u200b\u200c\u200d\u2060\ufeff"))
+"""Holds the characters by which web pages and PDF files allow a line break."""
+_AROUND = {"<": ">", "(": ")", "[": "]", "{": "}", '"': '"', "'": "'"}
+_AFTER = ".,;"
+
+
+def parse(text: str) -> Optional[str]:
+    """Returns the DOI in `text`, without label, resolver and brackets; None if it is no DOI."""
+    rest = text.translate(_INVISIBLE).strip()
+    if rest[:1] in _AROUND and rest.rstrip(_AFTER).endswith(_AROUND[rest[0]]):
+        rest = rest.rstrip(_AFTER)[1:-1].strip()
+    if not _RESOLVER.fullmatch(rest) and (label := _LABEL.match(rest)):
+        rest = rest[label.end() :]
+    if link := _RESOLVER.fullmatch(rest):
+        rest = unquote(link[1])
+    elif "/" not in rest:
+        rest = unquote(rest)
+    return rest if _BARE.fullmatch(rest) and rest.isprintable() else None
+
+
+def key(doi: str) -> str:
+    """Returns what is equal for two spellings of a DOI: letter case does not count."""
+    return doi.upper()
+
+
+def keys(text: str) -> list[str]:
+    """Returns the keys under which a pasted DOI may be stored, the most exact one first.
+
+    Rucio stores any text as a DOI. And a DOI may end with a full stop, as the sentence around it.
+    """
+    bare = parse(text) or text.strip()
+    return list(dict.fromkeys(map(key, (bare, bare.rstrip(_AFTER + "/")))))
+
+
+def url(doi: str) -> str:
+    """Returns the link under which a DOI is cited."""
+    return f"https://doi.org/{quote(parse(doi) or doi, safe='/:;()')}"
