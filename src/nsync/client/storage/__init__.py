@@ -1,0 +1,129 @@
+"""Reads the bytes of replicas from storage, without Rucio (docs/user/downloading.md).
+
+    with StorageClient() as storage:
+        head = b"".join(storage.read({"rse": "DISK", "pfn": "davs://example.org/f"}, 0, 100))
+
+`https` reads HTTP and WebDAV, and `xrootd` reads `root://`. No other address is ever opened, so a
+member cannot name a file of the reader's own machine.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import socket
+import time
+from collections.abc import Generator, Mapping
+from contextlib import closing
+from functools import cache
+from typing import Any, Callable, Optional
+from urllib.parse import urlsplit
+
+from nsync.client.storage import https, xrootd
+from nsync.client.storage.addresses import ReplicaFailed, StorageDown, address, origin, scheme_of
+
+__all__ = ["ReplicaFailed", "StorageClient", "StorageDown", "address", "can_read", "why_unreadable"]
+
+PAUSE_FACTOR = 10
+"""Says how many times longer a storage is left alone than it was waited for in vain. So a dead one
+takes a tenth of the time at most, and one that refuses at once is soon tried again."""
+
+
+def why_unreadable(pfn: str) -> Optional[str]:
+    """Returns why this machine cannot read an address, and what to do; None if it can."""
+    scheme = scheme_of(pfn)
+    if scheme in xrootd.SCHEMES:
+        return None if xrootd.is_installed() else xrootd.MISSING
+    return None if scheme in https.SCHEMES else f"its protocol is {scheme or 'unknown'}, which needs an account"
+
+
+def can_read(pfn: str) -> bool:
+    """Tells whether this machine speaks the protocol of an address."""
+    return why_unreadable(pfn) is None
+
+
+class StorageClient:
+    """Reads replicas over kept connections. Threads can share it.
+
+    Without `token_for`, storage gets no credential. With it, storage gets the user's X.509 proxy,
+    and the token that it returns for the name of the RSE. `member` is the URL of the server that
+    names the replicas: unless it is on this machine, no storage on this machine is read.
+    """
+
+    def __init__(
+        self, token_for: Optional[Callable[[str], Optional[str]]] = None, member: Optional[str] = None
+    ) -> None:
+        self._token_for, self._member = token_for, urlsplit(member or "//localhost").hostname or ""
+        self._is_local = cache(_is_local)
+        self._https = https.Connections(token_for is not None, self._check_host)
+        self._answered: dict[str, float] = {}
+        self._down: dict[str, tuple[float, str]] = {}
+
+    def __enter__(self) -> StorageClient:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Closes the kept connections. A later read opens new ones."""
+        self._https.close()
+
+    def read(
+        self, replica: Mapping[str, Any], start: int = 0, end: Optional[int] = None
+    ) -> Generator[bytes, None, None]:
+        """Yields the bytes of a replica from `start` up to, but without, `end`. They are fewer only
+        if the file ends before. Raises ReplicaFailed, or StorageDown for all files of a storage."""
+        rse, pfn = replica["rse"], replica["pfn"]
+        try:
+            if why := why_unreadable(pfn):
+                raise ReplicaFailed(why)
+            if end is None or start < end:
+                yield from self._watched(origin(address(pfn)), self._read(rse, pfn, start, end))
+        except ReplicaFailed as error:
+            raise type(error)(f"{rse}: {error}") from error
+
+    def _read(self, rse: str, pfn: str, start: int, end: Optional[int]) -> Generator[bytes, None, None]:
+        token = self._token_for(rse) if self._token_for else None
+        if scheme_of(pfn) in https.SCHEMES:
+            return self._https.read(address(pfn), token, start, end)
+        self._check_host(urlsplit(origin(pfn)).hostname or "")
+        logins = ["ztn"] * bool(token) + ["gsi"] * bool(self._token_for) + ["unix"]
+        return xrootd.read(pfn, ",".join(logins), start, end)
+
+    def _watched(self, host: str, chunks: Generator[bytes, None, None]) -> Generator[bytes, None, None]:
+        """Passes bytes on, and remembers a storage that has answered nobody while it was waited
+        for."""
+        until, why = self._down.get(host, (0.0, ""))
+        if (asked := time.monotonic()) < until:
+            raise StorageDown(why)
+        try:
+            with closing(chunks):
+                for chunk in chunks:
+                    self._answered[host] = time.monotonic()
+                    yield chunk
+                    asked = time.monotonic()
+        except StorageDown as error:
+            if self._answered.get(host, 0.0) <= asked:
+                now = time.monotonic()
+                self._down[host] = (now + PAUSE_FACTOR * (now - asked), str(error))
+            raise
+
+    def _check_host(self, host: str) -> None:
+        if host != self._member and not _names_this_machine(self._member) and self._is_local(host):
+            raise ReplicaFailed(f"{host} is a local address, which {self._member} may not name")
+
+
+def _names_this_machine(host: str) -> bool:
+    try:
+        found = ipaddress.ip_address(host.partition("%")[0])
+    except ValueError:
+        return host == "localhost"
+    found = getattr(found, "ipv4_mapped", None) or found
+    return found.is_loopback or found.is_link_local or found.is_unspecified
+
+
+def _is_local(host: str) -> bool:
+    try:
+        return any(_names_this_machine(str(found[4][0])) for found in socket.getaddrinfo(host, None))
+    except (OSError, UnicodeError):  # only a proxy may know it
+        return False

@@ -1,0 +1,245 @@
+"""Reads ranges of files over HTTP and WebDAV.
+
+It uses urllib3 and not requests, which would look for passwords in ~/.netrc. A certificate is
+checked against the authorities of the system and of the grid. Rucio checks none, and much storage
+has one that is unknown here. So after a warning it is read all the same, unless the user has named
+the authorities in NSYNC_STORAGE_CA.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import re
+import ssl
+import threading
+import time
+import warnings
+from collections.abc import Generator
+from contextlib import closing
+from functools import cache
+from pathlib import Path
+from typing import Any, Callable, Optional
+from urllib.parse import unquote, urljoin, urlsplit
+
+import urllib3  # type: ignore[import-untyped]
+from requests.utils import DEFAULT_CA_BUNDLE_PATH, get_environ_proxies, select_proxy  # type: ignore[import-untyped]
+from urllib3 import exceptions
+from urllib3.util.ssl_match_hostname import CertificateError  # type: ignore[import-untyped]
+
+from nsync import __version__
+from nsync.client.storage.addresses import WEB_SCHEMES, ReplicaFailed, StorageDown, origin
+from nsync.errors import ConfigError
+
+SCHEMES = frozenset(WEB_SCHEMES)
+AUTHORITIES = "NSYNC_STORAGE_CA"
+"""Names the variable with a file or folder of the only authorities to trust."""
+CHUNK_BYTES = 1 << 18
+"""Limits one read. It fits the processor's cache, and a slow line still shows progress."""
+CONNECT_S = 10
+"""Limits the wait for a connection: three lost packets."""
+SILENCE_S = 60
+"""Limits the wait for the next byte. Busy storage queues a request for a while."""
+REDIRECTS_MAX = 10
+"""Limits the redirects of a request. A federation of storages needs three."""
+TRIES_MAX = 3
+"""Limits the tries without a new byte. A server may close a kept connection at any time."""
+RETRY_AFTER_S_MAX = 10
+"""Limits the wait that a busy storage can ask for. After it, another replica is the better way."""
+CONNECTIONS_MAX = 64
+"""Limits the kept connections to one host: one for each thread of the widest download."""
+SMALL_BODY_BYTES = 1 << 16
+"""Limits an unwanted body that is read to keep its connection."""
+
+_STATUS = {401: "it wants a login", 403: "it refuses to give the file", 404: "it does not have the file"}
+_log = logging.getLogger("nsync.storage")
+
+
+class _Interrupted(StorageDown):
+    """Reports a failure after which the same request may well succeed."""
+
+
+class Connections:
+    """Keeps the connections to storages. `check_host` raises for a host that must not be asked."""
+
+    def __init__(self, shows_proxy: bool, check_host: Callable[[str], None]) -> None:
+        self._check_host, self._lock = check_host, threading.Lock()
+        self._tls = cache(lambda verifies: _tls(verifies, shows_proxy))
+        self._proxy_for = cache(lambda host: select_proxy(host, get_environ_proxies(host)))
+        self._managers: dict[tuple[Optional[str], bool], Any] = {}
+        self._unverified: set[str] = set()
+
+    def close(self) -> None:
+        """Closes all idle connections."""
+        with self._lock:
+            managers, self._managers = self._managers, {}
+        for manager in managers.values():
+            for key in manager.pools.keys():  # noqa: SIM118 - it cannot be iterated
+                manager.pools[key].close()
+
+    def read(self, url: str, token: Optional[str], start: int, end: Optional[int]) -> Generator[bytes, None, None]:
+        """Yields a range of a file. After a broken connection it goes on where it was."""
+        tries = 0
+        while end is None or start < end:
+            try:
+                with closing(self._read_once(url, token, start, end)) as chunks:
+                    for chunk in chunks:
+                        start, tries = start + len(chunk), 0
+                        yield chunk
+                return
+            except _Interrupted as error:
+                if (tries := tries + 1) == TRIES_MAX:
+                    raise StorageDown(str(error)) from error
+
+    def _read_once(
+        self, url: str, token: Optional[str], start: int, end: Optional[int]
+    ) -> Generator[bytes, None, None]:
+        answer = self._follow(url, token, start, end)
+        try:
+            if answer.status == 416:  # the file ends before `start`
+                return
+            at, size = _position(answer, start, origin(url))
+            while (end is None or at < end) and (chunk := answer.read(CHUNK_BYTES)):
+                wanted = chunk[max(start - at, 0) : None if end is None else end - at]
+                at += len(chunk)
+                if wanted:
+                    yield wanted
+            if size is not None and at < min(size, size if end is None else end):
+                raise _Interrupted(f"{origin(url)} sends only a part of the file")
+        except (exceptions.HTTPError, OSError) as error:
+            raise _failure(origin(url), error) from error
+        finally:
+            _release(answer)
+
+    def _follow(self, url: str, token: Optional[str], start: int, end: Optional[int]) -> Any:
+        """Returns the answer after all redirects. Only the first host gets the token."""
+        first, headers = origin(url), {"User-Agent": f"nsync/{__version__}", "Accept-Encoding": "identity"}
+        if start or end is not None:
+            headers["Range"] = f"bytes={start}-{'' if end is None else end - 1}"
+        for _ in range(REDIRECTS_MAX + 1):
+            token = token if origin(url) == first else None
+            answer = self._get(url, {**headers, "Authorization": f"Bearer {token}"} if token else headers)
+            if not (location := answer.get_redirect_location()):
+                return answer
+            _release(answer)
+            if not re.match(r"(?i)https?://|(?![a-z][a-z0-9+.-]*:)", location):
+                raise ReplicaFailed(f"{first} redirects to {location!r}, which is not followed")
+            try:
+                url = urljoin(url, location)
+            except ValueError:
+                raise ReplicaFailed(f"{first} redirects to {location!r}, which is no address") from None
+        raise ReplicaFailed(f"{first} redirects more than {REDIRECTS_MAX} times")
+
+    def _get(self, url: str, headers: dict[str, str]) -> Any:
+        host = origin(url)
+        self._check_host(urlsplit(host).hostname or "")
+        verifies = host not in self._unverified
+        try:
+            return self._manager(self._proxy_for(host), verifies).urlopen(
+                "GET", url, headers=headers, redirect=False, preload_content=False, decode_content=False
+            )
+        except (exceptions.HTTPError, OSError, ValueError) as error:
+            cause = _cause(error)
+            if not (verifies and isinstance(cause, (ssl.SSLCertVerificationError, CertificateError))):
+                raise _failure(host, error) from error
+            self._distrust(host, getattr(cause, "verify_message", str(cause)))
+            return self._get(url, headers)
+
+    def _distrust(self, host: str, why: str) -> None:
+        text = f"the certificate of {host} cannot be verified ({why})"
+        if os.environ.get(AUTHORITIES):
+            raise ReplicaFailed(f"{text} with the authorities in {AUTHORITIES}")
+        with self._lock:
+            if host not in self._unverified:
+                _log.warning(f"{text}; it is read all the same. Set {AUTHORITIES} to refuse such storage.")
+                peer = re.escape(urlsplit(self._proxy_for(host) or host).hostname or "")
+                warnings.filterwarnings("ignore", f"Unverified HTTPS request is being made to host '{peer}'")
+                self._unverified.add(host)
+
+    def _manager(self, proxy: Optional[str], verifies: bool) -> Any:
+        with self._lock:
+            if (proxy, verifies) not in self._managers:
+                self._managers[proxy, verifies] = _new_manager(proxy, self._tls(verifies))
+            return self._managers[proxy, verifies]
+
+
+def _new_manager(proxy: Optional[str], tls: ssl.SSLContext) -> Any:
+    options = {
+        "num_pools": CONNECTIONS_MAX,
+        "maxsize": CONNECTIONS_MAX,
+        "retries": False,
+        "timeout": urllib3.Timeout(connect=CONNECT_S, read=SILENCE_S),
+        "ssl_context": tls,
+        "cert_reqs": tls.verify_mode,
+    }
+    if proxy is None:
+        return urllib3.PoolManager(**options)
+    parts = urlsplit(proxy := proxy if "://" in proxy else f"http://{proxy}")
+    login = f"{unquote(parts.username)}:{unquote(parts.password or '')}" if parts.username else None
+    return urllib3.ProxyManager(proxy, proxy_headers=urllib3.make_headers(proxy_basic_auth=login), **options)
+
+
+def _tls(verifies: bool, shows_proxy: bool) -> ssl.SSLContext:
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    tls.check_hostname = False  # urllib3 compares the name itself, also an IP address
+    if not verifies:
+        tls.verify_mode = ssl.CERT_NONE
+    elif named := os.environ.get(AUTHORITIES):
+        try:
+            tls.load_verify_locations(**{"capath" if Path(named).is_dir() else "cafile": named})
+        except OSError as error:
+            raise ConfigError(f"{AUTHORITIES} should name a file or folder of certificates; {named}: {error}") from None
+    else:
+        system = ssl.get_default_verify_paths()
+        tls.load_verify_locations(system.cafile or DEFAULT_CA_BUNDLE_PATH, system.capath)
+        tls.load_verify_locations(capath=os.environ.get("X509_CERT_DIR") or "/etc/grid-security/certificates")
+    proxy = os.environ.get("X509_USER_PROXY") or f"/tmp/x509up_u{os.geteuid()}" if shows_proxy else ""  # noqa: S108
+    if proxy and Path(proxy).exists():
+        try:
+            tls.load_cert_chain(proxy, password="")
+        except OSError as error:
+            _log.warning(f"storage does not get your X.509 proxy, since {proxy} cannot be used: {error}")
+    return tls
+
+
+def _position(answer: Any, start: int, host: str) -> tuple[int, Optional[int]]:
+    """Returns where in the file a body begins, and the size of the file if it is told."""
+    if answer.status == 200:  # also from a server that ignores Range
+        return 0, answer.length_remaining
+    if answer.status == 206:
+        found = re.fullmatch(r"bytes (\d{1,20})-(\d{1,20})/(\d{1,20}|\*)", answer.headers.get("Content-Range", ""))
+        if not found or int(found[1]) > start:
+            raise ReplicaFailed(f"{host} sends another part of the file than was asked for")
+        return int(found[1]), int(found[2]) + 1 if found[3] == "*" else int(found[3])
+    if answer.status in (429, 502, 503, 504):
+        wait = answer.headers.get("Retry-After", "")
+        time.sleep(min(int(wait), RETRY_AFTER_S_MAX) if re.fullmatch(r"[0-9]{1,9}", wait) else 0.2)
+        raise _Interrupted(f"{host} is out of service or too busy (HTTP {answer.status})")
+    raise ReplicaFailed(f"{_STATUS.get(answer.status, 'it answers with an error')} (HTTP {answer.status} from {host})")
+
+
+def _release(answer: Any) -> None:
+    """Keeps the connection of an answer, unless much of the body is unread."""
+    if answer.length_remaining is not None and answer.length_remaining <= SMALL_BODY_BYTES:
+        answer.drain_conn()
+    answer.close()
+    answer.release_conn()
+
+
+def _cause(error: BaseException) -> BaseException:
+    """Returns the innermost error. urllib3 wraps it once or twice."""
+    inner = next((one for one in error.args if isinstance(one, BaseException)), None)
+    inner = inner or (error.__context__ if isinstance(error, exceptions.HTTPError) else None)
+    return _cause(inner) if inner else error
+
+
+def _failure(host: str, error: BaseException) -> ReplicaFailed:
+    cause = _cause(error)
+    why = getattr(cause, "strerror", None) or str(cause)
+    if isinstance(error, (exceptions.TimeoutError, exceptions.ProxyError)):  # also a refused connection
+        return StorageDown(f"{host} does not answer ({why})")
+    if isinstance(error, ValueError):
+        return ReplicaFailed(f"{host} cannot be asked ({why})")
+    if isinstance(cause, ssl.SSLError) and "ALERT" in str(cause):
+        return ReplicaFailed(f"{host} refuses the connection; it may want a valid X.509 proxy ({why})")
+    return _Interrupted(f"the connection to {host} broke ({why})")
