@@ -11,6 +11,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Optional
 
+from nsync.producer.documents import document
+
 RELEASES_MAX = 999_999
 """Holds the highest number of a release. Names give it six digits."""
 
@@ -31,6 +33,8 @@ class Release:
     dataset: str
     files: tuple[str, ...]
     metadata: Mapping[str, object]
+    document: Mapping[str, object]
+    """Holds the open-data document of the record."""
 
     @property
     def did(self) -> str:
@@ -150,4 +154,5 @@ def release(instance: str, profile: str, seed: int, number: int, file_count: int
             names.file.format(id=id_, file=file, uuid=uuid_of(f"file {file}")) for file in range(1, file_count + 1)
         ),
         metadata=names.metadata,
+        document=document(instance, profile, id_, names.suffix[1:]),
     )

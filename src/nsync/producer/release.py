@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import random
+import re
 import threading
 import uuid
 import warnings
@@ -40,6 +41,9 @@ OPEN_DATA = "OpenData=True"
 
 FILES_A_CALL = 500
 """Rucio's schema accepts 1000 files in one call, and SQLite fails with so many."""
+
+_NO_JSON = re.compile(r"\(sqlite3\.\w+\) Error binding parameter")
+"""Matches what Rucio answers on SQLite when it is to store JSON."""
 
 _ONE_SITE = threading.Lock()
 
@@ -79,6 +83,7 @@ class Made:
 
     files: int
     bytes: int
+    lacks_document: bool = False
 
 
 def make(order: ReleaseOrder) -> Made:
@@ -135,8 +140,23 @@ def _publish(client: Client, order: ReleaseOrder, release: Release) -> Made:
     with suppress(OpenDataDataIdentifierAlreadyExists):
         client.add_opendata_did(**record)
     client.update_opendata_did(**record, doi=release.doi)
+    made = replace(made, lacks_document=not _store_document(client, release))
     client.update_opendata_did(**record, state="public")
     return made
+
+
+def _store_document(client: Client, release: Release) -> bool:
+    """Gives the record its document. Returns False if this Rucio is on SQLite, where it cannot
+    store one."""
+    from rucio.common.exception import DatabaseException
+
+    try:
+        client.update_opendata_did(scope=release.scope, name=release.record, meta=release.document)
+    except DatabaseException as error:
+        if not _NO_JSON.search(str(error)):
+            raise
+        return False
+    return True
 
 
 def prepare(site: Site, profile: str) -> None:

@@ -30,11 +30,14 @@ class SiteProgress:
     bytes: int = 0
     behind_s: float = 0.0
     """Says how much later than planned the last order began."""
+    without_document: int = 0
+    """Counts the releases whose document Rucio could not store."""
 
     def add(self, made: Made) -> None:
         self.releases += 1
         self.files += made.files
         self.bytes += made.bytes
+        self.without_document += made.lacks_document
 
 
 OnRelease = Callable[[SiteProgress, ReleaseOrder, Optional[BaseException]], None]

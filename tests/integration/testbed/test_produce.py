@@ -147,3 +147,9 @@ def test_files_are_out_of_reach_while_their_storage_is_down(bed: Layout, tmp_pat
 )
 def test_rucio_accepts_the_names_of_other_experiments(bed: Layout, profile: str) -> None:
     assert produce(bed, "--count", 1, "--seed", 4, "--profile", profile, "--no-bytes") == [3, 3]
+
+
+def test_the_producer_says_that_sqlite_takes_no_documents(bed: Layout) -> None:
+    with begin(bed, "--count", 1, "--seed", 6, "--no-bytes") as producer:
+        _, errors = producer.communicate(timeout=300)
+    assert (producer.returncode, "The releases of cms have no title" in errors) == (0, True), errors

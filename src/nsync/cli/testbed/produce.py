@@ -121,6 +121,8 @@ def produce(
         )
     for progress in producer.sites.values():
         _print_json(asdict(progress)) if json_ else click.echo(_summary(progress))
+        if progress.without_document:
+            click.echo(f"The releases of {progress.site} have no title: Rucio on SQLite stores no documents.", err=True)
     if no_bytes:
         click.echo("These files exist only in Rucio: nobody can download them.", err=True)
     if not is_complete:
