@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import subprocess
 import sys
+import tempfile
 import threading
 import time
 from collections.abc import Iterator, Mapping
@@ -48,6 +49,14 @@ def running(planned: Layout, with_nodes: bool = True, rucios: Optional[Rucios] =
         finally:
             ended.set()
             life.result()
+
+
+@contextmanager
+def open_directory() -> Iterator[Path]:
+    """Yields a directory for a testbed on PostgreSQL, whose user cannot enter those of pytest."""
+    with tempfile.TemporaryDirectory(prefix="nsync-testbed-") as name:
+        Path(name).chmod(0o755)
+        yield Path(name)
 
 
 async def _live(supervisor: Supervisor, ended: threading.Event) -> None:

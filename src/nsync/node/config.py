@@ -166,6 +166,7 @@ def _options(charter: Charter, me: Instance) -> dict[str, Any]:
     polling = PollingSettings(options.seconds("poll_interval", "10"), options.seconds("poll_overlap", "120"))
     metrics = options.text("metrics", "")
     server_limits.read()  # Rucio's server reads them, where a mistake would show only in its log
+    is_public()
     return {
         "host": host,
         "port": port,
@@ -288,6 +289,11 @@ def is_polled() -> bool:
     if value not in ("triggers", "poll"):
         raise ConfigError(f"[nsync] capture = {value}: it should be triggers or poll")
     return value == "poll"
+
+
+def is_public() -> bool:
+    """Tells whether Rucio's server is to answer readers without an account. Raises ConfigError."""
+    return options.flag("public")
 
 
 def _myself(charter: Charter, name: str, key: bytes) -> Optional[Instance]:

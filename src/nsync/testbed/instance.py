@@ -24,6 +24,8 @@ NSYNC_PLUGIN = "nsync.rucio_bridge.plugin.NsyncDidMeta"
 JSON_PLUGIN = "rucio.core.did_meta_plugins.json_meta.JSONDidMeta"
 """Rucio's own plugin, which it uses without configuration, and which fails on SQLite."""
 
+READER_VARIABLE = "NSYNC_FROM"
+
 Sections = Mapping[str, Mapping[str, str]]
 
 _ALEMBIC_LOGGING: Sections = {
@@ -84,6 +86,18 @@ def client_environment(instance: RucioInstance, account: str = "root") -> dict[s
     return {**_clean_environment(), **client_variables(instance, account)}
 
 
+def reader_environment(instance: RucioInstance, home: Path) -> dict[str, str]:
+    """Returns the environment of somebody who asks `instance` without an account, and has nothing
+    but the directory `home`."""
+    own = {name: value for name, value in _clean_environment().items() if not name.startswith(("XDG_", "X509_"))}
+    return {**own, **reader_variables(instance), "HOME": str(home)}
+
+
+def reader_variables(instance: RucioInstance) -> dict[str, str]:
+    """Returns the variables with which commands ask `instance` without an account."""
+    return {READER_VARIABLE: instance.server_url, "NO_PROXY": LOOPBACK, "no_proxy": LOOPBACK}
+
+
 def producer_site(instance: RucioInstance) -> Site:
     """Returns where the producer publishes the data of `instance`. Policies of experiments let only
     root do that."""
@@ -105,8 +119,9 @@ def _variables(instance: RucioInstance, config: Path) -> dict[str, str]:
 
 
 def _clean_environment() -> dict[str, str]:
-    """Returns the user's environment without the variables that would lead Rucio elsewhere."""
-    return {name: value for name, value in os.environ.items() if not name.startswith("RUCIO_")}
+    """Returns the user's environment without the variables that would lead Rucio or nsync
+    elsewhere."""
+    return {name: value for name, value in os.environ.items() if not name.startswith(("RUCIO_", READER_VARIABLE))}
 
 
 def _server_sections(instance: RucioInstance) -> Sections:
@@ -140,6 +155,7 @@ def _server_sections(instance: RucioInstance) -> Sections:
             "key": str(files(instance).key),
             "listen": f"{LOOPBACK}:{instance.node_port}",
             "source_address": instance.source_address,
+            "public": "true",
             "shared_scopes": ", ".join(instance.shared_scopes),
             "tls_cert": str(files(instance).directory / "tls.pem"),
             "tls_key": str(files(instance).directory / "tls.key"),

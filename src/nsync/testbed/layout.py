@@ -87,6 +87,11 @@ class RucioInstance:
         return f"http://{LOOPBACK}:{self.server_port}"
 
     @property
+    def page_url(self) -> str:
+        """Returns the address of the page for readers."""
+        return f"{self.server_url}/nsync/public/"
+
+    @property
     def node_url(self) -> str:
         return f"https://{LOOPBACK}:{self.node_port}"
 

@@ -37,6 +37,8 @@ class InstanceStatus:
     daemons if they were asked for. The URL of the daemons is that of the stand-in for FTS."""
     cut: bool
     client_config: str
+    page: str
+    """Holds the address of the page for readers."""
 
 
 def answers(url: str) -> bool:
@@ -73,6 +75,7 @@ def _look(layout: Layout, instance: RucioInstance, cut: bool) -> InstanceStatus:
         services={role: _service(roles.get(role), url) for role, url in instance.urls.items()},
         cut=cut,
         client_config=str(instance.client_config),
+        page=instance.page_url,
     )
 
 

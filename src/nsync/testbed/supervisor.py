@@ -124,6 +124,8 @@ class Supervisor:
         if self._with_nodes:
             await self._found_federation()
         await self._start_services()
+        if self._with_nodes:
+            self._say(f"the page for readers: {self._layout.instances[0].page_url}")
         self._say(f"ready: {len(self._layout.instances)} instances in {self._layout.directory}")
         self._record(ready=True)
 

@@ -17,13 +17,13 @@ from pathlib import Path
 import pytest
 
 from nsync.testbed import layout
-from nsync.testbed.instance import client_environment, server_environment
+from nsync.testbed.instance import client_environment, reader_environment, server_environment
 from nsync.testbed.layout import Layout
 from tests.support.documentation import DOCUMENTS, ROOT, Step, steps
 from tests.support.programs.shells import Shell
-from tests.support.testbeds import running
+from tests.support.testbeds import open_directory, running
 
-pytestmark = [pytest.mark.servers, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.servers, pytest.mark.postgres, pytest.mark.timeout(600)]
 
 FIRST = ROOT / "docs/started/try_it.md"
 """The document that is played before each of the others."""
@@ -35,7 +35,8 @@ ANSWERS = (0, 3, 4, 5)
 
 
 class People:
-    """Has a shell for each person who types something, such as `atlas` or `alice@cms`."""
+    """Has a shell for each person who types something, such as `atlas` or `alice@cms`. `reader@cms`
+    has no account."""
 
     def __init__(self, bed: Layout, shells: ExitStack) -> None:
         self._bed, self._opened, self._shells = bed, shells, dict[str, Shell]()
@@ -45,19 +46,24 @@ class People:
             account, _, name = who.rpartition("@")
             instance = self._bed.instance(name)
             client = {**client_environment(instance, account or "root"), "XDG_CONFIG_HOME": str(self._bed.directory)}
-            shell = Shell(client, server_environment(instance), self._bed.directory.parent)
+            server = server_environment(instance)
+            if account == "reader":
+                home = self._bed.directory.parent / who
+                home.mkdir()
+                client = server = reader_environment(instance, home)
+            shell = Shell(client, server, self._bed.directory.parent)
             self._shells[who] = self._opened.enter_context(shell)
         return self._shells[who]
 
 
 @pytest.fixture(scope="module")
-def people(tmp_path_factory: pytest.TempPathFactory) -> Iterator[People]:
+def people() -> Iterator[People]:
     """Provides the people at a testbed on which the first document was played."""
-    directory = tmp_path_factory.mktemp("reader")
-    for name in ("README.md", "CONTRIBUTING.md", "LICENSE"):
-        shutil.copy(ROOT / name, directory)
-    planned = layout.plan(directory / "testbed", 2, storage="https").sharing({"atlas": ("atlas.common",)})
-    with running(planned) as bed, ExitStack() as shells:
+    with open_directory() as directory, ExitStack() as shells:
+        for name in ("README.md", "CONTRIBUTING.md", "LICENSE"):
+            shutil.copy(ROOT / name, directory)
+        planned = layout.plan(directory / "testbed", 2, "postgresql", "https").sharing({"atlas": ("atlas.common",)})
+        bed = shells.enter_context(running(planned))
         people = People(bed, shells)
         play(FIRST, people)
         yield people

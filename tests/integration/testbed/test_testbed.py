@@ -78,6 +78,14 @@ def test_env_is_all_that_a_shell_needs(bed: Layout, options: tuple[str, ...], co
         assert "account    : root" in done.stdout, done.stderr
 
 
+def test_a_shell_is_a_reader_until_it_takes_an_account(bed: Layout) -> None:
+    reader, user = (nsync("testbed", "env", "--dir", bed.directory, *one, "atlas").stdout for one in (["--reader"], []))
+    script = f'{reader}\necho "[$NSYNC_FROM $RUCIO_CONFIG]"\n{user}\necho "[$NSYNC_FROM]"'
+    done = subprocess.run(["/bin/sh", "-c", script], capture_output=True, text=True, timeout=60, env={})
+    assert done.stdout.splitlines() == [f"[{bed.instances[0].server_url} ]", "[]"]
+    assert bed.instances[0].page_url in nsync("testbed", "status", "--dir", bed.directory).stdout
+
+
 def test_the_next_step_can_be_typed_as_it_is_printed(told: tuple[Layout, str]) -> None:
     step = told[1].splitlines()[-1].split(": ", 1)[1]
     done = subprocess.run(
@@ -96,7 +104,13 @@ def test_a_second_up_says_that_it_runs(bed: Layout) -> None:
 
 
 @pytest.mark.parametrize(
-    ("arguments", "code"), [(("env", "cern"), 1), (("up", "--instances", "10"), 2), (("up", "--share", "cms"), 2)]
+    ("arguments", "code"),
+    [
+        (("env", "cern"), 1),
+        (("env", "atlas", "--reader", "--server"), 2),
+        (("up", "--instances", "10"), 2),
+        (("up", "--share", "cms"), 2),
+    ],
 )
 def test_exit_codes(bed: Layout, arguments: tuple[str, ...], code: int) -> None:
     assert nsync("testbed", *arguments, "--dir", bed.directory).returncode == code

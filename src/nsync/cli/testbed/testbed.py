@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Optional
 
 import click
+from click.core import ParameterSource
 from rich.box import SIMPLE
 from rich.console import Console
 from rich.table import Table
@@ -18,7 +19,7 @@ from rich.table import Table
 from nsync import exit_codes
 from nsync.cli.options import examples, json_option
 from nsync.testbed import control, layout, preflight, site, status, supervisor
-from nsync.testbed.instance import client_variables, server_variables
+from nsync.testbed.instance import READER_VARIABLE, client_variables, reader_variables, server_variables
 from nsync.testbed.process import last_lines
 from nsync.testbed.programs import xrootd
 
@@ -126,10 +127,10 @@ def up(
         supervisor.run(directory, plan, shares, not no_nodes, say, daemons)
         return
     control.start_detached(directory, _arguments(plan, shares, daemons, no_nodes), say)
-    say(
-        f'talk to one: eval "$({program()} testbed env --dir {shlex.quote(str(directory))} {layout.NAMES[0]})" && rucio'
-        " whoami"
-    )
+    variables = f"{program()} testbed env --dir {shlex.quote(str(directory))} {layout.NAMES[0]}"
+    if not no_nodes:
+        say(f'read without an account: eval "$({variables} --reader)" && nsync query')
+    say(f'talk to one: eval "$({variables})" && rucio whoami')
 
 
 @testbed.command(epilog=examples("nsync testbed down"))
@@ -151,12 +152,19 @@ def show_status(directory: Path, json_: bool) -> None:
         click.echo(json.dumps(document, indent=2))
     else:
         Console().print(_status_table(statuses))
+        if asked := next((one for one in statuses if one.services["server"].state == "up"), None):
+            click.echo(f"the page for readers: {asked.page}")
+            click.echo(f"read without an account: export {READER_VARIABLE}={asked.services['server'].url}")
     if not (found.running and all(status.healthy(s) for s in statuses)):
         sys.exit(exit_codes.FAILED)
 
 
 @testbed.command(
-    epilog=examples('eval "$(nsync testbed env atlas)"', '( eval "$(nsync testbed env --server atlas)"; nsync status )')
+    epilog=examples(
+        'eval "$(nsync testbed env atlas)"',
+        'eval "$(nsync testbed env --reader cms)"',
+        '( eval "$(nsync testbed env --server atlas)"; nsync status )',
+    )
 )
 @click.argument("name")
 @click.option(
@@ -171,15 +179,24 @@ def show_status(directory: Path, json_: bool) -> None:
     is_flag=True,
     help="For what reads the server's file: Rucio's daemons, 'nsync status', 'nsync conflict list'.",
 )
+@click.option("--reader", is_flag=True, help="For somebody without an account, who sees only public open data.")
 @_directory
-def env(name: str, account: str, server: bool, directory: Path) -> None:
+def env(name: str, account: str, server: bool, reader: bool, directory: Path) -> None:
     """Print shell variables for the client of an instance.
 
     After the shell has read them, the stock `rucio` client talks to this instance, and the `rucio`
     and `nsync` of this installation come first on the PATH. With --server, use a subshell.
     """
     instance = layout.load(directory).instance(name)
-    for variable, value in (server_variables(instance) if server else client_variables(instance, account)).items():
+    has_account = click.get_current_context().get_parameter_source("account") is not ParameterSource.DEFAULT
+    if reader and (server or has_account):
+        raise click.UsageError("a reader has no account and no server; give --reader without --account and --server")
+    if reader:
+        variables = reader_variables(instance)
+    else:  # this shell may have been a reader's
+        variables = server_variables(instance) if server else client_variables(instance, account)
+        variables[READER_VARIABLE] = ""
+    for variable, value in variables.items():
         click.echo(f"export {variable}={shlex.quote(value)}")
     click.echo(f'export PATH={shlex.quote(str(Path(sys.executable).parent))}:"$PATH"')
 
