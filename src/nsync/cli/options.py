@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Callable, TypeVar
+from typing import Any, Callable, Optional, TypeVar
 
 import click
 
@@ -17,6 +17,36 @@ def json_option(text: str = "Print JSON.") -> Callable[[_Command], _Command]:
 def yes_option(text: str = "Do not ask.") -> Callable[[_Command], _Command]:
     """Returns the option --yes."""
     return click.option("--yes", is_flag=True, help=text)
+
+
+def from_option() -> Callable[[_Command], _Command]:
+    """Returns the option --from. The command gets it as `url`, for a `Reader`."""
+    return click.option(
+        "--from",
+        "url",
+        type=_MemberUrls(),
+        envvar="NSYNC_FROM",
+        help="Read public data without an account, from the Rucio server of this member. Default: $NSYNC_FROM.",
+    )
+
+
+def suspended_option() -> Callable[[_Command], _Command]:
+    """Returns the option --allow-suspended."""
+    return click.option("--allow-suspended", is_flag=True, help="Also take data that their publisher has withdrawn.")
+
+
+class _MemberUrls(click.ParamType):  # type: ignore[type-arg]
+    """Reads one address or several with commas."""
+
+    name = "url"
+
+    def convert(self, value: Any, param: Optional[click.Parameter], ctx: Optional[click.Context]) -> str:
+        from nsync.client.reader import WrongRequest, addresses  # `nsync --help` needs none of it
+
+        try:
+            return ",".join(addresses.base_urls(value))
+        except WrongRequest as error:
+            self.fail(str(error), param, ctx)
 
 
 def examples(*lines: str) -> str:

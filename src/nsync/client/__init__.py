@@ -1,12 +1,36 @@
-"""Lets programs query the shared namespace, and add files to it, wherever Rucio's client works.
+"""Lets programs find and read open data, query the shared namespace, and add files to it.
 
-client = NsyncClient()
+reader = Reader("https://rucio.cms.example.org")                # needs no account
+files = reader.files("10.5072/atlas.d1")                        # with the addresses of replicas
+
+client = NsyncClient()                                          # wherever Rucio's client works
 client.list_dids(name="data15*")                                # what your own instance knows
 found = client.list_files("atlas.open", "d1", instance="all")   # what each instance says now
 found.problems                                                  # which of them did not answer
 client.upload("MY_DISK", "atlas.open", "d1", ["a.root"])        # all files are there, or none
+
+Rucio's client is imported when `NsyncClient` or `Found` is used first.
 """
 
-from nsync.client.client import Found, NsyncClient
+from __future__ import annotations
 
-__all__ = ["Found", "NsyncClient"]
+from importlib import import_module
+from typing import TYPE_CHECKING, Any
+
+from nsync.client.reader import DataNotFound, Reader, WrongRequest
+
+if TYPE_CHECKING:
+    from nsync.client.client import Found, NsyncClient
+
+__all__ = ["DataNotFound", "Found", "NsyncClient", "Reader", "WrongRequest"]
+
+
+def __getattr__(name: str) -> Any:
+    """Loads a name that needs Rucio's client (PEP 562)."""
+    if name not in __all__:
+        raise AttributeError(f"module 'nsync.client' has no attribute {name!r}")
+    return getattr(import_module("nsync.client.client"), name)
+
+
+def __dir__() -> list[str]:
+    return __all__

@@ -1,0 +1,24 @@
+"""Finds records and lists their files, with or without an account (docs/user/streaming.md).
+
+reader      is the class that programs use
+wanted      reads what people type: a DID, a pattern, a DOI or a record id
+public      asks the public routes; `members` chooses whom to ask, and `requesting` sends it
+account     asks the user's own Rucio server
+shapes      checks what servers answer
+"""
+
+from nsync.client.reader.errors import DataNotFound, DataSuspended, WrongRequest
+from nsync.client.reader.reader import Reader, check_suspension, suspension, why_unreadable
+from nsync.client.reader.shapes import did_of, printable
+
+__all__ = [
+    "DataNotFound",
+    "DataSuspended",
+    "Reader",
+    "WrongRequest",
+    "check_suspension",
+    "did_of",
+    "printable",
+    "suspension",
+    "why_unreadable",
+]

@@ -1,0 +1,139 @@
+"""Reads data at the Rucio server in the user's configuration.
+
+Records come from nsync's routes. Files and replicas come from Rucio's own paths, because the user
+may read private DIDs and RSEs. For a private DID, and at a server of release 0.2.0, the record is
+put together from Rucio's paths too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import Any, Optional
+from urllib.parse import quote
+
+from rucio.common.exception import (
+    AccessDenied,
+    DataIdentifierNotFound,
+    InvalidObject,
+    OpenDataDataIdentifierNotFound,
+)
+
+from nsync.client.client import NsyncClient
+from nsync.client.reader import pages, shapes
+from nsync.client.reader.errors import DataNotFound, WrongRequest
+from nsync.client.reader.public import named, query_of, search_for
+from nsync.client.reader.replicas import ReplicaLister
+from nsync.client.reader.requesting import sentence_of
+from nsync.client.reader.shapes import Json, did_of
+from nsync.client.reader.wanted import WantedData, WantedKind
+from nsync.errors import ConfigError, ProtocolError
+
+
+class AccountSource:
+    """Answers a `Reader` that works with the user's account. It raises Rucio's errors for the login
+    and the connection."""
+
+    def __init__(self) -> None:
+        self._client = NsyncClient()
+        self._replicas = ReplicaLister(self._client)
+
+    def search(self, asked: Json) -> Iterator[Json]:
+        """Yields the records that match."""
+        query_of(asked)
+        try:
+            first = self._ask("records", asked)
+        except ConfigError:
+            self._client.list_instances()  # raises the error for a server without nsync
+            raise ConfigError(
+                f"{self._client.host} has nsync 0.2.0, which cannot search records; ask a newer member with --from URL"
+            ) from None
+        return pages.items(first, "records", lambda after: self._ask("records", {**asked, "after": after}))
+
+    def find(self, wanted: WantedData) -> list[str]:
+        """Returns the DIDs that a pattern, a DOI or a record id names, also private ones."""
+        if wanted.kind is WantedKind.PATTERN:
+            scope, name = wanted.text.split(":", 1)
+            path = f"{self._client.host}/dids/{quote(scope, safe='')}/dids/search"
+            with _as_wrong_request():
+                answer = self._client._read(path, {"type": "all", "filters": repr([{"name": name}])})
+            return sorted(f"{scope}:{one}" for one in self._client._load_json_data(answer))
+        if wanted.kind is WantedKind.RECORD_ID:
+            return list(map(did_of, self.search(search_for(wanted))))
+        with suppress(ConfigError):
+            if found := list(map(did_of, self.search(search_for(wanted)))):
+                return found
+        return list(map(did_of, self._client.list_dids(doi=wanted.text)))  # also a draft
+
+    def record(self, did: str) -> Json:
+        """Returns the record of any DID that the user may see."""
+        with suppress(ConfigError, DataIdentifierNotFound):
+            return self._ask("record", named(did))
+        try:
+            with _as_wrong_request():
+                return self._from_rucio(did)
+        except DataIdentifierNotFound:
+            raise DataNotFound(f"there is no DID {did} at {self._client.host}, or you may not see it") from None
+
+    def files(self, did: str) -> Iterator[Json]:
+        """Yields the files of a DID that exists, each once, by scope and name."""
+        return self._replicas.join(self._listed_files(did))
+
+    def content(self, did: str) -> Iterator[Json]:
+        """Yields what is directly in a collection that exists."""
+        for one in self._client.list_content(**named(did)):
+            yield {"scope": one["scope"], "name": one["name"], "did_type": one["type"], "bytes": one.get("bytes")}
+
+    def close(self) -> None:
+        """Closes the connections."""
+        self._client.session.close()
+
+    def _ask(self, route: str, asked: Json) -> Json:
+        with _as_wrong_request():
+            answer = self._client._read(f"{self._client.host}/nsync/{route}", asked)
+        try:
+            shapes.check(value := answer.json(), shapes.ANSWERS[route])
+        except ValueError as error:
+            raise ProtocolError(f"{self._client.host} answers with what is not nsync's JSON: {error}") from error
+        return dict(value)
+
+    def _listed_files(self, did: str) -> list[tuple[str, str, int, Optional[str]]]:
+        listed = self._client.list_files(**named(did))
+        each = {did_of(one): (one["scope"], one["name"], one["bytes"] or 0, one["adler32"]) for one in listed}
+        return sorted(each.values())
+
+    def _from_rucio(self, did: str) -> Json:
+        columns: Json = next(self._client.get_metadata(**named(did)))
+        files, opened = self._listed_files(did), self._opendata(did)
+        return {
+            **dict.fromkeys(shapes.RECORD),
+            **named(did),
+            "did_type": columns["did_type"],
+            "state": opened.get("state") if opened.get("state") in ("PUBLIC", "SUSPENDED") else None,
+            "doi": opened.get("doi"),
+            "record_id": opened.get("record_id"),
+            "length": len(files),
+            "bytes": sum(size for _, _, size, _ in files),
+            "document": opened.get("meta") or {},
+            "metadata": {key: value for key, value in columns.items() if value is not None},
+            "copies": [],
+            "within": [],
+            "suspended": [],
+        }
+
+    def _opendata(self, did: str) -> Json:
+        """Returns what Rucio knows of a DID as open data. A server may lack this path, and one of
+        release 0.2.0 refuses it to guests."""
+        path = "/".join(quote(part, safe="") for part in did.split(":", 1))
+        asked: Any = {"meta": 1, "doi": 1, "record_id": 1, "files": 0}
+        with suppress(ConfigError, AccessDenied, OpenDataDataIdentifierNotFound, DataIdentifierNotFound):
+            return dict(self._client._read(f"{self._client.host}/opendata/dids/{path}", asked).json())
+        return {}
+
+
+@contextmanager
+def _as_wrong_request() -> Iterator[None]:
+    try:
+        yield
+    except InvalidObject as error:
+        raise WrongRequest(sentence_of(str(error))) from error

@@ -1,0 +1,211 @@
+"""Defines `Reader`, which is the same with and without an account."""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Callable, Iterator, Sequence
+from typing import TYPE_CHECKING, Any, Optional, Union
+
+from nsync.client.reader import addresses, wanted
+from nsync.client.reader.errors import DataNotFound, DataSuspended, WrongRequest
+from nsync.client.reader.members import Members
+from nsync.client.reader.public import PublicSource
+from nsync.client.reader.shapes import Json, did_of, printable
+from nsync.client.reader.wanted import WantedData, WantedKind
+from nsync.errors import ConfigError, TransportError, some_of
+
+if TYPE_CHECKING:
+    from nsync.client.reader.account import AccountSource
+
+log = logging.getLogger("nsync.client")
+
+PROBLEMS = {
+    "tape": "it is only on tape; ask its home for a copy on disk",
+    "damaged": "its replicas are damaged; tell its home",
+    "storage-down": "its storage is down; try again later",
+    "archive": "it is only inside an archive; download the archive",
+    "no-replica": "it has no replica that you may read; ask its home",
+}
+"""Holds a sentence for each `problem` of a file."""
+
+
+class Reader:
+    """Finds records, and lists their files with the addresses of the replicas.
+
+    With the `url` of a member, or with NSYNC_FROM, it needs no account, and goes on with other
+    members when that one fails. Several addresses are written with commas. With neither, it uses
+    the account in rucio.cfg.
+
+    `what` is SCOPE:NAME, a pattern with * in the name, a DOI, a record id, or a record that this
+    class has returned. Threads can share a reader, and it can be pickled.
+    """
+
+    def __init__(self, url: Optional[str] = None) -> None:
+        given = url or os.environ.get(addresses.VARIABLE)
+        self.url = ",".join(addresses.base_urls(given)) if given else None
+        """Holds the addresses that were given; None with an account."""
+        self._opened: Union[PublicSource, AccountSource, None] = None
+        self._pid = os.getpid()
+
+    @property
+    def is_anonymous(self) -> bool:
+        """Tells whether the public routes are asked, which show only PUBLIC data."""
+        return self.url is not None
+
+    def search(
+        self,
+        text: str = "",
+        filters: str = "",
+        name: str = "*",
+        scope: Optional[str] = None,
+        did_type: str = "all",
+        doi: Optional[str] = None,
+        record_id: Optional[int] = None,
+    ) -> Iterator[Json]:
+        """Yields the summary of each record that matches all that is given, the best first."""
+        asked = {"text": text, "filters": filters, "name": name, "scope": scope, "type": did_type, "doi": doi}
+        given = {key: wanted.checked(value) for key, value in asked.items() if value}
+        return self._source.search({**given, "record_id": record_id})
+
+    def resolve(self, what: Union[str, int], as_doi: bool = False) -> list[str]:
+        """Returns the DIDs that `what` names, as SCOPE:NAME. Raises DataNotFound if there is none.
+
+        With `as_doi`, any text is a DOI: Rucio does not check their form.
+        """
+        asked = wanted.parse(str(what), as_doi)
+        return [did_of(self._source.record(asked.text))] if asked.kind is WantedKind.DID else self._find(asked)
+
+    def records(self, what: Union[str, int, Json]) -> Iterator[Json]:
+        """Yields the record of each DID that `what` names."""
+        if isinstance(what, dict):
+            return iter([what if "incomplete" in what else self._source.record(did_of(what))])
+        return map(self._source.record, self._dids(what))
+
+    def record(self, what: Union[str, int, Json]) -> Json:
+        """Returns the record of the one DID that `what` names."""
+        if isinstance(what, dict):
+            return next(self.records(what))
+        if len(dids := self._dids(what)) > 1:
+            raise WrongRequest(printable(f"{what} matches {some_of(dids)}; name one of them"))
+        return self._source.record(dids[0])
+
+    def files(
+        self,
+        what: Union[str, int, Json, Sequence[Json]],
+        on_incomplete: Callable[[str], object] = log.warning,
+    ) -> Iterator[Json]:
+        """Yields each file once, with its replicas. `what` may be a list of records too.
+
+        `on_incomplete` gets a sentence for each record that has files which cannot be listed.
+        Raises TransportError after the last file if the record has another number of them.
+        """
+        records = list(self.records(what)) if isinstance(what, (str, int, dict)) else list(what)
+        for record in records:
+            if record["incomplete"] is not None:
+                on_incomplete(printable(f"{did_of(record)} is incomplete: {record['incomplete']}"))
+        return self._counted(records[0]) if len(records) == 1 else self._each_once(records)
+
+    def content(self, what: Union[str, int, Json]) -> Iterator[Json]:
+        """Yields what is directly in a dataset or a container."""
+        record = self.record(what)
+        return iter(()) if record["did_type"] == "FILE" else self._source.content(did_of(record))
+
+    def close(self) -> None:
+        """Closes the connections. They are opened again when they are needed."""
+        if self._opened is not None:
+            self._opened.close()
+
+    def __enter__(self) -> Reader:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self.close()
+
+    def __getstate__(self) -> dict[str, Any]:
+        return {**vars(self), "_opened": None}
+
+    @property
+    def _source(self) -> Union[PublicSource, AccountSource]:
+        if self._opened is None or self._pid != os.getpid():  # a child must not use its parent's connections
+            self._opened = _with_account() if self.url is None else PublicSource(Members(self.url.split(",")))
+            self._pid = os.getpid()
+        return self._opened
+
+    def _dids(self, what: Union[str, int]) -> list[str]:
+        asked = wanted.parse(str(what))
+        return [asked.text] if asked.kind is WantedKind.DID else self._find(asked)
+
+    def _find(self, asked: WantedData) -> list[str]:
+        dids, kind = self._source.find(asked), asked.kind.value
+        if not dids and asked.kind is WantedKind.PATTERN:
+            raise DataNotFound(f"no {'public record' if self.is_anonymous else 'DID'} matches {asked.text}")
+        if not dids:
+            withdrawn = "; they may have been withdrawn" if self.is_anonymous else ""
+            raise DataNotFound(f"no open data here have the {kind} {asked.text}{withdrawn}")
+        if len(dids) > 1 and asked.kind is not WantedKind.PATTERN:
+            raise WrongRequest(printable(f"{some_of(dids)} have the {kind} {asked.text}; name one as SCOPE:NAME"))
+        return dids
+
+    def _counted(self, record: Json) -> Iterator[Json]:
+        """Yields the files of a record. With an account there may be more: the private ones."""
+        count, length = 0, record["length"]
+        for file in self._source.files(did_of(record)):
+            count += 1
+            if self.is_anonymous and length is not None and count > length:
+                break
+            yield file
+        if length is not None and (count < length or (count > length and self.is_anonymous)):
+            raise TransportError(
+                printable(
+                    f"{did_of(record)} has {length} files, but {count if count < length else 'more'} were listed: it"
+                    " has just changed, or a member is late; try again"
+                )
+            )
+
+    def _each_once(self, records: Sequence[Json]) -> Iterator[Json]:
+        seen: set[str] = set()
+        for record in records:
+            for file in self._counted(record):
+                if did_of(file) not in seen:
+                    seen.add(did_of(file))
+                    yield file
+
+
+def suspension(record: Json) -> Optional[str]:
+    """Returns a sentence if a record is SUSPENDED, or holds data that are."""
+    if record["state"] == "SUSPENDED":
+        return printable(f"{did_of(record)} is SUSPENDED: its publisher has withdrawn it")
+    if inside := list(map(did_of, record["suspended"])):
+        return printable(
+            f"{did_of(record)} holds SUSPENDED data, which their publisher has withdrawn: {some_of(inside)}"
+        )
+    return None
+
+
+def check_suspension(record: Json, is_allowed: bool, how: str = "--allow-suspended") -> None:
+    """Raises DataSuspended for withdrawn data. If they are allowed, it logs a warning."""
+    if (sentence := suspension(record)) is None:
+        return
+    if not is_allowed:
+        raise DataSuspended(f"{sentence}; to read the files all the same, add {how}")
+    log.warning(sentence)
+
+
+def why_unreadable(file: Json) -> str:
+    """Returns a sentence for a file without replicas."""
+    return PROBLEMS.get(file["problem"]) or printable(f"it has no replica ({file['problem']})")
+
+
+def _with_account() -> AccountSource:
+    from nsync.client.reader.account import AccountSource  # it imports Rucio's client
+
+    try:
+        return AccountSource()
+    except Exception as error:
+        if type(error).__name__ != "ConfigNotFound":
+            raise
+        raise ConfigError(
+            "no rucio.cfg was found; to read without an account, name a member with --from URL or NSYNC_FROM; otherwise"
+            " set RUCIO_CONFIG to its path"
+        ) from error

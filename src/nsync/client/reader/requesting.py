@@ -1,0 +1,200 @@
+"""Sends one request to the public routes of one member, and says in a sentence what went wrong."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import ssl
+import threading
+import time
+from concurrent.futures import Future
+from concurrent.futures import TimeoutError as NotDone
+from contextlib import suppress
+from email.utils import parsedate_to_datetime
+from functools import cached_property
+from typing import Any, Optional
+from urllib.parse import urljoin
+
+import requests  # type: ignore[import-untyped]
+from requests.adapters import HTTPAdapter  # type: ignore[import-untyped]
+
+from nsync import __version__
+from nsync.client.reader import shapes
+from nsync.client.reader.errors import DataNotFound, WrongRequest
+from nsync.client.reader.shapes import Json, printable
+
+CONNECT_S_MAX = 5
+"""Limits the wait for a connection. It allows for two lost packets."""
+ANSWER_BYTES_MAX = 64 * 2**20
+"""Limits an answer. A page of 1000 files with ten replicas each has 3 MB."""
+REDIRECTS_MAX = 5
+"""Limits the redirections of a request. More are a loop."""
+SENTENCE_CHARS_MAX = 600
+"""Limits the text of a server's error that is shown."""
+
+
+class MemberFailed(Exception):
+    """Reports that a member gave no usable answer, so that another one should be asked."""
+
+    def __init__(self, cause: str, retry_s: Optional[float] = None) -> None:
+        super().__init__(cause)
+        self.retry_s = retry_s
+        """Holds after how many seconds a busy member wants to be asked again."""
+
+
+class Requester:
+    """Sends requests without any credential, from any thread, over connections that it keeps."""
+
+    def __init__(self) -> None:
+        self._session, self._pid = _AnonymousSession(), os.getpid()
+
+    def start(self, member: str, route: str, query: str, wait_s: float) -> Future[Json]:
+        """Sends a request from a thread of its own.
+
+        So the caller can stop waiting, whatever hangs: the name's resolution, or an answer that
+        comes byte by byte. The thread does not keep the program from ending.
+        """
+        if self._pid != os.getpid():  # the connections are the parent's
+            self._session, self._pid = _AnonymousSession(), os.getpid()
+        answer: Future[Json] = Future()
+
+        def run() -> None:
+            try:
+                answer.set_result(self._get(f"{member}/nsync/public/{route}?{query}".rstrip("?"), route, wait_s))
+            except Exception as error:
+                answer.set_exception(error)
+
+        threading.Thread(target=run, name="nsync-request", daemon=True).start()
+        return answer
+
+    def get(self, member: str, route: str, query: str, wait_s: float) -> Json:
+        """Returns the checked answer. Raises MemberFailed, DataNotFound or WrongRequest."""
+        return awaited(self.start(member, route, query, wait_s), wait_s)
+
+    def close(self) -> None:
+        """Closes the connections."""
+        self._session.close()
+
+    def _get(self, url: str, route: str, wait_s: float) -> Json:
+        try:
+            for _ in range(REDIRECTS_MAX):
+                with self._session.get(url, stream=True, timeout=(CONNECT_S_MAX, wait_s + 1)) as answer:
+                    if not answer.is_redirect:
+                        return _understood(answer, _body(answer), route)
+                    url = _redirected(url, answer.headers["Location"])
+        except (OSError, ValueError) as error:
+            raise MemberFailed(_cause(error)) from error
+        raise MemberFailed("redirects in a circle")
+
+
+def awaited(answer: Future[Json], wait_s: float) -> Json:
+    """Returns the answer to a request that was started."""
+    try:
+        return answer.result(wait_s)
+    except NotDone:
+        raise MemberFailed(f"gave no answer in {wait_s:.0f} s") from None
+
+
+class _AnonymousSession(requests.Session):  # type: ignore[misc]  # requests has no types
+    def __init__(self) -> None:
+        super().__init__()
+        self.auth = lambda request: request  # otherwise requests sends a password from ~/.netrc
+        self.headers.update({"User-Agent": f"nsync/{__version__}", "Accept": "application/json"})
+        self.mount("https://", _VerifyingAdapter())
+
+    def get_redirect_target(self, answer: Any) -> None:
+        """Leaves redirections to the caller."""
+
+
+class _VerifyingAdapter(HTTPAdapter):  # type: ignore[misc]  # requests has no types
+    """Trusts the authorities of the system and of the grid, beside those that requests trusts."""
+
+    @cached_property
+    def _context(self) -> ssl.SSLContext:
+        context = ssl.create_default_context()
+        context.load_verify_locations(capath=os.environ.get("X509_CERT_DIR") or "/etc/grid-security/certificates")
+        return context
+
+    def cert_verify(self, conn: Any, *args: Any, **options: Any) -> None:
+        super().cert_verify(conn, *args, **options)
+        conn.conn_kw["ssl_context"] = self._context
+
+
+def _redirected(url: str, location: str) -> str:
+    target = urljoin(url, location)
+    if not target.startswith(("https://", url.partition(":")[0] + "://")):
+        raise MemberFailed(f"redirects to {printable(target[:200])}, which is not https")
+    return target
+
+
+def _body(answer: Any) -> bytearray:
+    body = bytearray()
+    for chunk in answer.iter_content(2**16):
+        body += chunk
+        if len(body) > ANSWER_BYTES_MAX:
+            raise MemberFailed(f"answers with more than {ANSWER_BYTES_MAX // 2**20} MiB")
+    return body
+
+
+def _understood(answer: Any, body: bytearray, route: str) -> Json:
+    try:
+        value = json.loads(body)
+    except (ValueError, RecursionError):
+        value = None
+    if answer.status_code != 200:
+        raise _refusal(answer, value if isinstance(value, dict) else {})
+    if value is None:
+        is_page = body.lstrip().startswith(b"<")
+        raise MemberFailed("answers with a web page, such as that of a login" if is_page else "answers with no JSON")
+    try:
+        shapes.check(value, shapes.ANSWERS[route])
+    except ValueError as error:
+        raise MemberFailed(f"answers with JSON that is not nsync's: {error}") from error
+    return dict(value)
+
+
+def _refusal(answer: Any, said: Json) -> Exception:
+    status = answer.status_code
+    kind, text = (said.get(key) or answer.headers.get(key) for key in ("ExceptionClass", "ExceptionMessage"))
+    sentence = sentence_of(str(text or answer.reason))
+    if status == 404 and kind == "DataIdentifierNotFound":
+        return DataNotFound(sentence)
+    if status in (400, 408) and kind:
+        return WrongRequest(sentence)
+    if status == 404:
+        return MemberFailed("has no public routes: it is no Rucio server with nsync 0.3 or later")
+    if status == 429 or (status == 503 and "Retry-After" in answer.headers):
+        return MemberFailed("is busy", _retry_s(answer.headers.get("Retry-After", "")))
+    return MemberFailed(f"{'refuses' if status in (401, 403) else 'fails'} with {status}: {sentence}")
+
+
+def sentence_of(message: str) -> str:
+    """Returns the text of one of Rucio's errors, without the general words before its details."""
+    return printable(" ".join(message.split("Details: ", 1)[-1].split())[:SENTENCE_CHARS_MAX])
+
+
+def _retry_s(text: str) -> float:
+    if re.fullmatch("[0-9]{1,9}", text):
+        return float(text)
+    with suppress(ValueError, TypeError, OverflowError):
+        return max(0.0, parsedate_to_datetime(text).timestamp() - time.time())
+    return 1.0
+
+
+def _cause(error: BaseException) -> str:
+    """Returns the innermost cause. requests wraps it three times."""
+    is_proxy = isinstance(error, requests.exceptions.ProxyError)
+    while not isinstance(error, ssl.SSLError) and (inner := error.__cause__ or error.__context__) is not None:
+        error = inner
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return (
+            f"has a certificate that is not trusted ({error.verify_message}); if its authority is missing here, set"
+            " REQUESTS_CA_BUNDLE to its file, or X509_CERT_DIR to the folder of the grid's authorities"
+        )
+    if isinstance(error, ssl.SSLError) and error.library == "X509":
+        return "cannot be verified, since the file in REQUESTS_CA_BUNDLE holds no certificate"
+    if isinstance(error, ssl.SSLError):
+        return f"does not speak TLS ({error.reason}); if it has no certificate, write http:// before its name"
+    text = printable(str(getattr(error, "strerror", None) or error)[:SENTENCE_CHARS_MAX])
+    return f"cannot be reached{' through the proxy' * is_proxy}: {text}"

@@ -1,0 +1,79 @@
+"""Checks that a server's answer has the keys and types of docs/developer/openapi.yaml.
+
+A shape is a type, a dict of shapes, a list with the shape of its items, or a tuple of choices.
+Keys that a shape does not name may be added by later releases.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+Json = dict[str, Any]
+
+_NULL = type(None)
+_TEXT, _COUNT = (str, _NULL), (int, _NULL)
+_DID = {"scope": str, "name": str}
+_HALF_CHARACTER = re.compile("[\ud800-\udfff]")
+
+SUMMARY = {
+    **_DID,
+    "did_type": str,
+    **dict.fromkeys(("state", "home", "title", "doi"), _TEXT),
+    **dict.fromkeys(("record_id", "length", "bytes"), _COUNT),
+}
+RECORD = {
+    **SUMMARY,
+    "document": object,
+    "metadata": dict,
+    "copies": [{"rse": str, "instance": _TEXT, "files": int, "tape": bool}],
+    "incomplete": _TEXT,
+    "within": [_DID],
+    "suspended": [_DID],
+}
+FILE = {
+    **_DID,
+    "bytes": int,
+    **dict.fromkeys(("adler32", "md5", "problem"), _TEXT),
+    "replicas": [{"rse": str, "instance": _TEXT, "pfn": str}],
+}
+ANSWERS: dict[str, Json] = {
+    "instances": {"instances": [{"name": str, "rucio": _TEXT, "me": bool}]},
+    "records": {"records": [SUMMARY], "next": _TEXT},
+    "record": RECORD,
+    "files": {"files": [FILE], "next": _TEXT},
+    "content": {"content": [{**_DID, "did_type": str, "bytes": _COUNT}], "next": _TEXT},
+}
+"""Holds the shape of the answer of each route."""
+
+
+def check(value: Any, shape: Any, key: str = "the answer") -> None:
+    """Raises ValueError with the first key that does not have its shape."""
+    if isinstance(shape, dict) and isinstance(value, dict):
+        for name, its in shape.items():
+            if name not in value:
+                raise ValueError(f"{name} is missing")
+            check(value[name], its, name)
+    elif isinstance(shape, list) and isinstance(value, list):
+        for item in value:
+            check(item, shape[0], key)
+    elif shape is not object and not _is_plain(value, shape if isinstance(shape, tuple) else (shape,)):
+        raise ValueError(f"{key} has a wrong value")
+
+
+def _is_plain(value: Any, types: tuple[Any, ...]) -> bool:
+    if type(value) not in types:
+        return False
+    if isinstance(value, str):
+        return value.isascii() or not _HALF_CHARACTER.search(value)
+    return not isinstance(value, int) or value >= 0
+
+
+def did_of(one: Json) -> str:
+    """Returns SCOPE:NAME of a record or a file."""
+    return f"{one['scope']}:{one['name']}"
+
+
+def printable(text: str) -> str:
+    """Replaces what could control a terminal. Any member may have written the text."""
+    return text if text.isprintable() else "".join(char if char.isprintable() else "?" for char in text)
