@@ -29,6 +29,7 @@ from nsync.store.catalogue import rules_version
 from nsync.store.logs import progress
 from nsync.store.peer_log import PeerLog
 from nsync.store.peers import peer_table
+from nsync.store.records import index as record_index
 from nsync.store.sql.name_patterns import matches_later, parameters
 from nsync.store.sql.queries import chunks
 from nsync.store.sql.stand_alone import open_store
@@ -141,7 +142,7 @@ class Namespace:
     def _upgrade(self) -> None:
         """Shows what an earlier nsync has stored and could not read."""
         with self._reading() as tx:
-            is_outdated = rules_version.is_outdated(tx.connection)
+            is_outdated = rules_version.is_outdated(tx.connection) or record_index.is_behind(tx.connection)
         if is_outdated:
             with writing(self.log.engine) as connection:
                 Transaction(connection, self.log.charter).upgrade()

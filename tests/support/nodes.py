@@ -337,6 +337,7 @@ def everything(path: Path, without: Sequence[str] = ()) -> dict[str, list[tuple[
             row[0]
             for row in connection.execute(
                 "SELECT name FROM sqlite_master WHERE type = 'table' AND name NOT LIKE 'sqlite_%'"
+                " AND name NOT GLOB 'nsync_words_*'"  # these depend on where transactions ended
             )
         ]
         found = {}

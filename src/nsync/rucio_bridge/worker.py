@@ -28,6 +28,7 @@ from nsync.rucio_bridge.storage import dataset_replicas, released_rows
 from nsync.store import comparisons, documents, schema
 from nsync.store.catalogue import rules_version
 from nsync.store.peer_log import PeerLog, require_charter
+from nsync.store.records import index as record_index
 from nsync.store.sql.transactions import retried
 from nsync.store.transaction import Applied, Transaction
 
@@ -173,9 +174,8 @@ class Worker:
 
 
 def _is_outdated(tx: Transaction) -> bool:
-    return any(
-        finds(tx.connection) for finds in (rules_version.is_outdated, released_rows.may_exist, rows_release.is_another)
-    )
+    checks = (rules_version.is_outdated, record_index.is_behind, released_rows.may_exist, rows_release.is_another)
+    return any(finds(tx.connection) for finds in checks)
 
 
 def _newest_waiting(tx: Transaction) -> int:

@@ -40,6 +40,7 @@ from nsync.store.logs import damage, read
 from nsync.store.logs.append import SegmentWriter, decode_batch
 from nsync.store.logs.branches import Branches, BranchRow
 from nsync.store.logs.waiting import StoredChangeset, WaitingChangesets, has_seen
+from nsync.store.records import index as record_index
 from nsync.store.update.charter_change import adopt
 from nsync.store.update.rebuild import rebuild
 from nsync.store.update.updater import Updater
@@ -208,6 +209,7 @@ class Transaction:
         """Shows what an earlier nsync has stored and could not read. Returns how many entries
         change by it (`Catalogue.changes`)."""
         self.catalogue.changes.clear()
+        record_index.catch_up(self.connection)
         if rules_version.is_outdated(self.connection):
             Updater(self.catalogue).update({})
         return len(self.catalogue.changes)

@@ -16,6 +16,7 @@ from sqlalchemy.exc import DBAPIError
 from nsync.errors import ConfigError
 from nsync.store import migrations, schema
 from nsync.store.migrations import unreleased
+from nsync.store.schema.records import WORDS
 from nsync.store.sql.stand_alone import create_tables
 from tests.support.stores.database import differences_to_schema
 
@@ -80,7 +81,8 @@ def a_row(table: Table) -> dict[str, Any]:
 def test_upgrade_makes_the_tables_of_the_schema_and_no_other(engine: Engine) -> None:
     migrations.upgrade(engine)
     assert differences_to_schema(engine) == []
-    assert tables(engine) == {*schema.TABLES, migrations.VERSION_TABLE, *RUCIO}
+    declared = {name for name in tables(engine) if not name.startswith(WORDS)}
+    assert declared == {*schema.TABLES, migrations.VERSION_TABLE, *RUCIO}
     assert current(engine) == migrations.newest() is not None
 
 

@@ -19,6 +19,7 @@ from nsync.crdt import Slot
 from nsync.signing import verify
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
+from nsync.store.records import index as record_index
 from nsync.store.sql.stand_alone import create_tables
 from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Applied, Transaction, decode_batch
@@ -47,6 +48,7 @@ def empty(engine: Engine) -> None:
     with engine.begin() as connection:
         for table in schema.metadata.sorted_tables:
             connection.execute(table.delete())
+        record_index.clear(connection)
 
 
 def differences_to_schema(engine: Engine) -> list[object]:
@@ -61,7 +63,7 @@ def differences_to_schema(engine: Engine) -> list[object]:
             "compare_type": True,
             "compare_server_default": True,
             "version_table": migrations.VERSION_TABLE,
-            "include_name": lambda name, kind, parents: kind != "table" or name.startswith("nsync_"),
+            "include_name": lambda name, kind, parents: kind != "table" or migrations.is_declared(name),
         }
         return list(compare_metadata(MigrationContext.configure(connection, opts=options), schema.metadata))
 

@@ -15,6 +15,7 @@ from nsync.core.namespace import codec, fields
 from nsync.core.namespace.keys import Attachment, Did, Fact, ends_of, key_bytes, key_of
 from nsync.store import schema
 from nsync.store.catalogue.did_names import DidNames
+from nsync.store.records import index as record_index
 from nsync.store.sql import long_keys
 from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.queries import chunks, is_among
@@ -28,7 +29,8 @@ _ENTRY, _CONFLICT = schema.entry.c, schema.conflict.c
 
 
 class CatalogueTables:
-    """Reads and writes `nsync_entry` and `nsync_conflict` within one transaction."""
+    """Reads and writes `nsync_entry` and `nsync_conflict` within one transaction, and keeps the
+    search index equal to them."""
 
     def __init__(self, names: DidNames) -> None:
         self.connection = names.connection
@@ -91,6 +93,7 @@ class CatalogueTables:
         for table in (schema.entry, schema.conflict):
             self.connection.execute(delete(table))
         self.names.clear()
+        record_index.clear(self.connection)
 
     def update(
         self, derived: Derived, before: Mapping[Fact, Entry], conflicts: Mapping[Fact, list[Conflict]]
@@ -117,6 +120,7 @@ class CatalogueTables:
             self.connection.execute(delete(schema.entry).where(is_among(self.connection, _ENTRY.key, chunk)))
         self._write_names(derived, before)
         self._write_conflicts(derived, conflicts)
+        record_index.update(self.connection, derived.entries, before)
         return [
             (fact[0], key, whole, codec.pack(before[fact]) if fact[0] == fields.DID and fact in before else None)
             for fact, key, whole in differ

@@ -23,6 +23,7 @@ from nsync.errors import ConfigError
 from nsync.store import schema
 from nsync.store.migrations import rights
 from nsync.store.migrations.unreleased import is_unreleased
+from nsync.store.schema.records import WORDS
 from nsync.store.sql.transactions import writing
 
 if TYPE_CHECKING:
@@ -120,7 +121,8 @@ def removal(connection: Connection) -> list[str]:
     """Returns the SQL statements that drop the nsync tables of this database, of any version."""
     found = inspect(connection)
     views = [f"DROP VIEW {name}" for name in found.get_view_names() if name == schema.shared.name]
-    tables = [f"DROP TABLE {name}" for name in found.get_table_names() if name.startswith("nsync_")]
+    own = (name for name in found.get_table_names() if name.startswith("nsync_"))
+    tables = [f"DROP TABLE {name}" for name in own if not name.startswith(f"{WORDS}_")]  # these go with WORDS
     return [*views, *tables]
 
 
@@ -156,6 +158,12 @@ def current(connection: Connection) -> Optional[str]:
     if VERSION_TABLE in columns:
         stored = connection.execute(text(f"SELECT version_num FROM {VERSION_TABLE}")).scalar()  # noqa: S608
     return UNRELEASED if is_unreleased(stored, columns) else stored
+
+
+def is_declared(table: str) -> bool:
+    """Tells whether a table is one of nsync that alembic can compare. SQLite's full-text tables are
+    not."""
+    return table.startswith("nsync_") and not table.startswith(WORDS)
 
 
 def schema_of(connection: Connection) -> Optional[str]:

@@ -31,6 +31,7 @@ from nsync.store.schema.catalogue import conflict, did, entry
 from nsync.store.schema.columns import metadata
 from nsync.store.schema.logs import about, branch, damaged, decider, grant, op, revocation, segment, step
 from nsync.store.schema.nodes import kept, node, peer
+from nsync.store.schema.records import record
 from nsync.store.schema.view import shared
 
 TABLES = tuple(metadata.tables)
@@ -59,6 +60,7 @@ __all__ = [
     "outbox",
     "parked",
     "peer",
+    "record",
     "returned",
     "revocation",
     "scope_name",

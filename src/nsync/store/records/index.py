@@ -1,0 +1,107 @@
+"""Changes the search index in the transaction that changes the catalogue. So both always agree."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+from typing import Optional
+
+from sqlalchemy import Connection, bindparam, delete, func, or_, select, text
+
+from nsync.core.catalogue.entries import DidEntry, Entry, entry_from_wire
+from nsync.core.namespace import codec, fields
+from nsync.core.namespace.keys import Did, Fact
+from nsync.store import schema
+from nsync.store.records.rows import id_of, row_of
+from nsync.store.schema.records import RANKS, WORDS
+from nsync.store.sql import long_keys, named_values
+from nsync.store.sql.queries import chunks
+
+PART_RECORDS = 100
+"""Says how many records are in memory at once. The document of each can have megabytes."""
+
+_UNINDEXED = "unindexed"
+"""Names the value that migration 0004 stores, if the catalogue is older than the index."""
+
+_ROW, _ENTRY = schema.record.c, schema.entry.c
+_DELETE = delete(schema.record).where(_ROW.scope == bindparam("at_scope"), _ROW.name == bindparam("at_name"))
+_DELETE_WORDS = text(f"DELETE FROM {WORDS} WHERE rowid = :id")  # noqa: S608 - constants
+_ADD_WORDS = text(f"REPLACE INTO {WORDS} (rowid, {', '.join(RANKS)}) VALUES (:id, :{', :'.join(RANKS)})")  # noqa: S608
+_VALUES = {
+    "sqlite": dict.fromkeys(RANKS, "NULL"),
+    "postgresql": {
+        **{name: f"CAST(:{name} AS jsonb)" for name in ("metadata", "document_keys")},
+        **{name: f"strip(to_tsvector('english', :{name}))" for name in RANKS},
+    },
+}
+_ADD = {
+    dialect: text(
+        f"INSERT INTO nsync_record ({', '.join(_ROW.keys())})"  # noqa: S608 - constants
+        f" VALUES ({', '.join(values.get(column.name, f':{column.name}') for column in _ROW)})"
+    )
+    for dialect, values in _VALUES.items()
+}
+
+
+def update(connection: Connection, entries: Mapping[Fact, Optional[Entry]], before: Mapping[Fact, Entry]) -> None:
+    """Lets the index show `entries` in place of those `before`."""
+    changed = {}
+    for did, entry in entries.items():
+        if isinstance(did, Did) and (now := _indexed(did, entry)) != _indexed(did, before.get(did)):
+            changed[did] = now
+    _delete(connection, changed)
+    _add(connection, {did: entry for did, entry in changed.items() if entry is not None})
+
+
+def clear(connection: Connection) -> None:
+    """Empties the index, as the catalogue has just been."""
+    connection.execute(delete(schema.record))
+    if connection.dialect.name == "sqlite":
+        connection.exec_driver_sql(f"DELETE FROM {WORDS}")  # noqa: S608 - a constant
+    connection.execute(delete(schema.kept).where(schema.kept.c.name == _UNINDEXED))
+
+
+def is_behind(connection: Connection) -> bool:
+    """Tells whether the index lacks records, because the tables were upgraded."""
+    return named_values.read(connection, _UNINDEXED) is not None
+
+
+def catch_up(connection: Connection) -> None:
+    """Indexes the whole catalogue if the index is behind."""
+    if is_behind(connection):
+        clear(connection)
+        for part in _candidates(connection):
+            update(connection, part, {})
+
+
+def _indexed(did: Did, entry: Optional[Entry]) -> Optional[DidEntry]:
+    """Returns what the index has of an entry; None if it is no record."""
+    if not isinstance(entry, DidEntry) or entry.opendata is None or long_keys.name_column(did.name) is None:
+        return None
+    return entry._replace(closed=None, content="", inventory=None)
+
+
+def _delete(connection: Connection, dids: Collection[Did]) -> None:
+    if dids:
+        connection.execute(_DELETE, [{"at_scope": did.scope, "at_name": did.name} for did in dids])
+    if dids and connection.dialect.name == "sqlite":
+        connection.execute(_DELETE_WORDS, [{"id": id_of(did)} for did in dids])
+
+
+def _add(connection: Connection, records: Mapping[Did, DidEntry]) -> None:
+    for some in chunks(sorted(records), PART_RECORDS):
+        rows = [row_of(did, records[did]) for did in some]
+        connection.execute(_ADD[connection.dialect.name], rows)
+        if connection.dialect.name == "sqlite":
+            connection.execute(_ADD_WORDS, rows)
+
+
+def _candidates(connection: Connection) -> Iterator[dict[Fact, Optional[Entry]]]:
+    """Yields the entries of DIDs in whose bytes the database finds the name of a state."""
+    find = func.instr if connection.dialect.name == "sqlite" else func.pg_catalog.position
+    is_open = or_(*(find(_ENTRY.entry, codec.pack(state)) > 0 for state in (fields.PUBLIC, fields.SUSPENDED)))
+    query = select(schema.entry).where(_ENTRY.kind == fields.DID, is_open).order_by(_ENTRY.key).limit(PART_RECORDS)
+    after = b""
+    while rows := connection.execute(query.where(_ENTRY.key > after)).all():
+        after = rows[-1].key
+        dids = (Did(*long_keys.key_in(row)[1:]) for row in rows)
+        yield {did: entry_from_wire(did, codec.load(row.entry)) for did, row in zip(dids, rows)}

@@ -1,0 +1,92 @@
+"""Turns the entry of a DID into its row in the search index. Any entry that is valid gives a row
+that both databases take, since an error here would stop a log."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from hashlib import blake2b
+from typing import Any
+
+from nsync.core.catalogue.entries import DidEntry
+from nsync.core.namespace import fields
+from nsync.core.namespace.canonical_json import written
+from nsync.core.namespace.keys import Did
+from nsync.records import doi, words
+from nsync.records.description import describe
+from nsync.store.schema.records import RANKS
+
+TITLE_CHARS_MAX = 1000
+"""Says how much of a title a search shows. The longest one of CERN's portal has a third of it."""
+KEY_CHARS_MAX = 255
+"""Says how long the path to a value of the document may be, for a filter to find the value."""
+
+
+def document_of(entry: DidEntry) -> dict[str, Any]:
+    """Returns the open-data document."""
+    return dict(json.loads(entry.opendata_meta or "{}"))
+
+
+def metadata_of(entry: DidEntry) -> dict[str, Any]:
+    """Returns the shared metadata as JSON values. A column wins over a JSON key of its name."""
+    prefix = fields.JSON_PREFIX
+    keys = {field.removeprefix(prefix): json.loads(value) for field, value in entry.meta if field.startswith(prefix)}
+    columns = ((field, value) for field, value in entry.meta if field in fields.METADATA)
+    return keys | {field: value.hex() if isinstance(value, bytes) else value for field, value in columns}
+
+
+def id_of(did: Did) -> int:
+    """Returns the number under which SQLite keeps the words of a record."""
+    return int.from_bytes(blake2b(str(did).encode(), digest_size=8).digest(), "big", signed=True)
+
+
+def row_of(did: Did, entry: DidEntry) -> dict[str, Any]:
+    """Returns the value of each column. JSON is text, and words are separated by spaces."""
+    document, metadata = document_of(entry), metadata_of(entry)
+    said = describe(document, metadata)
+    title = said.title.replace("\0", "")[:TITLE_CHARS_MAX]
+    places = (
+        (title or did.name, said.subtitle),
+        (*said.keywords, did.scope, did.name),
+        (said.abstract, said.methodology),
+    )
+    return {
+        "scope": did.scope,
+        "name": did.name,
+        "id": id_of(did),
+        "state": entry.opendata,
+        "title": title or None,
+        "title_chars": len(title or did.name),
+        "doi": entry.doi,
+        "doi_key": entry.doi and doi.keys(entry.doi)[0],
+        "record_id": entry.record,
+        "metadata": written(metadata),
+        "document_keys": written(document_keys(document)),
+        **{rank: " ".join(words.indexed(sum(places[: n + 1], ()))) for n, rank in enumerate(RANKS)},
+    }
+
+
+def document_keys(document: dict[str, Any]) -> dict[str, list[Any]]:
+    """Returns the values of a document by their paths, such as `collision_information.energy`.
+
+    Each element of a list counts. A value is also under the last key of its path, `energy`, unless
+    the document has that key at its top.
+    """
+    found: dict[str, dict[tuple[type, Any], None]] = {}
+    for path, last, value in (leaf for key, inner in document.items() for leaf in _leaves(key, key, inner)):
+        for key in (path,) if last in document else (path, last):
+            found.setdefault(key, {})[type(value), value] = None
+    return {key: [value for _, value in values] for key, values in found.items()}
+
+
+def _leaves(path: str, last: str, value: Any) -> Iterator[tuple[str, str, Any]]:
+    if len(path) > KEY_CHARS_MAX or value is None:
+        return
+    if isinstance(value, dict):
+        for key, inner in value.items():
+            yield from _leaves(f"{path}.{key}", key, inner)
+    elif isinstance(value, list):
+        for inner in value:
+            yield from _leaves(path, last, inner)
+    else:
+        yield path, last, value
