@@ -12,6 +12,7 @@ x-settings: &settings
   RUCIO_CFG_CLIENT_PASSWORD: secret
   RUCIO_CFG_COMMON_LOGLEVEL: INFO
   RUCIO_CFG_NSYNC_METRICS: 0.0.0.0:9440
+  RUCIO_CFG_NSYNC_PUBLIC: ${NSYNC_PUBLIC:-true}  # the servers answer readers without an account
 
 x-atlas: &atlas
   <<: *settings

@@ -194,7 +194,8 @@ class ProductionSite(Instance):
         """Returns the options of `nsync init` and `nsync join`."""
         listen = f"{LOOPBACK}:{self.planned.node_port}"
         where = ["--url", self.url, "--listen", listen, *([] if listen in self.url else ["--proxy"])]
-        return [*where, "--rucio", self.rucio_url, "--scope", f"{self.name}.", "--doi", f"10.5072/{self.name}", "--yes"]
+        owned = ["--scope", f"{self.name}.", "--doi", f"10.5072/{self.name}"]
+        return [*where, "--rucio", self.rucio_url, "--public", *owned, "--yes"]
 
     def found(self) -> None:
         self.install()

@@ -24,6 +24,9 @@ config:
     key: /opt/nsync/nsync.key
     listen: 0.0.0.0:8440
     metrics: 0.0.0.0:9440
+    # For readers without an account, set config.nsync.public in the values of rucio-server. The node
+    # gets it by serverConfigSecret, for 'nsync doctor'. Without that Secret, repeat it here:
+    # public: true
     # without a proxy that does TLS:
     # tls_cert: /opt/nsync/tls.pem
     # tls_key: /opt/nsync/tls.key

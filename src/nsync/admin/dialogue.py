@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from typing import Optional
 
 LOG = logging.getLogger(__name__)
 
@@ -27,3 +28,8 @@ class Dialogue:
 
     def confirm(self, question: str) -> None:
         """Returns if the next step may be taken, and raises otherwise."""
+
+    def offer(self, question: str) -> Optional[bool]:
+        """Returns whether the operator wants something that is off by default; None if nobody is
+        there to be asked."""
+        return None

@@ -10,7 +10,8 @@ import configparser
 import datetime
 import io
 import os
-from collections.abc import Mapping, Sequence
+import re
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple, Optional
 
@@ -77,10 +78,10 @@ def files_of(config: Path, key: Optional[Path] = None) -> InstanceFiles:
     return found
 
 
-def add_options(path: Path, wanted: Mapping[str, Mapping[str, str]]) -> list[str]:
+def add_options(path: Path, wanted: Mapping[str, Mapping[str, str]], replaced: Collection[str] = ()) -> list[str]:
     """Adds the options `wanted` to the ini file at `path`, by section. All bytes that are there
-    stay as they are. Returns the wanted options that have another value there. Raises ConfigError
-    if the file cannot be written."""
+    stay as they are, except the values of the options `replaced`. Returns the wanted options that
+    have another value there. Raises ConfigError if the file cannot be written."""
     text = os.fsdecode(path.read_bytes())
     before = list(io.StringIO(text, newline=""))
     present = configparser.ConfigParser(strict=False)
@@ -89,16 +90,31 @@ def add_options(path: Path, wanted: Mapping[str, Mapping[str, str]]) -> list[str
     lines, others = [*before], list[str]()
     for section, options in wanted.items():
         written = {name: f"{name} = {value.replace('%', '%%')}" for name, value in options.items()}
-        others += [
-            f"[{section}] {written[name]}"
-            for name, value in options.items()
-            if present.get(section, name, fallback=value) != value
-        ]
+        for name, value in options.items():
+            if present.get(section, name, fallback=value) == value:
+                continue
+            if name in replaced:
+                lines = _with_value(lines, section, name, value, end)
+            else:
+                others.append(f"[{section}] {written[name]}")
         if new := [line for name, line in written.items() if not present.has_option(section, name)]:
             lines = _with_lines(lines, section, new, end)
     if lines != before:
         files.replace(path, os.fsencode("".join(lines)))
     return others
+
+
+def _with_value(lines: Sequence[str], section: str, name: str, value: str, end: str) -> list[str]:
+    """Gives an option of one line another value. One that [DEFAULT] sets gets a line of its
+    own."""
+    option, value = re.compile(rf"(\s*{name}\s*[=:][ \t]*)[^\r\n]*", re.IGNORECASE), value.replace("%", "%%")
+    changed, is_inside = list(lines), False
+    for number, line in enumerate(lines):
+        if line.lstrip().startswith("["):
+            is_inside = line.lstrip().startswith(f"[{section}]")
+        elif is_inside and (found := option.match(line)):
+            changed[number] = found[1] + value + line[found.end() :]
+    return changed if changed != lines else _with_lines(lines, section, [f"{name} = {value}"], end)
 
 
 def _with_lines(lines: Sequence[str], section: str, new: Sequence[str], end: str) -> list[str]:

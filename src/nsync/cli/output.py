@@ -72,7 +72,7 @@ class Terminal(Dialogue):
     """Prints what a procedure says, and asks the operator once. With `yes` it does not ask."""
 
     def __init__(self, yes: bool = False) -> None:
-        self._has_agreed = yes
+        self._yes = self._has_agreed = yes
 
     def note(self, text: str) -> None:
         click.echo(text, err=True)
@@ -85,6 +85,11 @@ class Terminal(Dialogue):
 
     def confirm(self, question: str) -> None:
         self._has_agreed = self._has_agreed or click.confirm(question, abort=True)
+
+    def offer(self, question: str) -> Optional[bool]:
+        """Asks only at a terminal. Answers that come through a pipe are meant for `confirm`."""
+        is_there = sys.stdin is not None and sys.stdin.isatty()
+        return click.confirm(question, err=True) if is_there and not self._yes else None
 
 
 def setup_logging(verbose: bool) -> None:

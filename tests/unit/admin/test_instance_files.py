@@ -54,3 +54,18 @@ def test_line_ends_and_indented_options_stay_what_they_are(text: str, tmp_path: 
     assert dict(read["nsync"]) == {"key": "/100%/nsync.key", "listen": "127.0.0.1:8440"}
     assert path.read_bytes().count(b"\r") in (0, path.read_bytes().count(b"\n"))
     assert add_options(path, {"nsync": {"key": "/100%/nsync.key"}}) == []
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ("[nsync]\r\nPublic: false\r\n[api]\r\npublic = no", "[nsync]\r\nPublic: true\r\n[api]\r\npublic = no"),
+        ("[nsync]\n# public = false\npublic=\n", "[nsync]\n# public = false\npublic=true\n"),
+        ("[DEFAULT]\npublic = false\n[nsync]\n", "[DEFAULT]\npublic = false\n[nsync]\npublic = true\n"),
+    ],
+)
+def test_only_the_value_of_a_replaced_option_changes(before: str, after: str, tmp_path: Path) -> None:
+    path = tmp_path / "rucio.cfg"
+    path.write_bytes(before.encode())
+    assert add_options(path, {"nsync": {"public": "true"}}, replaced=["public"]) == []
+    assert path.read_bytes().decode() == after

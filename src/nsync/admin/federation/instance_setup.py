@@ -22,7 +22,7 @@ from nsync.core.charter.charter import FederationId, Instance, organisation_of
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
-from nsync.node import config
+from nsync.node import config, options
 from nsync.node import service as services
 from nsync.node.checks.release import warnings
 from nsync.rucio_bridge.capture import shared_rses, triggers
@@ -35,6 +35,10 @@ from nsync.store import documents as stored
 from nsync.store import migrations
 from nsync.transport.http import tls
 from nsync.wording import hint
+
+PUBLIC_QUESTION = (
+    "Let people without an account search and list all PUBLIC data of the federation at your Rucio server?"
+)
 
 
 class SiteOptions(NamedTuple):
@@ -50,6 +54,8 @@ class SiteOptions(NamedTuple):
     certificate: Optional[Path] = None
     rucio: Optional[str] = None
     directory: Optional[Path] = None
+    public: Optional[bool] = None
+    """Turns the routes for readers on or off. None leaves them as they are."""
 
 
 class Wishes(NamedTuple):
@@ -63,6 +69,7 @@ class Wishes(NamedTuple):
     rucio: Optional[str]
     scopes: tuple[str, ...]
     dois: tuple[str, ...]
+    public: Optional[bool] = None
 
     @property
     def organisation(self) -> str:
@@ -73,7 +80,7 @@ class Wishes(NamedTuple):
 def wishes(known: KnownDocuments, given: SiteOptions) -> Wishes:
     """Completes the options of a command, with what `known` says about this instance. Raises
     ConfigError."""
-    url, scopes, dois, name, listen, by_proxy, certificate, rucio, _ = given
+    url, scopes, dois, name, listen, by_proxy, certificate, rucio, _, public = given
     configured_name = config_get("nsync", "instance", raise_exception=False, default=None)
     name = name or configured_name
     if name is None and scopes:
@@ -99,7 +106,7 @@ def wishes(known: KnownDocuments, given: SiteOptions) -> Wishes:
     if address is None:
         host = "127.0.0.1" if url.startswith("http:") else "0.0.0.0"  # noqa: S104 - peers call it
         address = "127.0.0.1:8440" if by_proxy else f"{host}:{_port_of(url)}"
-    return Wishes(name, url, address, by_proxy, certificate, rucio, scopes, dois)
+    return Wishes(name, url, address, by_proxy, certificate, rucio, scopes, dois, public)
 
 
 def _port_of(url: str) -> int:
@@ -183,6 +190,23 @@ class InstanceSetup:
         if self.does_tls and listen.rpartition(":")[2] != str(_port_of(url)):
             yield f"peers call port {_port_of(url)}, and the node listens on {listen}; forward it, or use the same port"
 
+    def decide_public(self, known: KnownDocuments) -> None:
+        """Asks the operator of a new instance whether it answers readers, unless he has said so.
+        Reports what is left to do if that changes."""
+        member = known.charter().by_name(self.wanted.name) if len(known) else None
+        configured = options.text("public", "").lower()
+        if self.wanted.public is None and member is None and not configured:
+            self.wanted = self.wanted._replace(public=self.dialogue.offer(PUBLIC_QUESTION))
+            if not self.wanted.public:
+                self.dialogue.note("People without an account are refused; 'nsync init --public' lets them in.")
+        if self.wanted.public is not None and self.wanted.public != (configured == "true"):
+            self.dialogue.note(
+                f"Rucio's servers need [nsync] public = {str(self.wanted.public).lower()} in their rucio.cfg, and read"
+                " it when they start. Restart them, and check with 'nsync doctor'."
+            )
+        if self.wanted.public and not (self.wanted.rucio or (member and member.rucio)):
+            self.dialogue.warn("readers of other members cannot find your Rucio server; publish it with --rucio URL")
+
     def root_keys(self, signing: Signing) -> list[str]:
         """Returns the organisation's public root keys. Makes one if none is given."""
         if not signing.roots:
@@ -225,6 +249,8 @@ class InstanceSetup:
         """Returns the options of rucio.cfg."""
         files = {"tls_cert": str(self.files.directory / "tls.pem"), "tls_key": str(self.files.directory / "tls.key")}
         section = {"instance": self.wanted.name, "key": str(self.files.key), "listen": self.wanted.listen}
+        if self.wanted.public is not None:
+            section["public"] = str(self.wanted.public).lower()
         return {"nsync": {**section, **(files if self.does_tls else {})}}
 
     def install(self) -> None:
@@ -240,7 +266,7 @@ class InstanceSetup:
         failpoint("setup-tables")
         before = self.files.config.read_bytes()
         try:
-            for option in instance_files.add_options(self.files.config, self.options):
+            for option in instance_files.add_options(self.files.config, self.options, replaced=["public"]):
                 self.dialogue.note(f"{self.files.config} has another value; if it is old, write {option}")
         except ConfigError as error:
             self.dialogue.note(f"{error}. Add this section to it, or set these variables in its container:")

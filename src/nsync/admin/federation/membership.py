@@ -82,6 +82,7 @@ def found(
     made += [*amended, *_manifest(known, site, made)]
     site.preview(known, bool(amended))
     signed = sign(known, made, signing, site.files.root, dialogue)
+    site.decide_public(known)
     site.install()
     return _outcome(site, stored.save(site.engine, signed), made)
 
@@ -108,6 +109,7 @@ def join(invited: Invitation, given: SiteOptions, signing: Signing, dialogue: Di
     made = [*amended, *_manifest(theirs, site, [])]
     site.preview(theirs, bool(amended))
     signed = sign(theirs, made, signing, site.files.root, dialogue)
+    site.decide_public(theirs)
     _ask_to_join(invited, theirs, entry, site)  # nothing has changed here if this is refused
     _leave_own_federation(site, theirs)
     site.install()

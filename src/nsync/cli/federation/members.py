@@ -34,7 +34,7 @@ class _JoinCommand(click.Command):
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         options = [one for one in self.get_params(ctx) if isinstance(one, click.Option)]
-        has_value = {flag: not one.is_flag for one in options for flag in one.opts}
+        has_value = {flag: not one.is_flag for one in options for flag in (*one.opts, *one.secondary_opts)}
         first = 0
         while first < len(args) and args[first].startswith("-"):
             first += 2 if has_value.get(args[first]) else 1
@@ -55,7 +55,17 @@ def _describes_site(command: Callable[..., Any]) -> Callable[..., Any]:
             type=click.Path(file_okay=False, path_type=Path),
             help="Where the keys are kept. Default: the directory nsync beside rucio.cfg.",
         ),
-        click.option("--rucio", type=forms.URL, help="The address of your Rucio server, for users of other instances."),
+        click.option(
+            "--public/--no-public",
+            default=None,
+            help="Let people without an account search and list all PUBLIC data at your Rucio server. Default: as it"
+            " is; a new instance is asked, and with --yes it stays off.",
+        ),
+        click.option(
+            "--rucio",
+            type=forms.URL,
+            help="The address of your Rucio server, for readers and users of other instances.",
+        ),
         click.option(
             "--certificate", type=FILE, help="With --proxy: its certificate in PEM, if no authority has signed it."
         ),
@@ -86,6 +96,7 @@ def _describes_site(command: Callable[..., Any]) -> Callable[..., Any]:
     epilog=examples(
         "nsync init --url https://nsync.ska.example.org --scope ska. --serve",
         "nsync init --scope skao. --doi 10.1234/",
+        "nsync init --public --rucio https://rucio.ska.example.org",
     )
 )
 @_describes_site

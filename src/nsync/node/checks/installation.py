@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from typing import Optional
+from urllib.parse import urlsplit
 
 from rucio.common.config import config_get_list
 
@@ -12,6 +14,7 @@ from nsync.node import config
 from nsync.node.checks.subject import Fault, Needs, Subject
 from nsync.rucio_bridge.capture import partitions, triggers
 from nsync.store.sql import pooler
+from nsync.transport.http import tls
 from nsync.transport.http.client import fetch_documents
 
 # ---- the database
@@ -144,6 +147,46 @@ def no_guests(subject: Subject) -> Iterator[Fault]:
             f"cannot work at {url}, as this host sees it: {problem}. Start or restart the server. If it has another"
             " address: 'nsync init --rucio URL'"
         )
+
+
+def public_differs(subject: Subject) -> Iterator[Fault]:
+    """Finds that the running server does not do what `[nsync] public` says."""
+    answer, me = subject.public_answer, subject.settings.me
+    restart = "Give all Rucio servers the same option, and restart them"
+    if answer and answer.is_off and config.is_public():
+        yield Fault(f"[nsync] public is true here, but {me.rucio} refuses readers. {restart}")
+    elif answer and answer.instance == me.name and not config.is_public():
+        yield Fault(f"[nsync] public is not true here, but {me.rucio} answers readers. {restart}")
+
+
+def no_readers(subject: Subject) -> Iterator[Fault]:
+    """Finds why people without an account cannot read here, or do not come here when another member
+    is down."""
+    answer, me = subject.public_answer, subject.settings.me
+    if not config.is_public():
+        if not (answer and answer.instance == me.name):
+            yield Fault("are refused here; 'nsync init --public' lets them in (docs/operator/readers.md)")
+    elif answer is None or me.rucio is None:
+        yield Fault("cannot come here when another member is down; 'nsync init --rucio URL' publishes the address")
+    elif answer.instance is None and not answer.is_off:
+        yield Fault(
+            f"cannot read at {me.rucio}, as this host sees it: {answer.problem}. The server needs this nsync, '[api]"
+            " endpoints_add = nsync', and a web server that asks for no login there (docs/operator/readers.md)"
+        )
+    elif answer.instance not in (None, me.name):
+        yield Fault(f"reach {answer.instance!r} at {me.rucio}; publish your own server: 'nsync init --rucio URL'")
+    elif passed := _passed_by(me.rucio, [one.rucio for one in subject.settings.charter.instances if one.rucio]):
+        yield Fault(f"do not come here when another member is down, as {passed}; 'nsync init --rucio URL' changes it")
+
+
+def _passed_by(own: str, published: Sequence[str]) -> Optional[str]:
+    """Says why readers of other members do not use the address `own`; None if they do."""
+    if tls.is_loopback(urlsplit(own).hostname):
+        is_alone = all(tls.is_loopback(urlsplit(one).hostname) for one in published)  # as in a testbed
+        return None if is_alone else f"{own} is an address of this host only"
+    if not own.startswith("https://") and any(one.startswith("https://") for one in published):
+        return f"{own} is without TLS"
+    return None
 
 
 def open_redirect(_: Subject) -> Iterator[Fault]:

@@ -10,8 +10,9 @@ from typing import NamedTuple, Optional
 from sqlalchemy import Connection
 
 from nsync.errors import ConfigError
-from nsync.node import config
+from nsync.node import config, public_answer
 from nsync.node.config import PublicSettings
+from nsync.node.public_answer import PublicAnswer
 from nsync.node.status_report import StatusReport, has_left, read_report
 from nsync.node.summary import InstanceSummary
 from nsync.rucio_bridge.host.engine import engine_problem
@@ -127,6 +128,13 @@ class Subject:
     def kept(self) -> list[KeptGroup]:
         """Returns what rules keep although it has left their collections."""
         return kept_copies.groups(self.connection)
+
+    @cached_property
+    def public_answer(self) -> Optional[PublicAnswer]:
+        """Returns what a reader gets at the published address of this Rucio's server; None if there
+        is no such address."""
+        url = self.settings.me.rucio
+        return None if url is None else public_answer.ask(url, config.egress_proxy())
 
     @cached_property
     def summary(self) -> InstanceSummary:

@@ -129,7 +129,7 @@ def why_not_called(peer: Instance) -> Optional[str]:
     """Returns why this instance does not call `peer`, or None. Without TLS others could read the
     traffic, unless the peer is on this host."""
     url = urlsplit(peer.url)
-    if url.scheme == "https" or _is_loopback(url.hostname):
+    if url.scheme == "https" or is_loopback(url.hostname):
         return None
     return (
         f"{peer.url} is without TLS, and not on this host; {peer.organisation} has to give {peer.name} an https:// URL"
@@ -187,7 +187,8 @@ def _pin(certificate: x509.Certificate) -> bytes:
     return hashlib.sha256(key).digest()
 
 
-def _is_loopback(host: Optional[str]) -> bool:
+def is_loopback(host: Optional[str]) -> bool:
+    """Tells whether `host` names the machine itself."""
     try:
         return host == "localhost" or ip_address(host or "").is_loopback
     except ValueError:
