@@ -16,8 +16,7 @@ from sqlalchemy import exists, select
 
 from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.host.naming_rules import name_problem
-from nsync.rucio_bridge.tables.metadata import DIDS
-from nsync.web.query.filters import FILTERS
+from nsync.rucio_bridge.tables.metadata import COLUMNS, DIDS
 from nsync.web.rights import Call, DidName, dids_in, objects_in
 
 _DID = models.DataIdentifier
@@ -27,7 +26,7 @@ RULE = frozenset(("account", "copies", "rse_expression", "grouping", "lifetime",
 FILE = frozenset(("scope", "name", "type", "bytes", "adler32", "md5", "meta", "state", "account"))
 """Says what a guest can say about a file. `pfn` is missing: the RSE decides where the file is
 stored."""
-OWN_COLUMNS = {"lifetime", "guid", *DIDS.c.keys()} - (FILTERS - {"name", "length", "bytes", "created_at"})
+OWN_COLUMNS = {"lifetime", "guid", "transient", *(set(DIDS.c.keys()) - set(COLUMNS))}
 """Holds the metadata that only this instance or Rucio itself can set."""
 
 

@@ -11,7 +11,8 @@ from rucio.common.types import InternalScope
 from sqlalchemy import select
 
 from nsync.rucio_bridge.tables import private_values
-from nsync.rucio_bridge.tables.metadata import DIDS
+from nsync.rucio_bridge.tables.metadata import DIDS, holds_json
+from nsync.rucio_bridge.tables.scope_names import stored_swaps
 from nsync.web.query import filters
 from nsync.web.rights import Rights
 
@@ -26,7 +27,8 @@ def search(rights: Rights, scope: str, arguments: Mapping[str, str]) -> Iterator
     is_long = arguments.get("long", "False").lower() == "true"
     groups = filters.parse_arguments(arguments)
     filters.refuse_private(groups, private_values.stored(rights.session.connection()))
-    wanted = filters.where(groups, arguments.get("type", "collection"))
+    common = stored_swaps(rights.session.connection()).get(scope, scope)
+    wanted = filters.where(groups, arguments.get("type", "collection"), common, holds_json(rights.session))
     limit = arguments.get("limit", "")
     query = (
         select(DIDS.c.scope, DIDS.c.name, DIDS.c.did_type, DIDS.c.bytes, DIDS.c.length)

@@ -27,9 +27,6 @@ from nsync.web.rights import DidName
 DIDS_MAX = 1000
 """Says how many DIDs a page has at most."""
 
-Conditions = tuple[tuple[tuple[str, str], ...], ...]
-"""Stands for the same as filters.Groups, as a key for a cache."""
-
 _DID, _PARKED = schema.did.c, schema.parked.c
 
 
@@ -54,7 +51,6 @@ def page(session: Session, wanted: Wanted, names: Mapping[str, str], grants: Seq
     found: list[Line] = []
     after = wanted.after or DidName("", "")
     is_postgresql = session.connection().dialect.name == "postgresql"
-    conditions = tuple(tuple(sorted(group.items())) for group in wanted.filters)
     began_s = monotonic()
     for scope in _scopes(session, wanted, grants):
         if scope < after.scope:
@@ -69,10 +65,10 @@ def page(session: Session, wanted: Wanted, names: Mapping[str, str], grants: Seq
             "after": after.name if scope == after.scope else "",
             "limit": wanted.limit - len(found),
         }
-        rows = set(session.execute(_shared(is_postgresql, wanted.type, conditions), values).all())
+        rows = set(session.execute(_shared(is_postgresql, wanted.type, wanted.filters), values).all())
         for prefix in {one.prefix for one in grants if one.scope == scope}:
             low, high = prefix_range(prefix)
-            private = _private(is_postgresql, wanted.type, conditions)
+            private = _private(is_postgresql, wanted.type, wanted.filters)
             rows.update(session.execute(private, {**values, "low": low, "high": high}).all())
         for row in sorted(rows, key=lambda row: row.name)[: values["limit"]]:
             found.append({"scope": scope, **row._mapping, "did_type": row.did_type.name})
@@ -90,14 +86,14 @@ def _scopes(session: Session, wanted: Wanted, grants: Sequence[Grant]) -> list[s
 
 
 @lru_cache(maxsize=100)
-def _shared(is_postgresql: bool, type_: str, conditions: Conditions) -> Select[Any]:
+def _shared(is_postgresql: bool, type_: str, filters: Groups) -> Select[Any]:
     """Returns the query for the shared DIDs of a scope. To make it takes longer than to run it."""
     types = [one.value for one in TYPES[type_]]
     # With another collation, PostgreSQL does not use Rucio's index.
     name = _DID.name.collate("default") if is_postgresql else _DID.name
     is_parked = exists().where(_PARKED.scope == _DID.scope, _PARKED.name == _DID.name)
     return (
-        _dids(conditions)
+        _dids(is_postgresql, filters)
         .join(schema.did, DIDS.c.name == name)
         .where(_DID.scope == bindparam("scope"), _in_page(_DID.name))
         .where(_DID.type.is_not(None) if type_ == "all" else _DID.type.in_(types), ~is_parked)
@@ -106,17 +102,18 @@ def _shared(is_postgresql: bool, type_: str, conditions: Conditions) -> Select[A
 
 
 @lru_cache(maxsize=100)
-def _private(is_postgresql: bool, type_: str, conditions: Conditions) -> Select[Any]:
+def _private(is_postgresql: bool, type_: str, filters: Groups) -> Select[Any]:
     """Returns the query for the DIDs of a scope that a grant shows."""
     name = DIDS.c.name.collate("C") if is_postgresql else DIDS.c.name
     covered = and_(name >= bindparam("low"), name < bindparam("high"))
-    return _dids(conditions).where(_in_page(name), covered, where((), type_)).order_by(name)
+    is_of_type = DIDS.c.did_type.in_(TYPES[type_])
+    return _dids(is_postgresql, filters).where(_in_page(name), covered, is_of_type).order_by(name)
 
 
-def _dids(conditions: Conditions) -> Select[Any]:
+def _dids(is_postgresql: bool, filters: Groups) -> Select[Any]:
     query = select(DIDS.c.name, DIDS.c.did_type, DIDS.c.bytes, DIDS.c.length)
-    filters = [dict(group) for group in conditions]
-    return query.where(DIDS.c.scope == bindparam("local"), where(filters, "all")).limit(bindparam("limit"))
+    meets = where(filters, "all", bindparam("scope"), has_json=is_postgresql)
+    return query.where(DIDS.c.scope == bindparam("local"), meets).limit(bindparam("limit"))
 
 
 def _in_page(name: ColumnElement[Any]) -> ColumnElement[bool]:
