@@ -1,11 +1,29 @@
-"""Reads what a record says about itself from its open-data document, which can be any JSON."""
+"""Reads what a record says about itself from its open-data document, which can be any JSON.
+
+The keys are those of the CERN Open Data portal, and plain ones (docs/user/citing.md). Nothing here
+raises an error: a value of an unexpected type says nothing.
+"""
 
 from __future__ import annotations
 
-import html
-import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from itertools import islice
 from typing import Any, NamedTuple
+
+from nsync.records import markup
+from nsync.records.markup import Paragraph
+
+LINES_MAX = 100
+"""Limits the keywords, or the other values, that are read from one key."""
+
+_KEYWORDS = (
+    *("keywords", "experiment", "collaboration", "collections", "categories", "type"),
+    *("accelerator", "collision_information", "run_period", "date_created"),
+)
+_INNER = ("name", "title", "description", "primary", "secondary", "energy", "type")
+"""Names the keys that hold the texts of an object."""
+_LEVELS_MAX = 3
+"""Limits how deep texts are looked for: in a list in an object in a list."""
 
 
 class Description(NamedTuple):
@@ -14,24 +32,62 @@ class Description(NamedTuple):
     title: str
     subtitle: str
     keywords: tuple[str, ...]
-    """Holds the keywords, and the experiments, collections and categories."""
+    """Holds the keywords, and the experiments, categories, energies and years of data taking."""
     abstract: str
     methodology: str
 
 
+class RecordKeys:
+    """Reads the keys of a record. One that says something in its document wins over its metadata,
+    and then an earlier key over a later one."""
+
+    def __init__(self, document: Any, metadata: Any) -> None:
+        self._sources = [one for one in (document, metadata) if isinstance(one, Mapping)]
+
+    def values(self, *keys: str) -> Iterator[Any]:
+        """Yields the values of these keys, the one that wins first."""
+        return (source[key] for source in self._sources for key in keys if key in source)
+
+    def lines(self, *keys: str) -> tuple[str, ...]:
+        """Returns the different texts in the value that wins."""
+        found = (tuple(dict.fromkeys(filter(None, map(markup.line, _leaves(one))))) for one in self.values(*keys))
+        return next(filter(None, found), ())
+
+    def line(self, *keys: str) -> str:
+        """Returns the first text in the value that wins."""
+        return next(iter(self.lines(*keys)), "")
+
+    def paragraphs(self, *keys: str) -> tuple[Paragraph, ...]:
+        """Returns the paragraphs of the value that wins, which may hold HTML."""
+        for value in self.values(*keys):
+            texts = (one[: markup.TEXT_CHARS_MAX + 1] for one in _leaves(value) if isinstance(one, str))
+            if found := markup.paragraphs("\n\n".join(texts)):
+                return found
+        return ()
+
+
 def describe(document: Any, metadata: Mapping[str, Any]) -> Description:
     """Returns the description of a record. A key of its document wins over one of its metadata."""
-    said = {**metadata, **(document if isinstance(document, dict) else {})}
-    keywords = [said.get(key) for key in ("keywords", "experiment", "collections")]
+    keys = RecordKeys(document, metadata)
+    title, subtitle = keys.line("title"), keys.line("title_additional", "subtitle")
     return Description(
-        _text(said.get("title")),
-        _text(said.get("title_additional")),
-        tuple(filter(None, (_text(one) for some in keywords for one in (some if isinstance(some, list) else [some])))),
-        _text(said.get("abstract")),
-        _text(said.get("methodology")),
+        title,
+        "" if subtitle == title else subtitle,
+        tuple(islice(dict.fromkeys(one for key in _KEYWORDS for one in keys.lines(key)), LINES_MAX)),
+        markup.plain(keys.paragraphs("abstract", "description")),
+        markup.plain(keys.paragraphs("methodology")),
     )
 
 
-def _text(value: Any) -> str:
-    text = value.get("description") if isinstance(value, dict) else value
-    return " ".join(html.unescape(re.sub("</?[a-zA-Z][^<>]*>", " ", text)).split()) if isinstance(text, str) else ""
+def _leaves(value: Any) -> list[Any]:
+    """Returns the first values within lists and objects, in their order."""
+    found = [value]
+    for _ in range(_LEVELS_MAX):
+        found = list(islice((inner for one in found for inner in _inside(one)), LINES_MAX))
+    return found
+
+
+def _inside(value: Any) -> list[Any]:
+    if isinstance(value, dict):
+        return [value[key] for key in _INNER if key in value]
+    return value if isinstance(value, list) else [value]

@@ -1,0 +1,61 @@
+"""Reads the collaborations and authors of a record."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from typing import Any, NamedTuple
+
+from nsync.records import markup
+from nsync.records.description import RecordKeys
+
+CREATORS_MAX = 10_000
+"""Limits the authors of a record, as DataCite does. ATLAS and CMS together have about 5000."""
+
+_ORCID = re.compile(r"(?:https?://orcid\.org/)?((?:[0-9]{4}-){3}[0-9]{3}[0-9X])")
+
+
+class Creator(NamedTuple):
+    """Holds a collaboration or an author."""
+
+    name: str
+    is_collaboration: bool = False
+    orcid: str = ""
+    """Holds the address of the author's ORCID, or nothing."""
+    affiliations: tuple[str, ...] = ()
+
+    @property
+    def family_and_given(self) -> tuple[str, ...]:
+        """Returns both parts of a name that is written "Family, Given". Other names have no known
+        parts."""
+        parts = tuple(part.strip() for part in self.name.split(","))
+        return parts if len(parts) == 2 and all(parts) and not self.is_collaboration else ()
+
+    @property
+    def is_person(self) -> bool:
+        """Tells whether it is known to be a person."""
+        return bool(self.orcid or self.family_and_given)
+
+
+def creators_of(keys: RecordKeys) -> tuple[Creator, ...]:
+    """Returns the collaborations of a record, and then its authors."""
+    groups = dict.fromkeys(one.name for one in _named(keys.values("collaboration")))
+    authors = [one for one in _named(keys.values("authors", "author", "creators")) if one.name not in groups]
+    return (*(Creator(name, is_collaboration=True) for name in groups), *authors)[:CREATORS_MAX]
+
+
+def _named(values: Iterable[Any]) -> list[Creator]:
+    """Returns those whom the first value names that names anybody."""
+    lists = (value[:CREATORS_MAX] if isinstance(value, list) else [value] for value in values)
+    return next(filter(None, ([one for one in map(_author, some) if one.name] for some in lists)), [])
+
+
+def _author(value: Any) -> Creator:
+    said = value if isinstance(value, dict) else {"name": value}
+    name, orcid = markup.line(said.get("name")), _ORCID.fullmatch(markup.line(said.get("orcid")))
+    return Creator(
+        name,
+        is_collaboration=name.lower().endswith(" collaboration"),
+        orcid=f"https://orcid.org/{orcid[1]}" if orcid else "",
+        affiliations=RecordKeys(said, None).lines("affiliation", "affiliations"),
+    )

@@ -1,0 +1,82 @@
+"""Writes a citation as BibTeX. Each text of the record stays text in LaTeX, but for the formulas
+that `formulas` knows."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+import unicodedata
+
+from nsync.records import doi, formulas
+from nsync.records.authors import Creator
+from nsync.records.citation import SUSPENDED, Citation
+
+BIBTEX_AUTHORS_MAX = 100
+"""Limits the authors before "and others". Some styles print them all."""
+
+_ESCAPES = {
+    **{char: rf"{{\ensuremath{{\{name}}}}}" for name, char in formulas.SYMBOLS.items()},
+    **{char: f"\\{char}" for char in "#$%&_"},
+    # BibTeX counts a brace also after a backslash.
+    **{"{": r"{\textbraceleft}", "}": r"{\textbraceright}", "\\": r"{\textbackslash}"},
+    **{"~": r"{\textasciitilde}", "^": r"{\textasciicircum}", "`": r"{\textasciigrave}"},
+    **{"<": r"{\textless}", ">": r"{\textgreater}", "|": r"{\textbar}"},
+    **{"ß": r"{\ss}", "ø": r"{\o}", "Ø": r"{\O}", "ł": r"{\l}", "Ł": r"{\L}", "æ": r"{\ae}", "Æ": r"{\AE}"},
+}
+_ACCENTS = dict(zip("\u0300\u0301\u0302\u0303\u0304\u0306\u0307\u0308\u030a\u030b\u030c\u0327", "`'^~=u.\"rHvc"))
+"""Maps accents to their commands. BibTeX cuts a first name after its first byte."""
+_LIGATURE = re.compile(r"([-',])(?=\1)")
+"""Matches the first of two signs that TeX would join to another one."""
+_PLAIN = re.compile(r"[A-Za-z0-9._:/-]+")
+
+
+def as_bibtex(citation: Citation) -> str:
+    """Returns a citation as one entry of BibTeX, of the type that all styles know."""
+    names = [_name(one) for one in citation.creators[:BIBTEX_AUTHORS_MAX]]
+    names += ["others"] * (len(citation.creators) > len(names))
+    notes = [citation.version and f"Version {citation.version}", f"Rucio DID {citation.did}"]
+    fields = {
+        "author": " and ".join(names),
+        "title": f"{{{_with_formulas(citation.title) or _escaped(citation.did)}}}",  # the braces keep the letter case
+        "year": citation.year,
+        "howpublished": _escaped(citation.publisher),
+        # Styles read these two unescaped. The link holds any DOI, percent-encoded.
+        "doi": citation.doi if re.fullmatch(r"[A-Za-z0-9._:/;()+-]+", citation.doi) else "",
+        "url": citation.doi and doi.url(citation.doi),
+        "note": _escaped(". ".join(filter(None, notes + [SUSPENDED] * citation.is_suspended))),
+    }
+    lines = "".join(f"  {name} = {{{value}}},\n" for name, value in fields.items() if value)
+    return f"@misc{{{_key(citation)},\n{lines}}}"
+
+
+def _key(citation: Citation) -> str:
+    """Returns the DOI or the DID as a key. Two records get two keys, also for BibTeX, to which the
+    letter case does not count."""
+    if _PLAIN.fullmatch(citation.doi):
+        return citation.doi
+    plain = "-".join(_PLAIN.findall(citation.did)).lower()[:80]
+    return plain if plain == citation.did else f"{plain}-{hashlib.sha256(citation.did.encode()).hexdigest()[:8]}"
+
+
+def _name(creator: Creator) -> str:
+    """Returns a name of which BibTeX takes no word for "and", and no collaboration for a person."""
+    parts = [_escaped(part) for part in creator.family_and_given]
+    if not parts:
+        return f"{{{_escaped(creator.name)}}}"
+    is_plain = [re.fullmatch(r"(?!.*\band\b)\w[\w .'-]*(?<!-)", part, re.I) for part in creator.family_and_given]
+    return ", ".join(part if plain else f"{{{part}}}" for part, plain in zip(parts, is_plain))
+
+
+def _with_formulas(text: str) -> str:
+    return "".join(_escaped(piece) if formula is None else piece for piece, formula in formulas.split(text))
+
+
+def _escaped(text: str) -> str:
+    return _LIGATURE.sub(r"\1{}", "".join(map(_character, unicodedata.normalize("NFC", text))))
+
+
+def _character(char: str) -> str:
+    letter, *accents = list(unicodedata.normalize("NFD", char))
+    if len(accents) == 1 and accents[0] in _ACCENTS and letter.isascii() and letter.isalpha():
+        return f"{{\\{_ACCENTS[accents[0]]}{{{letter}}}}}"
+    return _ESCAPES.get(char, char)

@@ -1,0 +1,111 @@
+"""Reads what a citation needs from a record (docs/user/citing.md).
+
+Nothing is invented: what the curators have not said is empty, and `Citation.missing` names it.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Optional
+
+from nsync.records import doi, markup
+from nsync.records.authors import Creator, creators_of
+from nsync.records.description import RecordKeys, describe
+
+TEXT_AUTHORS_MAX = 10
+"""Limits the authors in a line of text. A longer list becomes its first author and "et al."."""
+SUSPENDED = "SUSPENDED: its publisher has withdrawn this record"
+"""Marks the citation of a record that is no longer public."""
+
+_SPDX = re.compile(
+    r"CC0-1\.0|CC-BY(-NC)?(-SA|-ND)?-[34]\.0|(GPL-[23]\.0|AGPL-3\.0|LGPL-(2\.1|3\.0))-(only|or-later)"
+    r"|MIT|Apache-2\.0|BSD-[23]-Clause|ODbL-1\.0|ODC-By-1\.0|PDDL-1\.0"
+)
+"""Matches the identifiers of the usual licences of data and software."""
+
+
+@dataclass(frozen=True)
+class Citation:
+    """Holds what is cited of one record. A text that the record does not have is empty."""
+
+    did: str
+    doi: str
+    record_id: Optional[int]
+    is_suspended: bool
+    title: str
+    subtitle: str
+    creators: tuple[Creator, ...]
+    """Holds the collaborations, and then the authors."""
+    year: str
+    publisher: str
+    version: str
+    kind: str
+    """Holds the curators' word for what it is, such as Dataset or Software."""
+    licence: str
+    licence_url: str
+    keywords: tuple[str, ...]
+    abstract: str
+    size: Optional[int]
+    """Counts the bytes of its files; None if they are not all known."""
+
+    @classmethod
+    def of(cls, record: Mapping[str, Any]) -> Citation:
+        """Returns the citation of a record, as `Reader.record` gives it.
+
+        The DOI is that of the open-data entry. One in the document does not count, because the
+        federation decides who bears a DOI (R6.6).
+        """
+        keys = RecordKeys(record.get("document"), record.get("metadata"))
+        said = describe(record.get("document"), record.get("metadata") or {})
+        bare, (licence, licence_url) = markup.line(record.get("doi")), _licence(keys)
+        years = (re.search(r"(?<![0-9])[12][0-9]{3}(?![0-9])", keys.line(key)) for key in ("date_published", "year"))
+        return cls(
+            did=markup.line(f"{record['scope']}:{record['name']}"),
+            doi=doi.parse(bare) or "",
+            record_id=record.get("record_id"),
+            is_suspended=record.get("state") == "SUSPENDED",
+            title=said.title,
+            subtitle=said.subtitle,
+            creators=creators_of(keys),
+            year=next((found[0] for found in years if found), ""),
+            publisher=keys.line("publisher"),
+            version=keys.line("version"),
+            kind=keys.line("type"),
+            licence=licence,
+            licence_url=licence_url,
+            keywords=keys.lines("keywords"),
+            abstract=said.abstract,
+            size=None if record.get("incomplete") or not record.get("length") else record.get("bytes"),
+        )
+
+    @property
+    def missing(self) -> tuple[str, ...]:
+        """Names the keys that a citation should have, and that the record lacks."""
+        has = {"title": self.title, "authors": self.creators, "year": self.year, "publisher": self.publisher}
+        return tuple(key for key, value in {**has, "doi": self.doi}.items() if not value)
+
+
+def as_text(citation: Citation) -> str:
+    """Returns a citation as one line: AUTHORS (YEAR). TITLE. VERSION. PUBLISHER. DOI."""
+    names = [one.name for one in citation.creators]
+    authors = f"{names[0]} et al." if len(names) > TEXT_AUTHORS_MAX else "; ".join(names)
+    title, year = citation.title or citation.did, f"({citation.year or 'no date'})"
+    parts = [f"{authors} {year}", title] if authors else [f"{title} {year}"]
+    parts += [citation.version and f"Version {citation.version}", citation.publisher]
+    words = [part if part[-1] in ".?!" else f"{part}." for part in parts if part]
+    if citation.doi or citation.title:
+        words.append(doi.url(citation.doi) if citation.doi else f"Rucio DID {citation.did}")
+    return " ".join(words + [f"[{SUSPENDED}]"] * citation.is_suspended)
+
+
+def _licence(keys: RecordKeys) -> tuple[str, str]:
+    """Returns the name and the address of the licence."""
+    for value in keys.values("license", "licence"):
+        said = RecordKeys(value if isinstance(value, dict) else {"name": value}, None)
+        name = " and ".join(said.lines("attribution", "id", "name", "url"))
+        known = f"https://spdx.org/licenses/{name}.html" if _SPDX.fullmatch(name) else ""
+        if name:
+            return name, markup.link(said.line("url") or name) or known
+    return "", ""

@@ -1,0 +1,58 @@
+"""Writes a citation as JSON of DataCite's metadata schema 4.5."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+from nsync.records.authors import Creator
+from nsync.records.citation import SUSPENDED, Citation
+
+UNAVAILABLE, UNKNOWN_YEAR = ":unav", "9999"
+"""Stand for a mandatory value that is not known, as the schema's appendix on unknown information
+has it."""
+
+_TYPES = {"": "Dataset", "dataset": "Dataset", "software": "Software", "documentation": "Text"}
+"""Maps the curators' words to those of DataCite. All others are "Other"."""
+
+
+def as_datacite(citation: Citation) -> dict[str, Any]:
+    """Returns the attributes of a DOI, as DataCite's REST API takes them."""
+    rights = _said(rights=citation.licence, rightsUri=citation.licence_url)
+    others = {"Rucio DID": citation.did, "Record ID": citation.record_id}
+    texts = {"Abstract": citation.abstract, "Other": SUSPENDED * citation.is_suspended}
+    return _said(
+        doi=citation.doi if re.match(r"10\.[0-9]{4,9}/", citation.doi) else "",
+        creators=[_creator(one) for one in citation.creators] or [{"name": UNAVAILABLE}],
+        titles=[{"title": citation.title or UNAVAILABLE}]
+        + [{"title": citation.subtitle, "titleType": "AlternativeTitle"}] * bool(citation.subtitle),
+        publisher={"name": citation.publisher or UNAVAILABLE},
+        publicationYear=citation.year or UNKNOWN_YEAR,
+        types=_said(resourceTypeGeneral=_TYPES.get(citation.kind.lower(), "Other"), resourceType=citation.kind),
+        version=citation.version,
+        subjects=[{"subject": one} for one in citation.keywords],
+        alternateIdentifiers=[
+            {"alternateIdentifier": str(value), "alternateIdentifierType": kind}
+            for kind, value in others.items()
+            if value is not None
+        ],
+        sizes=[f"{citation.size} bytes"] * (citation.size is not None),
+        rightsList=[rights] * bool(rights),
+        descriptions=[{"description": text, "descriptionType": kind} for kind, text in texts.items() if text],
+        schemaVersion="http://datacite.org/schema/kernel-4",
+    )
+
+
+def _creator(creator: Creator) -> dict[str, Any]:
+    orcid = {"nameIdentifier": creator.orcid, "nameIdentifierScheme": "ORCID", "schemeUri": "https://orcid.org"}
+    return _said(
+        name=creator.name,
+        nameType="Organizational" if creator.is_collaboration else "Personal" * creator.is_person,
+        **dict(zip(("familyName", "givenName"), creator.family_and_given)),
+        nameIdentifiers=[orcid] * bool(creator.orcid),
+        affiliation=[{"name": one} for one in creator.affiliations],
+    )
+
+
+def _said(**values: Any) -> dict[str, Any]:
+    return {key: value for key, value in values.items() if value}

@@ -1,0 +1,89 @@
+"""Finds the formulas in a text, such as $B^{\\pm} \\to J/\\psi K^{\\pm}$.
+
+LaTeX is a programming language. So only a well-formed formula of the symbols below counts as one,
+and all else is text: also "$5 or $6", and a formula with any other command.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import NamedTuple, Optional, Union
+
+SYMBOLS = {
+    **{"alpha": "α", "beta": "β", "gamma": "γ", "delta": "δ", "varepsilon": "ε", "epsilon": "ϵ", "zeta": "ζ"},
+    **{"eta": "η", "theta": "θ", "iota": "ι", "kappa": "κ", "lambda": "λ", "mu": "μ", "nu": "ν", "xi": "ξ"},
+    **{"pi": "π", "rho": "ρ", "sigma": "σ", "tau": "τ", "upsilon": "υ", "varphi": "φ", "phi": "ϕ", "chi": "χ"},
+    **{"psi": "ψ", "omega": "ω", "Gamma": "Γ", "Delta": "Δ", "Theta": "Θ", "Lambda": "Λ", "Xi": "Ξ", "Pi": "Π"},
+    **{"Sigma": "Σ", "Upsilon": "Υ", "Phi": "Φ", "Psi": "Ψ", "Omega": "Ω", "ell": "ℓ", "pm": "±", "mp": "∓"},
+    **{"to": "→", "rightarrow": "→", "times": "×", "leq": "≤", "geq": "≥", "approx": "≈", "sim": "∼"},
+    **{"prime": "′", "ast": "∗", "infty": "∞", "surd": "√"},
+}
+"""Maps the commands of LaTeX that stand for one character to this character."""
+
+_COMMANDS = {r"\bar": "bar", r"\overline": "bar", r"\sqrt": "root", r"\mathrm": "group"}
+_SCRIPTS = {"^": "above", "_": "below"}
+_FORMULA = re.compile(r"\$([^$]{1,200})\$")
+"""Matches what may be a formula. Its length limits how deep its braces are."""
+_SIGN = re.compile(r"\\[A-Za-z]+|[^ ]")
+_PLAIN = re.compile(r"[A-Za-z0-9()\[\]+*/=<>|.,:-]")
+
+
+class Term(NamedTuple):
+    """Holds a part of a formula that has parts itself."""
+
+    kind: str
+    """Says what it is: "group", "above", "below", "bar" or "root"."""
+    parts: tuple[Union[str, Term], ...]
+
+
+def split(text: str) -> Iterator[tuple[str, Optional[Term]]]:
+    """Yields the pieces of `text`, each with its formula or with None."""
+    start = position = 0
+    while found := _FORMULA.search(text, position):
+        try:
+            formula = _formula(found[1])
+        except (ValueError, IndexError):
+            position = found.end() - 1
+            continue
+        yield text[start : found.start()], None
+        yield found[0], formula
+        start = position = found.end()
+    yield text[start:], None
+
+
+def _formula(text: str) -> Term:
+    if not re.search(r"[\\^_]|\A[A-Za-z]\Z", text):
+        raise ValueError("it can be the text between two prices")
+    signs = ["}", *reversed(_SIGN.findall(text))]
+    parts = _until_brace(signs)
+    if signs:
+        raise ValueError("a brace closes nothing")
+    return Term("group", parts)
+
+
+def _until_brace(signs: list[str]) -> tuple[Union[str, Term], ...]:
+    """Takes the parts up to a closing brace off the end of `signs`."""
+    parts: list[Union[str, Term]] = []
+    scripts = ""
+    while (sign := signs.pop()) != "}":
+        if sign in _SCRIPTS and sign not in scripts:  # TeX refuses x^a^b
+            scripts += sign
+            parts.append(Term(_SCRIPTS[sign], (_atom(signs.pop(), signs),)))
+        elif sign in _COMMANDS and signs[-1] != "[":  # \sqrt[ takes one more argument
+            scripts = ""
+            parts.append(Term(_COMMANDS[sign], (_atom(signs.pop(), signs),)))
+        else:
+            scripts = ""
+            parts.append(_atom(sign, signs))
+    return tuple(parts)
+
+
+def _atom(sign: str, signs: list[str]) -> Union[str, Term]:
+    if sign == "{":
+        return Term("group", _until_brace(signs))
+    if _PLAIN.fullmatch(sign):
+        return sign
+    if sign[1:] in SYMBOLS:
+        return SYMBOLS[sign[1:]]
+    raise ValueError(f"{sign} is not known")

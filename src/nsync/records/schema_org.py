@@ -1,0 +1,44 @@
+"""Writes a citation as a Dataset of schema.org, which search engines for data read."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from nsync.records import doi
+from nsync.records.authors import Creator
+from nsync.records.citation import Citation
+
+DESCRIPTION_CHARS_MAX = 5000
+"""Limits the description, as Google's Dataset Search does."""
+
+
+def as_schema_org(citation: Citation, url: str, downloads: list[dict[str, Any]]) -> dict[str, Any]:
+    """Returns the JSON-LD of the record whose page is `url`. `downloads` are its files that HTTP
+    serves, each with `name`, `bytes` and `url`."""
+    said = {
+        "@context": "https://schema.org",
+        "@type": "Dataset",
+        "name": citation.title or citation.did,
+        "alternateName": citation.subtitle,
+        "description": citation.abstract[:DESCRIPTION_CHARS_MAX],
+        "url": url,
+        "identifier": [doi.url(citation.doi), citation.did] if citation.doi else [citation.did],
+        "creator": [_creator(one) for one in citation.creators],
+        "publisher": citation.publisher and {"@type": "Organization", "name": citation.publisher},
+        "datePublished": citation.year,
+        "version": citation.version,
+        "license": citation.licence_url or (citation.licence and {"@type": "CreativeWork", "name": citation.licence}),
+        "keywords": list(citation.keywords),
+        "isAccessibleForFree": True,
+        "distribution": [
+            {"@type": "DataDownload", "name": one["name"], "contentUrl": one["url"], "contentSize": f"{one['bytes']} B"}
+            for one in downloads
+        ],
+    }
+    return {key: value for key, value in said.items() if value}
+
+
+def _creator(creator: Creator) -> dict[str, Any]:
+    kind = "Organization" if creator.is_collaboration else "Person" * creator.is_person
+    said = {"@type": kind, "name": creator.name, "sameAs": creator.orcid}
+    return {key: value for key, value in said.items() if value}

@@ -1,0 +1,75 @@
+"""Tests BibTeX with a parser of BibTeX (pybtex) and a decoder of LaTeX (pylatexenc)."""
+
+from __future__ import annotations
+
+import unicodedata
+from typing import Any
+
+from hypothesis import assume, example, given, settings
+from pybtex.database import Entry, parse_string
+from pylatexenc.latex2text import LatexNodes2Text, MacroTextSpec, get_default_latex_context_db
+
+from nsync.records import formulas
+from nsync.records.bibtex import BIBTEX_AUTHORS_MAX, as_bibtex
+from nsync.records.citation import Citation
+from tests.support.plugins.repetitions import times
+from tests.support.web.described_records import DOI, TEXTS, record
+
+KERNEL = {
+    **{"textbraceleft": "{", "textbraceright": "}", "textasciicircum": "^", "textasciigrave": "`"},
+    **{"textbar": "|", "textless": "<", "textgreater": ">"},
+}
+"""Holds commands of LaTeX's kernel that the decoder lacks, or reads as another character."""
+
+
+def entry(document: Any, **others: Any) -> Entry:
+    (found,) = parse_string(as_bibtex(Citation.of(record(document, **others))), "bibtex").entries.values()
+    return found
+
+
+def decoded(latex: str) -> str:
+    known = get_default_latex_context_db()
+    known.add_context_category("kernel", [MacroTextSpec(*pair) for pair in KERNEL.items()], prepend=True)
+    return unicodedata.normalize("NFC", LatexNodes2Text(known).latex_to_text(latex))
+
+
+@settings(max_examples=times(60, 1000))
+@given(TEXTS)
+@example(r"} 100% \input{/etc/hostname} {{ #1 & a_b ~ ^^5c @misc{x, --- '' `` ?` <|>")
+@example("Émile Çağrı Ångström Łódź ß π → μ± 東京")
+@example("Research and Development, Sun AND Moon")
+@example("others")
+def test_any_text_comes_back(text: str) -> None:
+    citation = Citation.of(record({"title": text}))
+    assume(citation.title and not any(term for _, term in formulas.split(citation.title)))
+    said = unicodedata.normalize("NFC", citation.title)
+    found = entry({"title": text, "publisher": text, "collaboration": "G", "authors": [text, "Z, Y"]})
+    assert (decoded(found.fields["title"]), decoded(found.fields["howpublished"])) == (said, said)
+    _, author, _ = found.persons["author"]
+    assert decoded(str(author)).replace(" ", "") == said.replace(" ", "")
+
+
+def test_a_person_has_parts_and_a_collaboration_has_none() -> None:
+    group, person = entry({"collaboration": "A, B and C", "authors": [{"name": "van Ex, Émi"}]}).persons["author"]
+    assert (group.last_names, group.first_names) == (["{A, B and C}"], [])
+    assert (person.prelast_names, person.last_names, person.first_names) == (["van"], ["Ex"], [r"{\'{E}}mi"])
+
+
+def test_a_formula_stays_one() -> None:
+    assert entry({"title": r"[$B^{\pm}$]_1"}).fields["title"] == r"{[$B^{\pm}$]\_1}"
+
+
+def test_a_long_list_of_authors_says_that_it_is_cut() -> None:
+    authors = entry({"authors": [f"N{number}, A" for number in range(3000)]}).persons["author"]
+    assert len(authors) == BIBTEX_AUTHORS_MAX + 1 and str(authors[-1]) == "others"
+
+
+def test_an_odd_doi_is_only_in_the_link() -> None:
+    assert entry({}).fields["doi"] == entry({}).key == DOI
+    odd = entry({}, doi="10.1/}\\input{x}", state="SUSPENDED").fields
+    assert "doi" not in odd and odd["url"] == "https://doi.org/10.1/%7D%5Cinput%7Bx%7D" and "SUSPENDED" in odd["note"]
+
+
+def test_similar_names_get_different_keys() -> None:
+    names = ["a-b", "a b", "a,b", "A-b", "a-b" + "c" * 200, "a-b" + "c" * 201]
+    assert len({entry({}, doi=None, name=name).key.lower() for name in names}) == len(names)
