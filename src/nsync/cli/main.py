@@ -51,6 +51,7 @@ GROUPS = {
     "For users, with Rucio's client": {
         "query": _client("user.query:query", "Find shared DIDs, at your instance or at others."),
         "download": _client("user.download:download", "Download files, wherever they are stored."),
+        "cite": _client("user.cite:cite", "Print how to cite open data: text, BibTeX or DataCite."),
         "upload": _client("user.upload:upload", "Add files to a dataset, all of them or none."),
         "login": _client("user.login:login", "Work at another instance with the command 'rucio'."),
     },

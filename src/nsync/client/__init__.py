@@ -17,12 +17,27 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
+from nsync.client.citing import cite
 from nsync.client.reader import DataNotFound, Reader, WrongRequest
+from nsync.records.bibtex import as_bibtex
+from nsync.records.citation import Citation, as_text
+from nsync.records.datacite import as_datacite
 
 if TYPE_CHECKING:
     from nsync.client.client import Found, NsyncClient
 
-__all__ = ["DataNotFound", "Found", "NsyncClient", "Reader", "WrongRequest"]
+__all__ = [
+    "Citation",
+    "DataNotFound",
+    "Found",
+    "NsyncClient",
+    "Reader",
+    "WrongRequest",
+    "as_bibtex",
+    "as_datacite",
+    "as_text",
+    "cite",
+]
 
 
 def __getattr__(name: str) -> Any:

@@ -1,0 +1,28 @@
+"""Turns the PFN of a replica into the URL that programs and browsers take."""
+
+from __future__ import annotations
+
+import re
+from urllib.parse import quote
+
+WEB_SCHEMES = {"http": "http", "https": "https", "dav": "http", "davs": "https"}
+"""Gives the scheme of the URL for that of a PFN."""
+_PFN = re.compile(r"([A-Za-z][A-Za-z0-9+.-]*)://([^/]*)(.*)", re.DOTALL)
+
+
+def scheme_of(pfn: str) -> str:
+    """Returns the scheme of a PFN in small letters, or "" if it has none."""
+    found = _PFN.fullmatch(pfn)
+    return found[1].lower() if found else ""
+
+
+def address(pfn: str) -> str:
+    """Returns the URL of a PFN as curl, ROOT and coffea take it.
+
+    Rucio puts a name into a PFN as it is, also with `#`, `?` or `%`. So all after the host is path.
+    """
+    found = _PFN.fullmatch(pfn)
+    if not found or found[1].lower() not in WEB_SCHEMES:
+        return pfn
+    path = quote(found[3], safe="/:@!$&'()*,=", errors="replace")
+    return f"{WEB_SCHEMES[found[1].lower()]}://{found[2]}{path}"
