@@ -18,14 +18,15 @@ from contextlib import contextmanager, suppress
 from datetime import datetime, timezone
 from functools import lru_cache
 from hashlib import blake2b
-from typing import NamedTuple
+from typing import NamedTuple, Optional
 
-from rucio.common.exception import DatabaseException, Duplicate
+from rucio.common.exception import CannotAuthenticate, DatabaseException, Duplicate, RucioException
 from rucio.common.types import InternalAccount
 from rucio.core.account import add_account, add_account_attribute
 from rucio.db.sqla import models
 from rucio.db.sqla.constants import AccountStatus, AccountType, DatabaseOperationType
 from rucio.db.sqla.session import db_session, get_engine
+from rucio.gateway.authentication import validate_auth_token
 from sqlalchemy import URL, Connection, Engine, create_engine, delete, exists, select
 from sqlalchemy.orm import Session
 
@@ -68,7 +69,7 @@ _PREFIX, _BANNED = "guest-", "banned guests"
 _ACCOUNTS, _ATTRIBUTES, _TOKENS = models.Account, models.AccountAttrAssociation, models.Token
 
 
-def took_too_long(error: Exception) -> bool:
+def took_too_long(error: BaseException) -> bool:
     """Tells whether the database has ended a query after `QUERY_S_MAX`."""
     return getattr(getattr(error, "orig", None), "sqlstate", None) == "57014"  # query_canceled
 
@@ -125,6 +126,16 @@ def admit(token: str) -> tuple[Guest, str]:
     own = f"nsync-{blake2b(token.encode(), key=here.key.seed).hexdigest()}"
     _store_token(own, account, visitor.name, visitor.until_s)
     return Guest(visitor, account, here), own
+
+
+def logged_in(token: str) -> tuple[str, Optional[Guest]]:
+    """Returns the account of the user with this token, and the guest unless she is an own user.
+    Raises CannotAuthenticate or OverLimit."""
+    try:
+        guest = admit(token)[0] if tokens.is_from_elsewhere(token) else None
+        return str(validate_auth_token(token)["account"]) if guest is None else guest.visitor.account, guest
+    except (NotAuthorised, RucioException) as error:
+        raise CannotAuthenticate("Cannot authenticate with given credentials") from error
 
 
 @lru_cache(maxsize=4)

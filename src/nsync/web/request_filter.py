@@ -184,6 +184,10 @@ def refusal(status: int, error: RucioException) -> flask.Response:
 def try_again(error: OverLimit, is_guest: bool = False) -> flask.Response:
     """Returns the answer to a request that gets no thread."""
     status = 429 if is_guest and not turns.is_stock_client() else 503
-    headers = {"Retry-After": str(max(1, math.ceil(error.wait_s))), "Access-Control-Expose-Headers": "Retry-After"}
-    response: flask.Response = generate_http_error_flask(status, "ServiceUnavailable", str(error), headers)
+    response: flask.Response = generate_http_error_flask(status, "ServiceUnavailable", str(error), retry_after(error))
     return response
+
+
+def retry_after(error: OverLimit) -> dict[str, str]:
+    """Returns the headers that say when to ask again."""
+    return {"Retry-After": str(max(1, math.ceil(error.wait_s))), "Access-Control-Expose-Headers": "Retry-After"}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 
-from flask import Blueprint
+from flask import Blueprint, Response, request
 from rucio.common.config import config_get
 from rucio.common.constants import DEFAULT_VO
 from rucio.db.sqla.session import get_engine
@@ -14,6 +14,7 @@ from nsync.store.sql import pooler
 from nsync.web import login, permission, request_filter
 from nsync.web.limits import turns
 from nsync.web.paths import names
+from nsync.web.public import routes as public
 from nsync.web.query import views
 from nsync.web.storage import listing
 from nsync.web.uploads import views as uploads
@@ -29,11 +30,17 @@ def _set_log_level() -> None:
     logging.getLogger("nsync").setLevel(getattr(logging, str(name).upper(), logging.INFO))
 
 
+def _rucio_headers(response: Response) -> Response:
+    """Adds Rucio's headers for pages in browsers. They forbid caching, so the public routes have
+    their own."""
+    return response if public.NAME in (request.blueprint or "").split(".") else response_headers(response)
+
+
 def blueprint() -> Blueprint:
     """Returns the Flask blueprint that Rucio's server registers.
 
-    It has the paths for logging in at other instances, and for questions about the shared
-    namespace. It also checks each request of the server.
+    It has the paths for logging in at other instances, for questions about the shared namespace,
+    and for readers without an account. It also checks each request of the server.
     """
     _set_log_level()
     pooler.allow_for(get_engine())
@@ -45,10 +52,13 @@ def blueprint() -> Blueprint:
     made.before_app_request(listing.refresh)
     made.after_app_request(request_filter.leave)
     made.teardown_app_request(turns.end)
-    made.after_request(response_headers)  # for pages in browsers
+    made.after_request(_rucio_headers)
+    made.register_blueprint(public.blueprint())
     made.add_url_rule("/instances", view_func=login.instances)
     made.add_url_rule(f"/at/<instance>/<account>/auth/<any({', '.join(METHODS)}):method>", view_func=login.log_in)
     made.add_url_rule("/at/<instance>/<account>/token", view_func=login.exchange)
+    made.add_url_rule("/records", view_func=public.find_records)
+    made.add_url_rule("/record", view_func=public.show_record)
     made.add_url_rule("/dids", view_func=views.find)
     made.add_url_rule("/did", view_func=views.show_named)
     made.add_url_rule("/dids/<path:scope_name>", view_func=views.show)

@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from flask.testing import FlaskClient
+from rucio.common.config import config_remove_option, get_config
 from rucio.core.authentication import TOKENREGION
 from rucio.db.sqla import session as rucio_session
 from werkzeug.serving import make_server
@@ -28,7 +29,7 @@ from nsync.web.limits.shares import ThreadShares
 from tests.support.databases.instances import Instance
 from tests.support.fixed_keys import AUTHOR, KEYS, learn_documents
 
-NO_LIMITS = ServerLimits(NUMBER_MAX, NUMBER_MAX, NUMBER_MAX)
+NO_LIMITS = ServerLimits._make(NUMBER_MAX for _ in ServerLimits._fields)
 
 
 def application() -> Any:
@@ -40,7 +41,8 @@ def application() -> Any:
 
 @contextmanager
 def serving(instance: Instance, limits: ServerLimits = NO_LIMITS) -> Iterator[FlaskClient]:
-    """Connects Rucio's server with the database of `instance`, and yields a client."""
+    """Connects Rucio's server with the database of `instance`, and yields a client. The public
+    routes are on."""
     learn_documents(instance.engine)
     with writing(instance.engine) as connection:
         documents.put_in_effect(connection, instance.name)
@@ -49,12 +51,14 @@ def serving(instance: Instance, limits: ServerLimits = NO_LIMITS) -> Iterator[Fl
     rucio_session._ENGINE, rucio_session._MAKER = instance.engine, None
     TOKENREGION.invalidate()
     shares, counted = turns.shares, ThreadShares(limits)
+    get_config().read_dict({"nsync": {"public": "true"}})
     try:
         client = application().test_client()
         turns.shares = lambda: counted  # type: ignore[assignment]
         yield client
     finally:
         turns.shares = shares
+        config_remove_option("nsync", "public")
         guests._own_pool(instance.engine.url).dispose()
         rucio_session._ENGINE, rucio_session._MAKER = before
 

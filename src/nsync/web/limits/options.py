@@ -1,4 +1,4 @@
-"""Reads the options of `[nsync]` that limit guests and questions (docs/operator/guests.md).
+"""Reads the options of `[nsync]` that limit guests, readers and questions.
 
 Each limit holds for one process of the server. So it costs no database query, and it grows with the
 number of processes and pods.
@@ -28,6 +28,10 @@ class ServerLimits(NamedTuple):
     """Holds the rate of one guest. All guests of one instance together have twice as much."""
     guest_requests_at_once: int
     """Says how many threads the guests of one instance can take."""
+    public_requests_per_s: int = REQUESTS_PER_S
+    """Holds the rate of the readers at one IP address. All readers together have twice as much."""
+    public_requests_at_once: int = THREADS // 2
+    """Says how many threads all readers together can take."""
 
 
 OPTIONS = ServerLimits._fields
@@ -36,12 +40,18 @@ OPTIONS = ServerLimits._fields
 def defaults(threads: int = 0) -> ServerLimits:
     """Returns the limits without options, for a process with `threads`, or else for this one."""
     threads = threads or getattr(sys.modules.get("mod_wsgi"), "threads_per_process", THREADS)
-    return ServerLimits(threads, REQUESTS_PER_S, max(1, threads // 2))
+    half = max(1, threads // 2)
+    return ServerLimits(threads, REQUESTS_PER_S, half, REQUESTS_PER_S, half)
 
 
 def text_of(name: str) -> str:
     """Returns an option of `[nsync]` in rucio.cfg; "" if it is not set."""
     return str(config_get("nsync", name, raise_exception=False, default="", check_config_table=False)).strip()
+
+
+def is_public() -> bool:
+    """Tells whether rucio.cfg turns the public routes on. A mistyped value leaves them off."""
+    return text_of("public").lower() == "true"
 
 
 def read() -> ServerLimits:

@@ -3,7 +3,9 @@
     who                             at once                          in a second
     one guest                                                        guest_requests_per_s
     the guests of one instance      guest_requests_at_once           twice that
-    all guests                      all threads but one
+    the readers at one address                                       public_requests_per_s
+    all readers                     public_requests_at_once          twice that
+    all guests and readers          all threads but one
     questions to other instances    half of the threads
 
 A question waits for a thread of another server. If questions could take all threads, two servers
@@ -27,8 +29,13 @@ NAMES_MAX = 10_000
 """Above this number, the guests whose requests no longer count are forgotten."""
 
 
+READERS = "all readers"
+"""Stands for the instance of readers, which no instance can be named. Their account is their IP
+address."""
+
+
 class GuestName(NamedTuple):
-    """Names a guest."""
+    """Names a guest, or a reader."""
 
     instance: str
     account: str
@@ -96,15 +103,18 @@ class ThreadShares:
             self._questions -= 1
 
     def _rates(self, caller: GuestName) -> list[tuple[GuestName, int]]:
-        rate = self._limits.guest_requests_per_s
+        rate = self._limits.public_requests_per_s if caller.instance == READERS else self._limits.guest_requests_per_s
         return [(caller, rate), (GuestName(caller.instance, "*"), 2 * rate)]
 
     def _wait_s(self, caller: GuestName, now_s: float, can_wait: bool) -> float:
         wait_s = max(0, *(self._paid_s.get(who, now_s) - now_s - BURST_S for who, _ in self._rates(caller)))
+        is_reader, limits = caller.instance == READERS, self._limits
+        who = "readers" if is_reader else "users of your instance"
+        at_once = limits.public_requests_at_once if is_reader else limits.guest_requests_at_once
         if wait_s and not can_wait:
-            raise OverLimit("you or other users of your instance send too many requests; try again", wait_s)
-        if self._guests[caller.instance] >= self._limits.guest_requests_at_once:
-            raise OverLimit("users of your instance send too many requests at once; try again", wait_s)
-        if sum(self._guests.values()) >= max(1, self._limits.server_threads - 1):
-            raise OverLimit("users of other instances send too many requests at once; try again", wait_s)
+            raise OverLimit(f"you or other {who} send too many requests; try again", wait_s)
+        if self._guests[caller.instance] >= at_once:
+            raise OverLimit(f"{who} send too many requests at once; try again", wait_s)
+        if sum(self._guests.values()) >= max(1, limits.server_threads - 1):
+            raise OverLimit("readers and users of other instances send too many requests at once; try again", wait_s)
         return wait_s

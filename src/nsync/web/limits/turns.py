@@ -18,7 +18,7 @@ import flask
 
 from nsync.errors import ConfigError
 from nsync.web.limits import options
-from nsync.web.limits.shares import GuestName, ThreadShares
+from nsync.web.limits.shares import READERS, GuestName, ThreadShares
 
 LOG = logging.getLogger(__name__)
 
@@ -59,7 +59,7 @@ def shares() -> ThreadShares:
     try:
         return ThreadShares(options.read())
     except ConfigError as error:
-        LOG.error("%s; until the next restart, guests have the default limits", error)
+        LOG.error("%s; until the next restart, guests and readers have the default limits", error)
         return ThreadShares(options.defaults())
 
 
@@ -84,6 +84,19 @@ def begin(caller: GuestName) -> None:
         flask.request.environ[_TURN] = GuestTurn(caller, time.monotonic() + wait_s)
         if wait_s:
             time.sleep(wait_s)
+
+
+def begin_reader() -> None:
+    """Counts a request without a login. Raises OverLimit.
+
+    The address is the one that the nearest proxy has seen. Without a proxy a reader can name any
+    address, and still has only the share of all readers.
+    """
+    request = flask.request
+    address = request.headers.get("X-Forwarded-For", "").rpartition(",")[2].strip() or request.remote_addr
+    caller = GuestName(READERS, f"at {address}"[:64])
+    shares().enter(caller, time.monotonic(), can_wait=False)
+    request.environ[_TURN] = GuestTurn(caller, time.monotonic())
 
 
 def hold_while_sent(response: flask.Response) -> None:

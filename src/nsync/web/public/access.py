@@ -1,0 +1,136 @@
+"""Admits readers: only if the operator has turned `[nsync] public` on, and within their limits."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial, wraps
+from typing import Any, Callable, Optional
+
+import flask
+from rucio.common.exception import (
+    AccessDenied,
+    DataIdentifierNotFound,
+    InvalidObject,
+    RucioException,
+    ServiceUnavailable,
+)
+from sqlalchemy.exc import DBAPIError, TimeoutError
+
+from nsync.errors import ConfigError
+from nsync.rucio_bridge.tables import scope_names
+from nsync.store import documents, migrations, token_key
+from nsync.store.records import index
+from nsync.web import guests
+from nsync.web.limits import options, turns
+from nsync.web.limits.shares import OverLimit
+from nsync.web.public.view import Audience, PublicView
+from nsync.web.request_filter import refusal, retry_after
+
+LOG = logging.getLogger(__name__)
+
+CACHE_S = 60
+"""Says how long a cache may keep an answer, and so how long a suspension can take to show."""
+VALUE_CHARS_MAX = 4000
+"""Says how long a parameter may be. Servers take about 8000 characters in all."""
+QUERY_S_MAX = 15
+"""Says how long PostgreSQL works on one query about a collection. To count a million files takes
+some seconds. A search has the shorter time of guests."""
+
+View = Callable[..., flask.Response]
+OnError = Callable[[int, str], flask.Response]
+
+_STATUS = {AccessDenied: 403, DataIdentifierNotFound: 404}
+_OFF = "this server shows nothing without a login; its operator can set '[nsync] public = true', or ask another member"
+_TOO_LONG = "this takes too long; name a scope, or add a word to the search"
+
+
+class _Refused(Exception):
+    def __init__(self, status: int, error: RucioException) -> None:
+        super().__init__(error)
+        self.status, self.error = status, error
+
+
+def public(view: Optional[View] = None, *, on_error: Optional[OnError] = None) -> Any:
+    """Makes a view a public route. `on_error` makes the answer to an error, in place of JSON."""
+    if view is None:
+        return partial(public, on_error=on_error)
+
+    @wraps(view)
+    def answer(**args: str) -> flask.Response:
+        try:
+            response = _cached(_admitted(partial(view, **args)))
+        except _Refused as refused:
+            status, error = refused.status, refused.error
+            response = refusal(status, error) if on_error is None else on_error(status, str(error.args[0]))
+            response.headers["Cache-Control"] = "no-store"
+            if isinstance(refused.__cause__, OverLimit):
+                response.headers.update(retry_after(refused.__cause__))
+        response.headers.update({"Access-Control-Allow-Origin": "*", "X-Content-Type-Options": "nosniff"})
+        return response
+
+    return answer
+
+
+def _admitted(view: Callable[[], flask.Response]) -> flask.Response:
+    """Runs a view if it may run. Its errors name nothing of the installation."""
+    try:
+        if not options.is_public():
+            raise AccessDenied(_OFF)
+        turns.begin_reader()
+        check_values()
+        return view()
+    except OverLimit as error:
+        raise _Refused(429, ServiceUnavailable(str(error))) from error
+    except RucioException as error:
+        if type(error).__name__.startswith("Database"):
+            raise _not_ready(error) from error
+        raise _Refused(_STATUS.get(type(error), 400), error) from error
+    except (ConfigError, DBAPIError, TimeoutError) as error:
+        raise _not_ready(error) from error
+
+
+def _not_ready(error: Exception) -> _Refused:
+    if guests.took_too_long(error) or guests.took_too_long(error.__context__ or error):
+        return _Refused(408, RucioException(_TOO_LONG))
+    LOG.warning("a reader got no answer: %s", error)
+    return _Refused(503, ServiceUnavailable("this server cannot answer now; try again later, or ask another member"))
+
+
+def _cached(response: flask.Response) -> flask.Response:
+    if response.status_code != 200:
+        return response
+    response.headers["Cache-Control"] = f"public, max-age={CACHE_S}"
+    response.add_etag()
+    response.make_conditional(flask.request)
+    return response
+
+
+def check_values() -> None:
+    """Raises InvalidObject if a parameter of the request is too long, or is no text."""
+    for key, value in flask.request.args.items(multi=True):
+        if "\0" in value:
+            raise InvalidObject("the request has a character that no name has")
+        if len(value) > VALUE_CHARS_MAX:
+            raise InvalidObject(f"{key[:20]!r} has {len(value)} characters; at most {VALUE_CHARS_MAX} are allowed")
+
+
+@contextmanager
+def viewing(audience: Audience = Audience.READER, is_search: bool = False) -> Iterator[PublicView]:
+    """Begins a transaction that reads. Raises ConfigError.
+
+    Unlike guests, readers are served however long the node has not run.
+    """
+    with guests.reading() as session:
+        connection = session.connection()
+        migrations.require_current(connection)
+        charter, key = documents.in_effect(connection), token_key.load(connection)
+        me = charter.by_author(key.author) if charter is not None and key is not None else None
+        if charter is None or me is None or index.is_behind(connection):
+            raise ConfigError("the node of this instance has not run since nsync was set up; start 'nsync serve'")
+        view = PublicView(session, audience, charter, me.name)
+        if view.is_postgresql and not is_search:
+            connection.exec_driver_sql(f"SET LOCAL statement_timeout = '{QUERY_S_MAX}s'")
+        with scope_names.in_effect(connection):
+            yield view

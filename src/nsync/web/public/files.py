@@ -1,0 +1,74 @@
+"""Lists what a collection holds, in pages.
+
+The order is that of the bytes of the common scope and the name, whatever the database's collation
+is. So each member can give the next page.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Optional
+
+from rucio.common.exception import InvalidObject
+from rucio.db.sqla.constants import DIDType
+from sqlalchemy import Row
+
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import Did
+from nsync.rucio_bridge.tables.scope_names import swapped_sql
+from nsync.web.public import storage
+from nsync.web.public.view import PublicView
+
+PAGE_MAX = 1000
+"""Says how many DIDs a page has at most, as Rucio's own requests do."""
+
+FILES_BELOW = "below b JOIN contents c ON c.scope = b.scope AND c.name = b.name AND b.did_type = 'D'"
+"""Holds the SQL for the attachments of all files below a collection (`PublicView.below`)."""
+
+
+def page(view: PublicView, scope: str, name: str, after: str = "", limit: int = PAGE_MAX) -> dict[str, Any]:
+    """Returns the next files in a collection at any depth, each once. A file lists itself."""
+    found, start = view.locate(scope, name), _read(after)
+    if found.did_type == fields.FILE:
+        return {"files": storage.describe(view, [found.did] if found.did > start else []), "next": None}
+    rows, following = _children(view, found.did, FILES_BELOW, start, limit)
+    return {"files": storage.describe(view, [Did(row.scope, row.name) for row in rows]), "next": following}
+
+
+def content(view: PublicView, scope: str, name: str, after: str = "", limit: int = PAGE_MAX) -> dict[str, Any]:
+    """Returns the next DIDs that are directly in a collection."""
+    source = "(SELECT * FROM contents WHERE scope = :scope AND name = :name) c"
+    rows, following = _children(view, view.locate(scope, name).did, source, _read(after), limit)
+    shown = [
+        {**view.named(Did(row.scope, row.name)), "did_type": DIDType(row.did_type).name, "bytes": row.bytes}
+        for row in rows
+    ]
+    return {"content": shown, "next": following}
+
+
+def _read(after: str) -> Did:
+    if after and ":" not in after:
+        raise InvalidObject("after should be the value of next in the page before")
+    return Did(*after.partition(":")[::2])
+
+
+def _children(view: PublicView, did: Did, source: str, after: Did, limit: int) -> tuple[list[Row[Any]], Optional[str]]:
+    """Returns a page of the children in the attachments `source`, and where the next one begins.
+
+    It sorts first, and then asks only of the first ones whether they are shown.
+    """
+    by_bytes, as_it_is = (' COLLATE "C"', "OFFSET 0") if view.is_postgresql else ("", "LIMIT -1")
+    scope, name = f"({swapped_sql('c.child_scope')}){by_bytes}", f"c.child_name{by_bytes}"
+    in_rucio = ' COLLATE "default"' if view.is_postgresql else ""
+    columns = f"({swapped_sql('s.scope')}){in_rucio}", f"s.name{in_rucio}"
+    rows = view.query(
+        f"""{view.below()}
+        SELECT s.*, (SELECT d.bytes FROM dids d WHERE d.scope = {columns[0]} AND d.name = {columns[1]}) AS bytes FROM (
+            SELECT DISTINCT {scope} AS scope, {name} AS name, CAST(c.child_type AS TEXT) AS did_type FROM {source}
+            WHERE ({scope}, {name}) > (:after_scope, :after_name) ORDER BY 1, 2 {as_it_is}
+        ) s WHERE {view.shows(*columns)} ORDER BY s.scope, s.name LIMIT :most
+        """,
+        did,
+        {"after_scope": after.scope, "after_name": after.name, "most": limit + 1},
+    ).all()
+    last = rows[limit - 1] if len(rows) > limit else None
+    return list(rows[:limit]), None if last is None else f"{last.scope}:{last.name}"

@@ -1,0 +1,106 @@
+"""Lists the paths that show records (docs/developer/openapi.yaml).
+
+Those below `/nsync/public` need no login. `/nsync/records` and `/nsync/record` are the same for
+users with an account, who see SUSPENDED data too.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from functools import partial
+from typing import Any, Callable
+
+import flask
+from rucio.common.exception import InvalidObject
+
+from nsync.web import guests
+from nsync.web.public import access, files, records
+from nsync.web.public.view import Audience, PublicView
+from nsync.web.query import views
+
+NAME = "public"
+"""Names the blueprint of the paths that need no login."""
+
+_PAGED = ("scope", "name", "after", "limit")
+
+
+def blueprint() -> flask.Blueprint:
+    """Returns the paths that need no login."""
+    made = flask.Blueprint(NAME, __name__, url_prefix="/public")
+    paths: dict[str, access.View] = {
+        "instances": _instances,
+        "records": partial(_records, Audience.READER),
+        "record": partial(_record, Audience.READER),
+        "files": partial(_listed, files.page),
+        "content": partial(_listed, files.content),
+    }
+    for path, view in paths.items():
+        made.add_url_rule(f"/{path}", path, access.public(view))
+    return made
+
+
+@views.answered
+def find_records() -> flask.Response:
+    """Searches records for a user with an account."""
+    return _records(_audience())
+
+
+@views.answered
+def show_record() -> flask.Response:
+    """Describes a DID of the shared namespace to a user with an account."""
+    return _record(_audience())
+
+
+def _audience() -> Audience:
+    _, guest = guests.logged_in(flask.request.headers.get(views.TOKEN, ""))
+    access.check_values()
+    return Audience.OWN_USER if guest is None else Audience.GUEST
+
+
+def _instances() -> flask.Response:
+    _arguments()
+    with access.viewing() as view:
+        members = sorted(view.charter.instances, key=lambda one: one.name)
+    listed = [{"name": one.name, "rucio": one.rucio, "me": one.name == view.me} for one in members if not one.is_closed]
+    return _json({"instances": listed})
+
+
+def _records(audience: Audience) -> flask.Response:
+    args = _arguments(*records.PARAMETERS)
+    with access.viewing(audience, is_search=True) as view:
+        return _json(records.search(view, args))
+
+
+def _record(audience: Audience) -> flask.Response:
+    did = _did(_arguments("scope", "name"))
+    with access.viewing(audience) as view:
+        return _json(records.record(view, *did))
+
+
+def _listed(page: Callable[[PublicView, str, str, str, int], dict[str, Any]]) -> flask.Response:
+    args = _arguments(*_PAGED)
+    (scope, name), limit = _did(args), records.limit_in(args, files.PAGE_MAX)
+    with access.viewing() as view:
+        return _json(page(view, scope, name, args.get("after", ""), limit))
+
+
+def _arguments(*allowed: str) -> Mapping[str, str]:
+    """Returns the parameters. A mistyped or repeated one is refused, since it would be ignored."""
+    args = flask.request.args
+    for key in args:
+        if key not in allowed:
+            raise InvalidObject(f"there is no parameter {key[:30]!r}; there are {', '.join(allowed) or 'none'}")
+        if len(args.getlist(key)) > 1:
+            raise InvalidObject(f"the parameter {key} is given twice")
+    return args.to_dict()
+
+
+def _did(args: Mapping[str, str]) -> tuple[str, str]:
+    if not args.get("scope") or not args.get("name"):
+        raise InvalidObject("name the DID with the parameters scope and name")
+    return args["scope"], args["name"]
+
+
+def _json(answer: Mapping[str, Any]) -> flask.Response:
+    return flask.Response(json.dumps(answer), content_type="application/json")

@@ -1,0 +1,130 @@
+"""Tests when the public routes answer: their switch, their limits, caches, and changes of data."""
+
+from __future__ import annotations
+
+import pytest
+from rucio.common.config import config_remove_option, config_set
+from rucio.db.sqla.constants import OpenDataDIDState
+from sqlalchemy import text
+
+from nsync.core.namespace.keys import Did
+from nsync.store import migrations
+from nsync.store.schema.records import WORDS
+from nsync.web.limits import shares, turns
+from nsync.web.limits.options import ServerLimits
+from nsync.web.limits.shares import READERS, GuestName
+from nsync.web.public import records
+from tests.support.bridge.curating import set_open_data, settle_and_compare
+from tests.support.bridge.storage import restart
+from tests.support.databases.instances import Instance
+from tests.support.web.guest_server import application, ask, guest_token, serving
+
+SCOPE = "atlas.open"
+RECORD = f"/nsync/public/record?scope={SCOPE}&name=DoubleMu2012"
+
+
+@pytest.fixture
+def atlas(template_database, tmp_path):
+    made = Instance(template_database, tmp_path, "atlas", durable=False)
+    made.add_scope(SCOPE)
+    made.publish_dataset(SCOPE, "DoubleMu2012")
+    made.work()
+    yield made
+    made.close()
+
+
+@pytest.fixture
+def cms(template_database, tmp_path):
+    made = Instance(template_database, tmp_path, "cms", durable=False)
+    yield made
+    made.close()
+
+
+def found(client, words="mu"):
+    return [one["name"] for one in client.get("/nsync/public/records", query_string={"text": words}).json["records"]]
+
+
+@pytest.mark.parametrize("value", [None, "false", "ture"])
+def test_no_public_route_answers_unless_the_operator_has_turned_them_on(atlas, value):
+    with serving(atlas) as client:
+        config_set("nsync", "public", value) if value else config_remove_option("nsync", "public")
+        paths = [rule.rule for rule in application().url_map.iter_rules() if rule.rule.startswith("/nsync/public/")]
+        answers = [client.get(path) for path in paths if "<" not in path]
+    assert len(answers) >= 5
+    assert {(answer.status_code, "[nsync] public" in answer.text) for answer in answers} == {(403, True)}
+
+
+def test_answers_can_be_cached_and_errors_cannot(atlas):
+    with serving(atlas) as client:
+        answer = client.get(RECORD)
+        again = client.get(RECORD, headers={"If-None-Match": answer.headers["ETag"]})
+        absent = client.get(f"{RECORD}x")
+    assert (answer.headers["Cache-Control"], answer.headers.get("Pragma")) == ("public, max-age=60", None)
+    assert answer.headers["Access-Control-Allow-Origin"] == "*" and "Set-Cookie" not in answer.headers
+    assert (again.status_code, again.data) == (304, b"")
+    assert (absent.status_code, absent.headers["Cache-Control"]) == (404, "no-store")
+
+
+def test_one_address_has_half_of_the_rate_of_all_readers_and_a_refusal_costs_no_query(atlas, monkeypatch):
+    monkeypatch.setattr(shares, "BURST_S", 1.9)
+    monkeypatch.setattr(shares, "COUNTS_MAX", 1)
+    monkeypatch.setattr(turns, "time", type("Stopped", (), {"monotonic": staticmethod(lambda: 1.0)}))
+    with serving(atlas, ServerLimits(4, 10, 2, 1, 2)) as client:
+        codes = [
+            client.get(RECORD, headers={"X-Forwarded-For": f"forged{n}, {address}"}).status_code
+            for n, address in enumerate("aaabbc")
+        ]
+        assert ask(client, guest_token("cms", "atlas"), "GET", "/nsync/dids").status_code == 200
+        monkeypatch.setattr(records, "record", None)
+        refused = client.get(RECORD)
+    assert codes == [200, 200, 429, 200, 200, 429]
+    assert (refused.status_code, refused.headers["Retry-After"]) == (429, "1")
+
+
+def test_readers_leave_threads_to_guests_and_own_users_and_give_theirs_back(atlas):
+    with serving(atlas, ServerLimits(4, 1000, 2, 1000, 2)) as client:
+        assert [client.get(path).status_code for path in (RECORD, f"{RECORD}x", f"{RECORD}&x=") * 2] == [
+            200,
+            404,
+            400,
+        ] * 2
+        for address in "ab":
+            turns.shares().enter(GuestName(READERS, address), 0, can_wait=False)
+        assert client.get(RECORD).status_code == 429
+        assert ask(client, guest_token("cms", "atlas"), "GET", "/nsync/dids").status_code == 200
+
+
+def test_a_suspension_counts_before_the_node_has_seen_it_and_a_publication_after(atlas):
+    with serving(atlas) as client:
+        atlas.publish_dataset(SCOPE, "SingleMu2012")
+        assert found(client) == ["DoubleMu2012"]
+        set_open_data(atlas, Did(SCOPE, "DoubleMu2012"), state=OpenDataDIDState.SUSPENDED)
+        assert (found(client), client.get(RECORD).status_code) == ([], 404)
+        assert client.get(f"{RECORD}.f0").status_code == 404
+        atlas.work()
+        assert found(client) == ["SingleMu2012"]
+
+
+def test_a_member_says_that_it_cannot_list_a_file_which_its_operator_hides(atlas, cms):
+    settle_and_compare([atlas, cms])
+    with serving(cms) as client:
+        assert client.get(RECORD).json["incomplete"] is None
+        cms.bridge.hide(Did(SCOPE, "DoubleMu2012.f1"), cms.now_ms)
+        record = client.get(RECORD).json
+    assert (record["length"], record["incomplete"]) == (2, "1 of the 3 files at its home cannot be listed at cms")
+
+
+def test_after_an_upgrade_readers_get_no_empty_list_until_the_node_has_filled_the_index(atlas, caplog):
+    with atlas.engine.begin() as connection:
+        for sql in (f"DROP TABLE {WORDS}", "DROP TABLE nsync_record"):
+            connection.execute(text(sql))
+        connection.execute(text(f"UPDATE {migrations.VERSION_TABLE} SET version_num = '0003'"))
+    with serving(atlas) as client:
+        assert client.get("/nsync/public/records").status_code == 503
+        migrations.upgrade(atlas.engine)
+        answer = client.get("/nsync/public/records")
+        assert answer.status_code == 503 and "nsync serve" in caplog.text and "nsync serve" not in answer.text
+        restart(atlas)
+        assert found(client) == ["DoubleMu2012"]
+        atlas.bridge.rebuild(atlas.now_ms)
+        assert found(client) == ["DoubleMu2012"]
