@@ -45,6 +45,13 @@ threads = 4
 graceful_timeout = 5
 worker_tmp_dir = {tmp!r}
 control_socket_disable = True  # gunicorn 25 and later put one into the home directory; earlier ones ignore this
+
+
+def post_worker_init(worker):
+    from rucio.core import replica_sorter
+
+    # For each listed replica it would print that it downloads a GeoIP database. Without a licence it does not.
+    replica_sorter.print = lambda *_: None
 """
 
 
@@ -62,7 +69,7 @@ def write_files(instance: RucioInstance) -> None:
     write_atomically(
         gunicorn_config(instance),
         _GUNICORN.format(bind=f"{LOOPBACK}:{instance.server_port}", tmp=str(instance.home / "tmp"))
-        + (NO_DECODE if instance.policy else ""),
+        + (f"\n\n{NO_DECODE}" if instance.policy else ""),
     )
 
 
@@ -135,6 +142,15 @@ def _server_sections(instance: RucioInstance) -> Sections:
         # Without this, Rucio uses whatever memcached listens at 127.0.0.1:11211, and its keys do
         # not name the instance. Nobody listens at this socket, so Rucio works without a cache.
         "cache": {"url": str(instance.home / "no-cache")},
+        # Rucio sorts replicas by GeoIP. For each one it would search its database for these
+        # options, which makes a listing ten times slower without a cache.
+        "core": {
+            "geoip_download_url": "",
+            "geoip_download_verify_tls": "True",
+            "geoip_expire_delay": "30",
+            "geoip_ignore_error": "True",
+            "geoip_licence_key": "",
+        },
         "bootstrap": {"userpass_identity": "ddmlab", "userpass_pwd": PASSWORD, "userpass_email": "root@example.org"},
         "policy": {
             **({"package": instance.policy} if instance.policy else {}),
