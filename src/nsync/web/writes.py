@@ -18,6 +18,7 @@ from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.host.naming_rules import name_problem
 from nsync.rucio_bridge.tables.metadata import COLUMNS, DIDS
 from nsync.web.rights import Call, DidName, dids_in, objects_in
+from nsync.web.uploads import places
 
 _DID = models.DataIdentifier
 
@@ -131,10 +132,10 @@ def _checked_rule(call: Call, rule: Mapping[str, Any]) -> Mapping[str, Any]:
         raise no_quota(call, expression) from error
 
 
-def no_quota(call: Call, rse: str) -> AccessDenied:
+def no_quota(call: Call, rse: str, before: str = "") -> AccessDenied:
     """Returns the error that tells a guest how she can get a quota at an RSE."""
     limit = release.worded(f"rucio account limit set {call.me} --rse {rse} --bytes N")
-    return AccessDenied(f"{call.me} has no quota at {rse}; ask for: {limit}")
+    return AccessDenied(f"{before}{call.me} has no quota at {rse}; ask for: {limit}")
 
 
 # ---- replicas
@@ -193,5 +194,8 @@ def _files_to_store(call: Call) -> Sequence[Mapping[str, Any]]:
     if any(not file.keys() <= FILE for file in files):
         raise AccessDenied(f"users of other instances describe a file by {', '.join(sorted(FILE))} only")
     if rse not in call.rights.rses_with_quota():
+        places.refuse_foreign(call.rights.session, str(rse))
+        if rse not in (seen := call.rights.rses()):  # a private RSE gets the same answer as a mistyped one
+            raise no_quota(call, str(rse), f"{places.unknown(str(rse), seen)} If it is a private one: ")
         raise no_quota(call, str(rse))
     return files

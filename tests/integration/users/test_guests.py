@@ -16,6 +16,7 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -27,6 +28,7 @@ from nsync.testbed import control, layout, stock
 from nsync.testbed.instance import client_environment, server_environment
 from nsync.testbed.layout import Layout, RucioInstance
 from nsync.testbed.site import PASSWORD, lent_rse, rse_names
+from tests.support.nodes import wait_until
 from tests.support.plugins.repetitions import times
 from tests.support.programs.postgres import Server
 from tests.support.testbed_commands import nsync
@@ -159,6 +161,28 @@ def test_she_writes_where_her_instance_has_a_grant(alice: Guest) -> None:
     rucio(alice.host, "download", "--dir", str(alice.directory / "host"), f"{alice.scope}:hers.txt")
     (here,) = (alice.directory / "host").rglob("hers.txt")
     assert here.read_text() == Path(alice.file("hers.txt")).read_text()
+
+
+def test_a_refused_upload_names_its_cause_and_the_way_out(alice: Guest) -> None:
+    def refusal(environment: dict[str, str], rse: str) -> str:
+        done = run(environment, *NSYNC, "upload", "--rse", rse, f"{alice.scope}:data", alice.file("refused.txt"))
+        assert done.returncode == 1 and "temporary" not in done.stderr, done.stderr
+        return done.stderr
+
+    home, host = alice.home, alice.host
+    grant = operate(host, "grant", "add", home.name, alice.scope, "write").split()[1].rstrip(":")
+    own, theirs = client_environment(home, "alice"), lent_rse(host)
+    at_home = partial(refusal, own, lent_rse(home))  # it asks for the grant until that has arrived
+    wait_until(lambda: f"to store files at {lent_rse(home)}; ask the operator" in at_home(), at_home)
+    assert f"Did you mean {lent_rse(home)!r}?" in refusal(own, lent_rse(home)[:-1])
+    for_ever = refusal(client_environment(home, "prod"), f"{host.name.upper()}_{theirs}")
+    assert "can never be written" in for_ever and f"--instance {host.name} --rse {theirs}" in for_ever
+    assert "can never be written" in refusal(alice.environment, f"{home.name.upper()}_{lent_rse(home)}")
+    assert f"Did you mean {theirs!r}?" in refusal(alice.environment, theirs[:-1])
+    private = rse_names(host.name)[1]
+    as_absent = refusal(alice.environment, f"{private}2").replace(f"{private}2", private)
+    assert refusal(alice.environment, private) == as_absent, "she does not learn that it exists"
+    operate(host, "grant", "revoke", grant)
 
 
 def test_storage_gets_no_token_from_her_stock_client(alice: Guest, tmp_path: Path) -> None:

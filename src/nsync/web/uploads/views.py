@@ -32,7 +32,6 @@ from rucio.common.schema import validate_schema
 from rucio.common.types import InternalAccount, InternalScope
 from rucio.core.did import attach_dids
 from rucio.core.replica import add_replicas
-from rucio.core.rse import get_rse_id
 from rucio.core.rse_expression_parser import parse_expression
 from rucio.core.rse_selector import RSESelector
 from rucio.core.rule import add_rule
@@ -52,7 +51,7 @@ from nsync.store import schema
 from nsync.store.sql.queries import chunks
 from nsync.web.request_filter import refusal
 from nsync.web.rights import DidName
-from nsync.web.uploads import grants
+from nsync.web.uploads import grants, places
 
 FILES_MAX = 1000
 RESERVED_S = 24 * 3600
@@ -200,7 +199,7 @@ def _read() -> Upload:
 def _missing(session: Session, upload: Upload) -> Missing:
     """Compares the upload with Rucio's tables. Raises DataIdentifierAlreadyExists if a name has
     other content, and AccessDenied if a grant is missing."""
-    rse_id = get_rse_id(upload.rse, vo=DEFAULT_VO, session=session)
+    rse_id = places.id_of(session, upload.rse)
     names = [(one["scope"], one["name"]) for one in upload.files]
     dids = {
         (row.scope, row.name): (row.bytes, row.adler32, row.md5)
@@ -252,6 +251,7 @@ def _carry_out(session: Session, upload: Upload, missing: Missing, rules_max: in
     """Writes all rows. Asks for each permission that Rucio's own paths ask for."""
     rse, me = {"rse": upload.rse, "rse_id": missing.rse_id}, InternalAccount(upload.issuer)
     if missing.stored:
+        places.refuse_foreign(session, upload.rse)
         _need(session, upload, "add_replicas", rse)
         if missing.new:
             _need(session, upload, "add_dids", {**rse, "dids": [_did(one) for one in missing.new]})
@@ -272,7 +272,12 @@ def _carry_out(session: Session, upload: Upload, missing: Missing, rules_max: in
 def _need(session: Session, upload: Upload, action: str, kwargs: dict[str, Any]) -> None:
     found = has_permission(upload.issuer, action, kwargs, session=session)
     if not found.allowed:
-        raise AccessDenied(f"account {upload.issuer} has no permission for {action}. {found.message or ''}".strip())
+        what = _ACTIONS[action].format(rse=upload.rse, dataset=f"{upload.scope}:{upload.dataset}")
+        why = f" ({found.message})" if found.message else ""
+        raise AccessDenied(
+            f"account {upload.issuer} has no permission to {what}{why}; ask the operator of this Rucio for {action}"
+            + (", or choose another RSE, or store the files elsewhere with --instance" * (action == "add_replicas"))
+        )
 
 
 def _did(file: Mapping[str, Any]) -> dict[str, Any]:
@@ -301,6 +306,13 @@ _DARK = models.QuarantinedReplica
 _IS_DARK = select(_DARK.path).where(
     _DARK.rse_id == bindparam("at"), _DARK.scope == bindparam("of"), _DARK.name == bindparam("called")
 )
+_ACTIONS = {
+    "add_replicas": "store files at {rse}",
+    "add_dids": "make these files in their scope",
+    "attach_dids": "add files to {dataset}",
+    "add_rule": "make rules at {rse}",
+}
+"""Words the actions of Rucio's permission policy."""
 _STATUS = {
     DatabaseException: 503,  # two users reserve a name at once; the client asks again
     AccessDenied: 403,
