@@ -15,6 +15,7 @@ from nsync.cli.data.taking_back import hide, kept, release, unhide, withdraw, wi
 from nsync.cli.inputs import forms
 from nsync.cli.options import examples, json_option
 from nsync.cli.output import as_json
+from nsync.core.namespace.keys import SUSPENDED
 
 OPS_READ_MAX = 100_000
 
@@ -28,19 +29,19 @@ _limit_option = click.option(
 
 
 @click.command(epilog=examples("nsync log atlas.open:run1", "nsync log atlas.open:run1 --limit 1000"))
-@click.argument("did", type=forms.DID)
+@click.argument("did", type=forms.DID_OR_DOI)
 @_limit_option
 @json_option()
 def log(did: str, limit: int, json_: bool) -> None:
-    """List all statements about DID (SCOPE:NAME): their author, their position in the author's log,
-    their time by the author's clock, and their effect.
+    """List all statements about DID (SCOPE:NAME, or a DOI): their author, their position in the
+    author's log, their time by the author's clock, and their effect.
 
     This includes its attachments to and from other DIDs, and its replicas. The order is that of the
     stamps, so a statement comes after all that its author knew.
 
     Exit codes: 0 done, 1 failed, or there are no statements.
     """
-    found = library.did_report.log(forms.did_named(did), limit)
+    found = library.did_report.log(library.did_report.did_in(did), limit)
     if json_:
         as_json(found.as_json())
         return
@@ -50,13 +51,13 @@ def log(did: str, limit: int, json_: bool) -> None:
         click.echo(f"older statements are left out (--limit, now {limit})")
 
 
-@click.command(epilog=examples("nsync explain atlas.open:run1", "nsync explain atlas.open:run1 doi"))
-@click.argument("did", type=forms.DID)
+@click.command(epilog=examples("nsync explain atlas.open:run1", "nsync explain doi:10.5072/atlas.1 opendata"))
+@click.argument("did", type=forms.DID_OR_DOI)
 @click.argument("field", type=forms.NAME, required=False)
 @_limit_option
 @json_option()
 def explain(did: str, field: Optional[str], limit: int, json_: bool) -> None:
-    """Explain what the catalogue shows of DID (SCOPE:NAME), or of one FIELD of it.
+    """Explain what the catalogue shows of DID (SCOPE:NAME, or a DOI), or of one FIELD of it.
 
     Shows all statements, the merge rule that decided, the conflicts, what would change the result,
     and why something is parked here. FIELD is one of closed, opendata, doi, record, opendata_meta,
@@ -64,10 +65,12 @@ def explain(did: str, field: Optional[str], limit: int, json_: bool) -> None:
 
     Exit codes: 0 done, 1 failed, or there are no statements.
     """
-    found = library.did_report.explain(forms.did_named(did), field, limit)
+    found = library.did_report.explain(library.did_report.did_in(did), field, limit)
     if json_:
         as_json(found.as_json())
         return
+    if found.opendata == SUSPENDED:
+        click.echo(f"{found.did} is SUSPENDED: readers do not get it, and it is still shared")
     for one in found.explanations:
         click.echo(one.text())
     for fact, reason in found.parked.items():
@@ -79,11 +82,12 @@ def explain(did: str, field: Optional[str], limit: int, json_: bool) -> None:
     short_help="Show the state of one DID, here and at the peers.",
     epilog=examples("nsync did status atlas.open:run1"),
 )
-@click.argument("did", type=forms.DID)
+@click.argument("did", type=forms.DID_OR_DOI)
 @_limit_option
 @json_option()
 def did_status(did: str, limit: int, json_: bool) -> None:
-    """Show which instances have received the changes of DID (SCOPE:NAME), and its state here.
+    """Show which instances have received the changes of DID (SCOPE:NAME, or a DOI), and its state
+    here.
 
     "has (reported)" counts the changesets that an instance has by its own last report. "has seen
     (signed)" counts those for which a signature of that instance proves it. The lines below the
@@ -92,7 +96,7 @@ def did_status(did: str, limit: int, json_: bool) -> None:
 
     Exit codes: 0 done, 1 failed, or there are no statements.
     """
-    found = library.did_report.status(forms.did_named(did), limit)
+    found = library.did_report.status(library.did_report.did_in(did), limit)
     if json_:
         as_json(found.as_json())
         return

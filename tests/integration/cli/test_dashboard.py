@@ -16,6 +16,7 @@ from contextlib import ExitStack, closing
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
 import pytest
 from playwright.sync_api import Browser, Page, expect, sync_playwright
@@ -116,7 +117,7 @@ def hostile(template_database: Path, tmp_path_factory: pytest.TempPathFactory) -
     bed = Federation(template_database, tmp_path_factory.mktemp("hostile"))
     atlas, cms = bed.site("atlas", ["atlas"]), bed.site("cms")
     atlas.add_scope("atlas")
-    atlas.publish_dataset("atlas", "embargoed", files=1)
+    atlas.publish_dataset("atlas", "embargoed", files=1, doi="10.5072/ATLAS.E")
     atlas.set_open_data("atlas", "embargoed", OpenDataDIDState.SUSPENDED)
     for number in range(CONTAINERS):
         atlas.add_did("atlas", f"run_{number:02}", DIDType.CONTAINER)
@@ -128,6 +129,18 @@ def hostile(template_database: Path, tmp_path_factory: pytest.TempPathFactory) -
     PeerTable(cms.engine).save([PeerRecord("atlas", contact_ms=1, heads=tuple(atlas.bridge.peer_log.heads()))])
     yield cms, serve(cms)
     bed.close()
+
+
+def test_a_pasted_doi_finds_its_record_and_a_suspension_is_marked(hostile: tuple[Site, int]) -> None:
+    cms, port = hostile
+    for pasted in ("10.5072/atlas.e", "doi:10.5072/ATLAS.E", "https://doi.org/10.5072%2FATLAS.E"):
+        (row,) = json.loads(get(port, f"/dids?part={quote(pasted, safe='')}")[2])["rows"]
+        assert (row[0], row[2][0]) == ({"did": "atlas:embargoed"}, "SUSPENDED")
+    assert "atlas:embargoed" in json.loads(get(port, "/did?name=doi:10.5072/atlas.e")[2])["title"]
+    assert nsync(cms, "did", "list", "--doi", pasted).stdout.startswith("atlas:embargoed  dataset  SUSPENDED  atlas")
+    assert nsync(cms, "did", "list", "--doi", pasted, "--state", "public").stdout == ""
+    assert nsync(cms, "explain", pasted).stdout.startswith("atlas:embargoed is SUSPENDED")
+    assert "has the DOI 10.5072/ATLAS.X here" in nsync(cms, "did", "status", "10.5072/ATLAS.X").stderr
 
 
 def test_the_answers_are_those_of_the_commands(hostile: tuple[Site, int]) -> None:
@@ -189,7 +202,7 @@ def test_names_are_only_text_and_a_phone_and_a_keyboard_are_enough(hostile: tupl
 
     page.keyboard.press("Tab")
     assert page.evaluate("getComputedStyle(document.activeElement).outlineStyle") == "solid", "the focus is visible"
-    assert page.evaluate("document.activeElement.ariaLabel") == "Find a DID by a part of its name"
+    assert page.evaluate("document.activeElement.ariaLabel") == "Find a DID by a part of its name, or by its DOI"
     assert page.evaluate("document.activeElement.getBoundingClientRect().bottom") < 100, "the search is at the top"
     page.keyboard.type(HOSTILE)
     page.keyboard.press("Enter")

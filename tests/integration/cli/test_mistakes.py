@@ -67,6 +67,7 @@ MISTAKES = [
     ("guest ban {}", "alice@bele2", 1, NO_INSTANCE),
     ("guest unban {}", "alcie@cms", 0, "has not worked here"),
     ("did list --home {}", "bele2", 0, NO_INSTANCE),
+    ("did list --doi {}", "doi:10.5072/none", 0, "has the DOI 10.5072/none here"),
     ("did list --scope {}", "atlas.comon", 0, NO_SCOPE),
     ("diff {}", "atlas.comon", 1, "Did you mean 'atlas.common'?"),
     ("grant add {} atlas.common write", "bele2", 1, NO_INSTANCE),

@@ -54,6 +54,15 @@ class DidFilter(NamedTuple):
     """One of HERE."""
     everything: bool = False
     """Tells whether files are wanted too, and DIDs that are shared and not open."""
+    doi: Optional[str] = None
+    """Holds a DOI in any form."""
+
+    def admits(self, one: ListedDid) -> bool:
+        """Tells whether a record has the wanted home, scope and states."""
+        wanted = (self.home, self.scope, self.opendata, self.here)
+        return all(
+            value in (None, has) for value, has in zip(wanted, (one.home, one.did.scope, one.opendata, one.here))
+        )
 
 
 class ListedDid(NamedTuple):

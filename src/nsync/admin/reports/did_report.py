@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Any, NamedTuple, Optional
 
 from nsync.admin import names
-from nsync.admin.reports import provenance
+from nsync.admin.reports import did_search, provenance
 from nsync.admin.reports.did_list import can_be_stored
 from nsync.admin.reports.provenance import DidHistory, DidProgress, StatementReport
 from nsync.admin.reports.snapshot import snapshot
@@ -19,7 +19,8 @@ from nsync.core.catalogue.explain import Explanation
 from nsync.core.catalogue.readings import shown
 from nsync.core.log.heads import Head
 from nsync.core.namespace.keys import PUBLIC, SUSPENDED, Did, Fact, fact_of, key_bytes
-from nsync.errors import NsyncError
+from nsync.errors import NsyncError, some_of
+from nsync.records import doi
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.completeness.verdicts import CurrentVerdicts
 from nsync.rucio_bridge.database import RucioTransaction
@@ -59,6 +60,8 @@ class DidExplained(NamedTuple):
     did: Did
     explanations: list[Explanation]
     parked: dict[str, str]
+    opendata: Optional[str]
+    """Holds PUBLIC, SUSPENDED, or None."""
 
     def as_json(self) -> dict[str, Any]:
         """Returns what `nsync explain --json` prints."""
@@ -71,7 +74,7 @@ class DidExplained(NamedTuple):
             }
             for one in self.explanations
         ]
-        return {"did": str(self.did), "explanations": explanations, "parked": self.parked}
+        return {"did": str(self.did), "opendata": self.opendata, "explanations": explanations, "parked": self.parked}
 
 
 class DidStatus(NamedTuple):
@@ -112,11 +115,26 @@ class DidStatus(NamedTuple):
 
 
 def did_in(text: str) -> Did:
-    """Returns the DID that is written SCOPE:NAME. Raises NoStatements if no DID is written so."""
+    """Returns the DID that is written SCOPE:NAME, or the record with a DOI in any form. Raises
+    NoStatements if there is none."""
     scope, _, name = text.partition(":")
+    if (bare := doi.parse(text)) is not None:
+        with snapshot() as tx:
+            if scope not in names.scopes(tx.connection, tx.charter):  # one can be called "doi"
+                return _with_doi(tx, text, bare)
     if not (scope and name and can_be_stored(text)):
-        raise NoStatements(f"{text!r} is no DID: write SCOPE:NAME")
+        raise NoStatements(f"{text!r} is no DID: write SCOPE:NAME, or a DOI")
     return Did(scope, name)
+
+
+def _with_doi(tx: RucioTransaction, pasted: str, bare: str) -> Did:
+    if not (found := did_search.with_doi(tx.connection, pasted)):
+        raise NoStatements(did_search.no_doi(tx.connection, pasted))
+    if len(found) > 1:
+        raise NoStatements(
+            f"{some_of([*map(str, found)])} have the DOI {bare} in different spellings; name one of them"
+        )
+    return found[0]
 
 
 def log(did: Did, limit: int) -> DidLog:
@@ -130,7 +148,9 @@ def explain(did: Did, field: Optional[str], limit: int) -> DidExplained:
     with snapshot() as tx:
         history = _history(tx, did, limit)
         if found := provenance.explain_did(tx.catalogue, did, field, limit):
-            return DidExplained(did, found, _parked(tx, did, history))
+            entry = tx.catalogue.entries([did]).get(did)
+            state = entry.opendata if isinstance(entry, DidEntry) else None
+            return DidExplained(did, found, _parked(tx, did, history), state)
     stated = sorted({str(key[1]) for key in history.keys if key[2:] == tuple(did)})
     others = f"; there are statements about {', '.join(stated)}" if stated else ""
     raise NoStatements(f"there is no statement about the field {field!r} of {did}{others}{hint(field or '', stated)}")

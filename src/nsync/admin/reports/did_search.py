@@ -17,7 +17,9 @@ from nsync.admin.reports.did_list import ListedDid, Verdicts
 from nsync.core.charter.charter import Charter
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
+from nsync.records import doi
 from nsync.store import schema
+from nsync.store.records import index
 from nsync.store.sql.name_patterns import matches
 
 PAGE_DIDS = 20
@@ -48,18 +50,40 @@ class SearchPage(NamedTuple):
 
 def page(connection: Connection, charter: Charter, part: str, after: SearchCursor, verdicts: Verdicts) -> SearchPage:
     """Returns the next shown DIDs that have `part` in their SCOPE:NAME. Without `part`, returns the
-    next datasets and containers.
+    next datasets and containers. If `part` is the DOI of a record, returns that.
 
     The case of the letters A to Z does not matter, and `*` stands for any text, as in Rucio. All
     other characters stand for themselves.
     """
     if not did_list.can_be_stored(f"{part}{after.scope}{after.name}"):
         return SearchPage([], None)
+    if doi.parse(part) and after == SearchCursor() and (records := with_doi(connection, part)):
+        return SearchPage(did_list.described(connection, charter, records, verdicts), None)
     pattern = re.sub(r"\*+", "*", f"*{re.sub('[A-Z]+', lambda found: found[0].lower(), part)}*")
     found, following = _matching(connection, pattern, after)
     if following is None and part and not after.in_files:
         following = SearchCursor(in_files=True)
     return SearchPage(did_list.described(connection, charter, found, verdicts), following)
+
+
+def with_doi(connection: Connection, pasted: str) -> list[Did]:
+    """Returns the records that have a DOI, which can be in any form."""
+    row = schema.record.c
+    for key in doi.keys(pasted):
+        query = select(row.scope, row.name).where(row.doi_key == key).order_by(row.scope, row.name)
+        if found := connection.execute(query).all():
+            return [Did(*one) for one in found]
+    return []
+
+
+def no_doi(connection: Connection, pasted: str) -> str:
+    """Says why `with_doi` has found nothing."""
+    if index.is_behind(connection):
+        return "DOIs are found when the node has run once after the update; start it with 'nsync serve'"
+    return (
+        f"no PUBLIC or SUSPENDED DID has the DOI {doi.parse(pasted) or pasted} here; 'nsync status' shows what has not"
+        " arrived yet"
+    )
 
 
 def _matching(connection: Connection, pattern: str, after: SearchCursor) -> tuple[list[Did], Optional[SearchCursor]]:

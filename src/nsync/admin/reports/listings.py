@@ -34,7 +34,8 @@ def instance_name() -> str:
 
 
 def dids(wanted: DidFilter, dialogue: Dialogue) -> Iterator[ListedDid]:
-    """Yields the wanted DIDs by scope and name. Warns of a home or scope that does not exist."""
+    """Yields the wanted DIDs by scope and name. Warns of a home, scope or DOI that does not
+    exist."""
     with snapshot() as tx:
         if wanted.home is not None and (text := names.no_member(tx.charter, wanted.home)):
             dialogue.warn(text)
@@ -42,7 +43,12 @@ def dids(wanted: DidFilter, dialogue: Dialogue) -> Iterator[ListedDid]:
             dialogue.warn(text)
         if (text := unknown_schema(tx.connection)) is not None:
             dialogue.warn(text)
-        yield from did_list.dids(tx.connection, tx.charter, wanted, _verdicts(tx))
+        if wanted.doi is None:
+            yield from did_list.dids(tx.connection, tx.charter, wanted, _verdicts(tx))
+        elif records := did_search.with_doi(tx.connection, wanted.doi):
+            yield from filter(wanted.admits, did_list.described(tx.connection, tx.charter, records, _verdicts(tx)))
+        else:
+            dialogue.warn(did_search.no_doi(tx.connection, wanted.doi))
 
 
 def search(part: str, after: SearchCursor) -> SearchPage:

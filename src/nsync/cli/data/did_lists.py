@@ -26,12 +26,19 @@ STATES = {"public": PUBLIC, "suspended": SUSPENDED}
 )
 @click.option("--home", type=forms.NAME, help="Only the scopes of this organisation.")
 @click.option("--scope", type=forms.NAME, help="Only this scope.")
+@click.option("--doi", type=forms.NAME, help="Only the record with this DOI, in any form.")
 @click.option("--state", type=click.Choice(tuple(STATES)), help="Only open data in this state.")
 @click.option("--here", type=click.Choice(HERE), help="Filter by the state in this Rucio.")
 @click.option("--all", "all_", is_flag=True, help="Also files, and data that are shared and not open.")
 @json_option()
 def list_(
-    home: Optional[str], scope: Optional[str], state: Optional[str], here: Optional[str], all_: bool, json_: bool
+    home: Optional[str],
+    scope: Optional[str],
+    doi: Optional[str],
+    state: Optional[str],
+    here: Optional[str],
+    all_: bool,
+    json_: bool,
 ) -> None:
     """List open data: where they come from, and whether this Rucio has them.
 
@@ -47,13 +54,13 @@ def list_(
     Exit codes: 0 done, 1 failed.
     """
     instance = library.listings.instance_name()
-    found = library.listings.dids(DidFilter(home, scope, STATES.get(state or ""), here, all_), Terminal())
+    found = library.listings.dids(DidFilter(home, scope, STATES.get(state or ""), here, all_, doi), Terminal())
     if json_:
         stream_json({"instance": instance}, "dids", ({**one._asdict(), "did": str(one.did)} for one in found))
         return
     for one in found:
         cause = f" ({one.cause})" if one.here == INCOMPLETE else ""
-        state = (one.opendata or "shared").lower()
+        state = SUSPENDED if one.opendata == SUSPENDED else (one.opendata or "shared").lower()
         click.echo(f"{one.did}  {one.type.lower()}  {state}  {one.origin}  {one.here}{cause}")
 
 

@@ -22,6 +22,7 @@ import click
 from nsync.core.charter import documents, prefixes
 from nsync.core.charter.charter import ID_BYTES, Place
 from nsync.core.namespace.keys import Did
+from nsync.records import doi
 
 PORT_MAX = 65535
 CHARS_MAX = 4096
@@ -75,6 +76,12 @@ def _did(text: str) -> str:
     scope, colon, name = text.partition(":")
     if not (scope and colon and name):
         raise ValueError("is no DID: write SCOPE:NAME")
+    return text
+
+
+def _did_or_doi(text: str) -> str:
+    if doi.parse(text) is None and not all(text.partition(":")):
+        raise ValueError("is no DID: write SCOPE:NAME, or a DOI")
     return text
 
 
@@ -220,6 +227,7 @@ def _place(text: str) -> Place:
 NAME = Form("name", str)
 """Holds a name of something that exists. The command looks it up, with `names`."""
 DID = Form("did", _did)
+DID_OR_DOI = Form("did", _did_or_doi)
 URL = Form("url", _url)
 ADDRESS = Form("address:port", _address)
 FUTURE = Form("time", _future)
