@@ -52,6 +52,7 @@ GROUPS = {
         "query": _client("user.query:query", "Find shared DIDs, at your instance or at others."),
         "download": _client("user.download:download", "Download files, wherever they are stored."),
         "cite": _client("user.cite:cite", "Print how to cite open data: text, BibTeX or DataCite."),
+        "files": _client("user.files:files", "Print the addresses of files, to read them where they are."),
         "upload": _client("user.upload:upload", "Add files to a dataset, all of them or none."),
         "login": _client("user.login:login", "Work at another instance with the command 'rucio'."),
     },

@@ -12,10 +12,12 @@ from typing import Any, Optional, Union
 from urllib.parse import quote, urljoin
 
 from rucio.client.baseclient import BaseClient
+from rucio.common.exception import RucioException
 from rucio.common.utils import render_json
 
 from nsync.client.credentials import is_for_storage
 from nsync.client.patience import Patient
+from nsync.client.reader.errors import WrongRequest
 from nsync.client.upload import AT_ONCE, OnStored, UploadTarget, describe, store
 from nsync.core.charter.charter import organisation_of
 from nsync.errors import ConfigError
@@ -25,6 +27,13 @@ from nsync.rucio_bridge.host import release
 INSTANCES = "Nsync-Instances"
 ORIGIN = "nsync_origin"
 """Holds the attribute of a foreign RSE that names its instance."""
+
+
+class _TooLong(WrongRequest, RucioException):  # type: ignore[misc]  # Rucio has no types
+    """Reports a request that the web server in front of Rucio has refused for its length."""
+
+    def __str__(self) -> str:
+        return str(self.args[0])
 
 
 class NsyncClient(Patient, BaseClient):  # type: ignore[misc]  # Rucio has no types
@@ -129,6 +138,9 @@ class NsyncClient(Patient, BaseClient):  # type: ignore[misc]  # Rucio has no ty
         """Returns an answer that is no error."""
         if answer.status_code < 300:
             return answer
+        is_too_long = answer.status_code in (414, 431) or (answer.status_code == 400 and "is too large" in answer.text)
+        if is_too_long and "ExceptionClass" not in answer.headers:
+            raise _TooLong("the request is too long for the server; use a shorter pattern or filter")
         if answer.status_code == 404 and "ExceptionClass" not in answer.headers:
             raise ConfigError(
                 f"{self.host} has no nsync; its operator adds it with '[api] endpoints_add = nsync' in rucio.cfg"

@@ -15,8 +15,10 @@ from urllib.parse import quote
 from rucio.common.exception import (
     AccessDenied,
     DataIdentifierNotFound,
+    DIDFilterSyntaxError,
     InvalidObject,
     OpenDataDataIdentifierNotFound,
+    UnsupportedOperation,
 )
 
 from nsync.client.client import NsyncClient
@@ -135,5 +137,5 @@ class AccountSource:
 def _as_wrong_request() -> Iterator[None]:
     try:
         yield
-    except InvalidObject as error:
+    except (InvalidObject, DIDFilterSyntaxError, UnsupportedOperation) as error:
         raise WrongRequest(sentence_of(str(error))) from error

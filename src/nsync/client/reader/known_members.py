@@ -46,7 +46,7 @@ def recall(given: Sequence[str]) -> list[str]:
 
 
 def remember(member: str, others: Sequence[str]) -> None:
-    """Stores the addresses to try when `member` is down. Other processes see all of them or none."""
+    """Stores the addresses to try when `member` is down. Others see all of them or none."""
     with suppress(*_NO_FILE):
         path, text = _path(member), json.dumps(others).encode()
         if path.is_file() and path.read_bytes() == text:

@@ -31,7 +31,7 @@ class ReaderWaits(NamedTuple):
     answer_s: float = 30
     """Limits the wait for an answer. A server ends a query of its database before that."""
     glance_s: float = 8
-    """Limits the wait for what costs a server nothing: its list of members, and a second opinion."""
+    """Limits the wait for a list of members, and for the other members when one lacks data."""
     one_busy_s: float = 3
     """Limits the wait for a busy member before the others are asked."""
     all_busy_s: float = 120

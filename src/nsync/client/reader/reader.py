@@ -148,14 +148,13 @@ class Reader:
         return dids
 
     def _counted(self, record: Json) -> Iterator[Json]:
-        """Yields the files of a record. With an account there may be more: the private ones."""
-        count, length = 0, record["length"]
-        for file in self._source.files(did_of(record)):
-            count += 1
-            if self.is_anonymous and length is not None and count > length:
+        """Yields the files of a record. With an account, the user's rights decide how many."""
+        count, length = 0, record["length"] if self.is_anonymous else None
+        for count, file in enumerate(self._source.files(did_of(record)), 1):
+            if length is not None and count > length:
                 break
             yield file
-        if length is not None and (count < length or (count > length and self.is_anonymous)):
+        if length is not None and count != length:
             raise TransportError(
                 printable(
                     f"{did_of(record)} has {length} files, but {count if count < length else 'more'} were listed: it"

@@ -83,6 +83,8 @@ class Requester:
                     if not answer.is_redirect:
                         return _understood(answer, _body(answer), route)
                     url = _redirected(url, answer.headers["Location"])
+        except requests.exceptions.ChunkedEncodingError as error:
+            raise MemberFailed("breaks off its answer") from error
         except (OSError, ValueError) as error:
             raise MemberFailed(_cause(error)) from error
         raise MemberFailed("redirects in a circle")
@@ -130,6 +132,7 @@ def _redirected(url: str, location: str) -> str:
 
 def _body(answer: Any) -> bytearray:
     body = bytearray()
+    answer.raw.enforce_content_length = True  # the default only since urllib3 2
     for chunk in answer.iter_content(2**16):
         body += chunk
         if len(body) > ANSWER_BYTES_MAX:

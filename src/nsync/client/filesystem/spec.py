@@ -1,0 +1,285 @@
+"""Defines the file system that fsspec loads for `nsync://`."""
+
+from __future__ import annotations
+
+import errno
+import io
+import logging
+import os
+import shutil
+import uuid
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from functools import cache
+from pathlib import Path
+from tempfile import TemporaryFile
+from typing import Any, Callable, NamedTuple, NoReturn, Optional, Union
+
+from fsspec.callbacks import DEFAULT_CALLBACK
+from fsspec.spec import AbstractBufferedFile, AbstractFileSystem, make_instance
+from fsspec.utils import isfilelike, stringify_path
+
+from nsync.client.filesystem.lookup import Known, KnownDirectory, KnownFile, PathLookup
+from nsync.client.filesystem.ranges import RangeReader
+from nsync.client.reader import DataNotFound, DataSuspended, Reader, WrongRequest, printable
+from nsync.client.reader.shapes import Json
+from nsync.client.storage import StorageClient
+from nsync.errors import ProtocolError, TransportError
+
+RANGES_AT_ONCE = 8
+"""Limits the ranges that one call fetches at a time. A browser asks a server for six."""
+
+log = logging.getLogger("nsync.client")
+
+
+class _Connected(NamedTuple):
+    """Holds what all file systems of one process with the same options share. uproot makes one for
+    each file, and fsspec would keep one for each thread."""
+
+    reader: Reader
+    storage: StorageClient
+    lookup: PathLookup
+    ranges: RangeReader
+
+
+_connected: dict[tuple[int, Optional[str], bool], _Connected] = {}
+
+
+class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has no types
+    """Reads files by their DIDs. A dataset or container, its DOI and its record id are a directory
+    with all its files.
+
+    `url` is that of a `Reader`. Data that are SUSPENDED are refused without `allow_suspended`.
+    """
+
+    protocol = "nsync"
+    cachable = False
+
+    def __init__(self, url: Optional[str] = None, allow_suspended: bool = False, **options: Any) -> None:
+        super().__init__(**options)
+        if not isinstance(allow_suspended, bool):
+            raise ValueError(f"allow_suspended is {allow_suspended!r}; it should be True or False")
+        self.url, self.allow_suspended = Reader(url).url, allow_suspended
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Takes the URL along, since a worker may lack NSYNC_FROM."""
+        return make_instance, (type(self), (), {"url": self.url, "allow_suspended": self.allow_suspended})
+
+    @classmethod
+    def clear_instance_cache(cls) -> None:
+        """Closes all connections of this process, and forgets all answers."""
+        for key in [key for key in _connected if key[0] == os.getpid()]:
+            closed = _connected.pop(key)
+            closed.reader.close()
+            closed.storage.close()
+
+    def invalidate_cache(self, path: Optional[str] = None) -> None:
+        """Forgets all answers of servers."""
+        self._shared.lookup.forget()
+
+    @classmethod
+    def _strip_protocol(cls, path: Any) -> Any:
+        """Returns a path without `nsync://`. It keeps slashes at the end, which a name can have."""
+        if isinstance(path, list):
+            return [cls._strip_protocol(one) for one in path]
+        return stringify_path(path).removeprefix("nsync://")
+
+    # ---- listing
+
+    def info(self, path: str, **options: Any) -> Json:
+        """Returns `name`, `type` and `size`; for a file its checksums, and for a directory the
+        summary of its record."""
+        return self._find(path).info()
+
+    def exists(self, path: str, **options: Any) -> bool:
+        """Tells whether there are such data. If no server answers, it raises an error."""
+        return self._type(path) is not None
+
+    def isfile(self, path: str) -> bool:
+        """Tells whether a path names a file."""
+        return self._type(path) == "file"
+
+    def isdir(self, path: str) -> bool:
+        """Tells whether a path names a collection."""
+        return self._type(path) == "directory"
+
+    def ls(self, path: str, detail: bool = True, **options: Any) -> Union[list[Json], list[str]]:
+        """Lists all files of a collection by their DIDs."""
+        files = self._files(self._find(path))
+        return [file.info() for file in files] if detail else [file.did for file in files]
+
+    def find(
+        self, path: str, maxdepth: Optional[int] = None, withdirs: bool = False, detail: bool = False, **options: Any
+    ) -> Any:
+        """Lists what `ls` does, since a directory holds no others."""
+        known = self._find(path)
+        return _shown([*([known] if withdirs else []), *self._files(known)], detail)
+
+    def walk(self, path: str, *args: Any, detail: bool = False, **options: Any) -> Iterator[tuple[str, Any, Any]]:
+        """Yields the one directory, with the DIDs of its files."""
+        yield self._strip_protocol(path), _shown([], detail), self.find(path, detail=detail)
+
+    def glob(self, path: str, maxdepth: Optional[int] = None, detail: bool = False, **options: Any) -> Any:
+        """Returns the DIDs that match. As in Rucio, * stands for any text, also with slashes."""
+        try:
+            with _as_os_errors():
+                return _shown(self._shared.lookup.glob(self._strip_protocol(path)), detail)
+        except FileNotFoundError as error:
+            log.warning(error.strerror)
+            return _shown([], detail)
+
+    # ---- reading
+
+    def cat_file(self, path: str, start: Optional[int] = None, end: Optional[int] = None, **options: Any) -> bytes:
+        """Returns a range of a file, counted as in a slice."""
+        file = self._file(path)
+        start, end, _ = slice(start, end).indices(file.size)
+        if start >= end:
+            return b""
+        with _as_os_errors():
+            if end - start < file.size:
+                return self._shared.ranges.part(file, start, end)
+            self._shared.ranges.whole(file, target := io.BytesIO())
+            return target.getvalue()
+
+    def cat_ranges(
+        self, paths: list[str], starts: Any, ends: Any, max_gap: Any = None, on_error: str = "raise", **options: Any
+    ) -> list[Union[bytes, Exception]]:
+        """Returns ranges, fetched in parallel.
+
+        Unlike fsspec, it raises an error unless told to return it: uproot and the block cache would
+        take the error for bytes.
+        """
+        each = [list(one) if isinstance(one, (list, tuple)) else [one] * len(paths) for one in (starts, ends)]
+        if not isinstance(paths, list) or any(len(one) != len(paths) for one in each):
+            raise ValueError("paths should be a list, with as many starts and ends")
+
+        def fetch(path: str, start: Optional[int], end: Optional[int]) -> Union[bytes, Exception]:
+            try:
+                return self.cat_file(path, start, end)
+            except OSError as error:
+                if on_error != "return":
+                    raise
+                return error
+
+        if len(paths) <= 1:
+            return list(map(fetch, paths, *each))
+        with ThreadPoolExecutor(RANGES_AT_ONCE) as pool:
+            return list(pool.map(fetch, paths, *each))
+
+    def get_file(
+        self, rpath: str, lpath: Any = None, callback: Any = DEFAULT_CALLBACK, outfile: Any = None, **options: Any
+    ) -> None:
+        """Copies a file. It gets its name only when its checksum is right, so that no cache keeps a
+        part of it."""
+        file = self._find(rpath)
+        if isinstance(file, KnownDirectory):
+            return
+        callback.set_size(file.size)
+        outfile = lpath if isfilelike(lpath) else outfile
+        with _as_os_errors(), _written(file, lpath) if outfile is None else _passed_on(outfile) as target:
+            self._shared.ranges.whole(file, target, callback.absolute_update)
+
+    def _open(self, path: str, mode: str = "rb", **options: Any) -> AbstractBufferedFile:
+        if mode != "rb":
+            self._refuse()
+        file = self._file(path)
+        if file.problem is not None:
+            raise OSError(errno.EIO, printable(f"{file.did} cannot be read: {file.problem}"))
+        return AbstractBufferedFile(self, path, mode, **{**options, "size": file.size})
+
+    def _refuse(self, *args: Any, **options: Any) -> NoReturn:
+        raise PermissionError(errno.EROFS, "nsync:// is read-only; add files with 'nsync upload'")
+
+    mkdir = makedirs = rmdir = rm = rm_file = mv = copy = cp_file = touch = put = put_file = pipe_file = _refuse
+
+    # ---- asking
+
+    @property
+    def _shared(self) -> _Connected:
+        key = (os.getpid(), self.url, self.allow_suspended)  # a child must not use its parent's connections
+        return _connected.get(key) or _connected.setdefault(key, _connect(self.url, self.allow_suspended))
+
+    def _find(self, path: str) -> Known:
+        with _as_os_errors():
+            return self._shared.lookup.find(self._strip_protocol(path))
+
+    def _file(self, path: str) -> KnownFile:
+        if isinstance(known := self._find(path), KnownDirectory):
+            raise IsADirectoryError(errno.EISDIR, printable(f"{path} is a collection; its files are {known.path}/*"))
+        return known
+
+    def _files(self, known: Known) -> list[KnownFile]:
+        with _as_os_errors():
+            return self._shared.lookup.files(known)
+
+    def _type(self, path: str) -> Optional[str]:
+        try:
+            return str(self.info(path)["type"])
+        except FileNotFoundError:
+            return None
+
+
+def _connect(url: Optional[str], allow_suspended: bool) -> _Connected:
+    reader = Reader(url)
+    storage = StorageClient(_tokens()) if reader.url is None else StorageClient(member=reader.url.split(",")[0])
+    lookup = PathLookup(reader, allow_suspended)
+    return _Connected(reader, storage, lookup, RangeReader(storage, lookup.again))
+
+
+def _tokens() -> Callable[[str], Optional[str]]:
+    """Returns a function that gives the token for the storage of an RSE (client.credentials)."""
+
+    @cache
+    def token_for(rse: str) -> Optional[str]:
+        from nsync.client.client import NsyncClient  # it imports Rucio's client
+
+        client = NsyncClient()
+        with client.session:
+            return client._storage_token(rse)
+
+    return token_for
+
+
+def _shown(found: Sequence[Known], detail: bool) -> Union[dict[str, Json], list[str]]:
+    infos = dict(sorted({one["name"]: one for one in (known.info() for known in found)}.items()))
+    return infos if detail else list(infos)
+
+
+@contextmanager
+def _as_os_errors() -> Iterator[None]:
+    """Raises the errors that users of a file system expect."""
+    try:
+        yield
+    except (DataNotFound, WrongRequest) as error:
+        raise FileNotFoundError(errno.ENOENT, str(error)) from None
+    except DataSuspended as error:
+        raise PermissionError(errno.EACCES, str(error)) from None
+    except (TransportError, ProtocolError) as error:
+        raise ConnectionError(str(error)) from None
+
+
+@contextmanager
+def _written(file: KnownFile, lpath: Any) -> Iterator[Any]:
+    """Opens a file that gets the name `lpath` when it is complete."""
+    path = Path(lpath)
+    if ".." in path.parts and ".." in file.did.split("/"):
+        raise PermissionError(errno.EACCES, printable(f"the name of {file.did} leads out of the target folder"))
+    path.parent.mkdir(parents=True, exist_ok=True)
+    draft = path.with_name(f".nsync-{uuid.uuid4().hex}.part")
+    try:
+        with draft.open("xb") as target:
+            yield target
+        draft.replace(path)
+    finally:
+        draft.unlink(missing_ok=True)
+
+
+@contextmanager
+def _passed_on(outfile: Any) -> Iterator[Any]:
+    """Opens a file whose bytes go to `outfile` when it is complete."""
+    with TemporaryFile() as target:
+        yield target
+        target.seek(0)
+        shutil.copyfileobj(target, outfile)
