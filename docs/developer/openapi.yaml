@@ -8,6 +8,12 @@ info:
     A guest above her limit gets 429, and a question that finds no free thread gets 503. Both have
     `Retry-After`. docs/user/finding_data.md explains the questions, and docs/operator/guests.md the
     tokens and the limits.
+
+    The paths below `/nsync/public` need no login, and answer 403 unless the operator has turned
+    them on (docs/operator/readers.md). They show PUBLIC data only, and name scopes by their common
+    names. A private, a SUSPENDED and an absent DID get the same 404. Above the limit of readers
+    the answer is 429, and 503 if this member cannot answer. Each member takes the `next` of another.
+    An answer has an `ETag`, and may be cached for 60 seconds.
 security:
   - token: []
 paths:
@@ -75,6 +81,116 @@ paths:
   /nsync/replicas/{scope}/{name}:
     parameters: *did
     get: {operationId: list_replicas, summary: 'Lists the replicas of a file, or of all files in a collection.', responses: *lines}
+  /nsync/records:
+    get:
+      operationId: find_records
+      summary: Searches open data as `/nsync/public/records` does. It has SUSPENDED ones too, and this Rucio's names of scopes.
+      parameters: &search
+        - name: text
+          in: query
+          schema: {type: string, maxLength: 4000}
+          description: Words that a record must all have; `muo*` may go on. A DOI counts as `doi`.
+        - {name: filters, in: query, schema: {type: string, maxLength: 4000}, description: 'On shared metadata, and on keys of the document.'}
+        - {name: doi, in: query, schema: {type: string}, description: 'In any letter case, also as a link.'}
+        - {name: record_id, in: query, schema: {type: string, pattern: '^[0-9]{0,19}$'}}
+        - {name: scope, in: query, schema: {type: string}}
+        - {name: name, in: query, schema: {type: string}, description: '`*` stands for any text.'}
+        - {name: type, in: query, schema: {type: string, enum: [all, collection, container, dataset, file], default: all}}
+        - {name: limit, in: query, schema: {type: integer, minimum: 1, maximum: 1000, default: 100}}
+        - &after {name: after, in: query, schema: {type: string}, description: The `next` of the page before.}
+      responses: &records
+        '200':
+          description: A page of records, the best first. Without `text`, they are ordered by scope and name.
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [records, next]
+                properties:
+                  records: {type: array, items: {$ref: '#/components/schemas/summary'}}
+                  next: &next {type: string, nullable: true, description: Null on the last page.}
+        default: {$ref: '#/components/responses/error'}
+  /nsync/record:
+    get:
+      operationId: show_record
+      summary: Describes any DID of the shared namespace as `/nsync/public/record` does.
+      parameters: &named
+        - &scope {name: scope, in: query, required: true, schema: {type: string, minLength: 1}}
+        - &name {name: name, in: query, required: true, schema: {type: string, minLength: 1}}
+      responses: &record
+        '200': {description: The record., content: {application/json: {schema: {$ref: '#/components/schemas/record'}}}}
+        default: {$ref: '#/components/responses/error'}
+  /nsync/public/records:
+    get:
+      operationId: find_public_records
+      summary: Searches the PUBLIC open data of all members.
+      security: []
+      parameters: *search
+      responses: *records
+  /nsync/public/record:
+    get:
+      operationId: show_public_record
+      summary: Describes a PUBLIC record, or a collection or file in one.
+      security: []
+      parameters: *named
+      responses: *record
+  /nsync/public/files:
+    get:
+      operationId: list_public_files
+      summary: Lists each file in a collection once, by the bytes of scope and name. A file lists itself.
+      security: []
+      parameters: &paged
+        - *scope
+        - *name
+        - *after
+        - {name: limit, in: query, schema: {type: integer, minimum: 1, maximum: 1000, default: 1000}}
+      responses:
+        '200':
+          description: A page of files.
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [files, next]
+                properties: {files: {type: array, items: {$ref: '#/components/schemas/file'}}, next: *next}
+        default: {$ref: '#/components/responses/error'}
+  /nsync/public/content:
+    get:
+      operationId: list_public_content
+      summary: Lists what is directly in a collection.
+      security: []
+      parameters: *paged
+      responses:
+        '200':
+          description: A page of DIDs, each with `did_type` and `bytes`.
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [content, next]
+                properties: {content: {type: array, items: {$ref: '#/components/schemas/did'}}, next: *next}
+        default: {$ref: '#/components/responses/error'}
+  /nsync/public/instances:
+    get:
+      operationId: list_public_instances
+      summary: Lists the members, whose servers a reader can ask when this one is down.
+      security: []
+      responses:
+        '200':
+          description: The instances.
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [instances]
+                properties:
+                  instances:
+                    type: array
+                    items:
+                      type: object
+                      required: [name, rucio, me]
+                      properties: {name: {type: string}, rucio: {type: string, nullable: true}, me: {type: boolean}}
+        default: {$ref: '#/components/responses/error'}
   /nsync/uploads:
     post:
       operationId: reserve_files
@@ -168,6 +284,62 @@ components:
       schema: {type: string, enum: ['true', 'false']}
       description: Whether scopes have the names that instances use among themselves. By default, they have the names of this Rucio.
   schemas:
+    did:
+      type: object
+      required: [scope, name]
+      properties: {scope: {type: string}, name: {type: string}}
+    summary:
+      type: object
+      required: [scope, name, did_type, state, home, title, doi, record_id, length, bytes]
+      properties:
+        scope: {type: string}
+        name: {type: string}
+        did_type: {type: string, enum: [CONTAINER, DATASET, FILE]}
+        state: {type: string, nullable: true, enum: [PUBLIC, SUSPENDED, null], description: 'Its own, or that of the records which hold it.'}
+        home: {type: string, nullable: true, description: The organisation that owns the scope.}
+        title: {type: string, nullable: true}
+        doi: {type: string, nullable: true}
+        record_id: {type: integer, nullable: true}
+        length: {type: integer, nullable: true, description: The number of files. A search has Rucio's figure; a record counts those that are listed.}
+        bytes: {type: integer, nullable: true}
+    record:
+      allOf:
+        - {$ref: '#/components/schemas/summary'}
+        - type: object
+          required: [document, metadata, copies, incomplete, within, suspended]
+          properties:
+            document: {type: object, description: The open-data document.}
+            metadata: {type: object, description: The shared columns and JSON keys.}
+            copies:
+              type: array
+              items:
+                type: object
+                required: [rse, instance, files, tape]
+                properties: {rse: {type: string}, instance: {type: string}, files: {type: integer}, tape: {type: boolean}}
+            incomplete: {type: string, nullable: true, description: Says that it has files which this member cannot list.}
+            within: {type: array, items: {$ref: '#/components/schemas/did'}, description: 'The nearest records that hold it, if it is none itself.'}
+            suspended: {type: array, items: {$ref: '#/components/schemas/did'}, description: What is SUSPENDED in it; empty without a login.}
+    file:
+      type: object
+      required: [scope, name, bytes, adler32, md5, replicas, problem]
+      properties:
+        scope: {type: string}
+        name: {type: string}
+        bytes: {type: integer}
+        adler32: {type: string, nullable: true}
+        md5: {type: string, nullable: true}
+        replicas:
+          type: array
+          description: Those at shared RSEs that can be read now; this member's own first. A `pfn` is not percent-encoded.
+          items:
+            type: object
+            required: [rse, instance, pfn]
+            properties: {rse: {type: string}, instance: {type: string}, pfn: {type: string}}
+        problem:
+          type: string
+          nullable: true
+          enum: [storage-down, tape, damaged, archive, no-replica, null]
+          description: Why it has no replicas.
     upload:
       type: object
       required: [rse, dataset, files]

@@ -10,7 +10,7 @@ from typing import Any, Optional
 from rucio.common.types import InternalScope
 from rucio.db.sqla import models
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState, RSEType
-from sqlalchemy import insert
+from sqlalchemy import insert, update
 
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.operations import withdrawing
@@ -52,7 +52,7 @@ class World:
             level = []
             for index in range(count):
                 number = len(self.dids) + 1
-                did = Did(rng.choice((OPEN, OPEN, SHARED)), f"{rng.choice(('a', 'B', '_', '/x/', 'é'))}-{number}-")
+                did = Did(rng.choice((OPEN, OPEN, SHARED)), f"{rng.choice(('a', 'B', 'a_', 'x/', '9.'))}-{number}-")
                 one = self.dids[did] = Planned(did_type, rng.sample(below, min(len(below), rng.randrange(5))))
                 one.number = number
                 if did_type == "FILE":
@@ -113,6 +113,9 @@ class World:
         for did, one in self.dids.items():
             (self._add_file if one.did_type == "FILE" else self._add_collection)(atlas, did, one)
         settle_and_compare([atlas, cms])
+        with storage.changing(atlas, "BAD") as its:
+            replicas = models.RSEFileAssociation
+            its["session"].execute(update(replicas).where(replicas.rse_id == its["rse_id"]).values(state="D"))
         for did in self._in_state("SUSPENDED"):
             set_open_data(atlas, did, state=OpenDataDIDState.SUSPENDED)
         for did in self._in_state("WITHDRAWN"):
@@ -127,9 +130,8 @@ class World:
         for name in one.rses:
             with storage.changing(atlas, name) as its:
                 row = {"scope": InternalScope(did.scope), "name": did.name, "bytes": one.number, "adler32": "00000001"}
-                state = "D" if name == "BAD" else "A"
                 its["session"].execute(
-                    insert(models.RSEFileAssociation), [{**row, "rse_id": its["rse_id"], "state": state}]
+                    insert(models.RSEFileAssociation), [{**row, "rse_id": its["rse_id"], "state": "A"}]
                 )
 
     def _add_collection(self, atlas: Instance, did: Did, one: Planned) -> None:

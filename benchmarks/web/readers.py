@@ -1,0 +1,153 @@
+"""Measures the public routes on PostgreSQL, with all that a request costs in the server: a search
+among few and among many records, and the listing of a large dataset beside Rucio's own."""
+
+from __future__ import annotations
+
+import json
+import random
+import statistics
+import time
+from collections.abc import Callable, Iterator
+from itertools import accumulate
+from pathlib import Path
+from typing import Any
+
+from benchmarks import instances
+from benchmarks.results import Row, say
+
+NAMES = ("search_first_page_ms", "search_growth_median", "search_growth_worst", "public_files_per_s")
+RECORDS_MAX, PAGE, ROUNDS, SCOPE = 100_000, 20, 31, "atlas.records"
+
+VOCABULARY = [f"w{''.join(chr(98 + int(digit)) for digit in str(n))}q" for n in range(30_000)]
+"""Holds the words of the records, the commonest one first."""
+_ZIPF = list(accumulate(1 / rank for rank in range(1, len(VOCABULARY) + 1)))
+QUERIES = {
+    "a word of most titles": (0,),
+    "a common word": (20,),
+    "an uncommon word": (500,),
+    "a rare word": (20_000,),
+    "two common words": (5, 20),
+    "three common words": (5, 20, 60),
+    "a common and a rare word": (1, 5000),
+    "four words that no record has together": (300, 301, 302, 303),
+}
+"""Holds the ranks of the words of each search."""
+
+_ROWS = (
+    "SET LOCAL session_replication_role = replica",  # without triggers: the index is written here
+    """INSERT INTO dids (scope, name, account, did_type, is_open, bytes, length, availability, created_at, updated_at)
+    SELECT scope, name, 'root', 'D', false, 1000, 10, 'A', now(), now() FROM nsync_record ON CONFLICT DO NOTHING""",
+    """INSERT INTO dids_opendata (scope, name, state, created_at, updated_at)
+    SELECT scope, name, 'P', now(), now() FROM nsync_record ON CONFLICT DO NOTHING""",
+)
+
+
+def measure(directory: Path, entries: int) -> Iterator[Row]:
+    del directory  # the server has its own
+    instances.home()
+    yield from _search(min(entries, RECORDS_MAX))
+    yield _listing(min(entries, RECORDS_MAX))
+
+
+def _search(many: int) -> Iterator[Row]:
+    """Takes turns between the two databases, so that the load of the machine counts for both."""
+    from tests.support.web.guest_server import serving
+
+    spent: dict[tuple[str, int], list[float]] = {}
+    with instances.on_postgres("atlas") as small, instances.on_postgres("cms") as large:
+        sizes = {many // 10: small, many: large}
+        for size, instance in sizes.items():
+            _fill(instance, size)
+        for _ in range(ROUNDS):
+            for size, instance in sizes.items():
+                with serving(instance) as client:
+                    client.get("/nsync/public/instances")  # it opens the connection
+                    for name, ranks in QUERIES.items():
+                        asked = {"text": " ".join(VOCABULARY[rank] for rank in ranks), "limit": PAGE}
+                        spent.setdefault((name, size), []).append(_seconds(_get, client, "records", asked))
+    ms = {key: statistics.median(times) * 1000 for key, times in spent.items()}
+    growth = {name: ms[name, many] / ms[name, many // 10] for name in QUERIES}
+    for name in QUERIES:
+        say(f"{name}: {ms[name, many // 10]:.1f} ms, then {ms[name, many]:.1f} ms")
+    worst = max(growth, key=growth.__getitem__)
+    typical = [statistics.median(ms[name, size] for name in QUERIES) for size in sizes]
+    what = f"ms for the first {PAGE} of {many:,} records, median of {len(QUERIES)} searches"
+    yield Row(NAMES[0], typical[1], f"{what}; of {many // 10:,}: {typical[0]:.3g}")
+    yield Row(NAMES[1], statistics.median(growth.values()), "times as long with ten times the records")
+    yield Row(NAMES[2], growth[worst], f"times as long for {worst}, which grows most")
+
+
+def _fill(instance: Any, count: int) -> None:
+    """Indexes records with 8 words in the title, 3 keywords and 60 in the abstract."""
+    from nsync.core.catalogue.entries import DidEntry
+    from nsync.core.namespace.fields import Identity
+    from nsync.core.namespace.keys import Did
+    from nsync.store.records import index
+
+    rng = random.Random(1)
+
+    def entry() -> DidEntry:
+        title, keywords, abstract = (rng.choices(VOCABULARY, cum_weights=_ZIPF, k=k) for k in (8, 3, 60))
+        document = {"title": " ".join(title), "keywords": keywords, "abstract": {"description": " ".join(abstract)}}
+        return DidEntry(Identity("D"), "atlas", True, "PUBLIC", None, opendata_meta=json.dumps(document))
+
+    instance.add_scope(SCOPE)
+    began = time.perf_counter()
+    with instance.engine.begin() as connection:
+        for first in range(0, count, 1000):
+            index.update(connection, {Did(SCOPE, f"r{n}"): entry() for n in range(first, min(count, first + 1000))}, {})
+        for sql in _ROWS:
+            connection.exec_driver_sql(sql)
+    say(f"{count:,} records were made and indexed in {time.perf_counter() - began:.0f} s")
+    _analyse(instance)
+
+
+def _listing(count: int) -> Row:
+    from rucio.common.types import InternalScope
+    from rucio.core.replica import list_replicas
+    from rucio.db.sqla.constants import OpenDataDIDState
+
+    from tests.support.web.guest_server import serving
+
+    did = {"scope": instances.SCOPE, "name": instances.DATASET}
+    with instances.on_postgres("atlas") as atlas:
+        instances.make_seed(atlas)
+        instances.fill(atlas, instances.files(count))
+        atlas.add_open_data(**did)
+        atlas.set_open_data(**did, state=OpenDataDIDState.PUBLIC)
+        atlas.work()
+        _analyse(atlas)
+        with serving(atlas) as client:
+
+            def ours() -> None:
+                listed, after = 0, ""
+                while after is not None:
+                    page = _get(client, "files", {**did, "after": after})
+                    listed, after = listed + len(page["files"]), page["next"]
+                assert listed == count
+
+            def rucios() -> None:
+                with atlas.session() as session:
+                    asked = [{**did, "scope": InternalScope(did["scope"])}]
+                    assert sum(1 for _ in list_replicas(asked, session=session)) == count
+
+            record_s, ours_s, rucios_s = _seconds(_get, client, "record", did), _seconds(ours), _seconds(rucios)
+    what = f"files a second in pages, of a dataset of {count:,}, whose record takes {record_s:.2g} s"
+    return Row(NAMES[3], count / ours_s, f"{what}; Rucio's `list_replicas` in one piece: {count / rucios_s:,.0f}")
+
+
+def _analyse(instance: Any) -> None:
+    with instance.engine.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
+        connection.exec_driver_sql("VACUUM ANALYZE")
+
+
+def _get(client: Any, path: str, asked: dict[str, Any]) -> Any:
+    answer = client.get(f"/nsync/public/{path}", query_string=asked)
+    assert answer.status_code == 200, answer.text
+    return answer.json
+
+
+def _seconds(work: Callable[..., object], *arguments: Any) -> float:
+    began = time.perf_counter()
+    work(*arguments)
+    return time.perf_counter() - began
