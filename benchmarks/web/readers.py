@@ -106,7 +106,6 @@ def _listing(count: int) -> Row:
     from rucio.common.types import InternalScope
     from rucio.core.replica import list_replicas
     from rucio.db.sqla.constants import OpenDataDIDState
-
     from tests.support.web.guest_server import serving
 
     did = {"scope": instances.SCOPE, "name": instances.DATASET}

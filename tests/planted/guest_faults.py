@@ -14,6 +14,7 @@ from nsync.core.charter.permissions import RecordedGrant
 from nsync.web import answers, routes, tokens, writes
 from nsync.web.limits import turns
 from nsync.web.paths import names
+from nsync.web.public import view
 from nsync.web.query import replies
 from nsync.web.rights import Rights
 from nsync.web.storage import checks, protocols, token_forms
@@ -32,6 +33,7 @@ UPLOAD = f"{STORAGE}::test_an_upload_gives_storage_only_a_token_of_an_identity_p
 HOME_TOKEN = f"{STORAGE}::test_a_home_token_reaches_only_the_storage_of_its_organisation"
 NO_PROXY = f"{STORAGE}::test_a_user_without_a_proxy_reads_foreign_storage_anonymously"
 FORMS = f"{STORAGE}::test_a_token_is_opaque_if_the_host_last_said_that_it_reads_it"
+READER = "bridge.web.test_public::test_each_did_is_shown_whole_or_answers_as_an_absent_one"
 LIMITS = "bridge.web.test_limits"
 NO_LAN = f"{PROTOCOLS}::test_no_route_tells_the_lan_or_a_secret"
 
@@ -158,6 +160,8 @@ GUEST_FAULTS = [
         function(names.route_exactly, lambda: None),
         "bridge.web.test_names::test_the_request_filter_checks_the_did_that_rucio_shows",
     ),
+    Fault("a reader sees SUSPENDED parts", method(view.PublicView, "shows", lambda *_: "1 = 1"), READER),
+    Fault("a reader sees every shared DID", method(view.PublicView, "state", lambda *_, **__: "'PUBLIC'"), READER),
     Fault("a guest sees every DID", method(Rights, "seen", lambda self, dids, by_grants=True: set(dids)), READS),
     Fault("a guest sees who owns a DID", method(answers, "PRIVATE", frozenset()), READS),
     Fault("a guest sees private parents", function(answers._without_private, lambda one, *_: one), READS),
