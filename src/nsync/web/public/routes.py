@@ -15,7 +15,7 @@ import flask
 from rucio.common.exception import InvalidObject
 
 from nsync.web import guests
-from nsync.web.public import access, files, records
+from nsync.web.public import access, files, pages, records
 from nsync.web.public.view import Audience, PublicView
 from nsync.web.query import views
 
@@ -37,6 +37,7 @@ def blueprint() -> flask.Blueprint:
     }
     for path, view in paths.items():
         made.add_url_rule(f"/{path}", path, access.public(view))
+    pages.add_to(made)
     return made
 
 

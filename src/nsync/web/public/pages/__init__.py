@@ -1,0 +1,21 @@
+"""Shows open data to people: a search, and a page for each record (docs/user/public_page.md).
+
+The server renders all of it, and the pages have no script. They edit nothing.
+
+search      finds what a person has typed
+record      collects what the page of a record shows
+rendering   fills the templates, and tells the browser to load nothing else
+"""
+
+from __future__ import annotations
+
+import flask
+
+from nsync.web.public import access
+from nsync.web.public.pages import record, search
+
+
+def add_to(blueprint: flask.Blueprint) -> None:
+    """Adds the pages to the public routes."""
+    blueprint.add_url_rule("/", "search_page", access.public(search.show, on_error=search.show_error))
+    blueprint.add_url_rule("/page", "record_page", access.public(record.show, on_error=search.show_error))

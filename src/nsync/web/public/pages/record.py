@@ -1,0 +1,136 @@
+"""Shows one record, or a file or a dataset within one."""
+
+from __future__ import annotations
+
+import json
+import shlex
+from collections.abc import Mapping
+from typing import Any, Callable, Optional
+
+import flask
+from rucio.common.exception import DataIdentifierNotFound, InvalidObject
+
+from nsync.records import markup, pfn
+from nsync.records.bibtex import as_bibtex
+from nsync.records.citation import Citation, as_text
+from nsync.records.datacite import as_datacite
+from nsync.records.description import LINES_MAX, RecordKeys
+from nsync.records.markup import Paragraph, Phrase
+from nsync.records.schema_org import as_schema_org
+from nsync.web.public import access, files, records
+from nsync.web.public.pages.rendering import page_link, render, search_link
+from nsync.web.public.view import PublicView
+
+FILES_PER_PAGE = 50
+"""Limits the files of a page. Who wants all of them takes `nsync files`."""
+
+_SECTIONS = {"About": ("abstract", "description"), "How the data were made": ("methodology",), "How to use": ("usage",)}
+_FACTS = {
+    "Experiment": ("experiment",),
+    "Type": ("type", "datatype"),
+    "Collisions": ("collision_information", "energy"),
+    "Created": ("date_created",),
+}
+"""Gives the label for keys of the document or of the metadata."""
+_PROBLEMS = {
+    "tape": "only on tape",
+    "damaged": "its copies are damaged",
+    "storage-down": "its storage is down",
+    "archive": "only inside an archive",
+    "no-replica": "no public copy",
+}
+_DOWNLOADS: dict[str, tuple[str, str, Callable[[Citation], str]]] = {
+    "bibtex": ("citation.bib", "text/plain; charset=utf-8", as_bibtex),
+    "datacite": ("datacite.json", "application/json", lambda one: json.dumps(as_datacite(one), indent=2)),
+}
+"""Gives the file name, the media type and the writer for each value of the parameter `cite`."""
+
+
+def show() -> flask.Response:
+    """Shows the page of a DID or a DOI. With `cite`, it gives only the citation."""
+    args = flask.request.args
+    if "cite" in args and args["cite"] not in _DOWNLOADS:
+        raise InvalidObject(f"cite should be {' or '.join(_DOWNLOADS)}")
+    with access.viewing() as view:
+        record = records.record(view, *_asked(view, args))
+        cited = records.record(view, **record["within"][0]) if record["within"] else record
+        citation = Citation.of(cited)
+        if "cite" in args:
+            return _download(citation, args["cite"])
+        listed = files.page(view, record["scope"], record["name"], args.get("after", ""), FILES_PER_PAGE)
+    rows, server = [{**one, "url": _url(one)} for one in listed["files"]], _server(view)
+    keys = RecordKeys(record["document"], record["metadata"])
+    address = f"{server}/nsync/public/{page_link(record)}"
+    return render(
+        "record.html",
+        federation=view.charter.name,
+        me=view.me,
+        record=record,
+        sections={heading: found for heading, its in _SECTIONS.items() if (found := _section(keys, its))},
+        facts={label: found for label, its in _FACTS.items() if (found := keys.lines(*its))},
+        files=rows,
+        after=args.get("after", ""),
+        next=listed["next"],
+        problems=_PROBLEMS,
+        commands=_commands(server, record, rows),
+        citation=citation,
+        text_citation=as_text(citation),
+        bibtex=as_bibtex(citation),
+        schema_org=None if record["within"] else as_schema_org(citation, address, [one for one in rows if one["url"]]),
+    )
+
+
+def _asked(view: PublicView, args: Mapping[str, str]) -> tuple[str, str]:
+    if args.get("scope") and args.get("name"):
+        return args["scope"], args["name"]
+    if not args.get("doi", "").strip():
+        raise InvalidObject("name the record with the parameters scope and name, or with doi")
+    for found in records.search(view, {"doi": args["doi"], "limit": "1"})["records"]:
+        return found["scope"], found["name"]
+    raise DataIdentifierNotFound(f"no public record at {view.me} has the DOI {args['doi']}")
+
+
+def _download(citation: Citation, form: str) -> flask.Response:
+    name, media_type, write = _DOWNLOADS[form]
+    headers = {"Content-Disposition": f"attachment; filename={name}"}
+    return flask.Response(f"{write(citation)}\n", headers=headers, content_type=media_type)
+
+
+def _server(view: PublicView) -> str:
+    """Returns the address of this server. Behind a proxy, only the charter knows it."""
+    published = next(one.rucio for one in view.charter.instances if one.name == view.me)
+    return (published or flask.request.url_root).rstrip("/")
+
+
+def _url(file: Mapping[str, Any]) -> Optional[str]:
+    """Returns the address of the best replica that a browser can fetch."""
+    return next(filter(None, (markup.link(pfn.address(one["pfn"])) for one in file["replicas"])), None)
+
+
+def _section(keys: RecordKeys, names: tuple[str, ...]) -> list[Paragraph]:
+    """Returns a text of the document. The portal's texts end with a list of links."""
+    links = next((one.get("links") for one in keys.values(*names) if isinstance(one, dict)), None)
+    phrases = filter(None, map(_linked, links[:LINES_MAX] if isinstance(links, list) else []))
+    return [*keys.paragraphs(*names), *(Paragraph("text", (phrase,)) for phrase in phrases)]
+
+
+def _linked(link: Any) -> Optional[Phrase]:
+    said = RecordKeys(link, None)
+    text, url, number = said.line("description", "title"), said.line("url"), said.line("recid")
+    if number:
+        return Phrase(text or f"Record {number}", search_link(text=number))
+    return Phrase(text or url, markup.link(url)) if text or url else None
+
+
+def _commands(server: str, record: Mapping[str, Any], rows: list[dict[str, Any]]) -> dict[str, str]:
+    """Returns what a reader can paste into a shell or into Python, by what it does."""
+    where = ["--from", server, f"{record['scope']}:{record['name']}"]
+    commands = {
+        "Download and check the files": shlex.join(["nsync", "download", *where]),
+        "List their addresses, for ROOT or coffea": shlex.join(["nsync", "files", *where]),
+    }
+    for file in [one for one in rows if one["name"].endswith(".root") and one["replicas"]][:1]:
+        path = f"nsync://{file['scope']}:{file['name']}"
+        lines = ["import os, uproot", f"os.environ['NSYNC_FROM'] = {server!r}", f"uproot.open({path!r})"]
+        commands["Read a file in Python, without a download"] = "\n".join(lines)
+    return commands if rows else {}

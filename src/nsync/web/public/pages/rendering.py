@@ -1,0 +1,59 @@
+"""Fills the templates. Jinja escapes each value, and no template marks one as safe."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+from collections.abc import Mapping
+from importlib.resources import files
+from typing import Any
+from urllib.parse import urlencode
+
+import flask
+import jinja2
+from markupsafe import Markup
+
+from nsync import wording
+from nsync.records import doi, formulas
+
+_STYLE = files("nsync.web.public.pages").joinpath("style.css").read_text(encoding="utf-8")
+"""Holds the style. It is in each page, so that a page costs a reader one request."""
+_STYLE_HASH = base64.b64encode(hashlib.sha256(_STYLE.encode()).digest()).decode()
+HEADERS = {
+    "Content-Security-Policy": f"default-src 'none'; style-src 'sha256-{_STYLE_HASH}'; img-src data:;"
+    " form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
+    "Referrer-Policy": "no-referrer",
+}
+"""Forbids scripts, and all that would be loaded. The page has the origin of Rucio's server."""
+
+
+def search_link(**args: str) -> str:
+    """Returns the link to a search. Links are relative, so they hold below any prefix."""
+    return f"./?{urlencode({key: value for key, value in args.items() if value})}".rstrip("?")
+
+
+def page_link(did: Mapping[str, Any], **args: str) -> str:
+    """Returns the link to the page of a DID."""
+    return f"page?{urlencode({'scope': did['scope'], 'name': did['name'], **args}, safe='/')}"
+
+
+def _counted(count: int, noun: str) -> str:
+    return f"{count:,} {noun}{'' if count == 1 else 's'}".replace(",", "\u202f")
+
+
+_TEMPLATES = jinja2.Environment(
+    loader=jinja2.PackageLoader("nsync.web.public.pages", "templates"),
+    autoescape=True,
+    undefined=jinja2.StrictUndefined,
+    trim_blocks=True,
+    lstrip_blocks=True,
+    auto_reload=False,
+)
+_TEMPLATES.filters.update(size=wording.size, counted=_counted, doi_url=doi.url, pieces=formulas.split)
+_TEMPLATES.globals.update(search_link=search_link, page_link=page_link, style=Markup(_STYLE))  # noqa: S704 - our file
+
+
+def render(template: str, status: int = 200, **values: Any) -> flask.Response:
+    """Returns a page."""
+    text = _TEMPLATES.get_template(template).render(values)
+    return flask.Response(text.encode(errors="replace"), status, HEADERS, content_type="text/html; charset=utf-8")

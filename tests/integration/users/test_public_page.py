@@ -1,0 +1,236 @@
+"""Tests the page for readers in a real browser, below a prefix that the server does not know.
+
+With NSYNC_PICTURE=docs/user/public_page.png, the picture for the manual is made too.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import threading
+from collections.abc import Iterator
+from contextlib import closing
+from typing import Any
+from urllib.parse import unquote, urlencode
+
+import extruct
+import pytest
+from flask.testing import FlaskClient
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from playwright.sync_api import Browser, Page, Route, expect, sync_playwright
+from werkzeug.serving import make_server
+
+from nsync.web.limits import turns
+from nsync.web.limits.options import ServerLimits
+from nsync.web.limits.shares import READERS, GuestName, ThreadShares
+from nsync.web.public import records
+from tests.support.databases.instances import Instance
+from tests.support.plugins import left_out
+from tests.support.plugins.repetitions import times
+from tests.support.web.described_records import DOCUMENT, DOCUMENTS, DOI, TEXTS, record
+from tests.support.web.described_site import HOSTILE, ODD_FILES, ODD_NAME, PLAIN, SCOPE, SERIES, SERVER, publish_address
+from tests.support.web.described_site import cms as cms
+from tests.support.web.guest_server import serving
+
+PREFIX = "/some/prefix"
+PICTURE = os.environ.get("NSYNC_PICTURE")
+TITLE = DOCUMENT["title"]
+
+
+@pytest.fixture(scope="module")
+def client(cms: Instance) -> Iterator[FlaskClient]:
+    publish_address(cms)
+    with serving(cms) as made:
+        yield made
+
+
+@pytest.fixture(scope="module")
+def browser() -> Iterator[Browser]:
+    program = left_out.program("chromium", "chromium")
+    with sync_playwright() as playwright, closing(playwright.chromium.launch(executable_path=program)) as started:
+        yield started
+
+
+@pytest.fixture(scope="module")
+def home(client: FlaskClient) -> Iterator[str]:
+    """Provides the address of the search behind a proxy, which serves only PREFIX and hides it."""
+
+    def proxy(environ: dict[str, Any], start_response: Any) -> Any:
+        path = environ["PATH_INFO"].removeprefix(PREFIX) if environ["PATH_INFO"].startswith(PREFIX) else "/none"
+        return client.application({**environ, "PATH_INFO": path}, start_response)
+
+    http = make_server("127.0.0.1", 0, proxy, threaded=True)
+    thread = threading.Thread(target=http.serve_forever, args=(0.02,))
+    thread.start()
+    yield f"http://127.0.0.1:{http.port}{PREFIX}/nsync/public/"
+    http.shutdown()
+    thread.join()
+    http.server_close()
+
+
+@pytest.fixture
+def page(browser: Browser, home: str) -> Iterator[Page]:
+    """Provides a page of a phone. It fails the test if it opens a dialog, breaks its own policy, or
+    asks for anything but a page of nsync."""
+    wrong: list[str] = []
+
+    def check(route: Route) -> None:
+        if route.request.url.startswith(home) and route.request.is_navigation_request():
+            return route.continue_()
+        wrong.append(route.request.url)
+        return route.abort()
+
+    with closing(browser.new_context(viewport={"width": 375, "height": 740}, base_url=home)) as context:
+        context.route("**/*", check)
+        page = context.new_page()
+        page.on("dialog", lambda dialog: (wrong.append(dialog.message), dialog.dismiss()))
+        page.on("console", lambda said: wrong.append(said.text) if "Content Security" in said.text else None)
+        yield page
+    assert wrong == []
+
+
+def path_of(name: str, **args: str) -> str:
+    return f"/nsync/public/page?{urlencode({'scope': SCOPE, 'name': name, **args})}"
+
+
+def found(page: Page, **args: str) -> list[str]:
+    page.goto(f"./?{urlencode(args)}")
+    return page.locator(".results h3").all_inner_texts()
+
+
+def test_a_keyboard_is_enough_to_find_and_cite_a_record(page: Page) -> None:
+    page.goto("./")
+    page.keyboard.press("Tab")
+    expect(page.get_by_role("link", name="Skip to the content")).to_be_in_viewport()
+    assert page.evaluate("getComputedStyle(document.activeElement).outlineStyle") == "solid"
+    page.keyboard.press("Enter")
+    page.keyboard.press("Tab")
+    expect(page.get_by_label("Words, DOI or record id")).to_be_focused()
+    page.keyboard.type("double MU 2012\n")
+    expect(page.locator(".results h3")).to_have_text([TITLE])
+    for key in ("Tab", "Enter", *["Tab"] * 4, "Enter"):  # skip, both fields, the button, the result
+        page.keyboard.press(key)
+    expect(page.get_by_role("heading", level=1)).to_have_text(TITLE)
+    expect(page.get_by_role("link", name="CC0-1.0")).to_be_visible()
+    expect(page.locator(".copies li").first).to_have_text("CMS_DISK at cms, all files")
+    expect(page.locator(".prose li")).to_contain_text(["|η| < 2.4", "validated runs"])
+    expect(page.get_by_role("link", name="Record 1002")).to_have_attribute("href", "./?text=1002")
+    expect(page.locator(".prose p").first).to_contain_text("measurements of Z → μ+μ−.")
+    page.locator("#cite summary").press("Enter")
+    expect(page.locator("#cite pre")).to_be_visible()
+    expect(page.locator("#cite pre")).to_contain_text(f"@misc{{{DOI},")
+    if PICTURE:
+        page.set_viewport_size({"width": 1060, "height": 800})
+        page.goto("../.." + path_of(PLAIN))
+        page.screenshot(path=PICTURE, full_page=True)
+
+
+def test_the_one_field_takes_a_doi_an_id_and_a_did(page: Page) -> None:
+    assert found(page, text=f" https://doi.org/{DOI.lower()} ") == found(page, text=f"{SCOPE}:Double*") == [TITLE]
+    assert found(page, text="6004") == [TITLE, "Series, part 6004"]
+    assert found(page, filters="collision_information.energy=8TeV") == [TITLE]
+    assert found(page, text="muon", filters="collision_information.energy=7TeV") == []
+    page.get_by_role("link", name="Search without the filter").click()
+    expect(page.locator(".results h3")).to_have_text([TITLE])
+    page.goto(f"page?doi=doi:{DOI}")
+    expect(page.get_by_role("heading", level=1)).to_have_text(TITLE)
+
+
+def test_the_pages_of_a_search_have_each_record_once(page: Page) -> None:
+    first = found(page, text="series")
+    page.get_by_role("link", name="Next page").click()
+    expect(page.get_by_role("link", name="First page")).to_be_visible()
+    both = first + page.locator(".results h3").all_inner_texts()
+    assert sorted(both) == [f"Series, part {6000 + number}" for number in range(SERIES)]
+
+
+def test_hostile_texts_stay_text_and_fit_a_phone(page: Page) -> None:
+    assert found(page, text=HOSTILE, filters="") == [HOSTILE]
+    expect(page.get_by_role("searchbox")).to_have_value(HOSTILE)
+    assert page.evaluate("document.documentElement.scrollWidth") == 375
+    page.locator(".results a").click()
+    expect(page.get_by_role("heading", level=1)).to_have_text(HOSTILE)
+    assert page.title().startswith(HOSTILE) and page.locator("img, b, script:not([type$=json])").count() == 0
+    assert page.evaluate("[...new Set([...document.links].map(link => link.protocol))].sort()") == ["http:", "https:"]
+    expect(page.locator(".all-authors")).to_be_hidden()
+    page.evaluate("document.querySelectorAll('details').forEach(one => one.open = true)")
+    assert page.locator(".all-authors li").count() == 300
+    assert page.evaluate("document.documentElement.scrollWidth") == 375
+    assert json.loads(page.locator("script").text_content() or "")["name"] == HOSTILE
+    command = page.locator("#fetch pre").first.inner_text()
+    said = subprocess.run(["sh", "-c", f"printf '%s\\n' {command}"], capture_output=True, text=True, check=True)
+    assert said.stdout.splitlines() == ["nsync", "download", "--from", SERVER, f"{SCOPE}:{ODD_NAME}"]
+
+
+def test_each_file_is_listed_with_a_link_or_a_reason(page: Page) -> None:
+    page.goto("../.." + path_of(ODD_NAME))
+    rows = page.locator("#files tbody td:first-child")
+    first = rows.all_inner_texts()
+    link = rows.first.get_by_role("link").get_attribute("href") or ""
+    assert link.startswith("https://disk.example.org:443/") and unquote(link).endswith("/a#?%.root") and "#" not in link
+    expect(rows).to_contain_text(["root://xrootd.example.org", "only on tape", "no public copy"])
+    expect(page.locator(".copies li")).to_contain_text(["51 of 54 files", "1 of 54 files, on tape"])
+    page.get_by_role("link", name="Next page").click()
+    expect(page.get_by_role("link", name="First page")).to_be_visible()
+    assert [text.split("\n")[0] for text in first + rows.all_inner_texts()] == list(ODD_FILES)
+
+
+def test_search_engines_read_a_dataset(client: FlaskClient) -> None:
+    (plain,), (hostile,), of_file = (
+        extruct.extract(client.get(path_of(name)).text, syntaxes=["json-ld"])["json-ld"]
+        for name in (PLAIN, ODD_NAME, "muons_1.root")
+    )
+    assert (plain["@type"], plain["name"], plain["identifier"][0]) == ("Dataset", TITLE, f"https://doi.org/{DOI}")
+    assert plain["creator"] == [{"@type": "Organization", "name": "CMS Collaboration"}]
+    assert plain["url"] == SERVER + path_of(PLAIN) and len(plain["distribution"]) == 3
+    assert (hostile["name"], hostile["keywords"], of_file) == (HOSTILE, [HOSTILE], [])
+
+
+def test_a_file_has_the_citation_of_its_record(client: FlaskClient) -> None:
+    assert f"CMS Collaboration (2017). {TITLE}." in client.get(path_of("muons_1.root")).text
+    assert client.get(path_of("muons_1.root", cite="datacite")).json["doi"] == DOI
+    assert client.get(path_of(PLAIN, cite="bibtex")).text.startswith(f"@misc{{{DOI},")
+
+
+def test_an_incomplete_record_says_so(client: FlaskClient) -> None:
+    assert ["is incomplete here" in client.get(path_of(name)).text for name in ("all", PLAIN)] == [True, False]
+
+
+@pytest.mark.parametrize(
+    ("path", "status", "said"),
+    [
+        *((path_of(name), 404, "no such public record") for name in ("withdrawn", "private", "<b>")),
+        ("/nsync/public/page?doi=10.5072/none", 404, "has the DOI 10.5072/none"),
+        ("/nsync/public/page", 400, "scope and name"),
+        (path_of(PLAIN, cite="ris"), 400, "bibtex or datacite"),
+        ("/nsync/public/?text=muon&filters=energy", 400, 'value="energy"'),
+        ("/nsync/public/?text=wrong", 200, "No public record matches"),
+    ],
+)
+def test_a_failure_is_a_page_with_its_cause(client: FlaskClient, path: str, status: int, said: str) -> None:
+    answer = client.get(path)
+    assert (answer.status_code, answer.mimetype, said in answer.text) == (status, "text/html", True), answer.text
+    assert "default-src 'none'" in answer.headers["Content-Security-Policy"] and "<b>" not in answer.text
+
+
+def test_too_many_requests_get_a_page(page: Page, monkeypatch: pytest.MonkeyPatch) -> None:
+    full = ThreadShares(ServerLimits(4, 1000, 2, 1000, 1))
+    full.enter(GuestName(READERS, "another"), 0, can_wait=False)
+    monkeypatch.setattr(turns, "shares", lambda: full)
+    answer = page.goto("./?text=muon")
+    assert answer is not None and (answer.status, "retry-after" in answer.headers) == (429, True)
+    expect(page.get_by_role("alert")).to_contain_text("load this page again")
+    expect(page.get_by_role("searchbox")).to_have_value("muon")
+
+
+@settings(max_examples=times(10, 500))
+@given(DOCUMENTS, st.sampled_from(["text", "filters", "after"]), TEXTS)
+def test_any_document_and_any_input_give_a_page(client: FlaskClient, document: object, key: str, text: str) -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(records, "record", lambda *_: record(document, name=PLAIN))
+        answer = client.get(path_of(PLAIN))
+    assert answer.status_code == 200 and answer.text.count("<script") == 1
+    answer = client.get("/nsync/public/", query_string={key: text.encode(errors="replace")})
+    assert answer.status_code in (200, 400) and answer.mimetype == "text/html" and "<script" not in answer.text
