@@ -18,7 +18,7 @@ from nsync.client.reader import known_members
 from nsync.client.reader.addresses import base_urls
 from nsync.client.reader.members import Members, ReaderWaits
 from nsync.errors import ProtocolError, TransportError
-from nsync.testbed import federation, layout
+from tests.support.plugins import left_out
 from tests.support.web.made_up_members import (  # noqa: F401 - a fixture
     MadeUpFederation,
     MadeUpServer,
@@ -198,7 +198,7 @@ def test_a_home_that_cannot_be_written_does_no_harm(bed: MadeUpFederation, monke
 
 def test_a_member_that_hangs_is_left(bed: MadeUpFederation, caplog: Any) -> None:
     ended = threading.Event()
-    bed.cms.fault = lambda route, asked: None if route == "instances" or ended.wait() else None
+    bed.cms.fault = lambda route, asked: route == "record" and not ended.wait()
     with closing(Members([bed.cms.url], ReaderWaits(answer_s=0.5))) as asking:
         try:
             assert asking.ask("record", QUERY)["length"] == 5
@@ -258,10 +258,9 @@ def test_no_password_of_netrc_is_sent(bed: MadeUpFederation) -> None:
 
 
 def test_tls_is_verified_and_never_given_up(bed: MadeUpFederation, tmp_path: Path, monkeypatch: Any) -> None:
-    (owner,) = layout.plan(tmp_path, 1).instances
-    federation.files(owner).directory.mkdir(parents=True)
-    federation.make_certificates(owner)
-    certificate = federation.client_certificate(owner)
+    openssl, certificate = left_out.program("openssl", "openssl"), tmp_path / "both.pem"
+    making = "req -x509 -newkey ed25519 -nodes -subj /CN=dune -addext subjectAltName=IP:127.0.0.1 -keyout - -out -"
+    certificate.write_bytes(subprocess.run([openssl, *making.split()], check=True, capture_output=True).stdout)
     secure = MadeUpServer("dune", list(bed), certificate)
     secure.records, secure.files = bed.cms.records, bed.cms.files
     for name in ("REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "X509_CERT_DIR"):
@@ -273,10 +272,12 @@ def test_tls_is_verified_and_never_given_up(bed: MadeUpFederation, tmp_path: Pat
             names(bed.cms.url.removeprefix("http://"))
         monkeypatch.setenv("REQUESTS_CA_BUNDLE", str(certificate))
         assert names(secure.url) == NAMES
+        with pytest.raises(TransportError, match="has a certificate for another name"):
+            names(secure.url.replace("127.0.0.1", "localhost"))
         monkeypatch.delenv("REQUESTS_CA_BUNDLE")
         (tmp_path / "grid").mkdir()
         (tmp_path / "grid/authority.pem").write_bytes(certificate.read_bytes())
-        subprocess.run(["openssl", "rehash", tmp_path / "grid"], check=True, capture_output=True)
+        subprocess.run([openssl, "rehash", tmp_path / "grid"], check=True, capture_output=True)
         monkeypatch.setenv("X509_CERT_DIR", str(tmp_path / "grid"))
         assert names(secure.url) == NAMES
         secure.fault = lambda route, asked: Said(302, headers={"Location": bed.cms.url}) if route == "files" else None

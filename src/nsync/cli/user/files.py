@@ -115,11 +115,11 @@ class AddressListing:
 
     def _address(self, file: Json, replicas: Sequence[Json]) -> Optional[str]:
         addresses = [one["address"] for one in replicas]
-        for choice in self._schemes or [None]:
+        for choice in self._schemes or [""]:
             if choice == "nsync":
                 fitting = [f"nsync://{did_of(file)}"] if addresses else []
             else:
-                fitting = [one for one in addresses if scheme_of(one) in SCHEMES.get(choice or "", self._usual)]
+                fitting = [one for one in addresses if scheme_of(one) in SCHEMES.get(choice, self._usual)]
             if best := next(filter(str.isprintable, fitting), None):  # a line break would make two lines
                 return best
         offered = ", ".join(dict.fromkeys(scheme_of(one) if one.isprintable() else "unprintable" for one in addresses))

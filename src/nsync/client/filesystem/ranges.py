@@ -24,7 +24,7 @@ NOTES_MAX = 10_000
 
 log = logging.getLogger("nsync.client")
 
-Place = tuple[str, str]
+RsePfn = tuple[str, str]
 """Stands for the RSE and the PFN of a replica."""
 
 
@@ -33,11 +33,11 @@ class RangeReader:
 
     def __init__(self, storage: StorageClient, again: Callable[[KnownFile], KnownFile]) -> None:
         self._storage, self._again = storage, again
-        self._works: dict[Place, bool] = {}
+        self._works: dict[RsePfn, bool] = {}
 
     def part(self, file: KnownFile, start: int, end: int) -> bytes:
         """Returns a range that lies within a file. Raises OSError if no replica gives it."""
-        failures: dict[Place, str] = {}
+        failures: dict[RsePfn, str] = {}
         chunks = []
         for place in self._places(file, failures):
             try:
@@ -55,7 +55,7 @@ class RangeReader:
     def whole(self, file: KnownFile, target: IO[bytes], report: Callable[[int], object] = lambda count: None) -> None:
         """Writes a file into an empty `target`, which can seek. `report` gets its size so far.
         Raises OSError if no replica has the right bytes."""
-        failures: dict[Place, str] = {}
+        failures: dict[RsePfn, str] = {}
         for place in self._places(file, failures):
             try:
                 return self._copy(file, place, target, report)
@@ -65,7 +65,7 @@ class RangeReader:
                 target.truncate()
         raise _unreadable(file, failures)
 
-    def _places(self, file: KnownFile, failures: dict[Place, str]) -> Iterator[Place]:
+    def _places(self, file: KnownFile, failures: dict[RsePfn, str]) -> Iterator[RsePfn]:
         """Yields the replicas until none is left, then those that the file has got meanwhile. One
         that has failed before comes last."""
         for place in self._candidates(file):
@@ -76,18 +76,18 @@ class RangeReader:
             yield place
             self._note(place, False)
 
-    def _candidates(self, file: KnownFile) -> Iterator[Place]:
+    def _candidates(self, file: KnownFile) -> Iterator[RsePfn]:
         yield from sorted(file.replicas, key=lambda place: not self._works.get(place, True))
         with suppress(TransportError):
             yield from self._again(file).replicas
 
-    def _check_size(self, file: KnownFile, place: Place) -> None:
+    def _check_size(self, file: KnownFile, place: RsePfn) -> None:
         if not self._works.get(place):
             if (last := sum(map(len, self._chunks(place, file.size - 1, file.size + 1)))) != 1:
                 raise _wrong_size(file, place, is_longer=last > 1)
             self._note(place, True)
 
-    def _copy(self, file: KnownFile, place: Place, target: IO[bytes], report: Callable[[int], object]) -> None:
+    def _copy(self, file: KnownFile, place: RsePfn, target: IO[bytes], report: Callable[[int], object]) -> None:
         count, adler32, md5 = 0, zlib.adler32(b""), hashlib.md5(usedforsecurity=False)
         for chunk in self._chunks(place, 0, file.size + 1):
             target.write(chunk)
@@ -102,19 +102,19 @@ class RangeReader:
         if right and found != right.lower():
             raise ReplicaFailed(f"{place[0]}: it is damaged: its checksum is {found}, and should be {right}")
 
-    def _chunks(self, place: Place, start: int, end: int) -> Iterator[bytes]:
+    def _chunks(self, place: RsePfn, start: int, end: int) -> Iterator[bytes]:
         with closing(self._storage.read({"rse": place[0], "pfn": place[1]}, start, end)) as chunks:
             yield from chunks
 
-    def _note(self, place: Place, works: bool) -> None:
+    def _note(self, place: RsePfn, works: bool) -> None:
         if len(self._works) >= NOTES_MAX:
             self._works = {}
         self._works[place] = works
 
 
-def _wrong_size(file: KnownFile, place: Place, is_longer: bool) -> ReplicaFailed:
+def _wrong_size(file: KnownFile, place: RsePfn, is_longer: bool) -> ReplicaFailed:
     return ReplicaFailed(f"{place[0]}: it is damaged: it has {'more' if is_longer else 'fewer'} than {file.size} bytes")
 
 
-def _unreadable(file: KnownFile, failures: dict[Place, str]) -> OSError:
+def _unreadable(file: KnownFile, failures: dict[RsePfn, str]) -> OSError:
     return OSError(errno.EIO, printable(f"{file.did} cannot be read: {'; '.join(failures.values()) or file.problem}"))

@@ -33,7 +33,7 @@ RANGES_AT_ONCE = 8
 log = logging.getLogger("nsync.client")
 
 
-class _Connected(NamedTuple):
+class _PerProcess(NamedTuple):
     """Holds what all file systems of one process with the same options share. uproot makes one for
     each file, and fsspec would keep one for each thread."""
 
@@ -43,7 +43,7 @@ class _Connected(NamedTuple):
     ranges: RangeReader
 
 
-_connected: dict[tuple[int, Optional[str], bool], _Connected] = {}
+_connected: dict[tuple[int, Optional[str], bool], _PerProcess] = {}
 
 
 class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has no types
@@ -197,7 +197,7 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
     # ---- asking
 
     @property
-    def _shared(self) -> _Connected:
+    def _shared(self) -> _PerProcess:
         key = (os.getpid(), self.url, self.allow_suspended)  # a child must not use its parent's connections
         return _connected.get(key) or _connected.setdefault(key, _connect(self.url, self.allow_suspended))
 
@@ -221,11 +221,11 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
             return None
 
 
-def _connect(url: Optional[str], allow_suspended: bool) -> _Connected:
+def _connect(url: Optional[str], allow_suspended: bool) -> _PerProcess:
     reader = Reader(url)
     storage = StorageClient(_tokens()) if reader.url is None else StorageClient(member=reader.url.split(",")[0])
     lookup = PathLookup(reader, allow_suspended)
-    return _Connected(reader, storage, lookup, RangeReader(storage, lookup.again))
+    return _PerProcess(reader, storage, lookup, RangeReader(storage, lookup.again))
 
 
 def _tokens() -> Callable[[str], Optional[str]]:

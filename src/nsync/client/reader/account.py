@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from typing import Any, Optional
+from typing import Optional
 from urllib.parse import quote
 
 from rucio.common.exception import (
@@ -17,7 +17,7 @@ from rucio.common.exception import (
     DataIdentifierNotFound,
     DIDFilterSyntaxError,
     InvalidObject,
-    OpenDataDataIdentifierNotFound,
+    RucioException,
     UnsupportedOperation,
 )
 
@@ -106,12 +106,15 @@ class AccountSource:
 
     def _from_rucio(self, did: str) -> Json:
         columns: Json = next(self._client.get_metadata(**named(did)))
-        files, opened = self._listed_files(did), self._opendata(did)
+        files, opened, suspended = self._listed_files(did), self._as_open_data(did), self._all_suspended()
+        inside = {f"{scope}:{name}" for scope, name, _, _ in files} if suspended else set()
+        if suspended and columns["did_type"] == "CONTAINER":
+            inside |= self._collections_in(did)
         return {
             **dict.fromkeys(shapes.RECORD),
             **named(did),
             "did_type": columns["did_type"],
-            "state": opened.get("state") if opened.get("state") in ("PUBLIC", "SUSPENDED") else None,
+            "state": "SUSPENDED" if did in suspended else "PUBLIC" if opened.get("state") == "PUBLIC" else None,
             "doi": opened.get("doi"),
             "record_id": opened.get("record_id"),
             "length": len(files),
@@ -120,16 +123,32 @@ class AccountSource:
             "metadata": {key: value for key, value in columns.items() if value is not None},
             "copies": [],
             "within": [],
-            "suspended": [],
+            "suspended": list(map(named, sorted(suspended & inside - {did}))),
         }
 
-    def _opendata(self, did: str) -> Json:
-        """Returns what Rucio knows of a DID as open data. A server may lack this path, and one of
-        release 0.2.0 refuses it to guests."""
+    def _collections_in(self, container: str) -> set[str]:
+        found, waiting = set(), [container]
+        while waiting:
+            for child in self.content(waiting.pop()):
+                if child["did_type"] == "CONTAINER" and did_of(child) not in found:
+                    waiting.append(did_of(child))
+                found.add(did_of(child))
+        return found
+
+    def _all_suspended(self) -> set[str]:
+        """Returns the SUSPENDED DIDs of this Rucio. A server may lack this path, and refuses it to
+        guests."""
+        with suppress(ConfigError, AccessDenied):
+            answer = self._client._read(f"{self._client.host}/opendata/dids", {"state": "SUSPENDED"})
+            return set(map(did_of, answer.json()["dids"]))
+        return set()
+
+    def _as_open_data(self, did: str) -> Json:
+        """Returns the document, DOI and record id of a DID, if it has them and Rucio tells them. It
+        does not for a name with slashes."""
         path = "/".join(quote(part, safe="") for part in did.split(":", 1))
-        asked: Any = {"meta": 1, "doi": 1, "record_id": 1, "files": 0}
-        with suppress(ConfigError, AccessDenied, OpenDataDataIdentifierNotFound, DataIdentifierNotFound):
-            return dict(self._client._read(f"{self._client.host}/opendata/dids/{path}", asked).json())
+        with suppress(ConfigError, RucioException):
+            return dict(self._client._read(f"{self._client.host}/opendata/dids/{path}", {"meta": "1"}).json())
         return {}
 
 

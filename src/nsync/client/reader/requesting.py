@@ -18,6 +18,7 @@ from urllib.parse import urljoin
 
 import requests  # type: ignore[import-untyped]
 from requests.adapters import HTTPAdapter  # type: ignore[import-untyped]
+from urllib3.util.ssl_match_hostname import CertificateError  # type: ignore[import-untyped]
 
 from nsync import __version__
 from nsync.client.reader import shapes
@@ -115,6 +116,7 @@ class _VerifyingAdapter(HTTPAdapter):  # type: ignore[misc]  # requests has no t
     @cached_property
     def _context(self) -> ssl.SSLContext:
         context = ssl.create_default_context()
+        context.check_hostname = False  # urllib3 compares the name itself, also an IP address
         context.load_verify_locations(capath=os.environ.get("X509_CERT_DIR") or "/etc/grid-security/certificates")
         return context
 
@@ -195,6 +197,8 @@ def _cause(error: BaseException) -> str:
             f"has a certificate that is not trusted ({error.verify_message}); if its authority is missing here, set"
             " REQUESTS_CA_BUNDLE to its file, or X509_CERT_DIR to the folder of the grid's authorities"
         )
+    if isinstance(error, CertificateError):
+        return f"has a certificate for another name: {printable(str(error)[:SENTENCE_CHARS_MAX])}"
     if isinstance(error, ssl.SSLError) and error.library == "X509":
         return "cannot be verified, since the file in REQUESTS_CA_BUNDLE holds no certificate"
     if isinstance(error, ssl.SSLError):

@@ -1,0 +1,109 @@
+"""Tests that a `Reader` gives the same files with an account, as a guest and without either. The
+oracle knows a random world without nsync."""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+
+import pytest
+from rucio.common.config import get_config
+from rucio.db.sqla import models
+from sqlalchemy import update
+
+from nsync.client import DataNotFound, NsyncClient, Reader, WrongRequest
+from nsync.client.reader import did_of, suspension
+from tests.support.databases.instances import ROOT, Instance
+from tests.support.databases.rucio_postgres import PostgresInstance
+from tests.support.web.guest_server import guest_token, listening, serving
+from tests.support.web.public_world import OPEN, World
+
+TOKEN = "root-ddmlab-unknown-0123456789abcdef"
+WORLD = World(0)
+
+
+def text(did):
+    return f"{did.scope}:{did.name}"
+
+
+@pytest.fixture(scope="module")
+def url(template_database, postgres_server, rucio_on_postgres, tmp_path_factory):
+    cms = Instance(template_database, tmp_path_factory.mktemp("cms"), "cms", durable=False)
+    with postgres_server.database(template=rucio_on_postgres) as database:
+        WORLD.build(atlas := PostgresInstance(database, "atlas"), cms)
+        with atlas.session() as session:
+            session.execute(update(models.RSE).where(models.RSE.rse == "DISK").values(deleted=True))  # it has each file
+            session.add(models.Token(token=TOKEN, account=ROOT, expired_at=datetime.now() + timedelta(days=2)))
+        with serving(atlas), listening() as address:
+            yield address
+        atlas.close()
+    cms.close()
+
+
+@pytest.fixture
+def reader(request, url, tmp_path, monkeypatch):
+    """Provides a reader of the own user, or of whom the test names."""
+    who = getattr(request, "param", "user")
+    (tmp_path / "token").write_text(guest_token("cms", "atlas") if who == "guest" else TOKEN)
+    options = {"rucio_host": url, "auth_host": url, "auth_token_file_path": str(tmp_path / "token")}
+    for name, value in {**options, "account": "guest-cms" if who == "guest" else "root"}.items():
+        monkeypatch.setitem(get_config()["client"], name, value)
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+    monkeypatch.delenv("NSYNC_FROM", raising=False)
+    with Reader(url if who == "anonymous" else None) as made:
+        yield made
+
+
+def standing(rses):
+    """Returns the RSEs at which a file can be read, and else its problem."""
+    readable = {"SE", "OTHER", "SECRET"}.intersection(rses)
+    problems = [said for rse, said in (("DOWN", "storage-down"), ("TAPE", "tape"), ("BAD", "damaged")) if rse in rses]
+    return readable, None if readable else (*problems, "no-replica")[0]
+
+
+@pytest.mark.parametrize("reader", ["anonymous", "guest", "user"], indirect=True)
+def test_each_file_comes_with_its_replicas_or_its_true_problem(reader, request):
+    hidden, problems = set() if request.node.callspec.id == "user" else {"SECRET"}, set()
+    for did in (one for one in WORLD.records if not WORLD.is_cut(one)):
+        assert reader.resolve(WORLD.dids[did].doi.upper()) == reader.resolve(WORLD.dids[did].number) == [text(did)]
+        assert sorted(map(did_of, reader.content(text(did)))) == sorted(map(text, WORLD.content(did)))
+        files = list(reader.files(text(did), pytest.fail))
+        assert list(map(did_of, files)) == list(map(text, WORLD.files(did)))
+        for file, planned in zip(files, map(WORLD.dids.get, WORLD.files(did))):
+            assert ({one["rse"] for one in file["replicas"]}, file["problem"]) == standing({*planned.rses} - hidden)
+            assert file["bytes"] == planned.number and {one["instance"] for one in file["replicas"]} <= {"atlas"}
+            problems.add(file["problem"])
+    assert problems == {None, "storage-down", "tape", "damaged", "no-replica"}
+
+
+def all_below(did):
+    return {did}.union(*map(all_below, WORLD.dids[did].children))
+
+
+def test_an_account_reads_private_collections_and_learns_of_each_suspension(reader):
+    seen = set()
+    for did, planned in WORLD.dids.items():
+        if planned.did_type != "FILE" and planned.state not in ("PUBLIC", "WITHDRAWN"):
+            record, below = reader.record(text(did)), sorted(all_below(did))
+            files = [text(one) for one in below if WORLD.dids[one].did_type == "FILE"]
+            assert list(map(did_of, reader.files(record, str))) == files
+            is_suspended = any(WORLD.dids[one].state == "SUSPENDED" for one in below)
+            assert (suspension(record) is not None) == is_suspended, did
+            seen.add((planned.state, is_suspended))
+    assert {(None, True), (None, False), ("SUSPENDED", True)} <= seen
+
+
+@pytest.mark.parametrize("reader", ["anonymous", "guest", "user"], indirect=True)
+def test_a_pattern_finds_what_the_reader_may_see_and_mistakes_are_named(reader):
+    found = set(reader.resolve(f"{OPEN}:*"))
+    assert {text(did) for did in WORLD.records if did.scope == OPEN} <= found <= set(map(text, WORLD.dids))
+    for what in (f"{OPEN}:none", f"{OPEN}:none*", "none:none", "none:*", "10.5072/none", 9999):
+        with pytest.raises(DataNotFound, match=str(what).rstrip("*")):
+            reader.resolve(what)
+    with pytest.raises(WrongRequest, match="never"):
+        reader.search(filters="created_at>never")
+
+
+def test_a_request_that_the_web_server_finds_too_long_is_named(reader):
+    client = NsyncClient()
+    with client.session, pytest.raises(WrongRequest, match=r"^the request is too long for the server"):
+        client.list_dids("x" * 70_000)
