@@ -52,9 +52,7 @@ def cite(wanted: tuple[str, ...], form: str, url: Optional[str], json_: bool) ->
         if one.is_suspended:
             warn(f"{one.did} is SUSPENDED: its publisher has withdrawn it")
         if one.missing:
-            warn(
-                f"{one.did} has no {', '.join(one.missing)}; its curator can fill that in with 'rucio opendata did update'"
-            )
+            warn(f"{one.did} has no {', '.join(one.missing)}; only its curator can add that")
     if json_:
         as_json({"citations": list(map(_all_formats, citations))})
     else:

@@ -67,7 +67,7 @@ def show() -> flask.Response:
         me=view.me,
         record=record,
         sections={heading: found for heading, its in _SECTIONS.items() if (found := _section(keys, its))},
-        facts={label: found for label, its in _FACTS.items() if (found := keys.lines(*its))},
+        facts={label: said for label, its in _FACTS.items() if (said := keys.lines(*its))},
         files=rows,
         after=args.get("after", ""),
         next=listed["next"],

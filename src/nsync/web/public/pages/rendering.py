@@ -53,7 +53,7 @@ _TEMPLATES.filters.update(size=wording.size, counted=_counted, doi_url=doi.url, 
 _TEMPLATES.globals.update(search_link=search_link, page_link=page_link, style=Markup(_STYLE))  # noqa: S704 - our file
 
 
-def render(template: str, status: int = 200, **values: Any) -> flask.Response:
+def render(template: str, status: int = 200, /, **values: Any) -> flask.Response:
     """Returns a page."""
     text = _TEMPLATES.get_template(template).render(values)
     return flask.Response(text.encode(errors="replace"), status, HEADERS, content_type="text/html; charset=utf-8")
