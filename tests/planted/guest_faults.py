@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from nsync.client import NsyncClient, credentials, download, upload
+from nsync.client import NsyncClient, credentials, upload
 from nsync.core.charter.permissions import RecordedGrant
 from nsync.web import answers, routes, tokens, writes
 from nsync.web.limits import turns
@@ -79,10 +79,6 @@ def _to_every_storage(self: NsyncClient, rse: str) -> Any:
     return self.auth_token if credentials.is_for_storage(self.auth_token) else None
 
 
-def _prefers_with_the_token(self: Any, sources: Any) -> Any:
-    return download.DownloadClient(self.client).preferred_impl(sources)
-
-
 def _with_whole_paths(original: Callable[..., Any]) -> Callable[..., Any]:
     def send(settings: Any, files: Any, source_dir: str, **options: Any) -> Any:
         return original(settings, [{**one, "filename": f"{source_dir}/{one['filename']}"} for one in files], **options)
@@ -102,9 +98,6 @@ STORAGE_FAULTS = [
     Fault("own storage gets no token", function(credentials.is_for_storage, lambda token: False), HOME_TOKEN),
     Fault("foreign storage gets the home token", method(NsyncClient, "_storage_token", _to_every_storage), HOME_TOKEN),
     Fault("libraries find the home token", function(credentials.token_hidden, lambda _: nullcontext()), HOME_TOKEN),
-    Fault(
-        "a probe has the home token", method(download.Downloader, "preferred_impl", _prefers_with_the_token), NO_PROXY
-    ),
     Fault("foreign WebDAV needs a proxy", function(credentials.allow_anonymous, lambda *_: None), NO_PROXY),
     Fault(
         "after a login the home token is discovered",

@@ -18,6 +18,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 from nsync.client.citing import cite
+from nsync.client.download import Download, FileResult, FilesMissing, download_files
 from nsync.client.reader import DataNotFound, Reader, WrongRequest
 from nsync.records.bibtex import as_bibtex
 from nsync.records.citation import Citation, as_text
@@ -29,6 +30,9 @@ if TYPE_CHECKING:
 __all__ = [
     "Citation",
     "DataNotFound",
+    "Download",
+    "FileResult",
+    "FilesMissing",
     "Found",
     "NsyncClient",
     "Reader",
@@ -37,6 +41,7 @@ __all__ = [
     "as_datacite",
     "as_text",
     "cite",
+    "download_files",
 ]
 
 

@@ -1,45 +1,109 @@
-"""Gives DIDs the names under which they are stored in a directory (docs/user/downloading.md).
+"""Gives each file of a download a path of its own within one folder (docs/user/downloading.md).
 
-Rucio's download client makes paths of names. It drops a slash at the end, refuses a colon, and
-takes a name that begins with two slashes for an absolute path. So it sees only names without these.
+A file gets the first of these paths that no other file wants, and that is no folder of another:
+
+    in a collection                         asked for by itself
+    COLLECTION/NAME, as Rucio stores it     SCOPE/NAME
+    COLLECTION/WHOLE-NAME                   (Rucio keeps only the end of a name like /store/1/f)
+    COLLECTION/SCOPE/WHOLE-NAME             (only if a file of another scope is in the way)
+    COLLECTION/END~DIGEST                   SCOPE/END~DIGEST
+
+Any member can have written the names. So what has a meaning in a path is percent-encoded.
 """
 
 from __future__ import annotations
 
+import hashlib
 import re
-from pathlib import PurePosixPath
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from typing import NamedTuple, Optional
 
-from rucio.common.exception import InputValidationError
+from nsync.errors import NsyncError
 
-_UNFIT = re.compile(r":|(?<=/)/|/\Z")
+FOLDER_BYTES_MAX = 255
+"""Limits the name of a folder, as file systems do."""
+FILE_BYTES_MAX = FOLDER_BYTES_MAX - len(".part")
+"""Limits the name of a file, so that its part has a name too."""
+DIGEST_CHARS = 16
+"""Sets the length of the digest that keeps names apart: 64 bits, for millions of files."""
+SUFFIX_CHARS_MAX = 10
+"""Limits the suffix that stays at the end of a name with a digest, such as `.root`."""
 
-
-class LocalNames:
-    """Translates between the names of DIDs and those in a directory."""
-
-    def __init__(self) -> None:
-        self._real: dict[str, str] = {}
-
-    def local(self, did: str, keeps_path: bool = False) -> str:
-        """Returns SCOPE:NAME with the local name. Raises InputValidationError.
-
-        Of a file in a collection whose name begins with a slash, Rucio keeps only the last part,
-        unless it `keeps_path`.
-        """
-        scope, colon, name = did.partition(":")
-        check_path(name)
-        name = _UNFIT.sub(lambda found: f"%{ord(found[0]):X}", name)
-        local = f"{scope}{colon}{name.removeprefix('/') if keeps_path else name}"
-        if self._real.setdefault(local, did) != did:
-            raise InputValidationError(f"{did} and {self._real[local]} would be the same file; download them apart")
-        return local
-
-    def real(self, scope: str, name: str) -> str:
-        """Returns the name in Rucio for a local name."""
-        return self._real.get(f"{scope}:{name}", f"{scope}:{name}").partition(":")[2]
+_UNFIT = re.compile(r"[:\\]|(?<=/)/|/\Z|(?<![^/])\.\.(?![^/])|(?<![^/])\.\Z")
+_AS_RUCIO, _WHOLE, _IN_SCOPE, _DIGESTED = range(4)
 
 
-def check_path(name: str) -> None:
-    """Raises InputValidationError if a file with this name could be written somewhere else."""
-    if ".." in PurePosixPath(name).parts or "\\" in name or not name.isprintable():
-        raise InputValidationError(f"{name!r} is no name for a file in a directory; it is not downloaded")
+class WantedFile(NamedTuple):
+    """Names a file, and the collection for which it is fetched. That is None for a file that was
+    asked for by itself."""
+
+    did: str
+    collection: Optional[str]
+
+
+def local_paths(files: Sequence[WantedFile], fold: Callable[[str], str] = str) -> list[str]:
+    """Returns a relative path for each file. Only equal DIDs get equal paths, and their order does
+    not matter. `fold` makes paths equal that the file system takes for one."""
+    levels = bytearray(len(files))
+    paths = [_path(file, _AS_RUCIO) for file in files]
+    while clashes := list(_clashes(files, [fold(path) for path in paths])):
+        moved = {at: is_other_scope for at, is_other_scope in clashes if levels[at] < _DIGESTED}
+        if not moved:
+            raise NsyncError(f"{files[clashes[0][0]].did!r} finds no path of its own; download it into another folder")
+        for at, is_other_scope in moved.items():
+            levels[at] += 2 if levels[at] == _WHOLE and not is_other_scope else 1
+            paths[at] = _path(files[at], levels[at])
+    return paths
+
+
+def with_digest(name: str, of: str, bytes_max: int = FILE_BYTES_MAX) -> str:
+    """Returns a name with the digest of a text before its suffix, shortened if it must be."""
+    stem, dot, suffix = name.rpartition(".")
+    stem, suffix = (stem, dot + suffix) if stem and len(suffix) <= SUFFIX_CHARS_MAX else (name, "")
+    end = f"~{hashlib.sha256(of.encode(errors='surrogatepass')).hexdigest()[:DIGEST_CHARS]}{suffix}"
+    return stem.encode()[: bytes_max - len(end.encode())].decode(errors="ignore") + end
+
+
+def _clashes(files: Sequence[WantedFile], paths: Sequence[str]) -> Iterator[tuple[int, bool]]:
+    """Yields the index of each file that must move, and whether one of another scope is in its way.
+    Of a file and a folder, the file moves."""
+    first: dict[str, str] = {}
+    scopes: dict[str, set[str]] = defaultdict(set)
+    for file, path in zip(files, paths):
+        if (other := first.setdefault(path, file.did)) != file.did:
+            scopes[path].update(did.partition(":")[0] for did in (other, file.did))
+    parents = {path.rpartition("/")[0] for path in paths}
+    folders = {parent[: slash.start()] for parent in parents for slash in re.finditer("/", f"{parent}/")}
+    return ((at, len(scopes.get(path, ())) > 1) for at, path in enumerate(paths) if path in scopes or path in folders)
+
+
+def _path(file: WantedFile, level: int) -> str:
+    scope, _, name = file.did.partition(":")
+    folder = _parts(scope if file.collection is None else file.collection.partition(":")[2])
+    if folder[0].startswith("."):  # it could be .ssh, if the download goes to the home directory
+        folder[0] = f"%2E{folder[0][1:]}"
+    *inner, last = _parts(name)
+    if level == _DIGESTED:
+        inner, last = [], with_digest(last, file.did)
+    elif file.collection is not None and level == _IN_SCOPE:
+        inner = [*_parts(scope), *inner]
+    elif file.collection is not None and level == _AS_RUCIO and name.startswith("/"):
+        inner = []
+    return "/".join([*(_short(one, FOLDER_BYTES_MAX) for one in (*folder, *inner)), _short(last, FILE_BYTES_MAX)])
+
+
+def _parts(name: str) -> list[str]:
+    """Returns the parts of a name. None of them is empty, `.` or `..`."""
+    fit = _UNFIT.sub(lambda found: _encoded(found[0]), name)
+    if not fit.isprintable():
+        fit = "".join(char if char.isprintable() else _encoded(char) for char in fit)
+    return [part for part in fit.removeprefix("/").split("/") if part != "."] if fit else ["%"]
+
+
+def _encoded(text: str) -> str:
+    return "".join(f"%{byte:02X}" for byte in text.encode(errors="surrogatepass"))
+
+
+def _short(name: str, bytes_max: int) -> str:
+    return name if len(name.encode()) <= bytes_max else with_digest(name, name, bytes_max)

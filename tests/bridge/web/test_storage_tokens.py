@@ -24,6 +24,7 @@ from rucio.core.account_limit import set_local_account_limit
 from rucio.core.rse import add_rse_attribute, get_rse_id
 
 from nsync.cli.user.login import log_in
+from nsync.client.download import account as account_sources
 from nsync.web import guests, tokens
 from nsync.web import login as web_login
 from nsync.web.storage import token_forms
@@ -89,7 +90,7 @@ def test_a_home_token_reaches_only_the_storage_of_its_organisation(
 def test_a_user_without_a_proxy_reads_foreign_storage_anonymously(
     template_database: Path, tmp_path: Path, monkeypatch: Patch
 ) -> None:
-    """With a preferred implementation, Rucio also connects before it downloads."""
+    """With a preferred implementation, it is Rucio's protocol that reads."""
     if Path(f"/tmp/x509up_u{os.geteuid()}").exists():
         pytest.skip("this user has a proxy, which Rucio would find")
     with running(template_database, tmp_path, monkeypatch) as site:
@@ -100,10 +101,10 @@ def test_a_user_without_a_proxy_reads_foreign_storage_anonymously(
         site.log_in(OIDC)
         monkeypatch.delenv("X509_USER_PROXY")
         monkeypatch.setattr(
-            downloadclient, "config_get", lambda *option: {("download", "preferred_impl"): "webdav"}[option]
+            account_sources, "config_get", lambda *option, **_: {("download", "preferred_impl"): "webdav"}[option]
         )
         assert site.download("f") == {"f": b"f"}
-        assert [(method, said) for method, _, said in site.dav.requests] == [("HEAD", ""), ("HEAD", ""), ("GET", "")]
+        assert [(method, said) for method, _, said in site.dav.requests] == [("HEAD", ""), ("GET", "")]
 
 
 def test_a_download_gives_no_storage_the_token_of_a_guest(

@@ -61,9 +61,11 @@ def webdav(directory: Path) -> Iterator[WebDav]:
     proxy, tls = federation.client_certificate(owner), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     tls.load_cert_chain(proxy)
     requests: list[tuple[str, str, str]] = []
+    transports: set[Any] = set()
 
     @web.middleware
     async def note(request: web.Request, handler: Any) -> Any:
+        transports.add(request.transport)
         requests.append((request.method, request.path, request.headers.get("Authorization", "")))
         return await handler(request)
 
@@ -79,7 +81,10 @@ def webdav(directory: Path) -> Iterator[WebDav]:
     finally:
         loop.call_soon_threadsafe(loop.stop)
         thread.join()
+        for transport in transports:  # one that a client keeps would wait for the end of TLS
+            transport.abort()
         loop.run_until_complete(runner.cleanup())
+        loop.run_until_complete(asyncio.sleep(0))
         loop.close()
 
 

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import rucio.client  # noqa: F401 - this import drops Rucio's configuration, so it comes before a test changes it
 from click.testing import CliRunner
 from dogpile.cache import make_region
 from rucio.common.config import get_config
@@ -71,7 +72,7 @@ class Site:
         with self.atlas.session() as session:
             replica.add_replicas(get_rse_id(rse, session=session), [described(name, content)], ROOT, session=session)
         for storage in () if is_lost else (self.dav, self.xrootd):
-            (storage.directory / rse / SCOPE).mkdir(parents=True, exist_ok=True)
+            (storage.directory / rse / SCOPE / name).parent.mkdir(parents=True, exist_ok=True)
             (storage.directory / rse / SCOPE / name).write_bytes(content)
 
     def upload(self, rse: str, name: str) -> None:

@@ -1,19 +1,83 @@
-"""Tests that no name of a file leads out of the directory of a download."""
+"""Tests that each file of a download gets a path of its own, and that none leaves the folder."""
 
 from __future__ import annotations
 
+import os
+from pathlib import Path, PurePosixPath
+from random import Random
+from tempfile import TemporaryDirectory
+from typing import Optional
+
 import pytest
-from rucio.common.exception import InputValidationError
+from hypothesis import given
+from hypothesis import strategies as st
 
-from nsync.client.local_names import check_path
+from nsync.client.local_names import WantedFile, local_paths
+
+PIECES = (
+    "a",
+    "A",
+    "b",
+    "s",
+    "/",
+    "/",
+    ".",
+    "..",
+    ":",
+    "%3A",
+    "%2F",
+    "\\",
+    "\0",
+    "\n",
+    "~",
+    ".part",
+    "é" * 130,
+    "x" * 250,
+)
+NAMES = st.lists(st.sampled_from(PIECES), max_size=5).map("".join) | st.text(max_size=8)
+DIDS = st.builds("{}:{}".format, st.sampled_from(("s", "a", "..", "/", ".", "", "/etc")), NAMES)
+FILES = st.lists(st.builds(WantedFile, DIDS, st.none() | st.just("s:a") | DIDS), min_size=1, max_size=12)
 
 
-@pytest.mark.parametrize("name", ["..", "../x", "a/../../x", "/store/../../etc/passwd", "a\\b", "a\nb", "\x1b[2J"])
-def test_a_name_that_leads_elsewhere_is_refused(name: str) -> None:
-    with pytest.raises(InputValidationError, match="not downloaded"):
-        check_path(name)
+@given(FILES, st.randoms())
+def test_any_names_are_written_apart_within_the_folder(files: list[WantedFile], rng: Random) -> None:
+    paths = local_paths(files)
+    with TemporaryDirectory() as directory:
+        folder = Path(os.path.realpath(directory))
+        for path in paths:
+            assert path.isprintable() and not path.startswith(".") and str(PurePosixPath(path)) == path
+            assert folder in Path(os.path.realpath(folder / path)).parents
+        for file, path in zip(files, paths):
+            (folder / path).parent.mkdir(parents=True, exist_ok=True)
+            (folder / path).write_bytes(ascii(file.did).encode())
+            assert len(os.fsencode(f"{PurePosixPath(path).name}.part")) <= 255
+        assert [(folder / path).read_text() for path in paths] == [ascii(file.did) for file in files]
+    shuffled = rng.sample(files, len(files))
+    assert dict(zip(shuffled, local_paths(shuffled))) == dict(zip(files, paths))
 
 
-@pytest.mark.parametrize("name", ["x", "a..b", "/store/data/x.root", "a/b"])
-def test_other_names_are_fine(name: str) -> None:
-    check_path(name)
+@pytest.mark.parametrize(
+    ("collection", "places"),
+    [
+        (None, {"s:f": "s/f", "s:/store/f": "s/store/f", "t:f": "t/f"}),
+        ("s:/a/b", {"s:f": "a/b/f", "s:MC/f": "a/b/MC/f", "s:/store/g": "a/b/g", "s:a..b": "a/b/a..b"}),
+        ("s:d", {"s:/1/f": "d/1/f", "s:/2/f": "d/2/f"}),
+        ("s:d", {"s:f": "d/s/f", "t:f": "d/t/f", "t:g": "d/g"}),
+        ("s:d", {"s:a": "d/a~", "s:a/b": "d/a/b"}),
+        ("s:..", {"s:../x": "%2E%2E/%2E%2E/x", "s:a\\b\n": "%2E%2E/a%5Cb%0A"}),
+        ("s:.ssh", {"s:.keep": "%2Essh/.keep"}),
+        ("s:d", {f"s:{'x' * 250}": f"d/{'x' * 250}", f"s:{'x' * 250}.root": f"d/{'x' * 228}~.root"}),
+    ],
+)
+def test_a_name_is_changed_only_as_far_as_it_must_be(collection: Optional[str], places: dict[str, str]) -> None:
+    paths = local_paths([WantedFile(did, collection) for did in places])
+    without_digests = [
+        f"{start}~{end[16:]}" if sign else start for start, sign, end in (p.partition("~") for p in paths)
+    ]
+    assert without_digests == list(places.values())
+
+
+def test_names_are_kept_apart_where_the_file_system_ignores_case() -> None:
+    files = [WantedFile("s:a.root", "s:d"), WantedFile("s:A.root", "s:d")]
+    assert local_paths(files) == ["d/a.root", "d/A.root"]
+    assert len({path.casefold() for path in local_paths(files, str.casefold)}) == 2

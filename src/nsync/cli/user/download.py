@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import json
 import logging
 import re
 import sys
-import warnings
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
 from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Optional
@@ -14,20 +18,33 @@ import click
 
 from nsync import exit_codes
 from nsync.cli.inputs import forms
-from nsync.cli.options import examples, json_option
-from nsync.cli.output import as_json, fail
+from nsync.cli.options import examples, from_option, json_option, suspended_option
+from nsync.cli.output import fail, warn
+from nsync.client.download import Download, FileResult, results
+from nsync.client.download.download import PARALLEL, PARALLEL_MAX
+from nsync.client.reader import Reader, printable
+from nsync.wording import size
 
-AT_ONCE = 4
-"""Says how many files are fetched at a time."""
+_COUNTED = {
+    results.DONE: "fetched",
+    results.ALREADY_DONE: "here already",
+    results.AVAILABLE: "can be fetched",
+    results.FAIL_VALIDATE: "damaged",
+    results.FILE_NOT_FOUND: "missing",
+    results.FAILED: "missing",
+}
+"""Gives the words of the summary for the state of a file."""
 
 
 @click.command(
     epilog=examples(
-        "nsync download atlas.open:d1", "nsync download --doi 10.5072/atlas.d1 --filter-name '*.root' --dir data"
+        "nsync download atlas.open:d1",
+        "nsync download --from https://rucio.example.org 10.5072/atlas.d1 --filter-name '*.root' --dir data",
     )
 )
 @click.argument("dids", type=forms.NAME, nargs=-1)
 @click.option("--doi", type=forms.NAME, help="Download the open data with this DOI.")
+@from_option()
 @click.option(
     "--dir",
     "directory",
@@ -36,74 +53,160 @@ AT_ONCE = 4
     show_default=True,
     help="Where to put the files.",
 )
-@click.option("--filter-name", help="Only files whose names match this pattern, such as '*.root'.")
+@click.option("--filter-name", help="Only files whose names match one of these patterns, such as '*.root,*.txt'.")
 @click.option("--filter-regexp", help="Only files whose names contain this regular expression.")
+@click.option(
+    "--parallel",
+    type=click.IntRange(1, PARALLEL_MAX),
+    default=PARALLEL,
+    show_default=True,
+    help="How many files to fetch at a time.",
+)
+@suspended_option()
 @click.option("--dry-run", is_flag=True, help="Only list the files, and where they would come from.")
 @click.option("--verify", is_flag=True, help="Only compare the files that are here with their checksums.")
 @json_option()
 def download(
     dids: tuple[str, ...],
     doi: Optional[str],
+    url: Optional[str],
     directory: Path,
     filter_name: Optional[str],
     filter_regexp: Optional[str],
+    parallel: int,
+    allow_suspended: bool,
     dry_run: bool,
     verify: bool,
     json_: bool,
 ) -> None:
-    """Download DIDS (SCOPE:NAME), wherever their replicas are.
+    """Download DIDS, wherever their replicas are. Each is SCOPE:NAME, with * in the name if you
+    like, or a DOI, or a record id.
 
-    Replicas of your own instance are tried first, then those of others. Files that are here already
-    are compared with their checksums, and not fetched again.
+    Files that are here already are compared with their checksums, and not fetched again. After an
+    interruption, the same command goes on. Each missing file is named, with the cause.
 
-    Exit codes: 0 all files are here, 1 failed, or a file is missing, 2 wrong usage.
+    Exit codes: 0 all files are here, 1 failed, or a file is missing, 2 wrong usage, 130 Ctrl-C.
     """
-    if bool(dids) == bool(doi):
-        fail("name DIDs, or a DOI", exit_codes.USAGE)
-    for did in dids if dry_run else ():
-        if ":" not in did:
-            fail(f"{did!r} should be SCOPE:NAME", exit_codes.USAGE)
-    warnings.filterwarnings("ignore", "Unverified HTTPS request")  # as the command 'rucio' does
-    from rucio.client.downloadclient import FileDownloadState
-
-    from nsync.client import NsyncClient
-    from nsync.client.download import Downloader, SelectingClient
-
-    logging.basicConfig(level=logging.WARNING, stream=sys.stderr, format="%(message)s")
-    log = logging.getLogger("nsync.download")
-    log.setLevel(logging.WARNING if json_ else logging.INFO)
-
+    if not dids and not doi:
+        fail("name what to download: SCOPE:NAME, a DOI or a record id", exit_codes.USAGE)
+    is_wanted, report = _name_filter(filter_name, filter_regexp), _Report(json_, dry_run)
     try:
-        expression = re.compile(filter_regexp or "")
-    except re.error as error:
-        fail(f"{filter_regexp!r} is no regular expression: {error}")
-
-    def is_wanted(name: str) -> bool:
-        short = name.rpartition("/")[2]
-        return (filter_name is None or fnmatchcase(short, filter_name)) and expression.search(name) is not None
-
-    if doi is not None:
-        dids = tuple(f"{one['scope']}:{one['name']}" for one in NsyncClient().list_dids(doi=doi))
-        if not dids:
-            fail(f"no open data here have the DOI {doi}")
-    client = SelectingClient(is_wanted, only_check=verify)
-    if dry_run:
-        files = client.files([dict(zip(("scope", "name"), did.split(":", 1))) for did in dids])
-        shown = [
-            {"did": one["did"], "bytes": one["bytes"], "rses": [source["rse"] for source in one["sources"]]}
-            for one in files
-        ]
-    else:
-        items = [{"did": did, "base_dir": str(directory)} for did in dids]
-        done = Downloader(client, log.log).download_dids(items, AT_ONCE, deactivate_file_download_exceptions=True)
-        shown = [
-            {"did": f"{one['scope']}:{one['name']}", "state": FileDownloadState(one["clientState"]).value}
-            for one in done
-        ]
-    if json_:
-        as_json(shown)
-    else:
-        for one in shown:
-            click.echo("  ".join(", ".join(value) if isinstance(value, list) else str(value) for value in one.values()))
-    if any(one.get("state", "DONE") not in ("DONE", "ALREADY_DONE") for one in shown):
+        with _warnings_shown(), Reader(url) as reader:
+            what = [*dids, *(reader.resolve(doi, as_doi=True) if doi else ())]
+            may_list = allow_suspended or (verify and not dry_run)  # it fetches nothing
+            with Download(reader, what, directory, is_wanted, may_list) as job, report.of(job) as on_bytes:
+                each = job.preview() if dry_run else (job.verify if verify else job.fetch)(parallel, on_bytes)
+                with closing(each):
+                    for result in each:
+                        report.add(result)
+    except KeyboardInterrupt:
+        fail("interrupted; the same command goes on where this one has stopped", exit_codes.INTERRUPTED)
+    if report.has_missing or job.incomplete:
         sys.exit(exit_codes.FAILED)
+
+
+def _name_filter(patterns: Optional[str], regexp: Optional[str]) -> Callable[[str], bool]:
+    """Returns which names are wanted. A pattern fits the whole name or its last part. A name can
+    have a comma too."""
+    try:
+        expression = re.compile(regexp or "")
+    except (re.error, OverflowError) as error:
+        fail(f"{regexp!r} is no regular expression: {error}")
+    each = {"*"} if patterns is None else {patterns, *map(str.strip, patterns.split(","))}
+    return lambda name: (
+        expression.search(name) is not None
+        and any(fnmatchcase(name.rpartition("/")[2], one) or ("/" in one and fnmatchcase(name, one)) for one in each)
+    )
+
+
+class _Report:
+    """Prints each result on stdout at once, and the progress and the summary on stderr."""
+
+    def __init__(self, is_json: bool, is_preview: bool) -> None:
+        self._is_json, self._is_preview = is_json, is_preview
+        self._counts: Counter[str] = Counter()
+        self._problems: Counter[str] = Counter()
+        self._fetched_bytes = 0
+
+    @property
+    def has_missing(self) -> bool:
+        return bool(self._problems)
+
+    @contextmanager
+    def of(self, job: Download) -> Iterator[Callable[[int], object]]:
+        """Surrounds the results, and gives the function that is told of bytes. The JSON and the
+        summary are complete also after an error."""
+        for sentence in job.empty:
+            warn(sentence)
+        began_s = time.monotonic()
+        if self._is_json:
+            click.echo("[", nl=False)
+        try:
+            with _progress(job.bytes, sys.stderr.isatty() and not self._is_preview) as on_bytes:
+                yield on_bytes
+        finally:
+            if self._is_json:
+                click.echo("\n]")
+            for sentence in job.incomplete:
+                click.echo(f"Error: {sentence}", err=True)
+            click.echo(self._summary(job, time.monotonic() - began_s), err=True)
+
+    def add(self, result: FileResult) -> None:
+        if self._is_json:
+            line = json.dumps(result._asdict(), default=str)
+            print(f"{',' if self._counts else ''}\n{line}", end="", flush=True)
+        else:
+            known = [str(result.bytes), ", ".join(result.rses)] if self._is_preview else [result.state]
+            words = [result.did, *known, "SUSPENDED" * result.suspended, result.reason]
+            print(printable("  ".join(filter(None, words))), flush=True)  # the progress bar takes over sys.stdout
+        self._counts[_COUNTED[result.state]] += 1
+        self._problems.update([result.problem] if result.problem else [])
+        self._fetched_bytes += result.bytes if result.state == results.DONE else 0
+
+    def _summary(self, job: Download, seconds: float) -> str:
+        counts = {words: self._counts[words] for words in _COUNTED.values()}
+        counts["not finished"] = job.length - sum(counts.values())
+        text = ", ".join(f"{count} {words}" for words, count in counts.items() if count)
+        if self._problems:
+            text += f" ({printable(', '.join(f'{code}: {count}' for code, count in sorted(self._problems.items())))})"
+        if job.incomplete:
+            text += "; more files exist, which cannot be listed"
+        if self._fetched_bytes:
+            text += f"; {size(self._fetched_bytes)} in {seconds:.1f} s"
+        return f"{job.length} file{'s' * (job.length != 1)}, {size(job.bytes)}: {text}"
+
+
+@contextmanager
+def _progress(total: int, is_shown: bool) -> Iterator[Callable[[int], object]]:
+    if not is_shown:
+        yield int
+        return
+    from rich import progress
+    from rich.console import Console
+
+    columns = (progress.BarColumn, progress.DownloadColumn, progress.TransferSpeedColumn, progress.TimeRemainingColumn)
+    with progress.Progress(
+        *(column() for column in columns),
+        console=Console(stderr=True, soft_wrap=True),
+        transient=True,
+        redirect_stdout=sys.stdout.isatty(),
+    ) as bar:
+        task = bar.add_task("", total=total)
+        yield lambda count: bar.advance(task, count)
+
+
+class _WarningPrinter(logging.Handler):
+    def emit(self, record: logging.LogRecord) -> None:
+        print(f"Warning: {record.getMessage()}", file=sys.stderr)  # the progress bar takes over sys.stderr
+
+
+@contextmanager
+def _warnings_shown() -> Iterator[None]:
+    log, printer = logging.getLogger("nsync"), _WarningPrinter(logging.WARNING)
+    log.addHandler(printer)
+    did_propagate, log.propagate = log.propagate, False
+    try:
+        yield
+    finally:
+        log.removeHandler(printer)
+        log.propagate = did_propagate

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import ipaddress
 import socket
-import time
 from collections.abc import Generator, Mapping
 from contextlib import closing
 from functools import cache
@@ -19,13 +18,11 @@ from typing import Any, Callable, Optional
 from urllib.parse import urlsplit
 
 from nsync.client.storage import https, xrootd
-from nsync.client.storage.addresses import ReplicaFailed, StorageDown, address, origin, scheme_of
+from nsync.client.storage.failures import ReplicaFailed, StorageDown, origin
+from nsync.client.storage.outages import Outages
+from nsync.records.pfn import address, scheme_of
 
 __all__ = ["ReplicaFailed", "StorageClient", "StorageDown", "address", "can_read", "why_unreadable"]
-
-PAUSE_FACTOR = 10
-"""Says how many times longer a storage is left alone than it was waited for in vain. So a dead one
-takes a tenth of the time at most, and one that refuses at once is soon tried again."""
 
 
 def why_unreadable(pfn: str) -> Optional[str]:
@@ -55,8 +52,7 @@ class StorageClient:
         self._token_for, self._member = token_for, urlsplit(member or "//localhost").hostname or ""
         self._is_local = cache(_is_local)
         self._https = https.Connections(token_for is not None, self._check_host)
-        self._answered: dict[str, float] = {}
-        self._down: dict[str, tuple[float, str]] = {}
+        self._outages = Outages()
 
     def __enter__(self) -> StorageClient:
         return self
@@ -91,22 +87,13 @@ class StorageClient:
         return xrootd.read(pfn, ",".join(logins), start, end)
 
     def _watched(self, host: str, chunks: Generator[bytes, None, None]) -> Generator[bytes, None, None]:
-        """Passes bytes on, and remembers a storage that has answered nobody while it was waited
-        for."""
-        until, why = self._down.get(host, (0.0, ""))
-        if (asked := time.monotonic()) < until:
-            raise StorageDown(why)
-        try:
-            with closing(chunks):
-                for chunk in chunks:
-                    self._answered[host] = time.monotonic()
-                    yield chunk
-                    asked = time.monotonic()
-        except StorageDown as error:
-            if self._answered.get(host, 0.0) <= asked:
-                now = time.monotonic()
-                self._down[host] = (now + PAUSE_FACTOR * (now - asked), str(error))
-            raise
+        """Passes bytes on. Only the wait for the first tells whether a storage is down."""
+        with closing(chunks):
+            with self._outages.waiting_for(host):
+                first = next(chunks, b"")
+            if first:
+                yield first
+                yield from chunks
 
     def _check_host(self, host: str) -> None:
         if host != self._member and not _names_this_machine(self._member) and self._is_local(host):

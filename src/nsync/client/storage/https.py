@@ -28,8 +28,9 @@ from urllib3 import exceptions
 from urllib3.util.ssl_match_hostname import CertificateError  # type: ignore[import-untyped]
 
 from nsync import __version__
-from nsync.client.storage.addresses import WEB_SCHEMES, ReplicaFailed, StorageDown, origin
+from nsync.client.storage.failures import ReplicaFailed, StorageDown, origin
 from nsync.errors import ConfigError
+from nsync.records.pfn import WEB_SCHEMES
 
 SCHEMES = frozenset(WEB_SCHEMES)
 AUTHORITIES = "NSYNC_STORAGE_CA"

@@ -14,7 +14,7 @@ from importlib.util import find_spec
 from tempfile import TemporaryFile
 from typing import Any, Optional
 
-from nsync.client.storage.addresses import ReplicaFailed, StorageDown, origin
+from nsync.client.storage.failures import ReplicaFailed, StorageDown, origin
 
 SCHEMES = frozenset({"root", "roots", "xroot", "xroots"})
 MISSING = "its protocol is XRootD; install it with 'pip install xrootd', or install the command xrdcp"

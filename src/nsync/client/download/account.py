@@ -1,0 +1,228 @@
+"""Adds the ways to a replica that a user with an account has: Rucio's protocols, and archives.
+
+    the replica                                     first               if storage refuses
+    HTTP and WebDAV                                 `StorageClient`     Rucio's protocol
+    a signed URL, or `[download] preferred_impl`    Rucio's protocol    `StorageClient`
+    any other                                       Rucio's protocol    `StorageClient`, for root://
+
+Both get the same credentials (client.credentials).
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import os
+import re
+import shutil
+import tarfile
+import threading
+import time
+import uuid
+import warnings
+import zipfile
+from collections.abc import Sequence
+from contextlib import ExitStack, closing, suppress
+from functools import cache, partial
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import IO, Any, Optional
+
+from rucio.common.config import config_get
+from rucio.common.exception import RucioException, SourceNotFound
+from rucio.rse import rsemanager
+
+from nsync.client.client import NsyncClient
+from nsync.client.credentials import allow_anonymous, token_hidden
+from nsync.client.download import disk
+from nsync.client.download.results import FileResult
+from nsync.client.download.sources import ReplicaSources, ReplicaWay
+from nsync.client.download.traces import TraceSender
+from nsync.client.reader.shapes import Json
+from nsync.client.storage import ReplicaFailed, StorageClient, StorageDown, can_read, https, xrootd
+from nsync.client.storage.outages import Outages
+from nsync.records.pfn import scheme_of
+from nsync.rucio_bridge.host import release
+
+TRANSFER_S = 24 * 3600
+"""Limits a transfer by one of Rucio's protocols. Their own six minutes are too few for a large
+file."""
+SLOW_FAILURE_S = 5
+"""Sets after how long a failure without a byte means that storage is down. Rucio's protocols have
+one error for all causes."""
+ARCHIVES_MAX = 4
+"""Limits the archives that stay on the disk for their other files."""
+
+log = logging.getLogger("nsync.client")
+
+
+class AccountSources(ReplicaSources):
+    """Reads replicas with the user's credentials. While it is open, the libraries of the protocols
+    cannot find her token. Temporary files lie in `folder`."""
+
+    def __init__(self, folder: Path) -> None:
+        self._client, self._folder = NsyncClient(), folder
+        self._lock, self._archive_lock = threading.RLock(), threading.Lock()
+        self._token, self._why_not = cache(self._ask_for_token), cache(self._why_no_protocol)
+        super().__init__(StorageClient(self._token_for))
+        self._outages, self._traces = Outages(), TraceSender(self._client)
+        self._archives: dict[str, Path] = {}
+        self._scratch: Optional[Path] = None
+        names = config_get("download", "preferred_impl", raise_exception=False, default="").replace(",", " ").split()
+        self._preferred = [f"rucio.rse.protocols.{name}{'' if '.' in name else '.Default'}" for name in names]
+        self._open = ExitStack()
+        self._open.enter_context(token_hidden(self._client))
+
+    def replicas(self, listed: Json) -> Sequence[Json]:
+        """Returns the replicas of a file, or else those of the archives that hold it."""
+        if listed["problem"] != "archive":
+            return super().replicas(listed)
+        dids = [{"scope": listed["scope"], "name": listed["name"]}]
+        asked = json.dumps({"dids": dids, "resolve_archives": True, "ignore_availability": False})
+        with self._lock:
+            url, post = f"{self._client.host}/replicas/list", release.http_method("POST")
+            answer = self._client._checked(self._client._send_request(url, data=asked, **post))
+            pfns = {pfn: its for line in answer.content.splitlines() for pfn, its in json.loads(line)["pfns"].items()}
+        return [
+            {"rse": its["rse"], "pfn": pfn, "member": listed if its["client_extract"] else None}
+            for pfn, its in sorted(pfns.items(), key=lambda one: one[1]["priority"])
+            if its["type"] != "TAPE"
+        ]
+
+    def why_unreadable(self, replica: Json) -> Optional[str]:
+        return None if can_read(replica["pfn"]) else self._why_not(replica["rse"], scheme_of(replica["pfn"]))
+
+    def ways(self, replica: Json) -> Sequence[ReplicaWay]:
+        if replica.get("member"):
+            return [lambda start: self._from_archive(replica)]
+        pfn, impl = replica["pfn"], self._preferred_impl(replica)
+        own = list(super().ways(replica)) if can_read(pfn) else []
+        if scheme_of(pfn) in https.SCHEMES and os.environ.get(https.AUTHORITIES):
+            return own  # Rucio's protocols verify no certificate
+        rucios: list[ReplicaWay] = [partial(self._by_rucio, replica, impl)]
+        return own + rucios if scheme_of(pfn) in https.SCHEMES and "?" not in pfn and not impl else rucios + own
+
+    def report(self, result: FileResult, collection: Optional[str], replica: Optional[Json], began_s: float) -> None:
+        self._traces.add(result, collection, replica, began_s)
+
+    def close(self) -> None:
+        with self._open, closing(self._client.session), closing(self._traces):
+            super().close()
+
+    def _token_for(self, rse: str) -> Optional[str]:
+        with self._lock:
+            return self._token(rse)
+
+    def _ask_for_token(self, rse: str) -> Optional[str]:
+        try:
+            return self._client._storage_token(rse)
+        except RucioException as error:
+            log.warning(f"{rse} gets no token, since it is not known whose it is: {error}")
+            return None
+
+    def _preferred_impl(self, replica: Json) -> Optional[str]:
+        if self._preferred:
+            with suppress(RucioException), self._lock:  # reading the replica reports it
+                protocols = rsemanager.get_rse_info(replica["rse"], vo=self._client.vo)["protocols"]
+                offered = {one["impl"] for one in protocols if one["scheme"] == scheme_of(replica["pfn"])}
+                return next((impl for impl in self._preferred if impl in offered), None)
+        return None
+
+    def _protocol(self, rse: str, scheme: str, impl: Optional[str] = None) -> Any:
+        with self._lock:
+            if (token := self._token_for(rse)) is None:
+                allow_anonymous([rse], self._client.vo)
+            settings = rsemanager.get_rse_info(rse, vo=self._client.vo)
+            return rsemanager.create_protocol(settings, "read", scheme, auth_token=token, logger=_debug, impl=impl)
+
+    def _why_no_protocol(self, rse: str, scheme: str) -> Optional[str]:
+        try:
+            protocol = self._protocol(rse, scheme)
+        except Exception as error:  # each protocol imports its own libraries
+            return f"its protocol is {scheme}, which Rucio's client cannot use here: {_line(error)}"
+        return xrootd.MISSING if type(protocol).__module__.endswith(".xrootd") else None
+
+    def _by_rucio(self, replica: Json, impl: Optional[str], start: int) -> Path:
+        rse, pfn, path = replica["rse"], replica["pfn"], self._new_path()
+        warnings.filterwarnings("ignore", "Unverified HTTPS request")  # as the command 'rucio' does
+        with self._outages.waiting_for(f"{rse} {scheme_of(pfn)}"):
+            began_s = time.monotonic()
+            try:
+                protocol = self._protocol(rse, scheme_of(pfn), impl)
+                protocol.connect()
+                with closing(protocol):
+                    protocol.get(pfn, str(path), transfer_timeout=None if _is_web(protocol) else TRANSFER_S)
+                path.stat()
+            except Exception as error:  # each protocol has the errors of its libraries
+                if getattr(error, "errno", None) in disk.FULL:
+                    raise
+                is_silent = time.monotonic() - began_s >= SLOW_FAILURE_S and not (path.exists() and path.stat().st_size)
+                path.unlink(missing_ok=True)
+                kind = StorageDown if is_silent and not isinstance(error, SourceNotFound) else ReplicaFailed
+                raise kind(f"{rse}, by Rucio's protocol: {_line(error)}") from error
+        return path
+
+    def _from_archive(self, replica: Json) -> Path:
+        pfn, name = re.sub(r"[?&]xrdcl\.unzip=[^&]*", "", replica["pfn"]), replica["member"]["name"]
+        with self._archive_lock, ExitStack() as stack:
+            if pfn not in self._archives:
+                if len(self._archives) == ARCHIVES_MAX:
+                    self._archives.pop(next(iter(self._archives))).unlink()
+                self._archives[pfn] = self._whole({"rse": replica["rse"], "pfn": pfn})
+            try:
+                member = _member(stack, self._archives[pfn], name, replica["member"]["bytes"])
+                with (path := self._new_path()).open("wb") as file:
+                    shutil.copyfileobj(member, file)
+            except OSError:
+                raise
+            except Exception as error:  # each kind of compression has its own
+                raise ReplicaFailed(f"{replica['rse']}: the archive does not give the file: {_line(error)}") from error
+        return path
+
+    def _whole(self, replica: Json) -> Path:
+        """Returns a temporary file with the bytes of a replica, which are not checked."""
+        *others, last = self.ways(replica)
+        for way in others:
+            with suppress(ReplicaFailed):
+                return self._stored(way)
+        return self._stored(last)
+
+    def _stored(self, way: ReplicaWay) -> Path:
+        if isinstance(fetched := way(0), Path):
+            return fetched
+        with (path := self._new_path()).open("wb") as file, closing(fetched):
+            file.writelines(fetched)
+        return path
+
+    def _new_path(self) -> Path:
+        with self._lock:
+            if self._scratch is None:
+                self._scratch = Path(self._open.enter_context(TemporaryDirectory(".part", "nsync-", self._folder)))
+        return self._scratch.absolute() / uuid.uuid4().hex
+
+
+def _member(stack: ExitStack, archive: Path, name: str, size: int) -> IO[bytes]:
+    """Opens a file in an archive. Nothing is unpacked by the names in it."""
+    if zipfile.is_zipfile(archive):
+        packed = stack.enter_context(zipfile.ZipFile(archive))
+        found, member = packed.getinfo(name).file_size, packed.open(name)
+    else:
+        tar = stack.enter_context(tarfile.open(archive))  # noqa: SIM115 - the stack closes it
+        found, member = tar.getmember(name).size, tar.extractfile(name)  # type: ignore[assignment]
+    stack.enter_context(member)
+    if found != size:
+        raise ValueError(f"it has {found} bytes there, and should have {size}")
+    return member
+
+
+def _is_web(protocol: Any) -> bool:
+    """Tells whether the timeout of a protocol limits a silence, and not the whole transfer."""
+    return type(protocol).__module__.endswith(".webdav")
+
+
+def _debug(level: int, text: object, *values: object, **options: Any) -> None:
+    log.debug(text, *values)
+
+
+def _line(error: Exception) -> str:
+    return " ".join(str(error).split())[:300] or type(error).__name__

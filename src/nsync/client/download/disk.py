@@ -1,0 +1,165 @@
+"""Compares local files with their checksums, and writes new ones only within one folder."""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import hashlib
+import os
+import shutil
+import zlib
+from collections.abc import Callable, Iterator
+from functools import partial
+from itertools import count
+from pathlib import Path
+from typing import BinaryIO, Optional
+
+from nsync.client.download.results import NotFetched
+from nsync.client.local_names import FILE_BYTES_MAX
+from nsync.client.reader.shapes import Json
+
+READ_BYTES = 1 << 20
+"""Limits one read of a local file."""
+FULL = (errno.ENOSPC, errno.EDQUOT)
+"""Holds the errors after which no other file would fit either."""
+
+OnBytes = Callable[[int], None]
+"""Stands for a function that is told how many bytes of a file are here. It may raise to stop."""
+
+
+class RunningChecksum:
+    """Sums up bytes, and compares them with what Rucio knows of a file."""
+
+    def __init__(self, listed: Json) -> None:
+        self.size, self._listed, self._adler32 = 0, listed, 1
+        self._md5 = hashlib.md5(usedforsecurity=False) if listed["md5"] and not listed["adler32"] else None
+
+    def add(self, chunk: bytes) -> None:
+        """Takes the next bytes."""
+        self.size += len(chunk)
+        if self._md5:
+            self._md5.update(chunk)
+        else:
+            self._adler32 = zlib.adler32(chunk, self._adler32)
+
+    def difference(self) -> Optional[str]:
+        """Returns how the bytes differ from those of the file; None if they do not."""
+        if self.size != (size := self._listed["bytes"]):
+            return f"it has more than {size} bytes" if self.size > size else f"it has {self.size} of {size} bytes"
+        kind, found = ("md5", self._md5.hexdigest()) if self._md5 else ("adler32", f"{self._adler32:08x}")
+        right = (self._listed[kind] or found).strip().lower().zfill(len(found))
+        return None if found == right else f"its {kind} is {found}, and should be {right}"
+
+
+def has_checksum(listed: Json) -> bool:
+    """Tells whether more than the size of a file can be checked."""
+    return bool(listed["adler32"] or listed["md5"])
+
+
+def chunks_of(path: Path) -> Iterator[bytes]:
+    """Yields the bytes of a local file."""
+    with path.open("rb") as file:
+        yield from iter(partial(file.read, READ_BYTES), b"")
+
+
+def difference(path: Path, listed: Json, on_bytes: OnBytes) -> Optional[str]:
+    """Returns how a local file differs from the listed one; None if it does not."""
+    checksum = RunningChecksum(listed)
+    if (size := path.stat().st_size) != listed["bytes"]:
+        checksum.size = size
+    else:
+        for chunk in chunks_of(path):
+            checksum.add(chunk)
+            on_bytes(checksum.size)
+    return checksum.difference()
+
+
+def make_room(folder: Path, path: Path) -> None:
+    """Makes the folders for a file. Raises NotFetched if a link leads them out of `folder`."""
+    if not Path(os.path.realpath(path.parent)).is_relative_to(os.path.realpath(folder)):
+        raise NotFetched("local", f"a symbolic link leads {path.parent} out of {folder}; remove it, or use --dir")
+    if path.is_dir():
+        raise NotFetched("local", f"{path} is a folder; move it away")
+    path.parent.mkdir(parents=True, exist_ok=True)
+
+
+def install(source: Path, path: Path) -> Optional[Path]:
+    """Gives a complete file its name. What had this name may be the user's own work, so it is kept
+    under another one, which is returned."""
+    kept = None
+    if os.path.lexists(path):
+        stem = os.fsencode(path.name)[: FILE_BYTES_MAX - len(".old")].decode(errors="ignore")
+        names = (path.with_name(f"{stem}.old{number or ''}") for number in count())
+        path.rename(kept := next(one for one in names if not os.path.lexists(one)))
+    shutil.move(source, path)
+    return kept
+
+
+class PartFile:
+    """Collects the bytes of a file, and goes on after those of an earlier download. It is locked,
+    so two downloads into one folder do not mix their bytes."""
+
+    def __init__(self, path: Path, listed: Json, on_bytes: OnBytes) -> None:
+        self.path, self._listed, self._on_bytes = path, listed, on_bytes
+        self.checksum = RunningChecksum(listed)
+
+    def __enter__(self) -> PartFile:
+        self._file = _locked(self.path)
+        try:
+            if has_checksum(self._listed) and os.fstat(self._file.fileno()).st_size <= self._listed["bytes"]:
+                for chunk in iter(partial(self._file.read, READ_BYTES), b""):
+                    self._count(chunk)
+            else:
+                self.clear()
+        except BaseException:
+            self._file.close()
+            raise
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        with self._file:
+            if not self.checksum.size and _is_at(self._file, self.path):
+                self.path.unlink()
+
+    def append(self, chunk: bytes) -> None:
+        """Writes the next bytes."""
+        rest = memoryview(chunk)
+        while rest:
+            rest = rest[self._file.write(rest) :]
+        self._count(chunk)
+
+    def clear(self) -> None:
+        """Drops all bytes."""
+        self._file.seek(0)
+        self._file.truncate()
+        self.checksum = RunningChecksum(self._listed)
+
+    def flush(self) -> None:
+        """Raises the errors that a network file system keeps back until a file is closed."""
+        os.close(os.dup(self._file.fileno()))
+
+    def _count(self, chunk: bytes) -> None:
+        self.checksum.add(chunk)
+        self._on_bytes(self.checksum.size)
+
+
+def _locked(path: Path) -> BinaryIO:
+    if path.is_symlink() or (path.exists() and (not path.is_file() or path.stat().st_nlink > 1)):
+        raise NotFetched("local", f"{path} is a link or no file; move it away")
+    file = os.fdopen(os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o666), "r+b", buffering=0)
+    try:
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        is_ours = _is_at(file, path)
+    except OSError as error:
+        is_ours = not isinstance(error, BlockingIOError)  # some cluster file systems have no locks
+    if not is_ours:
+        file.close()
+        raise NotFetched("local", f"another download is writing {path}; wait for it")
+    return file
+
+
+def _is_at(file: BinaryIO, path: Path) -> bool:
+    try:
+        return os.path.samestat(os.fstat(file.fileno()), path.lstat())
+    except FileNotFoundError:
+        return False

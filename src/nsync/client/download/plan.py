@@ -1,0 +1,131 @@
+"""Lists the files of a download before the first is fetched.
+
+The path of a file depends on the names of all others. Only the names stay in memory; the replicas
+wait in a temporary file.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+import unicodedata
+from collections.abc import Callable, Iterator, Sequence
+from tempfile import TemporaryFile
+from typing import NamedTuple, Optional
+
+from nsync.client.local_names import WantedFile, local_paths, with_digest
+from nsync.client.reader import DataNotFound, Reader, check_suspension, did_of, printable
+from nsync.client.reader.shapes import Json
+from nsync.errors import some_of
+
+EXAMPLES_MAX = 3
+"""Limits the names that are shown when a filter leaves nothing."""
+
+
+class PlannedFile(NamedTuple):
+    """Holds a file as `Reader.files` gives it, with paths below the folder of the download."""
+
+    listed: Json
+    paths: Sequence[str]
+    part: str
+    """Holds the path that has the bytes until they are complete."""
+    suspended: bool
+    collection: Optional[str]
+    """Holds the first collection for which it is wanted."""
+
+
+class DownloadPlan:
+    """Holds the wanted files, each once. Raises an NsyncError with the cause if there is none."""
+
+    def __init__(
+        self, reader: Reader, what: Sequence[str], is_wanted: Callable[[str], bool], allow_suspended: bool
+    ) -> None:
+        self.bytes = 0
+        self.incomplete: list[str] = []
+        """Holds a sentence for each record that has files which cannot be listed."""
+        self.empty: list[str] = []
+        """Holds a sentence for each record that gives no file."""
+        self._files: list[WantedFile] = []
+        self._suspended: set[str] = set()
+        self._paths: dict[str, tuple[str, ...]] = {}
+        self._spool = TemporaryFile("w+", encoding="ascii")  # noqa: SIM115 - `close` closes it
+        try:
+            for record in _records(reader, what, allow_suspended):
+                self._add(record, reader.files(record, self.incomplete.append), is_wanted)
+                for inner in record["suspended"]:
+                    self._suspended.update(map(did_of, reader.files(inner, on_incomplete=str)))
+            if not self._files:
+                raise DataNotFound("; ".join([some_of(self.empty) or "name what to download", *self.incomplete]))
+            self._place()
+        except BaseException:
+            self.close()
+            raise
+
+    def __len__(self) -> int:
+        return len(self._paths)
+
+    def __iter__(self) -> Iterator[PlannedFile]:
+        self._spool.seek(0)
+        for listed, collection in map(json.loads, self._spool):
+            paths = self._paths[did := did_of(listed)]
+            part = f"{paths[0]}.part"
+            if _fold(part) in self._parts_taken:
+                folder, _, name = paths[0].rpartition("/")
+                part = f"{folder}/{with_digest(name, f'part of {did}')}.part"
+            yield PlannedFile(listed, paths, part, did in self._suspended, collection)
+
+    def close(self) -> None:
+        """Removes the temporary file."""
+        self._spool.close()
+
+    def _add(self, record: Json, files: Iterator[Json], is_wanted: Callable[[str], bool]) -> None:
+        collection = None if record["did_type"] == "FILE" else did_of(record)
+        before, is_suspended = len(self._files), record["state"] == "SUSPENDED"
+        unwanted: list[str] = []
+        for file in files:
+            if not is_wanted(file["name"]):
+                unwanted += [file["name"]][: EXAMPLES_MAX - len(unwanted)]
+                continue
+            self._files.append(WantedFile(did := did_of(file), collection))
+            if is_suspended:
+                self._suspended.add(did)
+            if did not in self._paths:
+                self._paths[did] = ()
+                self.bytes += file["bytes"]
+                self._spool.write(f"{json.dumps([file, collection])}\n")
+        if len(self._files) == before:
+            self.empty.append(printable(_why_empty(record, unwanted)))
+
+    def _place(self) -> None:
+        paths = local_paths(self._files, _fold)
+        for file, path in zip(self._files, paths):
+            if path not in self._paths[file.did]:
+                self._paths[file.did] += (path,)
+        self._parts_taken = {
+            "/".join(parts[: at + 1])
+            for parts in (folded.split("/") for folded in map(_fold, paths) if ".part" in folded)
+            for at, part in enumerate(parts)
+            if part.endswith(".part")
+        }
+
+
+def _records(reader: Reader, what: Sequence[str], allow_suspended: bool) -> list[Json]:
+    """Returns each record once, without its texts, which can be large."""
+    found: dict[str, Json] = {}
+    for one in what:
+        for record in reader.records(one):
+            if did_of(record) not in found:
+                check_suspension(record, allow_suspended)
+                found[did_of(record)] = {**record, "document": None, "metadata": {}, "copies": []}
+    return list(found.values())
+
+
+def _why_empty(record: Json, unwanted: Sequence[str]) -> str:
+    if unwanted:
+        return f"no file of {did_of(record)} passes the filter; it has names like {', '.join(map(repr, unwanted))}"
+    return f"{did_of(record)} has no files{'' if record['incomplete'] is None else ' that can be listed here'}"
+
+
+def _fold(path: str) -> str:
+    """Returns a path as the file system compares it. That of macOS ignores the case of letters."""
+    return unicodedata.normalize("NFC", path).casefold() if sys.platform == "darwin" else path

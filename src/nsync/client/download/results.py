@@ -1,0 +1,48 @@
+"""Says what became of each file of a download (docs/reference/json.md)."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import NamedTuple, Optional
+
+from nsync.errors import NsyncError, some_of
+
+DONE, ALREADY_DONE, AVAILABLE = "DONE", "ALREADY_DONE", "AVAILABLE"
+FILE_NOT_FOUND, FAIL_VALIDATE, FAILED = "FILE_NOT_FOUND", "FAIL_VALIDATE", "FAILED"
+"""Names the states of a file. All but AVAILABLE are those of Rucio's download client."""
+
+
+class FileResult(NamedTuple):
+    """Tells whether a file is here, and otherwise why not."""
+
+    did: str
+    state: str
+    bytes: int
+    rses: tuple[str, ...]
+    """Names the RSEs with a replica, in the order in which they are tried."""
+    paths: tuple[Path, ...]
+    """Holds where the file is, or would be: once for each wanted collection that has it."""
+    suspended: bool
+    """Tells that it belongs to data that their publisher has withdrawn."""
+    problem: Optional[str] = None
+    """Holds a code for why the file is missing; None if it is not."""
+    reason: Optional[str] = None
+    """Holds a sentence about the problem, or about anything else that the user should know."""
+
+
+class FilesMissing(NsyncError):
+    """Reports a download after which not all files are here. The others are."""
+
+    def __init__(self, missing: Sequence[FileResult], incomplete: Sequence[str]) -> None:
+        files = [f"missing: {some_of([f'{one.did} ({one.reason})' for one in missing])}"] if missing else []
+        super().__init__("; ".join([*files, *incomplete]))
+        self.missing, self.incomplete = missing, incomplete
+
+
+class NotFetched(NsyncError):
+    """Reports one file that stays missing. The download goes on with the others."""
+
+    def __init__(self, problem: str, reason: str, state: str = FAILED) -> None:
+        super().__init__(reason)
+        self.problem, self.state = problem, state

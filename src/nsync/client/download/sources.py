@@ -1,0 +1,42 @@
+"""Offers the ways to a replica that need no account."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Optional, Union
+
+from nsync.client.download.results import FileResult
+from nsync.client.reader.shapes import Json
+from nsync.client.storage import StorageClient, why_unreadable
+
+ReplicaWay = Callable[[int], Union[Generator[bytes, None, None], Path]]
+"""Stands for one way to read a replica. It yields the bytes after a position, or returns a
+temporary file with all of them. It raises ReplicaFailed."""
+
+
+class ReplicaSources:
+    """Reads replicas with `StorageClient` alone. Threads can share it."""
+
+    def __init__(self, storage: StorageClient) -> None:
+        self._storage = storage
+
+    def replicas(self, listed: Json) -> Sequence[Json]:
+        """Returns the replicas of a file in the order in which they are tried."""
+        return list(listed["replicas"])
+
+    def why_unreadable(self, replica: Json) -> Optional[str]:
+        """Returns why this machine has no way to a replica; None if it has one."""
+        return why_unreadable(replica["pfn"])
+
+    def ways(self, replica: Json) -> Sequence[ReplicaWay]:
+        """Returns the ways to a replica. The next is tried if storage refuses one."""
+        return [partial(self._storage.read, replica)]
+
+    def report(self, result: FileResult, collection: Optional[str], replica: Optional[Json], began_s: float) -> None:
+        """Tells the server of a download. A reader tells nobody."""
+
+    def close(self) -> None:
+        """Closes the connections."""
+        self._storage.close()

@@ -1,0 +1,30 @@
+"""Defines how reading a replica can fail, and names the storage that has failed."""
+
+from __future__ import annotations
+
+import re
+from urllib.parse import urlsplit
+
+from nsync.errors import NsyncError
+
+_PORTS = {"http": 80, "https": 443}
+
+
+class ReplicaFailed(NsyncError):
+    """Reports a replica that cannot be read. Try the next one."""
+
+
+class StorageDown(ReplicaFailed):
+    """Reports a storage that does not answer. Try a replica elsewhere, or try later."""
+
+
+def origin(url: str) -> str:
+    """Returns SCHEME://HOST:PORT of a URL. Raises ReplicaFailed if it has none."""
+    try:
+        parts = urlsplit(url)
+        host, port = parts.hostname, parts.port or _PORTS.get(parts.scheme, 1094)
+    except ValueError:
+        host = None
+    if not host or not re.fullmatch(r"[\w.:-]+", host):
+        raise ReplicaFailed(f"{url!r} names no host")
+    return f"{parts.scheme}://{f'[{host}]' if ':' in host else host}:{port}"

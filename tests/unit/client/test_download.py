@@ -1,0 +1,230 @@
+"""Tests what a reader's download stores and says, with members and storages that are made to fail.
+
+tests/bridge/web/test_download.py has a real Rucio, and users with an account.
+"""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import hashlib
+import json
+import os
+import pty
+import random
+import signal
+import subprocess
+import sys
+import threading
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from nsync.client import FilesMissing, download_files
+from nsync.client.download import disk
+from tests.support import cli
+from tests.support.web.made_up_members import MadeUpFederation, Said, members  # noqa: F401 - a fixture
+
+LARGE = random.Random(0).randbytes(700_000)
+
+
+@pytest.fixture
+def world(members: MadeUpFederation, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> MadeUpFederation:  # noqa: F811
+    monkeypatch.setenv("NSYNC_FROM", members.ska.url)
+    monkeypatch.chdir(tmp_path)
+    return members
+
+
+def download(*words: str, code: int = 0) -> dict[str, dict[str, Any]]:
+    """Returns what is said of each file, by its name."""
+    done = cli.run("download", *words, "--json")
+    assert done.returncode == code, done.stdout + done.stderr
+    return {one["did"].partition(":")[2]: one for one in json.loads(done.stdout)}
+
+
+def here() -> dict[str, bytes]:
+    return {str(path): path.read_bytes() for path in Path().rglob("*") if path.is_file()}
+
+
+def test_each_missing_file_is_named_with_its_cause(world: MadeUpFederation) -> None:
+    causes = ("tape", "no-replica", "damaged", "refused", "no-protocol", "storage-down")
+    files = world.publish("s:d", {name: b"data" for name in ("good", *causes)})
+    for name in ("tape", "no-replica"):
+        files[name].update(replicas=[], problem=name)
+    files["no-protocol"]["replicas"] = [{"rse": "LOCAL", "instance": "atlas", "pfn": f"file://{__file__}"}]
+    for member in (world.atlas, world.cms):
+        member.stored["/data/damaged"] = b"dada"
+        del member.stored["/data/refused"]
+    world.cms.fault = world.atlas.fault = lambda route, _: Said(body=b"data", cut_at=0) if "down" in route else None
+
+    previewed = download("s:d", "--dry-run", code=1)
+    assert {name for name, one in previewed.items() if one["problem"]} == {"tape", "no-replica", "no-protocol"}
+    assert list(Path().iterdir()) == []
+    said = download("s:d", code=1)
+    assert {name: one["problem"] for name, one in said.items()} == {"good": None, **{one: one for one in causes}}
+    assert here() == {"d/good": b"data"}
+    checked = download("s:d", "--verify", code=1)
+    assert {name for name, one in checked.items() if one["state"] == "FILE_NOT_FOUND"} == set(causes)
+
+    done = cli.run("download", "s:d")
+    assert "s:tape  FILE_NOT_FOUND  it is only on tape" in done.stdout
+    assert done.stderr.startswith("7 files, 28 B: 1 here already, 6 missing (damaged: 1, no-protocol: 1,")
+    with pytest.raises(FilesMissing, match="and 3 more") as raised:
+        download_files("s:d")
+    assert {one.problem for one in raised.value.missing} == set(causes)
+
+
+@pytest.mark.parametrize("option", [(), ("--verify",), ("--dry-run",)])
+def test_an_incomplete_record_never_ends_with_0(option: tuple[str, ...], world: MadeUpFederation) -> None:
+    world.publish("s:d", {"f": b"f"}, incomplete="2 files are withheld")
+    cli.run("download", "s:d")
+    done = cli.run("download", "s:d", *option)
+    assert done.returncode == 1 and "s:d is incomplete: 2 files are withheld" in done.stderr
+    assert here() == {"d/f": b"f"}
+
+
+def test_a_damaged_local_file_is_called_so_and_kept(world: MadeUpFederation) -> None:
+    world.publish("s:d", {"f": b"right"})
+    assert download_files("s:d") == [Path("d/f")]
+    for wrong in (b"wrong", b"mine"):
+        Path("d/f").write_bytes(wrong)
+        said = download("s:d", "--verify", code=1)["f"]
+        assert said["state"] == "FAIL_VALIDATE" and "d/f is damaged" in said["reason"]
+        assert "is now f.old" in download("s:d")["f"]["reason"]
+    assert here() == {"d/f": b"right", "d/f.old": b"wrong", "d/f.old1": b"mine"}
+    assert download("s:d")["f"]["state"] == "ALREADY_DONE" and world.atlas.asked("/data/f") == 3
+
+
+def test_each_kind_of_checksum_is_compared(world: MadeUpFederation) -> None:
+    files = world.publish("s:d", {"empty": b"", "md5": b"md5", "none": b"none", "bad": b"bad", "long": b"long"})
+    files["empty"]["adler32"] = "1"
+    for name in ("md5", "bad"):
+        files[name].update(adler32=None, md5=hashlib.md5(b"md5").hexdigest().upper())
+    files["none"]["adler32"] = None
+    world.atlas.stored["/data/long"] = world.cms.stored["/data/long"] = b"long" + LARGE
+    said = download("s:d", code=1)
+    assert set(here()) == {"d/empty", "d/md5", "d/none"} and "only its size" in said["none"]["reason"]
+    assert "its md5 is" in said["bad"]["reason"] and "more than 4 bytes" in said["long"]["reason"]
+
+
+@pytest.mark.parametrize(
+    ("part", "ranges"),
+    [(LARGE[:500_000], ["bytes=500000-"]), (b"wrong", ["bytes=5-", None]), (LARGE + b"x", [None]), (LARGE, [])],
+    ids=["right", "wrong", "too long", "complete"],
+)
+def test_a_download_goes_on_inside_a_file(part: bytes, ranges: list[Any], world: MadeUpFederation) -> None:
+    world.publish("s:d", {"f": LARGE})
+    Path("d").mkdir()
+    Path("d/f.part").write_bytes(part)
+    download("s:d")
+    assert here() == {"d/f": LARGE} and [one.get("Range") for one in world.atlas.headers] == ranges
+
+
+def test_the_next_replica_goes_on_where_the_first_has_stopped(world: MadeUpFederation) -> None:
+    world.publish("s:d", {"f": LARGE})
+    world.atlas.fault = lambda route, asked: Said(body=LARGE, cut_at=300_000)
+    done = cli.run("download", "s:d")
+    assert done.returncode == 0 and "s:f comes from another replica" in done.stderr
+    assert here() == {"d/f": LARGE} and world.cms.sent_bytes == 400_000
+
+
+def test_files_are_fetched_at_the_same_time(world: MadeUpFederation) -> None:
+    world.publish("s:d", {f"f{number}": b"f" for number in range(12)})
+    together = threading.Barrier(6, timeout=30)
+
+    def wait(*request: object) -> None:
+        together.wait()
+
+    world.atlas.fault = wait
+    assert len(download("s:d", "--parallel", "6")) == world.atlas.asked(*world.atlas.stored) == 12
+    assert not together.broken
+
+
+def test_a_file_of_two_datasets_is_fetched_once_and_names_do_not_meet(world: MadeUpFederation) -> None:
+    world.publish("s:d1", {"f": b"1", "f.part": b"2", "MC/f": b"3", "..": b"4"})[".."]["replicas"][0]["pfn"] += "."
+    world.atlas.stored["/data/..."] = b"4"
+    world.publish("s:d2", {"f": b"1"})
+    assert download("s:d*", "s:d1")["f"]["paths"] == ["d1/f", "d2/f"] and world.atlas.asked("/data/f") == 1
+    assert here() == {"d1/f": b"1", "d1/f.part": b"2", "d1/MC/f": b"3", "d1/%2E%2E": b"4", "d2/f": b"1"}
+
+
+@pytest.mark.parametrize(
+    ("link", "target", "code"), [("d", "", 1), ("d/MC", "", 1), ("d/MC/f.part", "mine", 1), ("d/MC/f", "mine", 0)]
+)
+def test_no_link_leads_out_of_the_folder(link: str, target: str, code: int, world: MadeUpFederation) -> None:
+    world.publish("s:d", {"MC/f": b"data"})
+    (outside := Path("outside").absolute()).mkdir()
+    (outside / "mine").write_text("mine")
+    Path("to", link).parent.mkdir(parents=True)
+    Path("to", link).symlink_to(outside / target)
+    assert download("s:d", "--dir", "to", code=code)["MC/f"]["problem"] == ("local" if code else None)
+    assert {path.name: path.read_text() for path in outside.iterdir()} == {"mine": "mine"}
+
+
+def test_two_downloads_do_not_write_one_part(world: MadeUpFederation) -> None:
+    world.publish("s:d", {"f": b"data"})
+    Path("d").mkdir()
+    with Path("d/f.part").open("wb") as other:
+        fcntl.flock(other, fcntl.LOCK_EX)
+        assert "another download is writing" in download("s:d", code=1)["f"]["reason"]
+    assert here() == {"d/f.part": b""}
+
+
+def test_a_full_disk_ends_the_download_with_one_error(world: MadeUpFederation, monkeypatch: pytest.MonkeyPatch) -> None:
+    def append(part: disk.PartFile, chunk: bytes) -> None:
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    world.publish("s:d", {f"f{number}": b"f" for number in range(20)})
+    monkeypatch.setattr(disk.PartFile, "append", append)
+    done = cli.run("download", "s:d", "--json", "--parallel", "1")
+    assert (done.returncode, json.loads(done.stdout), here()) == (1, [], {})
+    assert "20 not finished" in done.stderr and done.stderr.count("has no more room") == 1
+
+
+def test_suspended_data_inside_a_container_are_marked(world: MadeUpFederation) -> None:
+    world.publish("s:gone", {"old": b"old"}, state="SUSPENDED")
+    world.publish("s:all", {"old": b"old", "new": b"new"}, suspended=[{"scope": "s", "name": "gone"}])
+    done = cli.run("download", "s:all")
+    assert done.returncode == 1 and "--allow-suspended" in done.stderr and here() == {}
+    said = download("s:all", "--allow-suspended")
+    assert {name: one["suspended"] for name, one in said.items()} == {"old": True, "new": False}
+
+
+def test_names_cannot_control_the_terminal(world: MadeUpFederation) -> None:
+    world.publish("s:d", {"\x1b[2J": b"f"})["\x1b[2J"].update(replicas=[], problem="\x1b[31m")
+    for options in ((), ("--verify",), ("--filter-name", "x")):
+        done = cli.run("download", "s:d", *options)
+        assert done.returncode == 1 and "\x1b" not in done.stdout + done.stderr
+
+
+def test_on_a_terminal_there_is_a_bar_and_ctrl_c_keeps_the_part(world: MadeUpFederation) -> None:
+    """Storage is silent after the first bytes. The process has no Rucio."""
+    world.publish("s:d", {"f": LARGE})
+    release, (ours, its) = threading.Event(), pty.openpty()
+    world.atlas.fault = lambda *_: Said(body=LARGE, cut_at=0 if world.atlas.sent_bytes and release.wait() else 300_000)
+    code = "import sys; sys.modules['rucio'] = None; from nsync.cli.main import main; main()"
+    command, environment = [sys.executable, "-c", code, "download", "s:d"], {**os.environ, "TERM": "xterm"}
+    shown = b""
+    with subprocess.Popen(command, stderr=its, env=environment, preexec_fn=_hears_ctrl_c) as process:
+        os.close(its)
+        try:
+            while b"300.0/700.0 kB" not in shown:
+                shown += os.read(ours, 4096)
+            began_s = time.monotonic()
+            process.send_signal(signal.SIGINT)
+            with suppress(OSError):  # it has ended
+                while more := os.read(ours, 4096):
+                    shown += more
+        finally:
+            release.set()
+            os.close(ours)
+    assert process.returncode == 130 and time.monotonic() - began_s < 50, shown
+    assert b"1 not finished" in shown and b"the same command goes on" in shown and b"Traceback" not in shown
+    assert here() == {"d/f.part": LARGE[:300_000]}
+
+
+def _hears_ctrl_c() -> None:
+    signal.signal(signal.SIGINT, signal.SIG_DFL)  # a shell ignores it for what runs in the background

@@ -1,0 +1,203 @@
+"""Tests that ranges of a replica are right whatever the server does, and what a server gets."""
+
+from __future__ import annotations
+
+import base64
+import random
+import socket
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Optional
+
+import pytest
+
+from nsync.client.storage import ReplicaFailed, StorageClient, StorageDown, can_read, https, xrootd
+from nsync.client.storage.outages import FAILURES_MAX, PAUSE_FACTOR, Outages
+from nsync.errors import ConfigError
+from tests.support.web.made_up_members import MadeUpFederation, MadeUpServer, Said, members  # noqa: F401 - a fixture
+from tests.support.web.recording_storage import WebDav, webdav
+
+DATA = random.Random(0).randbytes(600_000)
+RANGES = [(0, None), (0, 1), (5, 5), (7, 300_000), (599_999, None), (599_990, 700_000), (600_000, None), (10**7, 10**8)]
+
+
+@pytest.fixture
+def server(members: MadeUpFederation) -> MadeUpServer:  # noqa: F811
+    members.atlas.stored["/f"] = members.cms.stored["/f"] = DATA
+    return members.atlas
+
+
+@pytest.fixture(scope="module")
+def dav(tmp_path_factory: pytest.TempPathFactory) -> Iterator[WebDav]:
+    with webdav(tmp_path_factory.mktemp("dav")) as made:
+        (made.directory / "a #?%41+é").write_bytes(DATA)
+        yield made
+
+
+def read(url: str, start: int = 0, end: Optional[int] = None, **options: Any) -> bytes:
+    with StorageClient(**options) as storage:
+        return b"".join(storage.read({"rse": "DISK", "pfn": url}, start, end))
+
+
+def wanted_start(server: MadeUpServer) -> int:
+    return int(server.headers[-1].get("Range", "bytes=0-").removeprefix("bytes=").partition("-")[0])
+
+
+def from_byte(start: int, length: int, **more: Any) -> Said:
+    part = DATA[start : start + length]
+    told = {"Content-Range": f"bytes {start}-{start + len(part) - 1}/{len(DATA)}"}
+    return Said(206, part, told, **more) if part else Said(416)
+
+
+SERVERS = {
+    "is right": lambda start: None,
+    "ignores Range": lambda start: Said(body=DATA),
+    "begins earlier": lambda start: from_byte(start // 1000 * 1000, 10**6),
+    "sends less than was asked": lambda start: from_byte(start, 100_000),
+    "breaks each connection": lambda start: from_byte(start, 10**6, cut_at=100_000),
+}
+
+
+@pytest.mark.parametrize("kind", SERVERS)
+def test_ranges_are_right_from_a_server_that(kind: str, server: MadeUpServer) -> None:
+    server.fault = lambda route, asked: SERVERS[kind](wanted_start(server))
+    assert [one for one in RANGES if read(f"{server.url}/f", *one) != DATA[slice(*one)]] == []
+
+
+@pytest.mark.parametrize(
+    ("said", "kind", "words"),
+    [
+        (Said(404), ReplicaFailed, "DISK: it does not have the file"),
+        (Said(403, b"no"), ReplicaFailed, "refuses to give"),
+        (Said(503, headers={"Retry-After": "0"}), StorageDown, "out of service"),
+        (Said(body=DATA, cut_at=3), StorageDown, "only a part"),
+        (from_byte(100, 10), ReplicaFailed, "another part"),
+        (Said(206, b"x"), ReplicaFailed, "another part"),
+        (Said(302, headers={"Location": "file:///f"}), ReplicaFailed, "not followed"),
+        (Said(302, headers={"Location": "//[f"}), ReplicaFailed, "no address"),
+        (Said(302, headers={"Location": "/f"}), ReplicaFailed, "more than 10 times"),
+    ],
+)
+def test_a_failure_has_its_cause(said: Said, kind: type, words: str, server: MadeUpServer) -> None:
+    server.fault = lambda route, asked: said
+    with pytest.raises(ReplicaFailed, match=words) as raised:
+        read(f"{server.url}/f", 10)
+    assert raised.type is kind
+
+
+def test_no_local_file_is_opened(tmp_path: Path) -> None:
+    (path := tmp_path / "f").write_text("secret")
+    for pfn in (f"file://{path}", f"FILE://localhost{path}", str(path), f"https://{path}"):
+        with pytest.raises(ReplicaFailed):
+            read(pfn)
+    assert not can_read(f"file://{path}") and can_read("davs://example.org/f")
+
+
+def test_without_xrootd_the_error_says_what_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(xrootd, "find_spec", lambda name: None)
+    monkeypatch.setenv("PATH", "")
+    with pytest.raises(ReplicaFailed, match="pip install xrootd"):
+        read("root://127.0.0.1//f")
+
+
+def test_a_member_elsewhere_cannot_name_this_machine(server: MadeUpServer) -> None:
+    for host in ("127.0.0.1", "localhost"):
+        with pytest.raises(ReplicaFailed, match="is a local address"):
+            read(f"http://{host}:{server.server_port}/f", member="https://rucio.example.org")
+    assert server.requests == [] and read(f"{server.url}/f", member=server.url) == DATA
+
+
+def test_a_token_stays_at_its_host(server: MadeUpServer, members: MadeUpFederation) -> None:  # noqa: F811
+    ways = {"/first": "/second", "/second": f"{members.cms.url}/back"}
+    server.fault = lambda route, asked: Said(307, headers={"Location": ways[route]}) if route in ways else None
+    members.cms.fault = lambda route, asked: Said(302, headers={"Location": f"{server.url}/f"})
+    assert read(f"{server.url}/first", 5, token_for={"DISK": "token"}.get) == DATA[5:]
+    assert [one.get("Authorization") for one in server.headers] == ["Bearer token", "Bearer token", None]
+    assert [one.get("Authorization") for one in members.cms.headers] == [None]
+
+
+def test_a_reader_sends_no_credential(server: MadeUpServer, monkeypatch: pytest.MonkeyPatch) -> None:
+    (Path.home() / ".netrc").write_text("default login alice password secret\n")
+    monkeypatch.setenv("BEARER_TOKEN", "a.b.c")
+    assert read(f"{server.url}/f") == DATA
+    assert set(server.headers[0]) == {"Host", "User-Agent", "Accept-Encoding"}
+
+
+def test_the_proxy_of_the_environment_is_used(
+    server: MadeUpServer,
+    members: MadeUpFederation,  # noqa: F811
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    url, proxy = f"{server.url}/f", members.ska
+    proxy.stored[url] = b"by proxy"
+    monkeypatch.setenv("http_proxy", proxy.url.replace("//", "//me:p%40ss@"))
+    monkeypatch.setenv("no_proxy", "example.org")
+    monkeypatch.delenv("NO_PROXY", raising=False)
+    assert read(url) == b"by proxy"
+    assert proxy.headers[0]["proxy-authorization"] == f"Basic {base64.b64encode(b'me:p@ss').decode()}"
+    monkeypatch.setenv("no_proxy", "127.0.0.0/8")
+    assert read(url) == DATA
+
+
+def test_one_connection_serves_all_reads(server: MadeUpServer, monkeypatch: pytest.MonkeyPatch) -> None:
+    accepted, accept = [], server.get_request
+    monkeypatch.setattr(server, "get_request", lambda: accepted.append(1) or accept())
+    with StorageClient() as storage:
+        for path, one in [("f", one) for one in RANGES] + [("none", (0, 1)), ("f", (0, 1))]:
+            with suppress(ReplicaFailed):
+                list(storage.read({"rse": "DISK", "pfn": f"{server.url}/{path}"}, *one))
+    assert len(accepted) == 1 and len(server.requests) > len(RANGES)
+
+
+def test_an_unknown_certificate_is_told_once(dav: WebDav, caplog: pytest.LogCaptureFixture) -> None:
+    replica = {"rse": "DISK", "pfn": f"davs://127.0.0.1:{dav.port}/a #?%41+é"}
+    with StorageClient() as storage:
+        assert [one for one in RANGES if b"".join(storage.read(replica, *one)) != DATA[slice(*one)]] == []
+    (warning,) = [one.message for one in caplog.records if one.name.startswith("nsync")]
+    assert "cannot be verified" in warning and "NSYNC_STORAGE_CA" in warning
+
+
+@pytest.mark.filterwarnings("ignore:Certificate for 127.0.0.1 has no")  # the testbed's has only a common name
+def test_named_authorities_are_strict(dav: WebDav, monkeypatch: pytest.MonkeyPatch) -> None:
+    pfn = f"davs://127.0.0.1:{dav.port}/a #?%41+é"
+    monkeypatch.setenv(https.AUTHORITIES, https.DEFAULT_CA_BUNDLE_PATH)
+    with pytest.raises(ReplicaFailed, match="cannot be verified"):
+        read(pfn)
+    monkeypatch.setenv(https.AUTHORITIES, str(dav.directory / "none.pem"))
+    with pytest.raises(ConfigError, match="should name a file or folder"):
+        read(pfn)
+    monkeypatch.setenv(https.AUTHORITIES, str(dav.proxy))
+    assert read(pfn) == DATA
+
+
+def test_a_silent_storage_is_not_waited_for_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(https, "SILENCE_S", 0.1)
+    with socket.create_server(("127.0.0.1", 0)) as silent, StorageClient() as storage:
+        for number in range(20):
+            with pytest.raises(StorageDown, match="does not answer"):
+                list(storage.read({"rse": "DISK", "pfn": f"http://127.0.0.1:{silent.getsockname()[1]}/{number}"}))
+        silent.setblocking(False)
+        for _ in range(FAILURES_MAX):
+            silent.accept()[0].close()
+        with pytest.raises(BlockingIOError):
+            silent.accept()
+
+
+def test_a_storage_is_tried_again_after_its_pause() -> None:
+    now, tried = [0.0], []
+    outages = Outages(lambda: now[0])
+
+    def ask(is_down: bool) -> None:
+        with suppress(StorageDown), outages.waiting_for("one"):
+            tried.append(is_down)
+            now[0] += 1
+            if is_down:
+                raise StorageDown
+
+    for is_down in (True, True, False, True, True, True, False):
+        ask(is_down)
+    assert tried == [True, True, False, True, True, True]
+    now[0] += PAUSE_FACTOR
+    ask(False)
+    assert tried[6:] == [False]
