@@ -1,5 +1,5 @@
-"""Measures `nsync upload` and `nsync download` beside Rucio's own commands, on a testbed whose
-storage is an HTTPS server."""
+"""Measures `nsync upload` beside Rucio's own command, on a testbed whose storage is an HTTPS
+server."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from pathlib import Path
 
 from benchmarks.results import Row, say
 
-NAMES = ("upload_vs_rucio", "download_vs_rucio")
+NAMES = ("upload_vs_rucio",)
 FILES_MIN, FILES_MAX, FILE_BYTES = 30, 1000, 1_000_000
 
 
@@ -44,9 +44,6 @@ def measure(directory: Path, entries: int) -> Iterator[Row]:
             where = ("--rse", lent_rse(atlas), *scope, f"atlas.common:{who}")
             rates[who] = files_per_s(*program, "upload", *where, *map(str, files))
         yield _row(NAMES[0], rates, count)
-        for who, program in (("nsync", nsync), ("rucio", (stock.RUCIO,))):
-            rates[who] = files_per_s(*program, "download", "--dir", str(directory / f"to-{who}"), "atlas.common:nsync")
-        yield _row(NAMES[1], rates, count)
     finally:
         control.down(layout.load(directory / "bed"))
 
