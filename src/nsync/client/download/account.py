@@ -153,14 +153,15 @@ class AccountSources(ReplicaSources):
                 with closing(protocol):
                     protocol.get(pfn, str(path), transfer_timeout=None if _is_web(protocol) else TRANSFER_S)
                 path.stat()
+                return path
             except Exception as error:  # each protocol has the errors of its libraries
                 if getattr(error, "errno", None) in disk.FULL:
                     raise
                 is_silent = time.monotonic() - began_s >= SLOW_FAILURE_S and not (path.exists() and path.stat().st_size)
                 path.unlink(missing_ok=True)
                 kind = StorageDown if is_silent and not isinstance(error, SourceNotFound) else ReplicaFailed
-                raise kind(f"{rse}, by Rucio's protocol: {_line(error)}") from error
-        return path
+                why = _line(error)
+            raise kind(f"{rse}, by Rucio's protocol: {why}")  # without its cause, which holds an open connection
 
     def _from_archive(self, replica: Json) -> Path:
         pfn, name = re.sub(r"[?&]xrdcl\.unzip=[^&]*", "", replica["pfn"]), replica["member"]["name"]

@@ -14,6 +14,7 @@ from nsync.client.download.disk import OnBytes, PartFile
 from nsync.client.download.plan import PlannedFile
 from nsync.client.download.results import FileResult, NotFetched
 from nsync.client.download.sources import ReplicaSources, ReplicaWay
+from nsync.client.local_names import with_digest
 from nsync.client.reader import did_of, printable, why_unreadable
 from nsync.client.reader.shapes import Json
 from nsync.client.storage import ReplicaFailed, StorageDown
@@ -180,7 +181,8 @@ class FileTransfer:
 
     def _copy(self, source: Path, path: Path) -> None:
         disk.make_room(self._folder, path)
-        with PartFile(path.with_name(Path(self._file.part).name), self._listed, self._on_bytes) as part:
+        name = with_digest(path.name, f"copy of {did_of(self._listed)}")  # NAME.part could be another file there
+        with PartFile(path.with_name(f"{name}.part"), self._listed, self._on_bytes) as part:
             part.clear()
             for chunk in disk.chunks_of(source):
                 part.append(chunk)
