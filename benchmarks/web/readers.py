@@ -16,7 +16,7 @@ from benchmarks import instances
 from benchmarks.results import Row, say
 
 NAMES = ("search_first_page_ms", "search_growth_median", "search_growth_worst", "public_files_per_s")
-RECORDS_MAX, PAGE, ROUNDS, SCOPE = 100_000, 20, 31, "atlas.records"
+RECORDS_MAX, PAGE, ROUNDS, REPEATS, SCOPE = 100_000, 20, 7, 5, "atlas.records"
 
 VOCABULARY = [f"w{''.join(chr(98 + int(digit)) for digit in str(n))}q" for n in range(30_000)]
 """Holds the words of the records, the commonest one first."""
@@ -61,10 +61,11 @@ def _search(many: int) -> Iterator[Row]:
         for _ in range(ROUNDS):
             for size, instance in sizes.items():
                 with serving(instance) as client:
-                    client.get("/nsync/public/instances")  # it opens the connection
                     for name, ranks in QUERIES.items():
                         asked = {"text": " ".join(VOCABULARY[rank] for rank in ranks), "limit": PAGE}
-                        spent.setdefault((name, size), []).append(_seconds(_get, client, "records", asked))
+                        _get(client, "records", asked)  # the connection is new, and has no caches yet
+                        times = [_seconds(_get, client, "records", asked) for _ in range(REPEATS)]
+                        spent.setdefault((name, size), []).extend(times)
     ms = {key: statistics.median(times) * 1000 for key, times in spent.items()}
     growth = {name: ms[name, many] / ms[name, many // 10] for name in QUERIES}
     for name in QUERIES:
