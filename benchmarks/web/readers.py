@@ -110,9 +110,11 @@ def _listing(count: int) -> Row:
     from tests.support.web.guest_server import serving
 
     did = {"scope": instances.SCOPE, "name": instances.DATASET}
-    with instances.on_postgres("atlas") as atlas:
+    with instances.on_postgres("atlas", [instances.SCOPE]) as atlas:
         instances.make_seed(atlas)
+        atlas.work()
         instances.fill(atlas, instances.files(count))
+        atlas.work()
         atlas.add_open_data(**did)
         atlas.set_open_data(**did, state=OpenDataDIDState.PUBLIC)
         atlas.work()
