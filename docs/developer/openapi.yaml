@@ -191,6 +191,34 @@ paths:
                       required: [name, rucio, me]
                       properties: {name: {type: string}, rucio: {type: string, nullable: true}, me: {type: boolean}}
         default: {$ref: '#/components/responses/error'}
+  /nsync/public/:
+    get:
+      operationId: show_search_page
+      summary: Shows the search for people. Errors are pages too.
+      security: []
+      parameters:
+        - {name: text, in: query, schema: {type: string}, description: 'Words, a DOI, a record id or a DID.'}
+        - {name: filters, in: query, schema: {type: string}}
+        - *after
+      responses:
+        '200': &page {description: A page., content: {text/html: {schema: {type: string}}}}
+        default: *page
+  /nsync/public/page:
+    get:
+      operationId: show_record_page
+      summary: Shows the page of a record, named by scope and name, or by its DOI.
+      security: []
+      parameters:
+        - {name: scope, in: query, schema: {type: string}}
+        - {name: name, in: query, schema: {type: string}}
+        - {name: doi, in: query, schema: {type: string}}
+        - {name: cite, in: query, schema: {type: string, enum: [bibtex, datacite]}, description: Gives only the citation.}
+        - *after
+      responses:
+        '200':
+          description: The page, or the citation.
+          content: {text/html: {schema: {type: string}}, text/plain: {schema: {type: string}}, application/json: {schema: {type: object}}}
+        default: *page
   /nsync/uploads:
     post:
       operationId: reserve_files

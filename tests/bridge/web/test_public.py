@@ -74,7 +74,8 @@ def test_the_world_has_each_case(world):
     assert {name for did in world.public for name in world.dids[did].rses} == RSES.keys()
 
 
-def test_each_did_is_shown_whole_or_answers_as_an_absent_one(client, world):
+def test_each_did_is_shown_whole_or_answers_as_an_absent_one(client, world, monkeypatch):
+    monkeypatch.setattr("nsync.web.public.files.PAGE_MAX", 2)  # so that hidden files fill whole reads
     public = world.public
     for path in ("public/record", "public/files", "public/content"):
         absent = get(client, path, scope=OPEN, name="none")

@@ -14,7 +14,6 @@ from sqlalchemy import Row
 
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
-from nsync.rucio_bridge.tables.scope_names import swapped_sql
 from nsync.web.public import storage
 from nsync.web.public.view import PublicView
 
@@ -54,21 +53,25 @@ def _read(after: str) -> Did:
 def _children(view: PublicView, did: Did, source: str, after: Did, limit: int) -> tuple[list[Row[Any]], Optional[str]]:
     """Returns a page of the children in the attachments `source`, and where the next one begins.
 
-    It sorts first, and then asks only of the first ones whether they are shown.
+    The database picks the first ones without sorting all, and asks only of those whether they are
+    shown. If some are not, or are attached twice, it is asked for more.
     """
-    by_bytes, as_it_is = (' COLLATE "C"', "OFFSET 0") if view.is_postgresql else ("", "LIMIT -1")
-    scope, name = f"({swapped_sql('c.child_scope')}){by_bytes}", f"c.child_name{by_bytes}"
-    in_rucio = ' COLLATE "default"' if view.is_postgresql else ""
-    columns = f"({swapped_sql('s.scope')}){in_rucio}", f"s.name{in_rucio}"
-    rows = view.query(
-        f"""{view.below()}
-        SELECT s.*, (SELECT d.bytes FROM dids d WHERE d.scope = {columns[0]} AND d.name = {columns[1]}) AS bytes FROM (
-            SELECT DISTINCT {scope} AS scope, {name} AS name, CAST(c.child_type AS TEXT) AS did_type FROM {source}
-            WHERE ({scope}, {name}) > (:after_scope, :after_name) ORDER BY 1, 2 {as_it_is}
-        ) s WHERE {view.shows(*columns)} ORDER BY s.scope, s.name LIMIT :most
-        """,
-        did,
-        {"after_scope": after.scope, "after_name": after.name, "most": limit + 1},
-    ).all()
-    last = rows[limit - 1] if len(rows) > limit else None
-    return list(rows[:limit]), None if last is None else f"{last.scope}:{last.name}"
+    scope, name = view.by_bytes("c.child_scope", "c.child_name")
+    row = view.in_rucio("s.scope", "s.name")
+    sql = f"""{view.below()}
+        SELECT s.*, {view.shows(*row)} AS is_shown,
+            (SELECT d.bytes FROM dids d WHERE d.scope = {row[0]} AND d.name = {row[1]}) AS bytes
+        FROM (
+            SELECT {scope} AS scope, {name} AS name, CAST(c.child_type AS TEXT) AS did_type FROM {source}
+            WHERE ({scope}, {name}) > (:after_scope, :after_name) ORDER BY 1, 2 LIMIT {PAGE_MAX + 1}
+        ) s ORDER BY s.scope, s.name
+        """
+    found: dict[Did, Row[Any]] = {}
+    while len(found) <= limit:
+        rows = view.query(sql, did, {"after_scope": after.scope, "after_name": after.name}).all()
+        found.update((Did(one.scope, one.name), one) for one in rows if one.is_shown)
+        if len(rows) <= PAGE_MAX:
+            break
+        after = Did(rows[-1].scope, rows[-1].name)
+    shown = list(found.values())[:limit]
+    return shown, f"{shown[-1].scope}:{shown[-1].name}" if len(found) > limit else None

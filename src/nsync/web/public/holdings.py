@@ -36,7 +36,7 @@ def holdings(view: PublicView, found: Located) -> dict[str, Any]:
     return {
         "length": count.shown,
         "bytes": count.bytes,
-        "copies": _copies(view, found.did),
+        "copies": _copies(view, found.did, shows_all=not count.hidden),
         "incomplete": _incomplete(view, found, count.hidden),
         "suspended": [] if view.audience is Audience.READER else _suspended(view, found.did),
     }
@@ -56,12 +56,13 @@ def _count(view: PublicView, did: Did) -> FileCount:
     return FileCount(files, int(size or 0), sum(row[1] for row in rows if not row.is_shown))
 
 
-def _copies(view: PublicView, did: Did) -> list[dict[str, Any]]:
+def _copies(view: PublicView, did: Did, shows_all: bool) -> list[dict[str, Any]]:
+    is_shown = "1 = 1" if shows_all else view.shows("f.scope", "f.name")
     rows = view.query(
         f"""{view.below()}
         SELECT replace(CAST(p.rse_id AS VARCHAR(36)), '-', ''), count(*)
         FROM ({_FILES}) f JOIN replicas p ON p.scope = f.scope AND p.name = f.name
-        WHERE p.state = 'A' AND {view.shows("f.scope", "f.name")} GROUP BY p.rse_id
+        WHERE p.state = 'A' AND {is_shown} GROUP BY p.rse_id
         """,
         did,
     ).all()

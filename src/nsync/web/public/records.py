@@ -17,7 +17,6 @@ from nsync.core.namespace.keys import Did
 from nsync.records import doi, words
 from nsync.records.description import describe
 from nsync.rucio_bridge.tables.metadata import DIDS
-from nsync.rucio_bridge.tables.scope_names import swapped_sql
 from nsync.store import schema
 from nsync.store.records import ranking, rows
 from nsync.store.sql.name_patterns import matches
@@ -100,8 +99,7 @@ def _summary(
 
 def _shown(view: PublicView) -> Select[Any]:
     """Returns the query for all records that the request sees."""
-    collate = ' COLLATE "default"' if view.is_postgresql else ""  # with another one, Rucio's indexes are not used
-    scope, name = f"({swapped_sql('nsync_record.scope')}){collate}", f"nsync_record.name{collate}"
+    scope, name = view.in_rucio("nsync_record.scope", "nsync_record.name")
     state: ColumnElement[str] = literal_column(view.state(scope, name, stated="nsync_record.state"))
     is_same = (DIDS.c.scope == literal_column(scope)) & (DIDS.c.name == literal_column(name))
     return (
