@@ -20,7 +20,7 @@ from pathlib import Path
 from benchmarks import push, rebuild, results
 from benchmarks.bridge import capture, compare, end_to_end, scale, size
 from benchmarks.results import Row, say
-from benchmarks.web import busy_host, downloads, guests, query, uploads
+from benchmarks.web import busy_host, downloads, guests, query, readers, uploads
 
 ENTRIES, QUICK_ENTRIES = 10_000_000, 100_000
 
@@ -36,6 +36,7 @@ FAMILIES: dict[str, tuple[Sequence[str], Callable[[Path, int], Iterator[Row]]]] 
     "rebuild": (rebuild.NAMES, rebuild.measure),
     "push": (push.NAMES, push.measure),
     "query": (query.NAMES, query.measure),
+    "readers": (readers.NAMES, readers.measure),
     "uploads": (uploads.NAMES, uploads.measure),
     "downloads": (downloads.NAMES, downloads.measure),
     "busy_host": (busy_host.NAMES, busy_host.measure),

@@ -65,6 +65,8 @@ GOALS: Mapping[str, Goal] = {
     "query_first_page_everywhere_ms": Goal(most=10),
     "query_one_did_ms": Goal(most=2),
     "query_worst_s": Goal(most=5),
+    "search_growth_median": Goal(most=2),
+    "search_growth_worst": Goal(most=2),
 }
 
 
