@@ -148,7 +148,7 @@ def test_a_file_of_two_datasets_is_fetched_once_and_names_do_not_meet(world: Mad
     world.atlas.stored["/data/..."] = b"4"
     world.publish("s:d0", {"f": b"1"})
     download("s:d1", "--filter-name", "f.part")
-    assert download("s:d*", "s:d1")["f"]["paths"] == ["d0/f", "d1/f"] and world.atlas.asked("/data/f") == 1
+    assert download("s:d0", "s:d*")["f"]["paths"] == ["d0/f", "d1/f"] and world.atlas.asked("/data/f") == 1
     assert here() == {"d1/f": b"1", "d1/f.part": b"2", "d1/MC/f": b"3", "d1/%2E%2E": b"4", "d0/f": b"1"}
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import random
 import socket
+import subprocess
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -15,6 +16,7 @@ import pytest
 from nsync.client.storage import ReplicaFailed, StorageClient, StorageDown, can_read, https, xrootd
 from nsync.client.storage.outages import FAILURES_MAX, PAUSE_FACTOR, Outages
 from nsync.errors import ConfigError
+from tests.support.plugins import left_out
 from tests.support.web.made_up_members import MadeUpFederation, MadeUpServer, Said, members  # noqa: F401 - a fixture
 from tests.support.web.recording_storage import WebDav, webdav
 
@@ -158,17 +160,29 @@ def test_an_unknown_certificate_is_told_once(dav: WebDav, caplog: pytest.LogCapt
     assert "cannot be verified" in warning and "NSYNC_STORAGE_CA" in warning
 
 
-@pytest.mark.filterwarnings("ignore:Certificate for 127.0.0.1 has no")  # the testbed's has only a common name
-def test_named_authorities_are_strict(dav: WebDav, monkeypatch: pytest.MonkeyPatch) -> None:
-    pfn = f"davs://127.0.0.1:{dav.port}/a #?%41+é"
-    monkeypatch.setenv(https.AUTHORITIES, https.DEFAULT_CA_BUNDLE_PATH)
-    with pytest.raises(ReplicaFailed, match="cannot be verified"):
-        read(pfn)
-    monkeypatch.setenv(https.AUTHORITIES, str(dav.directory / "none.pem"))
-    with pytest.raises(ConfigError, match="should name a file or folder"):
-        read(pfn)
-    monkeypatch.setenv(https.AUTHORITIES, str(dav.proxy))
-    assert read(pfn) == DATA
+def test_named_authorities_are_strict(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    openssl, certificate = left_out.program("openssl", "openssl"), tmp_path / "both.pem"
+    making = "req -x509 -newkey ed25519 -nodes -subj /CN=se -addext subjectAltName=IP:127.0.0.1 -keyout - -out -"
+    certificate.write_bytes(subprocess.run([openssl, *making.split()], check=True, capture_output=True).stdout)
+    secure = MadeUpServer("se", [], certificate)
+    secure.stored["/f"], pfn = b"f", f"{secure.url}/f"
+    try:
+        monkeypatch.setenv("SSL_CERT_FILE", str(certificate))  # as if the system trusted it
+        assert read(pfn) == b"f" and caplog.records == []
+        monkeypatch.setenv(https.AUTHORITIES, https.DEFAULT_CA_BUNDLE_PATH)
+        with pytest.raises(ReplicaFailed, match="cannot be verified"):
+            read(pfn)
+        monkeypatch.setenv(https.AUTHORITIES, str(tmp_path / "none.pem"))
+        with pytest.raises(ConfigError, match="should name a file or folder"):
+            read(pfn)
+        monkeypatch.setenv(https.AUTHORITIES, str(certificate))
+        assert read(pfn) == b"f"
+        with pytest.raises(ReplicaFailed, match="'localhost' doesn't match"):
+            read(pfn.replace("127.0.0.1", "localhost"))
+    finally:
+        secure.stop()
 
 
 def test_a_silent_storage_is_not_waited_for_again(monkeypatch: pytest.MonkeyPatch) -> None:
