@@ -24,7 +24,8 @@ FILES_AT_ONCE = 1000
 
 _SITE_VARIABLES = ("SITE_NAME", "ATLAS_SITE_NAME", "OSG_SITE_NAME")
 """Holds where Rucio's client looks for its site, whose storage it reads through the LAN."""
-_DAMAGED = {"BAD", "SUSPICIOUS"}
+_DAMAGED = {"BAD", "SUSPICIOUS", "TEMPORARY_UNAVAILABLE"}
+"""Holds the states of a replica that was declared bad. Other members show the last one."""
 
 
 class ReplicaLister:
@@ -70,7 +71,7 @@ class ReplicaLister:
             return "archive"
         tapes = {one["rse"] for one in known.get("pfns", {}).values() if self._is_tape(one)} | self._tapes
         states = known.get("states", {})
-        if any(state in ("AVAILABLE", "TEMPORARY_UNAVAILABLE") for rse, state in states.items() if rse not in tapes):
+        if any(state == "AVAILABLE" for rse, state in states.items() if rse not in tapes):
             return "storage-down"
         if any(state == "AVAILABLE" for state in states.values()):
             return "tape"
