@@ -11,7 +11,7 @@ from rucio.db.sqla import models
 from sqlalchemy import update
 
 from nsync.client import DataNotFound, NsyncClient, Reader, WrongRequest
-from nsync.client.reader import did_of, suspension
+from nsync.client.reader import did_of, replicas, suspension
 from tests.support.databases.instances import ROOT, Instance
 from tests.support.databases.rucio_postgres import PostgresInstance
 from tests.support.web.guest_server import guest_token, listening, serving
@@ -48,6 +48,7 @@ def reader(request, url, tmp_path, monkeypatch):
     for name, value in {**options, "account": "guest-cms" if who == "guest" else "root"}.items():
         monkeypatch.setitem(get_config()["client"], name, value)
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+    monkeypatch.setattr(replicas, "FILES_AT_ONCE", 7)
     monkeypatch.delenv("NSYNC_FROM", raising=False)
     with Reader(url if who == "anonymous" else None) as made:
         yield made
