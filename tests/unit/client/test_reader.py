@@ -7,7 +7,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -124,6 +124,8 @@ def test_a_file_of_two_records_comes_once_and_what_is_incomplete_is_told(bed: Ma
     told: list[str] = []
     assert [file["name"] for file in reader.files("atlas.open:d*", told.append)] == [*NAMES, "g"]
     assert told == ["atlas.open:d2 is incomplete: 2 files are withheld"]
+    summaries = [{"scope": "atlas.open", "name": name} for name in ("d1", "d2")]
+    assert len(list(reader.files(iter(summaries), told.append))) == 6 and len(told) == 2
 
 
 @pytest.mark.parametrize(("length", "said"), [(6, "has 6 files, but 5 were"), (4, "has 4 files, but more were")])
@@ -196,18 +198,30 @@ def test_a_home_that_cannot_be_written_does_no_harm(bed: MadeUpFederation, monke
     assert names(bed.cms.url) == NAMES
 
 
-def test_a_member_that_hangs_is_left(bed: MadeUpFederation, caplog: Any) -> None:
+@contextmanager
+def hanging(member: MadeUpServer) -> Iterator[None]:
     ended = threading.Event()
-    bed.cms.fault = lambda route, asked: route == "record" and not ended.wait()
-    with closing(Members([bed.cms.url], ReaderWaits(answer_s=0.5))) as asking:
-        try:
-            assert asking.ask("record", QUERY)["length"] == 5
-        finally:
-            ended.set()
+    member.fault = lambda route, asked: route == "record" and not ended.wait()
+    try:
+        yield
+    finally:
+        ended.set()
         for thread in threading.enumerate():
             if thread.name == "nsync-request":
                 thread.join()
-    assert "gave no answer" in caplog.text
+
+
+def test_a_member_that_hangs_is_left(bed: MadeUpFederation, caplog: Any) -> None:
+    with closing(Members([bed.cms.url], ReaderWaits(answer_s=1))) as asking, hanging(bed.cms):
+        assert asking.ask("record", QUERY)["length"] == 5
+    assert "gave no answer in 1 s" in caplog.text
+
+
+def test_a_member_that_hangs_is_waited_for_once_when_data_are_missing(bed: MadeUpFederation) -> None:
+    with closing(Members([bed.cms.url, bed.ska.url], ReaderWaits(glance_s=0.5))) as asking, hanging(bed.ska):
+        for _ in range(3):
+            assert asking.ask_home("record", "scope=no&name=ne", lambda record: [record]) is None
+    assert bed.ska.asked("record") == 1
 
 
 @pytest.mark.parametrize("one_busy_s", [0, 10])

@@ -7,11 +7,12 @@ import io
 import logging
 import os
 import shutil
+import time
 import uuid
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from functools import cache
+from functools import lru_cache
 from pathlib import Path
 from tempfile import TemporaryFile
 from typing import Any, Callable, NamedTuple, NoReturn, Optional, Union
@@ -29,6 +30,8 @@ from nsync.errors import ProtocolError, TransportError
 
 RANGES_AT_ONCE = 8
 """Limits the ranges that one call fetches at a time. A browser asks a server for six."""
+TOKEN_S_MAX = 300
+"""Limits how long a token is used before Rucio's client is asked again. A job outlives a token."""
 
 log = logging.getLogger("nsync.client")
 
@@ -231,15 +234,15 @@ def _connect(url: Optional[str], allow_suspended: bool) -> _PerProcess:
 def _tokens() -> Callable[[str], Optional[str]]:
     """Returns a function that gives the token for the storage of an RSE (client.credentials)."""
 
-    @cache
-    def token_for(rse: str) -> Optional[str]:
+    @lru_cache
+    def token_for(rse: str, period: int) -> Optional[str]:
         from nsync.client.client import NsyncClient  # it imports Rucio's client
 
         client = NsyncClient()
         with client.session:
             return client._storage_token(rse)
 
-    return token_for
+    return lambda rse: token_for(rse, int(time.monotonic() // TOKEN_S_MAX))
 
 
 def _shown(found: Sequence[Known], detail: bool) -> Union[dict[str, Json], list[str]]:

@@ -13,7 +13,6 @@ import logging
 import random
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from typing import NamedTuple, Optional
 
 from nsync.client.reader import known_members
@@ -21,6 +20,10 @@ from nsync.client.reader.errors import DataNotFound, WrongRequest
 from nsync.client.reader.requesting import MemberFailed, Requester, awaited
 from nsync.client.reader.shapes import Json
 from nsync.errors import TransportError
+
+SILENT_S = 120
+"""Says how long a member that was waited for in vain is not asked for missing data. One pattern of
+`nsync://` can ask for several names that do not exist."""
 
 log = logging.getLogger("nsync.client")
 
@@ -47,11 +50,7 @@ class Members:
         """Holds the addresses, the first choice first. It is replaced, and never changed."""
         self._names: Optional[dict[str, str]] = None
         """Holds the name of the member at each address, once a member has told them."""
-
-    @property
-    def current(self) -> str:
-        """Returns the address of the member that is asked first."""
-        return self._order[0]
+        self._silent_until: dict[str, float] = {}
 
     def ask(self, route: str, query: str, is_known: bool = False) -> Json:
         """Returns the first usable answer. If the data are `is_known` to exist, a member that lacks
@@ -80,19 +79,24 @@ class Members:
         The data may be new, and the current member late. Or they are withdrawn, and another member
         is late. Only their home knows. Raises DataNotFound if others have them, but not the home.
         """
-        first, others = self._order[0], self._order[1:]
-        end, having = time.monotonic() + self._waits.glance_s, []
+        first, now = self._order[0], time.monotonic()
+        others = [one for one in self._order[1:] if self._silent_until.get(one, now) <= now]
+        end, having = now + self._waits.glance_s, []
         for member, started in [
             (one, self._requester.start(one, route, query, self._waits.glance_s)) for one in others
         ]:
-            with suppress(MemberFailed, DataNotFound, WrongRequest):
+            try:
                 answer = awaited(started, max(0, end - time.monotonic()))
-                homes = {record["home"] for record in records_in(answer)}
-                if (self._names or {}).get(member, "").partition("-")[0] in homes:
-                    log.warning("%s does not show these data; going on with their home, %s", first, member)
-                    self._prefer(member)
-                    return answer
-                having += [member] if homes else []
+            except (MemberFailed, DataNotFound, WrongRequest) as error:
+                if isinstance(error, MemberFailed) and time.monotonic() - now >= self._waits.glance_s / 2:
+                    self._silent_until[member] = time.monotonic() + SILENT_S
+                continue
+            homes = {record["home"] for record in records_in(answer)}
+            if (self._names or {}).get(member, "").partition("-")[0] in homes:
+                log.warning("%s does not show these data; going on with their home, %s", first, member)
+                self._prefer(member)
+                return answer
+            having += [member] if homes else []
         if having:
             raise DataNotFound(
                 f"{having[0]} shows these data, but neither {first} nor their home does: they were just withdrawn, or"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Optional, Union
 
 from nsync.client.reader import addresses, wanted
@@ -92,15 +92,17 @@ class Reader:
 
     def files(
         self,
-        what: Union[str, int, Json, Sequence[Json]],
+        what: Union[str, int, Json, Iterable[Union[str, int, Json]]],
         on_incomplete: Callable[[str], object] = log.warning,
     ) -> Iterator[Json]:
-        """Yields each file once, with its replicas. `what` may be a list of records too.
+        """Yields each file once, with its replicas. `what` may be several, such as the results of
+        a search.
 
         `on_incomplete` gets a sentence for each record that has files which cannot be listed.
         Raises TransportError after the last file if the record has another number of them.
         """
-        records = list(self.records(what)) if isinstance(what, (str, int, dict)) else list(what)
+        each = [what] if isinstance(what, (str, int, dict)) else what
+        records = [record for one in each for record in self.records(one)]
         for record in records:
             if record["incomplete"] is not None:
                 on_incomplete(printable(f"{did_of(record)} is incomplete: {record['incomplete']}"))
