@@ -147,8 +147,10 @@ def test_a_cache_in_front_fetches_once(bed: MadeUpFederation, tmp_path: Path, ca
     options = {cache: {"cache_storage": str(tmp_path)}, "nsync": {"url": bed.ska.url}}
     for _ in range(2):
         assert read(f"{cache}::nsync://{A}", **options) == DATA
-        with fsspec.open_files(f"{cache}::nsync://{D1}/*.root", **options) as files:
-            assert [file.read() for file in files] == [b"lead", b"mc", DATA]
+        files = fsspec.open_files(f"{cache}::nsync://{D1}/*.root", **options)
+        for file, data in zip(files, [b"lead", b"mc", DATA]):
+            with file as opened:
+                assert opened.read() == data and len(files) == 3
     assert bed.atlas.sent_bytes < 1.1 * len(DATA)
 
 
@@ -256,6 +258,11 @@ class TestFsspec(abstract.AbstractFixtures):
     @pytest.fixture
     def fs(self, bed: MadeUpFederation) -> Any:
         return fsspec.filesystem("nsync")
+
+    @pytest.fixture
+    def local_fs(self) -> Any:
+        """Replaces one that pytest refuses in older releases of fsspec."""
+        return fsspec.filesystem("file", auto_mkdir=True)
 
     @pytest.fixture
     def fs_bulk_operations_scenario_0(self, bed: MadeUpFederation) -> str:
