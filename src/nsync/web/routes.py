@@ -22,6 +22,7 @@ from sqlalchemy import select
 from nsync.web import answers, writes
 from nsync.web.answers import Filter
 from nsync.web.guests import reading
+from nsync.web.query import stock_records
 from nsync.web.query.search import search
 from nsync.web.rights import Call, NotSeen, Rights
 from nsync.web.storage import checks as storage
@@ -119,8 +120,10 @@ _LISTED = (
 ROUTES: Mapping[tuple[str, str], Route] = {
     ("GET", "/ping"): Route(_anybody),
     ("GET", "/ping/"): Route(_anybody),
-    ("GET", "/opendata/public/dids"): Route(_anybody),
-    ("GET", "/opendata/public/dids/<scope>/<name>"): Route(_anybody),
+    ("GET", "/opendata/dids"): Route(stock_records.list_records, None),
+    ("GET", "/opendata/dids/<scope>/<name>"): Route(stock_records.show_record, None),
+    ("GET", "/opendata/public/dids"): Route(stock_records.list_records, None),
+    ("GET", "/opendata/public/dids/<scope>/<name>"): Route(stock_records.show_record, None),
     ("GET", "/accounts/<account>"): Route(_own_account),
     ("GET", "/accounts/<account>/scopes/"): Route(_own_account),
     ("GET", "/accounts/<account>/rules"): Route(_own_account, filters=_RULES),

@@ -16,6 +16,8 @@ from flask.testing import FlaskClient
 from rucio.common.types import InternalScope
 from rucio.core import did as core_did
 from rucio.core import opendata
+from rucio.core.replica import add_replicas
+from rucio.core.rse import add_protocol, add_rse
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 from sqlalchemy import update
 from werkzeug.test import TestResponse
@@ -25,12 +27,13 @@ from nsync.rucio_bridge.operations import withdrawing
 from nsync.rucio_bridge.tables import private_values
 from nsync.rucio_bridge.tables.metadata import DIDS
 from nsync.store.sql.transactions import writing
-from tests.support.databases.instances import Instance
+from tests.support.databases.instances import ROOT, Instance
 from tests.support.databases.rucio_postgres import PostgresInstance
 from tests.support.programs.postgres import Server
+from tests.support.web.guest_commands import DOMAINS
 from tests.support.web.guest_server import ask, guest_token, serving
 
-OPEN, VARIED, PRIVATE, FOREIGN, FAR = "atlas.open", "atlas.varied", "atlas.private", "cms.data", "far-cms.data"
+OPEN, VARIED, FOREIGN, FAR = "atlas.open", "atlas.varied", "cms.data", "far-cms.data"
 COLUMN_VALUES: Mapping[str, list[Any]] = {
     "datatype": ["AOD", "aod", None, "AOD_2", "AODX2", "a b", "ESD"],
     "campaign": [None, "mc16", "mc20", "12", "été"],
@@ -53,9 +56,18 @@ CREATED = [
 ]
 """Holds when d0 to d4 were made, and so on."""
 VARIED_COUNT = 12
+HIDDEN = {
+    "scheme": "file",
+    "hostname": "localhost",
+    "port": 0,
+    "prefix": "/hidden/",
+    "impl": "rucio.rse.protocols.posix.Default",
+    "domains": DOMAINS,
+}
+"""Holds the protocol of an RSE that is not shared."""
 DOCUMENTS: Mapping[str, dict[str, Any]] = {
     "muons": {
-        "title": "Muons, in <b>2012</b>",
+        "title": "Muons, <2012>",
         "recid": "6004",
         "version": "v2",
         "keywords": ["muon", "education"],
@@ -64,7 +76,7 @@ DOCUMENTS: Mapping[str, dict[str, Any]] = {
         "limit": {"gt": 5},
         "secret_note": "classified",
     },
-    "jets": {"title": "Jets", "keywords": ["jet"], "energy": "7TeV", "recid": "n/a", 'odd"key': True},
+    "jets": {"title": "Jets\x1b[2J", "keywords": ["jet"], "energy": "7TeV", "recid": "n/a", 'odd"key': True},
     "stopped": {"title": "Stopped"},
     "withdrawn": {"title": "Withdrawn"},
     "draft": {"title": "Draft", "energy": "8TeV"},
@@ -136,10 +148,13 @@ def _publish(at: Instance, scope: str, names: list[str]) -> None:
         if name == "draft":
             at.add_did(scope, name)
             at.add_open_data(scope, name)
+            at.set_open_data(scope, name, doi="10.5072/draft")
         else:
             at.publish_dataset(scope, name, files=2, doi=f"10.5072/{scope}.{name}")
         with at.session() as session:
             opendata.update_opendata_did(scope=InternalScope(scope), name=name, meta=DOCUMENTS[name], session=session)
+            if (scope, name) == (OPEN, "muons"):
+                opendata.update_opendata_did(scope=InternalScope(scope), name=name, record_id=6004, session=session)
     set_metadata(at, scope, "jets", energy="13TeV", tags=["x", 3, True], datatype="AOD", run_number=7, secret_key=1)
 
 
@@ -147,6 +162,12 @@ def _add_open_data(atlas: Instance) -> None:
     with writing(atlas.engine) as connection:
         private_values.store(connection, ["secret*"])
     _publish(atlas, OPEN, list(DOCUMENTS))
+    with atlas.session() as session:
+        rse = add_rse("HIDDEN", session=session)
+        add_protocol(rse, HIDDEN, session=session)
+        copy = {"scope": InternalScope(OPEN), "name": "muons.f0", "bytes": 10, "adler32": "00000001"}
+        add_replicas(rse, [copy], ROOT, session=session)
+    atlas.work()
     atlas.set_open_data(OPEN, "stopped", OpenDataDIDState.SUSPENDED)
     atlas.work()
     withdrawing.withdraw(atlas.bridge.database, atlas.bridge.publisher, Did(OPEN, "withdrawn"), atlas.now_ms)

@@ -24,7 +24,7 @@ from nsync.web.query import json_keys
 from nsync.web.query.conditions import DATE_FORMS, Condition, Groups, parse, parse_arguments
 from nsync.web.query.json_keys import COMPARE, values_of
 
-__all__ = ["TYPES", "Groups", "json_keys_in", "parse", "parse_arguments", "refuse_private", "where", "where_record"]
+__all__ = ["TYPES", "Groups", "parse", "parse_arguments", "refuse_private", "where", "where_record"]
 
 TYPES = {
     "all": (DIDType.CONTAINER, DIDType.DATASET, DIDType.FILE),
@@ -50,7 +50,7 @@ _RECORD = schema.record.c
 _Test = ColumnElement[bool]
 
 
-class _Keys(NamedTuple):
+class _KeySources(NamedTuple):
     """Says where the values of keys are."""
 
     column: Callable[[str], ColumnElement[Any]]
@@ -73,7 +73,7 @@ def where(groups: Groups, type_: str, scope: Union[str, ColumnElement[str]], has
         shared = of_record.correlate(DIDS).scalar_subquery()
         return func.coalesce(own.correlate(DIDS).scalar_subquery(), shared) if has_json else shared
 
-    return _any_of(groups, type_, _Keys(lambda key: DIDS.c[key], json))
+    return _any_of(groups, type_, _KeySources(lambda key: DIDS.c[key], json))
 
 
 def where_record(groups: Groups, type_: str) -> _Test:
@@ -82,7 +82,7 @@ def where_record(groups: Groups, type_: str) -> _Test:
     It reads only what the federation shares, so no answer tells of a private or a local value.
     Raises DIDFilterSyntaxError or UnsupportedOperation.
     """
-    return _any_of(groups, type_, _Keys(_record_column, _in_record))
+    return _any_of(groups, type_, _KeySources(_record_column, _in_record))
 
 
 def refuse_private(groups: Groups, private: PrivateKeys) -> None:
@@ -93,11 +93,6 @@ def refuse_private(groups: Groups, private: PrivateKeys) -> None:
             raise DIDFilterSyntaxError(f"this instance does not share {key}, so its guests cannot filter by it")
 
 
-def json_keys_in(groups: Groups) -> set[str]:
-    """Returns the keys that mean no column."""
-    return {one.key for group in groups for one in group} - {"type", *_COLUMNS}
-
-
 def _in_record(key: str) -> ColumnElement[Any]:
     return func.coalesce(values_of(_RECORD.metadata, key), values_of(_RECORD.document_keys, key))
 
@@ -105,19 +100,22 @@ def _in_record(key: str) -> ColumnElement[Any]:
 def _record_column(key: str) -> ColumnElement[Any]:
     """Returns what a column of `dids` has at the home of a record."""
     if key in _OF_RECORDS:
-        return DIDS.c[key]
+        column: ColumnElement[Any] = DIDS.c[key]
+        return column
     if key not in COLUMNS:
         others = ", ".join(_OF_RECORDS)
         raise DIDFilterSyntaxError(f"records cannot be filtered by {key}; use {others}, or a key of their metadata")
     text = json_keys.text_of(_RECORD.metadata, key)
-    return {int: json_keys.as_number(text), bool: text.is_not(None)}.get(_kind(key), text)
+    if _kind(key) is bool:  # a flag is shared only if it is true
+        return text.is_not(None)
+    return json_keys.as_number(text) if _kind(key) is int else text
 
 
-def _any_of(groups: Groups, type_: str, keys: _Keys) -> _Test:
+def _any_of(groups: Groups, type_: str, keys: _KeySources) -> _Test:
     return or_(*(_all_of(group, type_, keys) for group in groups or [()]))
 
 
-def _all_of(group: tuple[Condition, ...], type_: str, keys: _Keys) -> _Test:
+def _all_of(group: tuple[Condition, ...], type_: str, keys: _KeySources) -> _Test:
     types = [one for one in group if one.key == "type"] or [Condition("type", "=", type_)]
     return and_(*map(_is_of_type, types), *(_meets(one, keys) for one in group if one.key != "type"))
 
@@ -129,7 +127,7 @@ def _is_of_type(condition: Condition) -> _Test:
     return true() if wanted == "all" else DIDS.c.did_type.in_(TYPES[wanted])
 
 
-def _meets(condition: Condition, keys: _Keys) -> _Test:
+def _meets(condition: Condition, keys: _KeySources) -> _Test:
     """Returns the SQL for one condition. As in Rucio, `!=` finds a DID whose column is empty, but
     none that lacks a JSON key, and `*` alone finds every DID."""
     key, is_denied = condition.key, condition.operator == "!="

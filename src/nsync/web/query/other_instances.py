@@ -35,6 +35,10 @@ together."""
 LINES_MAX = 100_000
 PROBLEM_CHARS_MAX = 200
 
+WANTS_MARKS = "Nsync-Open-Data"
+"""Names the header by which an instance asks for the keys of open data. Release 0.2.0 must not get
+them: its own lines lack them, so it would show each record twice."""
+
 _T = TypeVar("_T")
 
 
@@ -176,7 +180,7 @@ async def _ask(http: aiohttp.ClientSession, question: Question) -> tuple[Receive
 
 
 async def _get(http: aiohttp.ClientSession, url: str, token: str) -> Received:
-    headers = {"Accept-Encoding": "identity", **({"X-Rucio-Auth-Token": token} if token else {})}
+    headers = {"Accept-Encoding": "identity", WANTS_MARKS: "true", **({"X-Rucio-Auth-Token": token} if token else {})}
     proxy = read_proxy(options.text_of).for_url(url)
     async with http.get(URL(url, encoded=True), headers=headers, allow_redirects=False, proxy=proxy) as response:
         if response.status != 200:

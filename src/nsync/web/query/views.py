@@ -15,6 +15,7 @@ import json
 import re
 import time
 from collections.abc import Awaitable, Mapping, Sequence
+from fnmatch import fnmatchcase
 from functools import partial, wraps
 from typing import Any, Callable, NamedTuple, Optional
 from urllib.parse import urlencode
@@ -27,15 +28,12 @@ from rucio.common.exception import (
     InvalidObject,
     RucioException,
 )
-from rucio.db.sqla import models
-from rucio.db.sqla.constants import OpenDataDIDState
-from rucio.gateway.authentication import validate_auth_token
-from sqlalchemy import func, select
 from sqlalchemy.exc import DBAPIError
 
-from nsync.errors import ConfigError, NotAuthorised
+from nsync.core.namespace import fields
+from nsync.errors import ConfigError
+from nsync.records import doi
 from nsync.rucio_bridge.tables import private_values
-from nsync.rucio_bridge.tables.opendata import OPEN
 from nsync.rucio_bridge.tables.scope_names import stored_swaps
 from nsync.store.peers.freshness import ages_s
 from nsync.web import guests, tokens
@@ -44,7 +42,8 @@ from nsync.web.inner import ask_rucio
 from nsync.web.limits.shares import OverLimit
 from nsync.web.paths import names, released
 from nsync.web.query import filters, other_instances
-from nsync.web.query.other_instances import Get, Question, Received
+from nsync.web.query.open_data import OpenData
+from nsync.web.query.other_instances import WANTS_MARKS, Get, Question, Received
 from nsync.web.query.replies import Line, Reply, check_page, merge, merge_pages, read_lines
 from nsync.web.query.shared_dids import DIDS_MAX, Wanted, page
 from nsync.web.request_filter import refusal, try_again
@@ -61,8 +60,6 @@ PARTS = ("dids", "files", "meta")
 
 ASKED = ("name", "type", "filters", "doi", "after")
 """Holds the parameters of a search that other instances get too."""
-
-_DOI = models.OpenDataDOI
 
 
 class Asker(NamedTuple):
@@ -107,10 +104,12 @@ def find() -> flask.Response:
     given = {key: value for key, value in flask.request.args.items() if key in ASKED}
     if wanted.scope is not None:
         given["scope"] = wanted.scope
+    if "doi" in given:
+        given["doi"] = doi.parse(given["doi"]) or given["doi"]  # release 0.2.0 reads no other form
     query = urlencode({**given, "limit": wanted.limit, "common_names": "true"})
     answers = _ask(asker, lambda: _find_here(asker, wanted), lambda get: get(f"/nsync/dids?{query}"))
     checked = {name: check_page(reply, wanted.after, wanted.limit) for name, reply in answers.items()}
-    lines, last = merge_pages(checked, wanted.limit)
+    lines, last = merge_pages(_marked(asker, checked), wanted.limit)
     response = _response(asker, lines, checked)
     if last is not None:
         response.headers["Link"] = f'<{_next_page(asker, checked, last)}>; rel="next"'
@@ -162,12 +161,45 @@ def _show(asker: Asker, given: DidName, part: str) -> flask.Response:
             lines = read_lines(answer.get_data())
         except ValueError as error:
             raise InvalidObject(f"{given} is no name that can be queried here") from error
-        return Reply([{**line, "scope": asker.swaps.get(line["scope"], line["scope"])} for line in lines])
+        lines = [{**line, "scope": asker.swaps.get(line["scope"], line["scope"])} for line in lines]
+        return Reply([{**line, **_details(asker, common)} for line in lines] if part == "meta" else lines)
 
     answers = _ask(asker, own, partial(released.ask_about, common, part))
     if all(answer.is_absent for answer in answers.values()):
         raise DataIdentifierNotFound(f"Data identifier '{given}' not found")
-    return _response(asker, merge(answers), answers)
+    return _response(asker, merge(_marked(asker, answers, common)), answers)
+
+
+def _details(asker: Asker, did: DidName) -> dict[str, Any]:
+    """Returns what the metadata of a DID have beside Rucio's columns."""
+    if not _wants_marks():
+        return {}
+    with reading() as session:
+        data = OpenData(session, asker.host.charter, asker.swaps)
+        found = {"json_metadata": data.json_metadata(did), "document": data.document(did)}
+        return found if asker.guest is None else {key: data.without_private(one) for key, one in found.items()}
+
+
+def _marked(asker: Asker, answers: Mapping[str, Reply], shown: Optional[DidName] = None) -> Mapping[str, Reply]:
+    """Adds the keys of open data to the lines that lack them, also to those of release 0.2.0. So
+    only what instances say differently gives several lines.
+
+    If the DID that is `shown` is SUSPENDED, so is each part of it that is no record itself.
+    """
+    if not _wants_marks():
+        return answers
+    with reading() as session:
+        data = OpenData(session, asker.host.charter, asker.swaps)
+        state = shown and data.marks([shown]).get(shown, {}).get("state")
+        inherited = {"state": state} if state == fields.SUSPENDED else {}
+        return {
+            name: reply._replace(lines=[{**inherited, **line} for line in data.marked(reply.lines)])
+            for name, reply in answers.items()
+        }
+
+
+def _wants_marks() -> bool:
+    return WANTS_MARKS in flask.request.headers or not _uses_common_names()
 
 
 # ---- asking
@@ -184,13 +216,7 @@ def _asker(*parameters: str) -> Asker:
         raise InvalidObject("the request has a character that no name has")
     if args.get("common_names", "false") not in ("true", "false"):
         raise InvalidObject("common_names should be true or false")
-    guest = None
-    try:
-        if tokens.is_from_elsewhere(token):
-            guest, _ = guests.admit(token)
-        account = str(validate_auth_token(token)["account"]) if guest is None else guest.visitor.account
-    except (NotAuthorised, RucioException) as error:
-        raise CannotAuthenticate("Cannot authenticate with given credentials") from error
+    account, guest = guests.logged_in(token)
     with reading() as session:
         here, swaps = host(session.connection()), stored_swaps(session.connection())
     named = [name for value in args.getlist("instance") for name in value.split(",") if name]
@@ -233,6 +259,8 @@ def _wanted(asker: Asker) -> Wanted:
         raise InvalidObject(f"{type_!r} is no type; use {', '.join(filters.TYPES)}")
     if not re.fullmatch("[1-9][0-9]{0,3}", limit) or int(limit) > DIDS_MAX:
         raise InvalidObject(f"limit is {limit!r}; it should be 1 to {DIDS_MAX}")
+    if len(args.get("name", "")) > fields.NAME_CHARS_MAX:
+        raise InvalidObject(f"the pattern has {len(args['name'])} characters; no name has {fields.NAME_CHARS_MAX + 1}")
     scope, after = args.get("scope"), args.get("after", "")
     return Wanted(
         None if scope is None else _common_name(asker, scope),
@@ -255,18 +283,14 @@ def _uses_common_names() -> bool:
 
 def _find_here(asker: Asker, wanted: Wanted) -> Reply:
     with reading() as session:
-        if doi := flask.request.args.get("doi"):
-            named = select(_DOI.scope, _DOI.name).where(func.upper(_DOI.doi) == doi.upper()).order_by(_DOI.doi != doi)
-            is_open = (
-                (OPEN.c.scope == _DOI.scope) & (OPEN.c.name == _DOI.name) & (OPEN.c.state != OpenDataDIDState.DRAFT)
-            )
-            has_doi = session.execute(named if asker.guest is None else named.join(OPEN, is_open)).first()
-            if has_doi is None:
-                return Reply()
-            local = has_doi.scope.external
-            wanted = wanted._replace(scope=asker.swaps.get(local, local), name=has_doi.name)
         if asker.guest is not None:
             filters.refuse_private(wanted.filters, private_values.stored(session.connection()))
+        if pasted := flask.request.args.get("doi"):
+            did = OpenData(session, asker.host.charter, asker.swaps).with_doi(pasted, with_drafts=asker.guest is None)
+            is_named = did is not None and fnmatchcase(did.name, re.sub(r"[\[?]", r"[\g<0>]", wanted.name))
+            if did is None or not is_named or wanted.scope not in (None, did.scope):
+                return Reply()
+            wanted = wanted._replace(scope=did.scope, name=did.name)
         grants = () if asker.guest is None else Rights(session, asker.guest).queries
         found = page(session, wanted, asker.swaps, grants)
     return Reply(found, has_more=len(found) == wanted.limit)

@@ -1,0 +1,133 @@
+"""Adds to the lines about DIDs what they are as open data: state, title, home, DOI and record id.
+
+A DID in a SUSPENDED record is marked too, unless a PUBLIC record holds it as well. A suspension in
+Rucio counts at once, also while the node is down. Scopes have the names that all instances use.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any, Optional
+
+from rucio.common.types import InternalScope
+from rucio.db.sqla import models
+from rucio.db.sqla.constants import OpenDataDIDState
+from sqlalchemy import bindparam, exists, func, select, text
+from sqlalchemy.orm import Session
+
+from nsync.core.catalogue.entries import DidEntry
+from nsync.core.charter.charter import Charter
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import Did
+from nsync.records import doi
+from nsync.rucio_bridge.tables import private_values
+from nsync.rucio_bridge.tables.metadata import COLUMNS, DID_META, holds_json
+from nsync.rucio_bridge.tables.opendata import DOIS, OPEN
+from nsync.store import schema
+from nsync.store.records import rows
+from nsync.store.sql.queries import chunks
+from nsync.store.transaction import Transaction
+from nsync.web.query.replies import Line, did_in
+from nsync.web.rights import DidName
+
+_RECORD, _PARKED = schema.record.c, schema.parked.c
+_IS_SHOWN = ~exists().where(_PARKED.scope == _RECORD.scope, _PARKED.name == _RECORD.name)
+
+_STATE = """(
+    SELECT CAST(o.state AS TEXT) FROM dids_opendata o WHERE o.scope = {0}.scope AND o.name = {0}.name AND o.state <> 'D'
+)"""
+_SUSPENDED = text(
+    f"""
+    WITH RECURSIVE above (asked, scope, name, state) AS (
+        SELECT d.name, d.scope, d.name, {_STATE.format("d")} FROM dids d WHERE d.scope = :scope AND d.name IN :names
+        UNION
+        SELECT a.asked, c.scope, c.name, {_STATE.format("c")}
+        FROM above a JOIN contents c ON c.child_scope = a.scope AND c.child_name = a.name
+        WHERE a.state IS NULL
+        AND (SELECT 1 FROM nsync_shared v WHERE v.kind = 2 AND v.scope = c.scope AND v.name = c.name LIMIT 1) = 1
+    ) SELECT asked FROM above GROUP BY asked HAVING min(state) = 'S'
+    """  # noqa: S608 - constants
+).bindparams(bindparam("names", expanding=True))
+"""Finds those of some DIDs that are SUSPENDED, or whose nearest records all are."""
+_DRAFT = select(DOIS.c.scope, DOIS.c.name).where(func.upper(DOIS.c.doi) == bindparam("key")).order_by(DOIS.c.doi)
+
+
+class OpenData:
+    """Reads what this instance knows of open data, in one transaction."""
+
+    def __init__(self, session: Session, charter: Charter, swaps: Mapping[str, str]) -> None:
+        self._session, self._charter, self._swaps = session, charter, swaps
+
+    def marked(self, lines: Sequence[Line]) -> list[Line]:
+        """Returns the lines with the keys of open data. One that has a state already stays."""
+        marks = self.marks(did_in(line) for line in lines if "state" not in line)
+        return [line if "state" in line else {**line, **marks.get(did_in(line), {})} for line in lines]
+
+    def marks(self, dids: Iterable[DidName]) -> dict[DidName, dict[str, Any]]:
+        """Returns the keys of those of `dids` that are records, or lie in SUSPENDED ones."""
+        found: dict[DidName, dict[str, Any]] = {}
+        has_suspended = self._session.scalar(select(exists().where(OPEN.c.state == OpenDataDIDState.SUSPENDED)))
+        for scope, names in self._by_scope(dids):
+            home = self._charter.home(scope)
+            said = select(_RECORD.name, _RECORD.state, _RECORD.title, _RECORD.doi, _RECORD.record_id)
+            for row in self._session.execute(said.where(_RECORD.scope == scope, _RECORD.name.in_(names), _IS_SHOWN)):
+                found[DidName(scope, row.name)] = {**row._mapping, "home": home and home.name}
+            asked = {"scope": self._local(scope).internal, "names": names}
+            for name in self._session.execute(_SUSPENDED, asked).scalars() if has_suspended else ():
+                found.setdefault(DidName(scope, name), {})["state"] = fields.SUSPENDED
+        return found
+
+    def document(self, did: DidName) -> dict[str, Any]:
+        """Returns the shared values of the document of a record; none for another DID."""
+        entry = self._entry(did)
+        if entry is None or entry.opendata is None:
+            return {}
+        return rows.document_of(entry)
+
+    def json_metadata(self, did: DidName) -> dict[str, Any]:
+        """Returns the JSON keys of a DID. Where Rucio keeps none, these are the shared ones."""
+        if holds_json(self._session):
+            at = (DID_META.c.scope == self._local(did.scope), DID_META.c.name == did.name)
+            stored = self._session.execute(select(DID_META.c.meta).where(*at)).scalar()
+            return stored if isinstance(stored, dict) else {}
+        entry = self._entry(did)
+        return {key: value for key, value in (rows.metadata_of(entry) if entry else {}).items() if key not in COLUMNS}
+
+    def without_private(self, values: Mapping[str, Any]) -> dict[str, Any]:
+        """Returns the values that guests may see."""
+        private = private_values.stored(self._session.connection())
+        return {key: value for key, value in values.items() if not private.has(key)}
+
+    def with_doi(self, pasted: str, with_drafts: bool) -> Optional[DidName]:
+        """Returns the DID that has a DOI, in whichever form it is written."""
+        for key in doi.keys(pasted):
+            shared = select(_RECORD.scope, _RECORD.name).where(_RECORD.doi_key == key, _IS_SHOWN)
+            if row := self._session.execute(shared.order_by(_RECORD.scope, _RECORD.name)).first():
+                return DidName(*row)
+            if with_drafts and (row := self._session.execute(_DRAFT, {"key": key}).first()):
+                return DidName(self._swaps.get(row.scope.external, row.scope.external), row.name)
+        return None
+
+    def _entry(self, did: DidName) -> Optional[DidEntry]:
+        """Returns what is shared of a DID. A parked one has the name of another DID here."""
+        is_parked = select(exists().where(_PARKED.scope == did.scope, _PARKED.name == did.name))
+        if self._session.execute(is_parked).scalar():
+            return None
+        entry = Transaction(self._session.connection(), self._charter).catalogue.entries([Did(*did)]).get(Did(*did))
+        return entry if isinstance(entry, DidEntry) else None
+
+    def _local(self, scope: str) -> InternalScope:
+        return InternalScope(self._swaps.get(scope, scope))
+
+    def _by_scope(self, dids: Iterable[DidName]) -> Iterator[tuple[str, list[str]]]:
+        """Yields the names of each scope that exists here, in parts. Other instances may have named
+        any number of others."""
+        names: dict[str, set[str]] = {}
+        for did in dids:
+            if "\0" not in str(did):
+                names.setdefault(did.scope, set()).add(did.name)
+        for some in chunks(sorted(names)):
+            known = select(models.Scope.scope).where(models.Scope.scope.in_(list(map(self._local, some))))
+            for local in self._session.execute(known).scalars().all():
+                scope = self._swaps.get(local.external, local.external)
+                yield from ((scope, list(part)) for part in chunks(sorted(names[scope])))

@@ -1,0 +1,140 @@
+"""Shows open data to users of other instances, in place of Rucio's own paths below `/opendata`
+(`rucio opendata did list` and `show`).
+
+Rucio would also show drafts, withdrawn DIDs, private keys, and replicas at private RSEs.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from itertools import islice
+from pathlib import PurePosixPath
+from typing import Any, Optional
+
+import flask
+from rucio.common.config import config_get
+from rucio.common.exception import InvalidObject, InvalidRSEExpression, OpenDataDataIdentifierNotFound
+from rucio.common.types import InternalScope
+from rucio.common.utils import render_json
+from rucio.core.did import list_files
+from rucio.db.sqla.constants import OpenDataDIDState
+from rucio.gateway.replica import list_replicas
+from sqlalchemy import Select, exists, func, select
+
+from nsync.core.namespace import fields
+from nsync.rucio_bridge.tables.opendata import OPEN
+from nsync.rucio_bridge.tables.scope_names import stored_swaps
+from nsync.store import schema
+from nsync.web.answers import LINES
+from nsync.web.guests import Guest, reading
+from nsync.web.paths.names import did_in
+from nsync.web.query.open_data import OpenData
+from nsync.web.rights import Call, DidName, NotSeen, Rights
+
+_SHARED = schema.shared.c
+
+
+def list_records(call: Call) -> None:
+    """Answers with the records of the shared namespace."""
+    shown, session = _shown(), call.rights.session
+    offset, limit = _count("offset") or 0, _count("limit")
+    total = session.execute(select(func.count()).select_from(shown.subquery())).scalar_one()
+    page = shown.order_by(OPEN.c.updated_at, OPEN.c.scope, OPEN.c.name).offset(offset).limit(limit)
+
+    def dids() -> Iterator[dict[str, Any]]:
+        with reading() as own:
+            yield from (dict(row._mapping) for row in own.execute(page.execution_options(yield_per=LINES)))
+
+    call.answer = _streamed({"total": total, "offset": offset}, "dids", dids())
+
+
+def show_record(call: Call) -> None:
+    """Answers with a record, and with what the request asks for: its document and its files."""
+    session, arguments = call.rights.session, flask.request.args
+    did = DidName(*did_in(f"{call.args['scope']}/{call.args['name']}"))
+    row = session.execute(_shown().where(OPEN.c.scope == InternalScope(did.scope), OPEN.c.name == did.name)).first()
+    if row is None:
+        raise NotSeen(OpenDataDataIdentifierNotFound(f"OpenData DID {did} not found."))
+    swaps = stored_swaps(session.connection())
+    data, common = OpenData(session, call.rights.charter, swaps), did._replace(scope=swaps.get(did.scope, did.scope))
+    marks = data.marks([common]).get(common, {})
+    said = {**row._mapping, **{key: marks.get(key) for key in ("doi", "record_id") if arguments.get(key, "1") == "1"}}
+    if arguments.get("meta") == "1":
+        said["meta"] = data.without_private(data.document(common))
+    if arguments.get("files") != "1":
+        call.answer = flask.Response(render_json(**said), mimetype="application/json")
+        return
+    if arguments.get("download_urls") == "1":
+        raise InvalidObject("users of other instances get no download URLs; leave out --download-urls")
+    expression = None
+    with suppress(InvalidRSEExpression):  # the guest may see no such RSE
+        expression = call.narrowed(config_get("opendata", "rse_expression", raise_exception=False, default=None))
+    said["files_summary"] = summary = {"length": 0, "bytes": 0, "extensions": [], "replicas_missing": 0}
+    call.answer = _streamed(said, "files", _summed(_files(call.rights.guest, did, expression), summary))
+
+
+def _shown() -> Select[Any]:
+    """Returns the query for the records that the request may see, in the state that it asks for."""
+    states = [OpenDataDIDState.PUBLIC, OpenDataDIDState.SUSPENDED]
+    wanted = "public" if flask.request.path.startswith("/opendata/public/") else flask.request.args.get("state")
+    if wanted is not None:
+        if wanted.upper() not in OpenDataDIDState.__members__:
+            raise InvalidObject(f"{wanted[:20]!r} is no state; use public or suspended")
+        states = [one for one in states if one.name == wanted.upper()]
+    is_shared = exists().where(_SHARED.kind == fields.DID, _SHARED.scope == OPEN.c.scope, _SHARED.name == OPEN.c.name)
+    columns = (OPEN.c[name] for name in ("scope", "name", "state", "created_at", "updated_at"))
+    return select(*columns).where(OPEN.c.state.in_(states), is_shared)
+
+
+def _count(parameter: str) -> Optional[int]:
+    text = flask.request.args.get(parameter)
+    if text is not None and not (text.isascii() and text.isdecimal() and len(text) < 10):
+        raise InvalidObject(f"{parameter} should be a whole number")
+    return None if text is None else int(text)
+
+
+def _files(guest: Guest, did: DidName, expression: Optional[str]) -> Iterator[dict[str, Any]]:
+    """Yields the files that the guest may see, with their addresses on disks of `expression`."""
+    with reading() as session:
+        rights, listed = Rights(session, guest), list_files(InternalScope(did.scope), did.name, session=session)
+        while part := list(islice(listed, LINES)):
+            files = {DidName(one["scope"].external, one["name"]): one for one in part}
+            seen = sorted(rights.seen(files))
+            uris = _addresses(seen, expression) if seen and expression else {}
+            for file in seen:
+                sums = {key: files[file][key] for key in ("bytes", "adler32")}
+                yield {**file._asdict(), **sums, "uris": uris.get(file, [])}
+
+
+def _addresses(files: list[DidName], expression: str) -> dict[DidName, list[str]]:
+    dids = [file._asdict() for file in files]
+    return {
+        DidName(one["scope"], one["name"]): [uri for uri, at in one["pfns"].items() if at["type"] == "DISK"]
+        for one in list_replicas(dids, rse_expression=expression, domain="wan", resolve_archives=False)
+    }
+
+
+def _summed(files: Iterator[dict[str, Any]], summary: dict[str, Any]) -> Iterator[dict[str, Any]]:
+    """Yields the files, and adds each one to the summary."""
+    extensions: set[str] = set()
+    for file in files:
+        summary["length"] += 1
+        summary["bytes"] += file["bytes"] or 0
+        summary["replicas_missing"] += not file["uris"]
+        extensions.update(PurePosixPath(uri).suffix[1:] for uri in file["uris"])
+        yield file
+    summary["extensions"] = sorted(extensions - {""})
+
+
+def _streamed(rest: Mapping[str, Any], key: str, items: Iterator[dict[str, Any]]) -> flask.Response:
+    """Returns a JSON object with a list of any length. The `rest` is read after the list."""
+
+    def pieces() -> Iterator[str]:
+        yield f"{{{json.dumps(key)}: ["
+        for count, item in enumerate(items):
+            yield f"{', ' if count else ''}{render_json(**item)}"
+        yield f"], {render_json(**rest)[1:]}"
+
+    return flask.Response(flask.stream_with_context(pieces()), mimetype="application/json")
