@@ -1,0 +1,109 @@
+"""Prints what `nsync query` has found, for people.
+
+In a pipe, each line begins with its DID, and two spaces separate its cells. In a terminal, a record
+has its title above it, and sizes have units. Any instance may have written the values, so none
+of them can control the terminal, and none is trusted to have its usual type.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from itertools import groupby
+from typing import Any, Optional
+
+import click
+
+from nsync.client.reader import did_of, printable, why_unreadable
+from nsync.core.namespace.fields import NUMBER_MAX, SUSPENDED
+from nsync.wording import size
+
+_Line = dict[str, Any]
+_Cells = tuple[str, ...]
+
+_OF_KEYS = ("json_metadata", "metadata", "document")
+"""Names the values whose keys are shown as those of the DID, as a filter takes them."""
+
+
+def print_dids(lines: Iterable[_Line], show: Optional[str]) -> None:
+    """Prints the lines about each DID. What several instances say alike is printed once."""
+    is_terminal = sys.stdout.isatty()
+    for did, about in groupby(lines, did_of):
+        rows: dict[object, tuple[_Cells, dict[str, None]]] = {}
+        for line in about:
+            for same, cells in _rows(line, show, is_terminal):
+                rows.setdefault(same, (cells, {}))[1].update(dict.fromkeys(line.get("instances", ())))
+        ordered = list(rows.values())
+        if show == "metadata":
+            ordered.sort(key=lambda row: row[0][0].partition(" = ")[0])
+        for cells, instances in ordered:
+            _print(did, (*cells, ", ".join(sorted(instances))), is_terminal, show not in ("metadata", "replicas"))
+
+
+def _rows(line: _Line, show: Optional[str], is_terminal: bool) -> Iterator[tuple[object, _Cells]]:
+    """Yields the cells of each row, after what is equal if two instances mean the same."""
+    if show == "metadata":
+        values = {key: value for key, value in line.items() if key not in ("scope", "name", "instances", *_OF_KEYS)}
+        for some in (values, *map(line.get, _OF_KEYS)):
+            yield from ((text, (text,)) for text in _assignments("", some or {}))
+    elif show == "replicas":
+        state = SUSPENDED if line.get("state") == SUSPENDED else ""
+        replicas = _replicas(line)
+        for pfn, rse in replicas.items():  # each instance has its own name for the RSE
+            yield (pfn, state), (rse, pfn, state)
+        if not replicas:
+            yield None, (why_unreadable({"problem": str(line.get("problem", "no-replica"))}), state)
+    else:
+        cells = _summary(line, is_terminal)
+        yield cells, cells
+
+
+def _replicas(line: _Line) -> dict[str, str]:
+    """Returns the RSE of each address. The public routes have a list, and Rucio has an object."""
+    with suppress(AttributeError, LookupError, TypeError):
+        listed = line.get("replicas") or [{**at, "pfn": pfn} for pfn, at in line.get("pfns", {}).items()]
+        return {str(one["pfn"]): str(one["rse"]) for one in listed}
+    return {"": "its replicas cannot be read"}
+
+
+def _summary(line: _Line, is_terminal: bool) -> _Cells:
+    """Returns the cells about a DID. The last one is its title."""
+    count, files, number = line.get("bytes"), line.get("length"), line.get("record_id")
+    has_unit = is_terminal and isinstance(count, int) and 0 <= count <= NUMBER_MAX
+    cells = (
+        line.get("did_type") or line.get("type"),
+        count and (size(count) if has_unit else f"{count} bytes"),
+        files and ("1 file" if files == 1 else f"{files} files"),
+        line.get("state"),
+        line.get("home") and f"home {line['home']}",
+        line.get("doi") and f"doi:{line['doi']}",
+        number is not None and f"record {number}",
+        line.get("title"),
+    )
+    return tuple(str(cell or "") for cell in cells)
+
+
+def _assignments(path: str, value: Any) -> Iterator[str]:
+    """Yields `KEY = VALUE` for each value, with dots in the keys of inner ones. A list has a line
+    for each element."""
+    if isinstance(value, dict):
+        for key, inner in value.items():
+            yield from _assignments(f"{path}.{key}" if path else key, inner)
+    elif isinstance(value, list):
+        for inner in value:
+            is_plain = not isinstance(inner, (dict, list))
+            yield from _assignments(path, inner if is_plain else json.dumps(inner, ensure_ascii=False))
+    elif value is not None:
+        yield f"{path} = {' '.join(str(value).split())}"
+
+
+def _print(did: str, cells: _Cells, is_terminal: bool, has_title: bool) -> None:
+    texts = [printable(cell) for cell in (did, *cells)]
+    if is_terminal:
+        texts = [click.style(text, fg="red", bold=True) if text == SUSPENDED else text for text in texts]
+        if has_title and texts[-2]:
+            click.secho(texts.pop(-2), bold=True)
+            click.echo(f"    {texts.pop(0)}\n    ", nl=False)
+    click.echo("  ".join(filter(None, texts)))
