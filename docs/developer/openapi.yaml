@@ -30,13 +30,16 @@ paths:
         - name: filters
           in: query
           schema: {type: string, maxLength: 4000}
-          description: 'As for `rucio did list --filter`: `datatype=AOD,run_number>=3000`. `,` means and, `;` means or.'
-        - {name: doi, in: query, schema: {type: string}, description: Finds only the open data with this DOI.}
+          description: 'As for `rucio did list --filter`, also on JSON metadata and keys of the open-data document: `energy=8TeV,run_number>=3000`. `,` means and, `;` means or.'
+        - {name: doi, in: query, schema: {type: string}, description: Finds only the open data with this DOI. It can have `doi:` or be a link.}
         - {name: after, in: query, schema: {type: string}, description: 'The DIDs that follow this one, as SCOPE:NAME.'}
         - {name: limit, in: query, schema: {type: integer, minimum: 1, maximum: 1000, default: 1000}}
       responses:
         '200':
-          description: One DID on each line.
+          description: |
+            One DID on each line. A record also has `state`, `title`, `home`, `doi` and `record_id`, and a DID in
+            SUSPENDED records has `state`. With `common_names`, these keys come only if the request has the header
+            `Nsync-Open-Data`.
           headers:
             Nsync-Instances: {$ref: '#/components/headers/instances'}
             Link: {schema: {type: string}, description: 'The next page, with `rel="next"`. Without it, this is the last one.'}
@@ -55,7 +58,9 @@ paths:
         - {$ref: '#/components/parameters/common_names'}
       responses: &lines
         '200':
-          description: What Rucio's path of the same name answers, one object on each line.
+          description: |
+            What Rucio's path of the same name answers, one object on each line, with the keys of open data as in
+            `/nsync/dids`. Among them, `meta` also has the objects `json_metadata` and `document`.
           headers: {Nsync-Instances: {$ref: '#/components/headers/instances'}}
           content: {application/x-json-stream: {schema: {type: string}}}
         default: {$ref: '#/components/responses/error'}
