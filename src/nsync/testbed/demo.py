@@ -4,7 +4,7 @@ the data of all.
 Stock clients publish and download, and the result is read from the instances' own databases. This
 is done three times: with the whole network, with one instance cut off while both sides change, and
 after the network is healed. In the end, a user of one instance queries all of them, and adds a file
-to a dataset of another one.
+to a dataset of another one. And a reader without an account opens a record whose home is down.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from collections.abc import Iterable, Iterator
 from concurrent.futures import Executor, Future, ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass
+from functools import partial
 from multiprocessing import get_context
 
 from sqlalchemy import Engine, create_engine, func, select, text
@@ -60,6 +61,20 @@ _COUNTS = text(
 )
 """Counts datasets, files and available replicas in the scopes that hold open data."""
 
+TITLE_WORD = "double"
+"""Holds a word that only the titles of the second instance have."""
+
+_STREAM = """
+import json, sys, uproot
+from nsync.client import Reader
+
+with Reader() as reader:
+    url = "nsync://{scope}:{name}".format(**next(reader.files(sys.argv[1])))
+with uproot.open(url) as file:
+    print(json.dumps([url, len(file["Events"]["Muon_pt"].array())]))
+"""
+"""Holds the reader's analysis. It reads one branch of the first file of a DOI."""
+
 PUBLIC, SUSPENDED = "P", "S"
 
 SCOPE = "atlas.common"
@@ -93,6 +108,8 @@ class Report:
     """Says how many files of other instances were downloaded with the correct SHA-256."""
     healed_s: float
     """Holds the time from the end of the partition until the rows are equal everywhere."""
+    streamed_events: int
+    """Says how many events the reader has read while their home was down."""
 
 
 def run(layout: Layout, file_count: int, say: Say) -> Report:
@@ -133,7 +150,8 @@ class _Demonstration:
         healed_s = self._heal(first, second)
         self._say(f"healed: the shared rows are equal at all instances after {healed_s:.1f} s")
         self._work_together()
-        return Report(tuple(self._count(i) for i in self._instances), downloaded, healed_s)
+        events = self._read_without_account(first[1])
+        return Report(tuple(self._count(i) for i in self._instances), downloaded, healed_s, events)
 
     def _publish(self, number: int, sides: list[list[RucioInstance]]) -> list[Release]:
         """Publishes one release at each instance, and waits until each is complete everywhere on
@@ -222,6 +240,33 @@ class _Demonstration:
         if (last.home / "downloaded" / "together" / file.name).read_text() != file.read_text():
             raise DemoFailed(f"{last.name} has downloaded another {file.name} than alice has uploaded")
         self._say(f"she uploads {file.name} into {SCOPE}:together of {host.name}, and {last.name} downloads it")
+
+    def _read_without_account(self, release: Release) -> int:
+        """Lets a reader who knows only the second instance find its record and read a file, after
+        its Rucio server was killed. Returns how many events she has read."""
+        home, directory = self._instances[1], self._layout.directory / "reader"
+        directory.mkdir()
+        read = partial(stock.reader, home, directory)
+        listed = json.loads(read("-m", "nsync", "query", "--json"))["dids"]
+        self._say(f"a reader has no account and no rucio.cfg; {home.name} shows her {len(listed)} public DIDs")
+        word, place = TITLE_WORD, "title"
+        if home.database is None:
+            word, place = release.record, "name (Rucio on SQLite stores no titles)"
+        control.kill(self._layout, home.name, "server")
+        try:
+            self._say(f"the Rucio server of {home.name} is killed; she still knows no other address")
+            found = json.loads(read("-m", "nsync", "query", "--text", word, "--json"))["dids"]
+            titles = {f"{one['scope']}:{one['name']}": one["title"] for one in found}
+            if release.did not in titles:
+                raise DemoFailed(f"the reader's search for {word!r} finds {sorted(titles)}, and not {release.did}")
+            self._say(f"she finds {release.did} by {word!r} in its {place}: {titles[release.did] or release.doi}")
+            url, events = json.loads(read("-c", _STREAM, release.doi))
+        finally:
+            control.start(self._layout, home.name, "server")
+        if events != EVENTS_A_FILE:
+            raise DemoFailed(f"the reader has read {events} events of {url}, which has {EVENTS_A_FILE}")
+        self._say(f'she reads the muons of {events} events with uproot.open("{url}")')
+        return int(events)
 
     def _agree(self, public: list[Release], suspended: Iterable[Release] = ()) -> None:
         """Waits until all instances have these releases in these states, and their shared rows are

@@ -11,7 +11,7 @@ from typing import Optional
 
 from nsync.errors import NsyncError
 from nsync.producer.profiles import Release
-from nsync.testbed.instance import client_environment, server_environment
+from nsync.testbed.instance import client_environment, reader_environment, server_environment
 from nsync.testbed.layout import RucioInstance
 from nsync.testbed.site import lent_rse
 
@@ -38,6 +38,12 @@ def nsync(instance: RucioInstance, account: Optional[str], *arguments: str) -> s
     own = {"XDG_CONFIG_HOME": str(instance.home)}  # where `nsync login` writes
     environment = server_environment(instance) if account is None else {**client_environment(instance, account), **own}
     return _run(instance, environment, sys.executable, "-m", "nsync", *arguments)
+
+
+def reader(instance: RucioInstance, home: Path, *arguments: str) -> str:
+    """Runs `python ARGUMENTS` as somebody who has no account, only the directory `home` and the
+    address of `instance`. Returns its output. Raises CommandFailed."""
+    return _run(instance, reader_environment(instance, home), sys.executable, *arguments)
 
 
 def _run(instance: RucioInstance, environment: dict[str, str], *command: str) -> str:

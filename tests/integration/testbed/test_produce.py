@@ -95,7 +95,7 @@ def test_the_demonstration_ends_well(bed: Layout) -> None:
         ("atlas", 4, 8, 8, 0),
         ("cms", 4, 8, 8, 0),
     ]
-    assert report.downloaded_files == 4
+    assert (report.downloaded_files, report.streamed_events) == (4, demo.EVENTS_A_FILE)
 
 
 @pytest.mark.long

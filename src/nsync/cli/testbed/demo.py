@@ -49,7 +49,7 @@ def demo(directory: Optional[Path], count: int, file_count: int, keep: bool, jso
 
     Each instance publishes a dataset with the stock client. All instances must show the same rows,
     and serve each other's files. Then one instance is cut off while both sides change, and all must
-    agree again.
+    agree again. At last a reader without an account finds and opens a record whose home is down.
 
     Exit codes: 0 done, 1 failed (the text says why and what to do), 2 wrong usage.
     """
@@ -75,6 +75,7 @@ def demo(directory: Optional[Path], count: int, file_count: int, keep: bool, jso
     if keep:
         nsync, where = program(), shlex.quote(str(place))
         say(f'left running; talk to it: eval "$({nsync} testbed env --dir {where} atlas)" && rucio opendata did list')
+        say(f"the page for readers: {layout.load(place).instances[0].page_url}")
         say(f"stop it: {nsync} testbed down --dir {where}")
     elif directory is None:
         shutil.rmtree(place)
