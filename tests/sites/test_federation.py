@@ -5,14 +5,17 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
+from urllib.parse import urlencode
 
 from rucio.common.types import InternalScope
 from rucio.core import replica, rse
 
+from nsync.testbed.instance import reader_environment
 from nsync.testbed.site import disk_protocol
 from tests.sites.servers import PROCESSES
 from tests.sites.site import NSYNC, OWNER, configure, url, wait_for
 from tests.support.databases.instances import ROOT
+from tests.support.testbeds import succeed
 
 
 def test_data_go_both_ways_and_the_stock_client_downloads_them(sites, tmp_path):
@@ -33,7 +36,8 @@ def test_data_go_both_ways_and_the_stock_client_downloads_them(sites, tmp_path):
         assert "prepared statement" not in site.planned.log("apache").read_text()
     # Not from a warm process: aiohttp reads SSL_CERT_FILE when it is imported.
     doctor = subprocess.run([*NSYNC, "doctor"], env=sites[0].environment(), capture_output=True, text=True)
-    assert "ok      users of other instances" in doctor.stdout
+    for check in ("users of other instances", "public routes", "readers"):
+        assert f"ok      {check}" in doctor.stdout
 
 
 CMS = "/DoubleMu/Run2012B-v1/AOD"
@@ -55,6 +59,25 @@ def test_a_dataset_of_cms_becomes_public_under_its_own_name(sites, tmp_path):
     wait_for(lambda: dune.query("SELECT 1 FROM dids_opendata_doi"), ska, dune)
     dune.user("alice", "nsync", "download", "--doi", "10.5072/SKA.1", "--dir", str(tmp_path / "got"))
     assert (tmp_path / "got" / CMS[1:] / "muons.txt").read_text() == "muons"
+
+
+def test_a_reader_gets_public_data_through_apache_and_its_cache(sites, tmp_path):
+    ska, dune = sites
+    name = "/Muon/Run2012C-v1/AOD"
+    ska.publish_dataset(ska.scope, name, files=2, doi="10.5072/ska.read")
+    ska.add_did(ska.scope, "draft")
+    ska.add_open_data(ska.scope, "draft")
+    wait_for(lambda: name in dune.names(ska.scope), *sites)
+    path = f"/nsync/public/record?{urlencode({'scope': ska.scope, 'name': name})}"
+    first, again = dune.get(path), dune.get(path)
+    assert (first.json()["length"], first.json()["home"]) == (2, "ska")
+    assert again.content == first.content and "Age" in again.headers, "mod_cache has answered"
+    assert ska.get(f"/nsync/public/record?scope={ska.scope}&name=draft").status_code == 404
+    assert dune.get("/nsync/public/").headers["Content-Type"].startswith("text/html")
+    reader = reader_environment(dune.planned, tmp_path)
+    reader.update(NSYNC_FROM=dune.rucio_url, REQUESTS_CA_BUNDLE=str(dune.tls.authority))
+    found = json.loads(succeed(reader, *NSYNC, "query", "--doi", "doi:10.5072/SKA.READ", "--json"))
+    assert [one["name"] for one in found["dids"]] == [name]
 
 
 def addresses(site, scope: str, name: str) -> tuple[set[str], bool]:
