@@ -19,33 +19,14 @@ from typing import Optional
 
 import pytest
 
-ROOT = Path(__file__).parents[3]
+from tests.support.programs.venvs import ROOT, clean, fresh, run
+
 RUCIO = ("rucio==41.5.1",)
 VERSIONS = ("3.9", "3.12")
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]  # other Pythons run whole suites
 
 PURE = ("tests/conformance", "tests/property/test_store.py", "tests/integration/library/test_namespace.py")
 """The tests of the library alone. The workflows run the whole suite on each version of Python."""
-
-
-def clean() -> dict[str, str]:
-    """Returns the environment without variables that lead another interpreter to the packages of
-    this one, to the files of this Rucio, or to the long run."""
-    return {k: v for k, v in os.environ.items() if not k.startswith(("PYTHON", "VIRTUAL_ENV", "RUCIO", "NSYNC_LONG"))}
-
-
-def run(*command: object, cwd: Path = ROOT, timeout: int = 560) -> str:
-    done = subprocess.run([*map(str, command)], cwd=cwd, env=clean(), capture_output=True, text=True, timeout=timeout)
-    assert done.returncode == 0, f"{' '.join(map(str, command))}\n{done.stdout[-6000:]}\n{done.stderr[-3000:]}"
-    return done.stdout
-
-
-def fresh(python: str, directory: Path, *packages: str) -> Path:
-    """Makes a virtual environment with `packages`. Returns its interpreter."""
-    run(python, "-m", "venv", directory)
-    inside = directory / "bin" / "python"
-    run(inside, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-compile", *packages)
-    return inside
 
 
 def interpreter(version: str) -> Optional[str]:

@@ -116,7 +116,7 @@ def main(port: str, directory: str, certificate: str, key: str) -> None:
         port=int(port),
         ssl_context=tls,
         print=None,
-        access_log_format="%r %s",
+        access_log_format="%r %s %{Range}i",
     )
 
 
