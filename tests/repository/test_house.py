@@ -37,6 +37,15 @@ def test_a_type_name_means_one_thing() -> None:
     assert {name: paths for name, paths in where.items() if len(paths) > 1} == {}
 
 
+def test_no_index_assigns() -> None:
+    """`a[b := c]` is a SyntaxError in Python 3.9, which neither ruff nor mypy reports."""
+    trees = {path: ast.parse(path.read_text(encoding="utf-8")) for path in SOURCE.rglob("*.py")}
+    indexes = (
+        (path, node) for path, tree in trees.items() for node in ast.walk(tree) if isinstance(node, ast.Subscript)
+    )
+    assert [f"{path}:{node.lineno}" for path, node in indexes if isinstance(node.slice, ast.NamedExpr)] == []
+
+
 def test_a_folder_can_be_read_at_a_glance() -> None:
     folders = [SOURCE, *(path for path in SOURCE.rglob("*") if path.is_dir() and path.name != "__pycache__")]
     modules = {str(folder.relative_to(SOURCE)): {path.stem for path in folder.glob("*.py")} for folder in folders}

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+
 import pytest
 from rucio.common.config import config_remove_option, config_set
 from rucio.db.sqla.constants import OpenDataDIDState
@@ -89,7 +91,7 @@ def test_readers_leave_threads_to_guests_and_own_users_and_give_theirs_back(atla
             400,
         ] * 2
         for address in "ab":
-            turns.shares().enter(GuestName(READERS, address), 0, can_wait=False)
+            turns.shares().enter(GuestName(READERS, address), time.monotonic(), can_wait=False)
         assert client.get(RECORD).status_code == 429
         assert ask(client, guest_token("cms", "atlas"), "GET", "/nsync/dids").status_code == 200
 
