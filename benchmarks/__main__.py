@@ -38,7 +38,8 @@ FAMILIES: dict[str, tuple[Sequence[str], Callable[[Path, int], Iterator[Row]]]] 
     "query": (query.NAMES, query.measure),
     "readers": (readers.NAMES, readers.measure),
     "uploads": (uploads.NAMES, uploads.measure),
-    "downloads": (downloads.NAMES, downloads.measure),
+    "downloads.speed": (downloads.NAMES_SPEED, downloads.measure_speed),
+    "downloads.memory": (downloads.NAMES_MEMORY, downloads.measure_memory),
     "busy_host": (busy_host.NAMES, busy_host.measure),
     "guests": (guests.NAMES, guests.measure),
 }

@@ -13,6 +13,7 @@ import sys
 import time
 import zlib
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +21,8 @@ from benchmarks.memory import ROOT, resident_bytes_max
 from benchmarks.results import Row, say
 
 USERS = ("reader", "account")
-NAMES = tuple(f"download_{what}_{who}" for what in ("vs_rucio", "vs_curl", "growth_mib") for who in USERS)
+NAMES_SPEED = tuple(f"download_vs_{rival}_{who}" for rival in ("rucio", "curl") for who in USERS)
+NAMES_MEMORY = tuple(f"download_growth_mib_{who}" for who in USERS)
 FILES_MIN, FILES_MAX, FILE_BYTES = 30, 1000, 1_000_000
 LARGE_BYTES_MAX, MANY_MAX, ROUNDS, PUBLISHED_S_MAX = 2_000_000_000, 100_000, 3, 900
 SCOPE, NSYNC = "atlas.bench", (sys.executable, "-m", "nsync", "download")
@@ -38,19 +40,11 @@ _ROWS = (
 )
 
 
-def measure(directory: Path, entries: int) -> Iterator[Row]:
-    from nsync.testbed import control, layout, stock
-    from nsync.testbed.instance import client_environment, reader_environment
+def measure_speed(directory: Path, entries: int) -> Iterator[Row]:
+    from nsync.testbed import stock
 
-    count, many = max(FILES_MIN, min(entries // 10_000, FILES_MAX)), max(FILES_MIN, min(entries // 100, MANY_MAX))
-    large_bytes, target = min(entries * 200, LARGE_BYTES_MAX), directory / "target"
-    directory.chmod(0o711)  # the user of PostgreSQL has a directory below
-    os.environ["AIOHTTP_NOSENDFILE"] = "1"  # with TLS, the storage would send 16 KiB at a time, and limit all rivals
-    control.start_detached(directory / "bed", ["--instances=1", "--db=postgresql"], say)
-    try:
-        (atlas,) = layout.load(directory / "bed").instances
-        stock.rucio(atlas, "scope", "add", SCOPE, "--account", "root")
-        users = {"reader": reader_environment(atlas, directory), "account": client_environment(atlas)}
+    count, large_bytes = max(FILES_MIN, min(entries // 10_000, FILES_MAX)), min(entries * 200, LARGE_BYTES_MAX)
+    with _testbed(directory) as (atlas, users, target):
 
         def compare(did: str, rival: Sequence[str], rounds: int) -> dict[str, list[float]]:
             commands = {who: (users[who], *NSYNC, did) for who in USERS} | {"rival": (users["account"], *rival)}
@@ -74,11 +68,31 @@ def measure(directory: Path, entries: int) -> Iterator[Row]:
             what = f"of the rate of curl for a file of {large_bytes / 1e9:g} GB, with start and checksum"
             yield _ratio(f"download_vs_curl_{who}", spent[who], spent["rival"], what, large_bytes / 1e6, "MB")
 
+
+def measure_memory(directory: Path, entries: int) -> Iterator[Row]:
+    many = max(FILES_MIN, min(entries // 100, MANY_MAX))
+    with _testbed(directory) as (atlas, users, target):
         datasets = [_publish(atlas, users["reader"], name, n, 10) for name, n in (("few", FILES_MIN), ("many", many))]
         for who in USERS:
             few_mib, many_mib = (_peak_mib(did, stored, users[who], target) for did, stored in datasets)
             what = f"MiB more for {many:,} files than for {FILES_MIN}, which take {few_mib:.0f} MiB; 9 of 10 are here already"
             yield Row(f"download_growth_mib_{who}", many_mib - few_mib, what)
+
+
+@contextmanager
+def _testbed(directory: Path) -> Iterator[tuple[Any, dict[str, dict[str, str]], Path]]:
+    """Yields the instance, the environment of each user, and the folder to download to."""
+    from nsync.testbed import control, layout, stock
+    from nsync.testbed.instance import client_environment, reader_environment
+
+    directory.chmod(0o711)  # the user of PostgreSQL has a directory below
+    os.environ["AIOHTTP_NOSENDFILE"] = "1"  # with TLS, the storage would send 16 KiB at a time, and limit all rivals
+    control.start_detached(directory / "bed", ["--instances=1", "--db=postgresql"], say)
+    try:
+        (atlas,) = layout.load(directory / "bed").instances
+        stock.rucio(atlas, "scope", "add", SCOPE, "--account", "root")
+        users = {"reader": reader_environment(atlas, directory), "account": client_environment(atlas)}
+        yield atlas, users, directory / "target"
     finally:
         control.down(layout.load(directory / "bed"))
 
