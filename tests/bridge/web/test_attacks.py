@@ -54,7 +54,7 @@ REFUSED: dict[str, tuple[str, str, Any]] = {
         {"dids": [FILE | {"name": "open.f0"}], "rse_expression": "A|" * 9999},
     ),
     "a nested expression": ("GET", "/rses/?expression=" + "(" * 900, None),
-    "a huge number": ("GET", f"/dids/{SHARED}/dids/search?length.gt=" + "9" * 30, None),
+    "a huge number": ("GET", f"/dids/{SHARED}/dids/search?length.gt=1e" + "9" * 30, None),
     "a name that is no text": ("POST", "/replicas/list", {"dids": [{"scope": SHARED, "name": "\ud800"}]}),
     "no rule id": ("GET", "/rules/" + "z" * 32, None),
 }

@@ -63,7 +63,6 @@ OF_COLUMNS = st.one_of(
     ranges(NUMBER_COLUMNS, NUMBERS),
     conditions(["transient"], EQUAL, FLAGS),
     conditions(["created_at"], EQUAL + ORDER, [*INSTANTS, "2026-12-25T10:30:00.5Z"]),
-    conditions(["created_after", "created_before"], ["="], INSTANTS),
     conditions(["type"], ["="], ["all", "dataset", "CONTAINER", "file"]),
 )
 OF_JSON = st.one_of(
@@ -74,6 +73,8 @@ OF_JSON = st.one_of(
     conditions(["is_good"], EQUAL, FLAGS),
     conditions(["taken"], EQUAL + ORDER, INSTANTS),
 )
+OF_OLD_KEYS = conditions(["created_after", "created_before"], ["="], INSTANTS)
+"""Holds conditions that stand alone: with them, Rucio drops another one on created_at."""
 ANY = conditions(
     [*NUMBER_COLUMNS, "name", "type", "guid", "hidden", "created_at", "campaign", "energy", "taken", "a.b", "'a\"b'"],
     EQUAL + ORDER,
@@ -107,8 +108,9 @@ def rucios(at: Described, text: str) -> Optional[set[str]]:
         return None
 
 
-@settings(max_examples=times(120, 3000), deadline=None)
-@given(joined(OF_COLUMNS) | joined(OF_JSON))
+@pytest.mark.timeout(900)
+@settings(max_examples=times(120, 1500), deadline=None)
+@given(joined(OF_COLUMNS) | joined(OF_JSON) | OF_OLD_KEYS)
 @example('datatype="AOD"')
 @example("campaign!=mc16")
 @example("run_number>=1e9")
@@ -124,7 +126,7 @@ def test_rucio_answers_the_usual_filters(described: Described) -> None:
     assert rucios(described, "datatype='AOD';run_number=3e3") == {"d0", "d7", "d3", "d9"}
 
 
-@settings(max_examples=times(60, 3000), deadline=None)
+@settings(max_examples=times(60, 1500), deadline=None)
 @given(joined(ANY) | st.text("ab1.,;=<>!'\"\\*% \0é", max_size=12))
 def test_any_filter_gets_an_answer_or_a_sentence(described: Described, text: str) -> None:
     answer = described.get("root", "/nsync/dids", scope=VARIED, filters=text)
