@@ -39,7 +39,8 @@ def test_a_type_name_means_one_thing() -> None:
 
 def test_no_index_assigns() -> None:
     """`a[b := c]` is a SyntaxError in Python 3.9, which neither ruff nor mypy reports."""
-    trees = {path: ast.parse(path.read_text(encoding="utf-8")) for path in SOURCE.rglob("*.py")}
+    texts = {path: path.read_text(encoding="utf-8") for path in SOURCE.rglob("*.py")}
+    trees = {path: ast.parse(text) for path, text in texts.items() if re.search(r"\[[\s(]*\w+ :=", text)}
     indexes = (
         (path, node) for path, tree in trees.items() for node in ast.walk(tree) if isinstance(node, ast.Subscript)
     )

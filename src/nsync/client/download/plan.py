@@ -67,7 +67,8 @@ class DownloadPlan:
     def __iter__(self) -> Iterator[PlannedFile]:
         self._spool.seek(0)
         for listed, collection in map(json.loads, self._spool):
-            paths = self._paths[did := did_of(listed)]
+            did = did_of(listed)
+            paths = self._paths[did]
             part = f"{paths[0]}.part"
             if _fold(part) in self._parts_taken:
                 folder, _, name = paths[0].rpartition("/")

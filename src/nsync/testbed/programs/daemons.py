@@ -81,8 +81,8 @@ class NoRepeats(logging.Filter):
         with self._lock:
             is_new = record.created - self._seen.pop(line, 0) > REPEAT_S
             self._seen[line] = record.created  # so the oldest line is the first
-            while record.created - self._seen[(oldest := next(iter(self._seen)))] > REPEAT_S:
-                del self._seen[oldest]
+            while record.created - next(iter(self._seen.values())) > REPEAT_S:
+                del self._seen[next(iter(self._seen))]
         return is_new
 
 
