@@ -8,6 +8,8 @@ from urllib.parse import quote
 WEB_SCHEMES = {"http": "http", "https": "https", "dav": "http", "davs": "https"}
 """Gives the scheme of the URL for that of a PFN."""
 _PFN = re.compile(r"([A-Za-z][A-Za-z0-9+.-]*)://([^/]*)(.*)", re.DOTALL)
+_SIGNED = re.compile(r"https?://.*\?(.*&)?(X-Amz-Signature|Signature|temp_url_sig)=")
+"""Matches a URL that Rucio has signed for S3, Google or Swift."""
 
 
 def scheme_of(pfn: str) -> str:
@@ -19,10 +21,11 @@ def scheme_of(pfn: str) -> str:
 def address(pfn: str) -> str:
     """Returns the URL of a PFN as curl, ROOT and coffea take it.
 
-    Rucio puts a name into a PFN as it is, also with `#`, `?` or `%`. So all after the host is path.
+    Rucio puts a name into a PFN as it is, also with `#`, `?` or `%`. So all after the host is path,
+    unless Rucio has signed the URL.
     """
     found = _PFN.fullmatch(pfn)
-    if not found or found[1].lower() not in WEB_SCHEMES:
+    if not found or found[1].lower() not in WEB_SCHEMES or _SIGNED.match(pfn):
         return pfn
     path = quote(found[3], safe="/:@!$&'()*,=", errors="replace")
     return f"{WEB_SCHEMES[found[1].lower()]}://{found[2]}{path}"

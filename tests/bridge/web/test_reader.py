@@ -108,3 +108,10 @@ def test_a_request_that_the_web_server_finds_too_long_is_named(reader):
     client = NsyncClient()
     with client.session, pytest.raises(WrongRequest, match=r"^the request is too long for the server"):
         client.list_dids("x" * 70_000)
+
+
+@pytest.mark.parametrize("reader", ["guest", "user"], indirect=True)
+def test_more_files_are_listed_than_fit_into_one_answer(reader, monkeypatch):
+    did = next(one for one in WORLD.records if WORLD.files(one) and not WORLD.is_cut(one))
+    monkeypatch.setattr("nsync.web.inner.ANSWER_BYTES_MAX", 10)
+    assert sorted(map(did_of, reader.files(text(did)))) == sorted(map(text, WORLD.files(did)))

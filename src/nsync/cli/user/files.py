@@ -16,7 +16,7 @@ from nsync.cli.options import examples, from_option, json_option, suspended_opti
 from nsync.cli.output import as_json, fail, stream_json
 from nsync.client.reader import Reader, check_suspension, did_of, printable, why_unreadable
 from nsync.client.reader.shapes import Json
-from nsync.client.storage.addresses import address, scheme_of
+from nsync.records.pfn import address, scheme_of
 
 SCHEMES = {
     "https": ("https",),

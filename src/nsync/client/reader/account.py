@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Optional
-from urllib.parse import quote
+from urllib.parse import quote, quote_plus
 
 from rucio.common.exception import (
     AccessDenied,
@@ -30,6 +30,7 @@ from nsync.client.reader.requesting import sentence_of
 from nsync.client.reader.shapes import Json, did_of
 from nsync.client.reader.wanted import WantedData, WantedKind
 from nsync.errors import ConfigError, ProtocolError
+from nsync.rucio_bridge.host import release
 
 
 class AccountSource:
@@ -100,7 +101,12 @@ class AccountSource:
         return dict(value)
 
     def _listed_files(self, did: str) -> list[tuple[str, str, int, Optional[str]]]:
-        listed = self._client.list_files(**named(did))
+        try:
+            listed: Iterator[Json] = self._client.list_files(**named(did))
+        except InvalidObject:  # nsync's path takes any name, and Rucio's own one any number of files
+            url = f"{self._client.host}/dids/{'/'.join(map(quote_plus, did.split(':', 1)))}/files"
+            answer = self._client._send_request(url, stream=True, **release.http_method("GET"))
+            listed = self._client._load_json_data(self._client._checked(answer))
         each = {did_of(one): (one["scope"], one["name"], one["bytes"] or 0, one["adler32"]) for one in listed}
         return sorted(each.values())
 
