@@ -54,6 +54,7 @@ GOALS: Mapping[str, Goal] = {
     "guests_cost_own_users_ms": Goal(most=0.2),
     "own_time_beside_guest": Goal(most=2),
     "own_time_beside_stock_guest": Goal(most=2),
+    "own_time_beside_readers": Goal(most=2),
     "upload_vs_rucio": Goal(least=5),
     "download_vs_rucio_reader": Goal(least=3),
     "download_vs_rucio_account": Goal(least=3),

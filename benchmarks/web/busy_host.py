@@ -1,4 +1,4 @@
-"""Measures how much longer local users wait while a guest is at her limit and a peer is silent.
+"""Measures how much longer local users wait while others are at their limit and a peer is silent.
 
 The host is a testbed's server: one process with four threads, on the loopback address. In place of
 its peer, a socket takes connections and never answers. Quiet and busy turns alternate.
@@ -38,7 +38,8 @@ GUESTS = {
     "own_time_beside_flood": (8, "curl", 0.0, "8 connections without a pause"),
 }
 """Gives for each row the guest's connections, her user agent, her pause, and this in words."""
-NAMES = tuple(GUESTS)
+READER = Sender("/nsync/public/records?text=muon", {}, 0.07)
+NAMES = (*GUESTS, "own_time_beside_readers")
 
 
 def measure(directory: Path, entries: int) -> Iterator[Row]:
@@ -60,10 +61,12 @@ def measure(directory: Path, entries: int) -> Iterator[Row]:
             assert time.monotonic() < until, "the server of cms goes on, or atlas refuses its guest"
             time.sleep(0.5)
         with socket.create_server((LOOPBACK, cms.server_port), backlog=1000):
-            queries = [Sender("/nsync/dids?instance=cms", own, 1.0)] * 4
+            user, queries = Sender(DID, own, 0.02), [Sender("/nsync/dids?instance=cms", own, 1.0)] * 4
             for name, (connections, agent, pause_s, what) in GUESTS.items():
                 guests = [Sender(DID, {**guest, "User-Agent": agent}, pause_s)] * connections
-                yield _row(name, what, atlas.server_port, Sender(DID, own, 0.02), guests, queries)
+                yield _row(name, f"the guest has {what}", atlas.server_port, user, guests, queries)
+            what = "a reader searches on 4 connections that ignore Retry-After"
+            yield _row(NAMES[-1], what, atlas.server_port, user, [READER] * 4, queries)
     finally:
         control.down(layout.load(directory / "bed"))
 
@@ -82,14 +85,14 @@ def _row(name: str, what: str, port: int, user: Sender, guests: Sequence[Sender]
             statuses.update(status for one in others[: len(guests)] for status, _ in one)
     with_, without = statistics.median(busy), statistics.median(quiet)
     rates = ", ".join(f"{count / ROUNDS / TURN_S:.0f} × {status}" for status, count in sorted(statuses.items()))
-    found = f"{with_:.1f} and {without:.1f} ms; the guest has {what}, and gets {rates} a second"
+    found = f"{with_:.1f} and {without:.1f} ms; {what}, and gets {rates} a second"
     return Row(name, with_ / without, f"times a local user's usual latency: {found}")
 
 
 def _reach_the_limit(port: int, guest: Sender) -> None:
     """Uses up what the guest has saved during a quiet turn."""
     for _ in range(REQUESTS_MAX):
-        if _get(port, guest.path, {TOKEN: guest.headers[TOKEN]}).status == 429:
+        if _get(port, guest.path, {**guest.headers, "User-Agent": "curl"}).status == 429:
             return
     raise AssertionError(f"{REQUESTS_MAX} requests in a row were admitted")
 
