@@ -15,7 +15,13 @@ from typing import Any
 from benchmarks import instances
 from benchmarks.results import Row, say
 
-NAMES = ("search_first_page_ms", "search_growth_median", "search_growth_worst", "public_files_per_s")
+NAMES = (
+    "search_first_page_ms",
+    "search_growth_median",
+    "search_growth_worst",
+    "search_by_filter_ms",
+    "public_files_per_s",
+)
 RECORDS_MAX, PAGE, ROUNDS, REPEATS, SCOPE = 100_000, 20, 7, 5, "atlas.records"
 
 VOCABULARY = [f"w{''.join(chr(98 + int(digit)) for digit in str(n))}q" for n in range(30_000)]
@@ -66,6 +72,8 @@ def _search(many: int) -> Iterator[Row]:
                         _get(client, "records", asked)  # the connection is new, and has no caches yet
                         times = [_seconds(_get, client, "records", asked) for _ in range(REPEATS)]
                         spent.setdefault((name, size), []).extend(times)
+        with serving(large) as client:
+            filter_s = min(_seconds(_get, client, "records", {"filters": "keywords=none"}) for _ in range(REPEATS))
     ms = {key: statistics.median(times) * 1000 for key, times in spent.items()}
     growth = {name: ms[name, many] / ms[name, many // 10] for name in QUERIES}
     for name in QUERIES:
@@ -76,6 +84,7 @@ def _search(many: int) -> Iterator[Row]:
     yield Row(NAMES[0], typical[1], f"{what}; of {many // 10:,}: {typical[0]:.3g}")
     yield Row(NAMES[1], statistics.median(growth.values()), "times as long with ten times the records")
     yield Row(NAMES[2], growth[worst], f"times as long for {worst}, which grows most")
+    yield Row(NAMES[3], filter_s * 1000, f"ms for a filter that none of {many:,} documents meets; it reads them all")
 
 
 def _fill(instance: Any, count: int) -> None:
@@ -135,7 +144,7 @@ def _listing(count: int) -> Row:
 
             record_s, ours_s, rucios_s = _seconds(_get, client, "record", did), _seconds(ours), _seconds(rucios)
     what = f"files a second in pages, of a dataset of {count:,}, whose record takes {record_s:.2g} s"
-    return Row(NAMES[3], count / ours_s, f"{what}; Rucio's `list_replicas` in one piece: {count / rucios_s:,.0f}")
+    return Row(NAMES[4], count / ours_s, f"{what}; Rucio's `list_replicas` in one piece: {count / rucios_s:,.0f}")
 
 
 def _analyse(instance: Any) -> None:

@@ -47,7 +47,7 @@ def test_every_path_of_nsync_is_in_the_document() -> None:
     documented = {path.replace("{scope}/{name}", "{scope_name}") for path in schema.raw_schema["paths"]}
     served = set()
     for rule in application().url_map.iter_rules():
-        if rule.rule.startswith("/nsync/"):
+        if rule.rule.startswith("/nsync/") and rule.rule != "/nsync/public":  # it leads to /nsync/public/
             path = rule.rule.replace("<path:scope_name>", "{scope_name}").replace("<instance>", "{instance}")
             path = path.replace("<account>", "{account}")
             any_method = f"<any({', '.join(server.METHODS)}):method>"

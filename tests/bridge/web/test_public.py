@@ -9,8 +9,13 @@ from urllib.parse import urlsplit
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from sqlalchemy import select
 
 from nsync.core.namespace.keys import Did
+from nsync.rucio_bridge.host.engine import searching_schema
+from nsync.store import schema
+from nsync.store.records import index
+from nsync.store.sql import named_values
 from tests.support.databases.instances import Instance
 from tests.support.databases.rucio_postgres import PostgresInstance
 from tests.support.plugins.repetitions import times
@@ -72,6 +77,17 @@ def test_the_world_has_each_case(world):
     assert {did.scope for did in private} == {OPEN, SHARED} == {did.scope for did in world.public}
     assert {world.is_cut(did) for did in world.records} == {True, False}
     assert {name for did in world.public for name in world.dids[did].rses} == RSES.keys()
+
+
+@pytest.mark.parametrize("name", ["atlas", "cms"])
+def test_the_index_that_is_filled_after_an_upgrade_equals_the_one_that_was_kept(members, name):
+    rows = select(schema.record).order_by("scope", "name")
+    with members[1][name].engine.connect() as connection, searching_schema(connection):  # it is not committed
+        kept = connection.execute(rows).all()
+        index.clear(connection)
+        named_values.write(connection, "unindexed", b"")
+        index.catch_up(connection)
+        assert connection.execute(rows).all() == kept != [] and not index.is_behind(connection)
 
 
 def test_each_did_is_shown_whole_or_answers_as_an_absent_one(client, world, monkeypatch):

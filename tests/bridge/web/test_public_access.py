@@ -56,6 +56,11 @@ def test_no_public_route_answers_unless_the_operator_has_turned_them_on(atlas, v
     assert {(answer.status_code, "[nsync] public" in answer.text) for answer in answers} == {(403, True)}
 
 
+def test_the_address_without_its_last_slash_leads_to_the_page_below_any_prefix(atlas):
+    with serving(atlas) as client:
+        assert client.get("/nsync/public").headers["Location"] == "public/"
+
+
 def test_answers_can_be_cached_and_errors_cannot(atlas):
     with serving(atlas) as client:
         answer = client.get(RECORD)

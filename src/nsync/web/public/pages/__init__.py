@@ -17,5 +17,7 @@ from nsync.web.public.pages import record, search
 
 def add_to(blueprint: flask.Blueprint) -> None:
     """Adds the pages to the public routes."""
+    # Flask's own redirection names a host and a scheme, which are wrong behind a proxy.
+    blueprint.add_url_rule("", "without_slash", lambda: flask.redirect("public/"))
     blueprint.add_url_rule("/", "search_page", access.public(search.show, on_error=search.show_error))
     blueprint.add_url_rule("/page", "record_page", access.public(record.show, on_error=search.show_error))
