@@ -9,7 +9,7 @@ from nsync.records.authors import Creator
 from nsync.records.citation import SUSPENDED, Citation
 
 UNAVAILABLE, UNKNOWN_YEAR = ":unav", "9999"
-"""Stand for a mandatory value that is not known, as the schema's appendix on unknown information
+"""Stands for a mandatory value that is unknown, as the schema's appendix on unknown information
 has it."""
 
 _TYPES = {"": "Dataset", "dataset": "Dataset", "software": "Software", "documentation": "Text"}

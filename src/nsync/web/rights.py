@@ -1,7 +1,7 @@
 """Decides what a user of another instance may see and do here (R9.2).
 
-    see     what everybody in the federation may see (the view `nsync_shared`), what users of the
-            same instance have made here, and what a grant with `query` covers
+    see     what everybody in the federation may see, what users of the same instance have
+            made here, and what a grant with `query` covers
     do      what this organisation has granted to the user's instance, in its own scopes only
 
 Use `Rights` in the transaction that reads or writes, so that a revoked grant is never used. A
@@ -35,11 +35,13 @@ from sqlalchemy.orm import Session
 from nsync.core.namespace import fields
 from nsync.core.namespace.ops import Grant
 from nsync.rucio_bridge.tables.rse_names import ORIGIN
+from nsync.rucio_bridge.tables.scope_names import stored_swaps
 from nsync.store import schema
 from nsync.store.sql.queries import CHUNK
 from nsync.store.transaction import Transaction
 from nsync.web.guests import Guest
 from nsync.web.paths.names import did_in
+from nsync.web.query.shared_rows import is_shared
 
 _DIDS, _SHARED = models.DataIdentifier, schema.shared.c
 
@@ -102,7 +104,7 @@ class Rights:
 
     def is_seen(self, scope: str, by_grants: bool = True) -> ColumnElement[bool]:
         """Returns the SQL condition that selects the DIDs of a scope that the guest may see."""
-        shared = exists().where(_SHARED.kind == fields.DID, _SHARED.scope == scope, _SHARED.name == _DIDS.name)
+        shared = is_shared(self.session, self._swaps.get(scope, scope), _DIDS.name)
         queries = self.queries if by_grants else ()
         granted = [_DIDS.name.startswith(one.prefix, autoescape=True) for one in queries if one.scope == scope]
         return or_(_DIDS.account == self.guest.account, shared, *granted)
@@ -132,6 +134,10 @@ class Rights:
         limit, rse = models.AccountLimit, models.RSE
         found = select(rse.rse).join(limit, limit.rse_id == rse.id).where(rse.deleted.is_(False), limit.bytes > 0)
         return set(self.session.execute(found.where(limit.account == self.guest.account)).scalars())
+
+    @cached_property
+    def _swaps(self) -> Mapping[str, str]:
+        return stored_swaps(self.session.connection())
 
     @cached_property
     def _grants(self) -> Sequence[Grant]:

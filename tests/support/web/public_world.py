@@ -19,7 +19,7 @@ from tests.support.bridge.curating import keep_private, set_meta, set_open_data,
 from tests.support.databases.instances import Instance
 
 OPEN, SHARED, FAR = "atlas.open", "atlas.shared", "zz-atlas.open"
-"""SHARED is shared as a whole. cms calls OPEN by the name FAR, which is sorted after SHARED."""
+"""Names the scopes. SHARED is shared as a whole. cms calls OPEN FAR, which is sorted last."""
 SECRET = "secret"
 """Stands in each value that no reader may get."""
 WORDS = ("muon", "electron", "higgs", "jet", "quark", "photon", "boson")

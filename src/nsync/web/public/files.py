@@ -16,6 +16,7 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.web.public import storage
 from nsync.web.public.view import PublicView
+from nsync.web.query.shared_rows import as_in_nsync, as_in_rucio
 
 PAGE_MAX = 1000
 """Says how many DIDs a page has at most, as Rucio's own requests do."""
@@ -56,8 +57,8 @@ def _children(view: PublicView, did: Did, source: str, after: Did, limit: int) -
     The database picks the first ones without sorting all, and asks only of those whether they are
     shown. If some are not, or are attached twice, it is asked for more.
     """
-    scope, name = view.by_bytes("c.child_scope", "c.child_name")
-    row = view.in_rucio("s.scope", "s.name")
+    scope, name = as_in_nsync(view.session, "c.child_scope", "c.child_name")
+    row = as_in_rucio(view.session, "s.scope", "s.name")
     sql = f"""{view.below()}
         SELECT s.*, {view.shows(*row)} AS is_shown,
             (SELECT d.bytes FROM dids d WHERE d.scope = {row[0]} AND d.name = {row[1]}) AS bytes

@@ -24,6 +24,7 @@ from nsync.web.public.files import PAGE_MAX
 from nsync.web.public.holdings import holdings
 from nsync.web.public.view import Audience, PublicView
 from nsync.web.query import filters
+from nsync.web.query.shared_rows import as_in_rucio
 
 PARAMETERS = ("text", "filters", "doi", "record_id", "scope", "name", "type", "limit", "after")
 """Names the parameters of a search."""
@@ -99,7 +100,7 @@ def _summary(
 
 def _shown(view: PublicView) -> Select[Any]:
     """Returns the query for all records that the request sees."""
-    scope, name = view.in_rucio("nsync_record.scope", "nsync_record.name")
+    scope, name = as_in_rucio(view.session, "nsync_record.scope", "nsync_record.name")
     state: ColumnElement[str] = literal_column(view.state(scope, name, stated="nsync_record.state"))
     is_same = (DIDS.c.scope == literal_column(scope)) & (DIDS.c.name == literal_column(name))
     return (

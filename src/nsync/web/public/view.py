@@ -24,9 +24,10 @@ from nsync.core.charter.charter import Charter
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.tables.lookup import external, internal
-from nsync.rucio_bridge.tables.scope_names import swapped, swapped_sql
+from nsync.rucio_bridge.tables.scope_names import swapped
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.transaction import Transaction
+from nsync.web.query.shared_rows import as_in_nsync, is_shared_sql
 
 
 class Audience(Enum):
@@ -49,12 +50,6 @@ class Located(NamedTuple):
     """Holds the nearest records of that state that hold it, if it is no record itself."""
 
 
-# A subquery with LIMIT is a look-up for each row. For EXISTS or for the view `nsync_shared`,
-# PostgreSQL may read a whole table.
-_SHARED = """(
-    SELECT 1 FROM nsync_did e WHERE e.scope = {0} AND e.name = {1} AND e.type IS NOT NULL
-    AND (SELECT 1 FROM nsync_parked w WHERE w.scope = e.scope AND w.name = e.name LIMIT 1) IS NULL LIMIT 1
-) IS NOT NULL"""
 _ROW_STATE = "(SELECT CAST(o.state AS TEXT) FROM dids_opendata o WHERE o.scope = {0} AND o.name = {1})"
 _STATED = "(SELECT r.state FROM nsync_record r WHERE r.scope = {0} AND r.name = {1})"
 
@@ -90,11 +85,11 @@ class PublicView:
             f"""
             WITH RECURSIVE above (scope, name, did_type, state, is_asked) AS (
                 SELECT d.scope, d.name, CAST(d.did_type AS TEXT), {self.state("d.scope", "d.name")}, 1 FROM dids d
-                WHERE d.scope = :scope AND d.name = :name AND {self._is_shared("d.scope", "d.name")}
+                WHERE d.scope = :scope AND d.name = :name AND {is_shared_sql(self.session, "d.scope", "d.name")}
                 UNION
                 SELECT c.scope, c.name, CAST(c.did_type AS TEXT), {self.state("c.scope", "c.name")}, 0
                 FROM above a JOIN contents c ON c.child_scope = a.scope AND c.child_name = a.name
-                WHERE a.state IS NULL AND {self._is_shared("c.scope", "c.name")}
+                WHERE a.state IS NULL AND {is_shared_sql(self.session, "c.scope", "c.name")}
             ) SELECT * FROM above WHERE is_asked = 1 OR state IS NOT NULL
             """,
             did,
@@ -115,31 +110,17 @@ class PublicView:
         """Runs a query in which `:scope` and `:name` stand for `did` in Rucio's columns."""
         return self.session.execute(text(sql), {"scope": internal(did.scope), "name": did.name, **(values or {})})
 
-    def by_bytes(self, scope: str, name: str) -> tuple[str, str]:
-        """Returns the SQL for a DID as nsync's tables have it. With another collation, PostgreSQL
-        would not use their indexes."""
-        collate = ' COLLATE "C"' if self.is_postgresql else ""
-        return f"({swapped_sql(scope)}){collate}", f"({name}){collate}"
-
-    def in_rucio(self, scope: str, name: str) -> tuple[str, str]:
-        """Does the opposite, for columns of nsync."""
-        collate = ' COLLATE "default"' if self.is_postgresql else ""
-        return f"({swapped_sql(scope)}){collate}", f"({name}){collate}"
-
-    def _is_shared(self, scope: str, name: str) -> str:
-        return _SHARED.format(*self.by_bytes(scope, name))
-
     def state(self, scope: str, name: str, stated: str = "") -> str:
         """Returns the SQL for the state of a record; NULL for other DIDs. `stated` is the state in
         the search index, if the query reads that anyway."""
-        row, stated = _ROW_STATE.format(scope, name), stated or _STATED.format(*self.by_bytes(scope, name))
+        row, stated = _ROW_STATE.format(scope, name), stated or _STATED.format(*as_in_nsync(self.session, scope, name))
         return f"CAST(CASE {row} WHEN 'S' THEN '{fields.SUSPENDED}' WHEN 'P' THEN {stated} END AS TEXT)"
 
     def shows(self, scope: str, name: str) -> str:
         """Returns the SQL condition that a DID is shown within a collection that is shown."""
         if self.audience is Audience.OWN_USER:
             return "1 = 1"
-        is_shared = self._is_shared(scope, name)
+        is_shared = is_shared_sql(self.session, scope, name)
         if self.audience is Audience.GUEST:
             return is_shared
         return f"({is_shared} AND coalesce({_ROW_STATE.format(scope, name)}, '') <> 'S')"

@@ -20,7 +20,7 @@ from nsync.core.charter.charter import Charter
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.records import doi
-from nsync.rucio_bridge.tables import private_values
+from nsync.rucio_bridge.tables import private_values, scope_names
 from nsync.rucio_bridge.tables.metadata import COLUMNS, DID_META, holds_json
 from nsync.rucio_bridge.tables.opendata import DOIS, OPEN
 from nsync.store import schema
@@ -28,6 +28,7 @@ from nsync.store.records import rows
 from nsync.store.sql.queries import chunks
 from nsync.store.transaction import Transaction
 from nsync.web.query.replies import Line, did_in
+from nsync.web.query.shared_rows import is_shared_sql
 from nsync.web.rights import DidName
 
 _RECORD, _PARKED = schema.record.c, schema.parked.c
@@ -36,19 +37,6 @@ _IS_SHOWN = ~exists().where(_PARKED.scope == _RECORD.scope, _PARKED.name == _REC
 _STATE = """(
     SELECT CAST(o.state AS TEXT) FROM dids_opendata o WHERE o.scope = {0}.scope AND o.name = {0}.name AND o.state <> 'D'
 )"""
-_SUSPENDED = text(
-    f"""
-    WITH RECURSIVE above (asked, scope, name, state) AS (
-        SELECT d.name, d.scope, d.name, {_STATE.format("d")} FROM dids d WHERE d.scope = :scope AND d.name IN :names
-        UNION
-        SELECT a.asked, c.scope, c.name, {_STATE.format("c")}
-        FROM above a JOIN contents c ON c.child_scope = a.scope AND c.child_name = a.name
-        WHERE a.state IS NULL
-        AND (SELECT 1 FROM nsync_shared v WHERE v.kind = 2 AND v.scope = c.scope AND v.name = c.name LIMIT 1) = 1
-    ) SELECT asked FROM above GROUP BY asked HAVING min(state) = 'S'
-    """  # noqa: S608 - constants
-).bindparams(bindparam("names", expanding=True))
-"""Finds those of some DIDs that are SUSPENDED, or whose nearest records all are."""
 _DRAFT = select(DOIS.c.scope, DOIS.c.name).where(func.upper(DOIS.c.doi) == bindparam("key")).order_by(DOIS.c.doi)
 
 
@@ -72,8 +60,7 @@ class OpenData:
             said = select(_RECORD.name, _RECORD.state, _RECORD.title, _RECORD.doi, _RECORD.record_id)
             for row in self._session.execute(said.where(_RECORD.scope == scope, _RECORD.name.in_(names), _IS_SHOWN)):
                 found[DidName(scope, row.name)] = {**row._mapping, "home": home and home.name}
-            asked = {"scope": self._local(scope).internal, "names": names}
-            for name in self._session.execute(_SUSPENDED, asked).scalars() if has_suspended else ():
+            for name in self._suspended(scope, names) if has_suspended else ():
                 found.setdefault(DidName(scope, name), {})["state"] = fields.SUSPENDED
         return found
 
@@ -107,6 +94,23 @@ class OpenData:
             if with_drafts and (row := self._session.execute(_DRAFT, {"key": key}).first()):
                 return DidName(self._swaps.get(row.scope.external, row.scope.external), row.name)
         return None
+
+    def _suspended(self, scope: str, names: list[str]) -> Iterable[str]:
+        """Returns those of some DIDs that are SUSPENDED, or whose nearest records all are."""
+        with scope_names.in_effect(self._session.connection()):
+            is_shared = is_shared_sql(self._session, "c.scope", "c.name")
+        sql = f"""
+            WITH RECURSIVE above (asked, scope, name, state) AS (
+                SELECT d.name, d.scope, d.name, {_STATE.format("d")}
+                FROM dids d WHERE d.scope = :scope AND d.name IN :names
+                UNION
+                SELECT a.asked, c.scope, c.name, {_STATE.format("c")}
+                FROM above a JOIN contents c ON c.child_scope = a.scope AND c.child_name = a.name
+                WHERE a.state IS NULL AND {is_shared}
+            ) SELECT asked FROM above GROUP BY asked HAVING min(state) = 'S'
+            """  # noqa: S608 - constants
+        query = text(sql).bindparams(bindparam("names", expanding=True))
+        return self._session.execute(query, {"scope": self._local(scope).internal, "names": names}).scalars()
 
     def _entry(self, did: DidName) -> Optional[DidEntry]:
         """Returns what is shared of a DID. A parked one has the name of another DID here."""

@@ -21,24 +21,23 @@ from rucio.common.utils import render_json
 from rucio.core.did import list_files
 from rucio.db.sqla.constants import OpenDataDIDState
 from rucio.gateway.replica import list_replicas
-from sqlalchemy import Select, exists, func, select
+from sqlalchemy import Select, String, case, func, select, type_coerce
+from sqlalchemy.orm import Session
 
-from nsync.core.namespace import fields
 from nsync.rucio_bridge.tables.opendata import OPEN
 from nsync.rucio_bridge.tables.scope_names import stored_swaps
-from nsync.store import schema
 from nsync.web.answers import LINES
 from nsync.web.guests import Guest, reading
 from nsync.web.paths.names import did_in
 from nsync.web.query.open_data import OpenData
+from nsync.web.query.shared_rows import is_shared
 from nsync.web.rights import Call, DidName, NotSeen, Rights
-
-_SHARED = schema.shared.c
 
 
 def list_records(call: Call) -> None:
     """Answers with the records of the shared namespace."""
-    shown, session = _shown(), call.rights.session
+    session = call.rights.session
+    shown = _shown(session)
     offset, limit = _count("offset") or 0, _count("limit")
     total = session.execute(select(func.count()).select_from(shown.subquery())).scalar_one()
     page = shown.order_by(OPEN.c.updated_at, OPEN.c.scope, OPEN.c.name).offset(offset).limit(limit)
@@ -54,7 +53,9 @@ def show_record(call: Call) -> None:
     """Answers with a record, and with what the request asks for: its document and its files."""
     session, arguments = call.rights.session, flask.request.args
     did = DidName(*did_in(f"{call.args['scope']}/{call.args['name']}"))
-    row = session.execute(_shown().where(OPEN.c.scope == InternalScope(did.scope), OPEN.c.name == did.name)).first()
+    row = session.execute(
+        _shown(session).where(OPEN.c.scope == InternalScope(did.scope), OPEN.c.name == did.name)
+    ).first()
     if row is None:
         raise NotSeen(OpenDataDataIdentifierNotFound(f"OpenData DID {did} not found."))
     swaps = stored_swaps(session.connection())
@@ -75,7 +76,7 @@ def show_record(call: Call) -> None:
     call.answer = _streamed(said, "files", _summed(_files(call.rights.guest, did, expression), summary))
 
 
-def _shown() -> Select[Any]:
+def _shown(session: Session) -> Select[Any]:
     """Returns the query for the records that the request may see, in the state that it asks for."""
     states = [OpenDataDIDState.PUBLIC, OpenDataDIDState.SUSPENDED]
     wanted = "public" if flask.request.path.startswith("/opendata/public/") else flask.request.args.get("state")
@@ -83,9 +84,10 @@ def _shown() -> Select[Any]:
         if wanted.upper() not in OpenDataDIDState.__members__:
             raise InvalidObject(f"{wanted[:20]!r} is no state; use public or suspended")
         states = [one for one in states if one.name == wanted.upper()]
-    is_shared = exists().where(_SHARED.kind == fields.DID, _SHARED.scope == OPEN.c.scope, _SHARED.name == OPEN.c.name)
+    swaps, scope = stored_swaps(session.connection()), type_coerce(OPEN.c.scope, String)
+    common = case(swaps, value=scope, else_=scope) if swaps else scope
     columns = (OPEN.c[name] for name in ("scope", "name", "state", "created_at", "updated_at"))
-    return select(*columns).where(OPEN.c.state.in_(states), is_shared)
+    return select(*columns).where(OPEN.c.state.in_(states), is_shared(session, common, OPEN.c.name))
 
 
 def _count(parameter: str) -> Optional[int]:
