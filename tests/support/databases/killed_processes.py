@@ -11,6 +11,7 @@ same job.
 
 from __future__ import annotations
 
+import json
 import multiprocessing
 import os
 import re
@@ -395,7 +396,7 @@ def _tables(engine: Engine) -> dict[str, list[str]]:
     if known is None:
         known = {}
         for (_, table), columns in sorted(inspect(engine).get_multi_columns().items(), key=lambda item: item[0][1]):
-            if table not in _MEASURED:
+            if table not in _MEASURED and not table.startswith("nsync_words_"):  # SQLite's own
                 names = [column["name"] for column in columns]
                 known[table] = [
                     f'"{name}"' for name in names if name not in _SURROGATES and not name.endswith("_at")
@@ -406,6 +407,8 @@ def _tables(engine: Engine) -> dict[str, list[str]]:
 
 def _plain(value: Any) -> Any:
     """Returns a value in one form, whichever driver it comes from."""
+    if isinstance(value, dict):
+        return json.dumps(value, sort_keys=True)
     if isinstance(value, memoryview):
         return bytes(value)
     if isinstance(value, Decimal):
