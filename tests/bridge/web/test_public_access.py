@@ -6,6 +6,9 @@ import time
 
 import pytest
 from rucio.common.config import config_remove_option, config_set
+from rucio.core.replica import declare_bad_file_replicas
+from rucio.core.rse import get_rse_id
+from rucio.core.rule import update_rules_for_lost_replica
 from rucio.db.sqla.constants import OpenDataDIDState
 from sqlalchemy import text
 
@@ -16,9 +19,9 @@ from nsync.web.limits import shares, turns
 from nsync.web.limits.options import ServerLimits
 from nsync.web.limits.shares import READERS, GuestName
 from nsync.web.public import records
-from tests.support.bridge.curating import set_open_data, settle_and_compare
+from tests.support.bridge.curating import key, set_open_data, settle_and_compare
 from tests.support.bridge.storage import restart
-from tests.support.databases.instances import Instance
+from tests.support.databases.instances import ROOT, Instance, settle
 from tests.support.web.guest_server import application, ask, guest_token, serving
 
 SCOPE = "atlas.open"
@@ -119,6 +122,25 @@ def test_a_member_says_that_it_cannot_list_a_file_which_its_operator_hides(atlas
         cms.bridge.hide(Did(SCOPE, "DoubleMu2012.f1"), cms.now_ms)
         record = client.get(RECORD).json
     assert (record["length"], record["incomplete"]) == (2, "1 of the 3 files at its home cannot be listed at cms")
+
+
+@pytest.mark.parametrize("is_compared", [True, False])
+def test_a_record_that_has_lost_a_file_is_incomplete_at_each_moment(atlas, cms, is_compared):
+    def listed(at):
+        with serving(at) as client:
+            record = client.get(RECORD).json
+        return record["length"], record["incomplete"] is not None
+
+    (settle_and_compare if is_compared else settle)([atlas, cms])
+    with atlas.session() as session:  # as the necromancer does
+        file = {**key(Did(SCOPE, "DoubleMu2012.f0")), "rse_id": get_rse_id("DISK", session=session)}
+        declare_bad_file_replicas([{**file, "rse": "DISK"}], "disk died", ROOT, session=session)
+        update_rules_for_lost_replica(**file, session=session)
+    assert listed(atlas) == (2, True), "the node has not run"
+    settle([atlas, cms])
+    assert listed(atlas) == (2, True) and listed(cms) == (2, is_compared), "only an inventory tells others"
+    settle_and_compare([atlas, cms])
+    assert listed(atlas) == listed(cms) == (2, True)
 
 
 def test_after_an_upgrade_readers_get_no_empty_list_until_the_node_has_filled_the_index(atlas, caplog):

@@ -127,7 +127,7 @@ class _Inspection:
 
     def _at_home(self, held: Inventory) -> Inspected:
         own = {did: self.counts[did[1:]] for did in self.collections if self._is_own(did)}
-        for did, count in sorted(losses.lost(self.tx, own).items()):
+        for did, count in sorted(losses.lost(self.tx.session, own).items()):
             self.causes.add(codes.LOST, f"{did} has lost {count} of its DIDs since it was closed")
         self._find_parked_links()
         held = held._replace(lacks=next((cause for cause in self.causes.found if cause in AT_HOME), ""))

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 
 from sqlalchemy import text
+from sqlalchemy.orm import Session
 
 from nsync.core.namespace.keys import Attachment, Did
 from nsync.rucio_bridge.database import RucioTransaction
@@ -42,18 +43,18 @@ def note_detached(tx: RucioTransaction, links: Collection[Attachment]) -> None:
             tx.session.execute(statement, [dict(zip(_COLUMNS, link)) for link in {row[:4] for row in found}])
 
 
-def lost(tx: RucioTransaction, counts: Mapping[Did, int]) -> dict[Did, int]:
+def lost(session: Session, counts: Mapping[Did, int]) -> dict[Did, int]:
     """Returns how many DIDs these collections have lost since they were closed. `counts` has how
     many each holds now."""
     names, at = list(map(names_of, counts)), ("d.scope", "d.name")
     closed = "(SELECT * FROM dids WHERE did_type = 'D' AND NOT is_open) d"
     shorter: dict[Did, int] = {}
     marked: dict[Did, int] = {}
-    with using_indexes(tx.connection):
-        for scope, name, length in look_up(tx.session, "d.scope, d.name, d.length", closed, at, names):
+    with using_indexes(session.connection()):
+        for scope, name, length in look_up(session, "d.scope, d.name, d.length", closed, at, names):
             did = Did(external(scope), name)
             shorter[did] = (length or 0) - counts[did]
-        for scope, name, is_lost in look_up(tx.session, f"d.scope, d.name, {_IS_LOST}", _SINCE_CLOSED, at, names):
+        for scope, name, is_lost in look_up(session, f"d.scope, d.name, {_IS_LOST}", _SINCE_CLOSED, at, names):
             did = Did(external(scope), name)
             marked[did] = marked.get(did, 0) + bool(is_lost)
     found = {did: max(shorter.get(did, 0), marked.get(did, 0)) for did in counts}

@@ -191,6 +191,12 @@ class Statements:
                 found[key] = max(slot, found.get(key, slot), key=lambda one: one.order)
         return found
 
+    def last_assert(self, key: Key) -> Optional[Slot]:
+        """Returns the newest valid Assert about `key`, also if it was retracted since."""
+        ends = (LogPosition(slot.dot.branch, slot.dot.seq) for slot in self.slots([key]).get(key, ()))
+        found = (next((one for one in self._others(key, end, newest=True) if not one.retract), None) for end in ends)
+        return max((one for one in found if one is not None), key=lambda one: one.order, default=None)
+
     def slot_of(self, key: Any, position: LogPosition, op: DecodedOp) -> Slot:
         """Returns the statement about `key` in `op`, which is at `position`."""
         return _slot(key, op, self._branches.dot(position), self._branches.segment_at(position))

@@ -6,7 +6,8 @@ from typing import Any, NamedTuple, Optional
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Did
+from nsync.core.namespace.keys import Attribute, Did
+from nsync.rucio_bridge.completeness import losses
 from nsync.rucio_bridge.tables.lookup import external
 from nsync.store import comparisons
 from nsync.web.public.files import FILES_BELOW
@@ -19,6 +20,15 @@ _FILES = f"""
     SELECT d.scope, d.name, d.bytes FROM dids d WHERE d.scope = :scope AND d.name = :name AND d.did_type = 'F'
     """
 """Holds the SQL for each file in the DID, or for the DID itself if it is a file."""
+_IN_ARCHIVES = f"""
+    packed (scope, name, child_scope, child_name) AS (
+        SELECT a.scope, a.name, a.child_scope, a.child_name FROM {FILES_BELOW}
+        JOIN archive_contents a ON a.scope = c.child_scope AND a.name = c.child_name
+        UNION
+        SELECT a.scope, a.name, a.child_scope, a.child_name FROM packed p
+        JOIN archive_contents a ON a.scope = p.child_scope AND a.name = p.child_name
+    )"""
+"""Holds the SQL for what is in the archives among these files. An inventory counts it too."""
 
 
 class FileCount(NamedTuple):
@@ -89,22 +99,49 @@ def _incomplete(view: PublicView, found: Located, hidden: int) -> Optional[str]:
         return f"{hidden} of the files or datasets in it {'is' if hidden == 1 else 'are'} not public"
     if found.did_type == fields.FILE:
         return None
+    if lost := _lost_here(view, found.did):
+        return f"it has lost {lost} of its files since it was published"
     for holder in found.within:
-        if (lacks := _lacks(view, holder)) is not None:
+        verdict = comparisons.verdicts(view.session.connection(), [holder]).get(holder)
+        is_complete = verdict is not None and verdict.state == comparisons.COMPLETE  # it may be far larger
+        if not is_complete and (lacks := _lacks(view, holder)) is not None:
             return f"it may lack files: it is a part of {view.rename(holder.scope)}:{holder.name}, of which {lacks}"
     return _lacks(view, found.did)
+
+
+def _lost_here(view: PublicView, did: Did) -> int:
+    """Counts what Rucio's daemons have taken out of the own collections in a DID. The node may not
+    have noticed it yet."""
+    rows = view.query(
+        f"""{view.below()}
+        SELECT b.scope, b.name, (SELECT count(*) FROM contents c WHERE c.scope = b.scope AND c.name = b.name)
+        FROM below b
+        """,
+        did,
+    )
+    me, counts = view.charter.by_name(view.me), {Did(external(scope), name): count for scope, name, count in rows}
+    own = {one: count for one, count in counts.items() if me is not None and view.charter.is_home(me, one.scope)}
+    return sum(losses.lost(view.session, own).values())
+
+
+def _inventory(view: PublicView, did: Did) -> Optional[fields.Inventory]:
+    """Returns what the home has stated last. It retracts that with each change, also with the loss
+    of a file, and states the next inventory only later."""
+    entry = view.catalogue.entries([did]).get(did)
+    if not isinstance(entry, DidEntry) or entry.opendata != fields.PUBLIC:
+        return None
+    last = None if entry.inventory else view.catalogue.statements.last_assert(Attribute(did, fields.INVENTORY))
+    return entry.inventory if last is None else fields.inventory_in(last.value)
 
 
 def _lacks(view: PublicView, did: Did) -> Optional[str]:
     """Compares a public collection with the inventory of its home (R7.9). It counts by itself,
     since the node's last comparison may be older than the last change."""
-    entry = view.catalogue.entries([did]).get(did)
-    verdict = comparisons.verdicts(view.session.connection(), [did]).get(did)
-    stated = entry.inventory if isinstance(entry, DidEntry) else None
-    if stated is None or (verdict is not None and verdict.state == comparisons.COMPLETE):
+    if (stated := _inventory(view, did)) is None:
         return None
-    in_archive = "SELECT count(*) FROM archive_contents a WHERE a.scope = c.child_scope AND a.name = c.child_name"
-    held = int(view.query(f"{view.below()} SELECT sum(1 + ({in_archive})) FROM {FILES_BELOW}", did).scalar() or 0)
+    held = view.query(f"{view.below()} SELECT count(*) FROM {FILES_BELOW}", did).scalar_one()
+    if held < stated.files:
+        held += view.query(f"{view.below()}, {_IN_ARCHIVES} SELECT count(*) FROM packed", did).scalar_one()
     if held < stated.files:
         return f"{stated.files - held} of the {stated.files} files at its home cannot be listed at {view.me}"
     return "some files were lost at its home after it was published" if stated.lacks == comparisons.LOST else None
