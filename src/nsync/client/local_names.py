@@ -6,7 +6,7 @@ A file gets the first of these paths that no other file wants, and that is no fo
     COLLECTION/NAME, as Rucio stores it     SCOPE/NAME
     COLLECTION/WHOLE-NAME                   (Rucio keeps only the end of a name like /store/1/f)
     COLLECTION/SCOPE/WHOLE-NAME             (only if a file of another scope is in the way)
-    COLLECTION/END~DIGEST                   SCOPE/END~DIGEST
+    COLLECTION/WHOLE-NAME~DIGEST            SCOPE/NAME~DIGEST
 
 Any member can have written the names. So what has a meaning in a path is percent-encoded.
 """
@@ -23,14 +23,16 @@ from nsync.errors import NsyncError
 
 FOLDER_BYTES_MAX = 255
 """Limits the name of a folder, as file systems do."""
-FILE_BYTES_MAX = FOLDER_BYTES_MAX - len(".part")
+PART = "~part"
+"""Ends the path of a file until it is complete. No path of a file or folder ends so."""
+FILE_BYTES_MAX = FOLDER_BYTES_MAX - len(PART)
 """Limits the name of a file, so that its part has a name too."""
 DIGEST_CHARS = 16
 """Sets the length of the digest that keeps names apart: 64 bits, for millions of files."""
 SUFFIX_CHARS_MAX = 10
 """Limits the suffix that stays at the end of a name with a digest, such as `.root`."""
 
-_UNFIT = re.compile(r"[:\\]|(?<=/)/|/\Z|(?<![^/])\.\.(?![^/])|(?<![^/])\.\Z")
+_UNFIT = re.compile(r"[:\\]|(?<=/)/|/\Z|(?<![^/])\.\.(?![^/])|(?<![^/])\.\Z|~(?=(?i:part)(?![^/]))")
 _AS_RUCIO, _WHOLE, _IN_SCOPE, _DIGESTED = range(4)
 
 
@@ -85,7 +87,7 @@ def _path(file: WantedFile, level: int) -> str:
         folder[0] = f"%2E{folder[0][1:]}"
     *inner, last = _parts(name)
     if level == _DIGESTED:
-        inner, last = [], with_digest(last, file.did)
+        last = with_digest(last, file.did)
     elif file.collection is not None and level == _IN_SCOPE:
         inner = [*_parts(scope), *inner]
     elif file.collection is not None and level == _AS_RUCIO and name.startswith("/"):

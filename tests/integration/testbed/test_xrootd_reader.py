@@ -84,7 +84,7 @@ def test_a_download_goes_on_inside_a_file(url: str, members: MadeUpFederation, t
     for name, file in members.publish("s:d", {"f.root": DATA, "lost": b"lost"}).items():
         file["replicas"] = [{"rse": "EOS", "instance": "atlas", "pfn": f"{url}/{name}"}]
     (tmp_path / "d").mkdir()
-    (tmp_path / "d" / "f.root.part").write_bytes(DATA[:1000])
+    (tmp_path / "d" / "f.root~part").write_bytes(DATA[:1000])
     with pytest.raises(FilesMissing, match="missing: s:lost"):
         download_files("s:d", directory=tmp_path, url=members.cms.url)
     assert [path.read_bytes() == DATA for path in (tmp_path / "d").iterdir()] == [True]

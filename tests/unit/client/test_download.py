@@ -110,6 +110,7 @@ def test_each_kind_of_checksum_is_compared(world: MadeUpFederation) -> None:
     assert "its md5 is" in said["bad"]["reason"] and "more than 4 bytes" in said["long"]["reason"]
 
 
+@pytest.mark.usefixtures("threads")
 @pytest.mark.parametrize(
     ("part", "ranges"),
     [(LARGE[:500_000], ["bytes=500000-"]), (b"wrong", ["bytes=5-", None]), (LARGE + b"x", [None]), (LARGE, [])],
@@ -118,11 +119,29 @@ def test_each_kind_of_checksum_is_compared(world: MadeUpFederation) -> None:
 def test_a_download_goes_on_inside_a_file(part: bytes, ranges: list[Any], world: MadeUpFederation) -> None:
     world.publish("s:d", {"f": LARGE})
     Path("d").mkdir()
-    Path("d/f.part").write_bytes(part)
+    Path("d/f~part").write_bytes(part)
     download("s:d")
     assert here() == {"d/f": LARGE} and [one.get("Range") for one in world.atlas.headers] == ranges
 
 
+@pytest.fixture(params=["one thread", "two threads"])
+def threads(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    if request.param == "two threads":
+        monkeypatch.setattr(disk, "LARGE_BYTES", 0)
+
+
+def test_nothing_is_written_behind_a_write_that_failed(threads: None, tmp_path: Path) -> None:
+    def fail_once(count: int) -> None:
+        if count == 3:
+            raise OSError(errno.ENOSPC, "full")
+
+    listed = {"bytes": 99, "adler32": "1", "md5": None}
+    with disk.PartFile(tmp_path / "f", listed, fail_once) as part, pytest.raises(OSError, match="full"):
+        part.extend(bytes([number]) for number in range(99))
+    assert (tmp_path / "f").read_bytes() == bytes([0, 1, 2])
+
+
+@pytest.mark.usefixtures("threads")
 def test_the_next_replica_goes_on_where_the_first_has_stopped(world: MadeUpFederation) -> None:
     world.publish("s:d", {"f": LARGE})
     world.atlas.fault = lambda route, asked: Said(body=LARGE, cut_at=300_000)
@@ -153,7 +172,7 @@ def test_a_file_of_two_datasets_is_fetched_once_and_names_do_not_meet(world: Mad
 
 
 @pytest.mark.parametrize(
-    ("link", "target", "code"), [("d", "", 1), ("d/MC", "", 1), ("d/MC/f.part", "mine", 1), ("d/MC/f", "mine", 0)]
+    ("link", "target", "code"), [("d", "", 1), ("d/MC", "", 1), ("d/MC/f~part", "mine", 1), ("d/MC/f", "mine", 0)]
 )
 def test_no_link_leads_out_of_the_folder(link: str, target: str, code: int, world: MadeUpFederation) -> None:
     world.publish("s:d", {"MC/f": b"data"})
@@ -165,13 +184,52 @@ def test_no_link_leads_out_of_the_folder(link: str, target: str, code: int, worl
     assert {path.name: path.read_text() for path in outside.iterdir()} == {"mine": "mine"}
 
 
+@pytest.mark.parametrize("other", ["f.part", "f~part"])
+def test_a_file_is_never_taken_for_the_part_of_another(other: str, world: MadeUpFederation) -> None:
+    world.publish("s:d", {other: b"1", "f": b"22"})
+    for name in (other, "f"):
+        download(f"s:{name}")
+    assert sorted(here().values()) == [b"1", b"22"]
+
+
+def test_the_path_of_a_file_does_not_depend_on_the_filter(world: MadeUpFederation) -> None:
+    world.publish("s:d", {"/1/f": b"1", "/2/f": b"2"})
+    for pattern in ("/1/*", "/2/*"):
+        download("s:d", "--filter-name", pattern)
+    assert here() == {"d/1/f": b"1", "d/2/f": b"2"}
+    Path("d/2/f").write_bytes(b"3")
+    assert download("s:d", "--verify", "--dry-run", code=1)["/2/f"]["state"] == "FAIL_VALIDATE"
+
+
+@pytest.mark.parametrize(
+    ("command", "option"),
+    [("download", "--doi"), ("files", "--filter-name"), ("query", "--filter"), ("query", "--text")],
+)
+def test_a_repeated_selection_is_refused(command: str, option: str, world: MadeUpFederation) -> None:
+    done = cli.run(command, "s:d", option, "a=1", f"{option}=b=2")
+    assert done.returncode == 2 and f"{option} is given 2 times" in done.stderr
+
+
+def test_a_query_for_a_doi_turns_to_the_home_as_a_download_does(world: MadeUpFederation) -> None:
+    world.publish("atlas.open:new", {"f": b"1"}, doi="10.5072/new")
+    del world.ska.records["atlas.open:new"]
+    assert "atlas.open:new" in cli.run("query", "10.5072/new").stdout
+
+
+def test_files_and_download_select_alike(world: MadeUpFederation) -> None:
+    world.publish("s:d", {"d1/a.root": b"1", "b.txt": b"2", "d.md": b"3"})
+    for pattern, count in (("*.root,*.txt", 2), ("d*", 1), ("d1/*", 1)):
+        listed = cli.run("files", "s:d", "--filter-name", pattern).stdout.split()
+        assert len(listed) == len(download("s:d", "--filter-name", pattern, "--dry-run")) == count
+
+
 def test_two_downloads_do_not_write_one_part(world: MadeUpFederation) -> None:
     world.publish("s:d", {"f": b"data"})
     Path("d").mkdir()
-    with Path("d/f.part").open("wb") as other:
+    with Path("d/f~part").open("wb") as other:
         fcntl.flock(other, fcntl.LOCK_EX)
         assert "another download is writing" in download("s:d", code=1)["f"]["reason"]
-    assert here() == {"d/f.part": b""}
+    assert here() == {"d/f~part": b""}
 
 
 def test_a_full_disk_ends_the_download_with_one_error(world: MadeUpFederation, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -224,7 +282,7 @@ def test_on_a_terminal_there_is_a_bar_and_ctrl_c_keeps_the_part(world: MadeUpFed
             os.close(ours)
     assert process.returncode == 130 and time.monotonic() - began_s < 50, shown
     assert b"1 not finished" in shown and b"the same command goes on" in shown and b"Traceback" not in shown
-    assert here() == {"d/f.part": LARGE[:300_000]}
+    assert here() == {"d/f~part": LARGE[:300_000]}
 
 
 def _hears_ctrl_c() -> None:

@@ -99,6 +99,12 @@ def test_ranges_are_those_of_slices(fs: Any) -> None:
         assert pickle.loads(pickle.dumps(file)).read() == file.read(99) == DATA[-10:]
 
 
+def test_two_files_of_a_list_are_not_copied_to_one_path(bed: MadeUpFederation, fs: Any, tmp_path: Path) -> None:
+    bed.publish("atlas.open:d2", {"/lead/a.root": b"lead"})
+    with pytest.raises(FileExistsError, match="would both be"):
+        fs.get(["atlas.open:MC/a.root", "atlas.open:/lead/a.root"], f"{tmp_path}/")
+
+
 def test_ranges_are_fetched_together(bed: MadeUpFederation, fs: Any) -> None:
     fs.cat_file(A, 0, 1)
     together = threading.Barrier(4, timeout=10)

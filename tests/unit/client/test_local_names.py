@@ -30,7 +30,7 @@ PIECES = (
     "\0",
     "\n",
     "~",
-    ".part",
+    "~part",
     "é" * 130,
     "x" * 250,
 )
@@ -50,7 +50,7 @@ def test_any_names_are_written_apart_within_the_folder(files: list[WantedFile], 
         for file, path in zip(files, paths):
             (folder / path).parent.mkdir(parents=True, exist_ok=True)
             (folder / path).write_bytes(ascii(file.did).encode())
-            assert len(os.fsencode(f"{PurePosixPath(path).name}.part")) <= 255
+            assert len(os.fsencode(f"{PurePosixPath(path).name}~part")) <= 255 and "~part/" not in f"{path}/"
         assert [(folder / path).read_text() for path in paths] == [ascii(file.did) for file in files]
     shuffled = rng.sample(files, len(files))
     assert dict(zip(shuffled, local_paths(shuffled))) == dict(zip(files, paths))
@@ -64,6 +64,7 @@ def test_any_names_are_written_apart_within_the_folder(files: list[WantedFile], 
         ("s:d", {"s:/1/f": "d/1/f", "s:/2/f": "d/2/f"}),
         ("s:d", {"s:f": "d/s/f", "t:f": "d/t/f", "t:g": "d/g"}),
         ("s:d", {"s:a": "d/a~", "s:a/b": "d/a/b"}),
+        ("s:d", {"s:MC/a": "d/MC/a~", "s:MC/a/b": "d/MC/a/b", "s:f~part": "d/f%7Epart"}),
         ("s:..", {"s:../x": "%2E%2E/%2E%2E/x", "s:a\\b\n": "%2E%2E/a%5Cb%0A"}),
         ("s:.ssh", {"s:.keep": "%2Essh/.keep"}),
         ("s:d", {f"s:{'x' * 250}": f"d/{'x' * 250}", f"s:{'x' * 250}.root": f"d/{'x' * 228}~.root"}),

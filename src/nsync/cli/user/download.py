@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import json
 import logging
-import re
 import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
-from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Optional
 
@@ -20,6 +18,7 @@ from nsync import exit_codes
 from nsync.cli.inputs import forms
 from nsync.cli.options import examples, from_option, json_option, suspended_option
 from nsync.cli.output import fail, warn
+from nsync.cli.user.selection import FILTER_NAME_HELP, SelectingCommand, name_filter
 from nsync.client.download import Download, FileResult, results
 from nsync.client.download.download import PARALLEL, PARALLEL_MAX
 from nsync.client.reader import Reader, printable
@@ -37,10 +36,11 @@ _COUNTED = {
 
 
 @click.command(
+    cls=SelectingCommand,
     epilog=examples(
         "nsync download atlas.open:d1",
         "nsync download --from https://rucio.example.org 10.5072/atlas.d1 --filter-name '*.root' --dir data",
-    )
+    ),
 )
 @click.argument("dids", type=forms.NAME, nargs=-1)
 @click.option("--doi", type=forms.NAME, help="Download the open data with this DOI.")
@@ -53,7 +53,7 @@ _COUNTED = {
     show_default=True,
     help="Where to put the files.",
 )
-@click.option("--filter-name", help="Only files whose names match one of these patterns, such as '*.root,*.txt'.")
+@click.option("--filter-name", help=FILTER_NAME_HELP)
 @click.option("--filter-regexp", help="Only files whose names contain this regular expression.")
 @click.option(
     "--parallel",
@@ -89,11 +89,12 @@ def download(
     """
     if not dids and not doi:
         fail("name what to download: SCOPE:NAME, a DOI or a record id", exit_codes.USAGE)
-    is_wanted, report = _name_filter(filter_name, filter_regexp), _Report(json_, dry_run)
+    dry_run = dry_run and not verify  # a verification writes nothing either
+    is_wanted, report = name_filter(filter_name, filter_regexp), _Report(json_, dry_run)
     try:
         with _warnings_shown(), Reader(url) as reader:
             what = [*dids, *(reader.resolve(doi, as_doi=True) if doi else ())]
-            may_list = allow_suspended or (verify and not dry_run)  # it fetches nothing
+            may_list = allow_suspended or verify  # it fetches nothing
             with Download(reader, what, directory, is_wanted, may_list) as job, report.of(job) as on_bytes:
                 each = job.preview() if dry_run else (job.verify if verify else job.fetch)(parallel, on_bytes)
                 with closing(each):
@@ -103,20 +104,6 @@ def download(
         fail("interrupted; the same command goes on where this one has stopped", exit_codes.INTERRUPTED)
     if report.has_missing or job.incomplete:
         sys.exit(exit_codes.FAILED)
-
-
-def _name_filter(patterns: Optional[str], regexp: Optional[str]) -> Callable[[str], bool]:
-    """Returns which names are wanted. A pattern fits the whole name or its last part. A name can
-    have a comma too."""
-    try:
-        expression = re.compile(regexp or "")
-    except (re.error, OverflowError) as error:
-        fail(f"{regexp!r} is no regular expression: {error}")
-    each = {"*"} if patterns is None else {patterns, *map(str.strip, patterns.split(","))}
-    return lambda name: (
-        expression.search(name) is not None
-        and any(fnmatchcase(name.rpartition("/")[2], one) or ("/" in one and fnmatchcase(name, one)) for one in each)
-    )
 
 
 class _Report:

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterable, Iterator, Sequence
-from fnmatch import fnmatchcase
 from typing import Optional
 
 import click
@@ -14,6 +13,7 @@ from nsync import exit_codes
 from nsync.cli.inputs import forms
 from nsync.cli.options import examples, from_option, json_option, suspended_option
 from nsync.cli.output import as_json, fail, stream_json
+from nsync.cli.user.selection import FILTER_NAME_HELP, SelectingCommand, name_filter
 from nsync.client.reader import Reader, check_suspension, did_of, printable, why_unreadable
 from nsync.client.reader.shapes import Json
 from nsync.records.pfn import address, scheme_of
@@ -29,11 +29,12 @@ SCHEMES = {
 
 
 @click.command(
+    cls=SelectingCommand,
     epilog=examples(
         "nsync files atlas.open:d1",
         "nsync files --from https://rucio.cms.example.org 10.5072/atlas.d1 --scheme root > files.txt",
         "nsync files 'atlas.open:run*' --filter-name '*.root' --fileset Events > fileset.json",
-    )
+    ),
 )
 @click.argument("data", type=forms.NAME, nargs=-1, required=True)
 @from_option()
@@ -44,7 +45,7 @@ SCHEMES = {
     multiple=True,
     help="Print only such addresses. Repeat it to name a second choice. 'nsync' is for fsspec.",
 )
-@click.option("--filter-name", type=forms.NAME, help="Only files whose names match this pattern, such as '*.root'.")
+@click.option("--filter-name", type=forms.NAME, help=FILTER_NAME_HELP)
 @click.option("--fileset", "tree", type=forms.NAME, metavar="TREE", help="Print a fileset for coffea, for this tree.")
 @suspended_option()
 @json_option("Print JSON, with sizes, checksums and all replicas.")
@@ -90,6 +91,7 @@ class AddressListing:
 
     def __init__(self, reader: Reader, schemes: Sequence[str], filter_name: Optional[str]) -> None:
         self._reader, self._schemes, self._filter_name = reader, schemes, filter_name
+        self._is_wanted = name_filter(filter_name)
         self._usual = {*SCHEMES["https"], *SCHEMES["http"], *SCHEMES["root"], *["file"] * (not reader.is_anonymous)}
         self.problems: list[str] = []
         """Holds what was said so far."""
@@ -108,10 +110,6 @@ class AddressListing:
             self._say(f"there are no files in {named}")
         elif not wanted:
             self._say(f"none of the {listed} files in {named} matches {self._filter_name}")
-
-    def _is_wanted(self, name: str) -> bool:
-        pattern = self._filter_name
-        return pattern is None or fnmatchcase(name.rpartition("/")[2], pattern) or fnmatchcase(name, pattern)
 
     def _address(self, file: Json, replicas: Sequence[Json]) -> Optional[str]:
         addresses = [one["address"] for one in replicas]

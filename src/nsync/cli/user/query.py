@@ -24,7 +24,8 @@ from nsync.cli.inputs import forms
 from nsync.cli.options import examples, from_option, json_option
 from nsync.cli.output import fail, stream_json, warn
 from nsync.cli.user import query_text
-from nsync.client.reader import Reader, printable
+from nsync.cli.user.selection import SelectingCommand
+from nsync.client.reader import DataNotFound, Reader, WrongRequest, printable
 from nsync.client.reader.wanted import RECORD_ID_MAX
 from nsync.core.namespace.fields import NAME_CHARS_MAX
 from nsync.records import doi as dois
@@ -46,6 +47,13 @@ KEYS_MAX = 4
 """Says how many keys of a filter are looked for after an empty answer. Each costs a request."""
 
 _ONLY_RECORDS = "only records are searched, and few files are records; --show files lists the files in one"
+_NO_KEYS = {
+    "doi": "use --doi",
+    "record_id": "use --record-id",
+    **dict.fromkeys(("home", "scope"), "use --scope, or a key such as experiment"),
+    "state": "each result shows its state",
+}
+"""Gives the advice for what results show, and a filter cannot name."""
 _Lines = Iterator[dict[str, Any]]
 
 
@@ -62,12 +70,13 @@ class QueryTerms(NamedTuple):
 
 
 @click.command(
+    cls=SelectingCommand,
     epilog=examples(
         "nsync query --from https://rucio.cms.example.org --text 'double muon 2012' --filter energy=8TeV",
         "nsync query https://doi.org/10.5072/atlas.d1 --show metadata",
         "nsync query 'data15*' --instance all",
         "nsync query atlas.open:d1 --show files --instance cms",
-    )
+    ),
 )
 @click.argument("pattern", type=forms.NAME, default="*")
 @click.option("--text", type=forms.NAME, help="Find records with these words in their title, keywords or abstract.")
@@ -216,6 +225,9 @@ class _Asker:
 
     def search(self, terms: QueryTerms) -> _Lines:
         """Yields what matches all terms."""
+        if self._reader.is_anonymous and (terms.doi or terms.record_id is not None):
+            with suppress(DataNotFound, WrongRequest):  # it turns to the home, if only that has the record
+                self._reader.resolve(terms.doi or str(terms.record_id), as_doi=bool(terms.doi))
         if self.finds_records(terms):
             return self._reader.search(**terms._asdict())
         doi = terms.doi and (dois.parse(terms.doi) or terms.doi.strip())  # release 0.2.0 reads no other form
@@ -244,7 +256,8 @@ class _Asker:
         if terms.filters and self._finds(terms._replace(filters="")):
             for key in _keys_in(terms.filters)[:KEYS_MAX]:
                 if not self._finds(terms._replace(filters=f"{key!r}!=None")):
-                    return f"no {what} that was searched has the key {key!r}; --show metadata lists the keys of one"
+                    advice = _NO_KEYS.get(key, "--show metadata lists the keys of one")
+                    return f"no {what} that was searched has the key {key!r}; {advice}"
             return f"no {what} meets the filter; letter case counts in its values, and * stands for any text"
         given = {
             f"the words {terms.text!r}": terms.text,

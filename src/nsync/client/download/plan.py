@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from tempfile import TemporaryFile
 from typing import NamedTuple, Optional
 
-from nsync.client.local_names import WantedFile, local_paths, with_digest
+from nsync.client.local_names import WantedFile, local_paths
 from nsync.client.reader import DataNotFound, Reader, check_suspension, did_of, printable
 from nsync.client.reader.shapes import Json
 from nsync.errors import some_of
@@ -27,8 +27,6 @@ class PlannedFile(NamedTuple):
 
     listed: Json
     paths: Sequence[str]
-    part: str
-    """Holds the path that has the bytes until they are complete."""
     suspended: bool
     collection: Optional[str]
     """Holds the first collection for which it is wanted."""
@@ -54,7 +52,7 @@ class DownloadPlan:
                 self._add(record, reader.files(record, self.incomplete.append), is_wanted)
                 for inner in record["suspended"]:
                     self._suspended.update(map(did_of, reader.files(inner, on_incomplete=str)))
-            if not self._files:
+            if not self._paths:
                 raise DataNotFound("; ".join([some_of(self.empty) or "name what to download", *self.incomplete]))
             self._place()
         except BaseException:
@@ -68,12 +66,7 @@ class DownloadPlan:
         self._spool.seek(0)
         for listed, collection in map(json.loads, self._spool):
             did = did_of(listed)
-            paths = self._paths[did]
-            part = f"{paths[0]}.part"
-            if _fold(part) in self._parts_taken:
-                folder, _, name = paths[0].rpartition("/")
-                part = f"{folder}/{with_digest(name, f'part of {did}')}.part"
-            yield PlannedFile(listed, paths, part, did in self._suspended, collection)
+            yield PlannedFile(listed, self._paths[did], did in self._suspended, collection)
 
     def close(self) -> None:
         """Removes the temporary file."""
@@ -81,33 +74,28 @@ class DownloadPlan:
 
     def _add(self, record: Json, files: Iterator[Json], is_wanted: Callable[[str], bool]) -> None:
         collection = None if record["did_type"] == "FILE" else did_of(record)
-        before, is_suspended = len(self._files), record["state"] == "SUSPENDED"
+        has_wanted, is_suspended = False, record["state"] == "SUSPENDED"
         unwanted: list[str] = []
         for file in files:
+            self._files.append(WantedFile(did := did_of(file), collection))
             if not is_wanted(file["name"]):
                 unwanted += [file["name"]][: EXAMPLES_MAX - len(unwanted)]
                 continue
-            self._files.append(WantedFile(did := did_of(file), collection))
+            has_wanted = True
             if is_suspended:
                 self._suspended.add(did)
             if did not in self._paths:
                 self._paths[did] = ()
                 self.bytes += file["bytes"]
                 self._spool.write(f"{json.dumps([file, collection])}\n")
-        if len(self._files) == before:
+        if not has_wanted:
             self.empty.append(printable(_why_empty(record, unwanted)))
 
     def _place(self) -> None:
-        paths = local_paths(self._files, _fold)
-        for file, path in zip(self._files, paths):
-            if path not in self._paths[file.did]:
+        """Gives the wanted files their paths. These do not depend on which others are wanted."""
+        for file, path in zip(self._files, local_paths(self._files, _fold)):
+            if file.did in self._paths and path not in self._paths[file.did]:
                 self._paths[file.did] += (path,)
-        self._parts_taken = {
-            "/".join(parts[: at + 1])
-            for parts in (folded.split("/") for folded in map(_fold, paths) if ".part" in folded)
-            for at, part in enumerate(parts)
-            if part.endswith(".part")
-        }
 
 
 def _records(reader: Reader, what: Sequence[str], allow_suspended: bool) -> list[Json]:

@@ -14,7 +14,7 @@ from nsync.client.download.disk import OnBytes, PartFile
 from nsync.client.download.plan import PlannedFile
 from nsync.client.download.results import FileResult, NotFetched
 from nsync.client.download.sources import ReplicaSources, ReplicaWay
-from nsync.client.local_names import with_digest
+from nsync.client.local_names import PART
 from nsync.client.reader import did_of, printable, why_unreadable
 from nsync.client.reader.shapes import Json
 from nsync.client.storage import ReplicaFailed, StorageDown
@@ -104,7 +104,7 @@ class FileTransfer:
         if not right:
             replicas = self._readable()
             disk.make_room(self._folder, source)
-            with PartFile(self._folder / self._file.part, self._listed, self._on_bytes) as part:
+            with PartFile(self._folder / f"{self._file.paths[0]}{PART}", self._listed, self._on_bytes) as part:
                 self._install(self._from_replicas(replicas, part), source)
                 if part.path.exists():  # another protocol has fetched the whole file
                     part.clear()
@@ -167,10 +167,7 @@ class FileTransfer:
             fetched.unlink()
         else:
             with closing(fetched):
-                for chunk in fetched:
-                    part.append(chunk)
-                    if part.checksum.size > self._listed["bytes"]:
-                        break
+                part.extend(fetched)
             if (found := part.checksum.difference()) is None:
                 part.flush()
                 return part.path
@@ -181,8 +178,7 @@ class FileTransfer:
 
     def _copy(self, source: Path, path: Path) -> None:
         disk.make_room(self._folder, path)
-        name = with_digest(path.name, f"copy of {did_of(self._listed)}")  # NAME.part could be another file there
-        with PartFile(path.with_name(f"{name}.part"), self._listed, self._on_bytes) as part:
+        with PartFile(path.with_name(f"{path.name}{PART}"), self._listed, self._on_bytes) as part:
             part.clear()
             for chunk in disk.chunks_of(source):
                 part.append(chunk)

@@ -171,6 +171,10 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
         with ThreadPoolExecutor(RANGES_AT_ONCE) as pool:
             return list(pool.map(fetch, paths, *each))
 
+    def get(self, *args: Any, **options: Any) -> None:
+        """Copies files. fsspec puts those of a list into one folder, where two names can meet."""
+        super().get(*args, **options, written={})
+
     def get_file(
         self, rpath: str, lpath: Any = None, callback: Any = DEFAULT_CALLBACK, outfile: Any = None, **options: Any
     ) -> None:
@@ -179,6 +183,9 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
         file = self._find(rpath)
         if isinstance(file, KnownDirectory):
             return
+        if (other := options.get("written", {}).setdefault(lpath, file.did)) != file.did:
+            text = f"{other} and {file.did} would both be {lpath}; get their dataset, or name a path for each"
+            raise FileExistsError(errno.EEXIST, printable(text))
         callback.set_size(file.size)
         outfile = lpath if isfilelike(lpath) else outfile
         with _as_os_errors(), _written(file, lpath) if outfile is None else _passed_on(outfile) as target:

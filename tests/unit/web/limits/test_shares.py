@@ -88,10 +88,10 @@ def test_the_options_are_checked_and_mod_wsgi_tells_its_threads(monkeypatch: pyt
         monkeypatch.setattr(options, "config_get", lambda section, name, **_: given.get(name, ""))
         return options.read()
 
-    assert read() == (4, 10, 2)
+    assert read() == (4, 10, 2, 10, 2)
     monkeypatch.setitem(sys.modules, "mod_wsgi", SimpleNamespace(threads_per_process=16))
-    assert read() == (16, 10, 8)
-    assert read(server_threads="6", guest_requests_per_s="50") == (6, 50, 3)
+    assert read() == (16, 10, 8, 10, 8)
+    assert read(server_threads="6", guest_requests_per_s="50") == (6, 50, 3, 10, 3)
     for name in options.OPTIONS:
         for text in ("0", "-1", "1.5", "many", "²", "9" * 5000):
             with pytest.raises(ConfigError, match=f"{name} is .* whole number"):

@@ -1,0 +1,49 @@
+"""Holds what the commands of readers share to select data."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Callable
+from fnmatch import fnmatchcase
+from typing import Optional
+
+import click
+
+from nsync.cli.output import fail
+
+FILTER_NAME_HELP = "Only files whose names match one of these patterns, such as '*.root,*.txt'."
+
+_COMBINED = {
+    "--filter": "write one filter, with commas between its conditions",
+    "--filter-name": "write the patterns with commas between them",
+    "--filter-regexp": "write one expression, with | between the choices",
+    "--text": "write all words in one pair of quotes",
+    **dict.fromkeys(("--doi", "--record-id", "--scope", "--type"), "give it once"),
+}
+"""Says how to write what a repeated option may have meant."""
+
+
+class SelectingCommand(click.Command):
+    """Refuses a repeated option that selects data. click would drop all but the last one."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        _, _, given = self.make_parser(ctx).parse_args(list(args))
+        for name, count in Counter(one.opts[0] for one in given).items():
+            if count > 1 and name in _COMBINED and not ctx.resilient_parsing:
+                ctx.fail(f"{name} is given {count} times; {_COMBINED[name]}")
+        return super().parse_args(ctx, args)
+
+
+def name_filter(patterns: Optional[str], regexp: Optional[str] = None) -> Callable[[str], bool]:
+    """Returns which names are wanted. A pattern fits the last part of a name, or with a slash the
+    whole name. A name can have a comma too."""
+    try:
+        expression = re.compile(regexp or "")
+    except (re.error, OverflowError) as error:
+        fail(f"{regexp!r} is no regular expression: {error}")
+    each = {"*"} if patterns is None else {patterns, *map(str.strip, patterns.split(","))}
+    return lambda name: (
+        expression.search(name) is not None
+        and any(fnmatchcase(name.rpartition("/")[2], one) or ("/" in one and fnmatchcase(name, one)) for one in each)
+    )
