@@ -178,6 +178,16 @@ def add_protocols(atlas: Member, cms: Member) -> None:
     wait((atlas, cms), lambda one: one.sql(remote), [(2,)])
 
 
+def _read_without_an_account(at: Member) -> None:
+    """The record id comes from the catalogue, also where Rucio has no table for it."""
+
+    def read(*words: str) -> str:
+        return at.run(at.user(), *NSYNC, *words, "--from", at.instance.server_url)
+
+    assert read("query", "--text", "from cms", "--filter", "title=from*").startswith("cms.open:first ")
+    assert read("files", "7").startswith("root://127.0.0.1:9/")
+
+
 LONG = [pytest.param(one, True, marks=pytest.mark.long) for one in ("38.5.5", "38.6.1", *TESTED[:-1])]
 
 
@@ -203,6 +213,7 @@ def test_two_releases_federate(release: str, with_dependencies: bool) -> None:
             assert json.loads(home.program(GUEST_SCHEMES, host.rse, guest)) == schemes, "and so does a guest's client"
         wait_until_complete((atlas, cms), 2)
         assert atlas.record_ids() == {"atlas.open:first": 7}
+        _read_without_an_account(cms)
 
         said = cms.doctor()
         assert said["rucio"]["release"] == release
