@@ -12,6 +12,7 @@ import subprocess
 import sys
 import time
 import zlib
+from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -49,8 +50,10 @@ def measure_speed(directory: Path, entries: int) -> Iterator[Row]:
         def compare(did: str, rival: Sequence[str], rounds: int) -> dict[str, list[float]]:
             commands = {who: (users[who], *NSYNC, did) for who in USERS} | {"rival": (users["account"], *rival)}
             spent: dict[str, list[float]] = {who: [] for who in commands}
-            for _ in range(rounds):
-                for who, (environment, *command) in commands.items():
+            for first in range(rounds):
+                turns = deque(commands.items())
+                turns.rotate(first)  # who comes first finds other pages of memory free
+                for who, (environment, *command) in turns:
                     spent[who].append(_seconds(command, environment, target))
                     say(f"{did}, {who}: {spent[who][-1]:.1f} s")
             return spent
@@ -63,7 +66,7 @@ def measure_speed(directory: Path, entries: int) -> Iterator[Row]:
 
         did, _ = _publish(atlas, users["reader"], "large", 1, large_bytes)
         url = _run((sys.executable, "-m", "nsync", "files", did), users["reader"]).strip()
-        spent = compare(did, ("curl", "--silent", "--fail", "--insecure", "--output", "file", url), 2 * ROUNDS - 1)
+        spent = compare(did, ("curl", "--silent", "--fail", "--insecure", "--output", "file", url), 3 * ROUNDS)
         for who in USERS:
             what = f"of the rate of curl for a file of {large_bytes / 1e9:g} GB, with start and checksum"
             yield _ratio(f"download_vs_curl_{who}", spent[who], spent["rival"], what, large_bytes / 1e6, "MB")

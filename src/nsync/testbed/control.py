@@ -88,9 +88,21 @@ def kill(layout: Layout, name: str, role: str) -> None:
     process = _process(layout, name, role)
     if process is None or not process.alive():
         raise ConfigError(f"the {role} of {name} does not run; see 'nsync testbed status --dir {layout.directory}'")
-    for each in [*psutil.Process(process.pid).children(recursive=True), psutil.Process(process.pid)]:
+    parent = psutil.Process(process.pid)
+    parent.suspend()  # gunicorn would replace a killed worker, and the new one would keep the port
+    family = [*parent.children(recursive=True), parent]
+    for each in family:
         each.kill()
-        each.wait()
+    while any(map(_runs, family)):
+        time.sleep(0.01)
+
+
+def _runs(process: psutil.Process) -> bool:
+    """Tells whether a process can still hold a port. One that nobody has waited for cannot."""
+    try:
+        return bool(process.status() != psutil.STATUS_ZOMBIE or process.num_threads() > 1)
+    except psutil.NoSuchProcess:
+        return False
 
 
 def start(layout: Layout, name: str, role: str) -> None:
