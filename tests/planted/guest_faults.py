@@ -33,7 +33,7 @@ UPLOAD = f"{STORAGE}::test_an_upload_gives_storage_only_a_token_of_an_identity_p
 HOME_TOKEN = f"{STORAGE}::test_a_home_token_reaches_only_the_storage_of_its_organisation"
 NO_PROXY = f"{STORAGE}::test_a_user_without_a_proxy_reads_foreign_storage_anonymously"
 FORMS = f"{STORAGE}::test_a_token_is_opaque_if_the_host_last_said_that_it_reads_it"
-READER = "bridge.web.test_public::test_each_did_is_shown_whole_or_answers_as_an_absent_one"
+READER = "bridge.web.test_public_access::test_a_reader_sees_neither_a_shared_scope_nor_a_suspended_part"
 LIMITS = "bridge.web.test_limits"
 NO_LAN = f"{PROTOCOLS}::test_no_route_tells_the_lan_or_a_secret"
 

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import time
+from contextlib import closing
 
 import pytest
 from rucio.common.config import config_remove_option, config_set
 from rucio.core.replica import declare_bad_file_replicas
 from rucio.core.rse import get_rse_id
 from rucio.core.rule import update_rules_for_lost_replica
-from rucio.db.sqla.constants import OpenDataDIDState
+from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 from sqlalchemy import text
 
 from nsync.core.namespace.keys import Did
@@ -113,6 +114,25 @@ def test_a_suspension_counts_before_the_node_has_seen_it_and_a_publication_after
         assert client.get(f"{RECORD}.f0").status_code == 404
         atlas.work()
         assert found(client) == ["SingleMu2012"]
+
+
+def test_a_reader_sees_neither_a_shared_scope_nor_a_suspended_part(template_database, tmp_path):
+    (tmp_path / "own").mkdir()
+    with closing(Instance(template_database, tmp_path / "own", "atlas", [SCOPE], durable=False)) as at:
+        at.add_scope(SCOPE)
+        at.add_did(SCOPE, "shared")
+        at.add_did(SCOPE, "all", DIDType.CONTAINER)
+        for name in ("good", "wrong"):
+            at.publish_dataset(SCOPE, name, files=1)
+            at.attach(SCOPE, "all", [(SCOPE, name)])
+        at.set_open(SCOPE, "all", False)
+        at.add_open_data(SCOPE, "all")
+        at.set_open_data(SCOPE, "all", OpenDataDIDState.PUBLIC)
+        at.set_open_data(SCOPE, "wrong", OpenDataDIDState.SUSPENDED)
+        at.work()
+        with serving(at) as client:
+            inside, shared = (client.get(f"/nsync/public/files?scope={SCOPE}&name={one}") for one in ("all", "shared"))
+    assert ([one["name"] for one in inside.json["files"]], shared.status_code) == (["good.f0"], 404)
 
 
 def test_a_member_says_that_it_cannot_list_a_file_which_its_operator_hides(atlas, cms):
