@@ -31,6 +31,8 @@ from nsync.node.config import PublicSettings, Settings
 from nsync.node.outage import OutageLog
 from nsync.node.presence import Presence
 from nsync.node.start import bridge_of, check_installed, copy_documents
+from nsync.node.tasks import upkeep
+from nsync.node.tasks.observing import Observing
 from nsync.rucio_bridge.applier import HOLD_MS_MAX
 from nsync.rucio_bridge.bridge import WorkReport
 from nsync.rucio_bridge.capture import partitions
@@ -64,10 +66,6 @@ APPLY_S = 0.2
 """Says how often a node that runs once applies what an exchange has brought so far."""
 AUDIT_WAIT_S = 10.0
 """Limits how long a node that runs once waits for open transactions, such as autovacuum's."""
-PROGRESS_S = 5.0
-"""Says how often the node logs its progress while it is catching up."""
-CHECK_S = 15.0
-"""Says how often the checks run for the metrics. Prometheus seldom asks more often."""
 
 T = TypeVar("T")
 
@@ -97,6 +95,7 @@ class Node:
             settings.gossip_interval_s,
         )
         self._comparing = Comparing(self.bridge, self.gossip, self._comparer, self._run_job)
+        self._observing = Observing(settings, self.bridge.engine, self.gossip, self._presence, self._status_reader)
         metrics.PEER_FAILURES.clear()  # a peer may have left while the node restarted
         self.peer_table_writer = PeerTableWriter(
             self.gossip, PeerTable(self.bridge.engine), self._status_reader, self._writer, settings.gossip_interval_s
@@ -113,7 +112,7 @@ class Node:
     async def _serve(self, stop: asyncio.Event) -> None:
         me, gossip = self.settings.me, self.gossip
         app = server_of(gossip).app()
-        Health(self._problems).add_to(app)
+        Health(self._observing.problems).add_to(app)
         listener = Listener(app, behind_proxy=me.url.startswith("https:") and self.settings.tls is None)
         try:
             port = await listener.start(self.settings.host, self.settings.port, self.settings.tls)
@@ -129,12 +128,12 @@ class Node:
             port,
             self.settings.charter.name,
         )
-        work = (self.gossip.run(), self._keep_working(), self.peer_table_writer.run(), self._tell_progress())
+        work = (self.gossip.run(), self._keep_working(), self.peer_table_writer.run(), self._observing.tell_progress())
         background = [self._presence.keep_beating(), self._presence.keep_noted(), self._keep_comparing()]
         if not self.settings.polling:  # a poll fills the outbox itself
             background.append(self._watch.run(self._wake.set))
         if self.settings.metrics is not None:
-            background.append(self._keep_checked())
+            background.append(self._observing.keep_checked())
         tasks = [asyncio.ensure_future(one) for one in (*work, *background)]
         stopping = asyncio.ensure_future(stop.wait())
         try:
@@ -158,7 +157,7 @@ class Node:
             try:
                 await self._prepare()
                 background = [
-                    asyncio.ensure_future(one) for one in (self._tell_progress(), self._presence.keep_beating())
+                    asyncio.ensure_future(one) for one in (self._observing.tell_progress(), self._presence.keep_beating())
                 ]
                 return await self._once()
             finally:
@@ -233,24 +232,9 @@ class Node:
         await self._write(lambda: copy_documents(self.bridge, self.settings.documents_copy))
         await self._write(lambda: self.bridge.map_scopes(self.settings.scope_map))
         await self._write(lambda: self.bridge.share(self.settings.shared_scopes))
-        await self._write(self._renew_token_key)
-        await self._write(self._note_partitions)
+        await self._write(partial(upkeep.renew_token_key, self.bridge.database, self.settings))
+        await self._write(partial(upkeep.note_partitions, self.bridge.database))
         await self.peer_table_writer.restore()
-
-    def _renew_token_key(self) -> None:
-        """Makes a new key twice a day, with which Rucio's servers sign tokens for users of this
-        instance."""
-        with self.bridge.database.writing() as tx:
-            token_key.renew(tx.connection, self.settings.me.author, self.settings.key.sign, wall_ms() // 1000)
-
-    def _note_partitions(self) -> None:
-        with self.bridge.database.writing() as tx:
-            partitions.audit_if_gone(tx.connection)
-
-    def _end_left_uploads(self) -> None:
-        with self.bridge.database.writing() as tx:
-            if count := left_uploads.end(tx.session, wall_ms()):
-                LOG.warning("%d files were never uploaded whole; Rucio's dark reaper deletes what is left", count)
 
     @contextmanager
     def _shutting_down(self) -> Iterator[None]:
@@ -279,9 +263,9 @@ class Node:
                     retried = time.monotonic()
                     await self._run_job(lambda: self.bridge.retry_parked(wall_ms(), HOLD_MS_MAX))
                     database_metrics.PARKED_FACTS.set(await self._write(self.bridge.count_parked))
-                    await self._write(self._renew_token_key)
-                    await self._write(self._end_left_uploads)
-                    await self._write(self._note_partitions)
+                    await self._write(partial(upkeep.renew_token_key, self.bridge.database, self.settings))
+                    await self._write(partial(upkeep.end_left_uploads, self.bridge.database))
+                    await self._write(partial(upkeep.note_partitions, self.bridge.database))
             except CharterChanged:
                 raise  # the whole node restarts
             except Exception as error:  # rolled back; the gossip continues, and so do publications of local users
@@ -349,50 +333,6 @@ class Node:
         worked = await self._write(job)
         self._record_work(worked)
         return worked
-
-    async def _tell_progress(self) -> None:
-        """Logs how far this node is, while it lacks something."""
-        before: Optional[progress.Progress] = None
-        while True:
-            await asyncio.sleep(PROGRESS_S)
-            with suppress(DBAPIError):
-                heads = progress.believed_heads(self.gossip.records(), self.settings.charter)
-                now = await asyncio.get_running_loop().run_in_executor(self._status_reader, self._progress, heads)
-                if before is not None and before.behind and now != before:
-                    LOG.info("%s: %s", "catching up" if now.behind else "caught up", now)
-                before = now
-
-    def _progress(self, heads: Sequence[Head]) -> progress.Progress:
-        with self.bridge.engine.connect() as connection:
-            return progress.progress(connection, heads)
-
-    async def _problems(self) -> Reasons:
-        """Returns what this node cannot do at the moment, for GET /health/ready."""
-        try:
-            return await self._check(outputs.readiness)
-        except DBAPIError as error:
-            LOG.warning("the database does not answer: %s", error)
-            return NO_DATABASE
-
-    async def _keep_checked(self) -> None:
-        """Keeps the metrics of the checks up to date."""
-        while True:
-            try:
-                await self._check(outputs.set_gauges)
-            except Exception as error:  # the next round tries again
-                LOG.warning("the checks for the metrics cannot run: %s", error)
-                metrics.FOUND.clear()
-            await asyncio.sleep(CHECK_S)
-
-    async def _check(self, output: Callable[[Subject], T]) -> T:
-        """Runs the checks of one output, with what this node knows about itself."""
-        live = LiveNode(self._presence.failure, clock_problem(self.gossip.clock_ahead_ms()))
-
-        def run() -> T:
-            with self.bridge.engine.connect() as connection:
-                return output(Subject(connection, wall_ms(), PublicSettings.of(self.settings), live))
-
-        return await asyncio.get_running_loop().run_in_executor(self._status_reader, run)
 
     async def _write(self, job: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._writer, job)

@@ -1,0 +1,1 @@
+"""Holds what a node does beside exchanging, publishing and applying."""

@@ -1,0 +1,34 @@
+"""Does the small jobs that a node repeats twice a minute. Each has a transaction of its own."""
+
+from __future__ import annotations
+
+import logging
+
+from nsync.clocks import wall_ms
+from nsync.node.config import Settings
+from nsync.rucio_bridge.capture import partitions
+from nsync.rucio_bridge.database import RucioDatabase
+from nsync.rucio_bridge.tables import left_uploads
+from nsync.store import token_key
+
+LOG = logging.getLogger(__name__)
+
+
+def renew_token_key(database: RucioDatabase, settings: Settings) -> None:
+    """Makes a new key twice a day, with which Rucio's servers sign tokens for users of this
+    instance."""
+    with database.writing() as tx:
+        token_key.renew(tx.connection, settings.me.author, settings.key.sign, wall_ms() // 1000)
+
+
+def note_partitions(database: RucioDatabase) -> None:
+    """Requests an audit if a partition of one of Rucio's tables is gone."""
+    with database.writing() as tx:
+        partitions.audit_if_gone(tx.connection)
+
+
+def end_left_uploads(database: RucioDatabase) -> None:
+    """Ends the uploads that were begun and never finished."""
+    with database.writing() as tx:
+        if count := left_uploads.end(tx.session, wall_ms()):
+            LOG.warning("%d files were never uploaded whole; Rucio's dark reaper deletes what is left", count)
