@@ -29,6 +29,7 @@ from nsync.store.schema.bridge import (
 )
 from nsync.store.schema.catalogue import conflict, did, entry
 from nsync.store.schema.columns import metadata
+from nsync.store.schema.copies import dataset, dataset_in
 from nsync.store.schema.logs import about, branch, damaged, decider, grant, op, revocation, segment, step
 from nsync.store.schema.nodes import kept, node, peer
 from nsync.store.schema.records import record
@@ -45,6 +46,8 @@ __all__ = [
     "comparison",
     "conflict",
     "damaged",
+    "dataset",
+    "dataset_in",
     "decider",
     "did",
     "entry",

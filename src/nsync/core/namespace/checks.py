@@ -1,0 +1,117 @@
+"""Encodes and decodes the result of checking one public dataset at one RSE (R7.12).
+
+It is a field of the RSE, so only the instance of that RSE can state it, and it needs no grant.
+nsync 0.2.0 keeps it unread. It is not checked on arrival: a value of another form has no effect.
+"""
+
+from __future__ import annotations
+
+from hashlib import blake2b
+from typing import Any, NamedTuple, Optional
+
+from nsync.core.namespace import codec, fields
+from nsync.core.namespace.keys import Attribute, Did, Rse, key_bytes
+
+PREFIX = "check."
+"""Begins the name of the field. The digest of the dataset's name follows, since a name can be
+longer than a field's."""
+DIGEST_BYTES = 16
+
+MISSING, DAMAGED = "missing", "damaged"
+BY_CHECKSUM, BY_READING = "checksum", "read"
+
+BAD_MAX = 200
+"""Says how many bad files a result names. It counts all."""
+VALUE_BYTES_MAX = 50_000
+"""Says how large a result may be. A field holds 60 000 bytes."""
+TIME_MS_MAX = 253_370_764_800_000
+"""Holds the latest time that a result may have: the year 9999, after which Python has no dates."""
+
+
+class BadFile(NamedTuple):
+    """Names a file that was found missing or damaged."""
+
+    scope: str
+    name: str
+    finding: str
+    declared: bool
+    """Tells whether it was declared bad in Rucio. The state of its replica then says the rest."""
+    also_bad: tuple[tuple[str, str], ...] = ()
+    """Holds the instance and RSE of each replica of others that was found bad too."""
+
+
+class SignedCheck(NamedTuple):
+    """Holds what an instance has found of one dataset at one of its RSEs."""
+
+    scope: str
+    name: str
+    checked_ms: int
+    method: str
+    """BY_READING if all bytes were read, or else BY_CHECKSUM."""
+    files: int
+    """Says how many files were checked, right or bad."""
+    bytes: int
+    bad_files: int = 0
+    undeclared: int = 0
+    """Says how many of the bad files Rucio still has as AVAILABLE."""
+    bad: tuple[BadFile, ...] = ()
+    """Names the first bad files, the undeclared ones before the others."""
+
+
+def digest_of(did: Did) -> str:
+    """Returns what stands for a dataset in the name of the field."""
+    return blake2b(key_bytes(did), digest_size=DIGEST_BYTES).hexdigest()
+
+
+def result_key(rse: Rse, did: Did) -> Attribute:
+    """Returns the key of the result for a dataset at an RSE."""
+    return Attribute(rse, PREFIX + digest_of(did))
+
+
+def digest_in(key: Any) -> Optional[str]:
+    """Returns the digest of the dataset if this is the key of a result, or else None."""
+    is_result = key[0] == fields.ATTRIBUTE and key[2] == fields.RSE and key[1].startswith(PREFIX)
+    return key[1][len(PREFIX) :] if is_result else None
+
+
+def result_value(result: SignedCheck) -> tuple[Any, ...]:
+    """Returns the value to assert. It names as many bad files as fit."""
+    head, named = tuple(result[:-1]), []
+    room = VALUE_BYTES_MAX - len(codec.pack(head))
+    for one in sorted(result.bad, key=lambda one: (one.declared, not one.also_bad))[:BAD_MAX]:
+        wire = (*one[:-1], tuple(map(tuple, one.also_bad)))
+        if (room := room - len(codec.pack(wire))) < 0:
+            break
+        named.append(wire)
+    return (*head, tuple(named))
+
+
+def result_in(value: Any) -> Optional[SignedCheck]:
+    """Returns the result that a statement has as its value; None if it has another form. Later
+    versions may add parts at its end, and at the end of a bad file."""
+    if not _has_parts(value, str, str, int, str, int, int, int, int, tuple) or not all(map(_is_bad_file, value[8])):
+        return None
+    found = SignedCheck(*value[:8])._replace(bad=tuple(BadFile(*one[:5]) for one in value[8]))
+    is_valid = (
+        all(map(_is_name, (found.scope, found.name, found.method)))
+        and 0 <= found.checked_ms <= TIME_MS_MAX
+        and 0 <= found.undeclared <= found.bad_files
+        and min(found.files, found.bytes) >= 0
+    )
+    return found if is_valid else None
+
+
+def _is_bad_file(value: Any) -> bool:
+    return (
+        _has_parts(value, str, str, str, bool, tuple)
+        and all(map(_is_name, value[:3]))
+        and all(_has_parts(one, str, str) and len(one) == 2 and all(map(_is_name, one)) for one in value[4])
+    )
+
+
+def _has_parts(value: Any, *types: type) -> bool:
+    return type(value) is tuple and tuple(map(type, value[: len(types)])) == types
+
+
+def _is_name(value: str) -> bool:
+    return fields.is_text(value, fields.NAME_CHARS_MAX)

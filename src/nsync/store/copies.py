@@ -1,0 +1,306 @@
+"""Keeps for each public dataset which organisations hold it (R7.13).
+
+The node counts, and the commands only read the results. So they take as long with a million files
+as with none. A dataset that has changed is due, and keeps its last count until the next one.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from typing import Any, NamedTuple, Optional
+
+from sqlalchemy import ColumnElement, Connection, Row, bindparam, case, delete, func, select, tuple_, update
+
+from nsync.core.charter.charter import Charter
+from nsync.core.namespace import checks, fields
+from nsync.core.namespace.checks import BadFile, SignedCheck
+from nsync.core.namespace.keys import Did
+from nsync.store import schema
+from nsync.store.sql.bulk_insert import bulk_insert
+from nsync.store.sql.long_keys import name_column
+from nsync.store.sql.queries import chunks
+
+DISK, TAPE, MIXED = "disk", "tape", "mixed"
+
+PAGE_ROWS = 1000
+"""Says how many datasets are in memory at once."""
+
+_ROW, _IN = schema.dataset.c, schema.dataset_in.c
+_HAS_FILES = _ROW.type != fields.CONTAINER
+
+
+class RseHolding(NamedTuple):
+    """Says what one RSE has of a dataset."""
+
+    instance: str
+    rse: str
+    """Holds its name at its own instance."""
+    is_tape: bool
+    files: int
+    """Says how many files count there."""
+    bytes: int
+    ungranted: int = 0
+    """Says how many files are there without a grant of `replica`. They count only at the instance
+    itself, since it cannot tell others when they go."""
+    check: Optional[SignedCheck] = None
+
+
+class Holding(NamedTuple):
+    """Says what one organisation has of a dataset."""
+
+    organisation: str
+    files: int
+    bytes: int
+    is_whole: bool
+    medium: str
+    """DISK if all its files are on disk, or else TAPE if all are on tape, or else MIXED."""
+    checked_ms: Optional[int]
+    """Says since when each of its files has been checked; None if some never were."""
+    rses: tuple[RseHolding, ...]
+
+
+class DamageReport(NamedTuple):
+    """Says that another instance has found a replica of this one bad, after the last check here."""
+
+    by: str
+    checked_ms: int
+    rse: str
+    scope: str
+    name: str
+
+
+class PublicDataset(NamedTuple):
+    """Holds the count of a dataset, or of a file that is PUBLIC itself."""
+
+    did: Did
+    did_type: str
+    home: str
+    is_due: bool = False
+    """Tells whether it has changed since it was counted."""
+    files: int = 0
+    bytes: int = 0
+    copies: int = 0
+    """Says how many organisations hold all of it."""
+    holdings: tuple[Holding, ...] = ()
+    reports: tuple[DamageReport, ...] = ()
+    counted_ms: int = 0
+    """0 if it was never counted."""
+
+
+class CopyCount(NamedTuple):
+    """Sums up the datasets with one number of copies."""
+
+    datasets: int
+    files: int
+    bytes: int
+
+
+class CopyTally(NamedTuple):
+    """Sums up all public datasets."""
+
+    due: int
+    """Says how many datasets and containers have changed since they were counted."""
+    by_copies: dict[int, CopyCount]
+    """Holds the last counts of the datasets that have files."""
+
+
+class DueRow(NamedTuple):
+    """Names what is to be counted, with the state of its row."""
+
+    did: Did
+    did_type: str
+    due: int
+    counted_ms: int
+
+
+# ---- reading
+
+
+def each(
+    connection: Connection,
+    *,
+    home: Optional[str] = None,
+    scope: Optional[str] = None,
+    fewer_than: Optional[int] = None,
+    after: Optional[Did] = None,
+    rare_first: bool = False,
+) -> Iterator[PublicDataset]:
+    """Yields datasets by name, or by their number of copies. `fewer_than` leaves out those without
+    files, and those that were never counted."""
+    where = [column == value for column, value in ((_ROW.home, home), (_ROW.scope, scope)) if value is not None]
+    where += [] if fewer_than is None else [_ROW.copies < fewer_than, _ROW.files > 0]
+    where += [] if after is None else [tuple_(_ROW.scope, _ROW.name) > tuple_(*after[1:])]
+    return _paged(connection, where, rare_first)
+
+
+def of(connection: Connection, dids: Collection[Did]) -> dict[Did, PublicDataset]:
+    """Returns those of `dids` that are public datasets."""
+    queries = (select(schema.dataset).where(named, _HAS_FILES) for named in _among(dids))
+    return {one.did: one for query in queries for one in map(_dataset, connection.execute(query))}
+
+
+def within(connection: Connection, root: Did) -> Iterator[PublicDataset]:
+    """Yields the datasets of a PUBLIC container by name, or else `root` itself if it is a public
+    dataset."""
+    yield from of(connection, [root]).values()
+    links = select(_ROW.scope, _ROW.name).join_from(schema.dataset_in, schema.dataset, _IN.dataset == _ROW.digest)
+    names = sorted(Did(*row) for row in connection.execute(links.where(_IN.container == checks.digest_of(root))))
+    for some in chunks(names, PAGE_ROWS):
+        yield from sorted(of(connection, some).values())
+
+
+def tally(connection: Connection, home: Optional[str] = None) -> CopyTally:
+    """Sums up the datasets of one organisation, or of all."""
+    where = [] if home is None else [_ROW.home == home]
+    sums = select(_ROW.copies, func.count(), func.sum(_ROW.files), func.sum(_ROW.bytes)).where(_ROW.files > 0, *where)
+    rows = connection.execute(sums.group_by(_ROW.copies).order_by(_ROW.copies))
+    by_copies = {row[0]: CopyCount(*map(int, row[1:])) for row in rows}
+    return CopyTally(connection.execute(select(func.count()).where(_ROW.due > 0, *where)).scalar_one(), by_copies)
+
+
+def reported(connection: Connection, most: int) -> list[PublicDataset]:
+    """Returns the first datasets of which others have found a replica of this instance bad."""
+    query = select(schema.dataset).where(_ROW.reports.is_not(None)).order_by(_ROW.scope, _ROW.name)
+    return list(map(_dataset, connection.execute(query.limit(most))))
+
+
+def due_among(connection: Connection, dids: Collection[Did]) -> set[Did]:
+    """Returns those of these datasets and containers that have changed since they were counted."""
+    queries = (select(_ROW.scope, _ROW.name).where(named, _ROW.due > 0) for named in _among(dids))
+    return {Did(*row) for query in queries for row in connection.execute(query)}
+
+
+def next_due(connection: Connection, most: int) -> list[DueRow]:
+    """Returns the datasets and containers that have waited longest."""
+    query = select(_ROW.scope, _ROW.name, _ROW.type, _ROW.due, _ROW.counted_ms).where(_ROW.due > 0)
+    rows = connection.execute(query.order_by(_ROW.counted_ms).limit(most))
+    return [DueRow(Did(*row[:2]), *row[2:]) for row in rows]
+
+
+def in_containers(connection: Connection, dids: Collection[Did]) -> set[Did]:
+    """Returns those of `dids` that a PUBLIC container held when it was listed last."""
+    by_digest = {checks.digest_of(did): did for did in dids}
+    queries = (select(_IN.dataset).where(_IN.dataset.in_(some)) for some in chunks(by_digest))
+    return {by_digest[digest] for query in queries for digest in connection.execute(query).scalars()}
+
+
+def has_any(connection: Connection) -> bool:
+    """Tells whether there are any public data."""
+    return connection.execute(select(_ROW.due).limit(1)).first() is not None
+
+
+# ---- writing
+
+
+def add(connection: Connection, charter: Charter, types: Mapping[Did, str]) -> None:
+    """Adds those of these DIDs that are new. They are due."""
+    columns = ("scope", "name", "type", "digest", "home", "due", "counted_ms", "files", "bytes", "copies", "holdings")
+    rows = [
+        (did.scope, did.name, kind, checks.digest_of(did), home.name, 1, 0, 0, 0, 0, "[]")
+        for did, kind in types.items()
+        if (home := charter.home(did.scope)) is not None and name_column(did.name) is not None
+    ]
+    bulk_insert(connection, schema.dataset.name, columns, rows, skip_known=True)
+
+
+def mark_due(connection: Connection, dids: Collection[Did]) -> None:
+    """Notes that something in these datasets or containers has changed."""
+    for named in _among(dids):
+        _mark(connection, named)
+
+
+def mark_checked(connection: Connection, keys: Iterable[Any]) -> None:
+    """Notes the results of checks among these keys of statements."""
+    _mark_digests(connection, set(filter(None, map(checks.digest_in, keys))))
+
+
+def mark_all_due(connection: Connection) -> None:
+    """Notes a change that can concern any dataset."""
+    _mark(connection)
+
+
+def save(connection: Connection, counts: Mapping[DueRow, PublicDataset], now_ms: int) -> None:
+    """Stores counts. A dataset that has changed since it was read stays due, behind the others."""
+    if not counts:
+        return
+    is_unchanged = (_ROW.due == bindparam("was_due")) & (_ROW.counted_ms == bindparam("was_ms"))
+    at = (_ROW.scope == bindparam("at_scope")) & (_ROW.name == bindparam("at_name"))
+    change = update(schema.dataset).where(at).values(due=case((is_unchanged, 0), else_=1), counted_ms=now_ms)
+    connection.execute(change, [_values(row, one) for row, one in counts.items()])
+
+
+def remove(connection: Connection, row: DueRow, now_ms: int) -> None:
+    """Forgets what is not public any more. If it has changed since it was read, it stays due."""
+    (named,) = _among([row.did])
+    if not connection.execute(delete(schema.dataset).where(named, _ROW.due == row.due)).rowcount:
+        connection.execute(update(schema.dataset).where(named).values(counted_ms=now_ms))
+
+
+def link(connection: Connection, charter: Charter, container: Did, datasets: Collection[Did]) -> None:
+    """Stores which datasets a container makes public now. Those that it has lost are due."""
+    digest, by_digest = checks.digest_of(container), {checks.digest_of(did): did for did in datasets}
+    rows = select(_IN.dataset, _ROW.digest).outerjoin(schema.dataset, _IN.dataset == _ROW.digest)
+    before = {linked: known for linked, known in connection.execute(rows.where(_IN.container == digest))}
+    gone = before.keys() - by_digest.keys()
+    for some in chunks(gone):
+        connection.execute(delete(schema.dataset_in).where(_IN.container == digest, _IN.dataset.in_(some)))
+    new = [(digest, one) for one in by_digest.keys() - before.keys()]
+    bulk_insert(connection, schema.dataset_in.name, ("container", "dataset"), new)
+    _mark_digests(connection, gone)
+    add(connection, charter, {did: fields.DATASET for one, did in by_digest.items() if before.get(one) is None})
+
+
+# ---- rows
+
+
+def _mark(connection: Connection, *where: ColumnElement[bool]) -> None:
+    connection.execute(update(schema.dataset).where(*where).values(due=_ROW.due + 1))
+
+
+def _mark_digests(connection: Connection, digests: Collection[str]) -> None:
+    for some in chunks(digests):
+        _mark(connection, _ROW.digest.in_(some))
+
+
+def _among(dids: Collection[Did]) -> Iterator[ColumnElement[bool]]:
+    return (tuple_(_ROW.scope, _ROW.name).in_([did[1:] for did in some]) for some in chunks(dids))
+
+
+def _paged(connection: Connection, where: list[ColumnElement[bool]], rare_first: bool) -> Iterator[PublicDataset]:
+    order = (_ROW.copies, _ROW.scope, _ROW.name) if rare_first else (_ROW.scope, _ROW.name)
+    query = select(schema.dataset).where(_HAS_FILES, *where).order_by(*order).limit(PAGE_ROWS)
+    rows = connection.execute(query).all()
+    while rows:
+        yield from map(_dataset, rows)
+        is_later = tuple_(*order) > tuple_(*(getattr(rows[-1], column.name) for column in order))
+        rows = connection.execute(query.where(is_later)).all() if len(rows) == PAGE_ROWS else []
+
+
+def _values(row: DueRow, one: PublicDataset) -> dict[str, Any]:
+    return {
+        "at_scope": row.did.scope,
+        "at_name": row.did.name,
+        "was_due": row.due,
+        "was_ms": row.counted_ms,
+        "type": one.did_type,
+        **{column: getattr(one, column) for column in ("home", "files", "bytes", "copies")},
+        "holdings": json.dumps(one.holdings),
+        "reports": json.dumps(one.reports) if one.reports else None,
+    }
+
+
+def _dataset(row: Row[Any]) -> PublicDataset:
+    holdings = tuple(Holding._make((*one[:-1], tuple(map(_at_rse, one[-1])))) for one in json.loads(row.holdings))
+    reports = tuple(map(DamageReport._make, json.loads(row.reports or "[]")))
+    numbers = (row.files, row.bytes, row.copies)
+    return PublicDataset(
+        Did(row.scope, row.name), row.type, row.home, row.due > 0, *numbers, holdings, reports, row.counted_ms
+    )
+
+
+def _at_rse(parts: list[Any]) -> RseHolding:
+    if (check := parts[-1]) is None:
+        return RseHolding._make(parts)
+    bad = tuple(BadFile._make((*one[:-1], tuple(map(tuple, one[-1])))) for one in check[-1])
+    return RseHolding._make((*parts[:-1], SignedCheck._make((*check[:-1], bad))))

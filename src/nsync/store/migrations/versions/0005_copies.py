@@ -1,0 +1,56 @@
+"""Adds the tables of counted copies, mirrors and checks.
+
+Revision ID: 0005
+Revises: 0004
+"""
+
+import sqlalchemy as sa
+from alembic import op
+
+revision = "0005"
+down_revision = "0004"
+branch_labels = None
+depends_on = None
+
+
+def by_bytes(chars: int) -> sa.String:
+    return sa.String(chars).with_variant(sa.String(chars, collation="C"), "postgresql")
+
+
+def upgrade() -> None:
+    add_counts()
+
+
+def add_counts() -> None:
+    op.create_table(
+        "nsync_dataset",
+        sa.Column("scope", by_bytes(255), nullable=False),
+        sa.Column("name", by_bytes(1024), nullable=False),
+        sa.Column("type", sa.String(1), nullable=False),
+        sa.Column("digest", sa.String(32), nullable=False),
+        sa.Column("home", sa.String(255), nullable=False),
+        sa.Column("due", sa.BigInteger(), nullable=False),
+        sa.Column("counted_ms", sa.BigInteger(), nullable=False),
+        sa.Column("files", sa.BigInteger(), nullable=False),
+        sa.Column("bytes", sa.BigInteger(), nullable=False),
+        sa.Column("copies", sa.Integer(), nullable=False),
+        sa.Column("holdings", sa.Text(), nullable=False),
+        sa.Column("reports", sa.Text()),
+        sa.PrimaryKeyConstraint("scope", "name"),
+    )
+    op.create_index("nsync_dataset_digest", "nsync_dataset", ["digest"])
+    op.create_index("nsync_dataset_rare", "nsync_dataset", ["copies", "scope", "name"])
+    for index, columns, condition in (
+        ("nsync_dataset_due", ["counted_ms"], "due > 0"),
+        ("nsync_dataset_reported", ["scope", "name"], "reports IS NOT NULL"),
+    ):
+        where = sa.text(condition)
+        op.create_index(index, "nsync_dataset", columns, postgresql_where=where, sqlite_where=where)
+    op.create_table(
+        "nsync_dataset_in",
+        sa.Column("container", sa.String(32), nullable=False),
+        sa.Column("dataset", sa.String(32), nullable=False),
+        sa.PrimaryKeyConstraint("container", "dataset"),
+        sqlite_with_rowid=False,
+    )
+    op.create_index("nsync_dataset_in_dataset", "nsync_dataset_in", ["dataset"])
