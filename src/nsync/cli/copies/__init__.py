@@ -1,0 +1,1 @@
+"""Defines the commands that keep, count and check copies of public data."""

@@ -1,0 +1,86 @@
+"""Tests what people see of copies, at the home on PostgreSQL and at a member on SQLite that has
+another name for a scope. The oracle is a random world that knows without nsync what is public."""
+
+from __future__ import annotations
+
+import pytest
+
+from nsync.admin.copies import selection
+from nsync.admin.copies.selection import NamedData
+from nsync.errors import ConfigError
+from tests.support.databases.instances import Instance
+from tests.support.databases.rucio_postgres import PostgresInstance
+from tests.support.plugins.repetitions import times
+from tests.support.web.public_world import FAR, OPEN, World
+
+pytestmark = pytest.mark.postgres
+
+
+@pytest.fixture(scope="module", params=range(times(1, 4)))
+def members(request, template_database, postgres_server, rucio_on_postgres, tmp_path_factory):
+    world, cms = World(request.param), Instance(template_database, tmp_path_factory.mktemp("cms"), "cms", durable=False)
+    with postgres_server.database(template=rucio_on_postgres) as url:
+        atlas = PostgresInstance(url, "atlas")
+        world.build(atlas, cms)
+        yield world, {"atlas": atlas, "cms": cms}
+        atlas.close()
+    cms.close()
+
+
+@pytest.fixture(scope="module")
+def world(members):
+    return members[0]
+
+
+@pytest.fixture(params=["atlas", "cms"])
+def tx(request, members):
+    with members[1][request.param].bridge.database.reading() as made:
+        yield made
+
+
+def of_type(world, did_type, dids):
+    return sorted(did for did in dids if world.dids[did].did_type == did_type)
+
+
+def test_each_did_names_its_public_data_or_is_refused(world, tx):
+    datasets = of_type(world, "DATASET", world.public)
+    for did, one in world.dids.items():
+        if did not in world.public:
+            with pytest.raises(ConfigError, match=r"not shared|no DID|SUSPENDED|not PUBLIC"):
+                selection.resolve(tx, [str(did)])
+        elif one.did_type == "FILE":
+            holders = [NamedData(holder, "D", did) for holder in datasets if did in world.content(holder)]
+            assert selection.resolve(tx, [str(did)]) == holders != []
+        else:
+            assert selection.resolve(tx, [str(did)]) == [NamedData(did, one.did_type[0])]
+
+
+def test_a_record_is_found_by_each_of_its_names(world, tx):
+    for did in world.records:
+        one = world.dids[did]
+        names = [one.doi, f"https://doi.org/{one.doi.lower()}", str(one.number), f"nsync://{did}"]
+        names += [f"{FAR}:{did.name}"] * (did.scope == OPEN and tx.me.name == "cms")
+        assert selection.resolve(tx, names) == [NamedData(did, one.did_type[0])]
+
+
+def test_a_pattern_names_the_public_collections_that_match(world, tx):
+    collections = sorted(did for did in world.public if did.scope == OPEN and world.dids[did].did_type != "FILE")
+    for start in {"", *(did.name[:2] for did in collections)}:
+        found = [one.did for one in selection.resolve(tx, [f"{OPEN}:{start}*"])]
+        assert found == [did for did in collections if did.name.startswith(start)]
+
+
+@pytest.mark.parametrize(
+    ("typed", "said"),
+    [
+        (f"{OPEN}:none*", "no public dataset or container matches"),
+        ("atlas.opne:*", "Did you mean 'atlas.open'"),
+        ("10.5072/none", "has the DOI 10.5072/none here"),
+        ("4711", "has the record id 4711 here"),
+        ("run1", "has no scope"),
+        ("*:run1", "has . in its scope"),
+    ],
+)
+def test_what_names_nothing_is_refused_with_the_cause(tx, typed, said):
+    with pytest.raises(ConfigError, match=said):
+        selection.resolve(tx, [typed])
