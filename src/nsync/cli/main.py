@@ -82,6 +82,7 @@ GROUPS = {
         "grant": _server("access.grant:grant", "Let other instances write in your scopes."),
         "guest": _server("access.guests:guest", "List and ban users of other instances."),
     },
+    "For operators: copies of public data": {},
     "For trying and testing": {
         "demo": _testbed("testbed.demo:demo", "Show on a new testbed how instances share open data."),
         "testbed": _testbed("testbed.testbed:testbed", "Run several Rucio instances with nsync on this machine."),
@@ -115,7 +116,7 @@ class LazyGroup(click.Group):
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Lists the commands from the table, without loading them."""
         width = max(map(len, COMMANDS))
-        for heading, group in GROUPS.items():
+        for heading, group in filter(lambda one: one[1], GROUPS.items()):
             with formatter.section(heading):
                 formatter.write_dl([(name.ljust(width), row.help) for name, row in group.items()])
 
