@@ -22,12 +22,9 @@ from sqlalchemy.exc import DBAPIError
 
 from nsync import metrics
 from nsync.clocks import wait_for_event, wall_ms
-from nsync.core.log.heads import Head
 from nsync.errors import CharterChanged, ConfigError
-from nsync.node.checks import outputs
-from nsync.node.checks.subject import LiveNode, Subject
 from nsync.node.comparing import Comparing
-from nsync.node.config import PublicSettings, Settings
+from nsync.node.config import Settings
 from nsync.node.outage import OutageLog
 from nsync.node.presence import Presence
 from nsync.node.start import bridge_of, check_installed, copy_documents
@@ -35,17 +32,14 @@ from nsync.node.tasks import upkeep
 from nsync.node.tasks.observing import Observing
 from nsync.rucio_bridge.applier import HOLD_MS_MAX
 from nsync.rucio_bridge.bridge import WorkReport
-from nsync.rucio_bridge.capture import partitions
 from nsync.rucio_bridge.capture.outbox_watch import Watch
 from nsync.rucio_bridge.host import database_metrics
-from nsync.rucio_bridge.tables import left_uploads
-from nsync.store import comparisons, token_key
-from nsync.store.logs import progress
+from nsync.store import comparisons
 from nsync.store.peers.peer_table import PeerTable
 from nsync.transport.gossip import Gossip, SyncReport
 from nsync.transport.http.client import over_http
 from nsync.transport.http.gossip_server import server_of
-from nsync.transport.http.health import NO_DATABASE, Health, Reasons
+from nsync.transport.http.health import Health
 from nsync.transport.http.listener import Listener
 from nsync.transport.peer_state import clock_problem
 from nsync.transport.peer_table_writer import PeerTableWriter
@@ -157,7 +151,8 @@ class Node:
             try:
                 await self._prepare()
                 background = [
-                    asyncio.ensure_future(one) for one in (self._observing.tell_progress(), self._presence.keep_beating())
+                    asyncio.ensure_future(one)
+                    for one in (self._observing.tell_progress(), self._presence.keep_beating())
                 ]
                 return await self._once()
             finally:
