@@ -31,6 +31,7 @@ from nsync.store.schema.catalogue import conflict, did, entry
 from nsync.store.schema.columns import metadata
 from nsync.store.schema.copies import dataset, dataset_in
 from nsync.store.schema.logs import about, branch, damaged, decider, grant, op, revocation, segment, step
+from nsync.store.schema.mirrors import mirror, mirrored
 from nsync.store.schema.nodes import kept, node, peer
 from nsync.store.schema.records import record
 from nsync.store.schema.view import shared
@@ -58,6 +59,8 @@ __all__ = [
     "kept_file",
     "lent",
     "metadata",
+    "mirror",
+    "mirrored",
     "node",
     "op",
     "outbox",

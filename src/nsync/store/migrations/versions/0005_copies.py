@@ -19,6 +19,7 @@ def by_bytes(chars: int) -> sa.String:
 
 def upgrade() -> None:
     add_counts()
+    add_mirrors()
 
 
 def add_counts() -> None:
@@ -54,3 +55,34 @@ def add_counts() -> None:
         sqlite_with_rowid=False,
     )
     op.create_index("nsync_dataset_in_dataset", "nsync_dataset_in", ["dataset"])
+
+
+def add_mirrors() -> None:
+    op.create_table(
+        "nsync_mirror",
+        sa.Column("name", by_bytes(64), nullable=False),
+        sa.Column("choice", sa.Text(), nullable=False),
+        sa.Column("rse_expression", sa.Text(), nullable=False),
+        sa.Column("account", sa.String(255), nullable=False),
+        sa.Column("activity", sa.String(255)),
+        sa.Column("budget", sa.BigInteger()),
+        sa.Column("is_rare_first", sa.Boolean(), nullable=False),
+        sa.Column("is_ending", sa.Boolean(), nullable=False),
+        sa.Column("revision", sa.Integer(), nullable=False),
+        sa.PrimaryKeyConstraint("name"),
+    )
+    op.create_table(
+        "nsync_mirrored",
+        sa.Column("mirror", by_bytes(64), nullable=False),
+        sa.Column("scope", by_bytes(255), nullable=False),
+        sa.Column("name", by_bytes(1024), nullable=False),
+        sa.Column("state", sa.String(16), nullable=False),
+        sa.Column("files", sa.BigInteger(), nullable=False),
+        sa.Column("bytes", sa.BigInteger(), nullable=False),
+        sa.Column("shared_files", sa.BigInteger(), nullable=False),
+        sa.Column("shared_bytes", sa.BigInteger(), nullable=False),
+        sa.Column("rule_id", sa.Uuid(as_uuid=False)),
+        sa.Column("is_made_locked", sa.Boolean(), nullable=False),
+        sa.Column("why", sa.Text(), nullable=False),
+        sa.PrimaryKeyConstraint("mirror", "scope", "name"),
+    )
