@@ -30,6 +30,7 @@ from nsync.store.schema.bridge import (
 from nsync.store.schema.catalogue import conflict, did, entry
 from nsync.store.schema.columns import metadata
 from nsync.store.schema.copies import dataset, dataset_in
+from nsync.store.schema.fixity import bad_copy, verified, verify_run
 from nsync.store.schema.logs import about, branch, damaged, decider, grant, op, revocation, segment, step
 from nsync.store.schema.mirrors import mirror, mirrored
 from nsync.store.schema.nodes import kept, node, peer
@@ -43,6 +44,7 @@ __all__ = [
     "TABLES",
     "about",
     "audit",
+    "bad_copy",
     "branch",
     "comparison",
     "conflict",
@@ -76,6 +78,8 @@ __all__ = [
     "step",
     "unwritten",
     "upload",
+    "verified",
+    "verify_run",
     "withdrawn",
     "withheld",
 ]

@@ -19,6 +19,7 @@ def by_bytes(chars: int) -> sa.String:
 
 def upgrade() -> None:
     add_counts()
+    add_checks()
     add_mirrors()
 
 
@@ -85,4 +86,47 @@ def add_mirrors() -> None:
         sa.Column("is_made_locked", sa.Boolean(), nullable=False),
         sa.Column("why", sa.Text(), nullable=False),
         sa.PrimaryKeyConstraint("mirror", "scope", "name"),
+    )
+
+
+def add_checks() -> None:
+    op.create_table(
+        "nsync_verified",
+        sa.Column("scope", by_bytes(255), nullable=False),
+        sa.Column("name", by_bytes(1024), nullable=False),
+        sa.Column("rse_id", sa.String(32), nullable=False),
+        sa.Column("tried_ms", sa.BigInteger(), nullable=False),
+        sa.Column("latest", sa.Text()),
+        sa.Column("whole", sa.Text()),
+        sa.Column("trouble", sa.Text()),
+        sa.Column("signed_as", sa.String(255)),
+        sa.Column("is_changed", sa.Boolean(), nullable=False),
+        sa.PrimaryKeyConstraint("scope", "name", "rse_id"),
+    )
+    for index, condition in (("trouble", "trouble IS NOT NULL"), ("changed", "is_changed")):
+        where = sa.text(condition)
+        op.create_index(
+            f"nsync_verified_{index}", "nsync_verified", ["rse_id"], postgresql_where=where, sqlite_where=where
+        )
+    op.create_table(
+        "nsync_bad_copy",
+        sa.Column("rse_id", sa.String(32), nullable=False),
+        sa.Column("scope", by_bytes(255), nullable=False),
+        sa.Column("name", by_bytes(1024), nullable=False),
+        sa.Column("finding", sa.String(16), nullable=False),
+        sa.Column("standing", sa.String(16), nullable=False),
+        sa.Column("text", sa.Text(), nullable=False),
+        sa.Column("why", sa.Text(), nullable=False),
+        sa.Column("also_bad", sa.Text(), nullable=False),
+        sa.Column("checked_ms", sa.BigInteger(), nullable=False),
+        sa.PrimaryKeyConstraint("rse_id", "scope", "name"),
+    )
+    op.create_index("nsync_bad_copy_standing", "nsync_bad_copy", ["standing", "rse_id"])
+    op.create_table(
+        "nsync_verify_run",
+        sa.Column("key", sa.String(32), nullable=False),
+        sa.Column("command", sa.Text(), nullable=False),
+        sa.Column("began_ms", sa.BigInteger(), nullable=False),
+        sa.Column("seen_ms", sa.BigInteger(), nullable=False),
+        sa.PrimaryKeyConstraint("key"),
     )
