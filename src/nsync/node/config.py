@@ -22,7 +22,7 @@ from sqlalchemy import Connection
 from nsync.core.charter.charter import Charter, Instance
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.errors import ConfigError
-from nsync.node import options
+from nsync.node import mirrors_option, options
 from nsync.node.options import PORT_MAX, SECTION
 from nsync.rucio_bridge.capture.polling import PollingSettings
 from nsync.rucio_bridge.host import config_table
@@ -83,6 +83,8 @@ class Settings:
     """Holds the keys of metadata that never leave this Rucio."""
     storage: StorageSettings = StorageSettings()  # noqa: RUF009 - a tuple
     egress: EgressProxy = DIRECT
+    mirrors: Optional[tuple[str, ...]] = None
+    """Names who may mirror the public data of this organisation; None if the option is not set."""
 
     @property
     def documents_copy(self) -> Path:
@@ -184,6 +186,7 @@ def _options(charter: Charter, me: Instance) -> dict[str, Any]:
         "bulk": options.rows("bulk", str(BULK)),
         "storage": StorageSettings(_fts(), _distance(), _allowed_storage()),
         "egress": egress_proxy(),
+        "mirrors": mirrors_option.read(charter, me),
     }
 
 

@@ -65,6 +65,7 @@ def bridge_of(settings: Settings) -> Bridge:
         audit_interval_s=settings.audit_interval_s,
         private_metadata=settings.private_metadata,
         storage=settings.storage,
+        mirrors=settings.mirrors,
     )
     with bridge.engine.connect() as connection:
         migrations.require_current(connection)

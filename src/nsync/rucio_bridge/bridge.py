@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Collection, Mapping, Sequence
-from typing import NamedTuple, Optional
+from typing import Optional
 
 from sqlalchemy import Engine, func, select
 
@@ -28,6 +28,7 @@ from nsync.rucio_bridge.database import RucioDatabase
 from nsync.rucio_bridge.drift import repair
 from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.rucio_bridge.drift.repair import Repair, RepairResult
+from nsync.rucio_bridge.grants.upkeep import GrantUpkeep
 from nsync.rucio_bridge.keeping import containers
 from nsync.rucio_bridge.materialise import prerequisites
 from nsync.rucio_bridge.materialise.changed_fields import without_their_number
@@ -45,17 +46,6 @@ from nsync.store.sql.transactions import retried
 from nsync.store.transaction import Applied
 
 __all__ = ["Bridge", "WorkReport"]
-
-
-class _SeenGrants(NamedTuple):
-    """Holds what the last check of the grants has found."""
-
-    counts: tuple[int, int]
-    """Says how many grants and revocations there were."""
-    next_end_ms: float
-    """Says when the next grant ends."""
-    scopes: Collection[str]
-    """Holds the granted scopes that are shared."""
 
 
 class Bridge:
@@ -79,6 +69,7 @@ class Bridge:
         audit_interval_s: float = 0,
         private_metadata: Optional[Sequence[str]] = None,
         storage: Optional[StorageSettings] = None,
+        mirrors: Optional[Collection[str]] = None,
     ) -> None:
         """Takes the engine that Rucio uses, and what the operator has configured.
 
@@ -89,6 +80,7 @@ class Bridge:
         - `audit_interval_s`: the time between two full audits that nobody requests; 0 for none
         - `private_metadata`: the keys that never leave; None for those that are in effect
         - `storage`: the settings for foreign RSEs; None for those that are in effect
+        - `mirrors`: who may mirror public data; None leaves the grants as they are
         """
         self.peer_log = PeerLog(engine, charter, verify)
         self.database = RucioDatabase(engine, charter, me)
@@ -110,7 +102,7 @@ class Bridge:
         self._worker = Worker(self.database, self.peer_log, self.publisher, self._applier, self._writer)
         self._retried = ""
         """Holds the parked batch that was tried last."""
-        self._grants = _SeenGrants((0, 0), math.inf, ())
+        self.grants = GrantUpkeep(self.database, self.publisher, mirrors)
 
     @property
     def engine(self) -> Engine:
@@ -144,19 +136,12 @@ class Bridge:
             if not is_known or OwnStorage(tx.rows).reaching():
                 shared_rses.request_renewal(tx.connection)
 
+    @retried
     def update_grants(self, shared_scopes: Sequence[str], now_ms: int) -> WorkReport:
-        """Shares the scopes that were granted since the last call, stops sharing those that were
-        revoked, and revokes this organisation's grants whose time is over (R5.2)."""
-        with self.database.quick_read() as tx:
-            count = granted_scopes.count(tx)
-            if count == self._grants.counts and now_ms < self._grants.next_end_ms:
-                return IDLE
-            granted = granted_scopes.shared(tx)
-            revocations, until_ms = granted_scopes.ended(tx, now_ms)
-        if granted != self._grants.scopes:
-            self.share(shared_scopes)
-        self._grants = _SeenGrants(count, until_ms, granted)
-        return IDLE if not revocations else self.publish_ops(revocations, now_ms)
+        """Follows the grants that this instance has got, revokes those of its organisation whose
+        time is over (R5.2), and keeps those of `[nsync] mirrors`."""
+        mine = self.grants.step(shared_scopes, now_ms)
+        return WorkReport(count_ops(mine), tuple(mine), 0.0) if mine else IDLE
 
     @retried
     def publish_ops(self, ops: Sequence[bytes], now_ms: int) -> WorkReport:

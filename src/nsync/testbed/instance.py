@@ -175,7 +175,7 @@ def _server_sections(instance: RucioInstance) -> Sections:
             "shared_scopes": ", ".join(instance.shared_scopes),
             "tls_cert": str(files(instance).directory / "tls.pem"),
             "tls_key": str(files(instance).directory / "tls.key"),
-            **({"fts": instance.fts_url} if instance.daemons else {}),
+            **({"fts": instance.fts_url, "mirrors": "all"} if instance.daemons else {}),
         },
     }
 

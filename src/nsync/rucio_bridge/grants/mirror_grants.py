@@ -1,0 +1,116 @@
+"""Decides which grants `[nsync] mirrors` makes and revokes.
+
+A *mirror grant* allows only `replica`, in a whole scope, without an end. For one instance and one
+scope, the first row that fits decides:
+
+    a mirror grant was revoked by hand      make none, and revoke those of the option
+    the option does not name the instance   revoke those of the option
+    a mirror grant is in force              nothing
+    the scope has or had public data        make one
+
+Each grant and revocation of the option directly follows a statement of the field MARK of its scope.
+So the log tells them from those made by hand: at every instance of the organisation, with any key,
+and after a restore.
+
+An instance revokes only what its own option made, or that of an instance which has left. So two
+instances with different options never undo each other's work.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from typing import NamedTuple, Optional
+
+from nsync.core.charter.charter import Charter, Instance
+from nsync.core.charter.permissions import RecordedGrant
+from nsync.core.namespace.keys import Attribute, Scope
+from nsync.core.namespace.ops import Assert, Grant, encode_grant, encode_op, encode_revoke
+from nsync.rucio_bridge.capture import granted_scopes
+from nsync.store.transaction import Transaction
+
+ALL, NONE = "all", "none"
+
+MARK = "mirrors"
+"""Names the field of a scope which says that the next op of the log is one of `[nsync] mirrors`."""
+
+
+class MirrorGrant(NamedTuple):
+    """Holds a mirror grant, and who has made and revoked it."""
+
+    recorded: RecordedGrant
+    kept_by: Optional[Instance]
+    """Holds the instance whose option has made it; None if it was made by hand."""
+    is_revoked_by_hand: bool
+
+    @property
+    def pair(self) -> tuple[str, str]:
+        """Returns the instance that it is for, and the scope."""
+        return self.recorded.grant.to, self.recorded.grant.scope
+
+    @property
+    def is_in_force(self) -> bool:
+        """Tells whether nobody has revoked it."""
+        return not self.recorded.revocations
+
+
+def grant_for(instance: str, scope: str) -> Grant:
+    """Returns the mirror grant for an instance in a scope."""
+    return Grant(instance, scope, "", ("replica",), None)
+
+
+def of(tx: Transaction, organisation: str) -> list[MirrorGrant]:
+    """Returns the mirror grants of an organisation, revoked ones included."""
+    grants = [one for one in granted_scopes.grants_of(tx, organisation) if one.grant == grant_for(*one.grant[:2])]
+    marked = {
+        (mark.position.branch, mark.position.seq + 1)
+        for scope in {one.grant.scope for one in grants}
+        for mark, _ in tx.catalogue.statements.history(Attribute(Scope(scope), MARK))
+    }
+    return [
+        MirrorGrant(
+            one,
+            tx.charter.by_author(one.dot.author) if (one.dot.branch, one.dot.seq) in marked else None,
+            any((dot.branch, dot.seq) not in marked for dot in one.revocations),
+        )
+        for one in grants
+    ]
+
+
+def named(option: Collection[str], charter: Charter, me: Instance) -> list[Instance]:
+    """Returns the instances of other organisations that the words of the option stand for."""
+    others = (one for one in charter.instances if one.organisation != me.organisation)
+    return [one for one in others if not {ALL, one.name, one.organisation}.isdisjoint(option)]
+
+
+def to_make(grants: Sequence[MirrorGrant], mirrors: Iterable[Instance], scopes: Collection[str]) -> list[Grant]:
+    """Returns the grants that `mirrors` lack in `scopes`."""
+    settled = {one.pair for one in grants if one.is_in_force or one.is_revoked_by_hand}
+    pairs = ((one.name, scope) for one in mirrors if not one.is_closed for scope in sorted(scopes))
+    return [grant_for(*pair) for pair in pairs if pair not in settled]
+
+
+def to_revoke(grants: Sequence[MirrorGrant], mirrors: Iterable[Instance], me: Instance) -> list[RecordedGrant]:
+    """Returns the grants that the option of `me` has made and must not keep.
+
+    An instance that has left keeps its grants. They allow it nothing more, and a revocation would
+    void its last retractions if they are still on their way.
+    """
+    names, refused = {one.name for one in mirrors}, {one.pair for one in grants if one.is_revoked_by_hand}
+    return [
+        one.recorded
+        for one in grants
+        if one.is_in_force and one.kept_by is not None and (one.kept_by.name == me.name or one.kept_by.is_closed)
+        if one.pair in refused or one.recorded.grant.to not in names
+    ]
+
+
+def ops_of(made: Iterable[Grant], revoked: Iterable[RecordedGrant]) -> Iterator[bytes]:
+    """Yields the ops by which the option makes and revokes these grants."""
+    for grant in made:
+        yield from (_mark(grant.scope), encode_grant(grant))
+    for one in revoked:
+        yield from (_mark(one.grant.scope), encode_revoke(one.revoke))
+
+
+def _mark(scope: str) -> bytes:
+    return encode_op([Assert(Attribute(Scope(scope), MARK), True)])
