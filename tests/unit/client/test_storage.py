@@ -13,7 +13,16 @@ from typing import Any, Optional
 
 import pytest
 
-from nsync.client.storage import ReplicaFailed, StorageClient, StorageDown, can_read, https, xrootd
+from nsync.client.storage import (
+    AccessRefused,
+    FileAbsent,
+    ReplicaFailed,
+    StorageClient,
+    StorageDown,
+    can_read,
+    https,
+    xrootd,
+)
 from nsync.client.storage.outages import FAILURES_MAX, PAUSE_FACTOR, Outages
 from nsync.errors import ConfigError
 from tests.support.plugins import left_out
@@ -70,8 +79,8 @@ def test_ranges_are_right_from_a_server_that(kind: str, server: MadeUpServer) ->
 @pytest.mark.parametrize(
     ("said", "kind", "words"),
     [
-        (Said(404), ReplicaFailed, "DISK: it does not have the file"),
-        (Said(403, b"no"), ReplicaFailed, "refuses to give"),
+        (Said(404), FileAbsent, "DISK: it does not have the file"),
+        (Said(403, b"no"), AccessRefused, "refuses to give"),
         (Said(503, headers={"Retry-After": "0"}), StorageDown, "out of service"),
         (Said(body=DATA, cut_at=3), StorageDown, "only a part"),
         (from_byte(100, 10), ReplicaFailed, "another part"),

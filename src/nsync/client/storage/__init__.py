@@ -18,11 +18,23 @@ from typing import Any, Callable, Optional
 from urllib.parse import urlsplit
 
 from nsync.client.storage import https, xrootd
-from nsync.client.storage.failures import ReplicaFailed, StorageDown, origin
+from nsync.client.storage.facts import FileFacts, X509Files, user_proxy
+from nsync.client.storage.failures import AccessRefused, FileAbsent, ReplicaFailed, StorageDown, origin
 from nsync.client.storage.outages import Outages
 from nsync.records.pfn import address, scheme_of
 
-__all__ = ["ReplicaFailed", "StorageClient", "StorageDown", "address", "can_read", "why_unreadable"]
+__all__ = [
+    "AccessRefused",
+    "FileAbsent",
+    "FileFacts",
+    "ReplicaFailed",
+    "StorageClient",
+    "StorageDown",
+    "X509Files",
+    "address",
+    "can_read",
+    "why_unreadable",
+]
 
 
 def why_unreadable(pfn: str) -> Optional[str]:
@@ -43,15 +55,22 @@ class StorageClient:
 
     Without `token_for`, storage gets no credential. With it, storage gets the user's X.509 proxy,
     and the token that it returns for the name of the RSE. `member` is the URL of the server that
-    names the replicas: unless it is on this machine, no storage on this machine is read.
+    names the replicas: unless it is on this machine, no storage on this machine is read. `x509` is
+    shown in place of the user's proxy. With `is_strict`, a storage must prove who it is.
     """
 
     def __init__(
-        self, token_for: Optional[Callable[[str], Optional[str]]] = None, member: Optional[str] = None
+        self,
+        token_for: Optional[Callable[[str], Optional[str]]] = None,
+        member: Optional[str] = None,
+        *,
+        x509: Optional[X509Files] = None,
+        is_strict: bool = False,
     ) -> None:
         self._token_for, self._member = token_for, urlsplit(member or "//localhost").hostname or ""
         self._is_local = cache(_is_local)
-        self._https = https.Connections(token_for is not None, self._check_host)
+        self._x509 = x509
+        self._https = https.Connections(x509 or (user_proxy() if token_for else None), self._check_host, is_strict)
         self._outages = Outages()
 
     def __enter__(self) -> StorageClient:
@@ -78,13 +97,34 @@ class StorageClient:
         except ReplicaFailed as error:
             raise type(error)(f"{rse}: {error}") from error
 
+    def stat(self, replica: Mapping[str, Any], algorithm: Optional[str] = None, size: int = 0) -> FileFacts:
+        """Returns what a storage says of a replica, and reads none of its bytes. Raises as `read`.
+
+        The checksum `algorithm` is asked for. The wait for it grows with `size`.
+        """
+        rse, pfn = replica["rse"], replica["pfn"]
+        try:
+            if why := why_unreadable(pfn):
+                raise ReplicaFailed(why)
+            with self._outages.waiting_for(origin(address(pfn))):
+                if scheme_of(pfn) in https.SCHEMES:
+                    return self._https.stat(address(pfn), self._token(rse), algorithm, size)
+                return xrootd.stat(pfn, self._login(rse, pfn), algorithm, size)
+        except ReplicaFailed as error:
+            raise type(error)(f"{rse}: {error}") from error
+
     def _read(self, rse: str, pfn: str, start: int, end: Optional[int]) -> Generator[bytes, None, None]:
-        token = self._token_for(rse) if self._token_for else None
         if scheme_of(pfn) in https.SCHEMES:
-            return self._https.read(address(pfn), token, start, end)
+            return self._https.read(address(pfn), self._token(rse), start, end)
+        return xrootd.read(pfn, self._login(rse, pfn), start, end)
+
+    def _token(self, rse: str) -> Optional[str]:
+        return self._token_for(rse) if self._token_for else None
+
+    def _login(self, rse: str, pfn: str) -> xrootd.XrootdLogin:
         self._check_host(urlsplit(origin(pfn)).hostname or "")
-        logins = ["ztn"] * bool(token) + ["gsi"] * bool(self._token_for) + ["unix"]
-        return xrootd.read(pfn, ",".join(logins), start, end)
+        ways = ["ztn"] * bool(self._token(rse)) + ["gsi"] * bool(self._token_for or self._x509) + ["unix"]
+        return xrootd.XrootdLogin(",".join(ways), self._x509)
 
     def _watched(self, host: str, chunks: Generator[bytes, None, None]) -> Generator[bytes, None, None]:
         """Passes bytes on. Only the wait for the first tells whether a storage is down."""

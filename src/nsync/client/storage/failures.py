@@ -18,6 +18,14 @@ class StorageDown(ReplicaFailed):
     """Reports a storage that does not answer. Try a replica elsewhere, or try later."""
 
 
+class FileAbsent(ReplicaFailed):
+    """Reports that a storage says it does not have the file."""
+
+
+class AccessRefused(ReplicaFailed):
+    """Reports a storage that does not let us in, or that we do not trust."""
+
+
 def origin(url: str) -> str:
     """Returns SCHEME://HOST:PORT of a URL. Raises ReplicaFailed if it has none."""
     try:

@@ -3,11 +3,12 @@
 It uses urllib3 and not requests, which would look for passwords in ~/.netrc. A certificate is
 checked against the authorities of the system and of the grid. Rucio checks none, and much storage
 has one that is unknown here. So after a warning it is read all the same, unless the user has named
-the authorities in NSYNC_STORAGE_CA.
+the authorities in NSYNC_STORAGE_CA. A strict client reads such storage only at a loopback address.
 """
 
 from __future__ import annotations
 
+import ipaddress
 import logging
 import os
 import re
@@ -16,7 +17,7 @@ import threading
 import time
 import warnings
 from collections.abc import Generator
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import cache
 from pathlib import Path
 from typing import Any, Callable, Optional
@@ -28,7 +29,8 @@ from urllib3 import exceptions
 from urllib3.util.ssl_match_hostname import CertificateError  # type: ignore[import-untyped]
 
 from nsync import __version__
-from nsync.client.storage.failures import ReplicaFailed, StorageDown, origin
+from nsync.client.storage.facts import FileFacts, X509Files, checksum_wait_s, digests_in
+from nsync.client.storage.failures import AccessRefused, FileAbsent, ReplicaFailed, StorageDown, origin
 from nsync.errors import ConfigError
 from nsync.records.pfn import WEB_SCHEMES
 
@@ -52,7 +54,12 @@ CONNECTIONS_MAX = 64
 SMALL_BODY_BYTES = 1 << 16
 """Limits an unwanted body that is read to keep its connection."""
 
-_STATUS = {401: "it wants a login", 403: "it refuses to give the file", 404: "it does not have the file"}
+_STATUS = {
+    401: (AccessRefused, "it wants a login"),
+    403: (AccessRefused, "it refuses to give the file"),
+    404: (FileAbsent, "it does not have the file"),
+}
+_BUSY = (429, 502, 503, 504)
 _log = logging.getLogger("nsync.storage")
 
 
@@ -63,9 +70,9 @@ class _Interrupted(StorageDown):
 class Connections:
     """Keeps the connections to storages. `check_host` raises for a host that must not be asked."""
 
-    def __init__(self, shows_proxy: bool, check_host: Callable[[str], None]) -> None:
-        self._check_host, self._lock = check_host, threading.Lock()
-        self._tls = cache(lambda verifies: _tls(verifies, shows_proxy))
+    def __init__(self, x509: Optional[X509Files], check_host: Callable[[str], None], is_strict: bool) -> None:
+        self._check_host, self._is_strict, self._lock = check_host, is_strict, threading.Lock()
+        self._tls = cache(lambda verifies: _tls(verifies, x509))
         self._proxy_for = cache(lambda host: select_proxy(host, get_environ_proxies(host)))
         self._managers: dict[tuple[Optional[str], bool], Any] = {}
         self._unverified: set[str] = set()
@@ -92,10 +99,39 @@ class Connections:
                 if (tries := tries + 1) == TRIES_MAX:
                     raise StorageDown(str(error)) from error
 
+    def stat(self, url: str, token: Optional[str], algorithm: Optional[str], size: int) -> FileFacts:
+        """Returns what a storage says of a file, with a checksum if it gives one (RFC 3230)."""
+        for _ in range(TRIES_MAX - 1):
+            with suppress(_Interrupted):
+                return self._stat_once(url, token, algorithm, size)
+        try:
+            return self._stat_once(url, token, algorithm, size)
+        except _Interrupted as error:
+            raise StorageDown(str(error)) from error
+
+    def _stat_once(self, url: str, token: Optional[str], algorithm: Optional[str], size: int) -> FileFacts:
+        wanted = {"Want-Digest": algorithm} if algorithm else {}
+        answer = self._follow("HEAD", url, token, wanted, SILENCE_S + (checksum_wait_s(size) if algorithm else 0))
+        _release(answer)
+        if algorithm and answer.status not in (200, 404, *_BUSY):  # so XRootD answers without that algorithm
+            return self._stat_once(url, token, None, size)
+        if answer.status != 200:
+            raise _refusal(answer, origin(url))
+        headers = answer.headers
+        length = headers.get("Content-Length", "")
+        return FileFacts(
+            int(length) if re.fullmatch(r"[0-9]{1,20}", length) else None,
+            digests_in(headers.get("Digest", "")),
+            headers.get("Content-Type", "").partition(";")[0].strip().lower(),
+            is_encoded=headers.get("Content-Encoding", "identity").lower() != "identity",
+            has_version="ETag" in headers or "Last-Modified" in headers,
+        )
+
     def _read_once(
         self, url: str, token: Optional[str], start: int, end: Optional[int]
     ) -> Generator[bytes, None, None]:
-        answer = self._follow(url, token, start, end)
+        part = {"Range": f"bytes={start}-{'' if end is None else end - 1}"} if start or end is not None else {}
+        answer = self._follow("GET", url, token, part, SILENCE_S)
         try:
             if answer.status == 416:  # the file ends before `start`
                 return
@@ -112,14 +148,13 @@ class Connections:
         finally:
             _release(answer)
 
-    def _follow(self, url: str, token: Optional[str], start: int, end: Optional[int]) -> Any:
+    def _follow(self, method: str, url: str, token: Optional[str], more: dict[str, str], wait_s: float) -> Any:
         """Returns the answer after all redirects. Only the first host gets the token."""
-        first, headers = origin(url), {"User-Agent": f"nsync/{__version__}", "Accept-Encoding": "identity"}
-        if start or end is not None:
-            headers["Range"] = f"bytes={start}-{'' if end is None else end - 1}"
+        first, headers = origin(url), {"User-Agent": f"nsync/{__version__}", "Accept-Encoding": "identity", **more}
         for _ in range(REDIRECTS_MAX + 1):
             token = token if origin(url) == first else None
-            answer = self._get(url, {**headers, "Authorization": f"Bearer {token}"} if token else headers)
+            login = {"Authorization": f"Bearer {token}"} if token else {}
+            answer = self._ask(method, url, {**headers, **login}, wait_s)
             if not (location := answer.get_redirect_location()):
                 return answer
             _release(answer)
@@ -131,28 +166,37 @@ class Connections:
                 raise ReplicaFailed(f"{first} redirects to {location!r}, which is no address") from None
         raise ReplicaFailed(f"{first} redirects more than {REDIRECTS_MAX} times")
 
-    def _get(self, url: str, headers: dict[str, str]) -> Any:
+    def _ask(self, method: str, url: str, headers: dict[str, str], wait_s: float) -> Any:
         host = origin(url)
         self._check_host(urlsplit(host).hostname or "")
         verifies = host not in self._unverified
         try:
             return self._manager(self._proxy_for(host), verifies).urlopen(
-                "GET", url, headers=headers, redirect=False, preload_content=False, decode_content=False
+                method,
+                url,
+                headers=headers,
+                timeout=urllib3.Timeout(connect=CONNECT_S, read=wait_s),
+                redirect=False,
+                preload_content=False,
+                decode_content=False,
             )
         except (exceptions.HTTPError, OSError, ValueError) as error:
             cause = _cause(error)
             if not (verifies and isinstance(cause, (ssl.SSLCertVerificationError, CertificateError))):
                 raise _failure(host, error) from error
             self._distrust(host, getattr(cause, "verify_message", str(cause)))
-            return self._get(url, headers)
+            return self._ask(method, url, headers, wait_s)
 
     def _distrust(self, host: str, why: str) -> None:
         text = f"the certificate of {host} cannot be verified ({why})"
         if os.environ.get(AUTHORITIES):
-            raise ReplicaFailed(f"{text} with the authorities in {AUTHORITIES}")
+            raise AccessRefused(f"{text} with the authorities in {AUTHORITIES}")
+        if self._is_strict and not _is_loopback(host):
+            raise AccessRefused(f"{text}; put its authority into the folder X509_CERT_DIR")
         with self._lock:
             if host not in self._unverified:
-                _log.warning(f"{text}; it is read all the same. Set {AUTHORITIES} to refuse such storage.")
+                if not self._is_strict:
+                    _log.warning(f"{text}; it is read all the same. Set {AUTHORITIES} to refuse such storage.")
                 peer = re.escape(urlsplit(self._proxy_for(host) or host).hostname or "")
                 warnings.filterwarnings("ignore", f"Unverified HTTPS request is being made to host '{peer}'")
                 self._unverified.add(host)
@@ -164,12 +208,18 @@ class Connections:
             return self._managers[proxy, verifies]
 
 
+def _is_loopback(host: str) -> bool:
+    try:
+        return ipaddress.ip_address(urlsplit(host).hostname or "").is_loopback
+    except ValueError:
+        return False
+
+
 def _new_manager(proxy: Optional[str], tls: ssl.SSLContext) -> Any:
     options = {
         "num_pools": CONNECTIONS_MAX,
         "maxsize": CONNECTIONS_MAX,
         "retries": False,
-        "timeout": urllib3.Timeout(connect=CONNECT_S, read=SILENCE_S),
         "ssl_context": tls,
         "cert_reqs": tls.verify_mode,
     }
@@ -180,7 +230,7 @@ def _new_manager(proxy: Optional[str], tls: ssl.SSLContext) -> Any:
     return urllib3.ProxyManager(proxy, proxy_headers=urllib3.make_headers(proxy_basic_auth=login), **options)
 
 
-def _tls(verifies: bool, shows_proxy: bool) -> ssl.SSLContext:
+def _tls(verifies: bool, x509: Optional[X509Files]) -> ssl.SSLContext:
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     tls.check_hostname = False  # urllib3 compares the name itself, also an IP address
     if not verifies:
@@ -194,12 +244,11 @@ def _tls(verifies: bool, shows_proxy: bool) -> ssl.SSLContext:
         system = ssl.get_default_verify_paths()
         tls.load_verify_locations(system.cafile or DEFAULT_CA_BUNDLE_PATH, system.capath)
         tls.load_verify_locations(capath=os.environ.get("X509_CERT_DIR") or "/etc/grid-security/certificates")
-    proxy = os.environ.get("X509_USER_PROXY") or f"/tmp/x509up_u{os.geteuid()}" if shows_proxy else ""  # noqa: S108
-    if proxy and Path(proxy).exists():
+    if x509:
         try:
-            tls.load_cert_chain(proxy, password="")
+            tls.load_cert_chain(x509.certificate, x509.key, password="")
         except OSError as error:
-            _log.warning(f"storage does not get your X.509 proxy, since {proxy} cannot be used: {error}")
+            _log.warning(f"storage does not get your X.509 proxy, since {x509.certificate} cannot be used: {error}")
     return tls
 
 
@@ -212,11 +261,17 @@ def _position(answer: Any, start: int, host: str) -> tuple[int, Optional[int]]:
         if not found or int(found[1]) > start:
             raise ReplicaFailed(f"{host} sends another part of the file than was asked for")
         return int(found[1]), int(found[2]) + 1 if found[3] == "*" else int(found[3])
-    if answer.status in (429, 502, 503, 504):
+    raise _refusal(answer, host)
+
+
+def _refusal(answer: Any, host: str) -> ReplicaFailed:
+    """Returns the failure for a status. It first waits for a storage that is busy."""
+    if answer.status in _BUSY:
         wait = answer.headers.get("Retry-After", "")
         time.sleep(min(int(wait), RETRY_AFTER_S_MAX) if re.fullmatch(r"[0-9]{1,9}", wait) else 0.2)
-        raise _Interrupted(f"{host} is out of service or too busy (HTTP {answer.status})")
-    raise ReplicaFailed(f"{_STATUS.get(answer.status, 'it answers with an error')} (HTTP {answer.status} from {host})")
+        return _Interrupted(f"{host} is out of service or too busy (HTTP {answer.status})")
+    kind, text = _STATUS.get(answer.status, (ReplicaFailed, "it answers with an error"))
+    return kind(f"{text} (HTTP {answer.status} from {host})")
 
 
 def _release(answer: Any) -> None:
@@ -242,5 +297,5 @@ def _failure(host: str, error: BaseException) -> ReplicaFailed:
     if isinstance(error, ValueError):
         return ReplicaFailed(f"{host} cannot be asked ({why})")
     if isinstance(cause, ssl.SSLError) and "ALERT" in str(cause):
-        return ReplicaFailed(f"{host} refuses the connection; it may want a valid X.509 proxy ({why})")
+        return AccessRefused(f"{host} refuses the connection; it may want a valid X.509 proxy ({why})")
     return _Interrupted(f"the connection to {host} broke ({why})")

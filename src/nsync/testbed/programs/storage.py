@@ -1,15 +1,20 @@
 """Serves the files of one instance over HTTPS: `storage PORT DIRECTORY CERTIFICATE KEY`.
 
-It answers the requests that Rucio's WebDAV plugin sends, and no others. Everybody on this machine
-can read and write: it listens on the loopback address only.
+It answers the requests that Rucio's WebDAV plugin sends, and `Want-Digest` with a checksum of the
+bytes as they are now. Everybody on this machine can read and write: it listens on the loopback
+address only.
 """
 
 from __future__ import annotations
 
 import asyncio
+import base64
+import hashlib
 import logging
+import re
 import ssl
 import sys
+import zlib
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from urllib.parse import unquote, urlsplit
@@ -65,7 +70,10 @@ class Storage:
     async def _get(self, request: web.Request) -> web.StreamResponse:
         if self._place(request.raw_path).is_dir():  # the plugin asks for the directory of an RSE first
             return web.Response()
-        return web.FileResponse(self._file(request), chunk_size=CHUNK_BYTES)
+        place = self._file(request)
+        wanted = re.search(r"adler32|md5", request.headers.get("Want-Digest", "").lower())
+        headers = {"Digest": await asyncio.to_thread(_digest, place, wanted[0])} if wanted else {}
+        return web.FileResponse(place, chunk_size=CHUNK_BYTES, headers=headers)
 
     async def _put(self, request: web.Request) -> web.Response:
         """Stores a file as a whole: until its last byte is here, nobody sees it."""
@@ -99,6 +107,18 @@ class Storage:
 
 async def _pong(_request: web.Request) -> web.Response:
     return web.Response()
+
+
+def _digest(place: Path, algorithm: str) -> str:
+    """Returns a checksum as RFC 3230 writes it: adler32 in hex, and md5 in base64."""
+    adler32, md5 = 1, hashlib.md5(usedforsecurity=False)
+    with place.open("rb") as file:
+        while chunk := file.read(CHUNK_BYTES):
+            if algorithm == "md5":
+                md5.update(chunk)
+            else:
+                adler32 = zlib.adler32(chunk, adler32)
+    return f"md5={base64.b64encode(md5.digest()).decode()}" if algorithm == "md5" else f"adler32={adler32:08x}"
 
 
 def _rename(source: Path, target: Path) -> None:

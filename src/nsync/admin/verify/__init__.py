@@ -1,0 +1,1 @@
+"""Checks the copies of public data at this instance."""

@@ -1,0 +1,115 @@
+"""Finds the credentials with which the host of a Rucio operator reaches storage.
+
+| credential  | where: the first that is set                                   | who gets it    |
+|-------------|----------------------------------------------------------------|----------------|
+| certificate | X509_USER_PROXY, as the reaper; X509_USER_CERT, X509_USER_KEY; | every storage  |
+|             | `[conveyor] usercert`; /tmp/x509up_uUID                        |                |
+| token       | BEARER_TOKEN; BEARER_TOKEN_FILE; Rucio's client of the issuer, | own RSEs with  |
+|             | as the reaper, but for `storage.read` alone                    | `oidc_support` |
+
+A token is sent only over TLS, and never after a redirect to another host. A certificate cannot be
+used by the storage that sees it.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import ssl
+import threading
+import time
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Callable, Optional
+
+from nsync.client.storage.facts import X509Files, user_proxy
+from nsync.errors import ConfigError
+
+TOKEN_S = 60
+"""Limits how long a token is used before it is looked up again. Tokens live for some minutes."""
+
+_log = logging.getLogger("nsync.storage")
+
+
+@dataclass(frozen=True)
+class StorageAccess:
+    """Holds the credentials for storage."""
+
+    x509: Optional[X509Files] = None
+    token_for: Optional[Callable[[str], Optional[str]]] = None
+    """Returns the token for an own RSE. It is never called for a foreign one."""
+    own_url: Optional[str] = None
+    """Names this instance. Unless that is a loopback address, no foreign RSE may name one."""
+
+
+def operator_access(own_url: Optional[str] = None) -> StorageAccess:
+    """Returns the credentials of the environment and of Rucio's configuration. Raises ConfigError
+    for a certificate that is named and cannot be used."""
+    from rucio.common.config import config_get
+
+    return StorageAccess(find_x509(config_get("conveyor", "usercert", False, None)), RseTokens(), own_url)
+
+
+def find_x509(of_conveyor: Optional[str]) -> Optional[X509Files]:
+    """Returns the certificate of this host; None if it has none. Raises ConfigError."""
+    if proxy := os.environ.get("X509_USER_PROXY"):
+        return _usable(X509Files(proxy, proxy), "X509_USER_PROXY")
+    if certificate := os.environ.get("X509_USER_CERT"):
+        return _usable(X509Files(certificate, os.environ.get("X509_USER_KEY") or certificate), "X509_USER_CERT")
+    if of_conveyor and os.access(of_conveyor, os.R_OK):  # it may be on the conveyor's host alone
+        return X509Files(of_conveyor, of_conveyor)
+    return user_proxy()
+
+
+def _usable(x509: X509Files, variable: str) -> X509Files:
+    try:
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(*x509, password="")
+    except OSError as error:
+        raise ConfigError(
+            f"{variable} names {x509.certificate}, which cannot be used ({error.strerror}); name a certificate whose"
+            " key has no password, or unset it"
+        ) from None
+    return x509
+
+
+def _rucios_token(rse: str) -> Optional[str]:
+    """Returns a token for reading, as the reaper gets one for deleting."""
+    from rucio.core import oidc
+    from rucio.core import rse as rses
+
+    rse_id = rses.get_rse_id(rse)
+    if rses.get_rse_attribute(rse_id, "oidc_support") is not True:
+        return None
+    token: Optional[str] = _given_token() or oidc.request_token(
+        rses.determine_audience_for_rse(rse_id), rses.determine_scope_for_rse(rse_id, ["storage.read"])
+    )
+    if not token:
+        _log.warning(f"{rse} has oidc_support, and Rucio gets no token for it; set BEARER_TOKEN_FILE if it needs one")
+    return token
+
+
+def _given_token() -> Optional[str]:
+    token, path = os.environ.get("BEARER_TOKEN", ""), os.environ.get("BEARER_TOKEN_FILE")
+    try:
+        token = (token or (Path(path).read_text(encoding="ascii", errors="replace") if path else "")).strip()
+    except OSError as error:
+        raise ConfigError(f"BEARER_TOKEN_FILE names {path}, which cannot be read ({error.strerror})") from None
+    if not all("!" <= one <= "~" for one in token):
+        raise ConfigError("BEARER_TOKEN or BEARER_TOKEN_FILE should hold one token, and nothing else")
+    return token or None
+
+
+class RseTokens:
+    """Keeps the token of each own RSE for a short time. Threads can share it."""
+
+    def __init__(
+        self, ask: Callable[[str], Optional[str]] = _rucios_token, now_s: Callable[[], float] = time.monotonic
+    ) -> None:
+        self._ask, self._now_s, self._lock = ask, now_s, threading.Lock()
+        self._kept: dict[str, tuple[float, Optional[str]]] = {}
+
+    def __call__(self, rse: str) -> Optional[str]:
+        with self._lock:
+            if rse not in self._kept or self._now_s() >= self._kept[rse][0]:
+                self._kept[rse] = (self._now_s() + TOKEN_S, self._ask(rse))
+            return self._kept[rse][1]
