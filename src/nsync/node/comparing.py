@@ -1,5 +1,5 @@
-"""Lets the node compare public collections beside its other work, and tells peers the result
-(R7.9)."""
+"""Lets the node compare public collections and count their copies beside its other work, and tells
+peers the result of the comparisons (R7.9, R7.13)."""
 
 from __future__ import annotations
 
@@ -20,8 +20,10 @@ from nsync.errors import CharterChanged
 from nsync.rucio_bridge import failures, parked
 from nsync.rucio_bridge.bridge import Bridge, WorkReport
 from nsync.rucio_bridge.capture import audit
+from nsync.rucio_bridge.copies import counter
 from nsync.rucio_bridge.host import listing_cache
 from nsync.rucio_bridge.tables.scope_names import swapped
+from nsync.rucio_bridge.worker import IDLE
 from nsync.store import comparisons
 from nsync.store.logs import progress
 from nsync.store.sql.transactions import reading
@@ -64,11 +66,11 @@ class Comparing:
         while True:
             began, compared = time.monotonic(), False
             try:
-                compared = await self.step()
+                compared = await self.step() | await self.count()
             except CharterChanged:
                 raise
             except Exception:  # the collections stay due, so nothing is called complete
-                LOG.exception("public collections were not compared; this is tried again in %g s", LOOK_S)
+                LOG.exception("public collections were not compared or counted; this is tried again in %g s", LOOK_S)
                 self._gossip.word = None
                 await asyncio.sleep(LOOK_S)
             if not compared:
@@ -89,6 +91,17 @@ class Comparing:
         if was_changed and word.pending:
             self._changed.set()
         return done
+
+    async def count(self) -> bool:
+        """Counts the copies of some datasets. Tells whether there were any."""
+        database = self._bridge.database
+        found = await asyncio.get_running_loop().run_in_executor(self._reader, counter.read_due, database)
+
+        def record(counts: counter.Counts) -> WorkReport:
+            counter.record(database, counts, wall_ms())
+            return IDLE
+
+        return found is not None and (await self._run_job(partial(record, found))).idle
 
     def _refresh_listings(self, dids: Sequence[Did]) -> None:
         try:

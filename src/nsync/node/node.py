@@ -182,10 +182,12 @@ class Node:
         return held_up
 
     async def _compare_all(self) -> None:
-        """Compares what is due now. What changes meanwhile is left for the next run."""
+        """Compares and counts what is due now. What changes meanwhile is left for the next run."""
         for _ in range(await self._write(self._count_due)):
             if not await self._comparing.step():
                 break
+        while await self._comparing.count():
+            pass
 
     def _count_due(self) -> int:
         with self.bridge.engine.connect() as connection:

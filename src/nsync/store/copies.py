@@ -17,6 +17,7 @@ from nsync.core.namespace import checks, fields
 from nsync.core.namespace.checks import BadFile, SignedCheck
 from nsync.core.namespace.keys import Did
 from nsync.store import schema
+from nsync.store.sql import named_values
 from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.long_keys import name_column
 from nsync.store.sql.queries import chunks
@@ -26,6 +27,7 @@ DISK, TAPE, MIXED = "disk", "tape", "mixed"
 PAGE_ROWS = 1000
 """Says how many datasets are in memory at once."""
 
+_BASIS = "basis of the counts"
 _ROW, _IN = schema.dataset.c, schema.dataset_in.c
 _HAS_FILES = _ROW.type != fields.CONTAINER
 
@@ -185,6 +187,12 @@ def in_containers(connection: Connection, dids: Collection[Did]) -> set[Did]:
     return {by_digest[digest] for query in queries for digest in connection.execute(query).scalars()}
 
 
+def basis(connection: Connection) -> bytes:
+    """Returns the digest of the RSEs, grants and members by which the node counts; empty if it has
+    to begin again."""
+    return named_values.read(connection, _BASIS) or b""
+
+
 def has_any(connection: Connection) -> bool:
     """Tells whether there are any public data."""
     return connection.execute(select(_ROW.due).limit(1)).first() is not None
@@ -215,9 +223,11 @@ def mark_checked(connection: Connection, keys: Iterable[Any]) -> None:
     _mark_digests(connection, set(filter(None, map(checks.digest_in, keys))))
 
 
-def mark_all_due(connection: Connection) -> None:
-    """Notes a change that can concern any dataset."""
+def begin_again(connection: Connection, basis: bytes = b"") -> None:
+    """Notes a change that can concern any dataset. Without a `basis`, the node also looks for
+    public data that have no row."""
     _mark(connection)
+    named_values.write(connection, _BASIS, basis)
 
 
 def save(connection: Connection, counts: Mapping[DueRow, PublicDataset], now_ms: int) -> None:

@@ -34,6 +34,7 @@ from sqlalchemy.orm import Session
 
 from nsync.core.namespace import fields
 from nsync.core.namespace.ops import Grant
+from nsync.rucio_bridge.tables.in_namespace import is_shared
 from nsync.rucio_bridge.tables.rse_names import ORIGIN
 from nsync.rucio_bridge.tables.scope_names import stored_swaps
 from nsync.store import schema
@@ -41,7 +42,6 @@ from nsync.store.sql.queries import CHUNK
 from nsync.store.transaction import Transaction
 from nsync.web.guests import Guest
 from nsync.web.paths.names import did_in
-from nsync.web.query.shared_rows import is_shared
 
 _DIDS, _SHARED = models.DataIdentifier, schema.shared.c
 

@@ -26,6 +26,7 @@ from nsync.node.config import PublicSettings
 from nsync.node.summary import InstanceSummary
 from nsync.peer_record import PeerRecord
 from nsync.rucio_bridge.bridge import Bridge
+from nsync.rucio_bridge.copies import counter
 from nsync.signing import verify
 from nsync.store import comparisons, documents, withheld
 from nsync.store.comparisons import Verdict
@@ -110,11 +111,12 @@ def authors(count: int) -> list[dict[str, str]]:
 
 
 def compare(at: Instance) -> bool:
-    """Compares all that is due. Tells whether there was anything."""
+    """Compares and counts all that is due. Tells whether there was anything to compare."""
     found = False
     while results := at.bridge.read_due():
         at.now_ms += 1
         found |= not at.bridge.record_compared(results, at.now_ms).idle
+    counter.count_all(at.bridge.database, at.now_ms)
     return found
 
 

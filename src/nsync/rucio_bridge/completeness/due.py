@@ -1,9 +1,9 @@
-"""Finds the public collections that a change concerns, and marks them as due for a comparison."""
+"""Finds the public data that a change concerns, and marks them to be compared and counted."""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from functools import cached_property
 from typing import Optional
 
@@ -15,9 +15,10 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Constituent, Did, Fact, Replica, Rse, Scope
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.host import release
-from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
+from nsync.rucio_bridge.tables.lookup import Names, external, look_up, names_of
+from nsync.rucio_bridge.tables.rows import Rows
 from nsync.rucio_bridge.tables.rse_names import ORIGIN
-from nsync.store import comparisons, schema
+from nsync.store import comparisons, copies, schema
 from nsync.store.catalogue.changes import ChangedEntries
 from nsync.store.sql import named_values
 from nsync.store.sql.queries import chunks
@@ -30,23 +31,32 @@ _READABLE = "readable RSEs"
 class DueCollections:
     """Collects public collections within one transaction. It writes nothing before `mark`."""
 
-    def __init__(self, tx: RucioTransaction) -> None:
-        self._tx = tx
+    def __init__(self, tx: RucioTransaction, datasets_too: bool = True) -> None:
+        self._tx, self._datasets_too = tx, datasets_too
         self.found: set[Did] = set()
         """Holds the public collections that hold something that was added, at any depth."""
-        self._public: set[Did] = set()
+        self.datasets: set[Did] = set()
+        """Holds the same of what `store.copies` counts."""
+        self._public: dict[Did, str] = {}
 
     def add(self, facts: Iterable[Fact], entries: Optional[Mapping[Fact, Optional[Entry]]] = None) -> None:
         """Adds the collections that `facts` concern. Those among `entries` that are PUBLIC may be
         new."""
-        self._public.update(Did(*did[1:]) for did, entry in (entries or {}).items() if is_compared(entry))
+        self._public.update(
+            (Did(*did[1:]), entry.identity.type)
+            for did, entry in (entries or {}).items()
+            if isinstance(entry, DidEntry) and entry.opendata == fields.PUBLIC
+        )
         # An attachment begins with its parent, and a replica with its file.
         facts = [fact for fact in facts if not isinstance(fact, (Scope, Rse))]
         if facts and self._has_any:
             dids = {Did(fact[1], fact[2]) for fact in facts} | self._read_through(facts)
             names = [did[1:] for did in dids.union(self._tx.rows.held_by(dids))]
-            rows = look_up(self._tx.session, "c.scope, c.name", "nsync_comparison c", _AT, names)
-            self.found.update(Did(*row) for row in rows)
+            self.found.update(self._among(schema.comparison.name, names))
+            self.datasets.update(self._among(schema.dataset.name, names) if self._datasets_too else ())
+
+    def _among(self, table: str, names: Collection[Names]) -> Iterator[Did]:
+        return (Did(*row) for row in look_up(self._tx.session, "c.scope, c.name", f"{table} c", _AT, names))
 
     def _read_through(self, facts: Collection[Fact]) -> set[Did]:
         """Returns the files in archives that can be read because of `facts`."""
@@ -69,12 +79,15 @@ class DueCollections:
 
     def mark(self) -> None:
         """Marks all that was found."""
-        comparisons.mark_due(self._tx.connection, self.found)
-        comparisons.add(self._tx.connection, self._public)
+        connection = self._tx.connection
+        comparisons.mark_due(connection, self.found)
+        comparisons.add(connection, [did for did, kind in self._public.items() if kind != fields.FILE])
+        copies.mark_due(connection, self.datasets)
+        copies.add(connection, self._tx.charter, self._public)
 
     @cached_property
     def _has_any(self) -> bool:
-        return comparisons.has_any(self._tx.connection)
+        return comparisons.has_any(self._tx.connection) or copies.has_any(self._tx.connection)
 
 
 def is_compared(entry: Optional[Entry]) -> bool:
@@ -92,6 +105,7 @@ def keeper_of(charter: Charter, did: Did, entry: DidEntry) -> Optional[str]:
 def mark_all(tx: RucioTransaction) -> None:
     """Marks all collections that are PUBLIC in this Rucio or in the catalogue."""
     comparisons.mark_all_due(tx.connection)
+    copies.begin_again(tx.connection)
     comparisons.add(tx.connection, [Did(external(scope), name) for scope, name in tx.session.execute(_PUBLIC)])
     named = select(schema.did.c.scope, schema.did.c.name).where(text("type IN ('C', 'D')"))
     for some in chunks([Did(*row) for row in tx.session.execute(named)]):
@@ -99,17 +113,16 @@ def mark_all(tx: RucioTransaction) -> None:
         comparisons.add(tx.connection, [did for did in some if is_compared(entries.get(did))])
 
 
-def readable_rses(tx: RucioTransaction) -> dict[str, bool]:
+def readable_rses(rows: Rows) -> dict[str, bool]:
     """Returns the ids of the RSEs that can be read here, each with whether others can read it
     too."""
-    shared = tx.rows.shared_rse_ids()
-    rows = tx.session.execute(_READABLE_RSES)
-    return {id_: bool(is_foreign or (has_wan and id_ in shared)) for id_, is_foreign, has_wan in rows}
+    shared, found = rows.shared_rse_ids(), rows.session.execute(_READABLE_RSES)
+    return {id_: bool(is_foreign or (has_wan and id_ in shared)) for id_, is_foreign, has_wan in found}
 
 
 def note_rses(tx: RucioTransaction) -> None:
     """Marks what a change of RSEs can concern. An RSE more can only make collections complete."""
-    readable = readable_rses(tx)
+    readable = readable_rses(tx.rows)
     rses = tx.rows.rses(readable)
     now = {rses[rse_id].name: is_shared for rse_id, is_shared in readable.items()}
     before = json.loads(named_values.read(tx.connection, _READABLE) or b"{}")

@@ -54,7 +54,7 @@ class Inspector:
 
     def __init__(self, tx: RucioTransaction) -> None:
         self.tx = tx
-        self.rses = readable_rses(tx)
+        self.rses = readable_rses(tx.rows)
 
     @cached_property
     def suspects(self) -> Optional[set[Any]]:

@@ -49,14 +49,14 @@ class CurrentVerdicts:
         rows = self._tx.session.execute(select(box.kind, box.a, box.b, box.c, box.d).limit(OUTBOX_MAX)).all()
         if len(rows) == OUTBOX_MAX or any(row.kind in (RSE, RANGE) for row in rows):
             return None
-        due = DueCollections(self._tx)
+        due = DueCollections(self._tx, datasets_too=False)
         due.add(facts_in(self._tx, rows))
         return due.found
 
     def _of_files(self, entries: Mapping[Did, DidEntry]) -> dict[Did, Verdict]:
         if not entries:
             return {}
-        found, rows = {}, members.files(self._tx, entries, readable_rses(self._tx))
+        found, rows = {}, members.files(self._tx, entries, readable_rses(self._tx.rows))
         troubles = Troubles(self._tx, entries)
         for did, entry in entries.items():
             causes, one = Causes(did, entry.origin), rows.get(did)

@@ -60,7 +60,7 @@ class Capture:
         self._leaving = Leaving(tx, self.sharing)
         self._withheld = WithheldList(tx.connection)
         self._due = DueCollections(tx)
-        self._restated = DueCollections(tx)
+        self._restated = DueCollections(tx, datasets_too=False)
         """Holds the public collections whose inventory is outdated by this changeset."""
 
     def drain(self) -> Optional[Drained]:

@@ -27,7 +27,7 @@ from nsync.rucio_bridge.materialise.checks import EntryChecks
 from nsync.rucio_bridge.materialise.parking import FACTS, Parking
 from nsync.rucio_bridge.materialise.prerequisites import Prerequisites
 from nsync.rucio_bridge.parked import Batch
-from nsync.store import comparisons, withdrawn, withheld
+from nsync.store import comparisons, copies, withdrawn, withheld
 from nsync.store.sql.transactions import StaleSnapshot, is_key_violation
 
 
@@ -85,6 +85,7 @@ class Materialise:
         self.parking.park_unread(why, self.is_captured)
         self.parking.report()
         comparisons.mark_all_due(self.tx.connection)
+        copies.begin_again(self.tx.connection)
         self.catalogue.changes.clear()
 
     def _follow_up(self, holders: Collection[Fact], drafts: Collection[Fact]) -> None:

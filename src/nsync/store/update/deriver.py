@@ -15,6 +15,7 @@ from nsync.core.catalogue.readings import SlotReader
 from nsync.core.catalogue.state import Derived, Link, LinkEnd
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace.keys import Did, Fact, Key, anchor_of, key_of
+from nsync.store import copies
 from nsync.store.catalogue import rules_version
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.catalogue.changes import SheetFiles
@@ -79,6 +80,7 @@ class Deriver:
     def _derive_changed(self) -> Iterator[list[ChangedFact]]:
         keys, self.changed_keys = set(map(key_of, self.changed_keys)), set()
         rules_version.note_large_values(self.catalogue.connection, keys)
+        copies.mark_checked(self.catalogue.connection, keys)
         for batch in list(key_batches(list(keys))):
             derived = derive(self, SlotReader(self.catalogue.rulings), batch)
             yield self._write(derived)

@@ -14,9 +14,9 @@ from sqlalchemy import Row
 
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
+from nsync.rucio_bridge.tables.in_namespace import as_in_nsync, as_in_rucio
 from nsync.web.public import storage
 from nsync.web.public.view import PublicView
-from nsync.web.query.shared_rows import as_in_nsync, as_in_rucio
 
 PAGE_MAX = 1000
 """Says how many DIDs a page has at most, as Rucio's own requests do."""

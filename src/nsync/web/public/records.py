@@ -16,6 +16,7 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.records import doi, words
 from nsync.records.description import describe
+from nsync.rucio_bridge.tables.in_namespace import as_in_rucio
 from nsync.rucio_bridge.tables.metadata import DIDS
 from nsync.store import schema
 from nsync.store.records import ranking, rows
@@ -24,7 +25,6 @@ from nsync.web.public.files import PAGE_MAX
 from nsync.web.public.holdings import holdings
 from nsync.web.public.view import Audience, PublicView
 from nsync.web.query import filters
-from nsync.web.query.shared_rows import as_in_rucio
 
 PARAMETERS = ("text", "filters", "doi", "record_id", "scope", "name", "type", "limit", "after")
 """Names the parameters of a search."""

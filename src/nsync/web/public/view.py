@@ -23,11 +23,11 @@ from sqlalchemy.orm import Session
 from nsync.core.charter.charter import Charter
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
+from nsync.rucio_bridge.tables.in_namespace import as_in_nsync, is_shared_sql
 from nsync.rucio_bridge.tables.lookup import external, internal
 from nsync.rucio_bridge.tables.scope_names import swapped
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.transaction import Transaction
-from nsync.web.query.shared_rows import as_in_nsync, is_shared_sql
 
 
 class Audience(Enum):

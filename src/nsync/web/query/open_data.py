@@ -21,6 +21,7 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.records import doi
 from nsync.rucio_bridge.tables import private_values, scope_names
+from nsync.rucio_bridge.tables.in_namespace import is_shared_sql
 from nsync.rucio_bridge.tables.metadata import COLUMNS, DID_META, holds_json
 from nsync.rucio_bridge.tables.opendata import DOIS, OPEN
 from nsync.store import schema
@@ -28,7 +29,6 @@ from nsync.store.records import rows
 from nsync.store.sql.queries import chunks
 from nsync.store.transaction import Transaction
 from nsync.web.query.replies import Line, did_in
-from nsync.web.query.shared_rows import is_shared_sql
 from nsync.web.rights import DidName
 
 _RECORD, _PARKED = schema.record.c, schema.parked.c

@@ -24,13 +24,13 @@ from rucio.gateway.replica import list_replicas
 from sqlalchemy import Select, String, case, func, select, type_coerce
 from sqlalchemy.orm import Session
 
+from nsync.rucio_bridge.tables.in_namespace import is_shared
 from nsync.rucio_bridge.tables.opendata import OPEN
 from nsync.rucio_bridge.tables.scope_names import stored_swaps
 from nsync.web.answers import LINES
 from nsync.web.guests import Guest, reading
 from nsync.web.paths.names import did_in
 from nsync.web.query.open_data import OpenData
-from nsync.web.query.shared_rows import is_shared
 from nsync.web.rights import Call, DidName, NotSeen, Rights
 
 

@@ -30,7 +30,7 @@ def is_shared_sql(session: Session, scope: str, name: str) -> str:
     return f"""(
         SELECT 1 FROM nsync_did e WHERE e.scope = {scope} AND e.name = {name} AND e.type IS NOT NULL
         AND (SELECT 1 FROM nsync_parked w WHERE w.scope = e.scope AND w.name = e.name LIMIT 1) IS NULL LIMIT 1
-    ) IS NOT NULL"""  # noqa: S608 - names of columns
+    ) IS NOT NULL"""
 
 
 def as_in_nsync(session: Session, scope: str, name: str) -> tuple[str, str]:

@@ -1,0 +1,1 @@
+"""Counts which organisations hold each public dataset (R7.13)."""
