@@ -30,6 +30,16 @@ def size(count: int) -> str:
     return f"{value:.0f} {units[0]}" if units[0] == "B" else f"{value:.1f} {units[0]}"
 
 
+def counted(count: int, noun: str) -> str:
+    """Returns a number with its noun, as "1 file" or "2 files"."""
+    return f"{count} {noun}{'' if count == 1 else 's'}"
+
+
+def copies_of(count: int) -> str:
+    """Returns a number of whole copies."""
+    return {0: "no copy", 1: "1 copy"}.get(count, f"{count} copies")
+
+
 def meant(typed: str, known: Iterable[str], likeness: float = ALIKE) -> Optional[str]:
     """Returns the known name that is most like `typed`, whatever the case; None if none is."""
     folded = {one.casefold(): one for one in known}

@@ -40,6 +40,8 @@ BULK = 8192
 """Limits the rows that an audit reads in one transaction by default. More rows make it no
 faster, and keep Rucio's writers waiting."""
 DISTANCE_MAX = 1_000_000
+COPIES_MAX = 1000
+"""Limits `copies_min`. No federation has as many organisations."""
 ATTRIBUTE_CHARS_MAX = 255
 _STORAGE_URL = re.compile(
     r"(?:file://|[a-z][a-z0-9+.-]*://(?:[\w.-]+|\[[0-9a-f:]+\])(?::(?P<port>[0-9]{1,5}))?)/[^\s?#]*"
@@ -85,6 +87,8 @@ class Settings:
     egress: EgressProxy = DIRECT
     mirrors: Optional[tuple[str, ...]] = None
     """Names who may mirror the public data of this organisation; None if the option is not set."""
+    copies_min: int = 0
+    """Says how many organisations should hold each own public dataset; 0 for any number."""
 
     @property
     def documents_copy(self) -> Path:
@@ -109,6 +113,8 @@ class PublicSettings(NamedTuple):
     rse_expression: str
     polling: Optional[PollingSettings]
     gossip_interval_s: float
+    mirrors: Optional[tuple[str, ...]] = None
+    copies_min: int = 0
 
     @classmethod
     def of(cls, settings: Settings) -> PublicSettings:
@@ -167,6 +173,7 @@ def _options(charter: Charter, me: Instance) -> dict[str, Any]:
     host, port = options.address("listen", options.text("listen"))
     polling = PollingSettings(options.seconds("poll_interval", "10"), options.seconds("poll_overlap", "120"))
     metrics = options.text("metrics", "")
+    distance = options.whole_number("distance", DISTANCE, range(1, DISTANCE_MAX + 1))
     server_limits.read()  # Rucio's server reads them, where a mistake would show only in its log
     is_public()
     return {
@@ -184,9 +191,10 @@ def _options(charter: Charter, me: Instance) -> dict[str, Any]:
         "is_new": options.flag("is_new"),
         "private_metadata": _private_metadata(),
         "bulk": options.rows("bulk", str(BULK)),
-        "storage": StorageSettings(_fts(), _distance(), _allowed_storage()),
+        "storage": StorageSettings(_fts(), distance, _allowed_storage()),
         "egress": egress_proxy(),
         "mirrors": mirrors_option.read(charter, me),
+        "copies_min": options.whole_number("copies_min", 0, range(COPIES_MAX + 1)),
     }
 
 
@@ -216,13 +224,6 @@ def _allowed_storage() -> tuple[str, ...]:
                 " root://eos.example.org/eos/opendata/ or file:///mnt/open/"
             )
     return urls
-
-
-def _distance() -> int:
-    value = options.text("distance", str(DISTANCE))
-    if not (value.isdecimal() and len(value) <= len(str(DISTANCE_MAX)) and 1 <= int(value) <= DISTANCE_MAX):
-        raise ConfigError(f"[nsync] distance = {value}: it should be a whole number from 1 to {DISTANCE_MAX}")
-    return int(value)
 
 
 def _scope_map(charter: Charter, me: Instance) -> Mapping[str, str]:

@@ -60,6 +60,14 @@ def rows(name: str, default: str) -> int:
     return int(value)
 
 
+def whole_number(name: str, default: int, allowed: range) -> int:
+    """Reads a whole number."""
+    value = text(name, str(default))
+    if not (value.isdecimal() and len(value) <= len(str(allowed[-1])) and int(value) in allowed):
+        raise ConfigError(f"[nsync] {name} = {value}: it should be a whole number from {allowed[0]} to {allowed[-1]}")
+    return int(value)
+
+
 def flag(name: str) -> bool:
     """Reads true or false, which is the default."""
     value = text(name, "false")
