@@ -11,10 +11,12 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import Any, NamedTuple, Optional
 
+from rucio.db.sqla.constants import ReplicaState
 from sqlalchemy.orm import Session
 
 from nsync.core.charter.charter import Instance
 from nsync.core.namespace import fields, storage
+from nsync.core.namespace.checks import SignedCheck
 from nsync.core.namespace.keys import Did, Rse
 from nsync.rucio_bridge.completeness.due import readable_rses
 from nsync.rucio_bridge.copies import holders
@@ -30,6 +32,7 @@ from nsync.store.sql.queries import using_indexes
 
 REPLICA = "replica"
 _PARENT, _CHILD, _ITSELF = ("c.scope", "c.name"), ("c.child_scope", "c.child_name"), ("d.scope", "d.name")
+_AVAILABLE, _BAD = ReplicaState.AVAILABLE.value, ReplicaState.BAD.value + ReplicaState.TEMPORARY_UNAVAILABLE.value
 _STATE = "(SELECT CAST(o.state AS TEXT) FROM dids_opendata o WHERE o.scope = {0} AND o.name = {1})"
 
 
@@ -109,7 +112,7 @@ class Counting:
             for is_file in (False, True):
                 wanted = [names_of(did) for did, kind in types.items() if (kind == fields.FILE) == is_file]
                 self._add(spreads, self._files(wanted, is_file))
-        checks = self._checks(spreads)
+        checks = self._checks(spreads, [did for did, kind in types.items() if kind == fields.FILE])
         return {did: self._counted(did, types[did], spreads[did], checks[did]) for did in types}
 
     # ---- the files
@@ -146,13 +149,26 @@ class Counting:
 
     # ---- what was found of them
 
-    def _checks(self, spreads: Mapping[Did, Spreads]) -> dict[Did, Checks]:
-        """Returns the results of the RSEs that have a replica, right or bad."""
-        pairs = {(one.rse, did) for did, its in spreads.items() for key in its for one in self._at(key.replicas, "ABT")}
-        found: dict[Did, dict[Rse, Any]] = {did: {} for did in spreads}
-        for (rse, did), result in signed_in(self._catalogue, pairs).items():
+    def _checks(self, spreads: Mapping[Did, Spreads], files: Collection[Did]) -> dict[Did, dict[Rse, SignedCheck]]:
+        """Returns the results of the RSEs that have a replica, right or bad. For a single file,
+        this is the newest of its own result and those of its datasets."""
+        checked_as = {did: [did] for did in spreads}
+        columns, wanted = ", ".join((*_PARENT, *_CHILD)), list(map(names_of, files))
+        for scope, name, *file in look_up(self._session, columns, "contents c", _CHILD, wanted):
+            checked_as[Did(external(file[0]), file[1])].append(Did(external(scope), name))
+        asked = {
+            (did, one.rse, holder)
+            for did, its in spreads.items()
+            for key in its
+            for one in self._at(key.replicas, _AVAILABLE + _BAD)
+            for holder in checked_as[did]
+        }
+        results = signed_in(self._catalogue, {(rse, holder) for _, rse, holder in asked})
+        signed = ((results[rse, holder], did, rse) for did, rse, holder in asked if (rse, holder) in results)
+        found: dict[Did, dict[Rse, SignedCheck]] = {did: {} for did in spreads}
+        for result, did, rse in sorted(signed, key=lambda one: (one[0].checked_ms, one[0])):
             found[did][rse] = result
-        return dict(found)
+        return found
 
     def _counted(self, did: Did, kind: str, spreads: Spreads, checks: Checks) -> PublicDataset:
         self._set_bad_apart(did, kind, spreads, holders.bad_at(checks))
@@ -185,11 +201,11 @@ class Counting:
                 spreads[one][1] += sign * is_shown * (size or 0)
 
     def _group(self, key: _Spread, sums: Sequence[int], distrusted: Collection[Rse]) -> FileGroup:
-        available = self._at(key.replicas, "A") | self._at(key.archives, "A")
+        available = self._at(key.replicas, _AVAILABLE) | self._at(key.archives, _AVAILABLE)
         right = {one for one in available if one.rse not in key.bad_at and one.rse not in distrusted}
         ungranted = {one for one in right if not self._may_state(one.rse.instance, external(key.scope), key.prefix)}
         counted = right - {one for one in ungranted if one.rse.instance != self._me.name}
-        known = available | self._at(key.replicas, "BT")
+        known = available | self._at(key.replicas, _BAD)
         return FileGroup(sums[0], sums[1], frozenset(counted), frozenset(ungranted), frozenset(known))
 
     def _at(self, listed: Optional[str], states: str) -> set[CountedRse]:
