@@ -97,7 +97,7 @@ class Comparing:
         database = self._bridge.database
         found = await asyncio.get_running_loop().run_in_executor(self._reader, counter.read_due, database)
 
-        def record(counts: counter.Counts) -> WorkReport:
+        def record(counts: counter.Recount) -> WorkReport:
             counter.record(database, counts, wall_ms())
             return IDLE
 

@@ -38,7 +38,7 @@ _PUBLIC = text(
 )
 
 
-class Counts(NamedTuple):
+class Recount(NamedTuple):
     """Holds what one snapshot has shown."""
 
     datasets: dict[DueRow, PublicDataset]
@@ -50,9 +50,9 @@ class Counts(NamedTuple):
     """Holds the digest of the RSEs, grants and members, if it has changed."""
 
 
-def read_due(database: RucioDatabase) -> Optional[Counts]:
+def read_due(database: RucioDatabase) -> Optional[Recount]:
     """Counts the datasets that have waited longest; None if none is due. It writes nothing."""
-    found, began = Counts({}, {}, []), time.monotonic()
+    found, began = Recount({}, {}, []), time.monotonic()
     with database.reading() as tx:
         before = copies.basis(tx.connection)
         if (before and not copies.has_any(tx.connection)) or not database.is_known(tx):
@@ -68,7 +68,7 @@ def read_due(database: RucioDatabase) -> Optional[Counts]:
 
 
 @retried
-def record(database: RucioDatabase, found: Counts, now_ms: int) -> None:
+def record(database: RucioDatabase, found: Recount, now_ms: int) -> None:
     """Stores what `read_due` has found."""
     with database.writing_rucio() as tx:
         if found.basis is not None:
@@ -91,7 +91,7 @@ def count_all(database: RucioDatabase, now_ms: int) -> None:
         record(database, found, now_ms)
 
 
-def _read(tx: RucioTransaction, counting: Counting, rows: list[DueRow], found: Counts) -> None:
+def _read(tx: RucioTransaction, counting: Counting, rows: list[DueRow], found: Recount) -> None:
     dids = [row.did for row in rows]
     states, linked = counting.states(dids), copies.in_containers(tx.connection, dids)
     types = {did: kind for did, (kind, is_public) in states.items() if is_public or did in linked}

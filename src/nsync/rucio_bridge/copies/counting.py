@@ -77,7 +77,7 @@ class Counting:
 
     @cached_property
     def grants(self) -> list[tuple[str, str, str]]:
-        """Returns the instance, scope and prefix of each grant of `replica` that is in force."""
+        """Returns the instance, scope and prefix of each grant of `replica` that is not revoked."""
         given = (one for home in self._charter.organisations for one in self._catalogue.branches.grants_of(home))
         return sorted(one.grant[:3] for one in given if REPLICA in one.grant.verbs and not one.revocations)
 
