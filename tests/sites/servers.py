@@ -100,6 +100,11 @@ def apache(
 
 def nginx(home: Path, port: int, tls: Certificates, path: str, node_port: int) -> AbstractContextManager[None]:
     """Ends TLS for a node, which it serves below `path`. All else is as nginx has it by default."""
+    return nginx_with(home, port, tls, f"location {path}/ {{ proxy_pass http://{LOOPBACK}:{node_port}/; }}")
+
+
+def nginx_with(home: Path, port: int, tls: Certificates, directives: str) -> AbstractContextManager[None]:
+    """Serves HTTPS as `directives` say."""
     program, log = _program("nginx"), home / "log/nginx.log"
     kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
     (home / "etc/nginx.conf").write_text(
@@ -109,7 +114,7 @@ def nginx(home: Path, port: int, tls: Certificates, path: str, node_port: int) -
           access_log off; {" ".join(f"{kind}_temp_path {home}/tmp/{kind};" for kind in kinds)}
           server {{
             listen {LOOPBACK}:{port} ssl; ssl_certificate {tls.host}; ssl_certificate_key {tls.key};
-            location {path}/ {{ proxy_pass http://{LOOPBACK}:{node_port}/; }}
+            {directives}
           }}
         }}
         """

@@ -16,7 +16,7 @@ from typing import Optional
 import pytest
 
 from nsync.client import FilesMissing, download_files
-from nsync.client.storage import ReplicaFailed, StorageClient, StorageDown, xrootd
+from nsync.client.storage import FileAbsent, ReplicaFailed, StorageClient, StorageDown, xrootd
 from tests.support.plugins import left_out
 from tests.support.testbeds import open_directory
 from tests.support.web.made_up_members import MadeUpFederation, members  # noqa: F401 - a fixture
@@ -75,7 +75,7 @@ def test_ranges_are_right(url: str) -> None:
 def test_a_missing_file_is_told_from_a_dead_server(url: str) -> None:
     with pytest.raises(ReplicaFailed, match=r"(?i)no such file") as raised:
         read(f"{url}/none")
-    assert raised.type is ReplicaFailed
+    assert raised.type is FileAbsent
     with pytest.raises(StorageDown):
         read(f"root://127.0.0.1:{free_port()}//f.root")
 

@@ -1,4 +1,4 @@
-"""Serves the files of one instance by XRootD: `xrootd PORT DIRECTORY`.
+"""Serves the files of one instance by XRootD: `xrootd PORT DIRECTORY [DIRECTIVE]...`.
 
 XRootD refuses to run as root, so root gives the directory to `nobody`, who runs the server. The
 server has no authorisation, and it listens on all addresses of this machine: XRootD has no option
@@ -21,7 +21,7 @@ oss.localroot {directory}
 all.adminpath {directory}/.admin
 all.pidpath {directory}/.admin
 xrd.port {port}
-xrootd.chksum adler32
+xrootd.chksum adler32 md5
 """
 
 
@@ -35,11 +35,11 @@ def check() -> None:
         )
 
 
-def main(port: str, directory: str) -> None:
+def main(port: str, directory: str, *directives: str) -> None:
     """Writes the configuration, and becomes the server."""
     (Path(directory) / ".admin").mkdir(exist_ok=True)
     config = Path(directory).parent / "etc" / "xrootd.cfg"
-    config.write_text(_CONFIG.format(port=port, directory=directory), encoding="utf-8")
+    config.write_text("\n".join([_CONFIG.format(port=port, directory=directory), *directives, ""]), encoding="utf-8")
     command = ["xrootd", "-c", str(config)]
     if os.geteuid() == 0:
         nobody = pwd.getpwnam("nobody")
