@@ -1,0 +1,1 @@
+"""Writes data from elsewhere into this Rucio, each dataset in one transaction."""

@@ -1,0 +1,88 @@
+"""Defines what a source gives to the importer, and what it gets back. Scopes and RSEs have their
+names in this Rucio."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from types import MappingProxyType
+from typing import Any, NamedTuple, Optional
+
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import Did
+from nsync.core.namespace.storage import Attributes, StorageProtocol
+
+DRAFT = "DRAFT"
+CREATED, CHANGED, UNCHANGED, REMOVED, REFUSED = "created", "changed", "unchanged", "removed", "refused"
+
+_NOTHING: Mapping[str, Any] = MappingProxyType({})
+
+
+class ImportedRse(NamedTuple):
+    """Describes storage as a client from outside sees it."""
+
+    name: str
+    protocols: tuple[StorageProtocol, ...]
+    attributes: Attributes = ()
+    """Holds the attributes and columns that are shared (`rse_rows.shared_attributes`)."""
+
+
+class ImportedReplica(NamedTuple):
+    """Says where a file lies."""
+
+    rse: str
+    path: str
+    """Holds its path below the prefix of each protocol."""
+    state: str = fields.AVAILABLE
+
+
+class ImportedFile(NamedTuple):
+    """Describes a file. Checksums are in lower-case hex, with all digits."""
+
+    scope: str
+    name: str
+    bytes: int
+    adler32: Optional[str] = None
+    md5: Optional[str] = None
+    replicas: tuple[ImportedReplica, ...] = ()
+    metadata: Mapping[str, Any] = _NOTHING
+    """Holds columns and JSON keys, as Rucio's client gives them."""
+
+
+class OpenDataValues(NamedTuple):
+    """Holds what makes a DID open data."""
+
+    state: Optional[str]
+    """DRAFT, PUBLIC or SUSPENDED. None leaves the state as it is, and makes a new DID a draft."""
+    document: Optional[Mapping[str, Any]] = None
+    doi: Optional[str] = None
+    record_id: Optional[int] = None
+
+
+class ImportedDid(NamedTuple):
+    """Describes what is written whole or not at all: a dataset with its files, a container with the
+    names of its children, or a file that is open data by itself."""
+
+    did: Did
+    did_type: str
+    files: Iterable[ImportedFile] = ()
+    """Holds the files of a dataset, or the file itself. It can be read several times, and need not
+    fit into memory."""
+    children: Sequence[Did] = ()
+    """Holds the collections in a container. They were imported before."""
+    is_open: bool = False
+    metadata: Mapping[str, Any] = _NOTHING
+    opendata: Optional[OpenDataValues] = None
+
+
+class ImportOutcome(NamedTuple):
+    """Says what has happened to one DID."""
+
+    did: Did
+    result: str
+    """CREATED, CHANGED, UNCHANGED, REMOVED or REFUSED."""
+    files: int = 0
+    bytes: int = 0
+    changes: tuple[str, ...] = ()
+    """Says what has changed, such as "3 files added"."""
+    notes: tuple[tuple[str, str], ...] = ()
+    """Holds a code and a sentence for why it was refused, or for each thing that was left out."""
