@@ -88,7 +88,7 @@ class Made:
 
 def make(order: ReleaseOrder) -> Made:
     """Makes the release of `order`, and publishes it. Raises RucioException or NsyncError."""
-    with _client_of(order.site) as client:
+    with client_of(order.site) as client:
         from rucio.common.exception import InvalidObject
 
         try:
@@ -107,7 +107,7 @@ def takes_flat_names(order: ReleaseOrder) -> bool:
     own = replace(order, is_flat=False).release
     if own == order.release:
         return True
-    with _client_of(order.site) as client:
+    with client_of(order.site) as client:
         from rucio.common import exception
 
         with suppress(exception.InvalidObject):
@@ -163,7 +163,7 @@ def prepare(site: Site, profile: str) -> None:
     """Adds the scope for releases of `profile`, and the values of its metadata that Rucio must know
     first, unless `site` has them."""
     scope, metadata = profiles.scopes(site.name, profile)[0], PROFILES[profile].metadata
-    with _client_of(site) as client:
+    with client_of(site) as client:
         if scope not in client.list_scopes():
             client.add_scope(client.account, scope)
         if "datatype" not in client.list_keys():
@@ -173,7 +173,7 @@ def prepare(site: Site, profile: str) -> None:
 
 
 @contextmanager
-def _client_of(site: Site) -> Iterator[Client]:
+def client_of(site: Site) -> Iterator[Client]:
     """Yields a client of `site`. Rucio keeps one configuration for each process. So what it has
     remembered of another site is removed, and nobody else in this process uses Rucio meanwhile."""
     with _ONE_SITE:

@@ -17,7 +17,8 @@ import pytest
 
 from nsync.producer.content import dimuon_masses
 from nsync.producer.profiles import Release, release
-from nsync.testbed import control, demo, layout
+from nsync.testbed import control, layout
+from nsync.testbed.demo import story as demo
 from nsync.testbed.instance import client_environment
 from nsync.testbed.layout import Layout, RucioInstance
 from nsync.testbed.site import lent_rse

@@ -20,7 +20,7 @@ from nsync.cli.options import examples, json_option
 from nsync.cli.testbed.testbed import program
 from nsync.errors import NsyncError
 from nsync.testbed import control, layout, preflight
-from nsync.testbed import demo as demonstration
+from nsync.testbed.demo import story as demonstration
 from nsync.testbed.supervisor import Say
 
 

@@ -17,8 +17,9 @@ from rich.console import Console
 from rich.table import Table
 
 from nsync import exit_codes
+from nsync.cli.inputs import forms
 from nsync.cli.options import examples, json_option
-from nsync.testbed import control, layout, preflight, site, status, supervisor
+from nsync.testbed import control, disk, layout, preflight, site, status, supervisor
 from nsync.testbed.instance import READER_VARIABLE, client_variables, reader_variables, server_variables
 from nsync.testbed.process import last_lines
 from nsync.testbed.programs import xrootd
@@ -212,6 +213,20 @@ def env(name: str, account: str, server: bool, reader: bool, directory: Path) ->
 def logs(name: str, role: str, count: int, directory: Path) -> None:
     """Print the last lines of an instance's log."""
     click.echo(last_lines(layout.load(directory).instance(name).log(role), count))
+
+
+@testbed.command(epilog=examples("nsync testbed path atlas atlas.open:hello"))
+@click.argument("name")
+@click.argument("did", type=forms.DID)
+@click.option("--rse", help="Only the replicas at this RSE of the instance.")
+@_directory
+def path(name: str, did: str, rse: Optional[str], directory: Path) -> None:
+    """Print where an instance stores a file, or the files of a collection, on this disk.
+
+    Change or delete such a file to see what a loss does. Rucio is not told.
+    """
+    for found in disk.paths(layout.load(directory).instance(name), forms.did_named(did), rse):
+        click.echo(found)
 
 
 _role = click.argument("role", type=click.Choice(supervisor.SERVICES), default="server")

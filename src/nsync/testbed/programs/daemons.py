@@ -21,8 +21,10 @@ from pathlib import Path
 
 from rucio.core.distance import add_distance, get_distances
 from rucio.core.rse import add_rse_attribute, list_rse_attributes, list_rses
-from rucio.db.sqla.constants import DatabaseOperationType
+from rucio.db.sqla.constants import DatabaseOperationType, RequestState
+from rucio.db.sqla.models import Request
 from rucio.db.sqla.session import db_session
+from sqlalchemy import update
 
 from nsync.testbed import layout
 from nsync.testbed.federation import client_certificate
@@ -102,6 +104,16 @@ def allow_transfers(url: str) -> None:
                 add_distance(source, destination, 1, session=session)
 
 
+def end_submissions() -> None:
+    """Lets the finisher queue again the transfers that a killed submitter had begun to submit.
+
+    Rucio would wait two hours for that submitter. Here it was in this process, so it is gone.
+    """
+    with db_session(DatabaseOperationType.WRITE) as session:
+        begun = update(Request).where(Request.state == RequestState.SUBMITTING)
+        session.execute(begun.values(state=RequestState.SUBMISSION_FAILED))
+
+
 def main(directory: str, name: str) -> None:
     """Runs until SIGTERM or SIGINT. The rounds that have begun are finished."""
     testbed = layout.load(Path(directory))
@@ -115,6 +127,7 @@ def main(directory: str, name: str) -> None:
         signal.signal(number, lambda *_: stopping.set())
 
     allow_transfers(instance.fts_url)
+    end_submissions()
     families = [Family(family, stopping) for family in dict.fromkeys(map(_family, ROUNDS))]
     jobs = fts.Jobs(testbed.instances)
     with fts.server(instance.fts_port, jobs, lambda: all(family.is_well() for family in families)) as server:

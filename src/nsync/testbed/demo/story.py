@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from concurrent.futures import Executor, Future, ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass
@@ -20,38 +20,20 @@ from multiprocessing import get_context
 
 from sqlalchemy import Engine, create_engine, func, select, text
 
-from nsync.errors import NsyncError
 from nsync.producer.profiles import Release, profile_of
 from nsync.producer.release import Made, ReleaseOrder, make, prepare
 from nsync.store.schema import conflict
 from nsync.testbed import control, stock
+from nsync.testbed.demo.waiting import PUBLIC, DemoFailed, ReleaseWatch, agree, open_files, wait
 from nsync.testbed.instance import producer_site
 from nsync.testbed.layout import Layout, RucioInstance
 from nsync.testbed.site import lent_rse
-from nsync.testbed.snapshot import shared_rows
 from nsync.testbed.supervisor import Say
-
-VISIBLE_TIMEOUT_S = 90
-"""Says how long the demonstration waits for the instances to agree. Usually they need some
-seconds."""
-
-POLL_S = 0.1
-
-DIFFERENCES_SHOWN = 5
 
 EVENTS_A_FILE = 1000
 
 MASSES_GEV = range(66, 118, 4)
 BAR_CHARACTERS = 60
-
-_OPEN_FILES = text(
-    "SELECT count(DISTINCT c.child_name) FROM dids_opendata o"
-    " JOIN contents c ON c.scope = o.scope AND c.name = :dataset"
-    " JOIN replicas r ON r.scope = c.child_scope AND r.name = c.child_name AND r.state = 'A'"
-    " WHERE o.scope = :scope AND o.name = :record AND o.state = :state"
-)
-"""Counts the files of a release that have an available replica. The release is complete when all
-have one."""
 
 _COUNTS = text(
     "WITH open AS (SELECT scope FROM dids_opendata) SELECT"
@@ -75,15 +57,9 @@ with uproot.open(url) as file:
 """
 """Holds the reader's analysis. It reads one branch of the first file of a DOI."""
 
-PUBLIC, SUSPENDED = "P", "S"
-
 SCOPE = "atlas.common"
 SHARE = f"atlas={SCOPE}"
 """Holds the scope that the testbed must share, in the form of 'nsync testbed up --share'."""
-
-
-class DemoFailed(NsyncError):
-    """The instances did not do what they should. The text says what differs."""
 
 
 @dataclass(frozen=True)
@@ -141,7 +117,7 @@ class _Demonstration:
         for ready in [self._producer.submit(prepare, producer_site(i), profile_of(i.name)) for i in self._instances]:
             ready.result()
         first = self._publish(1, everybody)
-        self._agree(first)
+        agree(self._engines, first)
         self._say("the shared rows are equal at all instances")
         downloaded = self._download_foreign(first)
         self._say(f"{downloaded} foreign files downloaded with the stock client; every SHA-256 is right")
@@ -160,14 +136,14 @@ class _Demonstration:
             i.name: ReleaseOrder(producer_site(i), profile_of(i.name), 1, number, self._file_count, EVENTS_A_FILE)
             for i in self._instances
         }
-        watches = [_ReleaseWatch(i, orders[i.name].release, side, self._engines) for side in sides for i in side]
+        watches = [ReleaseWatch(i, orders[i.name].release, side, self._engines) for side in sides for i in side]
         futures = [self._producer.submit(make, order) for order in orders.values()]
-        deadline = time.monotonic() + VISIBLE_TIMEOUT_S
-        while not all([watch.complete() for watch in watches]):  # a list, so that each one records its own time
+
+        def missing() -> list[str]:
             _raise_failures(futures)
-            if time.monotonic() > deadline:
-                raise DemoFailed("; ".join(watch.missing() for watch in watches if not watch.complete()))
-            time.sleep(POLL_S)
+            return [watch.missing() for watch in watches if not watch.complete()]
+
+        wait(missing)
         for watch in watches:
             self._visible_s[watch.origin] = max(self._visible_s[watch.origin], watch.seconds)
             self._say(f"{watch.origin}: {watch.release.did} is complete {watch.reach} after {watch.seconds:.1f} s")
@@ -210,7 +186,7 @@ class _Demonstration:
         suspension."""
         started = time.monotonic()
         control.heal(self._layout)
-        self._agree(first[1:] + second, suspended=first[:1])
+        agree(self._engines, first[1:] + second, suspended=first[:1])
         return round(time.monotonic() - started, 3)
 
     def _work_together(self) -> None:
@@ -232,10 +208,8 @@ class _Demonstration:
         file.write_text(f"a result of alice at {home.name}\n")
         where = ("--rse", rse, "--instance", host.name, f"{SCOPE}:together")
         stock.nsync(home, "alice", "upload", *where, str(file))
-        deadline = time.monotonic() + VISIBLE_TIMEOUT_S
-        while not json.loads(stock.nsync(last, "root", "query", f"{SCOPE}:{file.name}", "--json"))["dids"]:
-            if time.monotonic() > deadline:
-                raise DemoFailed(f"{last.name} does not see {SCOPE}:{file.name} after {VISIBLE_TIMEOUT_S} s")
+        query = partial(stock.nsync, last, "root", "query", f"{SCOPE}:{file.name}", "--json")
+        wait(lambda: [] if json.loads(query())["dids"] else [f"{last.name} does not see {SCOPE}:{file.name}"])
         stock.nsync(last, "root", "download", f"{SCOPE}:together", "--dir", str(last.home / "downloaded"))
         if (last.home / "downloaded" / "together" / file.name).read_text() != file.read_text():
             raise DemoFailed(f"{last.name} has downloaded another {file.name} than alice has uploaded")
@@ -268,38 +242,6 @@ class _Demonstration:
         self._say(f'she reads the muons of {events} events with uproot.open("{url}")')
         return int(events)
 
-    def _agree(self, public: list[Release], suspended: Iterable[Release] = ()) -> None:
-        """Waits until all instances have these releases in these states, and their shared rows are
-        equal."""
-        expected = [(d, PUBLIC) for d in public] + [(d, SUSPENDED) for d in suspended]
-        deadline = time.monotonic() + VISIBLE_TIMEOUT_S
-        while differences := [*self._incomplete(expected), *self._differences()]:
-            if time.monotonic() > deadline:
-                raise DemoFailed(f"after {VISIBLE_TIMEOUT_S} s:\n" + "\n".join(differences))
-            time.sleep(POLL_S)
-
-    def _incomplete(self, expected: list[tuple[Release, str]]) -> Iterator[str]:
-        for instance in self._instances:
-            for release, state in expected:
-                found, wanted = self._files(instance, release, state), len(release.files)
-                if found != wanted:
-                    yield f"{instance.name} shows {found} of {wanted} files of {release.did} in state {state}"
-
-    def _differences(self) -> Iterator[str]:
-        """Describes how the shared rows of the other instances differ from those of the first
-        one."""
-        rows = {}
-        for instance in self._instances:
-            with self._engines[instance.name].connect() as connection:
-                rows[instance.name] = shared_rows(connection, instance.name)
-        (first, model), *others = rows.items()
-        for other, tables in others:
-            for table in sorted({*model, *tables}):
-                ours, theirs = model.get(table, frozenset()), tables.get(table, frozenset())
-                for name, only in ((first, ours - theirs), (other, theirs - ours)):
-                    for row in sorted(only, key=repr)[:DIFFERENCES_SHOWN]:
-                        yield f"{table}: of {first} and {other}, only {name} has {row}"
-
     def _download_foreign(self, releases: list[Release]) -> int:
         """Downloads at every instance the release of the next one. Returns the number of files."""
 
@@ -317,50 +259,13 @@ class _Demonstration:
             return sum(pool.map(check, range(len(self._instances))))
 
     def _files(self, instance: RucioInstance, release: Release, state: str) -> int:
-        return _open_files(self._engines[instance.name], release, state)
+        return open_files(self._engines[instance.name], release, state)
 
     def _count(self, instance: RucioInstance) -> InstanceResult:
         with self._engines[instance.name].connect() as connection:
             datasets, files, replicas = connection.execute(_COUNTS).one()
             conflicts = connection.execute(select(func.count()).select_from(conflict)).scalar_one()
         return InstanceResult(instance.name, datasets, files, replicas, conflicts, self._visible_s[instance.name])
-
-
-class _ReleaseWatch:
-    """Records when one release is complete at its own instance, and at each of its peers."""
-
-    def __init__(
-        self, origin: RucioInstance, release: Release, side: list[RucioInstance], engines: dict[str, Engine]
-    ) -> None:
-        self.origin, self.release = origin.name, release
-        self._engines = {i.name: engines[i.name] for i in side}
-        self._seen: dict[str, float] = {}
-
-    def complete(self) -> bool:
-        """Checks the databases, and tells whether the release is complete everywhere."""
-        for name, engine in self._engines.items():
-            if name not in self._seen and _open_files(engine, self.release, PUBLIC) == len(self.release.files):
-                self._seen[name] = time.monotonic()
-        return len(self._seen) == len(self._engines)
-
-    @property
-    def seconds(self) -> float:
-        """Returns the time from its own instance to the last peer, as exact as the polls."""
-        return round(max(0.0, max(self._seen.values()) - self._seen[self.origin]), 3)
-
-    @property
-    def reach(self) -> str:
-        peers = [name for name in self._engines if name != self.origin]
-        return f"at {' and '.join(peers)}" if peers else "at home alone"
-
-    def missing(self) -> str:
-        return f"{self.release.did} is not complete at {', '.join(sorted({*self._engines} - {*self._seen}))}"
-
-
-def _open_files(engine: Engine, release: Release, state: str) -> int:
-    names = {"scope": release.scope, "record": release.record, "dataset": release.dataset, "state": state}
-    with engine.connect() as connection:
-        return int(connection.execute(_OPEN_FILES, names).scalar_one())
 
 
 def _raise_failures(futures: Iterable[Future[Made]]) -> None:

@@ -1,0 +1,1 @@
+"""Runs the demonstration of `nsync demo`. `story` has its steps in their order."""
