@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator, Sequence
 from datetime import datetime
-from typing import Optional
+from typing import NamedTuple, Optional
 
 from nsync.admin import names
 from nsync.admin.dialogue import Dialogue
@@ -13,14 +13,26 @@ from nsync.core.charter.permissions import RecordedGrant, Ruling
 from nsync.core.charter.verbs import VERB_SETS
 from nsync.core.namespace.ops import Grant, encode_grant, encode_revoke
 from nsync.errors import ConfigError
-from nsync.node import config
+from nsync.node import config, mirrors_option
 from nsync.node.start import bridge_of
 from nsync.rucio_bridge.capture import granted_scopes
 from nsync.rucio_bridge.database import RucioDatabase
+from nsync.rucio_bridge.grants import mirror_grants
 from nsync.rucio_bridge.host.engine import get_engine
 from nsync.rucio_bridge.host.naming_rules import name_problem
 from nsync.store.transaction import Transaction
 from nsync.wording import choices, hint, slip_of
+
+
+class ListedGrant(NamedTuple):
+    """Describes a grant, and what `[nsync] mirrors` has to do with it."""
+
+    home: str
+    recorded: RecordedGrant
+    kept_by: Optional[str]
+    """Names the instance whose option has made it; None if it was made by hand."""
+    is_refused: bool
+    """Tells whether it was revoked by hand, so that the option makes no equal one."""
 
 
 def add(
@@ -67,24 +79,70 @@ def add(
     return recorded
 
 
-def revoke(name: str) -> RecordedGrant:
-    """Revokes the grant of this organisation that has this name. Raises ConfigError."""
+def revoke(name: str, dialogue: Dialogue) -> RecordedGrant:
+    """Revokes the grant of this organisation that has this name, and the equal ones that `[nsync]
+    mirrors` has made at other instances. Raises ConfigError."""
     bridge = bridge_of(config.read())
     organisation = bridge.me.organisation
-    valid = {one.name: one for one in _recorded_grants(bridge.database, organisation) if not one.revocations}
-    if (given := valid.get(name)) is None:
+    with bridge.database.quick_read() as tx:
+        valid = {one.recorded.name: one for one in _listed(tx, organisation) if not one.recorded.revocations}
+    if name not in valid:
         raise ConfigError(
             f"{organisation} has made no grant {name}, or has revoked it; 'nsync grant list' shows all grants. Not"
             f" revoked: {choices(name, valid)}"
         )
-    bridge.publish_ops([encode_revoke(given.revoke)], wall_ms())
+    given = valid.pop(name).recorded
+    equal = [one.recorded for one in valid.values() if one.kept_by and one.recorded.grant == given.grant]
+    bridge.publish_ops([encode_revoke(one.revoke) for one in (given, *equal)], wall_ms())
+    for one in equal:
+        dialogue.note(f"The equal grant {one.name} of [nsync] mirrors is revoked too.")
+    for text in _about_replicas(given.grant, [one for one in valid.values() if one.recorded not in equal]):
+        dialogue.note(text)
     return given
 
 
-def by_organisation() -> dict[str, list[RecordedGrant]]:
-    """Returns the grants that each organisation has made. It needs no key."""
+def _about_replicas(revoked: Grant, others: Sequence[ListedGrant]) -> Iterator[str]:
+    """Says what a revocation means for the replicas of the grantee. `others` are still in force."""
+    if "replica" not in revoked.verbs:
+        return
+    to, scope = revoked.to, revoked.scope
+    left = [one for one in others if one.recorded.grant[:2] == (to, scope) and "replica" in one.recorded.grant.verbs]
+    for one in left:
+        kept = f", which [nsync] mirrors at {one.kept_by} keeps" if one.kept_by else ""
+        yield f"{to} may still state replicas in {scope}, by the grant {one.recorded.name}{kept}."
+    if not left:
+        yield (
+            f"The replicas that {to} has stated in {scope} stay listed, also if it deletes them: it cannot retract them"
+            " now. They no longer count as copies."
+        )
+    if revoked == mirror_grants.grant_for(to, scope):
+        yield f"[nsync] mirrors does not renew this grant. To give it back: 'nsync grant add {to} {scope} replica'"
+
+
+def listing() -> list[ListedGrant]:
+    """Returns the grants of all organisations. It needs no key."""
     database = _open_to_read()
-    return {one.name: _recorded_grants(database, one.name) for one in database.charter.organisations}
+    with database.quick_read() as tx:
+        return [one for home in database.charter.organisations for one in _listed(tx, home.name)]
+
+
+def not_renewed(grants: Sequence[ListedGrant]) -> list[Grant]:
+    """Returns the grants of this organisation that `[nsync] mirrors` would keep, if they had not
+    been revoked by hand."""
+    settings = config.read_public()
+    option = mirrors_option.read(settings.charter, settings.me) or ()
+    named = {one.name for one in mirror_grants.named(option, settings.charter, settings.me) if not one.is_closed}
+    own = [one for one in grants if one.home == settings.me.organisation and one.recorded.grant.to in named]
+    in_force = {one.recorded.grant for one in own if not one.recorded.revocations}
+    return sorted({one.recorded.grant for one in own if one.is_refused} - in_force, key=lambda one: one[:2])
+
+
+def _listed(tx: Transaction, organisation: str) -> Iterator[ListedGrant]:
+    of_mirrors = {one.recorded.name: one for one in mirror_grants.of(tx, organisation)}
+    for recorded in granted_scopes.grants_of(tx, organisation):
+        one = of_mirrors.get(recorded.name)
+        kept_by = one.kept_by.name if one is not None and one.kept_by is not None else None
+        yield ListedGrant(organisation, recorded, kept_by, one is not None and one.is_revoked_by_hand)
 
 
 def ruling(instance: str, scope: str, name: Optional[str], verb: str, dialogue: Dialogue) -> Ruling:

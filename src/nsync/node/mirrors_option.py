@@ -28,8 +28,8 @@ def checked(source: str, value: str, charter: Optional[Charter], organisation: s
     words = tuple(dict.fromkeys(value.replace(",", " ").split()))
     if words in ((ALL,), (NONE,)):
         return () if words == (NONE,) else words
-    members = () if charter is None else (*charter.organisations, *charter.instances)
-    others = sorted({one.name for one in members if organisation_of(one.name) != organisation})
+    members = [one for one in (charter.organisations if charter else ()) if one.name != organisation]
+    others = sorted({one.name for one in members} | {its.name for one in members for its in one.instances})
     if (wrong := _problem(words, others, organisation)) is not None:
         raise ConfigError(f"{source}: {wrong}")
     return words

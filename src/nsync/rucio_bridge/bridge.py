@@ -140,8 +140,8 @@ class Bridge:
     def update_grants(self, shared_scopes: Sequence[str], now_ms: int) -> WorkReport:
         """Follows the grants that this instance has got, revokes those of its organisation whose
         time is over (R5.2), and keeps those of `[nsync] mirrors`."""
-        mine = self.grants.step(shared_scopes, now_ms)
-        return WorkReport(count_ops(mine), tuple(mine), 0.0) if mine else IDLE
+        mine, requests_audit = self.grants.step(shared_scopes, now_ms)
+        return WorkReport(count_ops(mine), mine, 0.0, audited=requests_audit)
 
     @retried
     def publish_ops(self, ops: Sequence[bytes], now_ms: int) -> WorkReport:

@@ -18,7 +18,7 @@ from nsync.store.sql.long_keys import key_column, key_columns, prefix_bytes
 from nsync.store.sql.queries import chunks, is_among
 
 VALUE, NAME, LIMIT, SIZE, CONTENT = "value", "name", "limit", "size", "content"
-NO_HOME, NO_GRANT, REOPENED, WITHDRAWN = "no-home", "no-grant", "reopened", "withdrawn"
+NO_HOME, NO_GRANT, REVOKED, REOPENED, WITHDRAWN = "no-home", "no-grant", "revoked", "reopened", "withdrawn"
 
 FIXES = {
     VALUE: "give it a value that can be shared. A key that need not be shared goes into [nsync] private_metadata",
@@ -31,6 +31,7 @@ FIXES = {
     ),
     NO_HOME: "claim the scope for your organisation with 'nsync init --scope {scope}', or keep this out of public data",
     NO_GRANT: "ask the home of scope {scope} for a grant, or keep this out of public data",
+    REVOKED: "ask the home of scope {scope} to grant replica again, at least until this list is empty",
     REOPENED: "close the collection again to publish what was attached, or detach it",
     WITHDRAWN: (
         "it is PUBLIC here, or in a shared collection: make it SUSPENDED, or detach it. Or share it again"

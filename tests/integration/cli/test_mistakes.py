@@ -38,6 +38,7 @@ MISTAKES = [
     ("init --federation {}", "another", 1, "--federation only names a new one"),
     ("init --certificate {}", "HOME/none.pem", 1, "none.pem cannot be read"),
     ("init --dir {}", "HOME/rucio.cfg", 2, "is a file"),
+    ("init --mirrors {}", "bele2", 1, "Did you mean 'belle2'?"),
     ("join {}", "https://127.0.0.1:1/#k7f3", 1, "its code after '#' has 4 characters"),
     ("approve {}", "dune", 1, "dune has no pending request"),
     ("approve --proposal {}", "12345678", 2, "needs the name of the organisation"),
@@ -79,7 +80,20 @@ MISTAKES = [
     ("grant test cms {} create", "atlas.comon:new", 4, NO_SCOPE),
 ]
 
-SHARED = {"url", "rucio", "listen", "scopes", "dois", "name", "certificate", "directory", "roots", "export", "imported"}
+SHARED = {
+    "mirrors",
+    "url",
+    "rucio",
+    "listen",
+    "scopes",
+    "dois",
+    "name",
+    "certificate",
+    "directory",
+    "roots",
+    "export",
+    "imported",
+}
 """The options that one decorator gives to several commands. One row tests all of them."""
 ODD = ["", " ", "\udcff", "é\n:é", "x" * 3000, "atlas.common:" + "x" * 3000, "%s%(a)s:\\", "[", "https://[", "9" * 30]
 

@@ -71,6 +71,28 @@ def test_who_was_granted_a_scope_writes_in_it_until_it_is_revoked(bed: Federatio
         node.stop()
 
 
+def test_the_option_keeps_grants_and_the_commands_say_so(bed: Federation) -> None:
+    atlas = bed.site("atlas", [])
+    atlas.add_scope(JOINT)
+    atlas.publish_dataset(JOINT, "first")
+    atlas.options["mirrors"] = "cms, bele2"
+    assert "Did you mean 'belle2'?" in nsync(atlas, "serve", "--run-once").stderr
+    atlas.options["mirrors"] = "all"
+    nsync(atlas, "serve", "--run-once")
+    kept = {one["to"]: one["grant"] for one in json.loads(said(atlas, "list", "--json")) if one["kept_by"] == "atlas"}
+    assert kept.keys() == {"cms", "belle2"}
+
+    written = json.loads(said(atlas, "add", "cms", JOINT, "write", "--json"))["grant"]
+    assert f"{kept['cms']}, which [nsync] mirrors at atlas keeps" in nsync(atlas, "grant", "revoke", written).stderr
+    way_back = f"nsync grant add cms {JOINT} replica"
+    told = nsync(atlas, "grant", "revoke", kept["cms"]).stderr
+    assert way_back in told and "cannot retract" in told
+    listed = said(atlas, "list")
+    assert way_back in listed and "kept: made by [nsync] mirrors at atlas" in listed
+    said(atlas, *way_back.split()[2:])
+    assert way_back not in said(atlas, "list")
+
+
 def test_a_grant_ends_in_time(bed: Federation) -> None:
     atlas = bed.site("atlas", [JOINT])
     atlas.add_scope(JOINT)

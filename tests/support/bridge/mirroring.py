@@ -23,6 +23,9 @@ def update_grants(at: Instance) -> int:
 def run_nodes(instances: Sequence[Instance]) -> None:
     """Lets all instances work, keep their grants and follow those of others."""
     for _ in range(2):
+        now_ms = max(one.now_ms for one in instances)
+        for one in instances:
+            one.now_ms = now_ms
         settle(instances)
         for one in instances:
             update_grants(one)

@@ -22,11 +22,12 @@ from nsync.core.charter.charter import FederationId, Instance, organisation_of
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
-from nsync.node import config, options
+from nsync.node import config, mirrors_option, options
 from nsync.node import service as services
 from nsync.node.checks.release import warnings
 from nsync.rucio_bridge.capture import shared_rses, triggers
 from nsync.rucio_bridge.capture.outgoing import outgoing
+from nsync.rucio_bridge.grants.mirror_grants import ALL, NONE
 from nsync.rucio_bridge.host.engine import get_engine
 from nsync.rucio_bridge.host.release import worded
 from nsync.rucio_bridge.host.schema_version import unknown_schema
@@ -38,6 +39,10 @@ from nsync.wording import hint
 
 PUBLIC_QUESTION = (
     "Let people without an account search and list all PUBLIC data of the federation at your Rucio server?"
+)
+MIRRORS_QUESTION = (
+    "Let all other members, also later ones, offer their copies of your PUBLIC data as mirrors? You must trust them:"
+    " Rucio's checksums do not find a forged file."
 )
 
 
@@ -56,6 +61,8 @@ class SiteOptions(NamedTuple):
     directory: Optional[Path] = None
     public: Optional[bool] = None
     """Turns the routes for readers on or off. None leaves them as they are."""
+    mirrors: Optional[str] = None
+    """Holds the value for `[nsync] mirrors`. None leaves it as it is."""
 
 
 class Wishes(NamedTuple):
@@ -70,6 +77,7 @@ class Wishes(NamedTuple):
     scopes: tuple[str, ...]
     dois: tuple[str, ...]
     public: Optional[bool] = None
+    mirrors: Optional[str] = None
 
     @property
     def organisation(self) -> str:
@@ -80,7 +88,7 @@ class Wishes(NamedTuple):
 def wishes(known: KnownDocuments, given: SiteOptions) -> Wishes:
     """Completes the options of a command, with what `known` says about this instance. Raises
     ConfigError."""
-    url, scopes, dois, name, listen, by_proxy, certificate, rucio, _, public = given
+    url, scopes, dois, name, listen, by_proxy, certificate, rucio, _, public, mirrors = given
     configured_name = config_get("nsync", "instance", raise_exception=False, default=None)
     name = name or configured_name
     if name is None and scopes:
@@ -106,7 +114,11 @@ def wishes(known: KnownDocuments, given: SiteOptions) -> Wishes:
     if address is None:
         host = "127.0.0.1" if url.startswith("http:") else "0.0.0.0"  # noqa: S104 - peers call it
         address = "127.0.0.1:8440" if by_proxy else f"{host}:{_port_of(url)}"
-    return Wishes(name, url, address, by_proxy, certificate, rucio, scopes, dois, public)
+    if mirrors is not None:
+        mirrors = (
+            ", ".join(mirrors_option.checked(f"--mirrors {mirrors}", mirrors, charter, organisation_of(name))) or NONE
+        )
+    return Wishes(name, url, address, by_proxy, certificate, rucio, scopes, dois, public, mirrors)
 
 
 def _port_of(url: str) -> int:
@@ -207,6 +219,22 @@ class InstanceSetup:
         if self.wanted.public and not (self.wanted.rucio or (member and member.rucio)):
             self.dialogue.warn("readers of other members cannot find your Rucio server; publish it with --rucio URL")
 
+    def decide_mirrors(self, known: KnownDocuments) -> None:
+        """Asks the operator of a new instance whether others may mirror its public data, unless he
+        has said so. Reports what is left to do if that changes."""
+        is_new = not len(known) or known.charter().by_name(self.wanted.name) is None
+        configured = options.text("mirrors", "")
+        if self.wanted.mirrors is None and is_new and not configured:
+            agrees = self.dialogue.offer(MIRRORS_QUESTION)
+            self.wanted = self.wanted._replace(mirrors=None if agrees is None else ALL if agrees else NONE)
+            if not agrees:
+                self.dialogue.note("Others' copies of your data are not listed; 'nsync init --mirrors all' allows it.")
+        if not is_new and self.wanted.mirrors not in (None, configured):
+            self.dialogue.note(
+                f"The node makes and revokes grants by [nsync] mirrors = {self.wanted.mirrors} when it starts or is"
+                " reloaded. Restart it, and check with 'nsync grant list'."
+            )
+
     def root_keys(self, signing: Signing) -> list[str]:
         """Returns the organisation's public root keys. Makes one if none is given."""
         if not signing.roots:
@@ -251,6 +279,8 @@ class InstanceSetup:
         section = {"instance": self.wanted.name, "key": str(self.files.key), "listen": self.wanted.listen}
         if self.wanted.public is not None:
             section["public"] = str(self.wanted.public).lower()
+        if self.wanted.mirrors is not None:
+            section["mirrors"] = self.wanted.mirrors
         return {"nsync": {**section, **(files if self.does_tls else {})}}
 
     def install(self) -> None:
@@ -266,7 +296,7 @@ class InstanceSetup:
         failpoint("setup-tables")
         before = self.files.config.read_bytes()
         try:
-            for option in instance_files.add_options(self.files.config, self.options, replaced=["public"]):
+            for option in instance_files.add_options(self.files.config, self.options, replaced=["public", "mirrors"]):
                 self.dialogue.note(f"{self.files.config} has another value; if it is old, write {option}")
         except ConfigError as error:
             self.dialogue.note(f"{error}. Add this section to it, or set these variables in its container:")

@@ -83,6 +83,7 @@ def found(
     site.preview(known, bool(amended))
     signed = sign(known, made, signing, site.files.root, dialogue)
     site.decide_public(known)
+    site.decide_mirrors(known)
     site.install()
     return _outcome(site, stored.save(site.engine, signed), made)
 
@@ -110,6 +111,7 @@ def join(invited: Invitation, given: SiteOptions, signing: Signing, dialogue: Di
     site.preview(theirs, bool(amended))
     signed = sign(theirs, made, signing, site.files.root, dialogue)
     site.decide_public(theirs)
+    site.decide_mirrors(theirs)
     _ask_to_join(invited, theirs, entry, site)  # nothing has changed here if this is refused
     _leave_own_federation(site, theirs)
     site.install()

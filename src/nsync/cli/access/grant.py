@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from datetime import datetime, timezone
-from typing import Any, Optional
+from typing import TYPE_CHECKING, Any, Optional
 
 import click
 from rich.console import Console
@@ -16,9 +16,11 @@ from nsync.cli.inputs import forms
 from nsync.cli.options import examples, json_option
 from nsync.cli.output import Terminal, add_row, as_json
 from nsync.clocks import wall_ms
-from nsync.core.charter.permissions import RecordedGrant
 from nsync.core.charter.verbs import VERB_SETS
 from nsync.core.namespace.ops import VERBS
+
+if TYPE_CHECKING:
+    from nsync.admin.grants import ListedGrant
 
 
 @click.group(epilog=examples("nsync grant add cms atlas.common write", "nsync grant list"))
@@ -77,35 +79,50 @@ def add(
 @grant.command("list", epilog=examples("nsync grant list"))
 @json_option()
 def list_(json_: bool) -> None:
-    """List the grants of all organisations."""
-    found = library.grants.by_organisation()
+    """List the grants of all organisations, and which of them [nsync] mirrors keeps."""
+    found = library.grants.listing()
     if json_:
-        as_json([_grant_json(home, one) for home, its in found.items() for one in its])
+        as_json([_grant_json(one) for one in found])
         return
     table = Table("by", "grant", "to", "scope", "prefix", "verbs", "until", "")
-    for home, its in found.items():
-        for one in its:
-            row = _grant_json(home, one)
-            state = "revoked" if one.revocations else "ended" if one.has_ended(wall_ms()) else ""
-            verbs = ", ".join(one.grant.verbs)
-            add_row(
-                table, home, one.name, one.grant.to, one.grant.scope, one.grant.prefix, verbs, row["until"] or "", state
-            )
+    for one in found:
+        given, until = one.recorded.grant, _grant_json(one)["until"] or ""
+        verbs = ", ".join(given.verbs)
+        add_row(table, one.home, one.recorded.name, given.to, given.scope, given.prefix, verbs, until, _state(one))
     Console().print(table)
+    keepers = sorted({one.kept_by for one in found if one.kept_by and not one.recorded.revocations})
+    if keepers:
+        click.echo(f"kept: made by [nsync] mirrors at {', '.join(keepers)}, and revoked if that no longer allows it")
+    for given in library.grants.not_renewed(found):
+        click.echo(
+            f"revoked by hand, so [nsync] mirrors does not renew it; to give it back: 'nsync grant add {given.to}"
+            f" {given.scope} replica'"
+        )
 
 
-def _grant_json(home: str, one: RecordedGrant) -> dict[str, Any]:
-    end = one.grant.not_after_ms
+def _state(one: ListedGrant) -> str:
+    if one.recorded.revocations:
+        return "revoked by hand" if one.is_refused else "revoked"
+    return "ended" if one.recorded.has_ended(wall_ms()) else "kept" if one.kept_by else ""
+
+
+def _grant_json(one: ListedGrant) -> dict[str, Any]:
+    home, recorded, kept_by, is_refused = one
+    end = recorded.grant.not_after_ms
     until = None if end is None else datetime.fromtimestamp(end / 1000, timezone.utc).isoformat(timespec="seconds")
-    return {**one.grant._asdict(), "by": home, "grant": one.name, "until": until, "revoked": bool(one.revocations)}
+    said = {"by": home, "grant": recorded.name, "until": until, "revoked": bool(recorded.revocations)}
+    return {**recorded.grant._asdict(), **said, "kept_by": kept_by, "never_renewed": is_refused}
 
 
 @grant.command(epilog=examples("nsync grant revoke 3f9c1a7e.12"))
 @click.argument("grant", type=forms.NAME)
 @json_option()
 def revoke(grant: str, json_: bool) -> None:
-    """Revoke GRANT, as 'grant list' names it."""
-    given = library.grants.revoke(grant)
+    """Revoke GRANT, as 'grant list' names it.
+
+    [nsync] mirrors never renews a grant that you revoke here; 'grant add' gives it back.
+    """
+    given = library.grants.revoke(grant, Terminal())
     if json_:
         as_json({"revoked": grant})
     else:

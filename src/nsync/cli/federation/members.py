@@ -56,6 +56,13 @@ def _describes_site(command: Callable[..., Any]) -> Callable[..., Any]:
             help="Where the keys are kept. Default: the directory nsync beside rucio.cfg.",
         ),
         click.option(
+            "--mirrors",
+            type=forms.NAME,
+            metavar="all|none|NAMES",
+            help="Who may offer copies of your PUBLIC data: all members, none, or these, with commas between them."
+            " Default: as it is; a new instance is asked, and with --yes nobody may.",
+        ),
+        click.option(
             "--public/--no-public",
             default=None,
             help="Let people without an account search and list all PUBLIC data at your Rucio server. Default: as it"
@@ -97,6 +104,7 @@ def _describes_site(command: Callable[..., Any]) -> Callable[..., Any]:
         "nsync init --url https://nsync.ska.example.org --scope ska. --serve",
         "nsync init --scope skao. --doi 10.1234/",
         "nsync init --public --rucio https://rucio.ska.example.org",
+        "nsync init --mirrors all",
     )
 )
 @_describes_site

@@ -187,14 +187,21 @@ class Rulings:
         )
 
     def granted_scopes(self, instance: Instance) -> set[str]:
-        """Returns the scopes of other organisations in which `instance` may make statements."""
-        return {
-            given.grant.scope
+        """Returns the scopes of other organisations in which `instance` may state more than its
+        replicas."""
+        in_force = (given.grant for given in self.grants_to(instance) if not given.revocations)
+        return {grant.scope for grant in in_force if not WRITING_VERBS.isdisjoint(grant.verbs)}
+
+    def grants_to(self, instance: Instance) -> Iterator[RecordedGrant]:
+        """Yields what other organisations have granted `instance` in their scopes, revoked grants
+        included."""
+        return (
+            given
             for home in self.charter.organisations
+            if home.name != instance.organisation
             for given in self.past.grants_of(home)
-            if given.grant.to == instance.name and not given.revocations and WRITING_VERBS & set(given.grant.verbs)
-            if self.charter.home(given.grant.scope) == home and home.name != instance.organisation
-        }
+            if given.grant.to == instance.name and self.charter.home(given.grant.scope) == home
+        )
 
     def may_count(self, author: bytes, key: Key) -> bool:
         """Tells whether any statement of `author` about `key` can be valid: its organisation is the

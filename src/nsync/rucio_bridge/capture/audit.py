@@ -8,12 +8,14 @@ names
 - every row in the shared scopes, all open data, and all RSEs,
 - every row elsewhere that belongs to a DID which the catalogue shows and this instance may write
   about,
+- the own replicas of such DIDs where it has had a grant of only `replica`,
 - the replicas at RSEs that are no longer shared,
 - everything in these scopes that the catalogue shows and that has no row here.
 
 So it finds changes and deletions that were not reported. When other RSEs are shared than before, an
-audit names the replicas of shared DIDs at these RSEs. When a shared RSE gets another name or other
-paths, a full audit follows, which also finds the replicas under the former name.
+audit names the replicas of shared DIDs at these RSEs. When a grant of `replica` comes or goes, one
+names the own replicas in its scope. When a shared RSE gets another name or other paths, a full
+audit follows, which also finds the replicas under the former name.
 
 An audit only names rows. What agrees with the catalogue makes no op, so a needless audit only costs
 reading. Each part passes at most ROWS_MAX rows of a table (or `--bulk`), shared or not, in the
@@ -59,7 +61,8 @@ PERIODIC = "from time to time"
 PUBLISHED = "data became public"
 OTHER_RSES = "other RSEs are lent"
 MOVED = "the name or the paths of a lent RSE have changed"
-ROUTINE_REASONS = frozenset((PERIODIC, PUBLISHED, OTHER_RSES, MOVED))
+GRANTED = "the grants of replica have changed"
+ROUTINE_REASONS = frozenset((PERIODIC, PUBLISHED, OTHER_RSES, MOVED, GRANTED))
 """Reasons that do not mean that a user's change was missed."""
 _TEXTS = {OTHER_RSES: "other RSEs are shared", MOVED: "the name or the paths of a shared RSE have changed"}
 """Words some reasons for operators. The reasons themselves are stored and compared, so they
@@ -114,6 +117,12 @@ def request_for_dids(connection: Connection, dids: Collection[Did]) -> None:
 def request_for_rses(connection: Connection, rse_ids: Sequence[str]) -> None:
     """Requests an audit of these RSEs and their replicas."""
     connection.execute(insert(schema.audit).values(reason=OTHER_RSES, rses=json.dumps(rse_ids)))
+
+
+def request_for_replicas(connection: Connection, scope: str) -> None:
+    """Requests an audit of this instance's replicas in a scope of another organisation."""
+    rse_ids = connection.execute(select(schema.lent.c.rse_id).order_by(schema.lent.c.rse_id)).scalars().all()
+    connection.execute(insert(schema.audit).values(reason=GRANTED, scope=scope, rses=json.dumps(rse_ids)))
 
 
 def reason_to_run(connection: Connection, now_ms: int) -> Optional[str]:

@@ -7,11 +7,12 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from functools import cached_property
 from typing import Any, Callable, Optional
 
 from sqlalchemy import Row, func, insert, select, text
 
-from nsync.core.namespace.keys import Attribute, Fact, Rse, Scope, scope_of
+from nsync.core.namespace.keys import Attribute, Fact, Replica, Rse, Scope, scope_of
 from nsync.rucio_bridge.capture.captured_tables import (
     CAPTURED,
     RANGE,
@@ -22,7 +23,7 @@ from nsync.rucio_bridge.capture.captured_tables import (
 from nsync.rucio_bridge.tables.scope_names import swapped
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
-from nsync.store.sql.long_keys import key_in
+from nsync.store.sql.long_keys import key_in, replicas_prefix
 from nsync.store.sql.queries import using_indexes
 
 _BY_TABLE = {one.table: one for one in CAPTURED}
@@ -55,7 +56,7 @@ class AuditPart:
         self.instance = instance
         self.may_write_in = may_write_in
         self.mark = mark
-        self._rses = sorted(once_shared) if mark.rses is None else json.loads(mark.rses)
+        self._rses: Sequence[str] = sorted(once_shared) if mark.rses is None else json.loads(mark.rses)
         """Holds the RSEs whose replicas are named one by one."""
         self._shared = set(self.connection.execute(select(schema.shared_scope.c.scope)).scalars())
 
@@ -75,16 +76,21 @@ class AuditPart:
         return None
 
     def _units(self) -> Iterator[Unit]:
+        if self.mark.scope is not None and self.mark.rses is not None:
+            yield from [("replicas", self.mark.scope)] if self._rses else ()
+            yield (_SHOWN, self.mark.scope)
+            return
         if self.mark.scope is not None:
             yield from ((table, self.mark.scope) for table in _IN_A_SCOPE)
             return
         if self.mark.rses is not None:
             yield ("rses", None)
-            yield from (("replicas", scope) for scope in self._scopes())
+            yield from (("replicas", scope) for scope in (*self._scopes(), *self._mirrored))
             return
         yield from (("rses", None), ("dids_opendata", None))
         yield from ((table, scope) for scope in self._scopes() for table in _IN_A_SCOPE)
         yield from (("replicas", scope) for scope in self._scopes() if self._rses)
+        yield from (("replicas", scope) for scope in self._mirrored if self._rses_in(scope))
         yield (_SHOWN, None)
         yield from ((_PACKED, scope) for scope in self._scopes())
 
@@ -96,16 +102,33 @@ class AuditPart:
             self._shared | {scope for scope in shown.scalars() if self.may_write_in(scope) and swapped(scope) == scope}
         )
 
+    @cached_property
+    def _mirrored(self) -> Sequence[str]:
+        """Returns the other scopes in which this instance has had a grant of `replica`. Only its
+        own replicas are audited there."""
+        me = self.catalogue.charter.by_name(self.instance)
+        grants = (one.grant for one in self.catalogue.rulings.grants_to(me)) if me is not None else ()
+        return sorted({one.scope for one in grants if "replica" in one.verbs}.difference(self._scopes()))
+
+    def _rses_in(self, scope: Optional[str]) -> Sequence[str]:
+        """Returns the ids of the RSEs whose replicas in `scope` are named one by one."""
+        if self.mark.rses is not None or scope not in self._mirrored:
+            return self._rses
+        return [*self._rses, *self.connection.execute(select(schema.lent.c.rse_id)).scalars()]
+
     def _rows(self, unit: Unit, after: Sequence[str], room: int) -> tuple[int, Optional[Sequence[str]]]:
         """Puts the names of one unit's rows into the outbox. Returns how many, and the last one if
         there may be more."""
         table, scope = unit
         one, order = _BY_TABLE[table], _ORDER.get(table, "name")
         wanted, where = one.shared.format(row="r", schema=""), "1 = 1" if scope is None else "r.scope = :scope"
-        values: dict[str, Any] = {"scope": scope, **{f"after{i}": value for i, value in enumerate(after)}}
+        values: dict[str, Any] = {
+            "scope": scope and swapped(scope),
+            **{f"after{i}": value for i, value in enumerate(after)},
+        }
         if self.mark.rses is not None or table == "replicas":
             # As text, so that PostgreSQL does not read all replicas of these RSEs for each part.
-            ids = ", ".join(map(repr, self._rses)).replace("-", "")
+            ids = ", ".join(map(repr, self._rses_in(scope))).replace("-", "")
             wanted += f" AND replace(CAST(r.{one.names[-1]} AS VARCHAR(36)), '-', '') IN ({ids})"
         if after:
             where += f" AND ({order}) > ({', '.join(f':after{i}' for i in range(len(after)))})"
@@ -132,13 +155,21 @@ class AuditPart:
 
     def _shown(self, unit: Unit, after: Sequence[str], room: int) -> tuple[int, Optional[Sequence[str]]]:
         """Does the same for what the catalogue shows in the audited scopes and that has no row
-        here."""
+        here. In a unit with a scope, these are only replicas."""
         columns = schema.entry.c
         query = select(columns.key, columns.whole).order_by(columns.key).limit(room)
+        if unit[1] is not None:
+            start = replicas_prefix(unit[1])
+            query = query.where(columns.key >= start, columns.key < start + b"\xff")
         page = self.connection.execute(query.where(columns.key > bytes.fromhex(after[0])) if after else query).all()
         scopes = set(self._scopes())
+        of_replicas = scopes.union(self._mirrored)
         facts = (key for key in map(key_in, page) if not isinstance(key, (Scope, Attribute)))
-        self._put_missing([fact for fact in facts if scope_of(fact) in scopes or isinstance(fact, Rse)])
+        self._put_missing(
+            fact
+            for fact in facts
+            if isinstance(fact, Rse) or scope_of(fact) in (of_replicas if isinstance(fact, Replica) else scopes)
+        )
         return len(page), [bytes(page[-1].key).hex()] if len(page) == room else None
 
     def _packed(self, unit: Unit, after: Sequence[str], room: int) -> tuple[int, Optional[Sequence[str]]]:

@@ -20,6 +20,7 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replica, Scope
 from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.tables.rse_names import FORMER
+from nsync.rucio_bridge.tables.scope_names import swapped
 
 DID, ATTACHMENT, REPLICA, RSE, SCOPE, CONSTITUENT = "did", "attachment", "replica", "rse", "scope", "constituent"
 CLOSURE, RANGE = "closure", "range"
@@ -97,7 +98,7 @@ def outbox_row(fact: Fact, instance: str, rses: Mapping[str, str]) -> Optional[O
         return None
     rse_id = rses.get(rse.rse, FORMER + rse.rse)
     if isinstance(fact, Replica):
-        return (REPLICA, *fact.did[1:], rse_id, None)
+        return (REPLICA, swapped(fact.did.scope), fact.did.name, rse_id, None)
     return (RSE, rse_id, None, None, None)
 
 
@@ -128,6 +129,12 @@ _SHOWN = (
     " WHERE e.scope = {row}.scope AND e.name = {row}.name AND e.type IS NOT NULL)"
 )
 _SHARED = f"({_IN_SHARED_SCOPE} OR {_SHOWN})"
+_SHOWN_AS_MAPPED = (
+    "EXISTS (SELECT 1 FROM {schema}nsync_scope_name m JOIN {schema}nsync_did e ON e.scope = m.scope"
+    " WHERE m.local = {row}.scope AND e.name = {row}.name AND e.type IS NOT NULL)"
+)
+_MIRRORED = f"({_IN_SHARED_SCOPE} OR {_SHOWN} OR {_SHOWN_AS_MAPPED})"
+"""Holds the condition for replicas, which are shared also where their scope has another name."""
 _ALL = "1 = 1"
 
 _TABLES = (
@@ -136,7 +143,7 @@ _TABLES = (
     CapturedTable("did_meta", DID, _DID, ("meta",), _SHARED),
     CapturedTable("contents", ATTACHMENT, _EDGE, (), _SHARED),
     CapturedTable("archive_contents", CONSTITUENT, _EDGE, (), _SHARED),
-    CapturedTable("replicas", REPLICA, (*_DID, "rse_id"), ("state", "path", "bytes"), _SHARED),
+    CapturedTable("replicas", REPLICA, (*_DID, "rse_id"), ("state", "path", "bytes"), _MIRRORED),
     CapturedTable("dids_opendata", DID, _DID, ("state",), _ALL),
     CapturedTable("dids_opendata_doi", DID, _DID, ("doi",), _ALL),
     CapturedTable(release.RECORD_TABLE, DID, _DID, ("record_id",), _ALL),

@@ -1,26 +1,36 @@
-"""Follows the grants that concern this instance: shares the scopes that it was granted, and finds
-the grants of its organisation whose time is over (R5.2).
+"""Follows the grants that concern this instance, and finds the grants of its organisation whose
+time is over (R5.2).
 
-A granted scope is shared automatically if nsync made it in this Rucio. A scope that was here before
-may hold private data, so its operator must add it to `[nsync] shared_scopes`.
+A scope in which this instance may write is shared automatically if nsync made it in this Rucio. A
+scope that was here before may hold private data, so its operator must add it to `[nsync]
+shared_scopes`.
+
+A grant of only `replica` shares no scope. The triggers report the replicas of shown DIDs anyway.
+Whenever such a grant comes or goes, an audit reads those that are older.
 """
 
 from __future__ import annotations
 
+import json
 import math
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from rucio.common.types import InternalScope
-from sqlalchemy import func, select
+from sqlalchemy import select
 
 from nsync.core.charter.charter import Charter
 from nsync.core.charter.permissions import RecordedGrant
 from nsync.core.namespace.ops import encode_revoke
+from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.materialise.accounts import account_of
 from nsync.rucio_bridge.tables.rows import SCOPES
 from nsync.store import schema
+from nsync.store.sql import named_values
 from nsync.store.transaction import Transaction
+
+_FOLLOWED = "replica grants"
+"""Names the stored value that says for which grants the replicas have been audited."""
 
 
 def shared(tx: RucioTransaction) -> set[str]:
@@ -46,14 +56,34 @@ def ended(tx: RucioTransaction, now_ms: int) -> tuple[list[bytes], float]:
     return revocations, min((until_ms for _, until_ms in limited if until_ms > now_ms), default=math.inf)
 
 
-def count(tx: RucioTransaction) -> tuple[int, int]:
-    """Returns how many grants and how many revocations are applied here. A change means that there
-    are new ones."""
-    grants, revocations = (
-        tx.connection.execute(select(func.count()).select_from(table)).scalar_one()
-        for table in (schema.grant, schema.revocation)
-    )
-    return grants, revocations
+def with_other_replica_grants(tx: RucioTransaction) -> list[str]:
+    """Returns the scopes in which a grant of `replica` has come or gone since `audit_replicas`."""
+    followed = json.loads(named_values.read(tx.connection, _FOLLOWED) or b"{}")
+    return sorted(scope for scope, names in _replica_grants(tx).items() if names != followed.get(scope))
+
+
+def audit_replicas(tx: RucioTransaction, scopes: Iterable[str]) -> None:
+    """Requests audits of this instance's replicas in `scopes`, and notes the present grants."""
+    for scope in scopes:
+        audit.request_for_replicas(tx.connection, scope)
+    named_values.write(tx.connection, _FOLLOWED, json.dumps(_replica_grants(tx)).encode())
+
+
+def audit_unparked(tx: RucioTransaction) -> None:
+    """Requests audits of the replicas that were not stated because their files were parked."""
+    shared_here = set(tx.connection.execute(select(schema.shared_scope.c.scope)).scalars())
+    for scope in sorted(_replica_grants(tx).keys() - shared_here):
+        audit.request_for_replicas(tx.connection, scope)
+
+
+def _replica_grants(tx: RucioTransaction) -> dict[str, list[str]]:
+    """Returns the scopes in which this instance has had a grant of `replica`, each with the names
+    of those in force."""
+    found: dict[str, list[str]] = {}
+    for one in tx.catalogue.rulings.grants_to(tx.me):
+        if "replica" in one.grant.verbs:
+            found.setdefault(one.grant.scope, []).extend([] if one.revocations else [one.name])
+    return found
 
 
 def grants_of(tx: Transaction, organisation: str) -> Sequence[RecordedGrant]:

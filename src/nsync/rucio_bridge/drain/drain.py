@@ -22,7 +22,7 @@ from sqlalchemy.orm import Session
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import codec, fields, keys
-from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, Key, Replica, Rse, Scope
+from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, Key, Replica, Scope
 from nsync.core.namespace.ops import Retract, Statement
 from nsync.rucio_bridge.capture.captured_tables import ATTACHMENT, CLOSURE, CONSTITUENT, DID, REPLICA, RSE, SCOPE
 from nsync.rucio_bridge.completeness import losses
@@ -31,11 +31,10 @@ from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drain.leaving import Leaving
 from nsync.rucio_bridge.drain.new_files import NewFiles
 from nsync.rucio_bridge.drain.ordering import Phase, group_of, ops_of
-from nsync.rucio_bridge.drain.sharing import Sharing, is_public
+from nsync.rucio_bridge.drain.sharing import Sharing, can_leave, is_public
 from nsync.rucio_bridge.drain.statements import StatementMaker
 from nsync.rucio_bridge.drain.withholding import WithheldList
 from nsync.rucio_bridge.tables.lookup import external
-from nsync.rucio_bridge.tables.scope_names import swapped
 from nsync.store import schema, withheld
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.gc_pause import collector_paused
@@ -56,7 +55,7 @@ class Capture:
     def __init__(self, tx: RucioTransaction) -> None:
         self.tx, self.session, self.catalogue = tx, tx.session, tx.catalogue
         self.sharing = Sharing(tx)
-        self._maker = StatementMaker(tx)
+        self._maker = StatementMaker(tx, self.sharing.scopes)
         self._leaving = Leaving(tx, self.sharing)
         self._withheld = WithheldList(tx.connection)
         self._due = DueCollections(tx)
@@ -163,8 +162,7 @@ def facts_in(tx: RucioTransaction, captured: Iterable[Sequence[Optional[str]]]) 
             facts.add(Replica(_did(*names[:2]), rse.fact))
         elif kind == RSE and (rse := rses.get(str(names[0]))) is not None:
             facts.add(rse.fact)
-    # A scope that has another name here is never published.
-    return {fact for fact in facts if isinstance(fact, Rse) or swapped(fact[1]) == fact[1]}
+    return {fact for fact in facts if can_leave(tx.charter, fact)}
 
 
 def _did(scope: Optional[str], name: Optional[str]) -> Did:

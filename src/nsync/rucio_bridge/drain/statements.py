@@ -13,7 +13,7 @@ from typing import Any
 from sqlalchemy import select
 
 from nsync.core.catalogue import identity
-from nsync.core.catalogue.entries import DidEntry, Entry, RseEntry
+from nsync.core.catalogue.entries import DidEntry, Entry, ReplicaEntry, RseEntry
 from nsync.core.catalogue.readings import SlotReader, close_key
 from nsync.core.namespace import fields, keys
 from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, Key, Replica, Rse, Scope
@@ -23,7 +23,7 @@ from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drain import withholding
 from nsync.rucio_bridge.drain.differences import definition, differences, stated_values
-from nsync.rucio_bridge.drain.sharing import is_public
+from nsync.rucio_bridge.drain.sharing import can_leave, is_public
 from nsync.rucio_bridge.tables import metadata
 from nsync.store import schema, withheld
 from nsync.store.sql.long_keys import key_in
@@ -35,9 +35,10 @@ Entries = Mapping[Fact, Entry]
 class StatementMaker:
     """Makes statements within one transaction."""
 
-    def __init__(self, tx: RucioTransaction) -> None:
+    def __init__(self, tx: RucioTransaction, shared_scopes: Collection[str]) -> None:
         self.tx, self.session, self.catalogue, self.rows = tx, tx.session, tx.catalogue, tx.rows
         self.charter, self.me = tx.charter, tx.me
+        self._shared_scopes = shared_scopes
 
     def about(
         self, facts: Sequence[Fact], rows: Entries, shown: Entries, late: Collection[Fact]
@@ -47,7 +48,11 @@ class StatementMaker:
         rows = {**rows, **self.without_private(rows, shown)}
         found = [s for fact in facts for s in differences(fact, rows.get(fact), shown.get(fact), self.me.name)]
         found = [*self._taken_back(facts, rows, shown), *self._closed_again(rows), *self._set_back(rows, shown), *found]
-        allowed = self.catalogue.allowed_statements(self.me, {s.key: s for s in found}.values())
+        wanted = {s.key: s for s in found if can_leave(self.charter, keys.fact_of(s.key))}
+        allowed = self.catalogue.allowed_statements(self.me, wanted.values())
+        untrue = self._untrue_replicas(wanted.keys() - {s.key for s in allowed}, rows, shown)
+        others = self._replicas_of_other_files(allowed, rows, shown)
+        allowed = [s for s in allowed if s.key not in others]
         refused = self._refused(allowed, shown)
         unshared = self._unshared_dids(rows, shown, {s.key for s in allowed}, refused)
         left_out = {keys.fact_of(key): one for key, one in refused.items() if not isinstance(key, (Attribute, Did))}
@@ -66,7 +71,7 @@ class StatementMaker:
         listed += [
             one for did, one in unshared.items() if is_public(rows[did]) or (did in refused and did not in linked)
         ]
-        listed += [*left_out.values(), *self._changed_content(rows, shown)]
+        listed += [*left_out.values(), *self._changed_content(rows, shown), *untrue]
         return [*statements, *self._large_again(statements, shown)], listed
 
     # ---- what does not leave
@@ -105,6 +110,37 @@ class StatementMaker:
                 key = Attribute(did, field)
                 refused[key] = withholding.withheld_for(key, withheld.LIMIT, withholding.LIMIT_REASON)
         return refused
+
+    def _replicas_of_other_files(self, allowed: Sequence[Statement], rows: Entries, shown: Entries) -> set[Key]:
+        """Returns the new replicas in foreign scopes whose file here only has the name of the
+        shared one: it has another checksum, or is private and keeps the shared one parked."""
+        stated = {s.key for s in allowed}
+        new = {
+            key: key.did
+            for key in stated
+            if isinstance(key, Replica) and key not in shown and not self.charter.is_home(self.me, key.did.scope)
+        }
+        others = parked.among(self.session, {did for did in new.values() if did.scope not in self._shared_scopes})
+        others.update(
+            did
+            for did in new.values()
+            if isinstance(row := rows.get(did), DidEntry) and isinstance(was := shown.get(did), DidEntry)
+            if did not in stated and not was.identity.agrees(row.identity)
+        )
+        return {replica for replica, did in new.items() if did in others}
+
+    def _untrue_replicas(self, forbidden: Collection[Key], rows: Entries, shown: Entries) -> list[Withheld]:
+        """Lists the own replicas that have changed since their grant ended."""
+        found = []
+        for replica in sorted({keys.fact_of(key) for key in forbidden}.intersection(shown)):
+            if isinstance(replica, Replica) and replica.rse.instance == self.me.name:
+                row, was = rows.get(replica), shown[replica]
+                assert isinstance(was, ReplicaEntry)
+                now = "gone" if not isinstance(row, ReplicaEntry) else "moved" if row.state == was.state else row.state
+                why = self.catalogue.rulings.may(self.me, replica.did.scope, replica.did.name, "replica").reason
+                reason = f"it is {now} here, and others still see it as {was.state}, since {why}"
+                found.append(Withheld(replica, "", withheld.REVOKED, reason))
+        return found
 
     def _unshared_dids(
         self, rows: Entries, shown: Entries, allowed: Collection[Key], refused: Mapping[Key, Withheld]

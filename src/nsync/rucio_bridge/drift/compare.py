@@ -123,7 +123,8 @@ class Comparison:
         self.tx, self._keeps_local_keys = tx, keeps_local_keys
         self.session, self.catalogue, self.rows = tx.session, tx.catalogue, tx.rows
         self.charter, self.me = tx.charter, tx.me
-        self.sharing, self.maker = Sharing(tx), StatementMaker(tx)
+        self.sharing = Sharing(tx)
+        self.maker = StatementMaker(tx, self.sharing.scopes)
         self.compared = 0
         """Says how many entries of the catalogue were compared."""
         self.counts: Counter[str] = Counter()

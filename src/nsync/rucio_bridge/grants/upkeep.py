@@ -6,20 +6,25 @@ over, and keeps those of `[nsync] mirrors`. While nothing changes, a step is one
 
 from __future__ import annotations
 
+import logging
 import math
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple, Optional
 
 from sqlalchemy import func, select
 
+from nsync.core.charter.permissions import RecordedGrant
 from nsync.core.namespace.ops import Grant
+from nsync.errors import some_of
 from nsync.rucio_bridge.capture import granted_scopes, triggers
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.grants import mirror_grants, public_scopes
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.store import schema
 from nsync.store.transaction import Applied
+
+LOG = logging.getLogger(__name__)
 
 SEARCH_MS_FREE = 100
 """Says how long a search through public collections may take and still follow each change."""
@@ -37,11 +42,20 @@ class _Seen(NamedTuple):
     """Says what the last step has dealt with."""
 
     grants: object = None
-    """Holds how many grants and revocations were applied, and the hash of the charter."""
-    ops: int = 0
-    """Says how many ops were applied."""
-    next_ms: float = math.inf
-    """Says when a grant ends, or a search is due."""
+    """Holds the numbers of grants and revocations, the hash of the charter, and the option."""
+    end_ms: float = math.inf
+    """Says when the next grant ends."""
+    settled: frozenset[str] = frozenset()
+    """Holds the own scopes in which no mirror lacks a grant."""
+    ops: Optional[int] = None
+    """Says how many ops were applied when the other scopes were searched for public data."""
+
+
+class GrantStep(NamedTuple):
+    """Says what one step has done."""
+
+    published: tuple[Applied, ...] = ()
+    requests_audit: bool = False
 
 
 class GrantUpkeep:
@@ -54,72 +68,98 @@ class GrantUpkeep:
         self._search_ms = 0.0
         """Says from when the next search may run."""
 
-    def step(self, shared_scopes: Sequence[str], now_ms: int) -> list[Applied]:
-        """Does what is due, and returns what it has published."""
+    def step(self, shared_scopes: Sequence[str], now_ms: int) -> GrantStep:
+        """Does what is due."""
         with self._database.quick_read() as tx:
-            grants, revocations, ops = tx.connection.execute(_COUNTS).one()
-            seen = _Seen((grants, revocations, tx.charter.hash, self.option), 0 if self.option is None else ops)
-            if seen[:2] == self._seen[:2] and now_ms < self._seen.next_ms:
-                return []
-            is_followed = seen.grants == self._seen.grants
-            ended, end_ms = granted_scopes.ended(tx, now_ms)
-            scopes, search_ms = self._public_scopes(tx, now_ms)
-            has_work = bool(ended or self._mirror_ops(tx, scopes))
-        if not is_followed:
+            *counts, ops = tx.connection.execute(_COUNTS).one()
+            seen, grants = self._seen, (*counts, tx.charter.hash, self.option)
+            is_news = grants != seen.grants or now_ms >= seen.end_ms
+            if not is_news and (not self.option or ops == seen.ops):
+                return GrantStep()
+            if is_news:
+                seen = _Seen(grants, granted_scopes.ended(tx, now_ms)[1], self._settled(tx))
+            scopes, is_searched = self._with_public_data(tx, seen.settled, now_ms)
+            signs = bool((is_news or scopes) and self._ops(tx, scopes, now_ms))
+            seen = seen._replace(grants=None) if is_news and self.option and _lacks_own_ops(tx) else seen
+            follows = is_news and _has_other_grants(tx, shared_scopes)
+        if follows:
             self._follow(shared_scopes)
-        published = self._publish(scopes, now_ms) if has_work else []
+        published = self._publish(scopes, now_ms) if signs else ()
         if published is not None:
-            self._seen = seen._replace(next_ms=min(end_ms, search_ms))
-        return published or []
+            self._seen = seen._replace(ops=ops if is_searched else None)
+        return GrantStep(published or (), follows)
 
     def _follow(self, shared_scopes: Sequence[str]) -> None:
         """Shares the scopes that were granted, and no longer those that were revoked."""
-        with self._database.quick_read() as tx:
-            scopes = set(shared_scopes) | granted_scopes.shared(tx)
-            if scopes == set(tx.connection.execute(select(schema.shared_scope.c.scope)).scalars()):
-                return
         with self._database.writing() as tx:
-            triggers.share(tx.connection, scopes)
+            triggers.share(tx.connection, set(shared_scopes) | granted_scopes.shared(tx))
+            granted_scopes.audit_replicas(tx, granted_scopes.with_other_replica_grants(tx))
 
-    def _public_scopes(self, tx: RucioTransaction, now_ms: int) -> tuple[set[str], float]:
-        """Returns the own scopes that have or had public data, and when to search for the others if
-        that must wait.
+    def _settled(self, tx: RucioTransaction) -> frozenset[str]:
+        if not self.option:
+            return frozenset()
+        own, mirrors = public_scopes.own(tx), mirror_grants.named(self.option, tx.charter, tx.me)
+        lacking = mirror_grants.to_make(mirror_grants.of(tx, tx.me.organisation), mirrors, own)
+        return frozenset(own - {one.scope for one in lacking})
 
-        A scope stays one of them when its data are suspended, so that mirrors can still retract.
-        """
-        if not (mirrors := mirror_grants.named(self.option or (), tx.charter, tx.me)):
-            return set(), math.inf
-        own, grants = public_scopes.own(tx), mirror_grants.of(tx, tx.me.organisation)
-        found = own & {one.recorded.grant.scope for one in grants if one.kept_by is not None}
-        unsettled = {one.scope for one in mirror_grants.to_make(grants, mirrors, own - found)}
-        found |= public_scopes.with_records(tx, unsettled)
-        if unsettled <= found:
-            return found, math.inf
-        if now_ms < self._search_ms:
-            return found, self._search_ms
+    def _with_public_data(self, tx: RucioTransaction, settled: frozenset[str], now_ms: int) -> tuple[set[str], bool]:
+        """Returns the own scopes with public data that are not `settled`. Also tells whether these
+        are all, or a search must wait."""
+        unsettled = public_scopes.own(tx) - settled if self.option else set()
+        found = public_scopes.with_records(tx, unsettled)
+        if found == unsettled or now_ms < self._search_ms:
+            return found, found == unsettled
         began = time.monotonic()
         found |= public_scopes.with_content(tx, unsettled - found)
         took_ms = (time.monotonic() - began) * 1000
         self._search_ms = now_ms + took_ms * SEARCH_PAUSES if took_ms > SEARCH_MS_FREE else 0
-        return found, math.inf
+        return found, True
 
-    def _mirror_ops(self, tx: RucioTransaction, scopes: Collection[str]) -> list[bytes]:
+    def _ops(self, tx: RucioTransaction, scopes: Collection[str], now_ms: int) -> list[bytes]:
+        return [*granted_scopes.ended(tx, now_ms)[0], *mirror_grants.ops_of(*self._changes(tx, scopes))]
+
+    def _changes(self, tx: RucioTransaction, scopes: Collection[str]) -> tuple[list[Grant], list[RecordedGrant]]:
+        """Returns what the option grants and revokes now.
+
+        A scope that it has granted before counts also when its data are suspended, so that mirrors
+        can still retract their replicas.
+        """
         if self.option is None:
-            return []
+            return [], []
         grants = mirror_grants.of(tx, tx.me.organisation)
         mirrors = mirror_grants.named(self.option, tx.charter, tx.me)
-        made: list[Grant] = [] if _lacks_own_ops(tx) else mirror_grants.to_make(grants, mirrors, scopes)
-        return list(mirror_grants.ops_of(made, mirror_grants.to_revoke(grants, mirrors, tx.me)))
+        earlier = {one.recorded.grant.scope for one in grants if one.kept_by is not None}
+        made = [] if _lacks_own_ops(tx) else mirror_grants.to_make(grants, mirrors, earlier.union(scopes))
+        return made, mirror_grants.to_revoke(grants, mirrors, tx.me)
 
-    def _publish(self, scopes: Collection[str], now_ms: int) -> Optional[list[Applied]]:
+    def _publish(self, scopes: Collection[str], now_ms: int) -> Optional[tuple[Applied, ...]]:
         """Decides again under the write lock, and signs. Returns None if nothing may be signed."""
         if not self._publisher.may_sign():
             return None
         with self._database.writing_rucio() as tx:
             if not self._database.is_known(tx):
                 return None
-            ops = [*granted_scopes.ended(tx, now_ms)[0], *self._mirror_ops(tx, scopes)]
-            return [self._publisher.publish_ops(tx, ops, now_ms)] if ops else []
+            (made, revoked), ops = self._changes(tx, scopes), self._ops(tx, scopes, now_ms)
+            published = (self._publisher.publish_ops(tx, ops, now_ms),) if ops else ()
+        if made:
+            LOG.info("[nsync] mirrors grants replica to %s", _pairs(made))
+        if revoked:
+            LOG.warning(
+                "[nsync] mirrors revokes replica from %s; the replicas stated so far stay listed, also if they are"
+                " deleted, and no longer count as copies",
+                _pairs(one.grant for one in revoked),
+            )
+        return published
+
+
+def _pairs(grants: Iterable[Grant]) -> str:
+    return some_of([f"{one.to} in {one.scope}" for one in grants])
+
+
+def _has_other_grants(tx: RucioTransaction, shared_scopes: Sequence[str]) -> bool:
+    """Tells whether this instance has got or lost a grant that it has not followed yet."""
+    held = set(tx.connection.execute(select(schema.shared_scope.c.scope)).scalars())
+    return held != granted_scopes.shared(tx).union(shared_scopes) or bool(granted_scopes.with_other_replica_grants(tx))
 
 
 def _lacks_own_ops(tx: RucioTransaction) -> bool:

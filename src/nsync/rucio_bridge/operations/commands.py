@@ -13,7 +13,7 @@ from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.applier import Applier
-from nsync.rucio_bridge.capture import audit, polling, shared_rses, triggers
+from nsync.rucio_bridge.capture import audit, granted_scopes, polling, shared_rses, triggers
 from nsync.rucio_bridge.completeness import due
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.keeping import containers
@@ -119,6 +119,8 @@ class Commands:
         if not _list_batch(tx, name):
             return published, name != RECORD_IDS
         released = self._writer.write(tx, name, now_ms)
+        if released and name != RECORD_IDS:
+            granted_scopes.audit_unparked(tx)
         failpoint("retry-before-commit")
         return published, released
 

@@ -13,7 +13,7 @@ from typing import Any, Optional
 
 from sqlalchemy import Row
 
-from nsync.core.namespace.keys import Did, Key, Wire, from_key_bytes, key_bytes
+from nsync.core.namespace.keys import Did, Key, Replica, Rse, Wire, from_key_bytes, key_bytes
 
 KEY_BYTES_MAX = 1023
 """Says how long a key may be that is stored in `key` unchanged. A longer key is cut to one byte
@@ -42,6 +42,11 @@ def key_column(key: Wire) -> bytes:
 def prefix_bytes(parent: Did) -> int:
     """Returns how many first bytes of `key` are the same for all attachments to `parent`."""
     return min(len(key_bytes(parent)), KEY_BYTES_MAX + 1 - _HASH_BYTES)
+
+
+def replicas_prefix(scope: str) -> bytes:
+    """Returns the first bytes of `key` that are the same for all replicas in `scope`."""
+    return key_bytes(Replica(Did(scope, ""), Rse("", "")))[:-3][: KEY_BYTES_MAX + 1 - _HASH_BYTES]
 
 
 def name_column(text: str) -> Optional[str]:
