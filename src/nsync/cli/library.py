@@ -27,6 +27,7 @@ __all__ = [
     "leaving",
     "listings",
     "membership",
+    "mirrors",
     "overview",
     "peers",
     "status",
@@ -35,7 +36,7 @@ __all__ = [
 ]
 
 if TYPE_CHECKING:
-    from nsync.admin import decisions, doctor, drift, grants, guests, installation, peers, status
+    from nsync.admin import decisions, doctor, drift, grants, guests, installation, mirrors, peers, status
     from nsync.admin.federation import approval, instance_setup, key_rotation, leaving, membership, stored
     from nsync.admin.reports import did_report, instances, listings, overview, unresolved
 else:

@@ -82,7 +82,9 @@ GROUPS = {
         "grant": _server("access.grant:grant", "Let other instances write in your scopes."),
         "guest": _server("access.guests:guest", "List and ban users of other instances."),
     },
-    "For operators: copies of public data": {},
+    "For operators: copies of public data": {
+        "mirror": _server("copies.mirror:mirror", "Keep copies of public data here."),
+    },
     "For trying and testing": {
         "demo": _testbed("testbed.demo:demo", "Show on a new testbed how instances share open data."),
         "testbed": _testbed("testbed.testbed:testbed", "Run several Rucio instances with nsync on this machine."),

@@ -29,6 +29,7 @@ from nsync.node.outage import OutageLog
 from nsync.node.presence import Presence
 from nsync.node.start import bridge_of, check_installed, copy_documents
 from nsync.node.tasks import upkeep
+from nsync.node.tasks.mirroring import Mirroring
 from nsync.node.tasks.observing import Observing
 from nsync.rucio_bridge.applier import HOLD_MS_MAX
 from nsync.rucio_bridge.bridge import WorkReport
@@ -75,6 +76,8 @@ class Node:
         self._status_reader = ThreadPoolExecutor(1, "nsync-look")
         self._watcher = ThreadPoolExecutor(1, "nsync-watch")
         self._comparer = ThreadPoolExecutor(1, "nsync-compare")
+        self._planner = ThreadPoolExecutor(1, "nsync-mirror")
+        self._mirroring = Mirroring(self.bridge.database, self._planner, self._writer)
         where = f"{settings.me.name} at {settings.host}:{settings.port}"
         self._presence = Presence(self.bridge.engine, self._status_reader, where)
         self._outage = OutageLog()
@@ -124,6 +127,7 @@ class Node:
         )
         work = (self.gossip.run(), self._keep_working(), self.peer_table_writer.run(), self._observing.tell_progress())
         background = [self._presence.keep_beating(), self._presence.keep_noted(), self._keep_comparing()]
+        background.append(self._mirroring.run())
         if not self.settings.polling:  # a poll fills the outbox itself
             background.append(self._watch.run(self._wake.set))
         if self.settings.metrics is not None:
@@ -168,6 +172,7 @@ class Node:
         reports = await self._drain(before)
         await self._run_job(lambda: self.bridge.retry_parked(wall_ms()))
         await self._compare_all()
+        await self._mirroring.step()
         await self.peer_table_writer.write()
         if held_up and (held_up := await self._write(self.bridge.held_up_audit)):
             raise ConfigError(f"not everything is published and applied; run this again. An audit waits: {held_up}")
@@ -240,7 +245,7 @@ class Node:
         try:
             yield
         finally:
-            readers = (self._watcher, self._status_reader, self._reader, self._comparer)
+            readers = (self._watcher, self._status_reader, self._reader, self._comparer, self._planner)
             for executor in (*readers, self._writer):
                 executor.shutdown(cancel_futures=True)
             self._presence.close()
@@ -293,6 +298,7 @@ class Node:
     def _record_work(self, worked: WorkReport) -> None:
         if worked.held_ms or worked.applied:
             self._comparing.wake()
+            self._mirroring.wake()
         if worked.held_ms:
             database_metrics.WRITE_LOCK_SECONDS.observe(worked.held_ms / 1000)
         database_metrics.PUBLISHED_OPS.inc(worked.published)
@@ -321,7 +327,8 @@ class Node:
         while True:
             worked = await self._run_job(lambda: self.bridge.work(wall_ms()))
             applied |= bool(worked.applied)
-            if worked.idle:
+            granted = await self._run_job(lambda: self.bridge.update_grants(self.settings.shared_scopes, wall_ms()))
+            if worked.idle and granted.idle:
                 return applied
             await asyncio.sleep(worked.held_ms / 1000)
 

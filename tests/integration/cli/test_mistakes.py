@@ -78,6 +78,16 @@ MISTAKES = [
     ("grant revoke {}", "atlas:99", 1, "has made no grant atlas:99"),
     ("grant test {} atlas.common create", "bele2", 1, NO_INSTANCE),
     ("grant test cms {} create", "atlas.comon:new", 4, NO_SCOPE),
+    ("mirror add --rse DISK {}", "atlas.common:frist", 1, NO_DID),
+    ("mirror add --rse DISK --organisation {}", "bele2", 1, NO_INSTANCE),
+    ("mirror add --rse DISK --scope {}", "atlas.comon", 1, NO_SCOPE),
+    ("mirror add --rse DISK --filter {}", "energy", 1, "is no condition"),
+    ("mirror add --rare --rse {}", "DISC", 1, "Did you mean 'DISK'?"),
+    ("mirror add --rare --rse DISK --budget {}", "10", 2, "write a number and its unit"),
+    ("mirror add --rare --rse DISK --name {}", "a b", 2, "should be a name such as"),
+    ("mirror add --rare --rse DISK --account {}", "roott", 1, "Did you mean 'root'?"),
+    ("mirror add --rare --rse DISK --activity {}", "Expres", 1, "Did you mean 'Express'?"),
+    *((f"mirror {one} {{}}", "atlas", 1, "there is no mirror 'atlas'") for one in ("list", "remove")),
 ]
 
 SHARED = {

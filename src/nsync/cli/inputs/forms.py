@@ -198,6 +198,18 @@ def _new_instance(text: str) -> str:
     return text
 
 
+def _new_mirror(text: str) -> str:
+    if not re.fullmatch("[A-Za-z0-9][A-Za-z0-9._-]{0,63}", text):
+        raise ValueError("should be a name such as atlas-2012: up to 64 letters, digits, '.', '_' and '-'")
+    return text
+
+
+def _filter(text: str) -> str:
+    if not text.strip(" ,;") or not text.isprintable():
+        raise ValueError("should be conditions in one line, such as energy=8TeV")
+    return text
+
+
 def _title(text: str) -> str:
     if not text.strip() or not text.isprintable():
         raise ValueError("should be a name in one line, such as opendata")
@@ -235,6 +247,8 @@ SCOPE_PREFIX = Form("prefix", _scope_prefix)
 DOI_PREFIX = Form("prefix", _doi_prefix)
 NAME_PREFIX = Form("prefix", _name_prefix)
 NEW_INSTANCE = Form("name", _new_instance)
+NEW_MIRROR = Form("name", _new_mirror)
+FILTER = Form("filter", _filter)
 TITLE = Form("name", _title)
 ROOT = Form("file|key", _root)
 PLACE = Form("seq:hash", _place)

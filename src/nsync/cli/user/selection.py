@@ -20,6 +20,8 @@ _COMBINED = {
     "--filter-regexp": "write one expression, with | between the choices",
     "--text": "write all words in one pair of quotes",
     **dict.fromkeys(("--doi", "--record-id", "--scope", "--type"), "give it once"),
+    "--organisation": "give it once",
+    "--rse": "write one expression, with | between the RSEs",
 }
 """Says how to write what a repeated option may have meant."""
 

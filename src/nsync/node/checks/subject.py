@@ -8,6 +8,7 @@ from functools import cached_property
 from typing import NamedTuple, Optional
 
 from sqlalchemy import Connection
+from sqlalchemy.orm import Session
 
 from nsync.errors import ConfigError
 from nsync.node import config, public_answer
@@ -15,10 +16,14 @@ from nsync.node.config import PublicSettings
 from nsync.node.public_answer import PublicAnswer
 from nsync.node.status_report import StatusReport, has_left, read_report
 from nsync.node.summary import InstanceSummary
+from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.host.engine import engine_problem
 from nsync.rucio_bridge.host.schema_version import unknown_schema
 from nsync.rucio_bridge.keeping import kept_copies
 from nsync.rucio_bridge.keeping.kept_copies import KeptGroup
+from nsync.rucio_bridge.mirrors import progress, stored
+from nsync.rucio_bridge.mirrors.stored import MirrorProblem
+from nsync.rucio_bridge.tables.lookup import utc_now
 from nsync.store import migrations
 
 
@@ -128,6 +133,12 @@ class Subject:
     def kept(self) -> list[KeptGroup]:
         """Returns what rules keep although it has left their collections."""
         return kept_copies.groups(self.connection)
+
+    @cached_property
+    def mirror_problems(self) -> dict[str, list[MirrorProblem]]:
+        """Returns what is wrong with each mirror."""
+        tx = RucioTransaction(Session(bind=self.connection), self.settings.charter, self.settings.me)
+        return {name: progress.problems(tx, one, utc_now()) for name, one in stored.mirrors(self.connection).items()}
 
     @cached_property
     def public_answer(self) -> Optional[PublicAnswer]:

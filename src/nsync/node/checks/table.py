@@ -11,6 +11,7 @@ from enum import IntEnum
 from typing import Callable, NamedTuple, Optional
 
 from nsync.node.checks import completeness, data, federation, installation, release, storage, waiting
+from nsync.node.checks.preservation import mirrors
 from nsync.node.checks.subject import Fault, Needs, Subject
 from nsync.node.summary import Problem
 
@@ -166,6 +167,9 @@ _ROWS = (
     HealthCheck("unprotected", QUICK, data.unprotected_replicas,
                 "1 dataset came back without a rule", "{} datasets came back without a rule",
                 fix="rucio rule add", needs=Needs.KNOWN_RUCIO, doctor="restored replicas"),
+    HealthCheck("mirror-stuck", QUICK, mirrors.held_up,
+                "1 mirror is held up", "{} mirrors are held up",
+                fix="nsync mirror list", needs=Needs.KNOWN_RUCIO, doctor="mirrors"),
     HealthCheck("misnamed-rse", SLOW, data.misnamed_rses,
                 "a shared RSE has a name that others cannot take",
                 needs=Needs.KNOWN_RUCIO, doctor="rses"),
@@ -193,6 +197,9 @@ _ROWS = (
     HealthCheck("kept-row", QUICK, waiting.kept_rows,
                 "1 row has left the namespace and stays", "{} rows have left the namespace and stay",
                 fix="nsync conflict list", is_note=True, doctor="kept"),
+    HealthCheck("mirror-partial", QUICK, mirrors.partial,
+                "1 mirror differs from what it was added for", "{} mirrors differ from what they were added for",
+                fix="nsync mirror list", needs=Needs.KNOWN_RUCIO, is_note=True, doctor="mirrors"),
     HealthCheck("unsigned", QUICK, federation.unsigned,
                 "a proposal waits for other members",
                 fix="nsync charter show", is_note=True, doctor="proposals"),

@@ -1,0 +1,61 @@
+"""Reports the progress of mirrors, and what is wrong with them."""
+
+from __future__ import annotations
+
+from typing import NamedTuple, Optional
+
+from sqlalchemy import Connection
+
+from nsync.admin.reports.snapshot import snapshot
+from nsync.clocks import wall_ms
+from nsync.errors import ConfigError
+from nsync.node import config
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.host.release import worded
+from nsync.rucio_bridge.mirrors import progress, stored, visibility
+from nsync.rucio_bridge.mirrors.progress import MirrorAmounts
+from nsync.rucio_bridge.mirrors.stored import Mirror, MirrorProblem
+from nsync.rucio_bridge.tables.lookup import utc_now
+from nsync.store.peers import running_nodes
+from nsync.wording import choices
+
+NO_NODE = MirrorProblem(
+    "node-down", "the node does not run, so later data get no rules", "start it with 'nsync serve'", is_note=True
+)
+
+
+class MirrorReport(NamedTuple):
+    """Holds all that `nsync mirror list` shows of one mirror."""
+
+    mirror: Mirror
+    amounts: MirrorAmounts
+    problems: list[MirrorProblem]
+
+
+def reports(name: Optional[str] = None) -> list[MirrorReport]:
+    """Reports one mirror, or all. Raises ConfigError."""
+    settings = config.read_public()
+    with snapshot(settings) as tx:
+        mirrors = stored.mirrors(tx.connection).values() if name is None else [named(tx.connection, name)]
+        return [report(tx, one, settings.rse_expression) for one in mirrors]
+
+
+def report(tx: RucioTransaction, mirror: Mirror, shared_expression: str) -> MirrorReport:
+    """Reports a mirror within a snapshot. `shared_expression` is `[nsync] rse_expression`."""
+    taken = stored.datasets(tx.connection, mirror.name, progress.IS_TAKEN, progress.IS_PUBLIC)
+    problems = progress.problems(tx, mirror, utc_now())
+    problems += visibility.problems(tx, mirror, (one.did for one in taken), shared_expression, wall_ms())
+    problems += [NO_NODE] * (not node_runs(tx.connection))
+    return MirrorReport(mirror, progress.amounts(tx, mirror), [one._replace(fix=worded(one.fix)) for one in problems])
+
+
+def named(connection: Connection, name: str) -> Mirror:
+    """Returns the mirror `name`. Raises ConfigError."""
+    if name not in (known := stored.mirrors(connection)):
+        raise ConfigError(f"there is no mirror {name!r}; this instance has {choices(name, known)}")
+    return known[name]
+
+
+def node_runs(connection: Connection) -> bool:
+    """Tells whether a node works on this database."""
+    return any(one.runs(wall_ms()) for one in running_nodes.load(connection))

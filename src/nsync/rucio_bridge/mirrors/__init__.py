@@ -1,0 +1,20 @@
+"""Keeps copies of public data here, by one ordinary rule of Rucio for each dataset.
+
+    chosen datasets ──plan──> WANTED ──add_rule──> RULED ──somebody deletes the rule──> DELETED
+                         └──> LEFT_OUT, while the budget has no room
+
+A plan is read without a lock, and stored in one transaction. Then short transactions make the
+rules, each with the row that names it. So any process may go on where another one was killed.
+
+Each mirror has rules of its own, and only `nsync mirror remove` ends them. Nothing that another
+instance says does.
+
+    stored.py       the mirrors and their datasets
+    targets.py      the RSEs and the quota of a mirror
+    planning.py     what fits into the budget
+    rules.py        makes and ends the rules
+    last_copies.py  what the federation would lose with a mirror
+    progress.py     how far a mirror is, and what is wrong with it
+    causes.py       why a rule does not get on
+    visibility.py   why others do not see the copies
+"""

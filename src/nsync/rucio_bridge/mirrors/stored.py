@@ -1,0 +1,162 @@
+"""Stores the mirrors of this instance, and what each does with each of its datasets."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Iterable
+from typing import Any, NamedTuple, Optional
+
+from rucio.db.sqla import models
+from sqlalchemy import ColumnElement, Connection, Row, bindparam, delete, insert, select, update
+from sqlalchemy.dialects import postgresql, sqlite
+
+from nsync.core.namespace.keys import Did
+from nsync.errors import some_of
+from nsync.store import schema
+
+WANTED, RULED, LEFT_OUT, DELETED = "wanted", "ruled", "left-out", "deleted"
+
+RULES = models.ReplicationRule.__table__
+LOCKS = models.ReplicaLock.__table__
+MIRRORED = schema.mirrored.c
+_MIRROR = schema.mirror.c
+
+
+class MirrorChoice(NamedTuple):
+    """Says which public data a mirror is for. A dataset must meet all that is given."""
+
+    dids: tuple[Did, ...] = ()
+    organisation: Optional[str] = None
+    scope: Optional[str] = None
+    filter: Optional[str] = None
+
+    def __str__(self) -> str:
+        whose = f"scope {self.scope}" if self.scope else self.organisation
+        what = some_of([*map(str, self.dids)]) + f" in {whose}" * bool(whose) if self.dids else None
+        return (what or f"the public data of {whose or 'all others'}") + f" with {self.filter}" * bool(self.filter)
+
+
+class Mirror(NamedTuple):
+    """Holds what the operator has asked for."""
+
+    name: str
+    choice: MirrorChoice
+    rse_expression: str
+    account: str = "root"
+    activity: Optional[str] = None
+    budget: Optional[int] = None
+    """Limits the bytes; None for no limit."""
+    is_rare_first: bool = False
+    is_ending: bool = False
+    """Tells whether its removal has begun. It then gets no more rules."""
+    revision: int = 0
+    """Counts the plans that were stored; 0 if the mirror is not stored yet."""
+
+
+class MirroredDataset(NamedTuple):
+    """Says what a mirror does with one dataset."""
+
+    did: Did
+    state: str
+    files: int
+    bytes: int
+    shared_files: int = 0
+    shared_bytes: int = 0
+    """Says how much of it another dataset of the mirror pays for."""
+    rule_id: Optional[str] = None
+    is_made_locked: bool = False
+    """Tells whether Rucio locked the rule when it was made, as it does for tape."""
+    why: str = ""
+    """Says why Rucio has refused a rule that is WANTED; empty until it was asked."""
+
+    @property
+    def is_taken(self) -> bool:
+        """Tells whether it counts against the budget."""
+        return self.state in (WANTED, RULED)
+
+    @property
+    def cost(self) -> int:
+        """Returns the bytes that it adds to the mirror."""
+        return self.bytes - self.shared_bytes
+
+
+class MirrorProblem(NamedTuple):
+    """Says what an operator should know of a mirror. Programs compare the code."""
+
+    code: str
+    text: str
+    fix: str
+    is_note: bool = False
+    """Tells whether the operator may want it so."""
+
+
+# ---- mirrors
+
+
+def mirrors(connection: Connection) -> dict[str, Mirror]:
+    """Returns all mirrors by name."""
+    return {row.name: _mirror(row) for row in connection.execute(select(schema.mirror).order_by(_MIRROR.name))}
+
+
+def is_at_work(connection: Connection, name: str) -> bool:
+    """Tells whether a mirror exists, and is not being removed."""
+    return connection.execute(select(_MIRROR.is_ending).where(_MIRROR.name == name)).scalar() is False
+
+
+def save(connection: Connection, mirror: Mirror) -> bool:
+    """Stores the next revision of a mirror. Returns False if somebody else has done so before."""
+    choice = mirror.choice._asdict() | {"dids": [(did.scope, did.name) for did in mirror.choice.dids]}
+    values = mirror._asdict() | {"choice": json.dumps(choice), "revision": mirror.revision + 1}
+    if mirror.revision:
+        is_same = (_MIRROR.name == mirror.name) & (_MIRROR.revision == mirror.revision)
+        return bool(connection.execute(update(schema.mirror).where(is_same).values(values)).rowcount)
+    is_new = mirror.name not in mirrors(connection)
+    if is_new:
+        connection.execute(insert(schema.mirror).values(values))
+    return is_new
+
+
+def forget(connection: Connection, name: str) -> None:
+    """Deletes a mirror with the rows of its datasets."""
+    connection.execute(delete(schema.mirrored).where(MIRRORED.mirror == name))
+    connection.execute(delete(schema.mirror).where(_MIRROR.name == name))
+
+
+# ---- their datasets
+
+
+def datasets(
+    connection: Connection, name: str, *where: ColumnElement[bool], most: Optional[int] = None
+) -> list[MirroredDataset]:
+    """Returns datasets of a mirror, by name."""
+    query = select(schema.mirrored).where(MIRRORED.mirror == name, *where).order_by(MIRRORED.scope, MIRRORED.name)
+    return list(map(dataset_of, connection.execute(query.limit(most))))
+
+
+def dataset_of(row: Row[Any]) -> MirroredDataset:
+    """Reads the first columns of a row, which are those of the table."""
+    return MirroredDataset._make((Did(*row[1:3]), *row[3 : len(MIRRORED)]))
+
+
+def is_row(did: Did) -> ColumnElement[bool]:
+    """Returns the condition for the rows of one dataset."""
+    return (MIRRORED.scope == did.scope) & (MIRRORED.name == did.name)
+
+
+def replace(
+    connection: Connection, name: str, old: Collection[MirroredDataset], new: Iterable[MirroredDataset]
+) -> None:
+    """Replaces rows. One that has got another state since it was read stays as it is."""
+    if old:
+        is_same = (MIRRORED[column] == bindparam(column) for column in ("scope", "name", "state"))
+        keys = [{"scope": one.did.scope, "name": one.did.name, "state": one.state} for one in old]
+        connection.execute(delete(schema.mirrored).where(MIRRORED.mirror == name, *is_same), keys)
+    if rows := [dict(zip(MIRRORED.keys(), (name, one.did.scope, one.did.name, *one[1:]))) for one in new]:
+        dialect = postgresql if connection.dialect.name == "postgresql" else sqlite
+        connection.execute(dialect.insert(schema.mirrored).on_conflict_do_nothing(), rows)
+
+
+def _mirror(row: Row[Any]) -> Mirror:
+    choice = json.loads(row.choice)
+    dids = tuple(Did(*one) for one in choice.pop("dids"))
+    return Mirror._make((row.name, MirrorChoice(dids, **choice), *row[2:]))
