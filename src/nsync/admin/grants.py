@@ -102,7 +102,7 @@ def revoke(name: str, dialogue: Dialogue) -> RecordedGrant:
 
 
 def _about_replicas(revoked: Grant, others: Sequence[ListedGrant]) -> Iterator[str]:
-    """Says what a revocation means for the replicas of the grantee. `others` are still in force."""
+    """Says what a revocation means for the replicas of the grantee. `others` are still valid."""
     if "replica" not in revoked.verbs:
         return
     to, scope = revoked.to, revoked.scope

@@ -78,7 +78,7 @@ def audit_unparked(tx: RucioTransaction) -> None:
 
 def _replica_grants(tx: RucioTransaction) -> dict[str, list[str]]:
     """Returns the scopes in which this instance has had a grant of `replica`, each with the names
-    of those in force."""
+    of the valid ones."""
     found: dict[str, list[str]] = {}
     for one in tx.catalogue.rulings.grants_to(tx.me):
         if "replica" in one.grant.verbs:

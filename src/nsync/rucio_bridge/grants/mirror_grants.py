@@ -5,7 +5,7 @@ scope, the first row that fits decides:
 
     a mirror grant was revoked by hand      make none, and revoke those of the option
     the option does not name the instance   revoke those of the option
-    a mirror grant is in force              nothing
+    a mirror grant is valid                 nothing
     the scope has or had public data        make one
 
 Each grant and revocation of the option directly follows a statement of the field MARK of its scope.
