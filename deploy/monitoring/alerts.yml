@@ -60,6 +60,18 @@ groups:
           summary: "Public data are incomplete at {{ $labels.instance }}: {{ $labels.code }}."
           description: "'nsync status' names them, with the cause and what to do."
 
+      # New data have one copy until a mirror has fetched them, so this alert waits longer.
+      - alert: NsyncTooFewCopies
+        expr: nsync_problems{code="few-copies"} > 0
+        for: 6h
+        labels: {severity: warning}
+        annotations:
+          summary: "Public datasets of {{ $labels.instance }} with fewer copies than copies_min: {{ $value }}."
+          description: >-
+            {{ range printf "nsync_dataset_copies{instance=%q}" $labels.instance | query | sortByLabel "did"
+            }}{{ .Labels.did }} has {{ .Value }}. {{ end }}'nsync status' says what to do, and
+            'nsync copies --own' lists all.
+
       - alert: NsyncTransactionsFail
         expr: increase(nsync_failed_transactions_total[10m]) > 3
         for: 5m

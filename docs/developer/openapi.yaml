@@ -339,16 +339,31 @@ components:
       allOf:
         - {$ref: '#/components/schemas/summary'}
         - type: object
-          required: [document, metadata, copies, incomplete, within, suspended]
+          required: [document, metadata, copies, holders, incomplete, within, suspended]
           properties:
             document: {type: object, description: The open-data document.}
             metadata: {type: object, description: The shared columns and JSON keys.}
             copies:
               type: array
+              description: The available files at each shared RSE, without those that were found bad.
               items:
                 type: object
                 required: [rse, instance, files, tape]
                 properties: {rse: {type: string}, instance: {type: string}, files: {type: integer}, tape: {type: boolean}}
+            holders:
+              type: array
+              description: What each organisation has, as in `nsync copies`. Empty for SUSPENDED data.
+              items:
+                type: object
+                required: [organisation, whole, datasets, files, medium, checked, bad_files]
+                properties:
+                  organisation: {type: string}
+                  whole: {type: boolean, description: It has all listed files at RSEs that can be read.}
+                  datasets: {type: integer, description: Of how many datasets it has all files.}
+                  files: {type: integer, description: A file counts once for each dataset that it is in.}
+                  medium: {type: string, nullable: true, enum: [disk, tape, mixed, null]}
+                  checked: {type: string, nullable: true, format: date-time, description: Since when each of its files has been checked.}
+                  bad_files: {type: integer, description: 'Replicas that were found bad, and are not replaced yet.'}
             incomplete: {type: string, nullable: true, description: Says that it has files which this member cannot list.}
             within: {type: array, items: {$ref: '#/components/schemas/did'}, description: 'The nearest records that hold it, if it is none itself.'}
             suspended: {type: array, items: {$ref: '#/components/schemas/did'}, description: What is SUSPENDED in it; empty without a login.}

@@ -7,6 +7,7 @@ metrics, which are served at the same address (rucio_bridge.host.database_metric
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from typing import Any
 
 from prometheus_client import REGISTRY, Counter, Gauge, start_http_server
 from prometheus_client.core import GaugeMetricFamily
@@ -54,26 +55,34 @@ class FoundByChecks(Collector):
         self.notes: Mapping[str, int] = {}
         self.collections: Mapping[tuple[str, str], int] = {}
         """Says how many public collections there are, by state and cause."""
+        self.datasets: Mapping[tuple[str, str], int] = {}
+        """Says how many public datasets there are, by home and number of copies."""
+        self.rarest: Mapping[tuple[str], int] = {}
+        """Holds the copies of the first own datasets that have too few."""
 
     def clear(self) -> None:
         """Forgets all values. An old 0 would say that all is well."""
         self.problems = self.notes = {}
-        self.collections = {}
+        self.collections = self.datasets = {}
+        self.rarest = {}
 
     def collect(self) -> Iterator[GaugeMetricFamily]:
-        for name, what, counts in (
-            ("nsync_problems", "Things that need attention, as in 'nsync status'", self.problems),
-            ("nsync_notes", "Things that 'nsync status' notes, and that need no attention", self.notes),
-        ):
-            family = GaugeMetricFamily(name, what, labels=["code"])
-            for code, count in counts.items():
-                family.add_metric([code], count)
-            yield family
+        problems, notes = ({(code,): count for code, count in its.items()} for its in (self.problems, self.notes))
+        yield _gauge("nsync_problems", "Things that need attention, as in 'nsync status'", ["code"], problems)
+        yield _gauge("nsync_notes", "Things that 'nsync status' notes, and that need no attention", ["code"], notes)
         what = "Public collections, by the result of their comparison with what their home holds"
-        family = GaugeMetricFamily("nsync_public_collections", what, labels=["state", "cause"])
-        for labels, count in self.collections.items():
-            family.add_metric(labels, count)
-        yield family
+        yield _gauge("nsync_public_collections", what, ["state", "cause"], self.collections)
+        what = "Public datasets, by their home and the number of organisations that hold all their files"
+        yield _gauge("nsync_public_datasets", what, ["home", "copies"], self.datasets)
+        what = "Copies of the first own datasets that have fewer than [nsync] copies_min"
+        yield _gauge("nsync_dataset_copies", what, ["did"], self.rarest)
+
+
+def _gauge(name: str, what: str, labels: list[str], values: Mapping[Any, int]) -> GaugeMetricFamily:
+    family = GaugeMetricFamily(name, what, labels=labels)
+    for its, value in values.items():
+        family.add_metric(its, value)
+    return family
 
 
 FOUND = FoundByChecks()

@@ -35,3 +35,23 @@ tests:
           - {labels: '{alertname="NsyncNodeDown", instance="down"}', value: 1}
           - {labels: '{alertname="NsyncNodeNotReady", instance="clock"}', value: 1}
           - {labels: '{alertname="NsyncNodeNotReady", instance="database"}', value: 1}
+
+  - name: too few copies are named after six hours, but not those that a mirror has fetched by then
+    interval: 1m
+    input_series:
+      - {series: 'nsync_problems{code="few-copies", instance="a"}', values: 7+0x400}
+      - {series: 'nsync_dataset_copies{did="atlas.open:run2", instance="a"}', values: 1+0x400}
+      - {series: 'nsync_dataset_copies{did="atlas.open:run1", instance="a"}', values: 0+0x400}
+      - {series: 'nsync_problems{code="few-copies", instance="b"}', values: 1+0x300 0+0x99}
+      - {series: 'nsync_dataset_copies{did="cms.open:new", instance="b"}', values: 1+0x400}
+    alert_rule_test:
+      - {alertname: NsyncTooFewCopies, eval_time: 5h}
+      - alertname: NsyncTooFewCopies
+        eval_time: 6h5m
+        exp_alerts:
+          - exp_labels: {severity: warning, code: few-copies, instance: a}
+            exp_annotations:
+              summary: "Public datasets of a with fewer copies than copies_min: 7."
+              description: >-
+                atlas.open:run1 has 0. atlas.open:run2 has 1. 'nsync status' says what to do, and
+                'nsync copies --own' lists all.

@@ -10,10 +10,11 @@ from importlib import import_module
 from importlib.util import find_spec
 from typing import TYPE_CHECKING
 
-_PACKAGES = ("nsync.admin", "nsync.admin.federation", "nsync.admin.reports")
+_PACKAGES = ("nsync.admin", "nsync.admin.copies", "nsync.admin.federation", "nsync.admin.reports")
 
 __all__ = [
     "approval",
+    "copy_list",
     "decisions",
     "did_report",
     "doctor",
@@ -37,6 +38,7 @@ __all__ = [
 
 if TYPE_CHECKING:
     from nsync.admin import decisions, doctor, drift, grants, guests, installation, mirrors, peers, status
+    from nsync.admin.copies import copy_list
     from nsync.admin.federation import approval, instance_setup, key_rotation, leaving, membership, stored
     from nsync.admin.reports import did_report, instances, listings, overview, unresolved
 else:

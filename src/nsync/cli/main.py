@@ -83,6 +83,7 @@ GROUPS = {
         "guest": _server("access.guests:guest", "List and ban users of other instances."),
     },
     "For operators: copies of public data": {
+        "copies": _server("copies.copies:copies", "Show which organisations hold each public dataset."),
         "mirror": _server("copies.mirror:mirror", "Keep copies of public data here."),
     },
     "For trying and testing": {
@@ -118,7 +119,7 @@ class LazyGroup(click.Group):
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Lists the commands from the table, without loading them."""
         width = max(map(len, COMMANDS))
-        for heading, group in filter(lambda one: one[1], GROUPS.items()):
+        for heading, group in GROUPS.items():
             with formatter.section(heading):
                 formatter.write_dl([(name.ljust(width), row.help) for name, row in group.items()])
 

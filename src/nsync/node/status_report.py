@@ -17,7 +17,7 @@ from nsync.rucio_bridge import returned
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.returned import Returned
 from nsync.rucio_bridge.tables import opendata
-from nsync.store import comparisons, documents
+from nsync.store import comparisons, copies, documents
 from nsync.store.logs import progress
 from nsync.store.logs.damage import Damage, list_damage
 from nsync.store.logs.progress import BranchedLog, Progress
@@ -92,6 +92,7 @@ def read_report(connection: Connection, settings: PublicSettings, now_ms: int, k
         waiting=lacking + found.outbox + len(audits),
         tally=comparisons.tally(connection),
         has_left=has_left(settings),
+        uncounted=copies.tally(connection, settings.me.organisation).due if settings.copies_min else 0,
     )
     return StatusReport(
         summary=summary,

@@ -71,6 +71,8 @@ class InstanceSummary(NamedTuple):
     """Says how the public collections here compare with what their homes hold."""
     has_left: bool = False
     """Tells that this instance has left the federation, or was expelled."""
+    uncounted: int = 0
+    """Says how many own datasets and containers wait for a count, if `copies_min` is set."""
 
     @property
     def exit_code(self) -> int:
@@ -90,4 +92,4 @@ class InstanceSummary(NamedTuple):
         reachable = [peer for peer in self.peers if peer.failing_s is None]
         may_state = any(not peer.is_old and peer.compared is None for peer in reachable)
         is_comparing = self.tally.due or (self.tally.unstated and may_state)
-        return bool(self.waiting or is_comparing) or any(not peer.answers for peer in reachable)
+        return bool(self.waiting or is_comparing or self.uncounted) or any(not peer.answers for peer in reachable)

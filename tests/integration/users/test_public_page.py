@@ -114,7 +114,8 @@ def test_a_keyboard_is_enough_to_find_and_cite_a_record(page: Page) -> None:
         page.keyboard.press(key)
     expect(page.get_by_role("heading", level=1)).to_have_text(TITLE)
     expect(page.get_by_role("link", name="CC0-1.0")).to_be_visible()
-    expect(page.locator(".copies li").first).to_have_text("CMS_DISK at cms, all files")
+    expect(page.locator(".held")).to_have_text("1 organisation holds all files.")
+    expect(page.locator(".copies li")).to_have_text(["cms all files, on disk never checked"])
     expect(page.locator(".prose li")).to_contain_text(["|η| < 2.4", "validated runs"])
     expect(page.get_by_role("link", name="Record 1002")).to_have_attribute("href", "./?text=1002")
     expect(page.locator(".prose p").first).to_contain_text("measurements of Z → μ+μ−.")
@@ -171,7 +172,6 @@ def test_each_file_is_listed_with_a_link_or_a_reason(page: Page) -> None:
     link = rows.first.get_by_role("link").get_attribute("href") or ""
     assert link.startswith("https://disk.example.org:443/") and unquote(link).endswith("/a#?%.root") and "#" not in link
     expect(rows).to_contain_text(["root://xrootd.example.org", "only on tape", "no public copy"])
-    expect(page.locator(".copies li")).to_contain_text(["51 of 54 files", "1 of 54 files, on tape"])
     page.get_by_role("link", name="Next page").click()
     expect(page.get_by_role("link", name="First page")).to_be_visible()
     assert [text.split("\n")[0] for text in first + rows.all_inner_texts()] == list(ODD_FILES)

@@ -13,7 +13,7 @@ common one.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import NamedTuple, Optional
 
 from sqlalchemy import select, text
@@ -26,10 +26,12 @@ from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError, some_of
+from nsync.rucio_bridge.copies.counting import Counting
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables import scope_names
 from nsync.rucio_bridge.tables.lookup import look_up
-from nsync.store import schema
+from nsync.store import copies, schema
+from nsync.store.copies import PublicDataset
 from nsync.store.sql.name_patterns import matches
 from nsync.store.sql.queries import chunks
 
@@ -50,6 +52,22 @@ def resolve(tx: RucioTransaction, typed: Iterable[str]) -> list[NamedData]:
     """Returns what the texts name, each once. Raises ConfigError for the first text that names no
     public data."""
     return list(dict.fromkeys(one for what in typed for one in _resolved(tx, what)))
+
+
+def datasets(tx: RucioTransaction, named: Iterable[NamedData]) -> Iterator[PublicDataset]:
+    """Yields the public datasets among or in what was named, each once and by name. One that the
+    node has not listed yet is due, and has no numbers."""
+    counting, types = Counting(tx.session, tx.catalogue, tx.me), {}
+    for one in named:
+        is_container = one.did_type == fields.CONTAINER
+        types.update(
+            dict.fromkeys(counting.datasets_in(one.did), fields.DATASET) if is_container else {one.did: one.did_type}
+        )
+    for some in chunks(sorted(types)):
+        stored = copies.of(tx.connection, some)
+        for did in some:
+            home = tx.charter.home(did.scope)
+            yield stored.get(did) or PublicDataset(did, types[did], home.name if home else "", is_due=True)
 
 
 def common_scope(tx: RucioTransaction, scope: str) -> str:

@@ -5,6 +5,9 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from nsync.admin import peers, status
+from nsync.admin.copies import copy_list
+from nsync.admin.copies.copy_list import CopySpread
+from nsync.admin.copies.doubts import Doubts
 from nsync.admin.peers import PeerReport
 from nsync.admin.reports import instances, problems
 from nsync.admin.reports.instances import InstanceRow
@@ -22,6 +25,7 @@ class Overview(NamedTuple):
     instances: list[InstanceRow]
     problems: Problems
     peers: list[PeerReport]
+    copies: CopySpread
 
 
 def report() -> Overview:
@@ -31,4 +35,5 @@ def report() -> Overview:
         found = status.report_of(tx.connection, settings, wall_ms())
         grouped = problems.grouped(tx, found.report.summary)
         rows = instances.rows(settings.me.name, found.report.summary, grouped.to_do())
-        return Overview(found, rows, grouped, peers.listing_of(tx.connection, settings))
+        spread = copy_list.spread(tx, Doubts(tx, settings, wall_ms()))
+        return Overview(found, rows, grouped, peers.listing_of(tx.connection, settings), spread)

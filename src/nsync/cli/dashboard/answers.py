@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Optional
 from nsync.admin.reports.did_list import HIDDEN, ListedDid
 from nsync.admin.reports.did_search import SearchCursor
 from nsync.cli import library
+from nsync.cli.dashboard import copy_picture
 from nsync.cli.data import texts
 from nsync.cli.output import TextTable
 from nsync.clocks import wall_ms
@@ -28,7 +29,7 @@ clock."""
 
 
 def state(_: Mapping[str, str]) -> dict[str, Any]:
-    """Returns the headline, the table of instances, the problems, and the details."""
+    """Returns the headline, the table of instances, the problems, the copies, and the details."""
     found = library.overview.report()
     report, me = found.status.report, found.status.settings.me.name
     peers = [texts.peer_row(one, wall_ms())[:PEER_COLUMNS] for one in found.peers]
@@ -40,6 +41,7 @@ def state(_: Mapping[str, str]) -> dict[str, Any]:
         "exit_code": report.summary.exit_code,
         "instances": {"columns": library.instances.COLUMNS, "rows": rows},
         "sections": _sections(found.problems, me),
+        "copies": copy_picture.picture(found.copies, found.status.settings),
         "left_out": found.problems.left_out,
         "homes": texts.progress_table(homes, names)._asdict(),
         "peers": TextTable(texts.PEER_COLUMNS[:PEER_COLUMNS], peers)._asdict(),

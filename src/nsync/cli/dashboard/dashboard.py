@@ -46,9 +46,10 @@ def dashboard(listen: tuple[str, int]) -> None:
     """Show the state of this instance and its peers in a browser, with each problem and who must
     act on it.
 
-    The page also lists the datasets, and finds a DID by a part of its name, or by its DOI. It
-    changes nothing, and has no login: whoever reaches the address can read it. The command reads
-    only the database, so it can run on any machine that reaches it. Ctrl-C ends it.
+    The page also shows the public data by their number of copies, lists the datasets, and finds a
+    DID by a part of its name, or by its DOI. It changes nothing, and has no login: whoever reaches
+    the address can read it. The command reads only the database, so it can run on any machine that
+    reaches it. Ctrl-C ends it.
 
     Exit codes: 0 ended, 1 failed.
     """

@@ -115,6 +115,37 @@ function showProblems({sections, left_out}) {
   ])
 }
 
+/** Makes the bar of one home. Its parts are as wide as their shares of the datasets. */
+function copyBar({name, parts, total}) {
+  const shown = parts.filter(one => one.datasets)
+  const bar = make('div', shown.map(({kind, label, datasets, amount}) => {
+    const part = make('span', make('b', `${datasets}`), kind)
+    part.style.flexGrow = datasets
+    part.title = `${label}: ${amount}`
+    return part
+  }), 'bar')
+  bar.role = 'img'
+  bar.ariaLabel = shown.map(one => `${one.label}: ${one.amount}`).join('; ')
+  return make('li', [make('span', name, 'home'), bar, make('span', total, 'total')])
+}
+
+function showCopies({sums, bars, is_old, notes}) {
+  const sum = ({kind, label, datasets, size}) => make('li', [
+    make('span', [make('i', [], kind), label], 'label'), ' ',
+    make('strong', `${datasets}`), ' ',
+    make('span', datasets === 1 ? 'dataset' : 'datasets'),
+    datasets && kind !== 'open' && make('span', `, ${size}`),
+  ], datasets ? '' : 'empty')
+  show('copies', [
+    bars.length ? make('figure', [
+      make('ul', sums.map(sum), 'sums'),
+      make('ul', bars.map(copyBar), 'bars'),
+      make('figcaption', ['By home. A copy is an organisation that holds all files of a dataset. ', make('code', 'nsync copies'), ' lists them.']),
+    ], is_old ? 'last' : '') : make('p', 'none are counted yet'),
+    ...notes.map(text => make('p', text, 'waits')),
+  ])
+}
+
 const datasetPages = [{}]  // the parameters of each page up to the one that is shown
 let nextDatasets = null
 
@@ -144,6 +175,7 @@ async function refresh() {
     at('state').className = ''
     for (const id of ['instances', 'homes', 'peers']) show(id, table(state[id]))
     showProblems(state)
+    showCopies(state.copies)
     await showDatasets()
   } catch (error) {
     showFailure(error)

@@ -128,6 +128,7 @@ class AccountSource:
             "document": opened.get("meta") or {},
             "metadata": {key: value for key, value in columns.items() if value is not None},
             "copies": [],
+            "holders": [],
             "within": [],
             "suspended": list(map(named, sorted(suspended & inside - {did}))),
         }

@@ -15,6 +15,7 @@ from typing import NamedTuple, Optional
 from sqlalchemy import Engine
 
 from nsync import metrics
+from nsync.node.checks.preservation import copies
 from nsync.node.checks.subject import Needs, Subject
 from nsync.node.checks.table import Cost, HealthCheck, run_checks
 from nsync.node.status_report import StatusReport
@@ -23,6 +24,7 @@ from nsync.rucio_bridge.host import release
 from nsync.signing import verify
 from nsync.store import comparisons, documents
 from nsync.store.logs import damage
+from nsync.store.reports import copy_sums
 from nsync.transport.http.health import Reasons
 
 _LISTED = {"damaged-segment": "damaged", "corrected-log": "corrected"}
@@ -57,7 +59,7 @@ def checked_report(subject: Subject) -> StatusReport:
 
 
 def set_gauges(subject: Subject) -> None:
-    """Sets the metrics nsync_problems and nsync_notes. A check that cannot run has no value."""
+    """Sets the metrics of checks, comparisons and copies. A check that cannot run has no value."""
     counts = {check: sum(one.things for one in found) for check, found in run_checks(subject, Cost.QUICK).items()}
     metrics.FOUND.problems = {check.code: count for check, count in counts.items() if not check.is_note}
     metrics.FOUND.notes = {check.code: count for check, count in counts.items() if check.is_note}
@@ -69,6 +71,11 @@ def set_gauges(subject: Subject) -> None:
         (comparisons.NOT_COMPARED, comparisons.UNSTATED): tally.unstated,
         **{(comparisons.INCOMPLETE, cause): count for cause, count in incomplete.items()},
     }
+    sums = copy_sums.by_home(subject.connection)
+    metrics.FOUND.datasets = {
+        (one.home, "unsettled" if one.copies is None else str(one.copies)): one.datasets for one in sums
+    }
+    metrics.FOUND.rarest = {(str(one.did),): one.copies for one in copies.rarest(subject)}
 
 
 def diagnose(engine: Engine, now_ms: int, read_segments: Optional[damage.OnProgress] = None) -> list[Finding]:

@@ -75,6 +75,8 @@ def _data(here: InstanceSummary) -> str:
     )
     text = f"{count or 'no'} public {kind}{'' if count == 1 else 's'}"
     if here.is_behind:
+        if here.uncounted and not here.waiting and not here.tally.due:
+            return f"{text}, still counting the copies of {here.uncounted}"
         if here.waiting or not here.tally.due:
             return f"{text}, still catching up" + (f" ({here.waiting} changes wait)" if here.waiting else "")
         return f"{text}, still comparing {here.tally.due}"

@@ -11,7 +11,7 @@ from enum import IntEnum
 from typing import Callable, NamedTuple, Optional
 
 from nsync.node.checks import completeness, data, federation, installation, release, storage, waiting
-from nsync.node.checks.preservation import mirrors
+from nsync.node.checks.preservation import copies, mirrors
 from nsync.node.checks.subject import Fault, Needs, Subject
 from nsync.node.summary import Problem
 
@@ -164,6 +164,9 @@ _ROWS = (
     HealthCheck("incomplete-at-peer", QUICK, completeness.incomplete_at_peers,
                 "data are incomplete at 1 peer", "data are incomplete at {} peers",
                 fix="nsync peer list", doctor="completeness"),
+    HealthCheck("few-copies", QUICK, copies.too_few,
+                "1 own dataset has too few copies", "{} own datasets have too few copies",
+                fix="nsync copies --own", doctor="copies"),
     HealthCheck("unprotected", QUICK, data.unprotected_replicas,
                 "1 dataset came back without a rule", "{} datasets came back without a rule",
                 fix="rucio rule add", needs=Needs.KNOWN_RUCIO, doctor="restored replicas"),

@@ -1,1 +1,1 @@
-"""Keeps an import path of release 0.2.0."""
+"""Sums up stored results for people. `status` keeps an import path of release 0.2.0."""

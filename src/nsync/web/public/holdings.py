@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import Counter
+from collections.abc import Iterable
 from typing import Any, NamedTuple, Optional
 
 from nsync.core.catalogue.entries import DidEntry
@@ -10,7 +12,10 @@ from nsync.core.namespace.keys import Attribute, Did
 from nsync.rucio_bridge.completeness import losses
 from nsync.rucio_bridge.tables.lookup import external
 from nsync.store import comparisons
+from nsync.store.copies import PublicDataset
+from nsync.store.reports import holders
 from nsync.web.public.files import FILES_BELOW
+from nsync.web.public.holders import counts
 from nsync.web.public.storage import open_rses
 from nsync.web.public.view import Audience, Located, PublicView
 
@@ -42,11 +47,12 @@ class FileCount(NamedTuple):
 
 def holdings(view: PublicView, found: Located) -> dict[str, Any]:
     """Returns the keys of a record that are about its files."""
-    count = _count(view, found.did)
+    count, datasets = _count(view, found.did), counts(view, found)
     return {
         "length": count.shown,
         "bytes": count.bytes,
-        "copies": _copies(view, found.did, shows_all=not count.hidden),
+        "copies": _copies(view, found.did, not count.hidden, _found_bad(datasets)),
+        "holders": [one.as_json() for one in holders.together(datasets).holders],
         "incomplete": _incomplete(view, found, count.hidden),
         "suspended": [] if view.audience is Audience.READER else _suspended(view, found.did),
     }
@@ -66,7 +72,16 @@ def _count(view: PublicView, did: Did) -> FileCount:
     return FileCount(files, int(size or 0), sum(row[1] for row in rows if not row.is_shown))
 
 
-def _copies(view: PublicView, did: Did, shows_all: bool) -> list[dict[str, Any]]:
+def _found_bad(datasets: Iterable[PublicDataset]) -> Counter[tuple[str, str]]:
+    """Counts by instance and RSE the files that are available in Rucio, and were found bad."""
+    found = Counter[tuple[str, str]]()
+    for one in datasets:
+        for at in (at for holding in one.holdings for at in holding.rses):
+            found[at.instance, at.rse] += min(at.check.undeclared, holders.bad_files(at, one.files)) if at.check else 0
+    return found
+
+
+def _copies(view: PublicView, did: Did, shows_all: bool, bad: Counter[tuple[str, str]]) -> list[dict[str, Any]]:
     is_shown = "1 = 1" if shows_all else view.shows("f.scope", "f.name")
     rows = view.query(
         f"""{view.below()}
@@ -77,7 +92,8 @@ def _copies(view: PublicView, did: Did, shows_all: bool) -> list[dict[str, Any]]
         did,
     ).all()
     rses = open_rses(view)
-    found = sorted((-files, rses[rse_id].instance, rses[rse_id]) for rse_id, files in rows if rse_id in rses)
+    right = {rse: files - bad[rse.instance, rse.rse] for rse_id, files in rows if (rse := rses.get(rse_id))}
+    found = sorted((-files, rse.instance, rse) for rse, files in right.items() if files > 0)
     return [{"rse": rse.rse, "instance": at, "files": -files, "tape": rse.is_tape} for files, at, rse in found]
 
 

@@ -1,0 +1,98 @@
+"""Says who holds one dataset, or several together: for `nsync copies` and the readers' page."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from datetime import datetime, timezone
+from typing import Any, NamedTuple, Optional
+
+from nsync.store.copies import MIXED, Holding, PublicDataset, RseHolding
+
+
+class CopyHolder(NamedTuple):
+    """Says what one organisation has."""
+
+    organisation: str
+    is_whole: bool
+    datasets: int
+    """Says of how many datasets it has all files."""
+    files: int
+    medium: str
+    checked_ms: Optional[int]
+    """Says since when each of its files has been checked; None if some never were."""
+    bad_files: int
+    """Says how many of its replicas were found bad, and are not replaced yet."""
+    ungranted: int
+    """Says how many of its replicas have no grant."""
+
+    def as_json(self) -> dict[str, Any]:
+        """Returns what anybody may know of it."""
+        return {
+            "organisation": self.organisation,
+            "whole": self.is_whole,
+            "datasets": self.datasets,
+            "files": self.files,
+            "medium": self.medium if self.files else None,
+            "checked": iso_time(self.checked_ms),
+            "bad_files": self.bad_files,
+        }
+
+
+class HeldTogether(NamedTuple):
+    """Sums up datasets that have files. A file counts once for each dataset that it is in."""
+
+    datasets: int
+    files: int
+    bytes: int
+    holders: list[CopyHolder]
+    """Holds those with the most files first."""
+
+    @property
+    def copies(self) -> int:
+        """Says how many organisations hold all of each dataset."""
+        return sum(one.is_whole for one in self.holders)
+
+
+def together(datasets: Iterable[PublicDataset]) -> HeldTogether:
+    """Sums up any number of datasets. It keeps none of them in memory."""
+    count = files = size = 0
+    found: dict[str, CopyHolder] = {}
+    for dataset in datasets:
+        count, files, size = count + bool(dataset.files), files + dataset.files, size + dataset.bytes
+        for one in (holder_of(its, dataset.files) for its in dataset.holdings):
+            found[one.organisation] = _added(found[one.organisation], one) if one.organisation in found else one
+    holders = (one._replace(is_whole=one.datasets == count) for one in found.values())
+    return HeldTogether(count, files, size, sorted(holders, key=lambda one: (-one.files, one.organisation)))
+
+
+def holder_of(one: Holding, files: int) -> CopyHolder:
+    """Returns what an organisation has of one dataset with so many files."""
+    bad, ungranted = sum(bad_files(at, files) for at in one.rses), sum(rse.ungranted for rse in one.rses)
+    checked_ms = one.checked_ms if one.files else None
+    return CopyHolder(
+        one.organisation, one.is_whole, int(one.is_whole), one.files, one.medium, checked_ms, bad, ungranted
+    )
+
+
+def bad_files(at: RseHolding, files: int) -> int:
+    """Says how many of a dataset's `files` the last check has found bad at an RSE, without those
+    that Rucio has replaced since. The check of a single file can be that of its whole dataset."""
+    if at.check is None:
+        return 0
+    right = max(at.files, at.ungranted)
+    return min(files - right, max(at.check.undeclared, min(at.check.bad_files, at.check.files - right)))
+
+
+def iso_time(ms: Optional[int]) -> Optional[str]:
+    """Returns a moment in the form of ISO 8601, in UTC."""
+    return None if ms is None else datetime.fromtimestamp(ms // 1000, timezone.utc).isoformat()
+
+
+def _added(one: CopyHolder, other: CopyHolder) -> CopyHolder:
+    with_files = [its for its in (one, other) if its.files] or [one]
+    media, times = {its.medium for its in with_files}, [its.checked_ms for its in with_files]
+    return one._replace(
+        medium=media.pop() if len(media) == 1 else MIXED,
+        checked_ms=None if None in times else min(ms or 0 for ms in times),
+        **{name: getattr(one, name) + getattr(other, name) for name in ("datasets", "files", "bad_files", "ungranted")},
+    )
