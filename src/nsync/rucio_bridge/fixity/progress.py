@@ -1,0 +1,200 @@
+"""Stores how far each public dataset is checked at each local RSE, and which runs have not ended.
+
+A run writes its whole progress with each page, together with the bad files of that page. So any
+stored progress is true, also if two runs overwrite each other's, or one is killed.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Iterator
+from typing import Any, NamedTuple, Optional
+
+from sqlalchemy import ColumnElement, Connection, Row, delete, exists, func, insert, select, text, tuple_, update
+
+from nsync.core.namespace.keys import Did
+from nsync.store import copies, schema
+from nsync.store.sql.queries import chunks
+
+FORGOTTEN = -1
+"""Stands for `tried_ms` where the RSE holds nothing public of the dataset any more. The row goes
+when its signed result is retracted."""
+RUNS_MAX = 20
+"""Limits the runs that can go on. An older one begins anew."""
+
+_ROW, _RUN = schema.verified.c, schema.verify_run.c
+
+
+class LeftOut(NamedTuple):
+    """Counts the files that were not checked for one cause."""
+
+    cause: str
+    files: int
+    text: str
+    """Says why the first of them was not."""
+
+
+class CheckProgress(NamedTuple):
+    """Says how far one check of a dataset at an RSE has come."""
+
+    began_ms: int
+    after: Optional[Did] = None
+    """Holds the last file that is done."""
+    is_done: bool = False
+    files: int = 0
+    """Says how many files were checked, right or bad."""
+    bytes: int = 0
+    bad: int = 0
+    by_checksum: bool = False
+    left_out: tuple[LeftOut, ...] = ()
+
+    def without(self, cause: str, why: str) -> CheckProgress:
+        """Counts one more file that was not checked."""
+        counts = {one.cause: one for one in self.left_out}
+        before = counts.get(cause, LeftOut(cause, 0, why))
+        return self._replace(left_out=tuple({**counts, cause: before._replace(files=before.files + 1)}.values()))
+
+
+class Verified(NamedTuple):
+    """Holds what is stored of one dataset at one RSE."""
+
+    did: Did
+    rse_id: str
+    tried_ms: int = 0
+    latest: Optional[CheckProgress] = None
+    whole: Optional[CheckProgress] = None
+    """Holds the last check that left out no file."""
+    trouble: Optional[str] = None
+    signed_as: Optional[str] = None
+
+
+class OpenRun(NamedTuple):
+    """Describes a run that has not ended."""
+
+    key: str
+    command: str
+    began_ms: int
+    seen_ms: int
+
+
+# ---- datasets
+
+
+def of(connection: Connection, dids: Collection[Did]) -> dict[Did, dict[str, Verified]]:
+    """Returns what is stored of these datasets, by the ids of the RSEs."""
+    found: dict[Did, dict[str, Verified]] = {did: {} for did in dids}
+    for named in _among(dids):
+        for one in map(_verified, connection.execute(select(schema.verified).where(named, _ROW.tried_ms >= 0))):
+            found[one.did][one.rse_id] = one
+    return found
+
+
+def known(connection: Connection, dids: Collection[Did]) -> set[Did]:
+    """Returns those of `dids` that are public datasets. A check may have come before the node has
+    counted one."""
+    return {*copies.of(connection, dids), *(did for did, rows in of(connection, dids).items() if rows)}
+
+
+def save(
+    connection: Connection, did: Did, rse_id: str, progress: CheckProgress, trouble: Optional[str], now_ms: int
+) -> None:
+    """Stores the progress of a check. `trouble` says why files were left out."""
+    values: dict[str, Any] = {"tried_ms": now_ms, "latest": json.dumps(progress), "trouble": trouble}
+    if progress.is_done:
+        values |= {"is_changed": True, **({} if progress.left_out else {"whole": values["latest"]})}
+    _write(connection, did, rse_id, values)
+
+
+def mark_changed(connection: Connection, rse_id: str, dids: Collection[Did]) -> None:
+    """Notes that the results of these datasets at an RSE are to be signed again."""
+    for did in dids:
+        _write(connection, did, rse_id, {"is_changed": True})
+
+
+def forget(connection: Connection, did: Did, rse_id: str) -> None:
+    """Notes that an RSE holds nothing of a dataset any more."""
+    _forget(connection, *_at(did, rse_id))
+
+
+def forget_what_is_not_public(connection: Connection) -> None:
+    """Does the same for all datasets that are not public any more. It waits while the node has not
+    listed a container."""
+    dataset = schema.dataset.c
+    if connection.execute(select(dataset.due).where(text("due > 0"), dataset.type == "C").limit(1)).first() is None:
+        _forget(connection, ~exists().where(dataset.scope == _ROW.scope, dataset.name == _ROW.name))
+
+
+def changed(connection: Connection, after: Optional[Verified], most: int) -> list[Verified]:
+    """Returns the next rows whose results are to be signed again."""
+    key = (_ROW.scope, _ROW.name, _ROW.rse_id)
+    later = [] if after is None else [tuple_(*key) > tuple_(*after.did[1:], after.rse_id)]  # type: ignore[arg-type]
+    query = select(schema.verified).where(text("is_changed"), *later).order_by(*key).limit(most)
+    return list(map(_verified, connection.execute(query)))
+
+
+def mark_signed(connection: Connection, one: Verified, signed_as: Optional[str]) -> None:
+    """Notes that the signed result is up to date. `signed_as` is None if there is none."""
+    where = _at(one.did, one.rse_id)
+    if one.tried_ms == FORGOTTEN:
+        connection.execute(delete(schema.verified).where(*where))
+    else:
+        connection.execute(update(schema.verified).where(*where).values(is_changed=False, signed_as=signed_as))
+
+
+def troubles(connection: Connection, most: int) -> list[tuple[str, int, str]]:
+    """Returns the ids of the RSEs where files were left out, each with the number of such datasets
+    and one reason. It reads `most` datasets."""
+    some = select(_ROW.rse_id, _ROW.trouble).where(_ROW.trouble.is_not(None)).limit(most).subquery()
+    query = select(some.c.rse_id, func.count(), func.min(some.c.trouble)).group_by(some.c.rse_id)
+    return sorted((rse_id, count, why) for rse_id, count, why in connection.execute(query))
+
+
+def _forget(connection: Connection, *where: ColumnElement[bool]) -> None:
+    nothing = dict.fromkeys(("latest", "whole", "trouble"))
+    connection.execute(update(schema.verified).where(*where).values(tried_ms=FORGOTTEN, is_changed=True, **nothing))
+
+
+def _write(connection: Connection, did: Did, rse_id: str, values: dict[str, Any]) -> None:
+    if not connection.execute(update(schema.verified).where(*_at(did, rse_id)).values(values)).rowcount:
+        new = {"scope": did.scope, "name": did.name, "rse_id": rse_id, "tried_ms": 0, "is_changed": False}
+        connection.execute(insert(schema.verified).values(new | values))
+
+
+def _at(did: Did, rse_id: str) -> tuple[ColumnElement[bool], ...]:
+    return _ROW.scope == did.scope, _ROW.name == did.name, _ROW.rse_id == rse_id
+
+
+def _among(dids: Collection[Did]) -> Iterator[ColumnElement[bool]]:
+    return (tuple_(_ROW.scope, _ROW.name).in_([did[1:] for did in some]) for some in chunks(dids))
+
+
+def _verified(row: Row[Any]) -> Verified:
+    checks = (_progress(row.latest), _progress(row.whole))
+    return Verified(Did(row.scope, row.name), row.rse_id, row.tried_ms, *checks, row.trouble, row.signed_as)
+
+
+def _progress(stored: Optional[str]) -> Optional[CheckProgress]:
+    if stored is None:
+        return None
+    one = CheckProgress._make(json.loads(stored))
+    return one._replace(after=one.after and Did(*one.after[1:]), left_out=tuple(map(LeftOut._make, one.left_out)))
+
+
+# ---- runs
+
+
+def open_runs(connection: Connection) -> list[OpenRun]:
+    """Returns the runs that have not ended, the last seen first."""
+    return list(map(OpenRun._make, connection.execute(select(schema.verify_run).order_by(_RUN.seen_ms.desc()))))
+
+
+def note_run(connection: Connection, run: OpenRun) -> None:
+    """Notes that a run is at work."""
+    others = [one.key for one in open_runs(connection) if one.key != run.key]
+    end_runs(connection, [run.key, *others[RUNS_MAX - 1 :]])
+    connection.execute(insert(schema.verify_run).values(run._asdict()))
+
+
+def end_runs(connection: Connection, keys: Collection[str]) -> None:
+    """Forgets runs, so that the next ones begin anew."""
+    connection.execute(delete(schema.verify_run).where(_RUN.key.in_(keys)))

@@ -1,0 +1,180 @@
+"""Tests what `nsync verify` checks, where it goes on, what it signs, and what it takes for no
+damage."""
+
+from __future__ import annotations
+
+import time
+
+import pytest
+from rucio.db.sqla.constants import OpenDataDIDState
+
+from nsync import failpoints
+from nsync.admin.verify import guard, plan, scan, verifying
+from nsync.errors import ConfigError
+from nsync.rucio_bridge.fixity import signing
+from tests.support.bridge import storage
+from tests.support.bridge.held_files import content, exchange, holders, mirrored
+
+DAY_MS = 86_400_000
+
+
+@pytest.fixture
+def pair(federation):
+    with holders(federation[:2]) as made:
+        yield made
+
+
+@pytest.fixture
+def small_pages(monkeypatch):
+    monkeypatch.setattr(scan, "PAGE_FILES", 3)
+    monkeypatch.setattr(scan, "AHEAD_PER_THREAD", 1)
+
+
+def read_files(holder):
+    found = [name for method, _, name in holder.shelf.asked if method == "GET"]
+    holder.shelf.asked.clear()
+    return found
+
+
+def killed_after(holder, pages):
+    left = [None] * pages
+
+    def watch(point):
+        if point == "verify-page" and (left.pop() or not left):
+            raise SystemExit
+
+    with failpoints.watched(watch), pytest.raises(SystemExit):
+        holder.verify(threads=1)
+
+
+def test_a_killed_run_goes_on_within_a_dataset(either, small_pages):
+    with holders(either[:2]) as (atlas, cms):
+        small, large = atlas.publish("a", 2), atlas.publish("b", 10)
+        exchange(atlas, cms)
+        atlas.damage(large[1])
+        killed_after(atlas, 3)
+        read_files(atlas)
+        atlas.instance.now_ms += DAY_MS
+        assert "'nsync verify' has stopped 24 h ago" in atlas.status()["verify-stopped"]
+        report = atlas.verify()
+        assert set(read_files(atlas)) == {large[1], *large[6:]}
+        assert (report.files, report.right, report.bad_files) == (12, 11, 1) and list(atlas.status()) == ["bad-file"]
+        assert (atlas.signed("a").files, atlas.signed("b").files, atlas.signed("b").bad_files) == (2, 10, 1)
+
+        killed_after(atlas, 3)
+        read_files(atlas)
+        assert atlas.verify(restart=True).files == 12 and set(read_files(atlas)) == {*small, *large}
+
+
+def test_a_result_is_signed_when_it_changes_or_after_a_month_and_retracted_when_it_ends(pair):
+    atlas, cms = pair
+    atlas.publish("d", 2)
+    exchange(atlas, cms)
+    atlas.shelf.has_checksums = True
+    assert atlas.verify().by_checksum and read_files(atlas) == []
+    first = atlas.signed("d")
+    assert (first.method, first.files, first.bytes) == ("checksum", 2, 2 * len(content("d.f00")))
+    atlas.instance.now_ms += signing.AGAIN_MS - DAY_MS
+    assert atlas.verify().right == 2 and atlas.signed("d") == first
+    atlas.instance.now_ms += DAY_MS
+    assert atlas.verify().right == 2 and atlas.signed("d").checked_ms > first.checked_ms
+    assert not atlas.verify(by_reading=True).by_checksum and atlas.signed("d").method == "read"
+
+    for is_shared in (None, True):
+        storage.set_attribute(atlas.instance, "OpenData", is_shared)
+        exchange(atlas, cms)
+        assert atlas.verify().right == 2 and (atlas.signed("d") is not None) == bool(is_shared)
+    atlas.instance.set_open_data("atlas", "d", state=OpenDataDIDState.SUSPENDED)
+    exchange(atlas, cms)
+    assert (atlas.verify().files, atlas.signed("d"), atlas.query("SELECT * FROM nsync_verified")) == (0, None, [])
+
+
+@pytest.mark.parametrize(("status", "cause"), [(503, "down"), (403, "refused")])
+def test_storage_that_fails_is_reported_and_no_damage(pair, status, cause):
+    atlas, cms = pair
+    mirrored(atlas, cms, count=20)
+    atlas.verify()
+    before = (atlas.rucio_rows(), atlas.signed("d"))
+    atlas.shelf.status = status
+    report = atlas.verify()
+    assert (report.files, report.bad, [one[:3] for one in report.unchecked]) == (0, (), [("SE", cause, 20)])
+    assert str(status) in atlas.status()["unchecked-storage"] and (atlas.rucio_rows(), atlas.signed("d")) == before
+    atlas.shelf.status = None
+    assert atlas.verify().right == 20 and atlas.status() == {}
+
+
+def test_a_replica_that_is_deleted_or_written_meanwhile_is_no_damage(pair):
+    atlas, cms = pair
+    deleted, written, moved, _ = mirrored(atlas, cms)
+    changes = {
+        deleted: "UPDATE replicas SET state = 'B' WHERE name = :name AND lock_cnt > 0",
+        moved: "UPDATE replicas SET updated_at = '2030-01-01 00:00:00' WHERE name = :name AND lock_cnt > 0",
+    }
+    atlas.lose(deleted, written, moved)
+    atlas.shelf.on_request = lambda name: name in changes and atlas.instance.edit(changes.pop(name), name=name)
+    with failpoints.watched(lambda _: atlas.shelf.files.update({("SE", written): content(written)})):
+        report = atlas.verify()
+    assert (report.bad, [one[:3] for one in report.unchecked]) == ((), [("SE", "changed", 1)])
+    assert atlas.query("SELECT * FROM bad_replicas") == [] and cms.shelf.asked == []
+
+
+def test_a_disk_that_goes_after_many_right_files_stops_it_too(pair, small_pages, monkeypatch):
+    monkeypatch.setattr(guard, "WINDOW_FILES", 6)
+    monkeypatch.setattr(guard, "SAMPLE_FILES_MIN", 6)
+    atlas, cms = pair
+    files = mirrored(atlas, cms, count=30)
+    atlas.lose(files[1], *files[17:])
+    report = atlas.verify(bad_share=0.4)
+    assert report.stopped and [one.did.name for one in report.bad if one.declared] == [files[1]]
+    assert report.files + sum(one.files for one in report.unchecked) == 30 > report.files
+    assert atlas.verify(has_consent=True).bad_files == 14 and atlas.fetch() == [files[1], *files[17:]]
+
+
+def test_it_checks_what_is_named_and_all_of_a_plan_that_is_cut(pair, monkeypatch):
+    monkeypatch.setattr(plan, "JOBS_MAX", 2)
+    atlas, cms = pair
+    files = [atlas.publish(name, 1)[0] for name in "abcde"]
+    atlas.put(["private"])
+    exchange(atlas, cms)
+    assert atlas.verify("atlas:b").files == 1 and read_files(atlas) == [files[1]]
+    assert atlas.verify(threads=1).files == 5 and read_files(atlas) == [files[0], *files[2:], files[1]]
+    for names, wanted, words in (
+        (["atlas:a"], {}, "no RSE that was asked for has a copy"),
+        ([], {"rses": ("ATLAS_SE",)}, "is no RSE of this instance"),
+    ):
+        with pytest.raises(ConfigError, match=words):
+            cms.verify(*names, **wanted)
+    assert cms.query("SELECT * FROM nsync_verify_run") == []
+
+
+def test_it_keeps_to_the_rate(pair):
+    atlas, cms = pair
+    size = sum(len(content(name)) for name in atlas.publish("d", 8))
+    exchange(atlas, cms)
+    began = time.monotonic()
+    assert atlas.verify(bytes_per_s=size).right == 8
+    assert time.monotonic() - began >= 0.7
+
+
+def test_a_continuous_run_checks_what_is_due_and_outlasts_its_storage(pair, monkeypatch):
+    monkeypatch.setattr(verifying, "LOOK_S", 0)
+    monkeypatch.setattr(verifying, "PLANNING_SHARE", 1000)
+    atlas, cms = pair
+    files = mirrored(atlas, cms, count=10)
+    with atlas.rounds(every_s=86_400) as rounds:
+        assert [next(rounds).files for _ in range(2)] == [10, 0]
+        atlas.publish("new", 1)
+        exchange(atlas, cms)
+        assert next(rounds).files == 1
+        atlas.instance.now_ms += DAY_MS
+        atlas.shelf.status = 503
+        assert next(rounds).unchecked and read_files(atlas)
+        assert next(rounds).unchecked and not read_files(atlas)
+        atlas.shelf.status = None
+        atlas.damage(files[3])
+        atlas.instance.now_ms += verifying.HALTED_MS
+        assert [one.declared for one in next(rounds).bad] == [True]
+        atlas.fetch()
+        assert (next(rounds).bad, atlas.signed("d").bad_files, atlas.status()) == ((), 0, {})
+        rounds.close()
+    assert atlas.query("SELECT * FROM nsync_verify_run") == []
