@@ -10,7 +10,7 @@ from importlib import import_module
 from importlib.util import find_spec
 from typing import TYPE_CHECKING
 
-_PACKAGES = ("nsync.admin", "nsync.admin.copies", "nsync.admin.federation", "nsync.admin.reports")
+_PACKAGES = ("nsync.admin", "nsync.admin.copies", "nsync.admin.federation", "nsync.admin.reports", "nsync.admin.verify")
 
 __all__ = [
     "approval",
@@ -34,6 +34,7 @@ __all__ = [
     "status",
     "stored",
     "unresolved",
+    "verifying",
 ]
 
 if TYPE_CHECKING:
@@ -41,6 +42,7 @@ if TYPE_CHECKING:
     from nsync.admin.copies import copy_list
     from nsync.admin.federation import approval, instance_setup, key_rotation, leaving, membership, stored
     from nsync.admin.reports import did_report, instances, listings, overview, unresolved
+    from nsync.admin.verify import verifying
 else:
 
     def __getattr__(name: str) -> object:

@@ -85,6 +85,7 @@ GROUPS = {
     "For operators: copies of public data": {
         "copies": _server("copies.copies:copies", "Show which organisations hold each public dataset."),
         "mirror": _server("copies.mirror:mirror", "Keep copies of public data here."),
+        "verify": _server("copies.verify:verify", "Check the copies here, and have bad files repaired."),
     },
     "For trying and testing": {
         "demo": _testbed("testbed.demo:demo", "Show on a new testbed how instances share open data."),

@@ -11,7 +11,7 @@ from enum import IntEnum
 from typing import Callable, NamedTuple, Optional
 
 from nsync.node.checks import completeness, data, federation, installation, release, storage, waiting
-from nsync.node.checks.preservation import copies, mirrors
+from nsync.node.checks.preservation import copies, fixity, mirrors
 from nsync.node.checks.subject import Fault, Needs, Subject
 from nsync.node.summary import Problem
 
@@ -149,6 +149,18 @@ _ROWS = (
     HealthCheck("last-copy", QUICK, waiting.last_copies,
                 "1 kept file may be the last copy", "{} kept files may be the last copies",
                 fix="nsync did kept", needs=Needs.KNOWN_RUCIO, doctor="last copies"),
+    HealthCheck("bad-file", QUICK, fixity.unrepaired,
+                "1 bad file is not repaired", "{} bad files are not repaired",
+                fix="nsync verify", needs=Needs.KNOWN_RUCIO, doctor="bad files"),
+    HealthCheck("reported-file", QUICK, fixity.reported,
+                "another instance found 1 file bad here", "other instances found {} files bad here",
+                fix="nsync verify", needs=Needs.KNOWN_RUCIO, doctor="bad files"),
+    HealthCheck("verify-stopped", QUICK, fixity.stopped_runs,
+                "a check of files has stopped", "{} checks of files have stopped",
+                fix="nsync verify", needs=Needs.KNOWN_RUCIO, doctor="checks of files"),
+    HealthCheck("unchecked-storage", QUICK, fixity.unchecked_storage,
+                "files at 1 RSE could not be checked", "files at {} RSEs could not be checked",
+                fix="nsync verify", needs=Needs.KNOWN_RUCIO, doctor="checks of files"),
     HealthCheck("conflict", QUICK, data.conflicts,
                 "1 conflict", "{} conflicts",
                 fix="nsync conflict list", doctor="conflicts"),
@@ -194,6 +206,9 @@ _ROWS = (
     HealthCheck("unreadable-files", SLOW, data.unreadable_files,
                 "others cannot read public files",
                 fix="rucio rse attribute set", needs=Needs.KNOWN_RUCIO, doctor="public files"),
+    HealthCheck("file-in-repair", QUICK, fixity.being_repaired,
+                "1 bad file is being repaired", "{} bad files are being repaired",
+                fix="nsync verify", needs=Needs.KNOWN_RUCIO, is_note=True, doctor="repairs"),
     HealthCheck("kept-copy", QUICK, waiting.kept_copies,
                 "1 file is kept for a rule", "{} files are kept for rules",
                 fix="nsync did kept", needs=Needs.KNOWN_RUCIO, is_note=True, doctor="kept"),
