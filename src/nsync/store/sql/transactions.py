@@ -132,6 +132,7 @@ def reading(engine: Engine) -> Iterator[Connection]:
             connection.exec_driver_sql("BEGIN")
         else:
             connection.execution_options(isolation_level="REPEATABLE READ")
+            connection.exec_driver_sql("SET LOCAL jit = off")  # it compiles for a second to compare 100 files
         try:
             yield connection
         finally:
