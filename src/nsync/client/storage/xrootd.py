@@ -53,7 +53,8 @@ class XrootdLogin(NamedTuple):
             return {}
         if self.x509.key == self.x509.certificate:
             return {"X509_USER_PROXY": self.x509.certificate}
-        return {"X509_USER_CERT": self.x509.certificate, "X509_USER_KEY": self.x509.key}
+        as_it_is = {"XrdSecGSICREATEPROXY": "0"}  # to make a proxy, XRootD would need a terminal
+        return {"X509_USER_CERT": self.x509.certificate, "X509_USER_KEY": self.x509.key, **as_it_is}
 
     def environment(self) -> dict[str, str]:
         """Returns the environment for a command."""
