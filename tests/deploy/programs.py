@@ -34,6 +34,10 @@ def output(program: str, *arguments: object, **options: Any) -> str:
 
 
 def rendered(values: dict[str, Any], chart: Path = ROOT / "deploy/helm/nsync") -> dict[str, Any]:
-    """Returns the manifests that the chart makes of `values`, by their kind."""
+    """Returns the manifests that the chart makes of `values`, by their kind. A second one of a
+    kind has its name."""
     text = output("helm", "template", "ska", chart, "--values", "-", input=json.dumps(values))
-    return {one["kind"]: one for one in yaml.safe_load_all(text)}
+    found: dict[str, Any] = {}
+    for one in yaml.safe_load_all(text):
+        found[one["metadata"]["name"] if one["kind"] in found else one["kind"]] = one
+    return found

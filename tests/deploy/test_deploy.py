@@ -7,6 +7,7 @@ import json
 import re
 import shlex
 import shutil
+import sys
 from pathlib import Path
 from typing import Callable
 
@@ -61,7 +62,7 @@ def check_chart(deploy: Path) -> None:
     output("helm", "lint", "--strict", chart)
     policy = {"enabled": True, "packages": [{"requirement": "a>=1"}]}
     for kind, manifest in rendered(
-        {"monitoring": {"serviceMonitorEnabled": True}, "policyPackages": policy}, chart
+        {"monitoring": {"serviceMonitorEnabled": True}, "policyPackages": policy, "verify": {"enabled": True}}, chart
     ).items():
         if kind != "ServiceMonitor":  # no part of Kubernetes itself
             kubernetes_validate.validate(manifest, "1.30", strict=True)
@@ -166,6 +167,26 @@ def test_an_alert_has_each_check_of_readiness() -> None:
     codes = [set(one.split("|")) for one in named(r'code=~"(.*?)"')]
     assert {one.code for one in CHECKS.values() if one.cost == Cost.PROBE and not one.is_note} in codes
     assert set().union(*codes) <= CHECKS.keys()
+
+
+def test_the_chart_can_run_verify_beside_the_node() -> None:
+    made = rendered({"verify": {"enabled": True}})
+    assert made["Deployment"] == rendered({})["Deployment"] and "ska-verify" not in rendered({})
+    pod = made["ska-verify"]["spec"]["template"]
+    assert not made["Service"]["spec"]["selector"].items() <= pod["metadata"]["labels"].items()
+    variables = {one["name"]: one["value"] for one in pod["spec"]["containers"][0]["env"]}
+    program = Path(sys.executable).with_name(f"rucio-{variables['RUCIO_DAEMON']}")
+    assert "--max-bad" in run(program, *variables["RUCIO_DAEMON_ARGS"].split(), "--help")
+
+
+def test_systemd_reads_the_unit_of_verify(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("BEARER_TOKEN", "a secret")
+    monkeypatch.setenv("X509_USER_PROXY", "/run/proxy")
+    (key := tmp_path / "nsync.key").touch()
+    text = service.verify_unit_text(tmp_path / "rucio.cfg", key, ["--max-bad=5%", "a:$b"])
+    (tmp_path / service.NAME).write_text(text)
+    check_unit(tmp_path)
+    assert 'verify "--max-bad=5%%" "a:$$b"' in text and "/run/proxy" in text and "secret" not in text
 
 
 def test_the_chart_installs_this_release() -> None:

@@ -53,6 +53,12 @@ resources:
   requests: {memory: 512Mi, cpu: "1"}
   limits: {memory: 1Gi}
 
+# A second pod runs 'nsync verify --continuous' with the same configuration, mounts and resources. Give it
+# the credentials for your storage by secretMounts and additionalEnvs: docs/operator/verifying.md.
+verify:
+  enabled: false
+  args: --read --rate 50MB
+
 monitoring:
   serviceMonitorEnabled: false
   interval: 30s

@@ -223,3 +223,9 @@ def daemon() -> None:
     """Runs the `rucio-nsync` program: `nsync serve` under the name by which Rucio's daemon images
     start it."""
     call(lambda prog_name: _load("serve", COMMANDS["serve"])(prog_name=prog_name), "rucio-nsync")
+
+
+def verify_daemon() -> None:
+    """Runs the `rucio-nsync-verify` program: `nsync verify --continuous`, for the same images."""
+    arguments = ["--continuous", *sys.argv[1:]]
+    call(lambda prog_name: _load("verify", COMMANDS["verify"])(arguments, prog_name), "rucio-nsync-verify")

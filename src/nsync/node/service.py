@@ -1,4 +1,4 @@
-"""Writes the unit by which systemd runs the node, and installs it.
+"""Writes the units by which systemd runs the node and `nsync verify`, and installs the first.
 
 systemd reads a copy in its own directory. A link to the directory of the keys would let the user of
 the node choose `User=root`, and would lead nowhere at boot while that file system is not mounted.
@@ -10,6 +10,7 @@ import os
 import shlex
 import subprocess
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 
 from nsync import files
@@ -21,29 +22,37 @@ UNITS = Path("/etc/systemd/system")
 _UNIT = """\
 # Written by nsync. Copy it to {units}; do not link it.
 [Unit]
-Description=nsync, shared open data of Rucio instances
+Description={description}
 After=network-online.target postgresql.service
 Wants=network-online.target
 RequiresMountsFor={mounts}
 
 [Service]
-ExecStart={python} -m nsync serve
-ExecReload=/bin/sh -c 'kill -HUP "$$MAINPID"'
+ExecStart={python} -m nsync {command}
 Environment={environment}
 User={user}
-# so that it can listen on a port below 1024, such as 443
-AmbientCapabilities=CAP_NET_BIND_SERVICE
-NoNewPrivileges=yes
+{more}NoNewPrivileges=yes
 Restart=always
 RestartSec=10
 
 [Install]
 WantedBy=multi-user.target
 """
+_OF_THE_NODE = """\
+ExecReload=/bin/sh -c 'kill -HUP "$$MAINPID"'
+# so that it can listen on a port below 1024, such as 443
+AmbientCapabilities=CAP_NET_BIND_SERVICE
+"""
 
 _INHERITED = ("PYTHONPATH", "RUCIO_HOME", "RUCIO_POLICY_PACKAGE", "SSL_CERT_DIR", "SSL_CERT_FILE")
 """Holds the variables by which the node finds the same policy package and authorities as the
 command."""
+_FOR_STORAGE = (
+    *("X509_USER_PROXY", "X509_USER_CERT", "X509_USER_KEY", "X509_CERT_DIR"),
+    *("BEARER_TOKEN_FILE", "NSYNC_STORAGE_CA"),
+)
+"""Holds those by which `nsync verify` finds its credentials. Each names a file: everybody can read
+a unit."""
 
 _START = (("daemon-reload",), ("reenable", NAME), ("restart", NAME))
 """`reenable` also removes the links that nsync 0.2.0 has made."""
@@ -59,10 +68,23 @@ def user_of(key: Path) -> str:
 
 def unit_text(config: Path, key: Path) -> str:
     """Returns the unit of the node with this rucio.cfg and key."""
-    variables = {"RUCIO_CONFIG": config.absolute(), **{one: os.environ[one] for one in _INHERITED if one in os.environ}}
+    return _unit(config, key, _INHERITED, "nsync, shared open data of Rucio instances", "serve", _OF_THE_NODE)
+
+
+def verify_unit_text(config: Path, key: Path, arguments: Sequence[str]) -> str:
+    """Returns the unit that runs `nsync verify` with these arguments."""
+    command = " ".join(["verify", *(_quoted(one).replace("$", "$$") for one in arguments)])
+    return _unit(config, key, (*_INHERITED, *_FOR_STORAGE), "nsync, checks of the copies here", command, "Nice=10\n")
+
+
+def _unit(config: Path, key: Path, inherited: Sequence[str], description: str, command: str, more: str) -> str:
+    variables = {"RUCIO_CONFIG": config.absolute(), **{one: os.environ[one] for one in inherited if one in os.environ}}
     places = (Path(sys.executable), config.absolute(), files.behind_links(config), key.absolute())
     return _UNIT.format(
         units=UNITS,
+        description=description,
+        command=command,
+        more=more,
         mounts=" ".join(dict.fromkeys(_quoted(one.parent) for one in places)),
         python=_quoted(sys.executable),
         environment=" ".join(_quoted(f"{name}={value}") for name, value in variables.items()),

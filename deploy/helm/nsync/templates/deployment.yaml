@@ -4,18 +4,22 @@
 {{- if not (or .Values.serverConfigSecret .Values.config.policy) }}
 {{- fail "the node would sign wrong paths without the server's [policy]: set serverConfigSecret, or copy it to config.policy" }}
 {{- end }}
+{{- range $isNode := ternary (list true false) (list true) .Values.verify.enabled }}
+{{- with $ }}
+{{- $labels := include (ternary "nsync.labels" "nsync.verifyLabels" $isNode) . }}
+---
 apiVersion: apps/v1
 kind: Deployment
 metadata:
-  name: {{ .Release.Name }}
-  labels: {{- include "nsync.labels" . | nindent 4 }}
+  name: {{ .Release.Name }}{{ ternary "" "-verify" $isNode }}
+  labels: {{- $labels | nindent 4 }}
 spec:
-  replicas: {{ .Values.replicaCount }}
+  replicas: {{ ternary .Values.replicaCount 1 $isNode }}
   selector:
-    matchLabels: {{- include "nsync.labels" . | nindent 6 }}
+    matchLabels: {{- $labels | nindent 6 }}
   template:
     metadata:
-      labels: {{- include "nsync.labels" . | nindent 8 }}
+      labels: {{- $labels | nindent 8 }}
       annotations:
         checksum/config: {{ toJson .Values.config | sha256sum }}
         {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
@@ -55,12 +59,18 @@ spec:
           image: {{ $image | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           env:
+            {{- if $isNode }}
             - {name: RUCIO_DAEMON, value: nsync}
+            {{- else }}
+            - {name: RUCIO_DAEMON, value: nsync-verify}
+            - {name: RUCIO_DAEMON_ARGS, value: {{ .Values.verify.args | quote }}}
+            {{- end }}
             - {name: RUCIO_OVERRIDE_CONFIGS, value: /opt/rucio/etc/conf.d/}
             {{- if $policy.enabled }}
             - {name: PYTHONPATH, value: {{ $policy.mountPath | quote }}}
             {{- end }}
             {{- with .Values.additionalEnvs }}{{ toYaml . | nindent 12 }}{{ end }}
+          {{- if $isNode }}
           ports:
             - {name: peers, containerPort: {{ include "nsync.port" .Values.config.nsync.listen }}}
             - {name: metrics, containerPort: {{ include "nsync.port" .Values.config.nsync.metrics }}}
@@ -73,6 +83,7 @@ spec:
             failureThreshold: 60
           readinessProbe: {httpGet: *live, timeoutSeconds: 10}
           livenessProbe: {httpGet: *live, timeoutSeconds: 10, failureThreshold: 6}
+          {{- end }}
           resources: {{- toYaml .Values.resources | nindent 12 }}
           volumeMounts:
             {{- if .Values.serverConfigSecret }}
@@ -103,3 +114,5 @@ spec:
         - name: {{ .secretFullName }}
           secret: {secretName: {{ .secretFullName }}, defaultMode: {{ .defaultMode | default 0400 }}}
         {{- end }}
+{{- end }}
+{{- end }}

@@ -50,8 +50,8 @@ class _Other(NamedTuple):
 
 def report_of(bad: BadCopy, rse: str) -> BadReplicaReport:
     """Returns what the operator is told of a bad replica."""
-    why = release.worded(bad.why)
-    return BadReplicaReport(bad.did, rse, bad.finding, bad.text, bad.standing == DECLARED, why, bad.also_bad)
+    text, why = bad.text.removeprefix(f"{rse}: "), release.worded(bad.why)
+    return BadReplicaReport(bad.did, rse, bad.finding, text, bad.standing == DECLARED, why, bad.also_bad)
 
 
 class Repairer:

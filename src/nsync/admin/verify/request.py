@@ -12,6 +12,8 @@ from nsync.core.namespace.keys import Did
 
 DOWN, REFUSED, UNCHECKABLE, CHANGED, STOPPED = "down", "refused", "uncheckable", "changed", "stopped"
 """Say why a file was not checked, beside the keys of `local_copies.NEVER_ASKED`."""
+UNITS_S = {"d": 86_400, "h": 3600, "min": 60, "s": 1}
+"""Gives the length of each unit of a period."""
 
 
 class VerifyRequest(NamedTuple):
@@ -39,8 +41,25 @@ class VerifyRequest(NamedTuple):
     @property
     def command(self) -> str:
         """Returns a command that goes on for this run."""
-        flags = ["--read"] * self.by_reading + ["--continuous"] * (self.every_s is not None)
-        return shlex.join(["nsync", "verify", *self.names, *(f"--rse={rse}" for rse in self.rses), *flags])
+        return shlex.join(["nsync", "verify", *self.arguments])
+
+    @property
+    def arguments(self) -> list[str]:
+        """Returns the arguments of that command. Consent is none of them."""
+        usual = VerifyRequest()
+        options = {
+            "--read": self.by_reading,
+            f"--rate={self.bytes_per_s}B": self.bytes_per_s is not None,
+            f"--threads={self.threads}": self.threads != usual.threads,
+            f"--max-bad={100 * self.bad_share:g}%": self.bad_share != usual.bad_share,
+            "--continuous": self.every_s is not None,
+            f"--every={_period(int(self.every_s or 0))}": self.every_s is not None,
+        }
+        return [*self.names, *(f"--rse={rse}" for rse in self.rses), *(one for one in options if options[one])]
+
+
+def _period(seconds: int) -> str:
+    return next(f"{seconds // length_s}{unit}" for unit, length_s in UNITS_S.items() if seconds % length_s == 0)
 
 
 class BadReplicaReport(NamedTuple):

@@ -9,7 +9,10 @@ from __future__ import annotations
 import time
 from collections.abc import Generator, Iterator
 from contextlib import closing
+from pathlib import Path
 from typing import Callable, Optional
+
+from rucio.common.config import Config
 
 from nsync.admin.verify import plan, request, suspects
 from nsync.admin.verify.asking import Asking, Halt
@@ -22,13 +25,15 @@ from nsync.admin.verify.scan import Scan
 from nsync.clocks import wall_ms
 from nsync.core.namespace.keys import Did
 from nsync.errors import CharterChanged, ConfigError
-from nsync.node import config
+from nsync.node import config, service
 from nsync.node.start import bridge_of
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.fixity import local_copies, progress, signing
 from nsync.rucio_bridge.fixity.local_copies import NEVER_ASKED
 from nsync.rucio_bridge.fixity.progress import CheckProgress, OpenRun, Verified
+from nsync.store.peers import peer_table
 from nsync.store.sql.transactions import retried
+from nsync.transport.peer_state import clock_problem_from
 
 LISTED_MAX = 1000
 """Limits the bad replicas that a report names. It counts all."""
@@ -58,6 +63,14 @@ def verify(wanted: VerifyRequest, watcher: VerifyWatcher) -> Generator[VerifyRep
             return
         except CharterChanged:
             wanted = wanted._replace(restart=False)
+
+
+def unit_text(wanted: VerifyRequest) -> str:
+    """Returns the unit by which systemd runs a continuous run. Raises ConfigError."""
+    settings = config.read()
+    with bridge_of(settings).database.reading() as tx:
+        plan.scope_of(tx, wanted)
+    return service.verify_unit_text(Path(Config().configfile), settings.key_file, wanted.arguments)
 
 
 class _Sums:
@@ -275,6 +288,7 @@ class Verification:
         with self._database.quick_read() as tx:
             if not progress.changed(tx.connection, None, 1):
                 return
+            self._publisher.held_back = clock_problem_from(peer_table.load(tx.connection), self._now_ms())
         after = None
         try:
             while (after := self._sign_some(after, only_done)) is not None:

@@ -32,8 +32,6 @@ THREADS_MAX = 64
 PRINTED_MAX = 20
 """Limits the bad files that the text names at the end."""
 
-_UNITS_S = {"s": 1, "min": 60, "h": 3600, "d": 86_400}
-
 
 def _share(text: str) -> float:
     if (found := re.fullmatch(r"([0-9]{1,3}(?:\.[0-9]+)?) ?%", text.strip())) is None or float(found[1]) > 100:
@@ -44,7 +42,7 @@ def _share(text: str) -> float:
 def _period(text: str) -> float:
     if (found := re.fullmatch(r"([1-9][0-9]{0,5}) ?(s|min|h|d)", text.strip())) is None:
         raise ValueError("is no period; write a number and its unit, such as 30d, 12h, 10min or 5s")
-    return float(int(found[1]) * _UNITS_S[found[2]])
+    return float(int(found[1]) * request.UNITS_S[found[2]])
 
 
 _RATE = forms.Form("size", lambda text: amounts.bytes_in(text.strip().removesuffix("/s")))
@@ -79,6 +77,7 @@ _SHARE, _PERIOD = forms.Form("share", _share), forms.Form("period", _period)
 @click.option("--continuous", is_flag=True, help="Go on until Ctrl-C or SIGTERM.")
 @click.option("--every", type=_PERIOD, help="With --continuous: check each dataset this often. Default: 7d.")
 @click.option("--restart", is_flag=True, help="Do not go on where an interrupted run has stopped.")
+@click.option("--print-unit", is_flag=True, help="Print a unit by which systemd runs this with --continuous.")
 @yes_option("Repair also if more than --max-bad are bad, as after the loss of an RSE.")
 @json_option("Print JSON. With --continuous: one line for each round.")
 def verify(
@@ -91,6 +90,7 @@ def verify(
     continuous: bool,
     every: Optional[float],
     restart: bool,
+    print_unit: bool,
     yes: bool,
     json_: bool,
 ) -> None:
@@ -107,11 +107,16 @@ def verify(
     Exit codes: 0 all is checked and right, 1 failed, 3 files were not checked, 4 files are bad, 5 a
     storage is down.
     """
-    if every is not None and not continuous:
-        raise click.UsageError("--every needs --continuous")
+    if (every is not None or print_unit) and not continuous:
+        raise click.UsageError("--every and --print-unit need --continuous")
+    if print_unit and (yes or restart or json_):
+        raise click.UsageError("--print-unit does not go with --yes, --restart or --json")
     if continuous:
         rate, every = rate or CONTINUOUS_BYTES_PER_S, every or EVERY_S
     wanted = VerifyRequest(data, rses, read, rate, threads, max_bad, yes, every, restart)
+    if print_unit:
+        click.echo(library.verifying.unit_text(wanted), nl=False)
+        return
     try:
         with (
             _ended_by_sigterm(),
