@@ -29,6 +29,11 @@ from nsync.store.transaction import Transaction
 
 LOG = logging.getLogger(__name__)
 
+_WAIT_FOR_IMPORTS = (
+    "SET LOCAL jit = off; SET LOCAL plan_cache_mode = force_custom_plan; SET LOCAL work_mem = '32MB';"
+    " LOCK TABLE nsync_imported IN SHARE ROW EXCLUSIVE MODE"
+)
+
 
 class RucioTransaction(Transaction):
     """Reads and writes the logs, the catalogue and Rucio's rows, within one transaction."""
@@ -114,6 +119,26 @@ class RucioDatabase:
         with self.writing_rucio() as tx:
             if not self.is_known(tx):
                 raise ConfigError(f"{otherwise}: {self.unknown_schema}")
+            yield tx
+
+    @contextmanager
+    def importing(self, stops_the_node: bool = False) -> Iterator[RucioTransaction]:
+        """Begins a transaction on PostgreSQL that writes Rucio's rows as its users do. It waits for
+        other imports, and then sees one snapshot. An error rolls it back.
+
+        `stops_the_node`: it takes nsync's write lock too, so nothing is published meanwhile.
+        """
+        with (
+            self.engine.connect() as connection,
+            repeatable_read(connection),
+            self._sessions(bind=connection) as session,
+            session.begin(),
+        ):
+            session.connection().exec_driver_sql(_WAIT_FOR_IMPORTS)
+            if stops_the_node:
+                begin_writing(session.connection())
+            if not self.is_known(tx := self._transaction(session)):
+                raise ConfigError(f"nothing was imported: {self.unknown_schema}")
             yield tx
 
     @contextmanager

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from datetime import datetime
 from pathlib import Path
 from typing import Any, Optional
 
@@ -75,6 +76,7 @@ _CATALOGUE = {
 def a_row(table: Table) -> dict[str, Any]:
     """Returns a value for each column that must have one."""
     values: dict[type, Any] = {int: 1, bytes: b"x" * 16, str: "x", bool: True}
+    values[datetime] = datetime(2026, 1, 1)
     return {column.name: values[column.type.python_type] for column in table.columns if not column.nullable}
 
 

@@ -1,1 +1,18 @@
-"""Writes data from elsewhere into this Rucio, each dataset in one transaction."""
+"""Writes data from elsewhere into this Rucio, each dataset in one transaction. The bridge publishes
+these rows like those of any user.
+
+An *item* is what a source gives at once: a dataset, a container, or a single file. Its *parts* are
+its own DID and each DID in it. For each part, the importer keeps the values that it has written. A
+row that still has such a value is the importer's to change. Any other is somebody else's.
+
+    shapes.py     what a source gives, and what it gets back
+    importer.py   the transactions, and the order of the steps
+    wishes.py     turns an item into the values that each of its parts is to have
+    parts.py      stages these wishes, and reads them with Rucio's rows and what was written before
+    refusals.py   finds the items that cannot be written whole
+    merging.py    decides the values of one DID. Pure.
+    writing.py    writes what differs
+    letting_go.py removes what no item lists any more, unless something here holds it
+    rses.py       makes the RSEs of a source
+    reports.py    collects what has happened to each item
+"""

@@ -65,12 +65,13 @@ _FOREIGN_LETTERS = {state: _LETTERS[foreign_state(state)] for state in _LETTERS}
 class Inserts:
     """Adds rows within one transaction."""
 
-    def __init__(self, session: Session, stage: Stage, is_new: bool) -> None:
+    def __init__(self, session: Session, stage: Stage, is_new: bool, lock_cnt: int = 0) -> None:
         """`is_new`: foreign collections are new to Rucio's transmogrifier, so local subscriptions
-        match them."""
+        match them. `lock_cnt`: how many locks a new replica counts."""
         self.session = session
         self.stage = stage
         self.is_new = is_new
+        self.lock_cnt = lock_cnt
         self.written: Counter[str] = Counter()
         """Says how many rows were added, by what they are."""
 
@@ -175,7 +176,7 @@ class Inserts:
                 for name in ("rse_id", "scope", "name", "path", "state")
             },
             **{name: DIDS.c[name] for name in _OF_REPLICAS},
-            "lock_cnt": literal(0),
+            "lock_cnt": literal(self.lock_cnt),
             "tombstone": null(),
             "created_at": now,
             "updated_at": now,

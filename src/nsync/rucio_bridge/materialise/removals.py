@@ -12,7 +12,7 @@ again by itself.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 from rucio.common.types import InternalAccount
@@ -108,7 +108,17 @@ class Removal:
             with using_indexes(self.session.connection()):
                 offered = (staged, REPLICAS.c.state != ReplicaState.UNAVAILABLE)
                 self.session.execute(update(REPLICAS).where(*offered).values(state=ReplicaState.UNAVAILABLE))
-        self.stage.put(STAGED_REPLICAS, [one for one in named if one not in held], _REPLICA)
+        self.delete_replicas([one for one in named if one not in held])
+        stays = "left the shared namespace and stays here, unshared, since"
+        return {
+            named[one]: f"{named[one]} {stays} {'local rules lock it' if locks else 'a transfer reads it'}"
+            for one, locks in held.items()
+        }
+
+    def delete_replicas(self, rows: Sequence[tuple[str, str, str]]) -> None:
+        """Deletes the rows with these scopes, names and RSE ids, and counts that."""
+        self.stage.put(STAGED_REPLICAS, rows, _REPLICA)
+        staged = same_key(REPLICAS, STAGED_REPLICAS, *_REPLICA)
         sums = select(STAGED_REPLICAS.c.rse_id, func.count(), func.coalesce(func.sum(REPLICAS.c.bytes), 0)).join(
             REPLICAS, staged
         )
@@ -117,11 +127,6 @@ class Removal:
             self.removed["replicas"] += delete_staged(self.session, REPLICAS, STAGED_REPLICAS, _REPLICA)
         for rse_id, files, size in counted:
             decrease(rse_id, files, int(size), session=self.session)
-        stays = "left the shared namespace and stays here, unshared, since"
-        return {
-            named[one]: f"{named[one]} {stays} {'local rules lock it' if locks else 'a transfer reads it'}"
-            for one, locks in held.items()
-        }
 
     def own_links(self, gone: Collection[Fact], is_captured: bool) -> set[Fact]:
         """Returns the attachments or constituents in own scopes whose rows stay: those that users

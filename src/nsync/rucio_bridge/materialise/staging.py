@@ -39,7 +39,8 @@ from nsync.store.sql.bulk_insert import bulk_insert
 _METADATA = MetaData()
 
 
-def _staged(name: str, *columns: Column[Any]) -> Table:
+def staged_table(name: str, *columns: Column[Any]) -> Table:
+    """Defines a temporary table that a `Stage` fills."""
     return Table(f"nsync_stage_{name}", _METADATA, *columns, prefixes=["TEMPORARY"], postgresql_on_commit="DELETE ROWS")
 
 
@@ -57,33 +58,33 @@ def _metadata(name: str) -> Column[Any]:
     return Column(name, Boolean if isinstance(kind, Boolean) else BigInteger if isinstance(kind, Integer) else String)
 
 
-NEW_DIDS = _staged(
+NEW_DIDS = staged_table(
     "new_dids",
     *_text("scope", "name", "account", "did_type", "adler32", "md5"),
     *_number("bytes"),
     *map(_metadata, (*FLAGS, *COLUMNS)),
 )
-FILES = _staged(
+FILES = staged_table(
     "sheet_files",
     *_number("sheet", "bytes"),
     *_text("name", "path", "adler32", "md5"),
     *(Column(name, Uuid) if name == "guid" else _metadata(name) for name in COLUMNS),
 )
 """Holds the new files of some sheets, each with the number of its sheet."""
-DATASETS = _staged("sheet_datasets", *_number("sheet"), *_text("scope", "name"))
+DATASETS = staged_table("sheet_datasets", *_number("sheet"), *_text("scope", "name"))
 """Holds the datasets that hold the files of these sheets."""
-NAMES = _staged("names", *_text("scope", "name"))
-EDGES = _staged("edges", *_text("scope", "name", "child_scope", "child_name"))
-STAGED_REPLICAS = _staged("places", *_text("scope", "name", "rse_id", "path", "state"))
-REEVALUATED = _staged("reevaluated", *_text("scope", "name", "action"))
+NAMES = staged_table("names", *_text("scope", "name"))
+EDGES = staged_table("edges", *_text("scope", "name", "child_scope", "child_name"))
+STAGED_REPLICAS = staged_table("places", *_text("scope", "name", "rse_id", "path", "state"))
+REEVALUATED = staged_table("reevaluated", *_text("scope", "name", "action"))
 """Gathered: the collections whose content changed, with the letter that tells Rucio's judge why to
 evaluate their rules."""
-RESIZED = _staged("resized", *_text("scope", "name"))
+RESIZED = staged_table("resized", *_text("scope", "name"))
 """Gathered: the collections whose sizes may have changed."""
-SIZES = _staged("sizes", *_text("scope", "name"), *_number("length", "bytes", "events"))
-COUNTED = _staged("counted", *_text("scope", "name"), *_number("is_shown"))
+SIZES = staged_table("sizes", *_text("scope", "name"), *_number("length", "bytes", "events"))
+COUNTED = staged_table("counted", *_text("scope", "name"), *_number("is_shown"))
 """Holds the datasets whose replicas at foreign RSEs are counted."""
-DATASET_REPLICAS = _staged(
+DATASET_REPLICAS = staged_table(
     "dataset_replicas",
     *_text("scope", "name", "rse_id"),
     *_number("length", "bytes", "available_length", "available_bytes"),

@@ -28,7 +28,7 @@ from nsync.rucio_bridge.storage.rse_rows import (
 )
 from nsync.rucio_bridge.tables.rse_names import ORIGIN, rse_name
 
-_FOREIGN = {
+READ_ONLY = {
     "deterministic": False,
     "availability_read": True,
     "availability_write": False,
@@ -41,11 +41,11 @@ written there."""
 def write(session: Session, fact: Rse, entry: RseEntry, local: Optional[LocalRse]) -> None:
     """Makes the RSE `local` as `entry` says, or a new one if that is None."""
     if local is None:
-        rse_id = add_rse(rse_name(fact), **_FOREIGN, session=session)
+        rse_id = add_rse(rse_name(fact), **READ_ONLY, session=session)
         add_rse_attribute(rse_id, ORIGIN, fact.instance, session=session)
         local = LocalRse(rse_id, rse_name(fact), fact, False, False, {})
     elif local.deterministic:  # the operator has added it
-        update_rse(local.id, dict(_FOREIGN), session=session)
+        update_rse(local.id, dict(READ_ONLY), session=session)
         local = local._replace(columns=())
     session.execute(delete(PROTOCOLS).where(PROTOCOLS.c.rse_id == local.id))
     off = release.off(is_nullable=not without_null(session))

@@ -94,14 +94,8 @@ def write(session: Session, desired: Mapping[Fact, Optional[Entry]], actual: Map
         for did, entry, row in moved
         if entry.opendata not in (None, row.opendata)
     ]
-    drafts = [
-        {**_new(did), "value": OpenDataDIDState.DRAFT.value}
-        for did, entry, _ in moved
-        if entry.opendata is None and _open(entry) != _NOTHING
-    ]
     _put(session, OPEN.name, "state", stated)
-    if drafts:  # Rucio cannot turn open data into a draft again
-        session.execute(_insert(OPEN.name, "state", "NOTHING"), drafts)
+    add_drafts(session, [did for did, entry, _ in moved if entry.opendata is None and _open(entry) != _NOTHING])
     for column in UNIQUE_COLUMNS:
         names = [(did, getattr(entry, column.field), getattr(row, column.field, None)) for did, entry, row in moved]
         _put(
@@ -112,6 +106,14 @@ def write(session: Session, desired: Mapping[Fact, Optional[Entry]], actual: Map
         )
     if holds_json(session):
         _put_documents(session, moved)
+
+
+def add_drafts(session: Session, dids: Collection[Did]) -> None:
+    """Makes drafts of those DIDs that are no open data yet. Rucio cannot turn open data into a
+    draft again."""
+    if dids:
+        rows = [{**_new(did), "value": OpenDataDIDState.DRAFT.value} for did in dids]
+        session.execute(_insert(OPEN.name, "state", "NOTHING"), rows)
 
 
 def suspend(session: Session, dids: Collection[Did]) -> None:

@@ -31,6 +31,7 @@ from nsync.store.schema.catalogue import conflict, did, entry
 from nsync.store.schema.columns import metadata
 from nsync.store.schema.copies import dataset, dataset_in
 from nsync.store.schema.fixity import bad_copy, verified, verify_run
+from nsync.store.schema.imports import imported, imported_part
 from nsync.store.schema.logs import about, branch, damaged, decider, grant, op, revocation, segment, step
 from nsync.store.schema.mirrors import mirror, mirrored
 from nsync.store.schema.nodes import kept, node, peer
@@ -56,6 +57,8 @@ __all__ = [
     "entry",
     "expired",
     "grant",
+    "imported",
+    "imported_part",
     "keeping",
     "kept",
     "kept_file",

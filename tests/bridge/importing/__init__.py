@@ -1,0 +1,1 @@
+"""Tests the importer on real Rucio databases."""

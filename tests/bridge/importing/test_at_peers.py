@@ -1,0 +1,80 @@
+"""Tests what peers get of an import: all of it, at once, and never as a loss."""
+
+from __future__ import annotations
+
+import pytest
+
+from nsync.core.namespace import fields
+from nsync.rucio_bridge.completeness import losses
+from nsync.rucio_bridge.importing.shapes import DRAFT, ImportedDid, ImportedReplica, OpenDataValues
+from tests.support.bridge.importing import EOS, PUBLIC, ImportSite
+from tests.support.databases.instances import everything
+
+pytestmark = pytest.mark.postgres
+
+
+def test_a_peer_ends_equal_and_a_second_run_writes_no_row(site: ImportSite) -> None:
+    rich = site.file("f1", md5="ab" * 16, metadata={"events": 7, "guid": "12" * 16, "kind": {"a": [1e22, 0.5]}})
+    bad = site.file("f2", replicas=(ImportedReplica("EOS", "/f2"),), adler32=None)
+    values = OpenDataValues(fields.PUBLIC, {"title": "Muons é"}, "10.5072/ATLAS.IMPORT", None)
+    items = [
+        site.dataset("d", rich, bad, opendata=values, metadata={"project": "p", "hidden": True, "year": 2012}),
+        site.dataset("empty"),
+        site.dataset("inner", "f3", rich, opendata=None),
+        site.container("c", "d", "inner"),
+        ImportedDid(site.did("alone"), fields.FILE, [site.file("alone")], opendata=PUBLIC),
+    ]
+    outcomes = site.importer().write(items)
+    assert [one[1:] for one in outcomes] == [("created", files, 10 * files, (), ()) for files in (2, 0, 2, 0, 1)]
+    site.settle()
+    assert site.peer.names(site.scope) == {"d", "empty", "inner", "c", "alone", "f1", "f2", "f3"}
+    assert site.shared_rows(site.peer) == site.shared_rows(site.home)
+    assert site.column(site.peer, "dids_opendata_meta", "meta") == {"d": {"title": "Muons é"}}
+    assert site.importer().known().items() >= {item.did: item.did_type for item in items}.items()
+    before = everything(site.home)
+    site.importer().storage([EOS])
+    assert site.write(*items) == ["unchanged"] * 5
+    assert everything(site.home) == before
+
+
+@pytest.mark.parametrize("is_open", [False, True])
+def test_a_change_of_a_public_dataset_is_one_changeset_and_no_loss(site: ImportSite, is_open: bool) -> None:
+    site.write(site.dataset("d", "stays", "goes", "moves"), site.container("c", "d"))
+    site.settle()
+    (outcome,) = site.importer().write(
+        [site.dataset("d", "stays", "comes", "too", site.file("moves", "new/place"), is_open=is_open)]
+    )
+    assert sorted(outcome.changes) == ["1 file removed", "1 replica moved", "1 replica removed", "2 files added"]
+    site.home.now_ms += 1000
+    assert len(site.home.bridge.work(site.home.now_ms).applied) == 1
+    site.peer.fetch(site.home)
+    site.peer.work()
+    assert site.peer.children(site.scope, "d") == {"stays", "comes", "too", "moves"}
+    assert site.column(site.peer, "replicas", "path")["moves"] == "new/place"
+    site.settle()
+    assert site.shared_rows(site.peer) == site.shared_rows(site.home)
+    for at in (site.home, site.peer):
+        assert "goes" not in at.names(site.scope)
+        assert site.column(at, "dids", "length").items() >= {"d": 4, "c": 4}.items()
+    with site.home.session() as session:
+        assert not losses.lost(session, {site.did("d"): 4})
+
+
+def test_states_follow_the_source_and_a_removal_arrives(site: ImportSite) -> None:
+    for state, shown in ((None, None), (fields.PUBLIC, "P"), (None, "P"), (DRAFT, "S"), (fields.PUBLIC, "P")):
+        assert " " not in site.write(site.dataset("d", "f", opendata=OpenDataValues(state)))[0]
+        site.settle()
+        assert site.column(site.peer, "dids_opendata", "state").get("d") == shown
+    site.write(site.dataset("e", "g"), site.container("c", "d", "e"))
+    site.settle()
+    assert site.remove("d", "unknown") == ["removed", "unchanged"]
+    site.settle()
+    assert site.peer.names(site.scope) == site.home.names(site.scope) == {"c", "e", "g"}
+    with site.home.session() as session:
+        assert not losses.lost(session, {site.did("c"): 1})
+    assert site.remove("e", "c") == ["removed", "removed"]
+    site.settle()
+    assert not site.peer.names(site.scope) and not site.home.names(site.scope)
+    assert not site.column(site.home, "nsync_imported_part", "item") and not site.column(
+        site.home, "nsync_imported", "id"
+    )
