@@ -65,6 +65,11 @@ def test_states_follow_the_source_and_a_removal_arrives(site: ImportSite) -> Non
         assert " " not in site.write(site.dataset("d", "f", opendata=OpenDataValues(state)))[0]
         site.settle()
         assert site.column(site.peer, "dids_opendata", "state").get("d") == shown
+    assert [one.changes for one in site.importer().suspend([site.did("d"), site.did("f")])] == [
+        ("set to SUSPENDED",),
+        (),
+    ]
+    assert site.write(site.dataset("d", "f")) == ["changed"]
     site.write(site.dataset("e", "g"), site.container("c", "d", "e"))
     site.settle()
     assert site.remove("d", "unknown") == ["removed", "unchanged"]

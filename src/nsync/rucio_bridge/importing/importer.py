@@ -22,7 +22,7 @@ from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.importing import letting_go
-from nsync.rucio_bridge.importing.parts import AT_ROW, ImportCase
+from nsync.rucio_bridge.importing.parts import AT_ROW
 from nsync.rucio_bridge.importing.refusals import Refusals
 from nsync.rucio_bridge.importing.reports import ItemRefused, ItemReport
 from nsync.rucio_bridge.importing.rses import write_rses
@@ -72,6 +72,11 @@ class Importer:
     def remove(self, dids: Sequence[Did]) -> list[ImportOutcome]:
         """Removes items that the source has no more. Returns their outcomes, in their order."""
         return self._run(lambda one: one.remove(dids)) if dids else []
+
+    def suspend(self, dids: Sequence[Did]) -> list[ImportOutcome]:
+        """Suspends those of these items that are PUBLIC, and changes nothing else. A later `write`
+        can make them PUBLIC again."""
+        return self._run(lambda one: one.suspend(dids)) if dids else []
 
     def known(self) -> dict[Did, str]:
         """Returns the items that this source has imported, with their types."""
@@ -135,11 +140,7 @@ class _Import:
         return [report.outcome() for some in _independent(items) for report in self._write(some)]
 
     def _write(self, items: Sequence[ImportedDid]) -> list[ItemReport]:
-        writer, reports = self._writer(), [ItemReport(item.did) for item in items]
-        others = self._identify(reports)
-        for report in (report for report in reports if report.did in others):
-            why = f"{report.did} was imported from the source {others[report.did]}"
-            report.refuse("taken", f"{why}; import it under the name of that source, or into another scope")
+        writer, reports = self._writer(), list(self._reports([item.did for item in items]).values())
         writer.parts.stage(self._wishes(items, reports))
         refusals = self._check(writer, items, reports)
         known = {place: report.id for place, report in enumerate(reports) if report.id and not report.is_refused}
@@ -154,7 +155,10 @@ class _Import:
         writer.parts.unlist(known)
         letting_go.LettingGo(writer).of_items(known.values())
         writer.close()
-        self._suspend_refused(writer, items, reports)
+        hidden = (
+            report for item, report in zip(items, reports) if item.opendata and item.opendata.state == fields.SUSPENDED
+        )
+        letting_go.suspend(writer, [report for report in hidden if report.is_refused])  # that must not wait
         return reports
 
     def _wishes(self, items: Sequence[ImportedDid], reports: Sequence[ItemReport]) -> Iterator[tuple[int, Did, Wish]]:
@@ -182,24 +186,22 @@ class _Import:
             raise _NodeMustWait
         return refusals
 
-    def _suspend_refused(
-        self, writer: ImportWriter, items: Sequence[ImportedDid], reports: Sequence[ItemReport]
-    ) -> None:
-        """Follows the suspensions of refused items: they must not wait."""
-        hidden = [
-            report
-            for item, report in zip(items, reports)
-            if report.is_refused and report.id and item.opendata and item.opendata.state == fields.SUSPENDED
-        ]
-        if hidden:
-            cases = writer.parts.read([ImportCase(report.did) for report in hidden])
-            letting_go.suspend(writer, [(one, case) for one, case in zip(hidden, cases) if one.id in case.parts])
+    def suspend(self, dids: Sequence[Did]) -> list[ImportOutcome]:
+        reports = self._reports(dids)
+        letting_go.suspend(self._writer(), list(reports.values()))
+        return [reports[did].outcome() for did in dids]
+
+    def _reports(self, dids: Sequence[Did]) -> dict[Did, ItemReport]:
+        """Returns a report for each DID. Those of other sources are refused."""
+        reports = {did: ItemReport(did) for did in dids}
+        for did, source in self._identify(list(reports.values())).items():
+            why = f"{did} was imported from the source {source}"
+            reports[did].refuse("taken", f"{why}; use the name of that source, or another scope")
+        return reports
 
     @collector_paused()
     def remove(self, dids: Sequence[Did]) -> list[ImportOutcome]:
-        writer, reports = self._writer(), {did: ItemReport(did) for did in dids}
-        for did, source in self._identify(list(reports.values())).items():
-            reports[did].refuse("taken", f"{did} was imported from the source {source}, so it stays")
+        writer, reports = self._writer(), self._reports(dids)
         ours = [report for report in reports.values() if report.id]
         going = letting_go.LettingGo(writer)
         going.prepare_removal(ours)

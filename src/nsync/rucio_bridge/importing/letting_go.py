@@ -123,10 +123,7 @@ class LettingGo:
         """Suspends the items that are open data. Refuses the collections that something here holds,
         and takes the others out of the containers of their source."""
         writer = self._writer
-        cases = writer.parts.read([ImportCase(report.did) for report in reports])
-        ours = [(report, case) for report, case in zip(reports, cases) if report.id in case.parts]
-        suspend(writer, ours)
-        ours = [(report, case) for report, case in ours if fields.CLOSED in case.values]
+        ours = [(report, case) for report, case in suspend(writer, reports) if fields.CLOSED in case.values]
         holders = writer.removal.holders([case.did for _, case in ours])
         links: dict[tuple[Did, int], Attachment] = {}
         for report, case in ours:
@@ -148,8 +145,13 @@ class LettingGo:
         writer.parts.write(dict.fromkeys(links))
 
 
-def suspend(writer: ImportWriter, items: Sequence[tuple[ItemReport, ImportCase]]) -> None:
-    """Suspends those of the items that are PUBLIC. A later import can make them PUBLIC again."""
+def suspend(writer: ImportWriter, reports: Sequence[ItemReport]) -> list[tuple[ItemReport, ImportCase]]:
+    """Suspends those items that are PUBLIC. Returns all whose imported rows are still there."""
+    if not reports:
+        return []
+    cases = writer.parts.read([ImportCase(report.did) for report in reports if report.id])
+    known = zip((report for report in reports if report.id), cases)
+    items = [(report, case) for report, case in known if report.id in case.parts]
     public = [(report, case) for report, case in items if case.values.get(fields.OPENDATA) == fields.PUBLIC]
     opendata.suspend(writer.tx.session, [case.did for _, case in public])
     parts = {(case.did, report.id): case.parts[report.id] for report, case in public}
@@ -157,6 +159,7 @@ def suspend(writer: ImportWriter, items: Sequence[tuple[ItemReport, ImportCase]]
     writer.parts.write({at: part._replace(values={**part.values, **state}) for at, part in parts.items()})
     for report, _ in public:
         report.change(f"set to {fields.SUSPENDED}")
+    return items
 
 
 def _has_other_keys(case: ImportCase) -> bool:
