@@ -298,6 +298,7 @@ class Node:
     def _record_work(self, worked: WorkReport) -> None:
         if worked.held_ms or worked.applied:
             self._comparing.wake()
+        if worked.applied or worked.released:
             self._mirroring.wake()
         if worked.held_ms:
             database_metrics.WRITE_LOCK_SECONDS.observe(worked.held_ms / 1000)

@@ -15,14 +15,12 @@ from nsync.admin import names
 from nsync.admin.copies import selection
 from nsync.admin.dialogue import Dialogue
 from nsync.admin.mirrors import listing
-from nsync.admin.mirrors.listing import MirrorReport
+from nsync.admin.mirrors.listing import MirrorHost, MirrorReport
 from nsync.clocks import wall_ms
 from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
-from nsync.node import config
 from nsync.node.tasks import mirror_choice
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
-from nsync.rucio_bridge.host.engine import get_engine
 from nsync.rucio_bridge.host.naming_rules import is_valid
 from nsync.rucio_bridge.host.release import worded
 from nsync.rucio_bridge.mirrors import planning, progress, rules, stored, targets, visibility
@@ -62,17 +60,16 @@ class AddedMirror(NamedTuple):
     """Says how many datasets it has taken."""
 
 
-def add(request: MirrorRequest, dialogue: Dialogue) -> AddedMirror:
+def add(host: MirrorHost, request: MirrorRequest, dialogue: Dialogue) -> AddedMirror:
     """Stores a mirror, and makes its rules. The same request again finds that mirror, and makes the
     rules that are missing. Raises ConfigError."""
-    settings = config.read_public()
-    database = RucioDatabase(get_engine(), settings.charter, settings.me)
+    database, shared_expression = host
     _await_listing(database)
     with database.reading() as tx:
         planned = _plan(tx, request)
         is_new, added = not planned.mirror.revision, len(planned.added)
         if added or planned.mirror != stored.mirrors(tx.connection).get(planned.mirror.name):
-            _show(tx, planned, settings.rse_expression, dialogue)
+            _show(tx, planned, shared_expression, dialogue)
             question = f"{'Add' if is_new else 'Change'} mirror {planned.mirror.name}?"
         else:
             question = None
@@ -85,7 +82,7 @@ def add(request: MirrorRequest, dialogue: Dialogue) -> AddedMirror:
     _make_rules(database, planned.mirror)
     with database.reading() as tx:
         mirror = listing.named(tx.connection, planned.mirror.name)
-        return AddedMirror(listing.report(tx, mirror, settings.rse_expression), is_new, added)
+        return AddedMirror(listing.report(tx, mirror, shared_expression), is_new, added)
 
 
 def _await_listing(database: RucioDatabase) -> None:
@@ -202,7 +199,12 @@ def _show(tx: RucioTransaction, planned: MirrorPlan, shared_expression: str, dia
     mirror, added = planned.mirror, planned.added
     rses = targets.rses(tx, mirror.rse_expression)
     quota, amount = targets.quota_left(tx, mirror, rses), progress.amount_of(added)
-    is_unlisted = mirror_choice.is_unlisted(tx)
+    is_unlisted, more = mirror_choice.is_unlisted(tx), targets.more_quota(mirror.account, rses[0].name)
+    if not quota and not mirror.revision:
+        raise ConfigError(
+            f"the account {mirror.account} has no quota left at {mirror.rse_expression}; name another one with"
+            f" --account, or run '{more}'"
+        )
     if mirror.choice.dids and not planned.after and not is_unlisted:
         raise ConfigError(f"no public dataset belongs to {mirror.choice}; leave out what narrows it")
     dialogue.note(f"mirror {mirror.name}: {mirror.choice}")
@@ -217,7 +219,6 @@ def _show(tx: RucioTransaction, planned: MirrorPlan, shared_expression: str, dia
     elif not planned.after:
         dialogue.warn("no public data match now, so only later ones are copied; check it with 'nsync query'")
     if amount.bytes > quota:
-        more = targets.more_quota(mirror.account, rses[0].name)
         dialogue.warn(f"the account {mirror.account} has only {size(int(quota))} of quota left there; run '{more}'")
     for one in visibility.problems(tx, mirror, (one.did for one in added), shared_expression, wall_ms()):
         dialogue.warn(f"{one.text}; {worded(one.fix)}")

@@ -6,11 +6,11 @@ from typing import NamedTuple, Optional
 
 from sqlalchemy import Connection
 
-from nsync.admin.reports.snapshot import snapshot
 from nsync.clocks import wall_ms
 from nsync.errors import ConfigError
 from nsync.node import config
-from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
+from nsync.rucio_bridge.host.engine import get_engine
 from nsync.rucio_bridge.host.release import worded
 from nsync.rucio_bridge.mirrors import progress, stored, visibility
 from nsync.rucio_bridge.mirrors.progress import MirrorAmounts
@@ -24,6 +24,14 @@ NO_NODE = MirrorProblem(
 )
 
 
+class MirrorHost(NamedTuple):
+    """Holds the instance that has the mirrors."""
+
+    database: RucioDatabase
+    shared_expression: str
+    """Holds `[nsync] rse_expression`."""
+
+
 class MirrorReport(NamedTuple):
     """Holds all that `nsync mirror list` shows of one mirror."""
 
@@ -32,16 +40,21 @@ class MirrorReport(NamedTuple):
     problems: list[MirrorProblem]
 
 
-def reports(name: Optional[str] = None) -> list[MirrorReport]:
-    """Reports one mirror, or all. Raises ConfigError."""
+def here() -> MirrorHost:
+    """Returns the instance that rucio.cfg names. Raises ConfigError."""
     settings = config.read_public()
-    with snapshot(settings) as tx:
+    return MirrorHost(RucioDatabase(get_engine(), settings.charter, settings.me), settings.rse_expression)
+
+
+def reports(host: MirrorHost, name: Optional[str] = None) -> list[MirrorReport]:
+    """Reports one mirror, or all. Raises ConfigError."""
+    with host.database.reading() as tx:
         mirrors = stored.mirrors(tx.connection).values() if name is None else [named(tx.connection, name)]
-        return [report(tx, one, settings.rse_expression) for one in mirrors]
+        return [report(tx, one, host.shared_expression) for one in mirrors]
 
 
 def report(tx: RucioTransaction, mirror: Mirror, shared_expression: str) -> MirrorReport:
-    """Reports a mirror within a snapshot. `shared_expression` is `[nsync] rse_expression`."""
+    """Reports a mirror within a snapshot."""
     taken = stored.datasets(tx.connection, mirror.name, progress.IS_TAKEN, progress.IS_PUBLIC)
     problems = progress.problems(tx, mirror, utc_now())
     problems += visibility.problems(tx, mirror, (one.did for one in taken), shared_expression, wall_ms())

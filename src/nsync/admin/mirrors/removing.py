@@ -5,11 +5,8 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from nsync.admin.dialogue import Dialogue
-from nsync.admin.mirrors.listing import named
+from nsync.admin.mirrors.listing import MirrorHost, named
 from nsync.errors import ConfigError
-from nsync.node import config
-from nsync.rucio_bridge.database import RucioDatabase
-from nsync.rucio_bridge.host.engine import get_engine
 from nsync.rucio_bridge.mirrors import last_copies, progress, rules
 from nsync.rucio_bridge.mirrors.last_copies import MirrorLoss
 from nsync.rucio_bridge.mirrors.rules import EndedRules
@@ -23,11 +20,12 @@ class RemovedMirror(NamedTuple):
     loss: MirrorLoss
 
 
-def remove(name: str, dialogue: Dialogue, second_too: bool = False, last_too: bool = False) -> RemovedMirror:
+def remove(
+    host: MirrorHost, name: str, dialogue: Dialogue, second_too: bool = False, last_too: bool = False
+) -> RemovedMirror:
     """Ends the rules that a mirror has made, and forgets it. Raises ConfigError, and changes
     nothing, if a file would be left with no other holder, or with one, and that is not allowed."""
-    settings = config.read_public()
-    database = RucioDatabase(get_engine(), settings.charter, settings.me)
+    database = host.database
 
     def allowed_loss() -> MirrorLoss:
         with database.reading() as tx:

@@ -83,7 +83,9 @@ def add(yes: bool, json_: bool, **typed: Any) -> None:
     Exit codes: 0 done, 1 failed, 4 the mirror is stored, but something holds it up.
     """
     dialogue = _Asking(yes)
-    report, is_new, added = library.mirrors.add(library.mirrors.MirrorRequest(**typed), dialogue)
+    report, is_new, added = library.mirrors.add(
+        library.mirrors.here(), library.mirrors.MirrorRequest(**typed), dialogue
+    )
     name = report.mirror.name
     if json_:
         as_json({"mirror": _as_json(report), "new": is_new, "added": added})
@@ -106,7 +108,7 @@ def list_(name: Optional[str], json_: bool) -> None:
 
     Exit codes: 0 all is copied, 1 failed, 3 copies are under way, 4 something holds a mirror up.
     """
-    found = library.mirrors.reports(name)
+    found = library.mirrors.reports(library.mirrors.here(), name)
     if json_:
         as_json({"instance": library.listings.instance_name(), "mirrors": [*map(_as_json, found)]})
     elif not found:
@@ -132,7 +134,9 @@ def remove(name: str, second_copies: bool, last_copies: bool, yes: bool, json_: 
 
     Exit codes: 0 done, 1 failed, 4 the mirror is removed, but locked rules stay.
     """
-    (ended, locked), loss = library.mirrors.remove(name, _Asking(yes), second_copies, last_copies)
+    (ended, locked), loss = library.mirrors.remove(
+        library.mirrors.here(), name, _Asking(yes), second_copies, last_copies
+    )
     if json_:
         counts = {"files": loss.files, "last_copies": loss.last, "second_copies": loss.second}
         as_json({"name": name, "ended_rules": ended, "locked_rules": locked, **counts})

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from rucio.common.exception import DIDFilterSyntaxError, UnsupportedOperation
-from sqlalchemy import case, select
+from sqlalchemy import ColumnElement, String, case, select, type_coerce
 
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
@@ -54,10 +54,15 @@ def _matching(tx: RucioTransaction, text: str) -> list[Did]:
     from nsync.web.query import filters  # it imports Flask, which only a node with a filter needs
 
     swaps = scope_names.stored_swaps(tx.connection)
-    local = case(swaps, value=_PUBLIC.scope, else_=_PUBLIC.scope) if swaps else _PUBLIC.scope
-    query = select(_PUBLIC.scope, _PUBLIC.name).join(DIDS, (DIDS.c.scope == local) & (DIDS.c.name == _PUBLIC.name))
+    scope: ColumnElement[str] = case(swaps, value=_PUBLIC.scope, else_=_PUBLIC.scope) if swaps else _PUBLIC.scope
+    name: ColumnElement[str] = _PUBLIC.name
+    if tx.connection.dialect.name == "postgresql":  # with another collation, it does not use Rucio's index
+        scope, name = scope.collate("default"), name.collate("default")
+    query = select(_PUBLIC.scope, _PUBLIC.name).join(DIDS, (DIDS.c.scope == scope) & (DIDS.c.name == name))
+    local = type_coerce(DIDS.c.scope, String)
+    common = case(swaps, value=local, else_=local) if swaps else local
     try:
-        wanted = filters.where(filters.parse(text), "all", _PUBLIC.scope, holds_json(tx.session))
+        wanted = filters.where(filters.parse(text), "all", common, holds_json(tx.session))
     except (DIDFilterSyntaxError, UnsupportedOperation) as error:
         raise ConfigError(f"the filter {text!r} is wrong: {' '.join(map(str, error.args))}") from error
     return [Did(*row) for row in tx.connection.execute(query.where(wanted))]

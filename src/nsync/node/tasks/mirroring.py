@@ -36,8 +36,9 @@ LOOK_S = 5.0
 QUIET_S = 1.0
 """Says how long it waits at least between two rounds. More changes often follow."""
 RETRY_S = 60.0
-"""Says how often it plans without a reason, and asks again for rules that Rucio has refused.
-Nothing tells it of a deleted rule or a new quota."""
+"""Says how often it asks again for rules that Rucio has refused. Nothing tells it of a new quota."""
+PLAN_S = 900.0
+"""Says how often it plans without a changeset. Only so it finds the room of a deleted rule."""
 REST_FACTOR = 9
 """Says how many times as long as a round has read it rests: planning takes a tenth of the time at
 most."""
@@ -54,11 +55,11 @@ class Mirroring:
         self._seen: dict[str, Mirror] = {}
         self._is_behind = False
         """Tells whether the last round has seen datasets that were not counted yet."""
-        self._retried_s = -math.inf
+        self._retried_s = self._planned_s = -math.inf
         self._read_s = 0.0
 
     def wake(self) -> None:
-        """Notes that the bridge has worked."""
+        """Notes that a changeset has taken effect."""
         self._changed.set()
 
     async def run(self) -> None:
@@ -72,17 +73,20 @@ class Mirroring:
     async def step(self) -> None:
         """Brings all mirrors up to date, if something may have changed. An error is logged, and
         holds up no other mirror."""
-        is_woken, is_retry = self._changed.is_set() or self._is_behind, time.monotonic() > self._retried_s + RETRY_S
+        now_s = time.monotonic()
+        is_woken = self._changed.is_set() or self._is_behind or now_s > self._planned_s + PLAN_S
+        is_retry = now_s > self._retried_s + RETRY_S
         self._changed.clear()
         self._read_s, self._is_behind = 0.0, False
-        self._retried_s = time.monotonic() if is_retry else self._retried_s
+        self._retried_s = now_s if is_retry else self._retried_s
+        self._planned_s = now_s if is_woken else self._planned_s
         seen, self._seen = self._seen, await self._logged(self._read(self._mirrors), "the mirrors") or {}
         for name, mirror in self._seen.items():
-            if is_woken or is_retry or mirror != seen.get(name):
-                await self._logged(self._update(mirror, is_retry), f"mirror {name}")
+            if (may_differ := is_woken or mirror != seen.get(name)) or is_retry:
+                await self._logged(self._update(mirror, may_differ, is_retry), f"mirror {name}")
 
-    async def _update(self, mirror: Mirror, is_retry: bool) -> None:
-        if (planned := await self._read(self._plan, mirror)) is not None:
+    async def _update(self, mirror: Mirror, may_differ: bool, is_retry: bool) -> None:
+        if may_differ and (planned := await self._read(self._plan, mirror)) is not None:
             await self._write(self._store, planned)
         dids, made = await self._read(self._wanted, mirror, is_retry), 0
         while dids:
@@ -136,4 +140,5 @@ class Mirroring:
         except Exception as error:
             is_bug = not isinstance(error, (DBAPIError, ConfigError))
             LOG.error("%s: not brought up to date, and tried again later: %s", what, error, exc_info=is_bug)
+            self._planned_s = min(self._planned_s, time.monotonic() + RETRY_S - PLAN_S)
             return None

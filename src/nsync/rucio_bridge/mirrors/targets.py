@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+
 from rucio.common.exception import InsufficientAccountLimit
 from rucio.common.types import InternalAccount
 from rucio.core.rse import get_rse
@@ -42,7 +44,7 @@ def rses(tx: RucioTransaction, expression: str) -> list[LocalRse]:
     if foreign := [one.name for one in found if one.name not in own]:
         raise ConfigError(
             f"{expression!r} selects {some_of(foreign)} of another instance, and somebody has opened that for writing;"
-            " close it again ('nsync diff --repair'), or select only your own RSEs"
+            f" select only your own RSEs, or run 'rucio rse update {foreign[0]} --key availability_write --value False'"
         )
     if not found:
         closed = [one.name for one in selected if one.name in own]
@@ -55,7 +57,7 @@ def rses(tx: RucioTransaction, expression: str) -> list[LocalRse]:
 
 def quota_left(tx: RucioTransaction, mirror: Mirror, at: list[LocalRse]) -> float:
     """Returns how many more bytes Rucio allows the account at these RSEs. Raises ConfigError if it
-    allows none, or has no such account."""
+    has no such account."""
     active = select(models.Account.account).where(models.Account.status == AccountStatus.ACTIVE)
     known = [one.external for one in tx.session.execute(active).scalars()]
     if mirror.account not in known:
@@ -66,17 +68,13 @@ def quota_left(tx: RucioTransaction, mirror: Mirror, at: list[LocalRse]) -> floa
     described = [get_rse(one.id, session=tx.session) for one in at]
     try:
         selector = RSESelector(InternalAccount(mirror.account), described, None, 1, session=tx.session)
-    except InsufficientAccountLimit as error:
-        raise ConfigError(
-            f"the account {mirror.account} has no quota left at {mirror.rse_expression}; name another one with"
-            f" --account, or run '{more_quota(mirror.account, at[0].name)}'"
-        ) from error
-    return float(sum(min(one["quota_left"], *one.get("global_quota_left", {}).values(), _ANY) for one in selector.rses))
+    except InsufficientAccountLimit:
+        return 0.0
+    return float(
+        sum(min(one["quota_left"], *one.get("global_quota_left", {}).values(), math.inf) for one in selector.rses)
+    )
 
 
 def more_quota(account: str, rse: str = "RSE") -> str:
     """Returns the command that gives an account quota."""
     return worded(f"rucio account limit set {account} --rse {rse} --bytes BYTES")
-
-
-_ANY = float("inf")
