@@ -31,6 +31,8 @@ from nsync.wording import choices, size
 
 LISTING_S_MAX = 10.0
 """Limits how long the command waits for the node to find the datasets of new containers."""
+SILENT_RULES_MAX = 50
+"""Says how many rules are made without a word. They take a few seconds."""
 STEM_CHARS_MAX = 48
 """Says how much of a DID a name takes that is made from it."""
 
@@ -79,7 +81,7 @@ def add(host: MirrorHost, request: MirrorRequest, dialogue: Dialogue) -> AddedMi
         with database.reading() as tx:
             planned = _plan(tx, request)
     failpoint("mirror-stored")
-    _make_rules(database, planned.mirror)
+    _make_rules(database, planned.mirror, dialogue)
     with database.reading() as tx:
         mirror = listing.named(tx.connection, planned.mirror.name)
         return AddedMirror(listing.report(tx, mirror, shared_expression), is_new, added)
@@ -100,10 +102,12 @@ def _store(database: RucioDatabase, planned: MirrorPlan) -> bool:
         return planning.store(tx, planned)
 
 
-def _make_rules(database: RucioDatabase, mirror: Mirror) -> None:
+def _make_rules(database: RucioDatabase, mirror: Mirror, dialogue: Dialogue) -> None:
     """Makes the rules, and after each transaction leaves the write lock free for as long."""
     with database.quick_read() as tx:
         dids = rules.wanted(tx.connection, mirror)
+    if len(dids) > SILENT_RULES_MAX:
+        dialogue.note(f"making {len(dids)} rules. If you stop this command, the node makes the rest")
     while dids:
         began = time.monotonic()
         rules.make_some(database, mirror, dids)

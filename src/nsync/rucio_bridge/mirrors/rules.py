@@ -53,11 +53,11 @@ class EndedRules(NamedTuple):
 
 
 def wanted(connection: Connection, mirror: Mirror, retry: Optional[random.Random] = None) -> deque[Did]:
-    """Returns the datasets that wait for a rule, in the order of the mirror. With `retry`, some
-    that Rucio has refused follow."""
+    """Returns the public datasets that wait for a rule, in the order of the mirror. With `retry`,
+    some that Rucio has refused follow."""
     public = schema.dataset.c
     is_same = (public.scope == MIRRORED.scope) & (public.name == MIRRORED.name)
-    query = select(MIRRORED.scope, MIRRORED.name, MIRRORED.why != "").outerjoin(schema.dataset, is_same)
+    query = select(MIRRORED.scope, MIRRORED.name, MIRRORED.why != "").join(schema.dataset, is_same)
     query = query.where(MIRRORED.mirror == mirror.name, MIRRORED.state == WANTED)
     rarity = (public.copies == 0, public.copies) if mirror.is_rare_first else ()
     rows = connection.execute(query.order_by(*rarity, MIRRORED.scope, MIRRORED.name)).all()
