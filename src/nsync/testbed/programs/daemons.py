@@ -22,9 +22,9 @@ from pathlib import Path
 from rucio.core.distance import add_distance, get_distances
 from rucio.core.rse import add_rse_attribute, list_rse_attributes, list_rses
 from rucio.db.sqla.constants import DatabaseOperationType, RequestState
-from rucio.db.sqla.models import Request
+from rucio.db.sqla.models import Request, RSEFileAssociation
 from rucio.db.sqla.session import db_session
-from sqlalchemy import update
+from sqlalchemy import select, update
 
 from nsync.testbed import layout
 from nsync.testbed.federation import client_certificate
@@ -39,6 +39,13 @@ ROUND_S_MAX = 300
 
 REPEAT_S = 60
 """A line is not logged if the same one came within this time."""
+
+_WORK = {
+    "conveyor": select(Request.id),
+    "reaper": select(RSEFileAssociation.name).where(RSEFileAssociation.tombstone.is_not(None)),
+}
+"""Finds the rows without which a family has nothing to do. The rounds of these two cost most, so
+they are left out then."""
 
 log = logging.getLogger("daemons")
 
@@ -55,12 +62,18 @@ class Family(threading.Thread):
         while not self._stopping.is_set():
             for name, one_round in ROUNDS.items():
                 try:
-                    if _family(name) == self.name:
+                    if _family(name) == self.name and self._may_have_work():
                         one_round()
                 except Exception:
                     log.exception("a round of %s failed", name)
             self._ended_s = time.monotonic()
             self._stopping.wait(PAUSE_S)
+
+    def _may_have_work(self) -> bool:
+        if self.name not in _WORK:
+            return True
+        with db_session(DatabaseOperationType.READ) as session:
+            return session.execute(_WORK[self.name].limit(1)).first() is not None
 
     def is_well(self) -> bool:
         return self.is_alive() and time.monotonic() - self._ended_s < ROUND_S_MAX
