@@ -40,19 +40,35 @@ def nsync(instance: RucioInstance, account: Optional[str], *arguments: str) -> s
     return _run(instance, environment, sys.executable, "-m", "nsync", *arguments)
 
 
+def shown(instance: RucioInstance, *arguments: str, code: int = 0) -> str:
+    """Runs `nsync ARGUMENTS` as the operator of `instance`, and returns all that a terminal shows.
+    Raises CommandFailed unless its exit code is `code`."""
+    command = (sys.executable, "-m", "nsync", *arguments)
+    return _run(instance, server_environment(instance), *command, code=code, stderr=subprocess.STDOUT)
+
+
 def reader(instance: RucioInstance, home: Path, *arguments: str) -> str:
     """Runs `python ARGUMENTS` as somebody who has no account, only the directory `home` and the
     address of `instance`. Returns its output. Raises CommandFailed."""
     return _run(instance, reader_environment(instance, home), sys.executable, *arguments)
 
 
-def _run(instance: RucioInstance, environment: dict[str, str], *command: str) -> str:
+def _run(
+    instance: RucioInstance, environment: dict[str, str], *command: str, code: int = 0, stderr: int = subprocess.PIPE
+) -> str:
     done = subprocess.run(
-        command, env=environment, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S, check=False
+        command,
+        env=environment,
+        stdout=subprocess.PIPE,
+        stderr=stderr,
+        text=True,
+        timeout=COMMAND_TIMEOUT_S,
+        check=False,
     )
-    if done.returncode != 0:
+    if done.returncode != code:
         what = " ".join(command).replace(f"{sys.executable} -m ", "").replace(RUCIO, "rucio")
-        raise CommandFailed(f"{instance.name}: '{what}' ended with code {done.returncode}:\n{done.stdout}{done.stderr}")
+        said = done.stdout + (done.stderr or "")
+        raise CommandFailed(f"{instance.name}: '{what}' ended with code {done.returncode}:\n{said}")
     return done.stdout
 
 
@@ -71,10 +87,15 @@ def downloaded(instance: RucioInstance, release: Release) -> list[Path]:
     return sorted((instance.home / "downloaded" / release.record).iterdir())
 
 
-def stored(home: RucioInstance, release: Release) -> dict[str, str]:
-    """Returns the SHA-256 of the files of `release` in the storage of their home, by name."""
+def on_disk(instance: RucioInstance, release: Release) -> list[Path]:
+    """Returns the files of `release` that are in the storage of `instance`."""
     names = {Path(name).name for name in release.files}
-    return digests(path for path in (home.storage / lent_rse(home)).rglob("*") if path.name in names)
+    return [path for path in (instance.storage / lent_rse(instance)).rglob("*") if path.name in names]
+
+
+def stored(instance: RucioInstance, release: Release) -> dict[str, str]:
+    """Returns the SHA-256 of the files of `release` in the storage of `instance`, by name."""
+    return digests(on_disk(instance, release))
 
 
 def digests(paths: Iterable[Path]) -> dict[str, str]:

@@ -34,7 +34,7 @@ CONTENT = "SELECT child_name FROM contents WHERE name = :name ORDER BY child_nam
 
 @pytest.fixture(scope="module")
 def bed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Layout]:
-    planned = layout.plan(tmp_path_factory.mktemp("produced"), 2, storage="https")
+    planned = layout.plan(tmp_path_factory.mktemp("produced"), 2, storage="https").with_daemons()
     with running(planned.sharing({"atlas": (demo.SCOPE,)})) as made:
         yield made
 
@@ -93,10 +93,16 @@ def test_the_demonstration_ends_well(bed: Layout) -> None:
     """It comes first, because it counts everything."""
     report = demo.run(bed, 2, print)
     assert [(r.instance, r.datasets, r.files, r.replicas, r.conflicts) for r in report.rows] == [
-        ("atlas", 4, 8, 8, 0),
-        ("cms", 4, 8, 8, 0),
+        ("atlas", 4, 8, 10, 0),
+        ("cms", 4, 8, 10, 0),
     ]
     assert (report.downloaded_files, report.streamed_events) == (4, demo.EVENTS_A_FILE)
+    mirrored = release("atlas", "atlas", 1, 2, 2)
+    assert report.repaired_files == 2
+    for at in bed.instances:
+        for name, path in zip(mirrored.files, files_of(at, mirrored)):
+            stored = path.read_bytes()
+            assert query(at, REPLICA, name=name) == [(len(stored), f"{zlib.adler32(stored):08x}", "A")] * 2
 
 
 @pytest.mark.long

@@ -284,8 +284,8 @@ def test_the_demo_ends_well_and_leaves_a_stopped_testbed(directory: Path) -> Non
     assert done.returncode == 0, done.stderr
     report = json.loads(done.stdout)
     assert [(r["instance"], r["datasets"], r["files"], r["replicas"], r["conflicts"]) for r in report["rows"]] == [
-        ("atlas", 4, 8, 8, 0),
-        ("cms", 4, 8, 8, 0),
+        ("atlas", 4, 8, 10, 0),
+        ("cms", 4, 8, 10, 0),
     ]
-    assert report["downloaded_files"] == 4
+    assert (report["downloaded_files"], report["repaired_files"]) == (4, 2)
     assert not layout.load(directory).running

@@ -49,7 +49,8 @@ def demo(directory: Optional[Path], count: int, file_count: int, keep: bool, jso
 
     Each instance publishes a dataset with the stock client. All instances must show the same rows,
     and serve each other's files. Then one instance is cut off while both sides change, and all must
-    agree again. At last a reader without an account finds and opens a record whose home is down.
+    agree again. A reader without an account finds and opens a record whose home is down. At last
+    one instance mirrors a release of another, which loses two files and gets them back.
 
     Exit codes: 0 done, 1 failed (the text says why and what to do), 2 wrong usage.
     """
@@ -84,7 +85,7 @@ def demo(directory: Optional[Path], count: int, file_count: int, keep: bool, jso
 def _run_demo(place: Path, count: int, file_count: int, keep: bool, say: Say) -> demonstration.Report:
     """Starts the testbed and runs the demonstration. Stops the testbed, unless all went well and it
     is to be kept."""
-    control.start_detached(place, [f"--instances={count}", f"--share={demonstration.SHARE}"], say)
+    control.start_detached(place, [f"--instances={count}", f"--share={demonstration.SHARE}", "--daemons"], say)
     try:
         report = demonstration.run(layout.load(place), file_count, say)
     except BaseException:

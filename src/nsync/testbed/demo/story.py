@@ -3,8 +3,9 @@ the data of all.
 
 Stock clients publish and download, and the result is read from the instances' own databases. This
 is done three times: with the whole network, with one instance cut off while both sides change, and
-after the network is healed. In the end, a user of one instance queries all of them, and adds a file
-to a dataset of another one. And a reader without an account opens a record whose home is down.
+after the network is healed. Then a user of one instance queries all of them, and adds a file
+to a dataset of another one. And a reader without an account opens a record whose home is down. At
+last one instance mirrors a release of another, which loses two files and gets them back.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from nsync.producer.profiles import Release, profile_of
 from nsync.producer.release import Made, ReleaseOrder, make, prepare
 from nsync.store.schema import conflict
 from nsync.testbed import control, stock
+from nsync.testbed.demo.preserving import Preservation
 from nsync.testbed.demo.waiting import PUBLIC, DemoFailed, ReleaseWatch, agree, open_files, wait
 from nsync.testbed.instance import producer_site
 from nsync.testbed.layout import Layout, RucioInstance
@@ -86,11 +88,15 @@ class Report:
     """Holds the time from the end of the partition until the rows are equal everywhere."""
     streamed_events: int
     """Says how many events the reader has read while their home was down."""
+    repaired_files: int
+    """Says how many files were lost at their home, and came back from the mirror."""
+    repaired_s: float
+    """Holds the time from the end of `nsync verify` until they were right again."""
 
 
 def run(layout: Layout, file_count: int, say: Say) -> Report:
-    """Runs the demonstration on a running testbed of two or more instances. Raises DemoFailed,
-    CommandFailed, and what the client of Rucio raises."""
+    """Runs the demonstration on a running testbed of two or more instances with daemons. Raises
+    DemoFailed, CommandFailed, and what the client of Rucio raises."""
     with ExitStack() as opened:
         engines = {i.name: create_engine(i.database_url) for i in layout.instances}
         for engine in engines.values():
@@ -127,7 +133,9 @@ class _Demonstration:
         self._say(f"healed: the shared rows are equal at all instances after {healed_s:.1f} s")
         self._work_together()
         events = self._read_without_account(first[1])
-        return Report(tuple(self._count(i) for i in self._instances), downloaded, healed_s, events)
+        home, mirror, *_ = self._instances
+        repair = Preservation(home, mirror, second[0], self._engines, self._say).run()
+        return Report(tuple(self._count(i) for i in self._instances), downloaded, healed_s, events, *repair)
 
     def _publish(self, number: int, sides: list[list[RucioInstance]]) -> list[Release]:
         """Publishes one release at each instance, and waits until each is complete everywhere on
