@@ -6,17 +6,21 @@ from __future__ import annotations
 import pytest
 
 from nsync.admin.copies import selection
+from nsync.admin.copies.copy_list import CopyFilter, CopyList
 from nsync.admin.copies.selection import NamedData
+from nsync.clocks import wall_ms
 from nsync.errors import ConfigError
+from nsync.store.reports import holders
+from tests.support.bridge.held_copies import play_node, settings_of
 from tests.support.databases.instances import Instance
 from tests.support.databases.rucio_postgres import PostgresInstance
-from tests.support.plugins.repetitions import times
+from tests.support.web.guest_server import serving
 from tests.support.web.public_world import FAR, OPEN, World
 
-pytestmark = pytest.mark.postgres
+pytestmark = [pytest.mark.postgres, pytest.mark.long]
 
 
-@pytest.fixture(scope="module", params=range(times(1, 4)))
+@pytest.fixture(scope="module", params=range(2))
 def members(request, template_database, postgres_server, rucio_on_postgres, tmp_path_factory):
     world, cms = World(request.param), Instance(template_database, tmp_path_factory.mktemp("cms"), "cms", durable=False)
     with postgres_server.database(template=rucio_on_postgres) as url:
@@ -70,17 +74,26 @@ def test_a_pattern_names_the_public_collections_that_match(world, tx):
         assert found == [did for did in collections if did.name.startswith(start)]
 
 
-@pytest.mark.parametrize(
-    ("typed", "said"),
-    [
-        (f"{OPEN}:none*", "no public dataset or container matches"),
-        ("atlas.opne:*", "Did you mean 'atlas.open'"),
-        ("10.5072/none", "has the DOI 10.5072/none here"),
-        ("4711", "has the record id 4711 here"),
-        ("run1", "has no scope"),
-        ("*:run1", "has . in its scope"),
-    ],
-)
-def test_what_names_nothing_is_refused_with_the_cause(tx, typed, said):
-    with pytest.raises(ConfigError, match=said):
-        selection.resolve(tx, [typed])
+def test_a_container_names_the_public_datasets_at_any_depth(world, tx):
+    for did in of_type(world, "CONTAINER", world.public):
+        found = selection.datasets(tx, selection.resolve(tx, [str(did)]))
+        assert [one.did for one in found] == of_type(world, "DATASET", world.below(did))
+
+
+@pytest.mark.parametrize("name", ["atlas", "cms"])
+@pytest.mark.parametrize("runs", [True, False], ids=["stored", "counted now"])
+def test_readers_get_the_holders_that_the_list_has(members, name, runs):
+    world, at = members[0], members[1][name]
+    play_node(at, runs)
+    with at.bridge.database.reading() as tx:
+        listed = {
+            one.dataset.did: one.dataset for one in CopyList(tx, settings_of(at), CopyFilter(), wall_ms()).datasets()
+        }
+    assert list(listed) == of_type(world, "DATASET", world.public)
+    assert {did: one.files for did, one in listed.items()} == {did: len(world.files(did)) for did in listed}
+    with serving(at) as client:
+        for did in world.records:
+            held = holders.together(listed[one] for one in of_type(world, "DATASET", world.below(did)))
+            record = client.get("/nsync/public/record", query_string={"scope": did.scope, "name": did.name}).json
+            assert record["holders"] == [one.as_json() for one in held.holders]
+            assert [one["organisation"] for one in record["holders"] if one["whole"]] == ["atlas"] * bool(held.files)

@@ -25,6 +25,9 @@ from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 from nsync.peer_record import PeerRecord
 from nsync.store.peers.peer_table import PeerTable
 from nsync.testbed.layout import free_ports
+from tests.compatibility.observed import json_lines
+from tests.support import json_page
+from tests.support.bridge import held_copies
 from tests.support.databases.instances import settle
 from tests.support.fixed_keys import NAMES
 from tests.support.network.fake_peer import Behaviour, played
@@ -241,6 +244,35 @@ def test_datasets_are_listed_and_found_by_a_part_of_their_name(hostile: tuple[Si
     assert "open data: SUSPENDED" in nsync(hostile[0], "did", "status", "atlas:embargoed").stdout
 
 
+def test_the_picture_of_copies_has_the_sums_of_the_command(template_database: Path, tmp_path: Path, page: Page) -> None:
+    with closing(Federation(template_database, tmp_path)) as bed:
+        sites = atlas, _, belle2 = [bed.site(name) for name in NAMES]
+        held_copies.spread(*sites)
+        held_copies.play_node(atlas)
+        atlas.options["copies_min"] = "2"
+        done = nsync(atlas, "copies", "--json", "atlas.open:*")
+        found = json.loads(done.stdout)
+        assert done.returncode == 0 and json_page.undocumented(json_lines("nsync copies", found)) == []
+        assert [(one["copies"], one["datasets"]) for one in found["summary"]["by_copies"]] == [(0, 1), (1, 1), (2, 1)]
+        down = nsync(belle2, "copies", held_copies.DOI)
+        assert down.returncode == 3 and down.stdout.startswith("atlas.open:whole  not settled, last count: 3 copies")
+
+        page.set_viewport_size({"width": 360, "height": 740})
+        page.goto(f"http://{LOOPBACK}:{serve(atlas)}")
+        bar, each = page.locator("#copies").get_by_role("img"), "1 dataset, 30 B"
+        expect(bar).to_have_accessible_name(f"no copy: {each}; 1 copy: {each}; 2 copies: {each}")
+        expect(page.locator("#problems")).to_contain_text("atlas.open:damaged has no copy, and should have 2")
+        assert bar.locator("span").evaluate_all("all => all.map(one => one.clientWidth > 90)") == [True] * 3
+        assert page.evaluate("document.documentElement.scrollWidth") == 360
+
+        atlas.delete_replicas(held_copies.SCOPE, ["whole.f0"])
+        page.clock.fast_forward(2000)
+        expect(bar).to_have_accessible_name(f"no copy: {each}; 1 copy: {each}; not settled: {each}")
+        held_copies.play_node(atlas, runs=False)
+        page.clock.fast_forward(2000)
+        expect(page.locator("#copies")).to_contain_text("Not settled, these are the last counts: the node does not run")
+
+
 def test_the_sentence_is_true_whatever_happens(template_database: Path, tmp_path: Path, page: Page) -> None:
     """One real node has two peers, which this process plays."""
     with closing(Federation(template_database, tmp_path)) as bed, ExitStack() as peers:
@@ -250,6 +282,16 @@ def test_the_sentence_is_true_whatever_happens(template_database: Path, tmp_path
         ):
             site.add_scope(f"{site.name}.opendata")
             site.publish_dataset(f"{site.name}.opendata", name)
+        atlas.bridge.grants.option = belle2.bridge.grants.option = ("all",)
+        for site in (atlas, belle2, cms, atlas):
+            settle(sites)
+            site.bridge.update_grants([f"{site.name}.opendata"], site.now_ms)
+        for site, home, name in (
+            (cms, "atlas", "data16_13TeV.periodK.2to4lep"),
+            (belle2, "atlas", "data16_13TeV.periodK.2to4lep"),
+            (atlas, "belle2", "mc15.BBbar.udst"),
+        ):
+            held_copies.hold(site, "DISK", [f"{name}.f{number}" for number in range(3)], f"{home}.opendata")
         settle(sites)
         cms.options["gossip_interval"] = "0.5"
         node = cms.serve()
@@ -259,6 +301,7 @@ def test_the_sentence_is_true_whatever_happens(template_database: Path, tmp_path
         page.goto(f"http://{LOOPBACK}:{serve(cms)}")
         says(page, "running · 2 of 2 peers answer · 3 public datasets, all complete everywhere · nothing to do")
         assert problems(page) == []
+        expect(page.locator("#copies .sums strong")).to_have_text(["0", "1", "1", "1"])
         assert rows(page) == [
             "cms (here) | running | up to date | complete | nothing",
             *(f"{name} | answers | up to date | complete | nothing" for name in ("atlas", "belle2")),

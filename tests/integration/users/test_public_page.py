@@ -11,6 +11,7 @@ import subprocess
 import threading
 from collections.abc import Iterator
 from contextlib import closing
+from pathlib import Path
 from typing import Any
 from urllib.parse import unquote, urlencode
 
@@ -20,13 +21,15 @@ from flask.testing import FlaskClient
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from playwright.sync_api import Browser, Page, Route, expect, sync_playwright
+from rucio.db.sqla.constants import RSEType
 from werkzeug.serving import make_server
 
 from nsync.web.limits import turns
 from nsync.web.limits.options import ServerLimits
 from nsync.web.limits.shares import READERS, GuestName, ThreadShares
 from nsync.web.public import records
-from tests.support.databases.instances import Instance
+from tests.support.bridge import held_copies, storage
+from tests.support.databases.instances import Instance, settle
 from tests.support.plugins import left_out
 from tests.support.plugins.repetitions import times
 from tests.support.web.described_records import DOCUMENT, DOCUMENTS, DOI, TEXTS, record
@@ -40,7 +43,17 @@ TITLE = DOCUMENT["title"]
 
 
 @pytest.fixture(scope="module")
-def client(cms: Instance) -> Iterator[FlaskClient]:
+def client(cms: Instance, template_database: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[FlaskClient]:
+    """Provides the server of cms, which has checked the plain record. atlas has that on tape."""
+    with closing(Instance(template_database, tmp_path_factory.mktemp("atlas"), "atlas", durable=False)) as atlas:
+        cms.bridge.grants.option = ("atlas",)
+        for one in (cms, atlas):
+            one.bridge.update_grants([], one.now_ms)
+            settle([cms, atlas])
+        storage.add_rse(atlas, storage.protocol("davs"), name="TAPE", rse_type=RSEType.TAPE)
+        held_copies.hold(atlas, "TAPE", [f"muons_{n}.root" for n in (1, 2, 3)], SCOPE, 2_200_000_000)
+        held_copies.sign_check(cms, PLAIN, 3, scope=SCOPE)
+        settle([cms, atlas])
     publish_address(cms)
     with serving(cms) as made:
         yield made
@@ -114,8 +127,10 @@ def test_a_keyboard_is_enough_to_find_and_cite_a_record(page: Page) -> None:
         page.keyboard.press(key)
     expect(page.get_by_role("heading", level=1)).to_have_text(TITLE)
     expect(page.get_by_role("link", name="CC0-1.0")).to_be_visible()
-    expect(page.locator(".held")).to_have_text("1 organisation holds all files.")
-    expect(page.locator(".copies li")).to_have_text(["cms all files, on disk never checked"])
+    expect(page.locator(".held")).to_have_text("2 organisations hold all files.")
+    expect(page.locator(".copies li")).to_have_text(
+        ["atlas all files, on tape never checked", "cms all files, on disk checked on 2023-11-14"]
+    )
     expect(page.locator(".prose li")).to_contain_text(["|η| < 2.4", "validated runs"])
     expect(page.get_by_role("link", name="Record 1002")).to_have_attribute("href", "./?text=1002")
     expect(page.locator(".prose p").first).to_contain_text("measurements of Z → μ+μ−.")

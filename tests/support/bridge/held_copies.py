@@ -10,6 +10,7 @@ empty
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Any
 
 from rucio.common.types import InternalScope
 from rucio.core import replica
@@ -20,11 +21,12 @@ from nsync.core.namespace import checks
 from nsync.core.namespace.checks import BadFile, SignedCheck
 from nsync.core.namespace.keys import Did, Rse
 from nsync.core.namespace.ops import Assert, encode_op
+from nsync.node.config import PublicSettings
 from nsync.store.peers import running_nodes
 from tests.support.bridge import storage
 from tests.support.bridge.curating import settle_and_compare
 from tests.support.bridge.mirroring import run_nodes
-from tests.support.databases.instances import ROOT, Instance
+from tests.support.databases.instances import EXPRESSION, ROOT, Instance
 
 SCOPE, DOI = "atlas.open", "10.5072/ATLAS.WHOLE"
 CHECKED_MS = 1_700_000_000_000
@@ -58,21 +60,26 @@ def spread(atlas: Instance, cms: Instance, belle2: Instance) -> None:
     settle_and_compare(everybody)
 
 
-def hold(at: Instance, rse: str, names: Sequence[str]) -> None:
-    """Adds replicas of files of SCOPE."""
+def hold(at: Instance, rse: str, names: Sequence[str], scope: str = SCOPE, size: int = 10) -> None:
+    """Adds replicas of files that another instance has made."""
     with storage.changing(at, rse) as its:
-        files = [{"scope": InternalScope(SCOPE), "name": name, "bytes": 10, "adler32": "00000001"} for name in names]
+        files = [{"scope": InternalScope(scope), "name": name, "bytes": size, "adler32": "00000001"} for name in names]
         replica.add_replicas(files=files, account=ROOT, **its)
 
 
-def sign_check(at: Instance, name: str, files: int, bad: Sequence[BadFile] = ()) -> None:
+def sign_check(at: Instance, name: str, files: int, bad: Sequence[BadFile] = (), scope: str = SCOPE) -> None:
     """Signs the result of a check of a dataset at DISK."""
     undeclared = sum(not one.declared for one in bad)
-    result = SignedCheck(SCOPE, name, CHECKED_MS, checks.BY_READING, files, 10 * files, len(bad), undeclared, (*bad,))
-    said = Assert(checks.result_key(Rse(at.name, "DISK"), Did(SCOPE, name)), checks.result_value(result))
+    result = SignedCheck(scope, name, CHECKED_MS, checks.BY_READING, files, 10 * files, len(bad), undeclared, (*bad,))
+    said = Assert(checks.result_key(Rse(at.name, "DISK"), Did(scope, name)), checks.result_value(result))
     at.bridge.publish_ops([encode_op([said])], at.now_ms)
 
 
 def play_node(at: Instance, runs: bool = True) -> None:
     """Lets commands take this process for the node of an instance."""
     running_nodes.write(at.engine, running_nodes.NodeRecord(running_nodes.this_process(), wall_ms(), ended=not runs))
+
+
+def settings_of(at: Instance, **options: Any) -> PublicSettings:
+    """Returns the settings with which commands read an instance."""
+    return PublicSettings(at.bridge.me, at.bridge.charter, (), {}, EXPRESSION, None, 5.0, **options)

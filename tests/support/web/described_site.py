@@ -62,6 +62,7 @@ def _fill(at: Instance) -> None:
     storage.add_rse(at, storage.protocol("root", hostname="xrootd.example.org"), name="XROOTD")
     storage.add_rse(at, storage.protocol("davs", hostname="tape.example.org"), name="TAPE", rse_type=RSEType.TAPE)
     _publish(at, PLAIN, {f"muons_{n}.root": "CMS_DISK" for n in (1, 2, 3)}, meta=DOCUMENT, doi=DOI, record_id=6004)
+    at.work()  # others cannot take the changeset with the hostile name
     text = f'{HOSTILE}<script>alert(1)</script><a href="javascript:alert(1)">link</a><pre>{"w" * 300}</pre>'
     hostile = {key: HOSTILE for key in ("title", "subtitle", "publisher", "keywords", "experiment", "version")}
     hostile_lists = {

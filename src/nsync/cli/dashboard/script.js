@@ -140,7 +140,7 @@ function showCopies({sums, bars, is_old, notes}) {
     bars.length ? make('figure', [
       make('ul', sums.map(sum), 'sums'),
       make('ul', bars.map(copyBar), 'bars'),
-      make('figcaption', ['By home. A copy is an organisation that holds all files of a dataset. ', make('code', 'nsync copies'), ' lists them.']),
+      make('figcaption', ['The bars count the datasets of each home. A copy is an organisation with all files. ', make('code', 'nsync copies'), ' lists them.']),
     ], is_old ? 'last' : '') : make('p', 'none are counted yet'),
     ...notes.map(text => make('p', text, 'waits')),
   ])
