@@ -89,12 +89,12 @@ class Doubts:
         """Returns what this instance may not have heard of. No count can be newer than that."""
         report = self._subject.report
         silent = [
-            f"no exchange with {one.name} {'yet' if one.failing_s is None else f'for {age(one.failing_s)}'}"
+            f"{one.name} {'yet' if one.failing_s is None else f'for {age(one.failing_s)}'}"
             for one in report.summary.peers
             if report.summary.runs and (one.failing_s is not None or not one.answers)
         ]
-        behind = ["this instance is still catching up with the others"] * bool(report.progress.behind)
-        return [*(f"{text}, so its copies may have changed" for text in silent), *behind]
+        unheard = [f"no exchange with {some_of(silent)}, so copies there may have changed"] * bool(silent)
+        return unheard + ["this instance is still catching up with the others"] * bool(report.progress.behind)
 
     def _about(self, did: Did, is_due: bool) -> Optional[Doubt]:
         if found := self._incomplete.get(did):

@@ -134,7 +134,7 @@ function showCopies({sums, bars, is_old, notes}) {
     make('span', [make('i', [], kind), label], 'label'), ' ',
     make('strong', `${datasets}`), ' ',
     make('span', datasets === 1 ? 'dataset' : 'datasets'),
-    datasets && kind !== 'open' && make('span', `, ${size}`),
+    ...datasets && kind !== 'open' ? [', ', make('span', size, 'size')] : [],
   ], datasets ? '' : 'empty')
   show('copies', [
     bars.length ? make('figure', [
