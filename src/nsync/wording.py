@@ -24,7 +24,7 @@ def age(seconds: int) -> str:
 
 def size(count: int) -> str:
     """Returns a number of bytes in the greatest binary unit of which it has one."""
-    value, units = float(count), ["B", "KiB", "MiB", "GiB", "TiB"]
+    value, units = float(count), ["B", "KiB", "MiB", "GiB", "TiB", "PiB"]
     while value >= 1024 and len(units) > 1:
         value, units = value / 1024, units[1:]
     return f"{value:.0f} {units[0]}" if units[0] == "B" else f"{value:.1f} {units[0]}"
