@@ -10,7 +10,14 @@ from importlib import import_module
 from importlib.util import find_spec
 from typing import TYPE_CHECKING
 
-_PACKAGES = ("nsync.admin", "nsync.admin.copies", "nsync.admin.federation", "nsync.admin.reports", "nsync.admin.verify")
+_PACKAGES = (
+    "nsync.admin",
+    "nsync.admin.copies",
+    "nsync.admin.federation",
+    "nsync.admin.importing.records",
+    "nsync.admin.reports",
+    "nsync.admin.verify",
+)
 
 __all__ = [
     "approval",
@@ -31,6 +38,7 @@ __all__ = [
     "mirrors",
     "overview",
     "peers",
+    "record_import",
     "status",
     "stored",
     "unresolved",
@@ -41,6 +49,7 @@ if TYPE_CHECKING:
     from nsync.admin import decisions, doctor, drift, grants, guests, installation, mirrors, peers, status
     from nsync.admin.copies import copy_list
     from nsync.admin.federation import approval, instance_setup, key_rotation, leaving, membership, stored
+    from nsync.admin.importing.records import record_import
     from nsync.admin.reports import did_report, instances, listings, overview, unresolved
     from nsync.admin.verify import verifying
 else:

@@ -76,6 +76,7 @@ GROUPS = {
     },
     "For curators and operators: data and access": {
         "did": _server("provenance:did", "List open data; trace, hide or take back a DID."),
+        "import": _server("importing.group:import_", "Register records, or the open data of another Rucio."),
         "log": _server("provenance:log", "List the changes of a DID, with their authors."),
         "explain": _server("provenance:explain", "Explain why a DID is shown as it is."),
         "conflict": _server("conflict:conflict", "Show merge conflicts, and changes that cannot be written."),

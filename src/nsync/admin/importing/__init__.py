@@ -1,0 +1,1 @@
+"""Imports data that are elsewhere: another Rucio, or files of records."""

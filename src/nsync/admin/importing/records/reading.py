@@ -1,0 +1,109 @@
+"""Reads records from files as people and the portal save them.
+
+A file has one record, a list, or one record in each line, in any encoding of JSON. An answer of the
+portal's API, with `hits` or `metadata` around the records, is read too.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Any, NoReturn
+
+from nsync.core.charter.saved_text import decoded
+from nsync.errors import ConfigError
+
+SUFFIXES = (".json", ".jsonl")
+"""Holds the endings of the files that are read in a folder."""
+FILE_BYTES_MAX = 100 << 20
+"""Says how large a file may be. It is read whole, and takes some five times as much memory."""
+
+_SPACE = re.compile(r"\s*")
+
+
+class UnreadableFile(ValueError):
+    """Says why no record of a file can be read."""
+
+
+def files_in(paths: Sequence[Path]) -> list[Path]:
+    """Returns these files, and those in these folders at any depth, each once. Names that begin
+    with a dot are left out. Raises ConfigError."""
+    found: dict[Path, Path] = {}
+    for path in paths:
+        inside = list(_walk(path)) if path.is_dir() else [path]
+        if not inside:
+            raise ConfigError(f"{path} has no file that ends with {' or '.join(SUFFIXES)}; name other files one by one")
+        for one in inside:
+            found.setdefault(one.resolve(), one)
+    return list(found.values())
+
+
+def records_in(path: Path) -> list[Any]:
+    """Returns what a file has in place of records. Raises UnreadableFile."""
+    try:
+        with path.open("rb") as file:
+            data = file.read(FILE_BYTES_MAX + 1)
+        if len(data) > FILE_BYTES_MAX:
+            raise UnreadableFile(f"it has more than {FILE_BYTES_MAX >> 20} MiB; split it")
+        found = [one for value in _values(decoded(data)) for one in _unwrapped(value)]
+    except OSError as error:
+        raise UnreadableFile(f"it cannot be read: {error.strerror}") from error
+    except UnicodeDecodeError as error:
+        raise UnreadableFile(f"byte {error.start} is no text in {error.encoding}; save it as UTF-8") from error
+    except json.JSONDecodeError as error:
+        raise UnreadableFile(f"it is no JSON in line {error.lineno}, column {error.colno}: {error.msg}") from error
+    except RecursionError as error:
+        raise UnreadableFile("it is nested too deeply") from error
+    except ValueError as error:
+        raise UnreadableFile(str(error)) from error
+    if not found:
+        raise UnreadableFile("it has no record")
+    return found
+
+
+def _walk(folder: Path) -> Iterator[Path]:
+    seen = set()
+    for at, folders, names in os.walk(folder, onerror=_unlisted, followlinks=True):
+        is_new = (real := os.path.realpath(at)) not in seen
+        seen.add(real)
+        folders[:] = sorted(one for one in folders if is_new and not one.startswith("."))
+        wanted = (one for one in names if is_new and one.lower().endswith(SUFFIXES) and not one.startswith("."))
+        yield from (Path(at, one) for one in sorted(wanted))
+
+
+def _unlisted(error: OSError) -> NoReturn:
+    raise ConfigError(f"{error.filename} cannot be listed: {error.strerror}")
+
+
+def _values(text: str) -> Iterator[Any]:
+    decoder, at = json.JSONDecoder(object_pairs_hook=_object, parse_constant=_no_number), 0
+    while (at := _SPACE.match(text, at).end()) < len(text):  # type: ignore[union-attr]
+        value, at = decoder.raw_decode(text, at)
+        yield value
+
+
+def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    found = dict(pairs)
+    if len(found) < len(pairs) and any(found[key] != value for key, value in pairs):
+        key, _ = Counter(key for key, _ in pairs).most_common(1)[0]
+        raise UnreadableFile(f"the key {key!r} stands twice in one object; keep one")
+    return found
+
+
+def _no_number(word: str) -> NoReturn:
+    raise UnreadableFile(f"{word} is no value of JSON; write null, or put it in quotation marks")
+
+
+def _unwrapped(value: Any) -> Iterator[Any]:
+    if isinstance(value, list):
+        yield from (one for item in value for one in _unwrapped(item))
+    elif isinstance(value, dict) and "recid" not in value and isinstance(value.get("hits"), (dict, list)):
+        yield from _unwrapped(value["hits"])
+    elif isinstance(value, dict) and "recid" not in value and isinstance(value.get("metadata"), dict):
+        yield value["metadata"]
+    else:
+        yield value

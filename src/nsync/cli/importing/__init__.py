@@ -1,0 +1,1 @@
+"""Defines `nsync import` and its commands."""

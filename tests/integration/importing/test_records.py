@@ -1,0 +1,131 @@
+"""Tests `nsync import records` by what Rucio's own functions show at a peer."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+
+import pytest
+from rucio.core import opendata, replica
+from rucio.db.sqla import session as rucio_session
+
+from nsync.core.namespace.keys import Did
+from tests.compatibility.observed import json_lines
+from tests.support import json_page
+from tests.support.bridge.curating import causes, key, record_of
+from tests.support.databases.instances import everything, settle
+from tests.support.network.postgres_nodes import PostgresSite, places
+from tests.support.nodes import Federation, nsync
+
+pytestmark = pytest.mark.postgres
+
+EOS = "root://eos.example.org//eos/open/"
+LONG = "mc/" + "very_long_name_of_a_sample/" * 10 + "events.root"
+
+
+def file(path, checksum="adler32:0a1b2c3d", size=7):
+    return {"uri": EOS + path, "size": size, "checksum": checksum}
+
+
+def record(recid, *files, **more):
+    return {"recid": str(recid), "title": f"Dimuon μ⁺μ⁻ {recid}", "files": list(files), **more}
+
+
+@pytest.fixture(scope="module")
+def sites(template_database, postgres_server, rucio_on_postgres, tmp_path_factory) -> Iterator[list[PostgresSite]]:
+    federation = Federation(template_database, tmp_path_factory.mktemp("records"))
+    with (
+        postgres_server.database(template=rucio_on_postgres) as one,
+        postgres_server.database(template=rucio_on_postgres) as other,
+    ):
+        made = [places(federation, url, name, (), 1)[0] for url, name in ((one, "atlas"), (other, "cms"))]
+        yield made
+        for site in made:
+            site.close()
+
+
+def imported(at, records, *options, code=0):
+    (path := at.home / "records.json").write_text(json.dumps(records), encoding="utf-8")
+    done = nsync(at, "import", "records", path, "--scope", f"{at.name}.open", *options)
+    assert done.returncode == code, done.stdout + done.stderr
+    return json.loads(done.stdout) if "--json" in options else done.stdout + done.stderr
+
+
+def replicas(at, did):
+    """Returns the size, the checksum and the addresses of each file, as Rucio lists them."""
+    with pytest.MonkeyPatch.context() as patch, at.session() as session:
+        patch.setattr(rucio_session, "_ENGINE", at.engine)  # Rucio reads protocols in a session of its own
+        patch.setattr(rucio_session, "_MAKER", None)
+        found = replica.list_replicas([key(did)], domain="wan", schemes=["root", "https"], session=session)
+        return sorted((one["bytes"], one["adler32"], sorted(one["pfns"])) for one in found)
+
+
+def state_of(at, did):
+    with at.session() as session:
+        return opendata.get_opendata_did(**key(did), include_files=False, session=session)["state"].name
+
+
+def test_records_are_drafts_until_they_are_published_and_then_equal_at_a_peer(sites):
+    atlas, cms = sites
+    odd = (file("a.root"), file(LONG, "adler32:1b2c3d", 8), file("notes.txt~", "sha1:" + "0f" * 20, 9))
+    records, did = [record(1, *odd, doi="10.5072/ATLAS.1"), record(2)], Did("atlas.open", "record-1")
+    settle(sites)
+    before = everything(atlas)
+    said = imported(atlas, records, "--dry-run")
+    assert "atlas.open:record-1  would be created  3 files" in said and "ROOT_EOS-EXAMPLE-ORG would be made" in said
+    assert everything(atlas) == before
+
+    made = imported(atlas, records, "--json")
+    assert json_page.undocumented(json_lines("nsync import records", made)) == []
+    assert (made["created"], made["files"], made["bytes"]) == (2, 3, 24)
+    assert made["rules"] == {"renamed": 2, "short-checksum": 1, "no-checksum": 1, "no-files": 1}
+    settle(sites)
+    assert state_of(atlas, did) == "DRAFT" and cms.names("atlas.open") == set()
+
+    assert "2 changed" in imported(atlas, records, "--publish")
+    assert causes(sites, did) == ["", ""]
+    assert record_of(cms, did) == {"meta": records[0], "doi": "10.5072/ATLAS.1", "record_id": 1}
+    addresses = [[one["uri"].replace(".org/", ".org:1094/")] for one in odd]
+    assert replicas(cms, did) == list(zip((7, 8, 9), ("0a1b2c3d", "001b2c3d", None), addresses))
+
+    before = everything(atlas)
+    assert "2 unchanged" in imported(atlas, records)
+    assert everything(atlas) == before
+
+    records[0] = record(1, odd[0], file("b.root", size=11), doi="10.5072/ATLAS.1")
+    assert "1 changed, 1 unchanged" in imported(atlas, records)
+    assert causes(sites, did) == ["", ""] and state_of(cms, did) == "PUBLIC"
+    assert [one[0] for one in replicas(cms, did)] == [7, 11]
+
+
+def test_what_cannot_be_imported_is_named_with_its_record_and_the_rest_goes_on(sites):
+    atlas, cms = sites
+    imported(cms, [record(20)], "--publish")
+    settle(sites)
+    records = [record(20), record(21, file("c.root", size=-1)), record(22), record(22, title="other"), {}, record(23)]
+    said = imported(atlas, records, "--publish", code=4)
+    for part in (
+        "record 20: ",
+        "record 21 is refused",
+        "record 22 is refused",
+        "record number 5",
+        "3 created, 3 refused",
+    ):
+        assert part in said
+    settle(sites)
+    assert [record_of(cms, Did(scope, "record-20"))["record_id"] for scope in ("cms.open", "atlas.open")] == [20, None]
+    assert {"record-22", "record-23"} <= cms.names("atlas.open") and "record-21" not in atlas.names("atlas.open")
+
+
+def test_a_folder_can_have_several_addresses_and_loses_none_by_accident(sites):
+    atlas, cms = sites
+    folders = ("--storage", "https://www.example.org/data/", "--storage", EOS + "more")
+    imported(atlas, [record(30, file("more/d.root"))], "--publish", "--rse", "MORE", *folders)
+    settle(sites)
+    both = ["https://www.example.org:443/data/d.root", "root://eos.example.org:1094//eos/open/more/d.root"]
+    assert replicas(cms, Did("atlas.open", "record-30")) == [(7, "0a1b2c3d", both)]
+
+    assert "would lose that address" in imported(
+        atlas, [record(31, file("more/e"))], "--rse", "MORE", *folders[2:], code=1
+    )
+    assert "does not lie at the RSE MORE" in imported(atlas, [record(31, file("e"))], "--rse", "MORE", code=4)
