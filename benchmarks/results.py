@@ -68,6 +68,13 @@ GOALS: Mapping[str, Goal] = {
     "query_worst_s": Goal(most=5),
     "search_growth_median": Goal(most=2),
     "search_growth_worst": Goal(most=2),
+    "copies_growth": Goal(most=2),
+    "copies_json_growth": Goal(most=2),
+    "status_growth": Goal(most=2),
+    "copies_rss_mib": Goal(most=512),
+    "status_rss_mib": Goal(most=512),
+    "verify_vs_download_large": Goal(least=0.8),
+    "verify_rss_mib": Goal(most=512),
 }
 
 
