@@ -18,11 +18,12 @@ from tests.planted.guest_faults import GUEST_FAULTS
 from tests.planted.keeping_faults import KEEPING_FAULTS
 from tests.planted.log_faults import LOG_FAULTS
 from tests.planted.storage_faults import STORAGE_FAULTS
+from tests.planted.verify_faults import VERIFY_FAULTS
 from tests.planted.whole_faults import WHOLE_FAULTS
 from tests.support.databases.instances import Instance
 from tests.support.databases.prepared import SHARED, Prepared
 
-ALL = [*FAULTS, *LOG_FAULTS, *GUEST_FAULTS, *WHOLE_FAULTS, *STORAGE_FAULTS, *KEEPING_FAULTS]
+ALL = [*FAULTS, *LOG_FAULTS, *GUEST_FAULTS, *WHOLE_FAULTS, *STORAGE_FAULTS, *KEEPING_FAULTS, *VERIFY_FAULTS]
 
 
 def find_test(fault: Fault) -> Callable[..., None]:

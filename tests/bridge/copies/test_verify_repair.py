@@ -138,7 +138,7 @@ def test_a_report_ends_when_the_holder_finds_its_file_right(pair):
 
 
 def test_two_holders_that_declare_at_the_same_time_lose_nothing(pair):
-    """Each has seen the other's file right, and the necromancers come when both rows are gone."""
+    """Each has seen the other's file right. The second necromancer comes when that one is gone."""
     atlas, cms = pair
     files = mirrored(atlas, cms)
     atlas.damage(files[0])
@@ -146,9 +146,11 @@ def test_two_holders_that_declare_at_the_same_time_lose_nothing(pair):
     atlas.shelf.files.update(cms.shelf.files)
     cms.damage(files[0])
     assert cms.verify().bad[0].declared
-    exchange(atlas, cms)
     for one in pair:
-        assert one.query("SELECT state FROM replicas WHERE name = 'd.f00'") == [("C",)]
+        daemons.necromancer(one.instance)
+        exchange(atlas, cms)
+    for one in pair:
+        assert len(one.query("SELECT * FROM replicas WHERE name = 'd.f00'")) == 1
         assert one.fetch() == []
         assert_nothing_is_lost(one, files)
         assert "STUCK rule" in one.status()["bad-file"]
@@ -253,3 +255,13 @@ def test_a_scope_with_another_name_here_is_repaired_and_signed_by_its_common_nam
     assert "atlas.far:d.f01 of atlas.far:d" in cms.status()["file-in-repair"]
     assert cms.signed("d", "cms", scope="atlas.far").bad == (BadFile("atlas.far", files[1], "damaged", True),)
     assert cms.fetch() == [files[1]] and cms.verify().right == 3
+
+
+def test_a_rule_that_a_daemon_is_changing_puts_the_declaration_off(prepared_postgresql, tmp_path):
+    with prepared_postgresql.copied(tmp_path) as made, holders(made[:2]) as (atlas, cms):
+        atlas.damage(mirrored(atlas, cms, count=1)[0])
+        with atlas.instance.engine.begin() as daemon:
+            daemon.exec_driver_sql("SELECT id FROM rules FOR UPDATE")
+            before = atlas.rucio_rows()
+            assert "could not declare it just now" in atlas.verify().bad[0].why and atlas.rucio_rows() == before
+        assert atlas.verify().bad[0].declared

@@ -10,10 +10,13 @@ from rucio.db.sqla.constants import OpenDataDIDState
 
 from nsync import failpoints
 from nsync.admin.verify import guard, plan, scan, verifying
+from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
-from nsync.rucio_bridge.fixity import signing
+from nsync.rucio_bridge.fixity import local_copies, signing
 from tests.support.bridge import storage
 from tests.support.bridge.held_files import content, exchange, holders, mirrored
+from tests.support.databases.instances import settle
+from tests.support.scenarios.daemons import as_rucio
 
 DAY_MS = 86_400_000
 
@@ -178,3 +181,23 @@ def test_a_continuous_run_checks_what_is_due_and_outlasts_its_storage(pair, monk
         assert (next(rounds).bad, atlas.signed("d").bad_files, atlas.status()) == ((), 0, {})
         rounds.close()
     assert atlas.query("SELECT * FROM nsync_verify_run") == []
+
+
+def test_the_addresses_are_those_that_rucio_lists(federation):
+    atlas, cms, _ = federation
+    atlas.publish_dataset("atlas", "d", 2)
+    schemes = ("davs", "root", "https", "srm", "gsiftp")
+    for name, folder, more in (("A", None, {}), ("B", "kept", {"deterministic": False}), ("C", None, {})):
+        ranked = (storage.protocol(one, rank, prefix=f"/{name}/") for rank, one in enumerate(schemes, 1))
+        storage.add_rse(atlas, *ranked, name=name, **more)
+        storage.copy(atlas, name=name, folder=folder)
+    storage.set_attribute(atlas, "lfn2pfn_algorithm", "by_rse", "C")
+    settle([atlas, cms])
+    for at, start in ((atlas, ""), (cms, "ATLAS_")):
+        with as_rucio(at), at.bridge.database.reading() as tx:
+            rows = local_copies.of_files(tx.session, [Did("atlas", "d.f0")]).values()
+            copies = local_copies.with_addresses(tx.session, list(rows))
+            found = {tx.rows.rses([one.rse_id])[one.rse_id].name: one.pfns for one in copies}
+        for name in (start + one for one in "ABC"):
+            _, listed = storage.addresses(at, {name: name}, schemes=list(schemes))["d.f0"]
+            assert len(listed) == len(schemes) and found[name] == tuple(pfn for pfn, *_ in listed)

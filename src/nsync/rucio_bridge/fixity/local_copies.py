@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import Collection, Iterable, Sequence
-from typing import NamedTuple, Optional
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+from typing import Any, NamedTuple, Optional
 
-from rucio.common.types import InternalScope
-from rucio.core.replica import list_replicas
+from rucio.core.credential import get_signed_url
+from rucio.core.rse import get_rse_protocols
+from rucio.rse.rsemanager import create_protocol
 from sqlalchemy import text
 from sqlalchemy.orm import Session
 
 from nsync.core.namespace import fields, storage
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.storage import rse_rows
+from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.storage.rse_rows import LocalRse
 from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
 from nsync.rucio_bridge.tables.rows import RSE_ID
@@ -32,12 +33,9 @@ NEVER_ASKED = {
 }
 """Says why the storage of an RSE is asked nothing."""
 
-_HINT = re.compile(r"&#multirange=false&nconnections=\d+$")
-"""Matches what Rucio adds to an address for the attribute `simulate_multirange`."""
-
 _COPY = (
     f"c.scope, c.name, {RSE_ID} AS rse, c.state, c.lock_cnt, CAST(c.updated_at AS VARCHAR(40)) AS version,"
-    " d.bytes, d.adler32, d.md5, c.bytes AS its_bytes, c.adler32 AS its_adler32, c.md5 AS its_md5"
+    " c.path, d.bytes, d.adler32, d.md5, c.bytes AS its_bytes, c.adler32 AS its_adler32, c.md5 AS its_md5"
 )
 _COUNTS = f"""
     (c.state = 'A' OR (SELECT 1 FROM nsync_bad_copy b
@@ -57,6 +55,7 @@ class FileCopy(NamedTuple):
     locks: int
     version: str
     """Changes with each change of the row."""
+    path: Optional[str]
     bytes: int
     adler32: Optional[str]
     md5: Optional[str]
@@ -140,34 +139,43 @@ def of_files(session: Session, files: Collection[Did]) -> dict[tuple[str, Did], 
     for row in look_up(session, _COPY, source, ("c.scope", "c.name"), list(map(names_of, files))):
         did, facts = Did(external(row.scope), row.name), (row.bytes, row.adler32, row.md5)
         agrees = all(None in pair or str(pair[0]).lower() == str(pair[1]).lower() for pair in zip(facts, row[-3:]))
-        about = (row.state == "A", row.state, row.lock_cnt or 0, row.version)
+        about = (row.state == "A", row.state, row.lock_cnt or 0, row.version, row.path)
         found[row.rse, did] = FileCopy(did, row.rse, *about, row.bytes or 0, row.adler32, row.md5, agrees)
     return found
 
 
 def with_addresses(session: Session, copies: Sequence[FileCopy]) -> list[FileCopy]:
-    """Adds the addresses that Rucio lists, the best first. Those for the LAN are taken only where
-    there is no other: this machine may be outside it."""
-    protocols = rse_rows.protocol_rows(session, {one.rse_id for one in copies})
-    schemes = sorted({row.scheme for rows in protocols.values() for row in rows})
-    prefixes = {rse_id: tuple(row.prefix or "" for row in rows) for rse_id, rows in protocols.items()}
-    wanted = [one for one in copies if one.is_available]
-    found = _listed(session, wanted, schemes, "wan")
-    found = _listed(session, (one for one in wanted if (one.rse_id, one.did) not in found), schemes, "lan") | found
-    return [one._replace(pfns=found.get((one.rse_id, one.did), ()), prefixes=prefixes[one.rse_id]) for one in copies]
+    """Adds the addresses to replicas that are in use."""
+    makers = {rse_id: _Addresses(session, rse_id) for rse_id in {one.rse_id for one in copies if one.is_available}}
+    return [makers[one.rse_id].added(one) if one.is_available else one for one in copies]
 
 
-def _listed(
-    session: Session, copies: Iterable[FileCopy], schemes: list[str], domain: str
-) -> dict[tuple[str, Did], tuple[str, ...]]:
-    asked = [{"scope": InternalScope(swapped(did.scope)), "name": did.name} for did in {one.did for one in copies}]
-    if not asked:
-        return {}
-    options = {"domain": domain, "sign_urls": True, "signature_lifetime": SIGNED_S, "resolve_archives": False}
-    found: dict[tuple[str, Did], tuple[str, ...]] = {}
-    for file in list_replicas(asked, schemes=schemes, session=session, **options):
-        did = Did(swapped(file["scope"].external), file["name"])
-        for pfn, about in sorted(file["pfns"].items(), key=lambda pair: pair[1]["priority"]):
-            key = (about["rse_id"], did)
-            found[key] = (*found.get(key, ()), _HINT.sub("", pfn))
-    return found
+class _Addresses:
+    """Makes the addresses at one RSE by Rucio's classes of protocols, the best first.
+
+    `list_replicas` does the same, but asks the database once more for each address. Protocols for
+    the LAN are taken only where there is no other: this machine may be outside it.
+    """
+
+    def __init__(self, session: Session, rse_id: str) -> None:
+        self._settings = settings = get_rse_protocols(rse_id, session=session)
+        self._prefixes = tuple(one["prefix"] or "" for one in settings["protocols"])
+        self._protocols = self._readers("wan") or self._readers("lan")
+
+    def _readers(self, domain: str) -> list[Any]:
+        ranks = [(release.priority(one["domains"][domain]["read"]), one) for one in self._settings["protocols"]]
+        made = []
+        for _, one in sorted((pair for pair in ranks if pair[0] is not None), key=lambda pair: pair[0] or 0):
+            with suppress(Exception):  # a class that is not installed; Rucio then lists no address either
+                made.append(create_protocol(self._settings, "read", one["scheme"], domain, protocol_attr=dict(one)))
+        return made
+
+    def added(self, copy: FileCopy) -> FileCopy:
+        """Returns a replica with its addresses."""
+        name, pfns = {"scope": swapped(copy.did.scope), "name": copy.did.name, "path": copy.path}, []
+        for protocol in self._protocols if copy.path or self._settings["deterministic"] else ():
+            with suppress(Exception):  # of a policy package
+                (pfn,) = protocol.lfns2pfns(dict(name)).values()
+                service = protocol.attributes["scheme"] == "https" and self._settings["sign_url"]
+                pfns.append(get_signed_url(copy.rse_id, service, "read", pfn, SIGNED_S) if service else pfn)
+        return copy._replace(pfns=tuple(pfns), prefixes=self._prefixes)

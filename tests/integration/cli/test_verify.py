@@ -1,0 +1,64 @@
+"""Tests the command `nsync verify` on files of a disk: what it prints, and how it ends."""
+
+from __future__ import annotations
+
+import json
+import zlib
+from pathlib import Path
+
+from rucio.db.sqla.constants import OpenDataDIDState
+from rucio.rse.translation import RSEDeterministicTranslation
+
+from tests.compatibility.observed import json_lines
+from tests.support import json_page
+from tests.support.nodes import Federation, Site, nsync, wait_until
+
+SCOPE, BYTES = "atlas.common", b"open data"
+
+
+def publish(site: Site, disk: Path) -> list[Path]:
+    """Publishes the dataset d. Returns where its three files lie."""
+    names = ["f0", "f1", "f2"]
+    site.add_scope(SCOPE)
+    site.edit("UPDATE rse_protocols SET prefix = :prefix", prefix=f"{disk}/")
+    site.add_files(SCOPE, names, len(BYTES), f"{zlib.adler32(BYTES):08x}")
+    site.add_did(SCOPE, "d")
+    site.attach(SCOPE, "d", [(SCOPE, name) for name in names])
+    site.set_open(SCOPE, "d", False)
+    site.add_open_data(SCOPE, "d")
+    site.set_open_data(SCOPE, "d", state=OpenDataDIDState.PUBLIC)
+    nsync(site, "serve", "--run-once")
+    paths = [disk / RSEDeterministicTranslation().path(SCOPE, name) for name in names]
+    for path in paths:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(BYTES)
+    return paths
+
+
+def test_the_exit_code_tells_right_bad_and_unchecked_apart(template_database: Path, tmp_path: Path) -> None:
+    bed, disk = Federation(template_database, tmp_path), tmp_path / "disk"
+    try:
+        site = bed.site("atlas")
+        paths = publish(site, disk)
+        done = nsync(site, "verify")
+        assert (done.returncode, done.stdout) == (0, "checked 3 files (27 B) by reading: 3 right\n")
+
+        disk.rename(tmp_path / "away")
+        done = nsync(site, "verify", "--json")
+        assert done.returncode == 5 and json.loads(done.stdout)["unchecked"][0]["files"] == 3
+        assert json_page.undocumented(json_lines("nsync verify", json.loads(done.stdout))) == []
+        (tmp_path / "away").rename(disk)
+
+        paths[1].write_bytes(BYTES.upper())
+        done = nsync(site, "verify", f"{SCOPE}:d", "--json")
+        assert done.returncode == 4 and "knows no other copy" in json.loads(done.stdout)["bad"][0]["why"]
+        assert json_page.undocumented(json_lines("nsync verify", json.loads(done.stdout))) == []
+        assert f"bad-file: {SCOPE}:f1 of {SCOPE}:d is damaged at DISK" in nsync(site, "status").stdout
+
+        paths[1].write_bytes(BYTES)
+        service = site.start("--continuous", "--every", "1s", program=("nsync", "verify"))
+        wait_until(lambda: "3 right" in service.printed(), service.said)
+        service.stop()
+        assert site.query("SELECT key FROM nsync_verify_run UNION SELECT name FROM nsync_bad_copy") == []
+    finally:
+        bed.close()

@@ -1,0 +1,38 @@
+"""Lists how `nsync verify` could lose a file, or take a fault of the storage for damage."""
+
+from __future__ import annotations
+
+from nsync.admin.verify.guard import BadWindow
+from nsync.rucio_bridge.fixity import declaring
+from nsync.rucio_bridge.fixity.local_copies import FileCopy
+from tests.planted.faults import Fault, function, method
+
+REPAIR = "bridge.copies.test_verify_repair::test_"
+
+
+def _leave_it_to_the_necromancer(patch):
+    patch.setattr(declaring, "update_rules_for_bad_replica", lambda **_: None)
+
+
+VERIFY_FAULTS = [
+    Fault(
+        "the necromancer finds a replica BAD after its source has gone",
+        _leave_it_to_the_necromancer,
+        f"{REPAIR}two_holders_that_declare_at_the_same_time_lose_nothing",
+    ),
+    Fault(
+        "a replica without a rule is declared bad",
+        function(declaring.why_not_at, lambda *_: None),
+        f"{REPAIR}the_transaction_that_declares_tests_the_conditions_again[rule]",
+    ),
+    Fault(
+        "a replica is declared bad although the right copy has gone",
+        method(FileCopy, "is_like", lambda *_: True),
+        f"{REPAIR}the_transaction_that_declares_tests_the_conditions_again[source]",
+    ),
+    Fault(
+        "all files of a disk that is not mounted are declared bad",
+        method(BadWindow, "is_too_bad", lambda *_: False),
+        f"{REPAIR}too_many_bad_files_stop_it_before_any_is_declared",
+    ),
+]
