@@ -164,3 +164,16 @@ def test_both_releases_federate_before_and_after_an_upgrade(sites: Pair) -> None
     for site in sites:
         assert site.json("conflict", "list") == {"parked": [], "conflicts": []}
         assert site.json("diff")["differences"] == []
+
+
+@pytest.mark.long
+def test_the_older_release_mirrors_by_the_grants_of_the_option(sites: Pair) -> None:
+    old, new = sites
+    new.options["mirrors"] = "all"
+    old.serve(), new.serve()
+    new.publish_dataset("cms", "d1", 1)
+    wait_for(lambda: "d1" in old.names("cms"), *sites)
+    old.add_files("cms", ["d1.f0"])
+    wait_for(lambda: new.query("SELECT count(*) FROM replicas WHERE name = 'd1.f0'") == [(2,)], *sites)
+    assert [one["verbs"] for one in old.json("grant", "list") if one["to"] == "atlas"] == [["replica"]]
+    assert old.json("conflict", "list") == {"parked": [], "conflicts": []} and old.json("diff")["differences"] == []
