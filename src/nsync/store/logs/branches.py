@@ -11,16 +11,17 @@ it can slow down nothing else.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import NamedTuple, Optional, Union
 
-from sqlalchemy import Connection, func, insert, select
+from sqlalchemy import Connection, bindparam, func, insert, select
 
 from nsync.core.charter.charter import Charter, Instance, Organisation, Place
 from nsync.core.charter.permissions import RecordedGrant
 from nsync.core.log import branches as trees
-from nsync.core.log.branches import LogPosition, path_to
+from nsync.core.log.branches import OPEN, LogPosition, path_to
 from nsync.core.log.segment import Dep
 from nsync.core.namespace.ops import Grant, decode_op
 from nsync.crdt import Dot
@@ -31,6 +32,10 @@ from nsync.store.sql import named_values
 _BRANCH, _STEP, _SEGMENT = schema.branch.c, schema.step.c, schema.segment.c
 _OP, _GRANT, _REVOCATION = schema.op.c, schema.grant.c, schema.revocation.c
 _DAMAGED = select(func.min(schema.damaged.c.first)).where(schema.damaged.c.branch == _BRANCH.id).scalar_subquery()
+_BETWEEN = (_STEP.branch == bindparam("branch"), _STEP.other == bindparam("other"))
+_FIRST = select(_STEP.seq).where(*_BETWEEN, _STEP.seq >= bindparam("seq")).order_by(_STEP.seq).limit(1)
+_BEFORE = select(_STEP.seq).where(*_BETWEEN, _STEP.seq < bindparam("seq")).order_by(_STEP.seq.desc()).limit(1)
+_STEP_OF = select(*(one.scalar_subquery() for one in (_FIRST, _BEFORE, _FIRST.with_only_columns(_STEP.position))))
 
 
 _OWN = "own "
@@ -77,7 +82,9 @@ class Branches:
         self._connection = connection
         self.charter = charter
         self._counting: dict[bytes, Mapping[int, int]] = {}
-        self._seen: dict[tuple[int, int, int], Optional[int]] = {}
+        self._seen: dict[tuple[int, int], list[tuple[int, int, Optional[int]]]] = {}
+        """Holds, in order, the steps that were read of what one branch saw of another: up to which
+        seq, after which one, and where. So all ops of a changeset share one query."""
         self._given: dict[str, tuple[RecordedGrant, ...]] = {}
 
     def forget(self) -> None:
@@ -216,13 +223,13 @@ class Branches:
 
     def _first_seen_at(self, branch: int, position: LogPosition) -> Optional[int]:
         """Returns the first seq of `branch` that has `position` in its past."""
-        question = (branch, position.branch, position.seq)
-        if question not in self._seen:
-            query = select(_STEP.position).where(
-                _STEP.branch == branch, _STEP.other == position.branch, _STEP.seq >= position.seq
-            )
-            self._seen[question] = self._connection.execute(query.order_by(_STEP.seq).limit(1)).scalar()
-        return self._seen[question]
+        steps = self._seen.setdefault((branch, position.branch), [])
+        at = bisect_left(steps, (position.seq,))
+        if at == len(steps) or steps[at][1] >= position.seq:
+            asked = {"branch": branch, "other": position.branch, "seq": position.seq}
+            last, before, seen_at = self._connection.execute(_STEP_OF, asked).one()
+            steps.insert(at, (last or OPEN, before or 0, seen_at))
+        return steps[at][2]
 
     def past(self, position: LogPosition) -> dict[int, int]:
         """Returns what the op at `position` had seen: the last seq of each branch. Its own log
