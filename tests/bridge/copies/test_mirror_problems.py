@@ -6,7 +6,8 @@ from collections.abc import Iterator
 
 import pytest
 from rucio.common.types import InternalAccount
-from rucio.core import account, account_limit, distance, request, rse
+from rucio.core import account, account_limit, distance, heartbeat, request, rse
+from rucio.daemons.conveyor import submitter
 from rucio.db.sqla.constants import AccountType, RequestState
 
 from nsync.errors import ConfigError
@@ -45,6 +46,10 @@ def test_each_step_that_a_transfer_lacks_is_named_until_the_file_is_here(either:
         "no-daemon",
         "atlas:a: no conveyor-submitter is at work; start the daemon rucio-conveyor-submitter",
     )
+    with cms.session() as session:
+        heartbeat.live(submitter.DAEMON_NAME, "localhost", 1, session=session)
+    assert only_problem(cms)[0] == "no-fts"
+    cms.edit("DELETE FROM heartbeats")
     daemons.conveyor(cms)
     assert "rucio rse attribute set DISK --key fts" in only_problem(cms)[1]
     storage.set_attribute(cms, "fts", daemons.FTS, "DISK")

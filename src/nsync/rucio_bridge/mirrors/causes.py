@@ -55,8 +55,9 @@ def cause(tx: RucioTransaction, rule: Row[Any], now: datetime) -> Optional[RuleC
     if rule.state == RuleState.REPLICATING:
         return _of_waiting(tx, rule, now)
     found = _of_stuck(tx, rule)
-    again = "--stuck" if rule.state == RuleState.SUSPENDED else "--boost-rule"
-    return found._replace(fix=f"{found.fix}; then 'rucio rule update {rule.id} {again}' tries again")
+    if rule.state == RuleState.SUSPENDED:
+        return found._replace(fix=f"{found.fix}; then 'rucio rule update {rule.id} --stuck' tries again")
+    return found._replace(fix=f"{found.fix}; then 'rucio rule update {rule.id} --boost-rule' tries again")
 
 
 def _of_stuck(tx: RucioTransaction, rule: Row[Any]) -> RuleCause:

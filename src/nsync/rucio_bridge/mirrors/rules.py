@@ -28,14 +28,16 @@ from nsync.store.sql.transactions import retried
 
 LOG = logging.getLogger(__name__)
 
-AT_ONCE_FILES_MAX = 100
+AT_ONCE_FILES_MAX = 20
 """Says up to how many files a rule gets its locks at once. Rucio's judge-injector makes those of a
-larger one, so that nsync does not hold its write lock meanwhile."""
+larger one, so that nsync does not hold its write lock meanwhile: a file takes 3 ms."""
 RETRIED_MAX = 20
 """Says how many refused rules are tried again at one time. If one is made, all others follow."""
 PAGE_ROWS = 200
 """Says how many rules are ended in one transaction at most."""
 
+ACTIVITY = "User Subscriptions"
+"""Holds Rucio's default activity. Release 38 does not put it in the place of None."""
 NO_QUOTA = "there is not enough quota or space"
 _ROW_IS_LOCKED = "55P03"
 """Holds the state with which PostgreSQL refuses a row that a daemon has locked."""
@@ -119,7 +121,7 @@ def _with_rule(tx: RucioTransaction, mirror: Mirror, row: MirroredDataset) -> Mi
                 lifetime=None,
                 locked=False,
                 subscription_id=None,
-                activity=mirror.activity,
+                activity=mirror.activity or ACTIVITY,
                 comment=f"nsync mirror {mirror.name}",
                 asynchronous=row.files > AT_ONCE_FILES_MAX,
                 session=tx.session,
