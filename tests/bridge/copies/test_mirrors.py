@@ -15,7 +15,7 @@ from nsync.errors import ConfigError
 from nsync.rucio_bridge.mirrors import planning, rules, stored
 from tests.support.bridge import storage
 from tests.support.bridge.curating import set_meta, set_open_data, settle_and_compare
-from tests.support.bridge.mirroring import run_nodes
+from tests.support.bridge.mirroring import revoke_by_hand, run_nodes
 from tests.support.bridge.mirrors import Heard, add, copy_all, host, problems, publish, remove, report, ruled, run_node
 from tests.support.databases.instances import Instance
 from tests.support.scenarios import daemons
@@ -99,6 +99,12 @@ def test_the_rarest_data_come_first_and_a_third_copy_goes_without_a_word(federat
     copy_all(cms, federation)
     assert remove(belle2).loss[:3] == (1, 0, 0)
 
+    add(belle2, "atlas:a")
+    revoke_by_hand(atlas, "cms", "atlas")  # cms can no longer say that its copy is gone
+    settle_and_compare(federation)
+    with pytest.raises(ConfigError, match="only one organisation"):
+        remove(belle2)
+
 
 def test_a_mirror_ends_only_its_own_rules_and_none_that_somebody_locked(federation: list[Instance]) -> None:
     atlas, cms, _ = federation
@@ -177,7 +183,10 @@ def test_a_filter_and_containers_choose_under_another_name_of_the_scope(either: 
     settle_and_compare(either)
     add(cms, filter="datatype=AOD;energy=8TeV")
     assert ruled(cms) == ["b"]
-    set_open_data(atlas, Did("atlas.open", "three"), meta={"energy": "8TeV"})
+    if atlas.engine.dialect.name == "sqlite":  # Rucio keeps no documents there
+        set_meta(atlas, Did("atlas.open", "three"), {"datatype": "AOD"})
+    else:
+        set_open_data(atlas, Did("atlas.open", "three"), meta={"energy": "8TeV"})
     run_node(cms, either)
     assert ruled(cms) == ["b", "d"]
     named = add(cms, "far:inner", "https://doi.org/10.5072/atlas.d.f", "10.5072/atlas.three", scope="far", name="named")
