@@ -36,7 +36,7 @@ LOOK_S = 5.0
 QUIET_S = 1.0
 """Says how long it waits at least between two rounds. More changes often follow."""
 RETRY_S = 60.0
-"""Says how often it asks again for rules that Rucio has refused. Nothing tells it of a new quota."""
+"""Says how often it asks again for refused rules. Nothing tells it of a new quota."""
 PLAN_S = 900.0
 """Says how often it plans without a changeset. Only so it finds the room of a deleted rule."""
 REST_FACTOR = 9
