@@ -63,7 +63,7 @@ def people() -> Iterator[People]:
         for name in ("README.md", "CONTRIBUTING.md", "LICENSE"):
             shutil.copy(ROOT / name, directory)
         planned = layout.plan(directory / "testbed", 2, "postgresql", "https").sharing({"atlas": ("atlas.common",)})
-        bed = shells.enter_context(running(planned))
+        bed = shells.enter_context(running(planned.with_daemons()))
         people = People(bed, shells)
         play(FIRST, people)
         yield people

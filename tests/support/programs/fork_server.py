@@ -59,7 +59,10 @@ PRELOADED = {
         *("nsync.cli.federation.members", "nsync.cli.access.grant", "nsync.node.node", "nsync.transport.http.listener"),
         *("nsync.rucio_bridge.bridge", "nsync.rucio_bridge.host.heartbeat", "rich.table"),
     ),
-    "metadata": ("gunicorn.workers.gthread", "nsync.web.server"),
+    "metadata": (
+        *("gunicorn.workers.gthread", "nsync.web.server"),
+        *("nsync.admin.copies.copy_list", "nsync.admin.mirrors", "nsync.admin.verify.verifying"),
+    ),
 }
 """The modules that a client has imported, those that a process with a database has, and those that
 are added for a testbed, which has Rucio servers. Only its configuration names a metadata plugin."""
