@@ -59,12 +59,14 @@ class FoundByChecks(Collector):
         """Says how many public datasets there are, by home and number of copies."""
         self.rarest: Mapping[tuple[str], int] = {}
         """Holds the copies of the first own datasets that have too few."""
+        self.source_ages: Mapping[tuple[str], int] = {}
+        """Says in seconds how old the data of each imported Rucio are."""
 
     def clear(self) -> None:
         """Forgets all values. An old 0 would say that all is well."""
         self.problems = self.notes = {}
         self.collections = self.datasets = {}
-        self.rarest = {}
+        self.rarest = self.source_ages = {}
 
     def collect(self) -> Iterator[GaugeMetricFamily]:
         problems, notes = ({(code,): count for code, count in its.items()} for its in (self.problems, self.notes))
@@ -76,6 +78,8 @@ class FoundByChecks(Collector):
         yield _gauge("nsync_public_datasets", what, ["home", "copies"], self.datasets)
         what = "Copies of the first own datasets that have fewer than [nsync] copies_min"
         yield _gauge("nsync_dataset_copies", what, ["did"], self.rarest)
+        what = "Age of the oldest data of each imported Rucio, once all were read"
+        yield _gauge("nsync_source_age_seconds", what, ["source"], self.source_ages)
 
 
 def _gauge(name: str, what: str, labels: list[str], values: Mapping[Any, int]) -> GaugeMetricFamily:

@@ -59,6 +59,11 @@ verify:
   enabled: false
   args: --read --rate 50MB
 
+# One more pod for each source runs 'nsync import rucio --follow' with these arguments, which a shell reads.
+# Give it the credentials by secretMounts: docs/operator/importing_rucio.md.
+imports: {}
+  # atlas: https://rucio.example.org --cert /opt/source/proxy.pem
+
 monitoring:
   serviceMonitorEnabled: false
   interval: 30s

@@ -63,6 +63,7 @@ class CheckedInstance(NamedTuple):
             "returned": [one._asdict() for one in report.returned],
             "unsigned": report.unsigned,
             "documents_wait": report.documents_wait,
+            "sources": [one.as_json(wall_ms()) for one in report.sources],
         }
 
 

@@ -15,6 +15,7 @@ _PACKAGES = (
     "nsync.admin.copies",
     "nsync.admin.federation",
     "nsync.admin.importing.records",
+    "nsync.admin.importing.remote",
     "nsync.admin.reports",
     "nsync.admin.verify",
 )
@@ -39,6 +40,7 @@ __all__ = [
     "overview",
     "peers",
     "record_import",
+    "remotes",
     "status",
     "stored",
     "unresolved",
@@ -50,6 +52,7 @@ if TYPE_CHECKING:
     from nsync.admin.copies import copy_list
     from nsync.admin.federation import approval, instance_setup, key_rotation, leaving, membership, stored
     from nsync.admin.importing.records import record_import
+    from nsync.admin.importing.remote import remotes
     from nsync.admin.reports import did_report, instances, listings, overview, unresolved
     from nsync.admin.verify import verifying
 else:

@@ -230,3 +230,9 @@ def verify_daemon() -> None:
     """Runs the `rucio-nsync-verify` program: `nsync verify --continuous`, for the same images."""
     arguments = ["--continuous", *sys.argv[1:]]
     call(lambda prog_name: _load("verify", COMMANDS["verify"])(arguments, prog_name), "rucio-nsync-verify")
+
+
+def import_daemon() -> None:
+    """Runs the `rucio-nsync-import` program: `nsync import rucio --follow`, for the same images."""
+    arguments = ["rucio", "--follow", *sys.argv[1:]]
+    call(lambda prog_name: _load("import", COMMANDS["import"])(arguments, prog_name), "rucio-nsync-import")

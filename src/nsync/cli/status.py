@@ -12,6 +12,7 @@ from nsync.cli import library
 from nsync.cli.data import texts
 from nsync.cli.options import examples, json_option
 from nsync.cli.output import add_row, as_json
+from nsync.clocks import wall_ms
 
 if TYPE_CHECKING:
     from nsync.admin.status import CheckedInstance
@@ -51,6 +52,8 @@ def _print(found: CheckedInstance) -> None:
         click.echo(f"\nnote, {note.code}: {note.text}\n  {note.command}".rstrip())
     for audit in report.audits:
         click.echo(f"\nwaiting audit: {audit}")
+    for source in report.sources:
+        click.echo(f"\nsource {source.name}: {source.said(wall_ms())}")
     _print_logs(report)
     _print_peers(report)
 

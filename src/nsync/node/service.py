@@ -1,4 +1,4 @@
-"""Writes the units by which systemd runs the node and `nsync verify`, and installs the first.
+"""Writes the units by which systemd runs the node, `nsync verify` and an import.
 
 systemd reads a copy in its own directory. A link to the directory of the keys would let the user of
 the node choose `User=root`, and would lead nowhere at boot while that file system is not mounted.
@@ -73,8 +73,18 @@ def unit_text(config: Path, key: Path) -> str:
 
 def verify_unit_text(config: Path, key: Path, arguments: Sequence[str]) -> str:
     """Returns the unit that runs `nsync verify` with these arguments."""
-    command = " ".join(["verify", *(_quoted(one).replace("$", "$$") for one in arguments)])
+    command = f"verify {_words(arguments)}"
     return _unit(config, key, (*_INHERITED, *_FOR_STORAGE), "nsync, checks of the copies here", command, "Nice=10\n")
+
+
+def import_unit_text(config: Path, key: Path, arguments: Sequence[str]) -> str:
+    """Returns the unit that runs `nsync import rucio` with these arguments."""
+    inherited, command = (*_INHERITED, "X509_USER_PROXY"), f"import rucio {_words(arguments)}"
+    return _unit(config, key, inherited, "nsync, import of another Rucio", command, "Nice=10\n")
+
+
+def _words(arguments: Sequence[str]) -> str:
+    return " ".join(_quoted(one).replace("$", "$$") for one in arguments)
 
 
 def _unit(config: Path, key: Path, inherited: Sequence[str], description: str, command: str, more: str) -> str:

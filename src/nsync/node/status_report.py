@@ -17,12 +17,13 @@ from nsync.rucio_bridge import returned
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.returned import Returned
 from nsync.rucio_bridge.tables import opendata
-from nsync.store import comparisons, copies, documents
+from nsync.store import comparisons, copies, documents, sources
 from nsync.store.logs import progress
 from nsync.store.logs.damage import Damage, list_damage
 from nsync.store.logs.progress import BranchedLog, Progress
 from nsync.store.peers import peer_table, running_nodes
 from nsync.store.peers.peer_progress import PeerProgress, local_progress, peer_progress
+from nsync.store.sources import SourceRecord
 from nsync.store.transaction import Transaction
 from nsync.transport.peer_state import clock_problem_from
 
@@ -60,6 +61,8 @@ class StatusReport(NamedTuple):
     """Tells whether a newer charter or manifest is here, and not in effect yet."""
     failures: Sequence[str]
     """Says why the last transactions of running nodes were rolled back."""
+    sources: Sequence[SourceRecord] = ()
+    """Holds the other Rucios that are imported here."""
 
 
 def has_left(settings: PublicSettings) -> bool:
@@ -113,6 +116,7 @@ def read_report(connection: Connection, settings: PublicSettings, now_ms: int, k
         ],
         documents_wait=documents.has_newer(connection),
         failures=[node.problem for node in running if node.problem],
+        sources=sources.listing(connection),
     )
 
 

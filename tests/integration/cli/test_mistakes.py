@@ -102,6 +102,25 @@ MISTAKES = [
     ("mirror add --rare --rse DISK --account {}", "roott", 1, "Did you mean 'root'?"),
     ("mirror add --rare --rse DISK --activity {}", "Expres", 1, "Did you mean 'Express'?"),
     *((f"mirror {one} {{}}", "atlas", 1, "there is no mirror 'atlas'") for one in ("list", "remove")),
+    ("import rucio {}", "rucio.example.org", 2, "write https://rucio.example.org"),
+    *(
+        (f"import rucio https://127.0.0.1:1 {option}", *rest)
+        for option, *rest in [
+            ("--client-config {}", "HOME/root.key", 1, "no rucio.cfg with a section [client]"),
+            *((f"--{one} {{}}", "a\nb", 2, "in one line") for one in ("account", "user", "vo", "scope", "scheme")),
+            *((f"--{one} {{}}", "HOME/none", 2, "does not exist") for one in ("password-file", "key", "token-file")),
+            ("--cert {}", "HOME/rucio.cfg", 1, "give a proxy, or a certificate in PEM"),
+            ("--token-file HOME/root.key --ca {}", "HOME/rucio.cfg", 1, "holds no certificate of an authority"),
+            ("--auth-url {}", "auth:443", 2, "write https://auth:443"),
+            ("--rse {}", " ", 2, "in one line"),
+            ("--owner {}", "", 2, "in one line"),
+            ("--prefix {}", "atlas.*", 2, "is no prefix"),
+            ("--rename {}", "opendata", 2, "should be OLD=NEW"),
+            ("--name {}", "a b", 2, "should be a name such as"),
+            *((f"--{one} {{}}", "-1", 2, "not in the range") for one in ("rate", "timeout", "max-removals")),
+        ]
+    ),
+    *((f"import source {one} {{}}", "atlas", 1, "there is no source 'atlas'") for one in ("approve", "forget")),
 ]
 
 SHARED = {

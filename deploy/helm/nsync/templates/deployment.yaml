@@ -4,17 +4,29 @@
 {{- if not (or .Values.serverConfigSecret .Values.config.policy) }}
 {{- fail "the node would sign wrong paths without the server's [policy]: set serverConfigSecret, or copy it to config.policy" }}
 {{- end }}
-{{- range $isNode := ternary (list true false) (list true) .Values.verify.enabled }}
+{{- $pods := list (dict "end" "") }}
+{{- if .Values.verify.enabled }}
+{{- $pods = append $pods (dict "end" "-verify" "daemon" "nsync-verify" "args" .Values.verify.args) }}
+{{- end }}
+{{- range $name, $args := .Values.imports }}
+{{- $pods = append $pods (dict "end" (print "-import-" $name) "daemon" "nsync-import" "args" (print "--name " $name " " $args)) }}
+{{- end }}
+{{- range $pod := $pods }}
 {{- with $ }}
-{{- $labels := include (ternary "nsync.labels" "nsync.verifyLabels" $isNode) . }}
+{{- $isNode := empty $pod.end }}
+{{- /* The service of the node must not select the other pods. */}}
+{{- $labels := printf "app: %s%s\nrelease: %s" .Chart.Name $pod.end .Release.Name }}
 ---
 apiVersion: apps/v1
 kind: Deployment
 metadata:
-  name: {{ .Release.Name }}{{ ternary "" "-verify" $isNode }}
+  name: {{ .Release.Name }}{{ $pod.end }}
   labels: {{- $labels | nindent 4 }}
 spec:
   replicas: {{ ternary .Values.replicaCount 1 $isNode }}
+  {{- if not $isNode }}
+  strategy: {type: Recreate}
+  {{- end }}
   selector:
     matchLabels: {{- $labels | nindent 6 }}
   template:
@@ -62,8 +74,8 @@ spec:
             {{- if $isNode }}
             - {name: RUCIO_DAEMON, value: nsync}
             {{- else }}
-            - {name: RUCIO_DAEMON, value: nsync-verify}
-            - {name: RUCIO_DAEMON_ARGS, value: {{ .Values.verify.args | quote }}}
+            - {name: RUCIO_DAEMON, value: {{ $pod.daemon }}}
+            - {name: RUCIO_DAEMON_ARGS, value: {{ $pod.args | quote }}}
             {{- end }}
             - {name: RUCIO_OVERRIDE_CONFIGS, value: /opt/rucio/etc/conf.d/}
             {{- if $policy.enabled }}

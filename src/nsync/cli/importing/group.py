@@ -5,10 +5,14 @@ from __future__ import annotations
 import click
 
 from nsync.cli.importing.records import records
+from nsync.cli.importing.rucio import rucio
+from nsync.cli.importing.source import source
 from nsync.cli.options import examples
 
 
-@click.group("import", commands=[records], epilog=examples("nsync import records records/ --scope ska.open"))
+@click.group(
+    "import", commands=[records, rucio, source], epilog=examples("nsync import records records/ --scope ska.open")
+)
 def import_() -> None:
     """Register data whose files lie on storage already. No byte of them is moved.
 

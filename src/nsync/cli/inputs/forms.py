@@ -216,6 +216,28 @@ def _title(text: str) -> str:
     return text
 
 
+# ---- other Rucios
+
+
+def _word(text: str) -> str:
+    if not re.fullmatch("[!-~]+( [!-~]+)*", text):
+        raise ValueError("should be a name as the source writes it, in ASCII and in one line")
+    return text
+
+
+def _source(text: str) -> str:
+    if not re.fullmatch(r"[A-Za-z0-9_.-]{1,64}", text):
+        raise ValueError("should be a name such as atlas-open: up to 64 letters, digits, '.', '_' and '-'")
+    return text
+
+
+def _renaming(text: str) -> tuple[str, str]:
+    found = re.fullmatch(r"([!-<>-~]+)=([!-<>-~]+)", text)
+    if found is None:
+        raise ValueError("should be OLD=NEW, as opendata=atlas.open")
+    return found[1], found[2]
+
+
 # ---- keys
 
 
@@ -250,5 +272,9 @@ NEW_INSTANCE = Form("name", _new_instance)
 NEW_MIRROR = Form("name", _new_mirror)
 FILTER = Form("filter", _filter)
 TITLE = Form("name", _title)
+HEADER = Form("name", _word)
+"""Holds a name that is sent to another Rucio."""
+SOURCE = Form("name", _source)
+RENAMING = Form("old=new", _renaming)
 ROOT = Form("file|key", _root)
 PLACE = Form("seq:hash", _place)

@@ -5,6 +5,7 @@
     completeness.py   the checks of whether public data are whole
     federation.py     the checks of the node, its peers, its clock, its keys and the charter
     data.py           the checks of the logs and of Rucio's rows
+    sources.py        the checks of other Rucios that are imported
     storage.py        the checks of shared and foreign RSEs
     waiting.py        the checks of what is parked, and of what is kept for local needs
     table.py          the table: code, cost, words and fix of each check

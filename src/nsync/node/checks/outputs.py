@@ -76,6 +76,8 @@ def set_gauges(subject: Subject) -> None:
         (one.home, "unsettled" if one.copies is None else str(one.copies)): one.datasets for one in sums
     }
     metrics.FOUND.rarest = {(str(one.did),): one.copies for one in copies.rarest(subject)}
+    ages = {(one.name,): one.age_s(subject.now_ms) for one in subject.report.sources}
+    metrics.FOUND.source_ages = {name: age_s for name, age_s in ages.items() if age_s is not None}
 
 
 def diagnose(engine: Engine, now_ms: int, read_segments: Optional[damage.OnProgress] = None) -> list[Finding]:

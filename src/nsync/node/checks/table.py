@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from enum import IntEnum
 from typing import Callable, NamedTuple, Optional
 
-from nsync.node.checks import completeness, data, federation, installation, release, storage, waiting
+from nsync.node.checks import completeness, data, federation, installation, release, sources, storage, waiting
 from nsync.node.checks.preservation import copies, fixity, mirrors
 from nsync.node.checks.subject import Fault, Needs, Subject
 from nsync.node.summary import Problem
@@ -185,6 +185,15 @@ _ROWS = (
     HealthCheck("mirror-stuck", QUICK, mirrors.held_up,
                 "1 mirror is held up", "{} mirrors are held up",
                 fix="nsync mirror list", needs=Needs.KNOWN_RUCIO, doctor="mirrors"),
+    HealthCheck("source-waits", QUICK, sources.waiting,
+                "removals of 1 source wait for your consent", "removals of {} sources wait for your consent",
+                fix="nsync import source list", doctor="sources"),
+    HealthCheck("source-fails", QUICK, sources.failing,
+                "the import of 1 source fails", "the imports of {} sources fail",
+                fix="nsync import source list", doctor="sources"),
+    HealthCheck("source-stale", QUICK, sources.stale,
+                "1 source is stale", "{} sources are stale",
+                fix="nsync import source list", doctor="sources"),
     HealthCheck("misnamed-rse", SLOW, data.misnamed_rses,
                 "a shared RSE has a name that others cannot take",
                 needs=Needs.KNOWN_RUCIO, doctor="rses"),

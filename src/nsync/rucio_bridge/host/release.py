@@ -214,6 +214,19 @@ def for_client(settings: Mapping[str, Any], user_agent: str) -> dict[str, Any]:
     return {**settings, "protocols": protocols}
 
 
+# ---- other Rucios, which are read over HTTP
+
+
+def has_open_data(release: str) -> bool:
+    """Tells whether a Rucio of this release has open-data states."""
+    return _line(release) >= _line(TESTED[0])
+
+
+def lists_json_in_bulk(release: str) -> bool:
+    """Tells whether /dids/bulkmeta gives JSON metadata without those of the parents."""
+    return _line(release) >= 41
+
+
 # ---- names that have moved
 
 

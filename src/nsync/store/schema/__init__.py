@@ -36,6 +36,7 @@ from nsync.store.schema.logs import about, branch, damaged, decider, grant, op, 
 from nsync.store.schema.mirrors import mirror, mirrored
 from nsync.store.schema.nodes import kept, node, peer
 from nsync.store.schema.records import record
+from nsync.store.schema.sources import source, source_did
 from nsync.store.schema.view import shared
 
 TABLES = tuple(metadata.tables)
@@ -78,6 +79,8 @@ __all__ = [
     "segment",
     "shared",
     "shared_scope",
+    "source",
+    "source_did",
     "step",
     "unwritten",
     "upload",

@@ -19,6 +19,7 @@ def by_bytes(chars: int) -> sa.String:
 
 def upgrade() -> None:
     _imported()
+    _sources()
 
 
 def _imported() -> None:
@@ -44,3 +45,38 @@ def _imported() -> None:
         sa.PrimaryKeyConstraint("scope", "name", "item"),
     )
     op.create_index("nsync_imported_part_item", "nsync_imported_part", ["item"])
+
+
+def _sources() -> None:
+    op.create_table(
+        "nsync_source",
+        sa.Column("name", by_bytes(64), nullable=False),
+        sa.Column("url", sa.Text(), nullable=False),
+        sa.Column("choice", sa.Text(), nullable=False),
+        sa.Column("every_s", sa.Integer()),
+        sa.Column("process", sa.Text(), nullable=False),
+        sa.Column("seen_ms", sa.BigInteger(), nullable=False),
+        sa.Column("pass_ms", sa.BigInteger()),
+        sa.Column("as_of_ms", sa.BigInteger()),
+        sa.Column("problem", sa.Text(), nullable=False),
+        sa.Column("is_rechosen", sa.Boolean(), nullable=False),
+        sa.Column("removed_ms", sa.BigInteger(), nullable=False),
+        *(sa.Column(name, sa.Text(), nullable=False) for name in ("holds", "waiting", "approved", "removed")),
+        sa.PrimaryKeyConstraint("name"),
+    )
+    op.create_table(
+        "nsync_source_did",
+        sa.Column("source", by_bytes(64), nullable=False),
+        sa.Column("scope", by_bytes(255), nullable=False),
+        sa.Column("name", by_bytes(1024), nullable=False),
+        sa.Column("source_scope", sa.String(255), nullable=False),
+        sa.Column("did_type", sa.String(1), nullable=False),
+        sa.Column("state", sa.String(16)),
+        sa.Column("stamp", sa.String(32), nullable=False),
+        sa.Column("children", sa.Text(), nullable=False),
+        sa.Column("files", sa.BigInteger(), nullable=False),
+        sa.Column("replicas", sa.BigInteger(), nullable=False),
+        sa.Column("read_ms", sa.BigInteger(), nullable=False),
+        sa.Column("problem", sa.Text(), nullable=False),
+        sa.PrimaryKeyConstraint("source", "scope", "name"),
+    )

@@ -1,0 +1,16 @@
+"""Imports another Rucio through its stock REST API (docs/operator/importing_rucio.md).
+
+    choice.py      what the operator selects, and the names that scopes get here
+    login.py       the credentials, from options or from a client's rucio.cfg
+    connection.py  tokens, limits and retries; it knows only requests that read
+    calls.py       each call of Rucio, with the proof that its answer is whole
+    storage.py     the RSEs, and the path of a replica in its address
+    plan.py        which DIDs are selected now, and which are gone
+    reading.py     reads them whole, several at a time, into temporary files
+    removals.py    counts what a change would take away, and decides whether it may
+    rounds.py      plans, reads and writes, once
+    remotes.py     runs the rounds; lists, approves and forgets sources
+
+Rucio sends the status 200 before it has read its rows. So a stream that ends early looks like a
+short list, and the absence of a line never says that something is gone.
+"""

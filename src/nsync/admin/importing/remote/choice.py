@@ -1,0 +1,75 @@
+"""Holds what the operator selects at a source, and gives its scopes their names here."""
+
+from __future__ import annotations
+
+import json
+from typing import NamedTuple
+
+from nsync.core.charter.charter import Charter, Instance
+from nsync.core.namespace.keys import Did
+
+OPEN_DATA, BY_SCOPE, BY_RSE = "open-data", "scope", "rse"
+COLUMNS, COLLECTIONS, ALL = "columns", "collections", "all"
+
+
+class SourceChoice(NamedTuple):
+    """Holds the options of `nsync import rucio` that decide what is here afterwards."""
+
+    select: str = OPEN_DATA
+    scopes: tuple[str, ...] = ()
+    rse: str = "OpenData=True"
+    schemes: tuple[str, ...] = ()
+    prefix: str = ""
+    renames: tuple[tuple[str, str], ...] = ()
+    metadata: str = COLLECTIONS
+    publish: bool = False
+    ignores_states: bool = False
+
+    def stored(self, url: str, vo: str) -> str:
+        """Returns the choice as text, which is the same for the same choice."""
+        values = {key: sorted(value) if isinstance(value, tuple) else value for key, value in self._asdict().items()}
+        return json.dumps({**values, "url": url, "vo": vo})
+
+    def has_scope(self, scope: str) -> bool:
+        """Tells whether DIDs of this scope can be selected."""
+        return not self.scopes or scope in self.scopes
+
+
+class UnfitData(Exception):
+    """Reports a DID that cannot be imported until somebody changes it, or the options."""
+
+
+class LocalScopes:
+    """Gives each scope of the source its name here. No two get the same."""
+
+    def __init__(self, choice: SourceChoice, charter: Charter, me: Instance) -> None:
+        self._choice, self._charter, self._me = choice, charter, me
+        self._names: dict[str, str] = {}
+        self._sources: dict[str, str] = {}
+
+    def did(self, did: Did) -> Did:
+        """Returns the name that a DID has here. Raises UnfitData."""
+        return Did(self.scope(did.scope), did.name)
+
+    def scope(self, scope: str) -> str:
+        """Returns the name that a scope has here. Raises UnfitData."""
+        if scope not in self._names:
+            name = self.wanted(scope)
+            if not self._is_ours(name):
+                organisation = self._charter.organisation(self._me.organisation)
+                ours = organisation.scopes if organisation is not None and organisation.scopes else ("PREFIX",)
+                raise UnfitData(
+                    f"the scope {name} does not begin with a prefix of your organisation ({', '.join(ours)}); add"
+                    f" --prefix {ours[0]} or --rename {scope}=SCOPE, or narrow the choice with --scope"
+                )
+            if (other := self._sources.setdefault(name, scope)) != scope:
+                raise UnfitData(f"the scopes {other} and {scope} would both be {name} here; add --rename {scope}=SCOPE")
+            self._names[scope] = name
+        return self._names[scope]
+
+    def wanted(self, scope: str) -> str:
+        """Returns the name that the options give to a scope, whether or not it can have it."""
+        return dict(self._choice.renames).get(scope) or (scope if self._is_ours(scope) else self._choice.prefix + scope)
+
+    def _is_ours(self, scope: str) -> bool:
+        return self._charter.is_home(self._me, scope)

@@ -1,0 +1,118 @@
+"""Finds the credentials for a source: in the options, and then in a client's rucio.cfg.
+
+The configuration of this Rucio is never used, so its password cannot reach another one.
+"""
+
+from __future__ import annotations
+
+import configparser
+import os
+import ssl
+from pathlib import Path
+from typing import NamedTuple, Optional
+
+from nsync.errors import ConfigError
+
+SECRET_BYTES_MAX = 16 << 10
+"""Limits a password or token. Web servers take no longer header."""
+
+_WAYS = "give --user with --password-file, --cert, --token-file or --client-config"
+
+
+class SourceLogin(NamedTuple):
+    """Says how to log in at a source. Files are read at each login, so they can be renewed."""
+
+    auth_url: Optional[str] = None
+    account: Optional[str] = None
+    vo: Optional[str] = None
+    user: Optional[str] = None
+    password_file: Optional[Path] = None
+    cert: Optional[Path] = None
+    key: Optional[Path] = None
+    token_file: Optional[Path] = None
+    ca: Optional[Path] = None
+    password: Optional[str] = None
+
+    def __repr__(self) -> str:
+        return f"SourceLogin(account={self.account!r})"
+
+
+def completed(given: SourceLogin, url: str, client_config: Optional[Path]) -> SourceLogin:
+    """Returns `given` with what it lacks from a client's rucio.cfg. Raises ConfigError unless the
+    result is one usable way to log in."""
+    login = given if client_config is None else _with_config(given, url, client_config)
+    if sum(way is not None for way in (login.user, login.cert, login.token_file)) != 1:
+        raise ConfigError(f"one way to log in at {url} is needed: {_WAYS}")
+    if login.user is not None and login.password is None and login.password_file is None:
+        raise ConfigError(f"the password of {login.user} is missing: give --password-file, or set $NSYNC_PASSWORD")
+    if (login.key and not login.cert) or (login.password_file and not login.user):
+        raise ConfigError("--key belongs to --cert, and --password-file to --user")
+    if login.cert is not None:
+        _check_certificate(login.cert, login.key)
+    if login.ca is not None and not login.ca.is_dir():
+        try:
+            ssl.create_default_context(cafile=login.ca)
+        except OSError as error:
+            raise ConfigError(f"{login.ca} holds no certificate of an authority in PEM: {error}") from error
+    return login
+
+
+def secret_in(path: Path) -> str:
+    """Returns the password or token in a file. Raises ConfigError."""
+    try:
+        with path.open("rb") as file:
+            text = file.read(SECRET_BYTES_MAX + 1).decode("utf-8-sig").strip()
+    except (OSError, ValueError) as error:
+        raise ConfigError(f"{path} cannot be read: {getattr(error, 'strerror', 'it is no text')}") from error
+    if not text or len(text) > SECRET_BYTES_MAX or not text.isprintable():
+        raise ConfigError(f"{path} should hold one line, with only the password or the token")
+    return text
+
+
+def _check_certificate(cert: Path, key: Optional[Path]) -> None:
+    try:
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(cert, key, password="")
+    except OSError as error:
+        raise ConfigError(
+            f"{cert} cannot be used ({error}); give a proxy, or a certificate in PEM and with --key its key, which"
+            " must have no passphrase"
+        ) from error
+
+
+def _with_config(given: SourceLogin, url: str, path: Path) -> SourceLogin:
+    parser = configparser.ConfigParser(interpolation=None)
+    try:
+        parser.read_string(path.read_text(encoding="utf-8-sig"))
+        client = {key: value for key, value in parser["client"].items() if value}
+    except (OSError, ValueError, KeyError, configparser.Error) as error:  # its text may quote the password
+        cause = getattr(error, "strerror", None) or "it is no rucio.cfg with a section [client]"
+        raise ConfigError(f"{path} cannot be used: {cause}") from None
+    if client.get("rucio_host", url).rstrip("/") != url:
+        raise ConfigError(f"{path} is for {client['rucio_host']}, and not for {url}; give that address")
+    found = SourceLogin(
+        client.get("auth_host"), client.get("account"), client.get("vo"), ca=_path(client.get("ca_cert"))
+    )
+    if not (given.user or given.cert or given.token_file):
+        found = _with_way(found, client, path)
+    return SourceLogin._make(other if mine is None else mine for mine, other in zip(given, found))
+
+
+def _with_way(login: SourceLogin, client: dict[str, str], path: Path) -> SourceLogin:
+    way = client.get("auth_type")
+    if way == "userpass":
+        return login._replace(user=client.get("username"), password=client.get("password"))
+    if way == "x509":
+        return login._replace(cert=_path(client.get("client_cert")), key=_path(client.get("client_key")))
+    if way == "x509_proxy":
+        usual = os.environ.get("X509_USER_PROXY") or f"/tmp/x509up_u{os.geteuid()}"  # noqa: S108 - as Rucio's client
+        return login._replace(cert=_path(client.get("client_x509_proxy", usual)))
+    if "auth_token_file_path" in client:
+        return login._replace(token_file=_path(client["auth_token_file_path"]))
+    raise ConfigError(
+        f"{path} has auth_type = {way}, with which nsync cannot log in; log in with Rucio's client, and add"
+        " --token-file with the file of its token"
+    )
+
+
+def _path(text: Optional[str]) -> Optional[Path]:
+    return None if text is None else Path(os.path.expandvars(text)).expanduser()

@@ -1,0 +1,164 @@
+"""Tests that no fault of a source makes part of a dataset, or a removal."""
+
+from __future__ import annotations
+
+import json
+from typing import Optional
+
+import pytest
+from rucio.common.types import InternalScope
+from rucio.core import replica
+from rucio.core.rse import get_rse_id
+from werkzeug.wrappers import Request, Response
+
+from nsync.admin.importing.remote import reading
+from nsync.clocks import wall_ms
+from nsync.node.checks.table import CHECKS
+from nsync.rucio_bridge.importing.importer import Importer
+from tests.support import cli
+from tests.support.bridge.remote import Fault, RemoteSite, cut
+from tests.support.bridge.storage import subject_of
+
+FREELY = ("--max-removals", "100")
+STREAMS = ("/dids/bulkmeta", "/dids/bulkfiles", "/replicas/list", "/c/dids", "/rses/")
+
+
+def answering(path: str, status: int, body: str = "") -> Fault:
+    return lambda request, _: Response(body, status) if path in request.path else None
+
+
+def problems(site: RemoteSite, later_ms: int = 0) -> list[str]:
+    with subject_of(site.home) as subject:
+        subject.now_ms = wall_ms() + later_ms
+        found = [one for code, check in CHECKS.items() if code.startswith("source-") for one in check.run(subject)]
+    return [one.code for one in found if f"source {site.scope}:" in one.text]
+
+
+def lose_replicas(site: RemoteSite, *names: str) -> None:
+    with site.source.session() as session:
+        files = [{"scope": InternalScope(site.scope), "name": name} for name in names]
+        replica.delete_replicas(get_rse_id(site.rse, session=session), files, session=session)
+
+
+def test_a_stream_that_ends_early_gives_no_part_of_a_dataset(site: RemoteSite) -> None:
+    site.dataset("a", 3, None)
+    site.dataset("b", 3, None)
+    site.container("c", "a", "b")
+    for path in STREAMS[1:4]:
+        site.server.fault = cut(path, 1)
+        assert "failed" in site.results(code=3).values()
+        assert site.home.names(site.scope) == set()
+    assert problems(site) == ["source-fails"]
+    site.server.fault = cut("/dids/bulkfiles", 4, times=1)
+    assert site.run()["files"] == 6
+    assert problems(site) == []
+
+
+def test_no_error_and_no_empty_answer_removes_anything(site: RemoteSite) -> None:
+    site.dataset("a", 2, None)
+    site.dataset("empty", 0, None)
+    site.container("c", "a", "empty")
+    site.run()
+    before = site.home.rows()
+    denial = json.dumps({"ExceptionClass": "OpenDataDataIdentifierNotFound", "ExceptionMessage": "of another"})
+    faults = [
+        *(cut(path, 0) for path in STREAMS),
+        cut("/c/dids", 1),
+        answering("/opendata/dids", 200, '{"total": 0, "dids": []}'),
+        answering("/opendata/dids/", 200, "{}"),
+        answering("/opendata/dids", 200),
+        answering("/opendata/dids/", 404, denial),
+        answering("/opendata", 404, "<html>"),
+        answering("/dids/", 503),
+        answering("/replicas/", 401),
+        answering("/meta", 500),
+        answering("/ping", 302),
+    ]
+    for site.server.fault in faults:
+        done = cli.run(*site.arguments(*FREELY))
+        assert done.returncode != 0, done.stdout + done.stderr
+        assert site.home.rows() == before
+
+
+def test_a_dataset_that_changes_while_it_is_read_is_read_again(site: RemoteSite) -> None:
+    def swap_a_file(request: Request, _: Response) -> Optional[Response]:
+        if request.path == "/dids/bulkfiles":
+            site.server.fault = None
+            site.source.set_open(site.scope, "d", True)
+            site.source.detach(site.scope, "d", [(site.scope, "d.f0")])
+            site.source.attach(site.scope, "d", [(site.scope, "new1"), (site.scope, "new2")])
+            site.close("d", None)
+        return None
+
+    site.dataset("d", 2)
+    site.add_replicas(["new1", "new2"])
+    site.server.fault = swap_a_file
+    site.run()
+    assert site.home.names(site.scope) == {"d", "d.f1", "new1", "new2"}
+
+
+def test_what_the_source_has_taken_back_goes(site: RemoteSite) -> None:
+    for name in ("erased", "unlisted", "thinned", "suspended"):
+        site.dataset(name)
+    site.dataset("detached", 1, None)
+    site.container("c", "thinned", "detached")
+    site.run()
+    site.at_peer()
+    site.source.detach(site.scope, "c", [(site.scope, "detached")])
+    site.source.edit("DELETE FROM dids_opendata WHERE name IN ('erased', 'unlisted')")
+    site.source.delete_did(site.scope, "erased")
+    lose_replicas(site, "thinned.f0")
+    site.set_state("suspended", "SUSPENDED")
+
+    found = site.run(code=4)
+    assert found["needs_consent"] == {"collections": 3, "files": 5, "replicas": 6}
+    assert len(site.at_peer()) == 15 and len(site.column(site.peer, "replicas", "path")) == 9
+    assert site.column(site.peer, "dids_opendata", "state")["suspended"] == "S"
+    assert problems(site) == ["source-waits"]
+
+    assert cli.run("import", "source", "approve", site.scope, "--yes").returncode == 0
+    site.set_state("suspended", "PUBLIC")
+    assert site.run()["removed"] == 3
+    assert {name.partition(".")[0] for name in site.at_peer()} == {"thinned", "suspended", "c"}
+    assert set(site.column(site.peer, "replicas", "path")) == {"thinned.f1", "suspended.f0", "suspended.f1"}
+    assert site.column(site.peer, "dids_opendata", "state")["suspended"] == "P"
+    assert problems(site) == []
+
+
+def test_small_removals_add_up_and_consent_covers_only_what_waited(site: RemoteSite) -> None:
+    site.dataset("d", 10)
+    site.run()
+    lose_replicas(site, "d.f0")
+    assert site.results() == {"d": "changed"}
+    lose_replicas(site, "d.f1")
+    assert site.results(code=4) == {"d": "waiting"}
+    cli.run("import", "source", "approve", site.scope, "--yes")
+    lose_replicas(site, "d.f2")
+    assert site.results(code=4) == {"d": "waiting"}
+    assert len(site.column(site.home, "replicas", "path")) == 9
+
+
+def test_other_options_remove_nothing_unasked(site: RemoteSite) -> None:
+    site.dataset("public", 1)
+    site.dataset("plain", 1, None)
+    site.run("--select", "scope", "--publish")
+    assert site.results(*FREELY, code=4) == {"plain": "waiting"}
+
+
+def test_a_stopped_import_goes_on_with_the_rest(site: RemoteSite, monkeypatch: pytest.MonkeyPatch) -> None:
+    write = Importer.write
+
+    def write_one(self: Importer, items: list[object]) -> object:
+        if self.known():
+            raise KeyboardInterrupt
+        return write(self, items)  # type: ignore[arg-type]
+
+    for name in "abc":
+        site.dataset(name, 1)
+    with monkeypatch.context() as patch:
+        patch.setattr(reading, "BATCH_DIDS", 1)
+        patch.setattr(Importer, "write", write_one)
+        assert cli.run(*site.arguments()).returncode != 0
+    assert problems(site) == ["source-stale"]
+    found = site.run()
+    assert (found["read_before"], found["created"], problems(site)) == (1, 2, [])

@@ -1,0 +1,175 @@
+"""Tests what `nsync import rucio` takes from Rucio's own server, and what never leaves."""
+
+from __future__ import annotations
+
+from typing import Optional
+
+import pytest
+from rucio.common.types import InternalScope
+from rucio.core import did as core_did
+from rucio.core import opendata, rule
+from rucio.core.account_limit import set_local_account_limit
+from rucio.core.rse import get_rse_id
+from rucio.db.sqla.constants import DIDType
+from werkzeug.wrappers import Request, Response
+
+from nsync.admin.importing.remote import reading
+from tests.support import cli
+from tests.support.bridge.remote import RemoteSite, cut, protocol
+from tests.support.databases.instances import ROOT, everything
+
+GUID = "0123456789abcdef0123456789abcdef"
+BY_SCOPE = ("--select", "scope")
+
+
+def set_metadata(site: RemoteSite, name: str, **values: object) -> None:
+    with site.source.session() as session:
+        for key, value in values.items():
+            core_did.set_metadata(InternalScope(site.scope), name, key, value, session=session)
+
+
+def add_rule(site: RemoteSite, name: str) -> str:
+    with site.source.session() as session:
+        set_local_account_limit(ROOT, get_rse_id(site.rse, session=session), -1, session=session)
+        dids = [{"scope": InternalScope(site.scope), "name": name}]
+        return str(rule.add_rule(dids, ROOT, 1, site.rse, "DATASET", None, None, False, None, session=session)[0])
+
+
+def test_public_data_reach_a_peer_with_the_addresses_of_the_source(
+    site: RemoteSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(reading, "DIDS_MAX", 2)
+    site.dataset("a", 3, state=None)
+    site.dataset("b", 1, state="DRAFT")
+    site.container("left", "a", state=None)
+    site.container("right", "a", "b", state=None)
+    site.container("record", "left", "right")
+    for name, state in (("private", None), ("draft", "DRAFT"), ("suspended", "SUSPENDED")):
+        site.dataset(name, 1, state)
+    site.add_replicas(["single"])
+    site.source.add_open_data(site.scope, "single")
+    site.set_state("single", "PUBLIC")
+    set_metadata(site, "a", project="mc", energy={"TeV": 13})
+    set_metadata(site, "a.f0", guid=GUID, events=7)
+    with site.source.session() as session:
+        for name, number in (("record", 7001), ("b", 7002)):
+            values = {"meta": {"title": name}, "doi": f"10.5072/ATLAS.{number}", "record_id": number}
+            opendata.update_opendata_did(scope=InternalScope(site.scope), name=name, **values, session=session)
+    before = everything(site.home)
+    tried = site.results("--dry-run")
+    assert everything(site.home) == before
+    at_source = {table: rows for table, rows in everything(site.source).items() if table != "tokens"}
+
+    assert site.results() == tried == dict.fromkeys(["a", "b", "left", "right", "record", "single"], "created")
+
+    assert {table: rows for table, rows in everything(site.source).items() if table != "tokens"} == at_source
+    assert site.at_peer() == site.home.names(site.scope) == {*tried, "a.f0", "a.f1", "a.f2", "b.f0"}
+    assert site.peer.children(site.scope, "right") == {"a", "b"}
+    for at in (site.home, site.peer):
+        assert site.column(at, "dids_opendata_doi", "doi") == {"record": "10.5072/ATLAS.7001"}
+        assert site.column(at, "dids_opendata_record", "record_id") == {"record": 7001}
+        assert site.column(at, "dids_opendata_meta", "meta") == {"record": {"title": "record"}}
+        assert site.column(at, "did_meta", "meta") == {"a": {"energy": {"TeV": 13}}}
+    assert site.column(site.peer, "dids", "project")["a"] == "mc"
+    assert site.column(site.peer, "dids", "replace(guid::text, '-', '') || events")["a.f0"] == f"{GUID}7"
+    expected = site.addresses(site.source, "record", site.rse, "root", "davs")
+    assert len(expected) == 8
+    assert site.addresses(site.peer, "record", "*", "root", "davs", "file") == expected
+    assert not [word for word in ("hush", "/mnt/inside", "fts.example") if word in str(everything(site.home))]
+    assert site.run()["unchanged"] == 6
+
+
+def test_data_without_a_state_are_published_only_if_asked_and_never_with_drafts(site: RemoteSite) -> None:
+    for name in ("plain", "embargoed"):
+        site.dataset(name, 1, None)
+    site.dataset("draft", 1, "DRAFT")
+    site.container("of-draft", "embargoed", state="DRAFT")
+    site.container("around", "draft", state=None)
+    site.source.add_did(site.scope, "filling")
+    site.source.add_did(site.scope, "growing", DIDType.CONTAINER)
+    site.source.attach(site.scope, "growing", [(site.scope, "plain")])
+    skipped = dict.fromkeys(["embargoed", "draft", "of-draft", "around", "filling"], "skipped")
+
+    done = cli.run(*site.arguments(*BY_SCOPE))
+    assert done.returncode == 0 and "To publish them, add --publish" in done.stderr
+    assert site.at_peer() == set()
+
+    assert site.results(*BY_SCOPE, "--publish") == {**skipped, "plain": "changed", "growing": "changed"}
+    assert site.at_peer() == site.home.names(site.scope) == {"plain", "plain.f0", "growing"}
+
+
+def test_a_rule_selects_and_only_a_whole_answer_ends_that(site: RemoteSite) -> None:
+    for name in ("block1", "block2", "block3", "unruled"):
+        site.dataset(name, 1, None)
+    site.container("whole", "block1", "block2", state=None)
+    on_container = add_rule(site, "whole")
+    add_rule(site, "block3")
+    options = ("--select", "rse", "--publish", "--max-removals", "100")
+    assert site.results(*options) == dict.fromkeys(["block1", "block2", "block3", "whole"], "created")
+
+    site.server.fault = cut(f"/locks/{site.rse}", 1)
+    assert site.results(*options) == {}
+    site.server.fault = cut(f"/locks/{site.rse}", 0)
+    assert set(site.results(*options, code=4).values()) == {"waiting"}
+    site.server.fault = None
+    with site.source.session() as session:
+        rule.delete_rule(on_container, session=session)
+    assert site.run(*options)["removed"] == 3
+    assert site.at_peer() == {"block3", "block3.f0"}
+
+
+def test_a_scope_of_another_name_is_refused_until_it_gets_one(site: RemoteSite) -> None:
+    other = site.scope.removeprefix("atlas.") + "x"
+    site.source.add_scope(other)
+    site.dataset("d", 1, scope=other)
+    (refused,) = site.run("--scope", other, code=4)["dids"]
+    assert "--prefix atlas" in refused["problems"][0]["text"]
+
+    renamed = ("--scope", other, "--rename", f"{other}={site.scope}", "--rename", f"{site.rse}={site.rse}X")
+    assert site.results(*renamed) == {"d": "created"}
+    assert site.at_peer() == {"d", "d.f0"}
+    (address,) = site.addresses(site.peer, "d", f"ATLAS_{site.rse}X", "root")
+    assert f"//eos/open/{other}/" in address
+
+
+def test_the_metadata_of_files_are_taken_or_named(site: RemoteSite) -> None:
+    site.dataset("d", 1)
+    set_metadata(site, "d.f0", run_number=5, colour="red")
+    assert "--metadata all" in site.run()["warnings"][0]
+    assert site.results("--metadata", "all") == {"d": "changed"}
+    assert site.column(site.home, "did_meta", "meta") == {"d.f0": {"colour": "red"}}
+    assert site.column(site.home, "dids", "run_number")["d.f0"] == 5
+
+
+def test_storage_that_others_cannot_read_is_named_and_left_out(site: RemoteSite) -> None:
+    signed, inside = f"{site.rse}_SIGNED", f"{site.rse}_INSIDE"
+    site.add_rse(signed, protocol("https", "webdav", "/bucket/", 1), sign_url="s3")
+    site.add_rse(inside, protocol("root", "xrootd", "//inside/", None))
+    site.dataset("d", 1)
+    for rse in (signed, inside):
+        site.add_replicas(["d.f0"], rse)
+    found = site.run("--rse", f"{site.rse}|{signed}|{inside}")
+    assert (found["replicas"], [text.split()[2] for text in found["warnings"]]) == (1, [inside, signed])
+
+
+def test_a_path_that_differs_by_protocol_needs_a_choice(site: RemoteSite) -> None:
+    def other_path(_: Request, answer: Response) -> Optional[Response]:
+        answer.data = answer.data.replace(b":1094/open/", b":1094/open/web/")
+        return answer
+
+    site.dataset("d", 1)
+    site.server.fault = other_path
+    assert "choose one with --scheme" in str(site.run(code=4)["dids"])
+    assert site.results("--scheme", "root") == {"d": "created"}
+    assert site.at_peer() and not site.addresses(site.peer, "d", "*", "davs")
+
+
+def test_what_is_attached_to_reopened_data_waits_until_they_are_closed(site: RemoteSite) -> None:
+    site.dataset("d", 1)
+    site.run()
+    site.source.set_open(site.scope, "d", True)
+    site.add_replicas(["late"])
+    site.source.attach(site.scope, "d", [(site.scope, "late")])
+    assert site.results() == {"d": "skipped"} and "late" not in site.home.names(site.scope)
+    site.close("d", None)
+    assert site.results() == {"d": "changed"} and "late" in site.at_peer()
