@@ -39,9 +39,11 @@ NAMES = (
     "verify_rss_mib",
 )
 FILES_MIN, FILES_MAX, DATASET_FILES, STEP_FILES = 2000, 1_000_000, 100, 50_000
-LARGE_BYTES, LARGE_MAX, SMALL_BYTES, SMALL_MAX = 250_000_000, 48, 100_000, 5000
+LARGE_BYTES, LARGE_MAX, SMALL_BYTES, SMALL_MAX = 250_000_000, 48, 100_000, 3000
 ROUNDS, THREADS, COUNTED_S_MAX, MIB = 3, 4, 3600, 1 << 20
 
+_SHARE = f"--share=atlas={SCOPE}"
+"""Lets the node publish the files in bulk."""
 _FILE, _DATASET = "'DAOD_PHYSLITE.' || lpad(n::text, 8, '0') || '.pool.root.1'", "'data.' || lpad(({})::text, 6, '0')"
 _FILES = "FROM generate_series(CAST(:first AS int), :end - 1) AS n"
 _DATASETS = f"FROM generate_series(CAST(:first AS int) / {DATASET_FILES}, :end / {DATASET_FILES} - 1) AS n"
@@ -76,8 +78,8 @@ class Ran(NamedTuple):
 def measure(directory: Path, entries: int) -> Iterator[Row]:
     many = max(FILES_MIN, min(entries // 10, FILES_MAX)) // (10 * DATASET_FILES) * 10 * DATASET_FILES
     directory.chmod(0o711)
-    with testbed(directory / "few") as (small, users, _):
-        with testbed(directory / "many") as (large, _, _):
+    with testbed(directory / "few", _SHARE) as (small, users, _):
+        with testbed(directory / "many", _SHARE) as (large, _, _):
             for atlas, files in ((small, many // 10), (large, many)):
                 _fill(atlas, files)
             yield _count(large, many)

@@ -33,7 +33,7 @@ _ROWS = (
 
 
 @contextmanager
-def testbed(directory: Path) -> Iterator[tuple[Any, dict[str, dict[str, str]], Path]]:
+def testbed(directory: Path, *options: str) -> Iterator[tuple[Any, dict[str, dict[str, str]], Path]]:
     """Yields the instance, the environment of each user, and the folder to download to."""
     from nsync.testbed import control, layout, stock
     from nsync.testbed.instance import client_environment, reader_environment
@@ -41,7 +41,7 @@ def testbed(directory: Path) -> Iterator[tuple[Any, dict[str, dict[str, str]], P
     directory.mkdir(exist_ok=True)
     directory.chmod(0o711)  # the user of PostgreSQL has a directory below
     os.environ["AIOHTTP_NOSENDFILE"] = "1"  # with TLS, the storage would send 16 KiB at a time, and limit all rivals
-    control.start_detached(directory / "bed", ["--instances=1", "--db=postgresql"], say)
+    control.start_detached(directory / "bed", ["--instances=1", "--db=postgresql", *options], say)
     try:
         (atlas,) = layout.load(directory / "bed").instances
         stock.rucio(atlas, "scope", "add", SCOPE, "--account", "root")
