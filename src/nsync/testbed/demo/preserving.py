@@ -25,7 +25,7 @@ from nsync.testbed.site import lent_rse
 from nsync.testbed.supervisor import Say
 
 
-class Repair(NamedTuple):
+class Recovery(NamedTuple):
     files: int
     seconds: float
     """Holds the time from the end of `nsync verify` until the files are right again."""
@@ -41,7 +41,7 @@ class Preservation:
     engines: Mapping[str, Engine]
     say: Say
 
-    def run(self) -> Repair:
+    def run(self) -> Recovery:
         """Raises DemoFailed or CommandFailed."""
         home, mirror, doi = self.home, self.mirror, self.release.doi
         right = stock.stored(home, self.release)
@@ -55,16 +55,16 @@ class Preservation:
             raise DemoFailed(f"'nsync verify' has not named {' and '.join(missed)}")
         started = time.monotonic()
         wait(lambda: self._wrong_files(home, right))
-        repair = Repair(len(lost), round(time.monotonic() - started, 3))
+        recovery = Recovery(len(lost), round(time.monotonic() - started, 3))
         self.say(
-            f"after {repair.seconds:.1f} s Rucio's daemons have fetched from {mirror.name} what was lost;"
+            f"after {recovery.seconds:.1f} s Rucio's daemons have fetched from {mirror.name} what was lost;"
             " every SHA-256 is right"
         )
         self._wait_for_both(right)
         self._type(home, "verify", doi)
         self._wait_for_both(right)
         self._type(home, "copies", doi)
-        return repair
+        return recovery
 
     def _type(self, at: RucioInstance, *arguments: str, code: int = 0) -> str:
         """Runs a command of the operator, who expects the exit code `code`. Shows and returns its

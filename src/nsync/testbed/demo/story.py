@@ -134,8 +134,8 @@ class _Demonstration:
         self._work_together()
         events = self._read_without_account(first[1])
         home, mirror, *_ = self._instances
-        repair = Preservation(home, mirror, second[0], self._engines, self._say).run()
-        return Report(tuple(self._count(i) for i in self._instances), downloaded, healed_s, events, *repair)
+        recovery = Preservation(home, mirror, second[0], self._engines, self._say).run()
+        return Report(tuple(self._count(i) for i in self._instances), downloaded, healed_s, events, *recovery)
 
     def _publish(self, number: int, sides: list[list[RucioInstance]]) -> list[Release]:
         """Publishes one release at each instance, and waits until each is complete everywhere on
