@@ -1,0 +1,72 @@
+"""Tests that `nsync copies` is true after random histories on real storages, and that no right copy
+is lost. tests/support/preservation/histories.py has the steps and the checks."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from tests.support.preservation.histories import FIRST_STEPS, History, choose
+from tests.support.preservation.world import World, three_instances
+from tests.support.testbeds import rucio
+
+pytestmark = [pytest.mark.servers, pytest.mark.timeout(900)]
+
+ON_POSTGRESQL = pytest.param("postgresql", marks=[pytest.mark.postgres])
+ON_SQLITE = pytest.param("sqlite", marks=[pytest.mark.long])
+
+
+@pytest.fixture(scope="module", params=[ON_POSTGRESQL, ON_SQLITE])
+def shared_world(request: pytest.FixtureRequest) -> Iterator[World]:
+    with three_instances(request.param) as made:
+        yield made
+
+
+def play(world: World, seed: int, choices: int) -> None:
+    history = History(world, seed)
+    done = history.play(choose(seed, choices))
+    print(*history.steps, sep="\n")
+    assert done["damage"] + done["delete"], "this seed loses no file"
+
+
+@pytest.mark.parametrize("seed", [9, 20])
+def test_copies_is_true_after_a_short_history(world: World, seed: int) -> None:
+    play(world, seed, 5)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(100, 102))
+def test_copies_is_true_after_a_long_history(world: World, seed: int) -> None:
+    play(world, seed if world.bed.db == "postgresql" else seed + 100, 20)
+
+
+@pytest.mark.long
+def test_a_wrong_count_and_a_lost_file_are_noticed(world: World) -> None:
+    """Makes each promise false, by things that the history does not know of."""
+    history = History(world, 0)
+    history.play([*FIRST_STEPS, "check"])
+    (data,), ((mirror, *_),) = history.datasets, history.mirrors.values()
+    file = min(data.files)
+
+    world.revoke(world.atlas, data.scope, mirror)
+    world.wait(lambda: len(history.miscounted()) == 2, history.miscounted)  # all but the mirror itself
+    history.revoked.add((data.scope, mirror))
+    assert history.miscounted() == []
+
+    data.damage(mirror, file)
+    assert [line.split()[0] for line in history.miscounted()] == [mirror.name]
+    assert [(copy.at, copy.file) for copy in history.owed()] == [(mirror, file)]
+    with pytest.raises(AssertionError, match="right copies are gone"):
+        history.check_nothing_is_lost()
+
+    alone = world.publish(world.atlas, 2)
+    history = History(world, 0)
+    history.datasets.append(alone)
+    address = (
+        f"{world.atlas.urls['storage']}/{alone.path(world.atlas, min(alone.files)).relative_to(world.atlas.storage)}"
+    )
+    rucio(world.atlas, "replica", "state", "update", "bad", "--reason", "a careless check", address)
+    world.wait(lambda: len(alone.stored(world.atlas)) == 1)  # the necromancer, and then the reaper
+    with pytest.raises(AssertionError, match="has lost a file at atlas"):
+        history.check_nothing_is_lost()
