@@ -37,7 +37,7 @@ def test_a_peer_ends_equal_and_a_second_run_writes_no_row(site: ImportSite) -> N
     assert everything(site.home) == before
 
 
-@pytest.mark.parametrize("is_open", [False, True])
+@pytest.mark.parametrize("is_open", [True, pytest.param(False, marks=pytest.mark.long)])
 def test_a_change_of_a_public_dataset_is_one_changeset_and_no_loss(site: ImportSite, is_open: bool) -> None:
     site.write(site.dataset("d", "stays", "goes", "moves"), site.container("c", "d"))
     site.settle()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
@@ -41,6 +42,11 @@ class ImportSite(NamedTuple):
         replicas = (ImportedReplica(rse, path or f"{self.scope}/{name}"),)
         return ImportedFile(self.scope, name, 10, "0000000a", replicas=replicas)._replace(**values)
 
+    def at_disk(self, name: str, **values: Any) -> ImportedFile:
+        """Returns a file at Rucio's own RSE, which is deterministic."""
+        digest = hashlib.md5(f"{self.scope}:{name}".encode()).hexdigest()
+        return self.file(name, f"{self.scope}/{digest[:2]}/{digest[2:4]}/{name}", "DISK", **values)
+
     def dataset(self, name: str, *files: str | ImportedFile, **values: Any) -> ImportedDid:
         """Returns a closed dataset that is PUBLIC, unless `values` say otherwise."""
         found = [self.file(one) if isinstance(one, str) else one for one in files]
@@ -66,6 +72,12 @@ class ImportSite(NamedTuple):
     def shared_rows(self, at: Instance) -> dict[str, set[tuple[object, ...]]]:
         """Returns the shared rows of this scope, by table."""
         return {table: {row for row in rows if self.scope in row} for table, rows in at.rows().items()}
+
+    def anonymous_rows(self, at: Instance) -> dict[str, set[str]]:
+        """Returns the same without the name of the scope."""
+        return {
+            table: {repr(row).replace(self.scope, "") for row in rows} for table, rows in self.shared_rows(at).items()
+        }
 
     def column(self, at: Instance, table: str, column: str) -> dict[str, Any]:
         """Returns one column of the rows of this scope, by their names."""

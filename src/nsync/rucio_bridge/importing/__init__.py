@@ -11,8 +11,7 @@ row that still has such a value is the importer's to change. Any other is somebo
     parts.py      stages these wishes, and reads them with Rucio's rows and what was written before
     refusals.py   finds the items that cannot be written whole
     merging.py    decides the values of one DID. Pure.
-    writing.py    writes what differs
-    letting_go.py removes what no item lists any more, unless something here holds it
-    rses.py       makes the RSEs of a source
+    rows/         writes what differs, and removes what no item lists any more
+    dry_runs.py   remembers what a dry run would have written
     reports.py    collects what has happened to each item
 """

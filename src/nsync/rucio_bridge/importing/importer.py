@@ -21,14 +21,15 @@ from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
-from nsync.rucio_bridge.importing import letting_go
+from nsync.rucio_bridge.importing.dry_runs import DryRunMemory
 from nsync.rucio_bridge.importing.parts import AT_ROW
 from nsync.rucio_bridge.importing.refusals import Refusals
 from nsync.rucio_bridge.importing.reports import ItemRefused, ItemReport
-from nsync.rucio_bridge.importing.rses import write_rses
-from nsync.rucio_bridge.importing.shapes import REMOVED, ImportedDid, ImportedRse, ImportOutcome
-from nsync.rucio_bridge.importing.wishes import Wish, WishMaker
-from nsync.rucio_bridge.importing.writing import ImportWriter
+from nsync.rucio_bridge.importing.rows import letting_go
+from nsync.rucio_bridge.importing.rows.rses import write_rses
+from nsync.rucio_bridge.importing.rows.writing import ImportWriter
+from nsync.rucio_bridge.importing.shapes import CHANGED, CREATED, REMOVED, ImportedDid, ImportedRse, ImportOutcome
+from nsync.rucio_bridge.importing.wishes import Wish, WishMaker, can_be_stored
 from nsync.rucio_bridge.materialise.staging import Stage
 from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
 from nsync.store import schema
@@ -56,18 +57,25 @@ class Importer:
         if not fields.is_text(source, fields.TEXT_CHARS_MAX):
             raise ConfigError(f"the name of a source needs 1 to {fields.TEXT_CHARS_MAX} plain characters")
         self.database, self.source, self.account, self.dry_run = database, source, account, dry_run
-        self._tried_rses: dict[str, ImportedRse] = {}
+        self._tried = DryRunMemory() if dry_run else None
 
     def storage(self, rses: Sequence[ImportedRse]) -> None:
         """Makes or changes these RSEs as read-only, non-deterministic and shared. Raises
         ConfigError if a name is somebody else's."""
         self._run(lambda one: one.storage(rses))
-        if self.dry_run:
-            self._tried_rses.update((rse.name, rse) for rse in rses)
+        if self._tried is not None:
+            self._tried.rses.update((rse.name, rse) for rse in rses)
 
     def write(self, items: Sequence[ImportedDid]) -> list[ImportOutcome]:
         """Writes each item whole, or refuses it. Returns their outcomes, in their order."""
-        return self._run(lambda one: one.write(items)) if items else []
+        if self._tried is None or not items:
+            return self._run(lambda one: one.write(items)) if items else []
+        before = self._tried.before(items)
+        found = self._run(lambda one: one.write(before) + one.write(items))[len(before) :]
+        for item, outcome in zip(items, found):
+            if outcome.result in (CREATED, CHANGED):
+                self._tried.add(item)
+        return found
 
     def remove(self, dids: Sequence[Did]) -> list[ImportOutcome]:
         """Removes items that the source has no more. Returns their outcomes, in their order."""
@@ -96,7 +104,7 @@ class Importer:
         try:
             with suppress(_DryRunEnded), self.database.importing(stops_the_node) as tx:
                 one = _Import(tx, self.source, _account(tx, self.account), stops_the_node or self.dry_run)
-                one.storage(list(self._tried_rses.values()))
+                one.storage(list(self._tried.rses.values()) if self._tried else [])
                 found = step(one)
                 failpoint("import-written")
                 if self.dry_run:
@@ -143,6 +151,7 @@ class _Import:
         writer, reports = self._writer(), list(self._reports([item.did for item in items]).values())
         writer.parts.stage(self._wishes(items, reports))
         refusals = self._check(writer, items, reports)
+        failpoint("import-checked")
         known = {place: report.id for place, report in enumerate(reports) if report.id and not report.is_refused}
         self._register([(item, report) for item, report in zip(items, reports) if not report.is_refused])
         writer.reports.update((report.id, report) for report in reports if not report.is_refused)
@@ -173,7 +182,7 @@ class _Import:
         """Refuses items. A file is corrected only if none of its items is refused, so with
         corrections it checks until no more are."""
         while True:
-            refusals, before = Refusals(self._tx, reports), _refused(reports)
+            refusals, before = Refusals(self._tx, items, reports), _refused(reports)
             for item, report in zip(items, reports):
                 if item.did_type == fields.CONTAINER and not report.is_refused:
                     report.holds = "collection"
@@ -223,7 +232,7 @@ class _Import:
 
     def _identify(self, reports: Sequence[ItemReport]) -> dict[Did, str]:
         """Gives the known items their ids. Returns those that are of other sources, with these."""
-        named = {names_of(report.did): report for report in reports if _can_be_stored(report.did)}
+        named = {names_of(report.did): report for report in reports if can_be_stored(report.did)}
         columns = "c.scope, c.name, c.id, c.source, c.type"
         others: dict[Did, str] = {}
         for scope, name, item, source, kind in look_up(self._tx.session, columns, f"{ITEMS.name} c", AT_ROW, named):
@@ -247,10 +256,6 @@ class _Import:
             ]
             for row in session.execute(insert(ITEMS).returning(ITEMS.c.id, ITEMS.c.scope, ITEMS.c.name), rows):
                 new[row.scope, row.name][1].id = row.id
-
-
-def _can_be_stored(did: Did) -> bool:
-    return did.scope.isprintable() and did.name.isprintable()
 
 
 def _refused(reports: Sequence[ItemReport]) -> list[int]:

@@ -19,7 +19,7 @@ from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.importing.parts import AT_ROW, ImportCase
 from nsync.rucio_bridge.importing.reports import ItemRefused, ItemReport
 from nsync.rucio_bridge.importing.shapes import ImportedDid
-from nsync.rucio_bridge.importing.wishes import AT, MADE, Wish
+from nsync.rucio_bridge.importing.wishes import AT, MADE, Wish, can_be_stored
 from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
 from nsync.store.sql.queries import using_indexes
 
@@ -30,8 +30,9 @@ _SHOWN = (fields.PUBLIC, fields.SUSPENDED)
 class Refusals:
     """Checks the items of one batch."""
 
-    def __init__(self, tx: RucioTransaction, reports: Sequence[ItemReport]) -> None:
+    def __init__(self, tx: RucioTransaction, items: Sequence[ImportedDid], reports: Sequence[ItemReport]) -> None:
         self._tx, self._reports = tx, reports
+        self._collections = {item.did for item in items if item.did_type != fields.FILE}
         self.corrected: dict[Did, Identity] = {}
         """Holds the files whose rows get another size or checksum."""
 
@@ -58,6 +59,8 @@ class Refusals:
             return
         if did == report.did and case.row is not None:
             _check_own(case, report, wish)
+        if case.row is None and wanted.type == fields.FILE and did in self._collections:
+            raise ItemRefused("content", f"{did} is both a file and a collection; give one of them another name")
         if case.is_lost:
             raise ItemRefused("lost", f"{did} is LOST in this Rucio; restore it there, or take it out at the source")
         if shared is not None and not shared.agrees(wanted):
@@ -111,9 +114,9 @@ class Refusals:
 
     def check_container(self, item: ImportedDid, report: ItemReport) -> None:
         """Refuses a container whose children are missing or do not fit (R6.1, R6.3)."""
-        found = self._tx.rows.read_dids(item.children)
+        found = self._tx.rows.read_dids([child for child in item.children if can_be_stored(child)])
         if missing := [child for child in item.children if child not in found]:
-            report.refuse("child", f"it holds {missing[0]}, which is not here; import that first")
+            report.refuse("child", f"it holds {fields.show(str(missing[0]))}, which is not here; import that first")
         added = look_up(
             self._tx.session, "c.child_type", _ADDED_BY_OTHERS, AT_ROW, [names_of(item.did)], item=report.id
         )

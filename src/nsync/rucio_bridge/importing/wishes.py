@@ -72,7 +72,7 @@ class WishMaker:
         if item.did_type == fields.DATASET:
             yield from (self._file(file, report) for file in item.files)
         else:
-            yield from ((child, Wish(None, {})) for child in item.children)
+            yield from ((child, Wish(None, {})) for child in item.children if can_be_stored(child))
 
     def _file(self, file: ImportedFile, report: ItemReport) -> tuple[Did, Wish]:
         did = Did(file.scope, file.name)
@@ -122,6 +122,11 @@ class WishMaker:
             f"since the scopes of {own.name} begin with {', '.join(own.scopes)}; import into such a scope, or have"
             " the charter give this prefix to your organisation"
         )
+
+
+def can_be_stored(did: Did) -> bool:
+    """Tells whether the database can be asked for a DID."""
+    return did.scope.isprintable() and did.name.isprintable()
 
 
 def _is_unicode(text: str) -> bool:

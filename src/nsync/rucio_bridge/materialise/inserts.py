@@ -65,13 +65,14 @@ _FOREIGN_LETTERS = {state: _LETTERS[foreign_state(state)] for state in _LETTERS}
 class Inserts:
     """Adds rows within one transaction."""
 
-    def __init__(self, session: Session, stage: Stage, is_new: bool, lock_cnt: int = 0) -> None:
+    def __init__(self, session: Session, stage: Stage, is_new: bool, is_imported: bool = False) -> None:
         """`is_new`: foreign collections are new to Rucio's transmogrifier, so local subscriptions
-        match them. `lock_cnt`: how many locks a new replica counts."""
+        match them. `is_imported`: files are new too, as those of users are, and each new replica
+        counts one lock (`importing.rows.writing`)."""
         self.session = session
         self.stage = stage
         self.is_new = is_new
-        self.lock_cnt = lock_cnt
+        self.is_imported = is_imported
         self.written: Counter[str] = Counter()
         """Says how many rows were added, by what they are."""
 
@@ -96,7 +97,7 @@ class Inserts:
             "is_open": case((is_file, null()), else_=true()),
             "availability": literal(DIDAvailability.AVAILABLE, DIDS.c.availability.type),
             # Subscriptions ignore DIDs with NULL.
-            "is_new": case((is_file, null()), else_=true()) if self.is_new else null(),
+            "is_new": case((is_file, true() if self.is_imported else null()), else_=true()) if self.is_new else null(),
             "suppressed": false(),
             "purge_replicas": true(),
             "created_at": now,
@@ -176,7 +177,7 @@ class Inserts:
                 for name in ("rse_id", "scope", "name", "path", "state")
             },
             **{name: DIDS.c[name] for name in _OF_REPLICAS},
-            "lock_cnt": literal(self.lock_cnt),
+            "lock_cnt": literal(int(self.is_imported)),
             "tombstone": null(),
             "created_at": now,
             "updated_at": now,

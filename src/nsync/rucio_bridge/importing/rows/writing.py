@@ -24,6 +24,7 @@ from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.importing.merging import MergedValues, merged, with_state
 from nsync.rucio_bridge.importing.parts import AT_ROW, ImportCase, ImportedPart, PartStore
 from nsync.rucio_bridge.importing.reports import ItemReport
+from nsync.rucio_bridge.importing.rows.daemons import DaemonMessages
 from nsync.rucio_bridge.importing.shapes import CREATED, DRAFT
 from nsync.rucio_bridge.importing.wishes import AT, MADE, Values
 from nsync.rucio_bridge.keeping.keeper import Keeper
@@ -47,13 +48,15 @@ class ImportWriter:
         self.tx, self.source, self.account = tx, source, account
         self.parts = PartStore(tx.session, stage)
         self.removal, self.keeper = Removal(tx, stage), Keeper(tx, stage)
+        self.daemons = DaemonMessages(tx.session, account)
         self.reports: dict[int, ItemReport] = {}
         """Holds the items that are written, by their ids."""
-        self._inserts = Inserts(tx.session, stage, is_new=True, lock_cnt=1)
+        self._inserts = Inserts(tx.session, stage, is_new=True, is_imported=True)
         self._collections = CollectionWriter(tx.session, stage)
         self._closing: dict[Did, bool] = {}
         """Holds the collections that are closed or reopened at the end."""
         self._refilled: set[Did] = set()
+        self._published: set[Did] = set()
 
     def write(self, cases: Sequence[ImportCase], places: Sequence[ItemReport]) -> None:
         """Follows the wishes for some DIDs. `places` has the items of the batch."""
@@ -71,6 +74,8 @@ class ImportWriter:
         with using_indexes(self.tx.connection):
             there = self.tx.rows.read([link for link in links if link.child in known])
         self._attach(added := {link: None for link in links if link not in there})
+        children = {case.did for case in cases if case.wishes[0][1].identity is None}
+        self.daemons.registered([link for link in added if link.child in children] if children else ())
         failpoint("import-attached")
         parts: dict[tuple[Did, int], Optional[ImportedPart]] = {}
         for case, result in zip(cases, results):
@@ -152,9 +157,11 @@ class ImportWriter:
                     values[key] = value
                 elif value is not None:
                     replicas[case.did, key[len(AT) :]] = ReplicaEntry(*value)
-            if fields.CLOSED in values:
-                self._closing[case.did] = values.pop(fields.CLOSED)
-            if values.get(fields.OPENDATA) == DRAFT:
+            if (is_closed := values.pop(fields.CLOSED, None)) or (is_closed is False and case.row is not None):
+                self._closing[case.did] = is_closed
+            if values.get(fields.OPENDATA) == fields.PUBLIC:
+                self._published.add(case.did)
+            elif values.get(fields.OPENDATA) == DRAFT:
                 drafts.append(case.did)
                 del values[fields.OPENDATA]
             entry = case.row or DidEntry(case.wishes[0][1].identity or Identity(fields.FILE), "", None, None, None)
@@ -185,6 +192,7 @@ class ImportWriter:
             if not check_scope(InternalScope(scope), session=self.tx.session):
                 add_scope(InternalScope(scope), self.account, session=self.tx.session)
         self._inserts.dids(new, lambda *_: self.account)
+        self.daemons.created({did: entry.identity.type for did, entry in new.items()})
 
     def _delete_replicas(self, cases: Sequence[ImportCase], results: Sequence[MergedValues]) -> None:
         going = {
@@ -231,6 +239,8 @@ class ImportWriter:
         if links:
             self.keeper.note_detaching(links)
             self._refilled.update(link.parent for link in links)
+            with using_indexes(self.tx.connection):
+                self.daemons.detaching(links)
             self.removal.attachments(links)
 
     def close(self) -> None:
@@ -248,6 +258,11 @@ class ImportWriter:
         self._collections.set_open([*again, *opened], True)
         self._collections.set_open([*again, *closed], False)
         self._collections.recount()
+        self.daemons.reopened([*again, *opened])
+        self.daemons.closed([*again, *closed])
+        refused = self.daemons.published(self._published)
+        for report in (report for report in self.reports.values() if report.did in refused):
+            report.note("rule", f"it is PUBLIC without the rule of '[opendata] rule_enable': {refused[report.did]}")
 
 
 def _count(report: ItemReport, case: ImportCase, identity: Optional[Identity], is_added: bool) -> None:

@@ -24,9 +24,9 @@ from nsync.failpoints import failpoint
 from nsync.rucio_bridge.importing.merging import MergedValues
 from nsync.rucio_bridge.importing.parts import AT_ROW, ImportCase, ImportedPart
 from nsync.rucio_bridge.importing.reports import ItemReport
+from nsync.rucio_bridge.importing.rows.writing import ImportWriter
 from nsync.rucio_bridge.importing.shapes import UNCHANGED
 from nsync.rucio_bridge.importing.wishes import AT, MADE
-from nsync.rucio_bridge.importing.writing import ImportWriter
 from nsync.rucio_bridge.tables import opendata
 from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
 from nsync.store.sql.queries import using_indexes
@@ -116,6 +116,7 @@ class LettingGo:
         if keyed := [row._asdict() for row in look_up(self._session, "c.scope, c.name", "did_meta c", AT_ROW, names)]:
             self._session.execute(_DELETE_JSON, keyed)
         self._writer.removal.dids([case.did for case in cases])
+        self._writer.daemons.erased([case.did for case in cases if fields.CLOSED in case.values])
 
     # ---- whole items
 
