@@ -23,8 +23,8 @@ SECONDS_MAX = 86_400
 """Holds the greatest interval of all options: one day. Anything longer would mean that nsync is
 switched off."""
 
-_ASKED = {"key", "tls_cert", "tls_key"}
-"""Holds the names of the options for key files, and of all others that were looked for."""
+_ASKED = {"key", "sidecar", "tls_cert", "tls_key"}
+"""Holds the options that are read only on some hosts, and all others that were looked for."""
 
 
 def address(name: str, value: str) -> tuple[str, int]:

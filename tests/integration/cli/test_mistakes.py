@@ -38,6 +38,7 @@ MISTAKES = [
     ("init --federation {}", "another", 1, "--federation only names a new one"),
     ("init --certificate {}", "HOME/none.pem", 1, "none.pem cannot be read"),
     ("init --dir {}", "HOME/rucio.cfg", 2, "is a file"),
+    ("init --sidecar {}", "sqlite:///rucio.db", 2, "should be an empty database of PostgreSQL"),
     ("init --mirrors {}", "bele2", 1, "Did you mean 'belle2'?"),
     ("join {}", "https://127.0.0.1:1/#k7f3", 1, "its code after '#' has 4 characters"),
     ("approve {}", "dune", 1, "dune has no pending request"),
@@ -124,6 +125,7 @@ MISTAKES = [
 ]
 
 SHARED = {
+    "sidecar",
     "mirrors",
     "url",
     "rucio",

@@ -8,7 +8,7 @@ import sys
 from collections.abc import Callable
 from itertools import takewhile
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Optional
 
 import click
 from click.core import ParameterSource
@@ -22,6 +22,7 @@ from nsync.cli.output import FILE, Terminal, as_json
 from nsync.core.charter.invitation import Invitation
 
 if TYPE_CHECKING:
+    from nsync.admin.federation.instance_setup import SiteOptions
     from nsync.admin.federation.membership import Joined
 
 _OPTION = re.compile(r"--[a-z]{2,}(=.*)?")
@@ -94,6 +95,12 @@ def _describes_site(command: Callable[..., Any]) -> Callable[..., Any]:
             help="A prefix of your scopes; may be repeated.",
         ),
         click.option("--url", type=forms.URL, help="Where other instances reach your node: https://HOST[:PORT]."),
+        click.option(
+            "--sidecar",
+            type=forms.DATABASE,
+            help="Without a Rucio here: make one in this empty database, postgresql://USER:PASSWORD@HOST/NAME. 'nsync"
+            " import' fills it.",
+        ),
     ):
         command = option(command)
     return command
@@ -105,6 +112,7 @@ def _describes_site(command: Callable[..., Any]) -> Callable[..., Any]:
         "nsync init --scope skao. --doi 10.1234/",
         "nsync init --public --rucio https://rucio.ska.example.org",
         "nsync init --mirrors all",
+        "nsync init --sidecar postgresql://nsync@localhost/sidecar --url https://nsync.ska.example.org --scope ska.",
     )
 )
 @_describes_site
@@ -137,7 +145,7 @@ def init(
     Exit codes: 0 done or proposed, 1 failed.
     """
     is_named = click.get_current_context().get_parameter_source("federation") is not ParameterSource.DEFAULT
-    given = library.instance_setup.SiteOptions(**described)
+    given = _site(terminal, **described)
     member = library.membership.found(given, signing, terminal, federation if is_named else None, removed_dois)
     _finish(member, serve, service, terminal, json_)
 
@@ -178,8 +186,17 @@ def join(
     Exit codes: 0 done, 1 failed.
     """
     invited = Invitation.read(invitation)
-    member = library.membership.join(invited, library.instance_setup.SiteOptions(**described), signing, terminal)
+    member = library.membership.join(invited, _site(terminal, **described), signing, terminal)
     _finish(member, serve, service, terminal, json_)
+
+
+def _site(terminal: Terminal, sidecar: Optional[str], **described: Any) -> SiteOptions:
+    """Returns the options of this instance. Makes its sidecar first: the library needs a Rucio."""
+    if sidecar is not None:
+        from nsync.admin.sidecar import make
+
+        make(sidecar, terminal)
+    return library.instance_setup.SiteOptions(**described)
 
 
 def _finish(member: Joined, serve: bool, service: bool, terminal: Terminal, json_: bool) -> None:

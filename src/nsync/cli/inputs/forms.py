@@ -38,8 +38,8 @@ _TIMES = [
 class Form(click.ParamType):  # type: ignore[type-arg]
     """Reads one kind of value by a function, which raises ValueError with the cause."""
 
-    def __init__(self, name: str, read: Callable[[str], Any]) -> None:
-        self.name, self._read = name, read
+    def __init__(self, name: str, read: Callable[[str], Any], is_secret: bool = False) -> None:
+        self.name, self._read, self._is_secret = name, read, is_secret
 
     def convert(self, value: Any, param: Optional[click.Parameter], ctx: Optional[click.Context]) -> Any:
         if not isinstance(value, str):
@@ -49,7 +49,7 @@ class Form(click.ParamType):  # type: ignore[type-arg]
         try:
             return self._read(_text(value))
         except ValueError as error:
-            self.fail(f"{value!r} {error}", param, ctx)
+            self.fail(f"{'it' if self._is_secret else repr(value)} {error}", param, ctx)
 
 
 class Seconds(click.FloatRange):
@@ -105,6 +105,15 @@ def _url(text: str) -> str:
     if port is not None:
         _port(port)
     return f"{parts.scheme}://{parts.netloc}{parts.path.rstrip('/')}"
+
+
+def _database(text: str) -> str:
+    """Reads the beginning of the URL of a database. Only its driver can read the rest."""
+    found = re.fullmatch(r"(?is)(?:jdbc:)?postgres(?:ql)?(?:\+\w+)?://(.*)", text.strip())
+    if found is None:
+        why = "; Rucio on SQLite cannot hold documents" if text.strip().startswith("sqlite") else ""
+        raise ValueError(f"should be an empty database of PostgreSQL, postgresql://USER:PASSWORD@HOST/NAME{why}")
+    return f"postgresql://{found[1]}"
 
 
 def _address(text: str) -> tuple[str, int]:
@@ -263,6 +272,7 @@ NAME = Form("name", str)
 DID = Form("did", _did)
 DID_OR_DOI = Form("did", _did_or_doi)
 URL = Form("url", _url)
+DATABASE = Form("url", _database, is_secret=True)
 ADDRESS = Form("address:port", _address)
 FUTURE = Form("time", _future)
 SCOPE_PREFIX = Form("prefix", _scope_prefix)

@@ -18,18 +18,58 @@ from nsync.core.charter.saved_text import encoding_of
 from nsync.errors import ConfigError
 
 _DATABASE = re.compile(r"^\[database\]", re.MULTILINE)
+_NODE = re.compile(r"^\[nsync\]", re.MULTILINE)
+_SIDECAR = re.compile(r"^\[nsync\]\s*\n(?:(?!\[).*\n)*?sidecar *[=:] *\w", re.MULTILINE)
+
+_CHOSEN: set[str] = set()
+"""Holds what `use_server_file` has put into RUCIO_CONFIG, in contrast to the user."""
 
 
 def use_server_file() -> None:
     """Lets Rucio read the server's file in place of a client's. Call it before Rucio is imported.
 
-    A file that RUCIO_CONFIG names and that cannot be read is not replaced: Rucio reports it.
+    The sidecar of this user comes before a server that has no node. A file that RUCIO_CONFIG names
+    and that cannot be read is not replaced: Rucio reports it.
     """
-    named = os.environ.get("RUCIO_CONFIG")
-    if named is None or (os.access(named, os.R_OK) and not _names_database(Path(named))):
-        found = next(filter(_names_database, _candidates()), None)
+    if _named() is None:
+        found, sidecar = _of_server(), _usual_sidecar()
+        if _names_database(sidecar) and not (found and _has(found, _NODE)):
+            found = sidecar
         if found is not None:
             os.environ["RUCIO_CONFIG"] = str(found)
+            _CHOSEN.add(str(found))
+
+
+def for_sidecar() -> Path:
+    """Returns the file of a sidecar, which need not exist yet. Later commands find it there with
+    the same variables. Raises ConfigError if they would find the file of a real Rucio."""
+    path, server = _named(), _of_server()
+    if path is None:
+        path = server if server and _has(server, _NODE) else _usual_sidecar()
+    if path.exists() and not _has(path, _SIDECAR):
+        raise ConfigError(
+            f"{path} is not the configuration of a sidecar, and nsync would read it here; for a sidecar, set"
+            " RUCIO_CONFIG to a new file in a directory of its own"
+        )
+    return path.absolute()
+
+
+def _named() -> Optional[Path]:
+    """Returns the file that the user names, unless it is a client's."""
+    named = os.environ.get("RUCIO_CONFIG")
+    if named is None or named in _CHOSEN or (os.access(named, os.R_OK) and not _names_database(Path(named))):
+        return None
+    return Path(named)
+
+
+def _of_server() -> Optional[Path]:
+    return next(filter(_names_database, _candidates()), None)
+
+
+def _usual_sidecar() -> Path:
+    """Returns where the file of this user's sidecar is. Rucio's own programs never look there."""
+    base = os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")  # noqa: PTH111 - it never raises
+    return Path(base, "nsync", "sidecar", "rucio.cfg")
 
 
 def _candidates() -> list[Path]:
@@ -39,11 +79,15 @@ def _candidates() -> list[Path]:
 
 
 def _names_database(path: Path) -> bool:
+    return _has(path, _DATABASE)
+
+
+def _has(path: Path, pattern: re.Pattern[str]) -> bool:
     try:
         data = path.read_bytes()
     except OSError:
         return False
-    return _DATABASE.search(data.decode(encoding_of(data), errors="replace")) is not None
+    return pattern.search(data.decode(encoding_of(data), errors="replace")) is not None
 
 
 def why_unreadable() -> Optional[str]:
