@@ -3,12 +3,15 @@ own daemons judge."""
 
 from __future__ import annotations
 
+import threading
+
 import pytest
 from rucio.core import distance, rule
 from rucio.core.rse import get_rse_id
 from rucio.db.sqla.constants import RSEType
 
 from nsync import failpoints
+from nsync.admin.verify import repair
 from nsync.admin.verify.request import VerifyWatcher
 from nsync.core.namespace.checks import BadFile
 from tests.support.bridge import storage
@@ -257,11 +260,16 @@ def test_a_scope_with_another_name_here_is_repaired_and_signed_by_its_common_nam
     assert cms.fetch() == [files[1]] and cms.verify().right == 3
 
 
-def test_a_rule_that_a_daemon_is_changing_puts_the_declaration_off(prepared_postgresql, tmp_path):
+def test_a_declaration_waits_for_a_daemon_that_holds_the_rule(prepared_postgresql, tmp_path, monkeypatch):
     with prepared_postgresql.copied(tmp_path) as made, holders(made[:2]) as (atlas, cms):
         atlas.damage(mirrored(atlas, cms, count=1)[0])
-        with atlas.instance.engine.begin() as daemon:
+        with atlas.instance.engine.connect() as daemon:
             daemon.exec_driver_sql("SELECT id FROM rules FOR UPDATE")
             before = atlas.rucio_rows()
-            assert "could not declare it just now" in atlas.verify().bad[0].why and atlas.rucio_rows() == before
-        assert atlas.verify().bad[0].declared
+            with monkeypatch.context() as patch:
+                patch.setattr(repair, "BUSY_S_MAX", 0)
+                assert "could not declare it just now" in atlas.verify().bad[0].why and atlas.rucio_rows() == before
+            ending = threading.Timer(0.7, daemon.rollback)
+            with at_point("verify-found-right", ending.start):
+                assert atlas.verify().bad[0].declared
+            ending.join()

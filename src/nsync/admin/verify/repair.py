@@ -7,13 +7,14 @@ that declares tests all conditions again.
 
 from __future__ import annotations
 
+import time
 from collections import deque
 from collections.abc import Collection, Generator, Mapping
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from typing import Callable, NamedTuple, Optional
 
 from rucio.common.exception import RucioException
-from sqlalchemy.exc import DBAPIError
+from sqlalchemy.exc import DBAPIError, OperationalError
 
 from nsync.admin.verify import probe
 from nsync.admin.verify.asking import FINDINGS, TICK_S, Asking
@@ -34,6 +35,10 @@ from nsync.store.sql.transactions import retry_conflicts
 AT_ONCE = 16
 """Says how many files are repaired side by side. Their rows are read together, and should not be
 old when they are declared."""
+BUSY_S_MAX = 30.0
+"""Says how long a declaration is tried while a daemon holds the rule. In a large repair the
+finisher does so again and again."""
+BUSY_PAUSE_S = 0.1
 AGAIN = "'nsync verify' tries again"
 
 _Steps = Generator[Future[Optional[Probed]], Optional[Probed], None]
@@ -66,6 +71,8 @@ class Repairer:
         tick: Callable[[], None],
     ) -> None:
         self._database, self._asking, self._watcher, self._now_ms, self._tick = database, asking, watcher, now_ms, tick
+        self._was_refused = False
+        """Tells whether the last declaration has waited in vain. Then the next does not wait."""
 
     def repair(self, rse: LocalRse, files: Collection[Did]) -> None:
         """Declares these replicas bad, or stores why not. One that is right now is forgotten."""
@@ -141,13 +148,29 @@ class Repairer:
 
     def _store(self, own: FileCopy, bad: BadCopy, good: Optional[_Other], spoilt: list[_Other]) -> Optional[BadCopy]:
         try:
-            return retry_conflicts(lambda: self._decide(own, bad, good, spoilt))
+            return self._patiently(lambda: self._decide(own, bad, good, spoilt))
         except (DBAPIError, RucioException) as error:
             if good is None:
                 raise
             cause = " ".join(str(getattr(error, "orig", error)).split())[:200]
             refused = bad._replace(why=f"Rucio could not declare it just now ({cause}); {AGAIN}")
             return retry_conflicts(lambda: self._decide(own, refused, None, spoilt))
+
+    def _patiently(self, transaction: Callable[[], Optional[BadCopy]]) -> Optional[BadCopy]:
+        """Repeats a transaction while its rows are busy. It waits between two of them: within one
+        it would hold up the node, and could deadlock with the daemon."""
+        until = time.monotonic() + (0 if self._was_refused else BUSY_S_MAX)
+        while True:
+            try:
+                stored = retry_conflicts(transaction)
+            except OperationalError:
+                if time.monotonic() >= until:
+                    self._was_refused = True
+                    raise
+                time.sleep(BUSY_PAUSE_S)
+            else:
+                self._was_refused &= stored is None or stored.standing != DECLARED
+                return stored
 
     def _decide(self, own: FileCopy, bad: BadCopy, good: Optional[_Other], spoilt: list[_Other]) -> Optional[BadCopy]:
         """Declares, or stores why not. Returns None if the replica has changed since it was read:

@@ -44,9 +44,12 @@ _TOOLS = (RseAttr.FTS, RseAttr.GLOBUS_ENDPOINT_ID)
 
 
 def hold(tx: RucioTransaction, did: Did, rse_ids: Collection[str]) -> None:
-    """Keeps others from changing these replicas and their locks until the transaction ends. Raises
-    OperationalError at once if somebody is changing them."""
-    for table in (models.ReplicaLock, models.RSEFileAssociation):
+    """Keeps others from changing these replicas, their locks and their rules until the transaction
+    ends. Raises OperationalError at once if somebody is changing them."""
+    lock, rule = models.ReplicaLock, models.ReplicationRule
+    locking = select(lock.rule_id).where(lock.scope == _scope(did), lock.name == did.name, lock.rse_id.in_(rse_ids))
+    tx.session.execute(select(rule.id).where(rule.id.in_(locking)).with_for_update(nowait=True)).all()
+    for table in (lock, models.RSEFileAssociation):
         named = (table.scope == _scope(did), table.name == did.name, table.rse_id.in_(rse_ids))
         tx.session.execute(select(table.rse_id).where(*named).with_for_update(nowait=True)).all()
 
