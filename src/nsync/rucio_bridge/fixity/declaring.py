@@ -31,6 +31,7 @@ from nsync.failpoints import failpoint
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.fixity.local_copies import FileCopy
 from nsync.rucio_bridge.host import release
+from nsync.rucio_bridge.host.sidecar import is_sidecar
 from nsync.rucio_bridge.storage import rse_rows
 from nsync.rucio_bridge.storage.rse_rows import LocalRse
 from nsync.rucio_bridge.tables.lookup import utc_now
@@ -56,6 +57,8 @@ def hold(tx: RucioTransaction, did: Did, rse_ids: Collection[str]) -> None:
 
 def why_not_at(tx: RucioTransaction, bad: FileCopy, at: LocalRse) -> Optional[str]:
     """Says why Rucio would not bring a new copy to this RSE, and what to do; None if it would."""
+    if is_sidecar():
+        return "a sidecar declares nothing and copies nothing; have the owner of the storage put that copy in its place"
     accounts, name = _lockers(tx, bad), Did(swapped(bad.did.scope), bad.did.name)
     if not accounts:
         return (
