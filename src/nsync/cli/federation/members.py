@@ -186,7 +186,8 @@ def join(
     Exit codes: 0 done, 1 failed.
     """
     invited = Invitation.read(invitation)
-    member = library.membership.join(invited, _site(terminal, **described), signing, terminal)
+    given = _site(terminal, **described)
+    member = library.membership.join(invited, given, signing, terminal)
     _finish(member, serve, service, terminal, json_)
 
 
