@@ -7,7 +7,9 @@ import pytest
 
 from tests.bridge.conftest import prepared, prepared_postgresql
 from tests.bridge.whole.conftest import prepared_pair
+from tests.support.bridge.held_files import Holder, holders
 from tests.support.bridge.restoring import machines
+from tests.support.databases.prepared import Prepared
 from tests.support.web.odd_names_site import filled
 from tests.support.web.queried_server import server
 from tests.support.web.requested_server import world
@@ -20,3 +22,9 @@ __all__ = ["machines", "prepared", "prepared_pair", "prepared_postgresql", "serv
 def site(template_database: Path, tmp_path: Path) -> Iterator[Site]:
     with filled(template_database, tmp_path) as made:
         yield made
+
+
+@pytest.fixture
+def pair(prepared: dict[str, Path], tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Holder]]:
+    with Prepared(prepared).copied(tmp_path_factory.mktemp("pair")) as made, holders(made[:2]) as found:
+        yield found

@@ -159,8 +159,12 @@ def test_two_holders_that_declare_at_the_same_time_lose_nothing(pair):
         assert "STUCK rule" in one.status()["bad-file"]
 
 
-@pytest.mark.parametrize("what", ["rule", "source", "replica"])
-def test_the_transaction_that_declares_tests_the_conditions_again(pair, what):
+ALONE = {what: (what,) for what in ("rule", "source", "replica")}
+"""Holds the arguments with which tests/planted calls each case."""
+
+
+@pytest.mark.parametrize("what", ALONE)
+def test_the_transaction_that_declares_tests_the_conditions_again(what, pair):
     atlas, cms = pair
     files = mirrored(atlas, cms)
     atlas.damage(files[0])
