@@ -21,9 +21,9 @@ VERIFY_FAULTS = [
         f"{REPAIR}two_holders_that_declare_at_the_same_time_lose_nothing",
     ),
     Fault(
-        "a replica without a rule is declared bad",
+        "a replica that Rucio would not fetch again is declared bad",
         function(declaring.why_not_at, lambda *_: None),
-        f"{REPAIR}the_transaction_that_declares_tests_the_conditions_again[rule]",
+        f"{REPAIR}no_row_changes_unless_rucio_can_repair",
     ),
     Fault(
         "a replica is declared bad although the right copy has gone",

@@ -232,7 +232,7 @@ def test_too_many_bad_files_stop_it_before_any_is_declared(pair):
     mounted, before = dict(atlas.shelf.files), atlas.rucio_rows()
     atlas.shelf.files.clear()
     for _ in range(2):
-        assert "6 of the last 6 files at SE" in atlas.verify().stopped
+        assert "6 of the last 6 files at SE" in str(atlas.verify().stopped)
     assert atlas.rucio_rows() == before and cms.shelf.asked == []
     assert list(atlas.status()) == ["verify-stopped"] and atlas.signed("d").undeclared == 6
     atlas.shelf.files.update(mounted)
