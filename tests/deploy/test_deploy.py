@@ -179,6 +179,17 @@ def test_the_chart_can_run_verify_beside_the_node() -> None:
     assert "--max-bad" in run(program, *variables["RUCIO_DAEMON_ARGS"].split(), "--help")
 
 
+def test_the_chart_can_follow_a_source_beside_the_node() -> None:
+    made = rendered({"imports": {"atlas": "https://rucio.example.org"}})
+    assert made["Deployment"] == rendered({})["Deployment"]
+    kubernetes_validate.validate(made["ska-import-atlas"], "1.30", strict=True)
+    pod = made["ska-import-atlas"]["spec"]["template"]
+    assert not made["Service"]["spec"]["selector"].items() <= pod["metadata"]["labels"].items()
+    variables = {one["name"]: one["value"] for one in pod["spec"]["containers"][0]["env"]}
+    program = Path(sys.executable).with_name(f"rucio-{variables['RUCIO_DAEMON']}")
+    assert "--max-removals" in run(program, *variables["RUCIO_DAEMON_ARGS"].split(), "--help")
+
+
 def test_systemd_reads_the_unit_of_verify(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("BEARER_TOKEN", "a secret")
     monkeypatch.setenv("X509_USER_PROXY", "/run/proxy")

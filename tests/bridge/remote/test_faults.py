@@ -80,6 +80,24 @@ def test_no_error_and_no_empty_answer_removes_anything(site: RemoteSite) -> None
         assert site.home.rows() == before
 
 
+def test_an_empty_list_of_open_data_takes_no_state_and_frees_no_draft(site: RemoteSite) -> None:
+    site.dataset("public", 1)
+    site.container("c", "public")
+    site.run()
+    site.dataset("draft", 1, "DRAFT")
+    site.server.fault = lambda request, _: Response('{"dids": []}') if request.path == "/opendata/dids" else None
+    site.run("--select", "scope", "--publish")
+    assert site.column(site.home, "dids_opendata", "state") == {"public": "P", "c": "P"}
+    assert "draft" not in site.home.names(site.scope)
+
+
+@pytest.mark.long
+def test_a_name_that_the_source_itself_refuses_spoils_only_itself(site: RemoteSite) -> None:
+    for name in ("d", "old name"):
+        site.dataset(name, 0)
+    assert site.results(code=3) == {"d": "created", "old name": "failed"}
+
+
 def test_a_dataset_that_changes_while_it_is_read_is_read_again(site: RemoteSite) -> None:
     def swap_a_file(request: Request, _: Response) -> Optional[Response]:
         if request.path == "/dids/bulkfiles":
@@ -138,6 +156,7 @@ def test_small_removals_add_up_and_consent_covers_only_what_waited(site: RemoteS
     assert len(site.column(site.home, "replicas", "path")) == 9
 
 
+@pytest.mark.long
 def test_other_options_remove_nothing_unasked(site: RemoteSite) -> None:
     site.dataset("public", 1)
     site.dataset("plain", 1, None)
@@ -158,7 +177,7 @@ def test_a_stopped_import_goes_on_with_the_rest(site: RemoteSite, monkeypatch: p
     with monkeypatch.context() as patch:
         patch.setattr(reading, "BATCH_DIDS", 1)
         patch.setattr(Importer, "write", write_one)
-        assert cli.run(*site.arguments()).returncode != 0
+        assert cli.run(*site.arguments()).returncode == 130
     assert problems(site) == ["source-stale"]
     found = site.run()
     assert (found["read_before"], found["created"], problems(site)) == (1, 2, [])

@@ -132,6 +132,7 @@ def test_a_scope_of_another_name_is_refused_until_it_gets_one(site: RemoteSite) 
     assert f"//eos/open/{other}/" in address
 
 
+@pytest.mark.long
 def test_the_metadata_of_files_are_taken_or_named(site: RemoteSite) -> None:
     site.dataset("d", 1)
     set_metadata(site, "d.f0", run_number=5, colour="red")
@@ -152,6 +153,7 @@ def test_storage_that_others_cannot_read_is_named_and_left_out(site: RemoteSite)
     assert (found["replicas"], [text.split()[2] for text in found["warnings"]]) == (1, [inside, signed])
 
 
+@pytest.mark.long
 def test_a_path_that_differs_by_protocol_needs_a_choice(site: RemoteSite) -> None:
     def other_path(_: Request, answer: Response) -> Optional[Response]:
         answer.data = answer.data.replace(b":1094/open/", b":1094/open/web/")

@@ -120,9 +120,13 @@ def rucio(print_unit: bool, json_: bool, **given: Any) -> None:
     if options.every_s is not None:
         signal.signal(signal.SIGTERM, lambda *_: sys.exit(exit_codes.OK))
     printer = _RoundPrinter(job := library.remotes.RemoteImport(options, Terminal(json_)), json_)
-    with printer.progress(), closing(job.rounds(printer.begin)) as rounds:
-        for report in rounds:
-            printer.end(report)
+    try:
+        with printer.progress(), closing(job.rounds(printer.begin)) as rounds:
+            for report in rounds:
+                printer.end(report)
+    except KeyboardInterrupt:
+        click.echo("Stopped. The same command goes on with the rest.", err=True)
+        sys.exit(exit_codes.INTERRUPTED)
     sys.exit(_exit_code(report))
 
 

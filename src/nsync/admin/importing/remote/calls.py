@@ -90,13 +90,14 @@ class RucioCalls:
                 if not (new := {did_of(line): _row(line) for line in lines}):
                     break
                 found.update(new)
-            if any(did not in found and not self._is_gone(did) for did in dids):
+            if any(did not in found and not self.is_gone(did) for did in dids):
                 raise UnsureAnswer("/dids/bulkmeta leaves out a DID that exists")
 
         self.connection.patiently(ask)
         return found
 
-    def _is_gone(self, did: Did) -> bool:
+    def is_gone(self, did: Did) -> bool:
+        """Tells whether the source says that this very DID does not exist."""
         try:
             self.connection.document(f"/dids/{_path(did)}/status")
         except SourceRefusal as error:

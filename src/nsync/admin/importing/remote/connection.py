@@ -206,7 +206,8 @@ class SourceConnection:
             with self._turn_lock:
                 self._turn_s = max(self._turn_s, time.monotonic() + min(int(wait_s[:9]), RETRY_AFTER_S_MAX))
         may_pass = status >= 500 or status in (408, 429) or (status == 401 and path.startswith("/"))
-        return UnsureAnswer(text) if may_pass else SourceRefusal(text, status, kind, message)
+        is_name = kind == "InvalidObject"  # some views answer a name against their schema with 500
+        return UnsureAnswer(text) if may_pass and not is_name else SourceRefusal(text, status, kind, message)
 
 
 def _header(text: str) -> bytes:

@@ -47,8 +47,7 @@ class PlannedDid(NamedTuple):
     stamp: str
     children: tuple[Did, ...]
     is_known: bool
-    is_listed: bool
-    """Tells whether the list of open data has its name."""
+    may_have_state: bool
     is_marked: bool
     """Tells whether its scope or a rule selects it, although it has no state."""
     is_content: bool
@@ -70,6 +69,7 @@ class Planner:
         """Says which marked DIDs are not selected, and why."""
         self.is_unproven = False
         """Tells whether something counts as gone only because a list is empty."""
+        self._has_states = not choice.ignores_states and release.has_open_data(calls.release)
         self._listed: dict[Did, list[str]] = {}
         self._rows: dict[Did, SourceRow] = {}
         self._denied: set[Did] = set()
@@ -88,19 +88,21 @@ class Planner:
     def selected(self, rses: Collection[str]) -> dict[Did, PlannedDid]:
         """Returns what is selected, each container after its content. Call `suspended` before."""
         choice = self._choice
-        marked = self._marked(rses)
+        candidates = marked = self._marked(rses)
         if choice.select == OPEN_DATA:
             wanted = {did for did, states in self._listed.items() if PUBLIC in states} | self._known.keys()
             self._describe(wanted := set(filter(self._has_scope, wanted)))
             self._walk(wanted := set(filter(self._is_open_data, wanted)))
             marked = set()
         else:
-            self._walk(marked | self._listed.keys())
+            self._walk(marked.union(self._unpublished))
             marked = self._with_all_locked(marked) if choice.select == BY_RSE else marked
             wanted = set(filter(self._is_open_data, marked))
             wanted |= (marked := self._without_drafts(marked))
         self._prove()
         order = self._below((did for did in wanted if did in self._rows), self.failed)
+        for did in candidates - order.keys() - self.failed.keys() - self.skipped.keys() - self._denied:
+            self.skipped[did] = "it is SUSPENDED at the source, or lies in open data that are not selected"
         content = {child for did in order for child in self._children.get(did, ())}
         return {did: self._planned(did, did in marked, did in content) for did in order}
 
@@ -118,7 +120,7 @@ class Planner:
 
     def _open_data(self) -> dict[Did, list[str]]:
         choice, calls = self._choice, self._calls
-        if choice.ignores_states or not release.has_open_data(calls.release):
+        if not self._has_states:
             if choice.select == OPEN_DATA:
                 raise ConfigError(
                     f"the source (Rucio {calls.release}) has no open-data states; say what is open with --select scope"
@@ -164,17 +166,24 @@ class Planner:
         draft."""
         self._prove()
         stated = [did for did in self._listed if self._states.get(did) is not None]
-        if unsure := next((did for did in self._listed if did in self.failed and self._type(did) != DATASET), None):
+        if unsure := next(
+            (did for did in self._unpublished if did in self.failed and self._type(did) != DATASET), None
+        ):
             raise SourceError(f"{unsure} may hold drafts, and cannot be read: {self.failed[unsure]}")
         drafts = {did for did in stated if self._states[did] == DRAFT}
         decided = {*stated, *self._below(set(stated) - drafts)}
         for did in marked & self._below(drafts).keys():
             if did in drafts or (did not in self._known and did not in decided):
                 self.skipped[did] = "it is a draft at the source, or lies in one"
+        hidden = drafts | {did for did in stated if self._states[did] == SUSPENDED and did not in self._known}
         for did in marked - decided:
-            if draft := next((one for one in self._below([did]) if one in drafts), None):
-                self.skipped[did] = f"it holds {draft}, which is a draft at the source"
+            if other := next((one for one in self._below([did]) if one in hidden), None):
+                self.skipped[did] = f"it holds {other}, which is {self._states[other]} at the source"
         return marked - decided - self.skipped.keys()
+
+    @property
+    def _unpublished(self) -> list[Did]:
+        return [did for did, states in self._listed.items() if set(states) != {PUBLIC}]
 
     def _has_scope(self, did: Did) -> bool:
         return self._choice.has_scope(did.scope)
@@ -209,17 +218,18 @@ class Planner:
             return self._calls.rows(dids)
         except SourceRefusal as error:
             if len(dids) == 1:
-                self._fail(dids[0], error)
+                if not all(self._each(dids, self._calls.is_gone).values()):
+                    self._fail(dids[0], error)
                 return {}
         return self._rows_of(dids[::2]) | self._rows_of(dids[1::2])
 
     def _state(self, did: Did) -> Optional[str]:
         listed, was = self._listed.get(did), self._known.get(did)
-        if self._choice.ignores_states or (listed is None and (was is None or was.state is None)):
+        if not self._has_states or (listed is None and (was is None or was.state is None)):
             return None
         if was is not None and was.stamp == self._stamp(did) and not was.problem:
             return was.state
-        if was is None and listed == [PUBLIC] and self._type(did) != CONTAINER:
+        if was is None and listed == [PUBLIC] and self._type(did) != CONTAINER and self._choice.select == OPEN_DATA:
             return PUBLIC  # it may be that of another VO: the entry decides when the dataset is read
         entry = self._calls.entry(did)
         return None if entry is None else entry.state
@@ -275,7 +285,8 @@ class Planner:
         rows = (self._rows.get(one) for one in self._below([did]))
         is_finished = all(row is not None and not (row.is_open and row.did_type == DATASET) for row in rows)
         read = (self._rows[did], self._states[did], self._stamp(did), self._children.get(did, ()))
-        return PlannedDid(did, *read, did in self._known, did in self._listed, is_marked, is_content, is_finished)
+        may_have_state = self._has_states and (did in self._listed or is_marked or self._states[did] is not None)
+        return PlannedDid(did, *read, did in self._known, may_have_state, is_marked, is_content, is_finished)
 
     def _type(self, did: Did) -> Optional[str]:
         return self._rows[did].did_type if did in self._rows else None

@@ -256,7 +256,7 @@ class SourceReader:
 
     def _values(self, one: PlannedDid) -> tuple[Mapping[str, Any], Optional[OpenDataValues]]:
         keys = {} if self._choice.metadata == COLUMNS else self._calls.json_keys(one.did)
-        return {**keys, **one.row.columns}, self._calls.entry(one.did) if one.is_listed else None
+        return {**keys, **one.row.columns}, self._calls.entry(one.did) if one.may_have_state else None
 
     def _item(
         self, one: PlannedDid, files: SpooledFiles, metadata: Mapping[str, Any], entry: Optional[OpenDataValues]

@@ -42,6 +42,8 @@ __all__ = ["RequestLimits", "RoundReport", "SourceChoice", "SourceLogin", "compl
 
 READING_S_MIN = 60.0
 """Says how long a round of a followed source may read, at least. Then it looks for news again."""
+RESUMED_MS_MAX = 24 * 3600 * 1000
+"""Limits the age of a stopped import that goes on. After it, what that has read is too old."""
 BEAT_S = 10.0
 """Says how often an import notes that it runs, and looks for consent."""
 
@@ -112,7 +114,8 @@ class RemoteImport:
         options, now_ms = self.options, wall_ms()
         self.calls.ping()
         record = self._record()
-        pass_ms = record.pass_ms or now_ms
+        is_recent = options.every_s is not None or now_ms - (record.pass_ms or 0) < RESUMED_MS_MAX
+        pass_ms = record.pass_ms if record.pass_ms and is_recent else now_ms
         self._change(pass_ms=pass_ms)
         is_timed = options.every_s is not None and not any(record.approved)
         reading_s = max(READING_S_MIN, options.every_s or 0) if is_timed else math.inf

@@ -151,7 +151,7 @@ class ImportRound:
         selected = planner.selected(storage.names)
         for _ in range(PLANS_MAX - 1):
             if MISCOUNTED in planner.failed.values():
-                planner = Planner(calls, asking, self._terms.choice, known, self._terms.pass_ms)
+                planner = Planner(calls, asking, self._terms.choice, known, self._terms.now_ms)  # all is due
                 planner.suspended()
                 selected = planner.selected(storage.names)
         for result, reasons in ((FAILED, planner.failed), (SKIPPED, planner.skipped)):
