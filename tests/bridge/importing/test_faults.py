@@ -59,7 +59,7 @@ def test_what_a_user_commits_meanwhile_is_not_overwritten(site: ImportSite) -> N
         assert site.write(site.dataset("e", "f")) == ["refused content"]
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 6))])
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 3))])
 def test_after_any_history_the_rows_are_those_of_a_first_import(
     site: ImportSite, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -17,7 +17,6 @@ from sqlalchemy import text
 
 from nsync.core.namespace import fields
 from nsync.errors import ConfigError
-from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.importing.rows import daemons
 from nsync.rucio_bridge.importing.shapes import ImportedFile, ImportedRse, OpenDataValues
 from tests.support.bridge.curating import key, set_open_data
@@ -143,9 +142,8 @@ def test_rucios_options_for_open_data_and_subscriptions_hold(site: ImportSite, m
     monkeypatch.setattr(
         "rucio.core.opendata.config_get", lambda _, name, default=None, **__: options.get(name, default)
     )
-    has_option = release.filters_listing()  # both came with Rucio 39
     assert site.write(site.dataset("d", site.at_disk("f"))) == ["changed"]
-    assert site.column(site.home, "rules", "rse_expression") == ({"d": "DISK"} if has_option else {})
+    assert site.column(site.home, "rules", "rse_expression") == {"d": "DISK"}
     assert site.column(site.home, "dids", "is_new")["d"]
     options["rule_rse_expression"] = "NOWHERE"
-    assert site.write(site.dataset("e")) == ["created rule" if has_option else "created"]
+    assert site.write(site.dataset("e")) == ["created rule"]

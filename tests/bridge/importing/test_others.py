@@ -84,6 +84,16 @@ def test_a_file_stays_until_the_last_dataset_lets_it_go(site: ImportSite) -> Non
     assert at.names(site.scope) == {"b", "own"}
 
 
+def test_a_file_that_was_open_data_by_itself_comes_back_and_goes_with_its_dataset(site: ImportSite) -> None:
+    alone = ImportedDid(site.did("f"), fields.FILE, [site.file("f")], opendata=PUBLIC)
+    site.write(site.dataset("d", "f"), alone)
+    assert site.remove("f") == ["removed"]
+    assert site.column(site.home, "dids_opendata", "state") == {"d": "P", "f": "S"}
+    assert site.write(alone) == ["changed"]
+    assert site.remove("f") + site.remove("d") == ["removed"] * 2
+    assert not site.home.names(site.scope)
+
+
 def test_two_records_that_disagree_about_a_path_do_not_take_turns(site: ImportSite) -> None:
     items = [site.dataset(name, site.file("f", name)) for name in "ab"]
     for item in items:

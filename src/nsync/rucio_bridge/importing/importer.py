@@ -258,8 +258,8 @@ class _Import:
                 new[row.scope, row.name][1].id = row.id
 
 
-def _refused(reports: Sequence[ItemReport]) -> list[int]:
-    return [place for place, report in enumerate(reports) if report.is_refused]
+def _refused(reports: Sequence[ItemReport]) -> set[int]:
+    return {place for place, report in enumerate(reports) if report.is_refused}
 
 
 def _independent(items: Sequence[ImportedDid]) -> Iterator[list[ImportedDid]]:

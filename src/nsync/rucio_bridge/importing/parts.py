@@ -77,6 +77,8 @@ class PartStore:
 
     def __init__(self, session: Session, stage: Stage) -> None:
         self._session, self._stage = session, stage
+        self._all: Optional[list[ImportCase]] = None
+        """Holds all staged DIDs as they were first read, if they fit into one list."""
 
     def stage(self, wishes: Iterable[tuple[int, Did, Wish]]) -> None:
         """Replaces the staged wishes. Each has the place of its item in the batch."""
@@ -84,6 +86,7 @@ class PartStore:
             (*names_of(did), place, int(one is None or one.type == fields.FILE), _packed(one, its))
             for place, did, (one, its) in wishes
         )
+        self._all = None
         self._stage.put(WISHES, [])
         while some := list(islice(rows, DIDS_MAX)):
             bulk_insert(self._session.connection(), WISHES.name, WISHES.columns.keys(), some)
@@ -91,12 +94,20 @@ class PartStore:
 
     def cases(self, without: Collection[int]) -> Iterator[list[ImportCase]]:
         """Yields the staged DIDs in lists, first the items that are collections. `without`: the
-        places of items that are left out."""
+        places of items that are left out, which may only grow."""
+        if self._all is not None:
+            for case in self._all:
+                case.wishes = [one for one in case.wishes if one[0] not in without]
+            yield [case for case in self._all if case.wishes]
+            return
         found = streamed(self._session, _SORTED, {"without": list(without)})
         groups = groupby(found, key=lambda row: row[:3])
         cases = (ImportCase(Did(external(at[1]), at[2]), [_wish(row) for row in rows]) for at, rows in groups)
-        while some := list(islice(cases, DIDS_MAX)):
+        some = list(islice(cases, DIDS_MAX))
+        self._all = some if len(some) < DIDS_MAX else None
+        while some:
             yield self.read(some)
+            some = list(islice(cases, DIDS_MAX))
 
     def read(self, cases: list[ImportCase]) -> list[ImportCase]:
         """Adds rows and parts to `cases`, and returns them."""

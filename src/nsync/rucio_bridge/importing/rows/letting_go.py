@@ -92,9 +92,12 @@ class LettingGo:
                 held[case.did] = "added metadata"
         self._delete([case for case, _ in made if case.did not in held])
         in_use = {case.did for case, result in zip(changing, results) if any(result.stated.values())}
-        for case in (case for case in cases if case.did in held or case.did in in_use):
+        for case in cases:
             for item in (item for item in unlisted[case.did] if item in case.parts):
                 part = case.parts[item]
+                is_suspended = case.did not in free and fields.OPENDATA in part.values
+                if not (case.did in held or case.did in in_use or is_suspended):
+                    continue
                 if part.is_attached:
                     parts[case.did, item] = part._replace(is_attached=False)
                 else:
