@@ -17,7 +17,7 @@ import traceback
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
-from benchmarks import copies, push, rebuild, results
+from benchmarks import copies, importing, push, rebuild, results
 from benchmarks.bridge import capture, compare, end_to_end, scale, size
 from benchmarks.results import Row, say
 from benchmarks.web import busy_host, downloads, guests, query, readers, uploads
@@ -37,6 +37,7 @@ FAMILIES: dict[str, tuple[Sequence[str], Callable[[Path, int], Iterator[Row]]]] 
     "push": (push.NAMES, push.measure),
     "query": (query.NAMES, query.measure),
     "readers": (readers.NAMES, readers.measure),
+    "import": (importing.NAMES, importing.measure),
     "uploads": (uploads.NAMES, uploads.measure),
     "downloads.speed": (downloads.NAMES_SPEED, downloads.measure_speed),
     "downloads.memory": (downloads.NAMES_MEMORY, downloads.measure_memory),
