@@ -183,7 +183,7 @@ class World:
         """Returns who has all of a dataset, as `nsync copies` says; None until it is counted."""
         one = self.copies(at, data)[data.did]
         whole = {holder["organisation"] for holder in one["holders"] if holder["whole"]}
-        assert one["copies"] == len(whole), one
+        assert one["copies"] == len(whole) or not one["counted"], one
         return whole if one["counted"] else None
 
     def wait_for_copies(self, data: Dataset, *holders: RucioInstance, at: Iterable[RucioInstance] = ()) -> None:
