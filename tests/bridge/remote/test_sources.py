@@ -8,6 +8,7 @@ import subprocess
 import time
 from contextlib import closing
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import requests
@@ -132,3 +133,15 @@ def test_a_source_is_listed_with_its_age_and_forgotten_with_or_without_its_data(
     assert site.run()["unchanged"] == 1
     assert cli.run("import", "source", "forget", site.scope, "--remove-data", "--yes").returncode == 0
     assert not listed() and not site.at_peer()
+
+
+def test_the_unit_has_the_command_with_whole_paths_and_no_password(
+    site: RemoteSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("nsync.node.config.read", lambda: SimpleNamespace(key_file=site.password))
+    monkeypatch.chdir(site.password.parent)
+    more = ("--password-file", site.password.name, "--rename", "a=b", "--follow", "--print-unit")
+    unit = cli.run(*site.arguments(*more)).stdout
+    assert f'-m nsync import rucio "{site.url}" "--user=reader" "--password-file={site.password}"' in unit
+    assert '"--rename=a=b"' in unit and '"--follow"' in unit
+    assert "print-unit" not in unit and "cret" not in unit and not site.server.seen
