@@ -207,11 +207,11 @@ def test_a_holder_is_told_what_another_has_found_until_it_has_checked_itself(fed
     atlas, cms = mirrored(federation)
     sign(atlas, "d.f0", ms=2000, also=(("cms", "DISK"),))
     sign(cms, ms=1000)
-    assert files_of(agreed(federation)) == {"cms": 3, "atlas": 2}  # only cms speaks for its RSE
+    assert files_of(agreed(federation)) == {"cms": 2, "atlas": 2}
     told = DamageReport("atlas", 2000, "DISK", "atlas", "d.f0")
     assert [counted(one)["d"].reports for one in federation] == [(), (told,), ()]
     sign(cms, ms=3000)
-    settle_and_compare(federation)
+    assert files_of(agreed(federation)) == {"cms": 3, "atlas": 2}
     with cms.engine.connect() as connection:
         assert copies.reported(connection, 10) == []
 

@@ -28,7 +28,9 @@ class BadWindow(NamedTuple):
     """Tells whether the last file was right, so that the storage was there after the bad ones."""
 
     def after(self, did: Did, is_right: bool) -> BadWindow:
-        """Returns the window with one more file."""
+        """Returns the window with one more file. A bad one counts once, however often it comes."""
+        if did in self.bad:
+            return self
         return BadWindow(self.checked + 1, self.bad if is_right else (*self.bad, did), is_right)
 
     def is_too_bad(self, share: float, is_last: bool) -> bool:

@@ -193,7 +193,7 @@ class Scan:
             text = f"{len(window.bad)} of the last {window.checked} files at {rse.name} are missing or damaged"
             question = f"{text}. Is its disk mounted? If they are really lost: repair all bad files at {rse.name}?"
             if not (has_consent := bool(self._watcher.offer(question))):
-                self._stop(rse, window, f"{text}, which is more than {100 * share:g} %")
+                self._stop(rse, window, f"{text}, such as {window.bad[0]}, which is more than {100 * share:g} %")
                 return
             self._consents.add(rse.id)
         if has_consent or is_last or window.is_full:

@@ -6,7 +6,7 @@ however large it is.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import NamedTuple, Optional
 
 from nsync.core.namespace.checks import SignedCheck
@@ -47,12 +47,15 @@ def holdings(groups: Sequence[FileGroup], checks: Checks) -> tuple[Holding, ...]
 
 
 def bad_at(checks: Checks) -> dict[Did, set[Rse]]:
-    """Returns the files that Rucio has as available, and that their owners have found bad."""
+    """Returns the files that Rucio has as available, and that their owners or others have found
+    bad."""
     found: dict[Did, set[Rse]] = {}
     for rse, check in checks.items():
         for one in check.bad:
             if not one.declared:
                 found.setdefault(Did(one.scope, one.name), set()).add(rse)
+    for rse, report in _unanswered(checks):
+        found.setdefault(Did(report.scope, report.name), set()).add(rse)
     return found
 
 
@@ -63,15 +66,15 @@ def distrusted(checks: Checks) -> set[Rse]:
 
 def reports(checks: Checks, me: str) -> tuple[DamageReport, ...]:
     """Returns what others have found at the RSEs of `me` since it has checked them itself."""
-    own_ms = {rse.rse: check.checked_ms for rse, check in checks.items() if rse.instance == me}
-    found = {
-        DamageReport(by.instance, check.checked_ms, rse, one.scope, one.name)
-        for by, check in checks.items()
-        for one in check.bad
-        for instance, rse in one.also_bad
-        if instance == me != by.instance and check.checked_ms > own_ms.get(rse, -1)
-    }
-    return tuple(sorted(found))
+    return tuple(sorted({report for rse, report in _unanswered(checks) if rse.instance == me}))
+
+
+def _unanswered(checks: Checks) -> Iterator[tuple[Rse, DamageReport]]:
+    """Yields what one instance has found bad at the RSE of another, which has not checked since."""
+    for by, check in checks.items():
+        for one, rse in ((one, Rse(*other)) for one in check.bad for other in one.also_bad):
+            if rse.instance != by.instance and (rse not in checks or checks[rse].checked_ms < check.checked_ms):
+                yield rse, DamageReport(by.instance, check.checked_ms, rse.rse, one.scope, one.name)
 
 
 def _holding(name: str, rses: Sequence[CountedRse], groups: Sequence[FileGroup], checks: Checks) -> Holding:
