@@ -20,7 +20,7 @@ import logging
 import signal
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractAsyncContextManager, contextmanager
 from dataclasses import replace
 from importlib import import_module
 from pathlib import Path
@@ -112,7 +112,9 @@ class _Daemon:
     async def run_once(self) -> list[SyncReport]:
         while True:
             try:
-                return await _node(self.settings).run_once()
+                node = _node(self.settings)
+                async with _beside_node(self.settings, once=True):
+                    return await node.run_once()
             except CharterChanged as error:
                 await self._use_new_charter(error)
 
@@ -125,7 +127,9 @@ class _Daemon:
             while not self._is_over:
                 self._stop_node.clear()
                 try:
-                    await _node(self.settings).run(self._stop_node)
+                    node = _node(self.settings)
+                    async with _beside_node(self.settings, once=False):
+                        await node.run(self._stop_node)
                 except CharterChanged as error:
                     await self._use_new_charter(error)
         finally:
@@ -192,6 +196,12 @@ def _written_ns(path: Path) -> Optional[int]:
         return path.stat().st_mtime_ns
     except OSError:
         return None
+
+
+def _beside_node(settings: Settings, once: bool) -> AbstractAsyncContextManager[None]:
+    from nsync.node.sidecar.duties import beside_node
+
+    return beside_node(settings, once)
 
 
 def _node(settings: Settings) -> Node:

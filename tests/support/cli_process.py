@@ -13,6 +13,7 @@ def run(
     *arguments: str, config: Path | None = None, home: Path | None = None, starts_warm: bool = True
 ) -> subprocess.CompletedProcess[str]:
     environment = {k: v for k, v in os.environ.items() if k not in ("RUCIO_HOME", "RUCIO_CONFIG")}
+    environment["XDG_CONFIG_HOME"] = os.devnull  # whoever runs the tests may have a sidecar
     environment.update({"RUCIO_CONFIG": str(config)} if config else {})
     environment.update({"RUCIO_HOME": str(home)} if home else {})
     return nodes.run(["nsync", *arguments], environment, starts_warm)

@@ -20,6 +20,7 @@ from nsync.rucio_bridge.database import RucioDatabase
 from nsync.rucio_bridge.grants import mirror_grants
 from nsync.rucio_bridge.host.engine import get_engine
 from nsync.rucio_bridge.host.naming_rules import name_problem
+from nsync.rucio_bridge.host.sidecar import is_sidecar
 from nsync.store.transaction import Transaction
 from nsync.wording import choices, hint, slip_of
 
@@ -46,6 +47,11 @@ def add(
 ) -> RecordedGrant:
     """Publishes a grant. `rights` are verbs, or names of sets of verbs. `new_scope` says that the
     scope does not exist yet, and is not mistyped. Raises ConfigError."""
+    if is_sidecar() and set(rights) != {"replica"}:
+        raise ConfigError(
+            "a sidecar grants only 'replica', for mirrors: its data are written at their source, and it has no server"
+            " at which guests could read"
+        )
     settings = config.read()
     bridge, charter, me = bridge_of(settings), settings.charter, settings.me
     with bridge.engine.connect() as connection:
@@ -61,7 +67,7 @@ def add(
     to = names.instance(charter, instance)
     if scope not in known and not new_scope:
         _question_scope(scope, known, dialogue)
-    if scope in known and not is_shared:
+    if scope in known and not is_shared and not is_sidecar():
         dialogue.warn(
             f"nothing of {scope} is shared, so the Rucio of {instance} does not have this scope, and its users can use"
             " the grant only as guests here; to share the scope, add it to [nsync] shared_scopes"

@@ -39,6 +39,7 @@ __all__ = [
     "mirrors",
     "overview",
     "peers",
+    "readers_setup",
     "record_import",
     "remotes",
     "status",
@@ -50,7 +51,15 @@ __all__ = [
 if TYPE_CHECKING:
     from nsync.admin import decisions, doctor, drift, grants, guests, installation, mirrors, peers, status
     from nsync.admin.copies import copy_list
-    from nsync.admin.federation import approval, instance_setup, key_rotation, leaving, membership, stored
+    from nsync.admin.federation import (
+        approval,
+        instance_setup,
+        key_rotation,
+        leaving,
+        membership,
+        readers_setup,
+        stored,
+    )
     from nsync.admin.importing.records import record_import
     from nsync.admin.importing.remote import remotes
     from nsync.admin.reports import did_report, instances, listings, overview, unresolved

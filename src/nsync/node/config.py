@@ -24,6 +24,7 @@ from nsync.core.charter.known_documents import KnownDocuments
 from nsync.errors import ConfigError
 from nsync.node import mirrors_option, options
 from nsync.node.options import PORT_MAX, SECTION
+from nsync.node.sidecar import readers_option
 from nsync.rucio_bridge.capture.polling import PollingSettings
 from nsync.rucio_bridge.host import config_table
 from nsync.rucio_bridge.storage.settings import DISTANCE, StorageSettings
@@ -89,6 +90,8 @@ class Settings:
     """Names who may mirror the public data of this organisation; None if the option is not set."""
     copies_min: int = 0
     """Says how many organisations should hold each own public dataset; 0 for any number."""
+    readers: Optional[readers_option.ReadersPort] = None
+    """Says where the node of a sidecar answers readers; None if it does not."""
 
     @property
     def documents_copy(self) -> Path:
@@ -132,7 +135,8 @@ def read(charter: Optional[Charter] = None) -> Settings:
     key = SigningKey.load(key_path)
     charter, newest = (charter, charter) if charter is not None else _charters(name, key, _copy_beside(key_path))
     me = _myself(charter, name, key.public) or _signer(newest, name, key)
-    return Settings(me=me, charter=charter, key=key, key_file=key_path, **_options(charter, me), tls=tls_context(me))
+    found = {**_options(charter, me), "tls": tls_context(me), "readers": readers_option.read()}
+    return Settings(me=me, charter=charter, key=key, key_file=key_path, **found)
 
 
 def read_public() -> PublicSettings:

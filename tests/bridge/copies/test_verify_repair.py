@@ -6,6 +6,7 @@ from __future__ import annotations
 import threading
 
 import pytest
+from rucio.common.config import get_config
 from rucio.core import distance, rule
 from rucio.core.rse import get_rse_id
 from rucio.db.sqla.constants import RSEType
@@ -57,6 +58,15 @@ def test_a_damaged_and_a_missing_file_come_back_from_the_mirror(either):
         assert atlas.status() == {} and atlas.query("SELECT state FROM bad_replicas") == [("R",), ("R",)]
         assert atlas.query("SELECT state, locks_ok_cnt FROM rules") == [("O", 4)]
         assert (atlas.verify().right, atlas.signed("d").bad, atlas.query("SELECT * FROM nsync_bad_copy")) == (4, (), [])
+
+
+def test_a_sidecar_declares_nothing_although_rucio_could_repair(pair, monkeypatch):
+    atlas, cms = pair
+    atlas.damage(mirrored(atlas, cms)[0])
+    before = atlas.rucio_rows()
+    monkeypatch.setitem(get_config()["nsync"], "sidecar", "0a1b")
+    (bad,) = atlas.verify().bad
+    assert "a sidecar declares nothing" in bad.why and not bad.declared and atlas.rucio_rows() == before
 
 
 def test_no_row_changes_unless_rucio_can_repair(pair):

@@ -39,6 +39,9 @@ MISTAKES = [
     ("init --certificate {}", "HOME/none.pem", 1, "none.pem cannot be read"),
     ("init --dir {}", "HOME/rucio.cfg", 2, "is a file"),
     ("init --sidecar {}", "sqlite:///rucio.db", 2, "should be an empty database of PostgreSQL"),
+    ("init --readers {}", "https://data.example.org", 1, "--readers is for a sidecar"),
+    ("init --readers-listen {}", "8441", 2, "should be ADDRESS:PORT"),
+    *((f"init --readers-{one} {{}}", "HOME/none.pem", 1, "is for a sidecar") for one in ("certificate", "key")),
     ("init --mirrors {}", "bele2", 1, "Did you mean 'belle2'?"),
     ("join {}", "https://127.0.0.1:1/#k7f3", 1, "its code after '#' has 4 characters"),
     ("approve {}", "dune", 1, "dune has no pending request"),
@@ -126,6 +129,10 @@ MISTAKES = [
 
 SHARED = {
     "sidecar",
+    "readers",
+    "readers_listen",
+    "readers_certificate",
+    "readers_key",
     "mirrors",
     "url",
     "rucio",

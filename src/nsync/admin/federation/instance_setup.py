@@ -15,6 +15,8 @@ from sqlalchemy.orm import Session
 
 from nsync.admin import instance_files, names
 from nsync.admin.dialogue import Dialogue
+from nsync.admin.federation import readers_setup
+from nsync.admin.federation.readers_setup import ReadersWish
 from nsync.admin.federation.signing import Signing, is_public_key
 from nsync.admin.instance_files import InstanceFiles, files_of
 from nsync.core.charter import documents
@@ -25,12 +27,14 @@ from nsync.failpoints import failpoint
 from nsync.node import config, mirrors_option, options
 from nsync.node import service as services
 from nsync.node.checks.release import warnings
+from nsync.node.sidecar import readers_option
 from nsync.rucio_bridge.capture import shared_rses, triggers
 from nsync.rucio_bridge.capture.outgoing import outgoing
 from nsync.rucio_bridge.grants.mirror_grants import ALL, NONE
 from nsync.rucio_bridge.host.engine import get_engine
 from nsync.rucio_bridge.host.release import worded
 from nsync.rucio_bridge.host.schema_version import unknown_schema
+from nsync.rucio_bridge.host.sidecar import is_sidecar
 from nsync.signing import SigningKey
 from nsync.store import documents as stored
 from nsync.store import migrations
@@ -63,6 +67,8 @@ class SiteOptions(NamedTuple):
     """Turns the routes for readers on or off. None leaves them as they are."""
     mirrors: Optional[str] = None
     """Holds the value for `[nsync] mirrors`. None leaves it as it is."""
+    readers: ReadersWish = ReadersWish()
+    """Says where a sidecar answers readers."""
 
 
 class Wishes(NamedTuple):
@@ -78,6 +84,8 @@ class Wishes(NamedTuple):
     dois: tuple[str, ...]
     public: Optional[bool] = None
     mirrors: Optional[str] = None
+    readers: Mapping[str, str] = {}
+    """Holds the options for the port of a sidecar's readers, if they change."""
 
     @property
     def organisation(self) -> str:
@@ -88,7 +96,8 @@ class Wishes(NamedTuple):
 def wishes(known: KnownDocuments, given: SiteOptions) -> Wishes:
     """Completes the options of a command, with what `known` says about this instance. Raises
     ConfigError."""
-    url, scopes, dois, name, listen, by_proxy, certificate, rucio, _, public, mirrors = given
+    url, scopes, dois, name, listen, by_proxy, certificate, rucio, _, public, mirrors, readers = given
+    readers_setup.check(readers, rucio, public)
     configured_name = config_get("nsync", "instance", raise_exception=False, default=None)
     name = name or configured_name
     if name is None and scopes:
@@ -118,7 +127,10 @@ def wishes(known: KnownDocuments, given: SiteOptions) -> Wishes:
         mirrors = (
             ", ".join(mirrors_option.checked(f"--mirrors {mirrors}", mirrors, charter, organisation_of(name))) or NONE
         )
-    return Wishes(name, url, address, by_proxy, certificate, rucio, scopes, dois, public, mirrors)
+    if readers.url is not None:
+        rucio, public = readers.url, True
+    port = readers_setup.options_of(readers, address)
+    return Wishes(name, url, address, by_proxy, certificate, rucio, scopes, dois, public, mirrors, port)
 
 
 def _port_of(url: str) -> int:
@@ -174,7 +186,9 @@ class InstanceSetup:
             at_once = outgoing(session, has, config.rse_expression()) if waits else found
             mistyped = shared_rses.mistyped(session, config.rse_expression())
             new = [one for one in self.wanted.scopes if one not in has]
-            idle = list(_idle_prefixes(new, names.rucio_scopes(session.connection())))
+            idle = [] if is_sidecar() else list(_idle_prefixes(new, names.rucio_scopes(session.connection())))
+        if is_sidecar() and new:
+            self.dialogue.note(f"Imported scopes must begin with {' or '.join(new)}; a prefix cannot be removed later.")
         self.dialogue.note(f"This Rucio will share: {at_once}")
         if found != at_once:
             self.dialogue.note(f"When more than half of the members have approved, it will share: {found}")
@@ -206,6 +220,9 @@ class InstanceSetup:
         """Asks the operator of a new instance whether it answers readers, unless he has said so.
         Reports what is left to do if that changes."""
         member = known.charter().by_name(self.wanted.name) if len(known) else None
+        if is_sidecar():
+            self._report_readers(is_new=member is None)
+            return
         configured = options.text("public", "").lower()
         if self.wanted.public is None and member is None and not configured:
             self.wanted = self.wanted._replace(public=self.dialogue.offer(PUBLIC_QUESTION))
@@ -218,6 +235,20 @@ class InstanceSetup:
             )
         if self.wanted.public and not (self.wanted.rucio or (member and member.rucio)):
             self.dialogue.warn("readers of other members cannot find your Rucio server; publish it with --rucio URL")
+
+    def _report_readers(self, is_new: bool) -> None:
+        """Says what a sidecar does for readers. It asks nothing, since a yes would need an
+        address."""
+        wanted = self.wanted
+        if listen := wanted.readers.get(readers_option.LISTEN):
+            has_tls = bool(wanted.readers.get(readers_option.KEY))
+            is_proxied = not has_tls and str(wanted.rucio).startswith("https:")
+            how = f"; let your web proxy forward {wanted.rucio}/nsync/public/ there" if is_proxied else ""
+            self.dialogue.note(f"The node answers readers on {listen}, {'with' if has_tls else 'without'} TLS{how}.")
+        elif is_new and not config.is_public():
+            self.dialogue.note("Readers find your data at other members; 'nsync init --readers URL' answers them here.")
+        if not is_new and wanted.public is not None:
+            self.dialogue.note("Restart the node, and check with 'nsync doctor'.")
 
     def decide_mirrors(self, known: KnownDocuments) -> None:
         """Asks the operator of a new instance whether others may mirror its public data, unless he
@@ -281,7 +312,7 @@ class InstanceSetup:
             section["public"] = str(self.wanted.public).lower()
         if self.wanted.mirrors is not None:
             section["mirrors"] = self.wanted.mirrors
-        return {"nsync": {**section, **(files if self.does_tls else {})}}
+        return {"nsync": {**section, **self.wanted.readers, **(files if self.does_tls else {})}}
 
     def install(self) -> None:
         """Makes the tables and triggers, and writes the configuration. Where it cannot be written,
@@ -295,8 +326,9 @@ class InstanceSetup:
         triggers.install_live(self.engine, not config.is_polled())
         failpoint("setup-tables")
         before = self.files.config.read_bytes()
+        replaced = ["public", "mirrors", *readers_setup.OPTIONS]
         try:
-            for option in instance_files.add_options(self.files.config, self.options, replaced=["public", "mirrors"]):
+            for option in instance_files.add_options(self.files.config, self.options, replaced):
                 self.dialogue.note(f"{self.files.config} has another value; if it is old, write {option}")
         except ConfigError as error:
             self.dialogue.note(f"{error}. Add this section to it, or set these variables in its container:")

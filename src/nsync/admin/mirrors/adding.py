@@ -23,6 +23,7 @@ from nsync.node.tasks import mirror_choice
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.host.naming_rules import is_valid
 from nsync.rucio_bridge.host.release import worded
+from nsync.rucio_bridge.host.sidecar import is_sidecar
 from nsync.rucio_bridge.mirrors import planning, progress, rules, stored, targets, visibility
 from nsync.rucio_bridge.mirrors.planning import MirrorPlan
 from nsync.rucio_bridge.mirrors.stored import LEFT_OUT, Mirror, MirrorChoice
@@ -65,6 +66,11 @@ class AddedMirror(NamedTuple):
 def add(host: MirrorHost, request: MirrorRequest, dialogue: Dialogue) -> AddedMirror:
     """Stores a mirror, and makes its rules. The same request again finds that mirror, and makes the
     rules that are missing. Raises ConfigError."""
+    if is_sidecar():
+        raise ConfigError(
+            "a sidecar has no storage and no daemons, so it mirrors nobody; add the mirror at an instance with a Rucio"
+            " of its own"
+        )
     database, shared_expression = host
     _await_listing(database)
     with database.reading() as tx:

@@ -28,7 +28,7 @@ def make(sidecar_id: str) -> None:
     scripts = ScriptDirectory(str(files("rucio.db.sqla") / "migrate_repo"))
     root = {"account": InternalAccount("root"), "account_type": AccountType.SERVICE, "status": AccountStatus.ACTIVE}
     with get_engine().begin() as connection:
-        connection.exec_driver_sql("SELECT pg_advisory_xact_lock(hashtext('nsync sidecar'))")
+        connection.exec_driver_sql("SELECT pg_advisory_xact_lock(hashtext('nsync_sidecar'))")
         if inspect(connection).get_table_names():
             raise ConfigError("another command has made tables in the database meanwhile; run this one again")
         models.register_models(connection)

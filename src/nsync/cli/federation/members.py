@@ -20,6 +20,7 @@ from nsync.cli.inputs import forms
 from nsync.cli.options import examples, json_option
 from nsync.cli.output import FILE, Terminal, as_json
 from nsync.core.charter.invitation import Invitation
+from nsync.rucio_bridge.host.sidecar import is_sidecar
 
 if TYPE_CHECKING:
     from nsync.admin.federation.instance_setup import SiteOptions
@@ -68,6 +69,20 @@ def _describes_site(command: Callable[..., Any]) -> Callable[..., Any]:
             default=None,
             help="Let people without an account search and list all PUBLIC data at your Rucio server. Default: as it"
             " is; a new instance is asked, and with --yes it stays off.",
+        ),
+        click.option("--readers-key", type=FILE, help="The key of --readers-certificate, in PEM and with mode 600."),
+        click.option(
+            "--readers-certificate", type=FILE, help="Its certificate in PEM. Without one, your web proxy does TLS."
+        ),
+        click.option(
+            "--readers-listen",
+            type=forms.ADDRESS,
+            help="Where it listens for them. Default: the port of --readers; behind a proxy 127.0.0.1:8441.",
+        ),
+        click.option(
+            "--readers",
+            type=forms.URL,
+            help="Let a sidecar answer people without an account at this address: https://HOST[:PORT].",
         ),
         click.option(
             "--rucio",
@@ -137,7 +152,7 @@ def init(
 
     Makes the keys and the TLS certificate, the section [nsync] of rucio.cfg, and the nsync tables
     and triggers. Shows first what others will see, and asks. To join an existing federation, use
-    'nsync join'.
+    'nsync join'. Where nsync cannot run beside your Rucio, add --sidecar.
 
     Run it again to change the address, or to add prefixes with --scope and --doi. More than half of
     the members must approve other prefixes.
@@ -197,7 +212,8 @@ def _site(terminal: Terminal, sidecar: Optional[str], **described: Any) -> SiteO
         from nsync.admin.sidecar import make
 
         make(sidecar, terminal)
-    return library.instance_setup.SiteOptions(**described)
+    readers = [described.pop(f"readers{end}") for end in ("", "_listen", "_certificate", "_key")]
+    return library.instance_setup.SiteOptions(**described, readers=library.readers_setup.ReadersWish(*readers))
 
 
 def _finish(member: Joined, serve: bool, service: bool, terminal: Terminal, json_: bool) -> None:
@@ -208,6 +224,8 @@ def _finish(member: Joined, serve: bool, service: bool, terminal: Terminal, json
         alone = "alone here; invite others with 'nsync invite', or join another one with 'nsync join'"
         with_whom = f"with {', '.join(member.others)}" if member.others else alone
         terminal.note(f"{member.instance} is in the federation {member.federation!r}, {with_whom}")
+        if is_sidecar():
+            terminal.note("fill this sidecar with 'nsync import rucio URL' or 'nsync import records'")
     if serve:
         sys.stdout.flush()
         os.execv(sys.executable, [sys.executable, "-m", "nsync", "serve"])  # noqa: S606 - this program

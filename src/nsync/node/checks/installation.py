@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator, Sequence
+from functools import partial
 from typing import Optional
 from urllib.parse import urlsplit
 
@@ -12,7 +13,9 @@ from rucio.common.config import config_get_list
 from nsync.errors import ConfigError, NsyncError, some_of
 from nsync.node import config
 from nsync.node.checks.subject import Fault, Needs, Subject
+from nsync.node.sidecar import readers_option
 from nsync.rucio_bridge.capture import partitions, triggers
+from nsync.rucio_bridge.host.sidecar import is_sidecar
 from nsync.store.sql import pooler
 from nsync.transport.http import tls
 from nsync.transport.http.client import fetch_documents
@@ -113,10 +116,11 @@ def unusable_key_files(subject: Subject) -> Iterator[Fault]:
         config.require_key(subject.connection)
     except ConfigError as error:
         yield Fault(str(error))
-    try:
-        config.tls_context(subject.settings.me)
-    except ConfigError as error:
-        yield Fault(str(error))
+    for load in (partial(config.tls_context, subject.settings.me), readers_option.read):
+        try:
+            load()
+        except ConfigError as error:
+            yield Fault(str(error))
 
 
 def silent_address(subject: Subject) -> Iterator[Fault]:
@@ -152,31 +156,42 @@ def no_guests(subject: Subject) -> Iterator[Fault]:
 def public_differs(subject: Subject) -> Iterator[Fault]:
     """Finds that the running server does not do what `[nsync] public` says."""
     answer, me = subject.public_answer, subject.settings.me
-    restart = "Give all Rucio servers the same option, and restart them"
+    restart = "Restart the node" if is_sidecar() else "Give all Rucio servers the same option, and restart them"
     if answer and answer.is_off and config.is_public():
         yield Fault(f"[nsync] public is true here, but {me.rucio} refuses readers. {restart}")
     elif answer and answer.instance == me.name and not config.is_public():
         yield Fault(f"[nsync] public is not true here, but {me.rucio} answers readers. {restart}")
 
 
+_OF_SERVER = (
+    "'nsync init --public' lets them in (docs/operator/readers.md)",
+    "'nsync init --rucio URL'",
+    "The server needs this nsync, '[api] endpoints_add = nsync', and a web server that asks for no login there"
+    " (docs/operator/readers.md)",
+)
+_OF_SIDECAR = (
+    "'nsync init --readers URL' lets them in (docs/operator/sidecar.md)",
+    "'nsync init --readers URL'",
+    "The node must run, and that address must lead to [nsync] readers_listen (docs/operator/sidecar.md)",
+)
+
+
 def no_readers(subject: Subject) -> Iterator[Fault]:
     """Finds why people without an account cannot read here, or do not come here when another member
     is down."""
     answer, me = subject.public_answer, subject.settings.me
+    turn_on, publish, needs = _OF_SIDECAR if is_sidecar() else _OF_SERVER
     if not config.is_public():
         if not (answer and answer.instance == me.name):
-            yield Fault("are refused here; 'nsync init --public' lets them in (docs/operator/readers.md)")
+            yield Fault(f"are refused here; {turn_on}")
     elif answer is None or me.rucio is None:
-        yield Fault("cannot come here when another member is down; 'nsync init --rucio URL' publishes the address")
+        yield Fault(f"cannot come here when another member is down; {publish} publishes the address")
     elif answer.instance is None and not answer.is_off:
-        yield Fault(
-            f"cannot read at {me.rucio}, as this host sees it: {answer.problem}. The server needs this nsync, '[api]"
-            " endpoints_add = nsync', and a web server that asks for no login there (docs/operator/readers.md)"
-        )
+        yield Fault(f"cannot read at {me.rucio}, as this host sees it: {answer.problem}. {needs}")
     elif answer.instance not in (None, me.name):
-        yield Fault(f"reach {answer.instance!r} at {me.rucio}; publish your own server: 'nsync init --rucio URL'")
+        yield Fault(f"reach {answer.instance!r} at {me.rucio}; publish your own server: {publish}")
     elif passed := _passed_by(me.rucio, [one.rucio for one in subject.settings.charter.instances if one.rucio]):
-        yield Fault(f"do not come here when another member is down, as {passed}; 'nsync init --rucio URL' changes it")
+        yield Fault(f"do not come here when another member is down, as {passed}; {publish} changes it")
 
 
 def _passed_by(own: str, published: Sequence[str]) -> Optional[str]:

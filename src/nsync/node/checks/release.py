@@ -9,6 +9,7 @@ from sqlalchemy.orm import Session
 
 from nsync.node.checks.subject import Fault, Needs, Subject
 from nsync.rucio_bridge.host import release
+from nsync.rucio_bridge.host.sidecar import is_sidecar
 from nsync.rucio_bridge.storage.rse_rows import with_wan_priority_zero, without_null
 from nsync.rucio_bridge.tables.rows import Rows
 
@@ -22,7 +23,7 @@ _SHARED_PLUGINS = (
 
 def warnings() -> list[str]:
     """Returns what an operator must know of this Rucio before it founds or joins a federation."""
-    return [text for text in (release.mixed(), release.anybody_publishes()) if text]
+    return [text for text in (release.mixed(), not is_sidecar() and release.anybody_publishes()) if text]
 
 
 def mixed_releases(_: Subject) -> Iterator[Fault]:

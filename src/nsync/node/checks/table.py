@@ -14,6 +14,7 @@ from nsync.node.checks import completeness, data, federation, installation, rele
 from nsync.node.checks.preservation import copies, fixity, mirrors
 from nsync.node.checks.subject import Fault, Needs, Subject
 from nsync.node.summary import Problem
+from nsync.rucio_bridge.host.sidecar import is_sidecar
 
 
 class Cost(IntEnum):
@@ -262,10 +263,13 @@ _ROWS = (
 
 CHECKS = {check.code: check for check in _ROWS}
 
+NOT_ON_SIDECAR = ("anybody-publishes", "no-guests", "no-source", "open-redirect", "pooler", "unlisted-rse")
+"""Names the checks of Rucio's server and daemons. A sidecar has neither."""
+
 
 def run_checks(subject: Subject, cost_max: Cost) -> dict[HealthCheck, list[Problem]]:
     """Runs the checks up to a cost, and returns what each has found. A check whose needs are not
     met is left out: an earlier one says why."""
-    return {
-        check: check.run(subject) for check in CHECKS.values() if check.cost <= cost_max and subject.has(check.needs)
-    }
+    left_out = NOT_ON_SIDECAR if is_sidecar() else ()
+    due = (check for check in CHECKS.values() if check.cost <= cost_max and check.code not in left_out)
+    return {check: check.run(subject) for check in due if subject.has(check.needs)}

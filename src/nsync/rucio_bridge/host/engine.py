@@ -29,6 +29,8 @@ from nsync.store.sql import pooler
 OLDEST = 14
 """Holds the oldest PostgreSQL that the tests run with."""
 
+_SIDECAR = "A sidecar can publish its data (docs/operator/sidecar.md)"
+
 
 def get_engine() -> Engine:
     """Returns the engine. Raises ConfigError if nsync cannot share its database with Rucio."""
@@ -114,7 +116,10 @@ def engine_problem(engine: Engine) -> Optional[str]:
     """Says why nsync cannot work beside Rucio with this URL, and what to do; None if it can."""
     name, driver = engine.dialect.name, engine.dialect.driver
     if config_get_bool("common", "multi_vo", raise_exception=False, default=False):
-        return "this Rucio has several virtual organisations ([common] multi_vo); nsync works beside a Rucio with one"
+        return (
+            "this Rucio has several virtual organisations ([common] multi_vo); nsync works beside a Rucio with one."
+            f" {_SIDECAR}"
+        )
     version = getattr(engine.dialect, "server_version_info", None) or (OLDEST,)
     if name == "postgresql" and version[0] < OLDEST:
         return f"the database is PostgreSQL {version[0]}; nsync needs {OLDEST} or newer"
@@ -128,4 +133,4 @@ def engine_problem(engine: Engine) -> Optional[str]:
         )
     if name == "postgresql":
         return _wrong_driver(driver)
-    return f"[database] default is of {name}; nsync works on PostgreSQL and SQLite"
+    return f"[database] default is of {name}; nsync works on PostgreSQL and SQLite. {_SIDECAR}"

@@ -83,7 +83,7 @@ def require_supported() -> None:
     if _line(installed()) < _line(TESTED[0]):
         raise ConfigError(
             f"Rucio {installed()} is installed, and has no open data; nsync needs Rucio {_line(TESTED[0])} or later."
-            " Upgrade Rucio and its database first"
+            " Upgrade Rucio and its database first, or install nsync elsewhere as a sidecar (docs/operator/sidecar.md)"
         )
 
 

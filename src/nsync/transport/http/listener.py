@@ -185,6 +185,7 @@ class Listener:
         connections_max: int = CONNECTIONS_MAX,
         behind_proxy: bool = False,
         source_rate: Budget = SOURCE_RATE,
+        line_bytes_max: int = HEADER_BYTES_MAX,
     ) -> None:
         app.middlewares.insert(0, self._answer)
         self._header_s_max = header_s_max
@@ -207,8 +208,8 @@ class Listener:
             auto_decompress=False,
             keepalive_timeout=KEEPALIVE_S,
             lingering_time=LINGER_S,
-            max_line_size=HEADER_BYTES_MAX,
-            max_field_size=HEADER_BYTES_MAX,
+            max_line_size=line_bytes_max,
+            max_field_size=line_bytes_max,
             max_headers=HEADERS_MAX,
             shutdown_timeout=STOP_S_MAX,
         )

@@ -54,24 +54,28 @@ def client_context(peer: Instance) -> Union[ssl.SSLContext, bool]:
     return context
 
 
-def server_context(certificate: Path, key: Path) -> ssl.SSLContext:
-    """Returns the TLS context for a server with this certificate and key. Raises ConfigError."""
+def server_context(certificate: Path, key: Path, prefix: str = "") -> ssl.SSLContext:
+    """Returns the TLS context for a server with this certificate and key. The names of their
+    options begin with `prefix`. Raises ConfigError."""
+    both = f"[nsync] {prefix}tls_cert = {certificate}, {prefix}tls_key = {key}"
     context = _modern(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER))
     try:
         mode = key.stat().st_mode
         context.load_cert_chain(certificate, key, password=lambda: b"")  # prevents a prompt for a passphrase
     except ssl.SSLError as error:
+        fix = (
+            "give the files that your authority has signed"
+            if prefix
+            else "if you remove both, 'nsync init' makes new ones"
+        )
         raise ConfigError(
-            f"[nsync] tls_cert = {certificate}, tls_key = {key}: not a certificate and its key without a passphrase, in"
-            f" PEM ({error.reason or error}); if you remove both, 'nsync init' makes new ones"
+            f"{both}: not a certificate and its key without a passphrase, in PEM ({error.reason or error}); {fix}"
         ) from error
     except OSError as error:
-        raise ConfigError(
-            f"[nsync] tls_cert = {certificate}, tls_key = {key}: {error.strerror}: {error.filename}"
-        ) from error
+        raise ConfigError(f"{both}: {error.strerror}: {error.filename}") from error
     if mode & 0o077:
         raise ConfigError(
-            f"[nsync] tls_key = {key} can be read by other users (mode {mode & 0o777:o}); run 'chmod 600 {key}'"
+            f"[nsync] {prefix}tls_key = {key} can be read by other users (mode {mode & 0o777:o}); run 'chmod 600 {key}'"
         )
     return context
 
