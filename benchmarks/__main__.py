@@ -39,6 +39,7 @@ FAMILIES: dict[str, tuple[Sequence[str], Callable[[Path, int], Iterator[Row]]]] 
     "readers": (readers.NAMES, readers.measure),
     "import": (importing.NAMES, importing.measure),
     "uploads": (uploads.NAMES, uploads.measure),
+    "folders": (uploads.NAMES_FOLDER, uploads.measure_folder),
     "downloads.speed": (downloads.NAMES_SPEED, downloads.measure_speed),
     "downloads.memory": (downloads.NAMES_MEMORY, downloads.measure_memory),
     "busy_host": (busy_host.NAMES, busy_host.measure),

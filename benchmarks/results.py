@@ -59,6 +59,7 @@ GOALS: Mapping[str, Goal] = {
     "import_records_rss_mib": Goal(most=512),
     "import_rucio_vs_listing": Goal(least=0.7),
     "upload_vs_rucio": Goal(least=5),
+    "upload_folder_vs_released": Goal(least=1),
     "download_vs_rucio_reader": Goal(least=3),
     "download_vs_rucio_account": Goal(least=3),
     "download_vs_curl_reader": Goal(least=0.8),

@@ -224,14 +224,23 @@ paths:
           description: The page, or the citation.
           content: {text/html: {schema: {type: string}}, text/plain: {schema: {type: string}}, application/json: {schema: {type: object}}}
         default: *page
+  /nsync/uploads/check:
+    post:
+      operationId: check_files
+      summary: Refuses what the names and sizes of files show to be impossible. Changes nothing.
+      description: The files have no checksums here.
+      requestBody: &upload
+        required: true
+        content: {application/json: {schema: {$ref: '#/components/schemas/upload'}}}
+      responses:
+        '200': {description: '`bytes` says how much the RSE would get.', content: {application/json: {schema: {type: object}}}}
+        default: {$ref: '#/components/responses/error'}
   /nsync/uploads:
     post:
       operationId: reserve_files
       summary: Reserves the names of files for a day, before they are uploaded.
-      description: Refuses all that the PUT would refuse.
-      requestBody: &upload
-        required: true
-        content: {application/json: {schema: {$ref: '#/components/schemas/upload'}}}
+      description: Refuses all that the PUT would refuse. The files need both checksums.
+      requestBody: *upload
       responses:
         '200': {description: All files are registered already., content: {application/json: {schema: {type: object}}}}
         '201': {description: The names are reserved., content: {application/json: {schema: {type: object}}}}
@@ -241,7 +250,11 @@ paths:
       summary: Registers files that are stored now, all of them or none.
       requestBody: *upload
       responses:
-        '200': {description: All files are registered., content: {application/json: {schema: {type: object}}}}
+        '200':
+          description: >-
+            With `files`, all are registered. With `parts`, a line `{"files": N}` follows each part, and the last
+            line is `{"done": true}`, or an error, after which nothing is registered.
+          content: {application/json: {schema: {type: object}}, application/x-json-stream: {}}
         default: {$ref: '#/components/responses/error'}
   /nsync/instances:
     get:
@@ -390,8 +403,12 @@ components:
           description: Why it has no replicas.
     upload:
       type: object
-      required: [rse, dataset, files]
+      required: [rse, dataset]
       properties:
+        create: {type: boolean, description: Makes the dataset if it is missing.}
+        bytes_before: {type: integer, minimum: 0, description: For the check; the sum of `bytes` of the earlier parts.}
+        is_part: {type: boolean, description: For the POST; its answer then has the id `part`.}
+        parts: {type: array, minItems: 1, maxItems: 100, items: {type: string}, description: For the PUT; in place of `files`.}
         rse: {type: string}
         dataset: {type: object, required: [scope, name], properties: {scope: {type: string}, name: {type: string}}}
         files:
@@ -400,7 +417,7 @@ components:
           maxItems: 1000
           items:
             type: object
-            required: [scope, name, bytes, adler32, md5]
+            required: [scope, name, bytes]
             additionalProperties: false
             properties:
               scope: {type: string}

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from itertools import chain
 from pathlib import Path
@@ -13,15 +12,15 @@ from urllib.parse import quote, urljoin
 
 from rucio.client.baseclient import BaseClient
 from rucio.common.exception import RucioException
-from rucio.common.utils import render_json
 
 from nsync.client.credentials import is_for_storage
 from nsync.client.patience import Patient
 from nsync.client.reader.errors import WrongRequest
-from nsync.client.upload import AT_ONCE, OnStored, UploadTarget, describe, store
+from nsync.client.upload import OnStored, OnUploadStep, UploadTarget, run
+from nsync.client.upload_files import OnSkipped, find
+from nsync.client.upload_requests import UploadRequests
 from nsync.core.charter.charter import organisation_of
 from nsync.errors import ConfigError
-from nsync.failpoints import failpoint
 from nsync.rucio_bridge.host import release
 
 INSTANCES = "Nsync-Instances"
@@ -88,30 +87,25 @@ class NsyncClient(Patient, BaseClient):  # type: ignore[misc]  # Rucio has no ty
         dataset: str,
         paths: Sequence[Union[str, Path]],
         report: OnStored = lambda count: None,
+        create: bool = False,
+        on_skipped: Optional[OnSkipped] = None,
+        progress: OnUploadStep = lambda step, done, total: None,
     ) -> None:
-        """Uploads files into a dataset. Registers them together when all are stored.
+        """Uploads files and folders into a dataset. Registers them together when all are stored.
 
-        `report` gets the number of files that were just stored. After an interruption, the same
-        call continues.
+        After an interruption, the same call continues. `create` makes the dataset if it is missing.
+        `report` gets the number of files that were just stored; `progress` the step, and how many
+        of all files are through it. `on_skipped` gets the path and the kind of what Rucio cannot
+        hold, such as an empty folder; without it, that is refused.
         """
-        local_paths = list(map(Path, paths))
-        with ThreadPoolExecutor(AT_ONCE) as pool:
-            files = list(pool.map(partial(describe, scope), local_paths))
-        wanted = render_json(rse=rse, dataset={"scope": scope, "name": dataset}, files=files)
-        url = f"{self.host}/nsync/uploads"
 
-        def reserve() -> set[str]:
-            """Returns the files that are not at the RSE yet. Raises an error if they must not be
-            stored there."""
-            answer = self._checked(self._send_request(url, data=wanted, **release.http_method("POST"))).json()
-            return {f"{one['scope']}:{one['name']}" for one in answer.get("missing", ())}
+        def ask(method: str, path: str, body: str) -> Any:
+            url = f"{self.host}/nsync/uploads{path}"
+            return self._checked(self._send_request(url, data=body, **release.http_method(method)))
 
-        missing = reserve()
-        failpoint("upload-reserved")
-        store(UploadTarget(rse, self.vo, self._storage_token(rse), reserve), files, local_paths, missing, report)
-        failpoint("upload-stored")
-        self._checked(self._send_request(url, data=wanted, **release.http_method("PUT")))
-        failpoint("upload-registered")
+        server = UploadRequests(ask, rse, scope, dataset, create)
+        target = UploadTarget(rse, scope, self.vo, partial(self._storage_token, rse), server)
+        run(target, find(paths, on_skipped), report, progress)
 
     def _storage_token(self, rse: str) -> Optional[str]:
         """Returns the token that the storage of an RSE may get, if any (client.credentials)."""

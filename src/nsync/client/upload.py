@@ -7,17 +7,22 @@ none. After an interruption, the same call continues: what is stored already is 
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Mapping, Sequence
+import os
+import threading
+from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
 from copy import deepcopy
 from itertools import groupby
-from pathlib import Path
 from typing import Any, Callable, NamedTuple, Optional
 
-from rucio.common.checksum import adler32, md5
 from rucio.common.exception import FileReplicaAlreadyExists, InputValidationError, RucioException
 from rucio.rse import rsemanager
+from rucio.rse.protocols import webdav
 
+from nsync.client.storage.facts import DIGITS, as_hex, checksum_wait_s, digests_in
+from nsync.client.upload_files import FileToUpload
+from nsync.client.upload_requests import UploadRequests
 from nsync.failpoints import failpoint
 
 LOG = logging.getLogger(__name__)
@@ -29,69 +34,110 @@ PART = 10
 
 File = Mapping[str, Any]
 OnStored = Callable[[int], object]
-
-
-def describe(scope: str, path: Path) -> dict[str, Any]:
-    """Returns what the server must know about a file. Reads the whole file."""
-    size = path.stat().st_size
-    return {"scope": scope, "name": path.name, "bytes": size, "adler32": adler32(path), "md5": md5(path)}
+OnUploadStep = Callable[[str, int, int], object]
 
 
 class UploadTarget(NamedTuple):
     """Describes where files go, and for whom."""
 
     rse: str
+    scope: str
     vo: str
-    token: Optional[str]
-    """Holds the token for the storage. Without one, Rucio's protocols use the X.509 proxy."""
-    find_missing: Callable[[], Collection[str]]
-    """Returns the files that are not registered at the RSE. Raises an error if one of the names has
-    other content now."""
+    find_token: Callable[[], Optional[str]]
+    """Returns the token for the storage. Without one, Rucio's protocols use the X.509 proxy."""
+    server: UploadRequests
 
 
-def store(
-    target: UploadTarget, files: Sequence[File], paths: Sequence[Path], missing: Collection[str], report: OnStored
-) -> None:
-    """Sends the `missing` ones of the files. Raises the first error when all others are done."""
+def run(target: UploadTarget, found: Sequence[FileToUpload], report: OnStored, progress: OnUploadStep) -> None:
+    """Checks, reads, reserves, sends and registers the files."""
+
+    def step(name: str) -> OnStored:
+        done, lock = 0, threading.Lock()
+
+        def advance(count: int) -> None:
+            nonlocal done
+            with lock:
+                done += count
+                progress(name, done, len(found))
+
+        advance(0)
+        return advance
+
+    files = [{"scope": target.scope, "name": one.name, "bytes": one.bytes} for one in found]
+    target.server.check(files, step("checking"))
+    settings = _settings(target)
+    on_read = step("reading")
+
+    def read(indexes: Sequence[int]) -> None:
+        for at in indexes:
+            files[at].update(found[at].checksums())
+            on_read(1)
+
+    _in_parts(read, range(len(files)))
+    missing = target.server.reserve(files, step("reserving"))
+    failpoint("upload-reserved")
+    on_sent, token = step("sending"), target.find_token()
+    sending = [at for at, file in enumerate(files) if _did(file) in missing]
+    for tell in (report, on_sent):
+        tell(len(files) - len(sending))
+
+    def send(indexes: Sequence[int]) -> None:
+        target.server.renew()
+        part = [_with_place(files[at], found[at].path) for at in indexes]
+        _send(target, deepcopy(settings), token, part)  # Rucio passes the token on within the settings
+        for at in indexes:
+            found[at].check_unchanged()  # Rucio is content with the right size
+        failpoint("upload-part")
+        for tell in (report, on_sent):
+            tell(len(part))
+
+    _in_parts(send, sending)
+    failpoint("upload-stored")
+    on_registered = step("registering")
+    target.server.register()
+    failpoint("upload-registered")
+    on_registered(len(files))
+
+
+def _settings(target: UploadTarget) -> dict[str, Any]:
     settings = rsemanager.get_rse_info(target.rse, vo=target.vo)
     if not settings["deterministic"]:
         raise InputValidationError(f"{target.rse} does not decide where files are stored; use 'rucio upload --pfn'")
-    sending = [
-        {**file, "filesize": file["bytes"], "directory": str(path.parent), "filename": path.name}
-        for file, path in zip(files, map(Path.resolve, paths))
-        if _did(file) in missing
-    ]
-    report(len(files) - len(sending))
+    return dict(settings)
 
-    def send(part: Sequence[File]) -> None:
-        _send(target, deepcopy(settings), part)  # Rucio passes the token on within the settings
-        failpoint("upload-part")
-        report(len(part))
 
+def _in_parts(work: Callable[[Sequence[int]], None], indexes: Sequence[int]) -> None:
+    """Does the work in some threads. After an error or Ctrl-C, it begins no further part."""
+    size = max(1, min(PART, len(indexes) // AT_ONCE))
     with ThreadPoolExecutor(AT_ONCE) as pool:
-        sent = [pool.submit(send, sending[start : start + PART]) for start in range(0, len(sending), PART)]
-    for one in sent:
-        one.result()
+        list(pool.map(work, [indexes[start : start + size] for start in range(0, len(indexes), size)]))
 
 
-def _send(target: UploadTarget, settings: dict[str, Any], files: Sequence[File]) -> None:
+def _with_place(file: File, path: str) -> File:
+    directory, name = os.path.split(os.path.realpath(path))
+    return {**file, "filesize": file["bytes"], "directory": directory, "filename": name}
+
+
+def _send(target: UploadTarget, settings: dict[str, Any], token: Optional[str], files: Sequence[File]) -> None:
     """Tries each protocol for writing, in the order of the RSE, until all files are stored."""
     left, problem = files, RucioException(f"{target.rse} has no protocol for writing")
     for protocol in rsemanager.get_protocols_ordered(settings, "write"):
         options = {
             "force_scheme": protocol["scheme"],
             "sign_service": settings.get("sign_url") if protocol["scheme"] == "https" else None,
-            "auth_token": target.token,
+            "auth_token": token,
             "vo": target.vo,
             "logger": LOG.log,
         }
         problems = _upload(settings, left, options)
-        there = [file for file in left if isinstance(problems.get(_did(file)), FileReplicaAlreadyExists)]
-        for file in there:
-            del problems[_did(file)]
-            if not _is_stored(settings, file, target.token) and _did(file) in target.find_missing():
-                # nobody has registered this name, so it is left from an upload that never ended
-                problems.update(_upload(settings, [file], {**options, "delete_existing": True}))
+        if deep := [file for file in left if _did(file) in problems and "/" in file["name"]]:
+            for file in _make_folders(settings, deep, token, protocol["scheme"]):
+                del problems[_did(file)]
+                problems.update(_upload(settings, [file], options))
+        if there := [file for file in left if isinstance(problems.get(_did(file)), FileReplicaAlreadyExists)]:
+            replacing = {**options, "delete_existing": True}
+            problems = {did: one for did, one in problems.items() if did not in map(_did, there)}
+            problems.update(_upload(settings, _left_over(target, settings, token, there), replacing))
         left = [file for file in left if _did(file) in problems]
         if not left:
             return
@@ -119,15 +165,59 @@ def _did(file: File) -> str:
     return f"{file['scope']}:{file['name']}"
 
 
-def _is_stored(settings: dict[str, Any], file: File, token: Optional[str]) -> bool:
-    """Tells whether the storage has this content under the name of the file."""
-    protocol = rsemanager.create_protocol(settings, "read", auth_token=token, logger=LOG.log)
+@contextmanager
+def _connected(
+    settings: dict[str, Any], operation: str, token: Optional[str], scheme: Optional[str] = None
+) -> Iterator[Any]:
+    protocol = rsemanager.create_protocol(settings, operation, scheme, auth_token=token, logger=LOG.log)
     protocol.connect()
     try:
-        (pfn,) = protocol.lfns2pfns({"scope": file["scope"], "name": file["name"]}).values()
-        found = protocol.stat(pfn)
-    except (RucioException, NotImplementedError):
-        return False
+        yield protocol
     finally:
         protocol.close()
-    return bool(int(found.get("filesize", -1)) == file["bytes"] and found.get("adler32") == file["adler32"])
+
+
+def _pfn(protocol: Any, file: File) -> str:
+    (pfn,) = protocol.lfns2pfns({"scope": file["scope"], "name": file["name"]}).values()
+    return str(pfn)
+
+
+def _make_folders(settings: dict[str, Any], files: Sequence[File], token: Optional[str], scheme: str) -> list[File]:
+    """Makes the folders of files at a WebDAV storage, and returns the files that were not there.
+    Rucio's protocol makes only the three folders that a name without a slash needs."""
+    absent = []
+    with suppress(RucioException), _connected(settings, "write", token, scheme) as protocol:
+        for file in files if isinstance(protocol, webdav.Default) else ():
+            if not protocol.exists(pfn := _pfn(protocol, file)):
+                absent.append(file)
+                for level in range(file["name"].count("/") + 3, 0, -1):
+                    with suppress(RucioException):  # it exists, or the next attempt tells the cause
+                        protocol.mkdir(pfn.rsplit("/", level)[0])
+    return absent
+
+
+def _left_over(
+    target: UploadTarget, settings: dict[str, Any], token: Optional[str], there: Sequence[File]
+) -> list[File]:
+    """Returns the files whose places may hold other bytes, from an upload that never ended. Nobody
+    has registered their names, so these bytes can be replaced."""
+    with _connected(settings, "read", token) as protocol:
+        others = [file for file in there if not _is_stored(protocol, file)]
+    described = [{key: file[key] for key in ("scope", "name", "bytes", *DIGITS)} for file in others]
+    missing = target.server.find_missing(described) if others else set()
+    return [file for file in others if _did(file) in missing]
+
+
+def _is_stored(protocol: Any, file: File) -> bool:
+    """Tells whether the storage has this content under the name of the file, by a checksum."""
+    try:
+        found = dict(protocol.stat(pfn := _pfn(protocol, file)))
+        if isinstance(protocol, webdav.Default):  # it tells only the size
+            asking = {"headers": {"Want-Digest": "adler32, md5;q=0.5"}, "verify": False, "cert": protocol.cert}
+            wait_s = protocol.timeout + checksum_wait_s(file["bytes"])
+            answer = protocol.session.head(pfn, timeout=wait_s, allow_redirects=True, **asking)
+            found.update(digests_in(answer.headers.get("Digest", "")))
+    except (RucioException, NotImplementedError, OSError):
+        return False
+    same = [as_hex(kind, found[kind]) == file[kind] for kind in DIGITS if found.get(kind)]
+    return int(found.get("filesize", -1)) == file["bytes"] and bool(same) and all(same)

@@ -105,7 +105,7 @@ _RULES = dict.fromkeys(_LINES, answers.rules)
 _REPLICAS = {"application/x-json-stream": answers.lines, "application/metalink4+xml": answers.metalink}
 
 _ADDED = ("type", "account", "rse", "statuses", "meta", "rules", "lifetime", "dids")
-_UPLOADED = ("rse", "dataset", "files")
+_UPLOADED = ("rse", "dataset", "create", "files")
 _LISTED = (
     "dids",
     "rse_expression",
@@ -156,7 +156,8 @@ ROUTES: Mapping[tuple[str, str], Route] = {
     ("POST", "/dids/<path:scope_name>/meta/<key>"): Route(writes.set_metadata, ["value"], writes=True),
     ("POST", "/replicas"): Route(writes.add_replicas, ["rse", "files", "ignore_availability"], writes=True),
     ("PUT", "/replicas"): Route(writes.set_replicas_available, ["rse", "files"], writes=True),
-    ("POST", "/nsync/uploads"): Route(writes.upload, _UPLOADED, writes=True),
-    ("PUT", "/nsync/uploads"): Route(writes.upload, _UPLOADED, writes=True),
+    ("POST", "/nsync/uploads/check"): Route(writes.check_upload, [*_UPLOADED, "bytes_before"], writes=True),
+    ("POST", "/nsync/uploads"): Route(writes.upload, [*_UPLOADED, "is_part"], writes=True),
+    ("PUT", "/nsync/uploads"): Route(writes.upload, [*_UPLOADED, "parts"], writes=True),
     ("POST", "/rules/"): Route(writes.add_rule, ["dids", *_IGNORED, *writes.RULE], writes=True),
 }

@@ -64,6 +64,7 @@ def blueprint() -> Blueprint:
     made.add_url_rule("/dids/<path:scope_name>", view_func=views.show)
     made.add_url_rule(f"/dids/<path:scope_name>/<any({', '.join(views.PARTS)}):part>", view_func=views.show)
     made.add_url_rule("/replicas/<path:scope_name>", view_func=views.replicas)
+    made.add_url_rule("/uploads/check", methods=["POST"], view_func=uploads.check)
     made.add_url_rule("/uploads", methods=["POST"], view_func=uploads.reserve)
     made.add_url_rule("/uploads", methods=["PUT"], view_func=uploads.register)
     return made

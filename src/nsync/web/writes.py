@@ -18,7 +18,7 @@ from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.host.naming_rules import name_problem
 from nsync.rucio_bridge.tables.metadata import COLUMNS, DIDS
 from nsync.web.rights import Call, DidName, dids_in, objects_in
-from nsync.web.uploads import places
+from nsync.web.uploads import missing, places
 
 _DID = models.DataIdentifier
 
@@ -141,7 +141,7 @@ def no_quota(call: Call, rse: str, before: str = "") -> AccessDenied:
 # ---- replicas
 
 
-def add_replicas(call: Call) -> None:
+def add_replicas(call: Call, are_read: bool = True) -> None:
     """Admits new files, and more replicas of a file with the same bytes. Rucio itself would accept
     other bytes without an error."""
     files = _files_to_store(call)
@@ -151,9 +151,7 @@ def add_replicas(call: Call) -> None:
         _check_metadata((file.get("meta") or {}).keys() - {"guid", "events"})
     there = call.rights.rows(dids_in(files), _DID.bytes, _DID.adler32, _DID.md5)
     for did, file in zip(dids_in(files), files):
-        row = there.get(did)
-        stored = {} if row is None else {"bytes": row.bytes, "adler32": row.adler32, "md5": row.md5}
-        if any(value is not None and value != file.get(name) for name, value in stored.items()):
+        if did in there and missing.differs(there[did], file, are_read):
             raise AccessDenied(f"{did} exists with other content")
 
 
@@ -179,12 +177,23 @@ def set_replicas_available(call: Call) -> None:
             raise AccessDenied(f"{did} is not being uploaded by users of the same instance")
 
 
-def upload(call: Call) -> None:
-    """Admits files that are uploaded into a dataset (web.uploads)."""
-    add_replicas(call)
-    dataset, files = dids_in([call.body.get("dataset")])[0], dids_in(call.body["files"])
-    known = call.rights.rows(files, _DID.name)
-    _check_children(call, dataset, [did._asdict() for did in files if did in known])
+def upload(call: Call, are_read: bool = True) -> None:
+    """Admits files that are uploaded into a dataset (web.uploads). The files of parts are checked
+    when the view puts them into the body."""
+    known: list[DidName] = []
+    if "files" in call.body or "parts" not in call.body:
+        add_replicas(call, are_read)
+        known = list(call.rights.rows(dids_in(call.body["files"]), _DID.name))
+    (dataset,) = dids_in([call.body.get("dataset")])
+    if call.body.get("create"):
+        _check_names([dataset], are_files=False)
+        call.need("create", [dataset])
+    _check_children(call, dataset, [did._asdict() for did in known])
+
+
+def check_upload(call: Call) -> None:
+    """Admits files of an upload that are not read yet, and so have no checksums."""
+    upload(call, are_read=False)
 
 
 def _files_to_store(call: Call) -> Sequence[Mapping[str, Any]]:

@@ -21,6 +21,8 @@ from aiohttp import web
 from nsync.testbed import federation, layout
 from nsync.testbed.programs.storage import Storage
 
+STRICT = "STRICT"
+"""The RSE whose WebDAV makes no missing folders, as RFC 4918 has it."""
 ON = {"read": 0, "write": 0, "delete": 0}
 OFF = dict.fromkeys(ON)
 NO_COPY = {"third_party_copy_read": None, "third_party_copy_write": None}
@@ -67,6 +69,10 @@ def webdav(directory: Path) -> Iterator[WebDav]:
     async def note(request: web.Request, handler: Any) -> Any:
         transports.add(request.transport)
         requests.append((request.method, request.path, request.headers.get("Authorization", "")))
+        is_making = request.method in ("PUT", "MKCOL") and request.path.startswith(f"/{STRICT}/")
+        if is_making and not (directory / request.path[1:]).parent.is_dir():
+            await request.read()
+            raise web.HTTPConflict
         return await handler(request)
 
     application, loop = Storage(directory).application(), asyncio.new_event_loop()

@@ -32,6 +32,7 @@ _REPLICA, _DARK = models.RSEFileAssociation, models.QuarantinedReplica
 
 def end(session: Session, now_ms: int) -> int:
     """Ends the reservations whose time is over. Returns how many."""
+    session.execute(delete(schema.upload_part).where(schema.upload_part.c.until_ms < now_ms))
     over = select(schema.upload).where(_UPLOAD.until_ms < now_ms).limit(UPLOADS_MAX)
     rows = session.execute(over).all()
     hand_over(session, rows)

@@ -24,6 +24,7 @@ from nsync.store.schema.bridge import (
     shared_scope,
     unwritten,
     upload,
+    upload_part,
     withdrawn,
     withheld,
 )
@@ -84,6 +85,7 @@ __all__ = [
     "step",
     "unwritten",
     "upload",
+    "upload_part",
     "verified",
     "verify_run",
     "withdrawn",

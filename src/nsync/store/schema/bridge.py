@@ -64,6 +64,17 @@ upload = Table(
 """Holds the names whose files are being uploaded, by Rucio's names, each with its user and its
 checksums (web.uploads)."""
 
+upload_part = Table(
+    "nsync_upload_part",
+    metadata,
+    Column("id", String(32), primary_key=True),
+    Column("owner", String(255), nullable=False),
+    Column("until_ms", BigInteger, nullable=False),
+    Column("files", LargeBinary, nullable=False),
+)
+"""Holds the files of each part of an upload as compressed JSON, so that the last request only names
+the parts (web.uploads.reservations)."""
+
 returned = Table(
     "nsync_returned",
     metadata,

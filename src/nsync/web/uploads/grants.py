@@ -18,8 +18,9 @@ from nsync.store.transaction import Transaction
 from nsync.web.rights import DidName
 
 
-def check(session: Session, dataset: DidName, new_files: Sequence[DidName]) -> None:
-    """Raises AccessDenied unless this instance may attach to `dataset`, and make `new_files`."""
+def check(session: Session, dataset: DidName, new_files: Sequence[DidName], is_new: bool) -> None:
+    """Raises AccessDenied unless this instance may attach to `dataset`, make it if it `is_new`,
+    and make `new_files`."""
     connection = session.connection()
     charter, key = documents.in_effect(connection), token_key.load(connection)
     me = charter.by_author(key.author) if charter is not None and key is not None else None
@@ -27,7 +28,8 @@ def check(session: Session, dataset: DidName, new_files: Sequence[DidName]) -> N
         return  # this Rucio is in no federation yet
     rulings, swaps = Transaction(connection, charter).catalogue.rulings, stored_swaps(connection)
     now_ms = time.time_ns() // 1_000_000
-    for did, verb in [(dataset, "attach"), *((file, verb) for file in new_files for verb in ("create", "replica"))]:
+    of_dataset = [(dataset, verb) for verb in (("create", "attach") if is_new else ("attach",))]
+    for did, verb in [*of_dataset, *((file, verb) for file in new_files for verb in ("create", "replica"))]:
         scope = swaps.get(did.scope, did.scope)
         home = charter.home(scope)
         if home is not None and not (ruling := rulings.may(me, scope, did.name, verb, now_ms)).effective:

@@ -1,4 +1,4 @@
-"""Adds the tables of imports.
+"""Adds the tables of imports, and of uploads in parts.
 
 Revision ID: 0006
 Revises: 0005
@@ -18,8 +18,20 @@ def by_bytes(chars: int) -> sa.String:
 
 
 def upgrade() -> None:
+    _upload_parts()
     _imported()
     _sources()
+
+
+def _upload_parts() -> None:
+    op.create_table(
+        "nsync_upload_part",
+        sa.Column("id", sa.String(32), nullable=False),
+        sa.Column("owner", sa.String(255), nullable=False),
+        sa.Column("until_ms", sa.BigInteger(), nullable=False),
+        sa.Column("files", sa.LargeBinary(), nullable=False),
+        sa.PrimaryKeyConstraint("id"),
+    )
 
 
 def _imported() -> None:

@@ -1,0 +1,114 @@
+"""Registers the parts of an upload, and asks for each permission that Rucio's own paths ask for."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import flask
+from rucio.common.exception import AccessDenied, DataIdentifierNotFound, UnsupportedOperation
+from rucio.common.types import InternalAccount, InternalScope
+from rucio.core.did import add_did
+from rucio.core.meta_conventions import validate_meta
+from rucio.core.naming_convention import validate_name
+from rucio.core.rse_expression_parser import parse_expression
+from rucio.core.rse_selector import RSESelector
+from rucio.db.sqla import models
+from rucio.db.sqla.constants import DIDType
+from rucio.gateway.permission import has_permission
+from sqlalchemy import select
+from sqlalchemy.orm import Session
+
+from nsync.web.rights import DidName
+from nsync.web.uploads import grants, missing, places
+from nsync.web.uploads.missing import Missing
+from nsync.web.uploads.request import Upload, UploadedFiles, check_names, did_of
+from nsync.web.uploads.rows import RULE, UploadRows
+
+_DID = models.DataIdentifier
+_ACTIONS = {
+    "add_did": "make the dataset {dataset}",
+    "add_replicas": "store files at {rse}",
+    "add_dids": "make these files in their scope",
+    "attach_dids": "add files to {dataset}",
+    "add_rule": "make rules at {rse}",
+}
+"""Words the actions of Rucio's permission policy."""
+
+
+class UploadRegistration:
+    """Registers files within one transaction. `bytes_before` count against the quota too."""
+
+    def __init__(self, session: Session, upload: Upload, bytes_before: int = 0) -> None:
+        self._session, self._upload, self._bytes = session, upload, bytes_before
+        self._rows = UploadRows(session, upload)
+
+    def prepare(self, files: UploadedFiles) -> Missing:
+        """Makes the dataset if that is asked for, and returns what is missing for these files."""
+        session, upload, visit = self._session, self._upload, flask.g.get("nsync_visit")
+        if visit is not None:  # each permission of a guest is decided by this body
+            flask.g.nsync_visit = visit._replace(body={**visit.body, "files": files})
+        found = missing.find(session, upload._replace(files=files))
+        is_dataset = (_DID.scope == InternalScope(upload.scope)) & (_DID.name == upload.dataset)
+        kind = session.scalar(select(_DID.did_type).where(is_dataset))
+        if kind not in (None, DIDType.DATASET):
+            raise UnsupportedOperation(f"{upload.scope}:{upload.dataset} is a {kind.name.lower()}; name a dataset")
+        if visit is None:
+            new = [DidName(one["scope"], one["name"]) for one in found.new]
+            grants.check(session, DidName(upload.scope, upload.dataset), new, upload.create and kind is None)
+        if kind is None:
+            self._add_dataset()
+            return missing.find(session, upload._replace(files=files))  # a file may have its name
+        return found
+
+    def write(self, found: Missing, is_trial: bool = False, is_large: bool = False) -> None:
+        """Writes what is missing.
+
+        Rucio's policies need some queries for each name that is made. So of a large upload, whose
+        names were all asked for when they were reserved, only one of each scope is asked again.
+        """
+        upload, rse = self._upload, {"rse": self._upload.rse, "rse_id": found.rse_id}
+        if found.stored:
+            places.refuse_foreign(self._session, upload.rse)
+            self._need("add_replicas", rse)
+            if new := list({one["scope"]: one for one in found.new}.values()) if is_large else found.new:
+                self._need("add_dids", {**rse, "dids": list(map(did_of, new))})
+            self._rows.store(found, is_trial)
+            rule = {**RULE, "account": upload.issuer, "rse_expression": upload.rse}
+            self._need("add_rule", {**rule, "dids": list(map(did_of, found.stored))})
+            self._check_quota(found)
+        if found.loose:
+            attachment = {"dids": list(map(did_of, found.loose))}
+            self._need("attach_dids", {"scope": upload.scope, "name": upload.dataset, "attachment": attachment})
+            self._rows.attach(found.loose)
+
+    def _add_dataset(self) -> None:
+        """Makes the dataset as `rucio.gateway.did.add_did` does, which takes no session."""
+        session, upload = self._session, self._upload
+        if not upload.create:
+            raise DataIdentifierNotFound(f"there is no dataset {upload.scope}:{upload.dataset}; --create makes it")
+        did = {"scope": upload.scope, "name": upload.dataset}
+        check_names([did], "DATASET")
+        empty: dict[str, Any] = {"account": None, "statuses": {}, "meta": {}, "rules": [], "lifetime": None}
+        self._need("add_did", {**did_of(did, "DATASET"), "issuer": upload.issuer, **empty})
+        scope = InternalScope(upload.scope)
+        meta = validate_name(scope=scope, name=upload.dataset, did_type="D", session=session) or {}
+        validate_meta(meta=meta, did_type=DIDType.DATASET, session=session)
+        add_did(scope, upload.dataset, DIDType.DATASET, InternalAccount(upload.issuer), meta=meta, session=session)
+
+    def _check_quota(self, found: Missing) -> None:
+        """Raises InsufficientAccountLimit if the user has not enough space for all files so far."""
+        self._bytes += found.bytes
+        rses, account = parse_expression(self._upload.rse, session=self._session), InternalAccount(self._upload.issuer)
+        RSESelector(account, rses, None, 1, session=self._session).select_rse(self._bytes, [])
+
+    def _need(self, action: str, kwargs: dict[str, Any]) -> None:
+        upload = self._upload
+        found = has_permission(upload.issuer, action, kwargs, session=self._session)
+        if not found.allowed:
+            what = _ACTIONS[action].format(rse=upload.rse, dataset=f"{upload.scope}:{upload.dataset}")
+            why = f" ({found.message})" if found.message else ""
+            other = ", or choose another RSE, or store the files elsewhere with --instance" * (action == "add_replicas")
+            raise AccessDenied(
+                f"account {upload.issuer} has no permission to {what}{why}; ask the operator of this Rucio for"
+                f" {action}{other}"
+            )

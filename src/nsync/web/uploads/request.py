@@ -1,0 +1,120 @@
+"""Reads what a request to `/nsync/uploads` describes, and refuses what is malformed."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple
+
+import flask
+from rucio.common.constants import DEFAULT_VO
+from rucio.common.exception import InvalidObject
+from rucio.common.schema import validate_schema
+
+from nsync.errors import some_of
+from nsync.rucio_bridge.host.naming_rules import is_valid, name_problem
+from nsync.store.sql.queries import chunks
+
+FILES_MAX = 1000
+"""Limits the files of a request. With the longest names they take 400 kB; nginx admits 1 MiB."""
+PARTS_MAX = 100
+"""Limits the parts of an upload, and so the rows of its one transaction."""
+BYTES_MAX = 2**63 - 1
+"""Limits a size, as Rucio's columns do."""
+
+NAMED = {"scope": str, "name": str, "bytes": int}
+"""Holds what is known of a file before it is read."""
+DESCRIBED = {**NAMED, "adler32": str, "md5": str}
+_CHECKSUMS = re.compile(r"[0-9a-f]{8} [0-9a-f]{32}")
+_PART = re.compile(r"[0-9a-f]{32}")
+
+UploadedFiles = Sequence[Mapping[str, Any]]
+
+
+class Upload(NamedTuple):
+    """Holds what a client wants to upload, and who it is."""
+
+    rse: str
+    scope: str
+    dataset: str
+    create: bool
+    """Tells whether the dataset is made if it is missing."""
+    files: UploadedFiles
+    issuer: str
+    owner: str
+    """Holds the user: the account here, or ACCOUNT@INSTANCE for a user of another instance."""
+
+
+def body() -> Mapping[str, Any]:
+    """Returns the JSON of the present request."""
+    given = flask.request.get_json(force=True, silent=True)
+    return given if isinstance(given, dict) else {}
+
+
+def upload(files: UploadedFiles) -> Upload:
+    """Returns the upload of these files that the request describes. Raises InvalidObject."""
+    rse, dataset = body().get("rse"), body().get("dataset")
+    if not isinstance(rse, str) or not isinstance(dataset, dict):
+        raise InvalidObject("the request should have an RSE, a dataset and files")
+    # A dataset that exists may have a name that only the schema of another instance allows.
+    if not all(isinstance(text := dataset.get(key), str) and text and text.isprintable() for key in ("scope", "name")):
+        raise InvalidObject("the dataset should have a scope and a name")
+    issuer, visit = str(flask.request.environ["issuer"]), flask.g.get("nsync_visit")
+    owner = issuer if visit is None else visit.guest.visitor.name
+    return Upload(rse, dataset["scope"], dataset["name"], body().get("create") is True, files, issuer, owner)
+
+
+def files(fields: Mapping[str, type]) -> UploadedFiles:
+    """Returns the files of the request, each with just these fields. Raises InvalidObject."""
+    given = body().get("files")
+    if not isinstance(given, list) or not 0 < len(given) <= FILES_MAX:
+        raise InvalidObject(f"one request has 1 to {FILES_MAX} files")
+    for file in given:
+        is_whole = isinstance(file, dict) and {name: type(value) for name, value in file.items()} == fields
+        if not is_whole or not 0 <= file["bytes"] <= BYTES_MAX or not _has_fit_checksums(file):
+            raise InvalidObject(f"each file should have {', '.join(fields)}")
+    check_names(given, "FILE")
+    if len({(one["scope"], one["name"]) for one in given}) < len(given):
+        raise InvalidObject("two files have the same name")
+    return given
+
+
+def parts() -> Sequence[str]:
+    """Returns the ids of the parts that the request names. Raises InvalidObject."""
+    given = body()["parts"]
+    is_list = isinstance(given, list) and 0 < len(given) <= PARTS_MAX and "files" not in body()
+    if not is_list or not all(isinstance(one, str) and _PART.fullmatch(one) for one in given):
+        raise InvalidObject(f"one upload has either files, or the ids of 1 to {PARTS_MAX} parts")
+    return sorted(set(given))  # two requests lock them in the same order
+
+
+def bytes_before() -> int:
+    """Returns how many bytes the earlier parts of the upload need. Raises InvalidObject."""
+    given = body().get("bytes_before", 0)
+    if not isinstance(given, int) or given < 0:
+        raise InvalidObject("bytes_before should be a number of bytes")
+    return given
+
+
+def check_names(dids: UploadedFiles, kind: str) -> None:
+    """Raises InvalidObject unless this Rucio's schema lets users make these DIDs."""
+    if unfit := [repr(one["name"][:300]) for one in dids if not _is_fit(one["name"])]:
+        raise InvalidObject(
+            f"this Rucio's schema does not allow the name {some_of(unfit)}; choose another. Most allow 250 letters,"
+            " digits and . _ - /, with a letter or digit first"
+        )
+    for part in chunks(dids):
+        validate_schema("dids", [did_of(one, kind) for one in part], vo=DEFAULT_VO)
+
+
+def did_of(file: Mapping[str, Any], kind: str = "FILE") -> dict[str, Any]:
+    """Returns a DID as Rucio's requests have it."""
+    return {"scope": file["scope"], "name": file["name"], "type": kind}
+
+
+def _is_fit(name: str) -> bool:
+    return name.isprintable() and name_problem("name", name) is None and is_valid("name", name)
+
+
+def _has_fit_checksums(file: Mapping[str, Any]) -> bool:
+    return "md5" not in file or _CHECKSUMS.fullmatch(f"{file['adler32']} {file['md5']}") is not None

@@ -1,0 +1,134 @@
+"""Writes the rows of uploaded files into Rucio's tables.
+
+Rucio's functions take some ten statements for each file. So they get only the first file of each
+scope, and the database copies its rows for the others. Then all files have what this Rucio's
+release and policy decide, such as the lifetime of a rule at a scratch disk.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from itertools import groupby
+from operator import itemgetter
+from typing import Any
+from uuid import uuid4
+
+from rucio.common.exception import DatabaseException
+from rucio.common.policy import get_policy
+from rucio.common.types import InternalAccount, InternalScope
+from rucio.core import account_counter, rse_counter
+from rucio.core.did import attach_dids
+from rucio.core.replica import add_replicas
+from rucio.core.rule import add_rule
+from rucio.db.sqla import models
+from rucio.db.sqla.constants import RuleState
+from sqlalchemy import BigInteger, Column, String, insert, select, true
+from sqlalchemy.orm import Session
+
+from nsync.rucio_bridge.materialise.staging import Stage, as_column_value, same_key, staged_table
+from nsync.web.uploads.missing import Missing
+from nsync.web.uploads.request import Upload, UploadedFiles
+
+RULE = {"copies": 1, "grouping": "NONE", "weight": None, "lifetime": None, "locked": False, "subscription_id": None}
+"""Describes the rule that each stored file gets."""
+
+_TEXTS = ("scope", "name", "adler32", "md5", "rule_id")
+_STAGED = staged_table("uploaded", *(Column(name, String) for name in _TEXTS), Column("bytes", BigInteger))
+_FILE = {name: _STAGED.c[name] for name in ("scope", "name", "bytes", "adler32", "md5")}
+_DIDS = models.DataIdentifier.__table__
+_RULES = (models.ReplicationRule, models.ReplicationRuleHistoryRecent, models.ReplicationRuleHistory)
+
+
+class UploadRows:
+    """Writes the rows of one upload within one transaction."""
+
+    def __init__(self, session: Session, upload: Upload) -> None:
+        self._session, self._upload, self._stage = session, upload, Stage(session)
+        self._account = InternalAccount(upload.issuer)
+        self._staged = 0
+
+    def store(self, missing: Missing, is_trial: bool) -> None:
+        """Adds the files, and their replicas with a rule for each. A trial leaves out the rules
+        that cannot be copied, which take longer than all else."""
+        new = {(one["scope"], one["name"]) for one in missing.new}
+        for files in _by_scope(missing.stored):
+            for are_new in (True, False):
+                if alike := [one for one in files if ((one["scope"], one["name"]) in new) == are_new]:
+                    self._store(missing.rse_id, alike, are_new, is_trial)
+
+    def attach(self, files: UploadedFiles) -> None:
+        """Adds files to the dataset. Rucio's function also gets the archives, for which it marks
+        the dataset."""
+        scope, name, first = InternalScope(self._upload.scope), self._upload.dataset, _internal(files[0])
+        by_rucio = [files[0], *(one for one in files[1:] if one.get("is_archive"))]
+        attach_dids(scope, name, list(map(_internal, by_rucio)), self._account, session=self._session)
+        if others := [one for one in files[1:] if not one.get("is_archive")]:
+            self._put(others)
+            values = {key: _DIDS.c[key] for key in ("bytes", "adler32", "md5", "guid", "events")}
+            values.update(child_scope=_STAGED.c.scope, child_name=_STAGED.c.name)
+            like = {"scope": scope, "name": name, "child_scope": first["scope"], "child_name": first["name"]}
+            source = _STAGED.join(_DIDS, same_key(_DIDS, _STAGED, "scope", "name"))
+            self._copy(models.DataIdentifierAssociation, like, values, source)
+
+    def _store(self, rse_id: str, files: UploadedFiles, are_new: bool, is_trial: bool) -> None:
+        first, *others = files
+        session, like = self._session, _internal(first)
+        content = {key: first.get(key) for key in ("bytes", "adler32", "md5")}
+        add_replicas(rse_id, [{**like, **content}], self._account, False, session=session)
+        if not others:
+            self._add_rules(files)
+            return
+        self._put(others)
+        if are_new:
+            self._copy(models.DataIdentifier, like, _FILE)
+        (rule_id,) = self._add_rules([first])
+        # Tape may need a request for each file, and ATLAS ends a rule by the metadata of its file.
+        is_ok = session.scalar(select(_RULES[0].state).where(_RULES[0].id == rule_id)) == RuleState.OK
+        are_alike = is_ok and (are_new or get_policy() != "atlas")
+        size = sum(one["bytes"] for one in others)
+        if not are_alike:
+            if not is_trial:
+                replicas = [{**_internal(one), **{key: one.get(key) for key in content}} for one in others]
+                add_replicas(rse_id, replicas, self._account, False, session=session)
+                self._add_rules(others)
+            return
+        self._copy(models.RSEFileAssociation, {**like, "rse_id": rse_id}, _FILE)
+        named = {"scope": _STAGED.c.scope, "name": _STAGED.c.name}
+        for model in _RULES:
+            self._copy(model, {**like, "id": rule_id}, {**named, "id": _STAGED.c.rule_id})
+        locks = {**named, "rule_id": _STAGED.c.rule_id, "bytes": _STAGED.c.bytes}
+        self._copy(models.ReplicaLock, {**like, "rule_id": rule_id}, locks)
+        rse_counter.increase(rse_id, len(others), size, session=session)
+        account_counter.increase(rse_id, self._account, len(others), size, session=session)
+
+    def _add_rules(self, files: UploadedFiles) -> list[str]:
+        dids, rse = list(map(_internal, files)), self._upload.rse
+        return list(add_rule(dids=dids, account=self._account, rse_expression=rse, **RULE, session=self._session))
+
+    def _put(self, files: UploadedFiles) -> None:
+        rows = [
+            (one["scope"], one["name"], one.get("adler32"), one.get("md5"), uuid4().hex, one["bytes"]) for one in files
+        ]
+        self._stage.put(_STAGED, rows)
+        self._staged = len(rows)
+
+    def _copy(self, model: Any, like: Mapping[str, Any], values: Mapping[str, Any], source: Any = _STAGED) -> None:
+        """Adds for each staged file a copy of the row that has the key `like`, with `values`."""
+        self._session.flush()
+        table = model.__table__
+        first = select(table).where(*(table.c[key] == value for key, value in like.items())).limit(1).subquery()
+        columns = [values.get(one.key, first.c[one.key]) for one in table.c]
+        columns = [as_column_value(to, one) if one is _STAGED.c.rule_id else one for to, one in zip(table.c, columns)]
+        rows = select(*columns).select_from(source.join(first, true()))
+        statement = insert(table).from_select(list(table.c), rows).execution_options(preserve_rowcount=True)
+        if self._session.connection().execute(statement).rowcount != self._staged:
+            raise DatabaseException(f"Rucio's table {table.name} has changed meanwhile; run the upload again")
+
+
+def _by_scope(files: UploadedFiles) -> Iterator[UploadedFiles]:
+    scope = itemgetter("scope")
+    return (list(group) for _, group in groupby(sorted(files, key=scope), scope))
+
+
+def _internal(file: Mapping[str, Any]) -> dict[str, Any]:
+    return {"scope": InternalScope(file["scope"]), "name": file["name"]}

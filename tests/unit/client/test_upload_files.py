@@ -1,0 +1,61 @@
+"""Tests which files an upload finds, and how it names them."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import pytest
+from rucio.common.checksum import adler32, md5
+
+from nsync.client import upload_files
+from nsync.client.upload_files import UploadRefused, find
+
+
+@pytest.fixture
+def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    (tmp_path / "run/raw").mkdir(parents=True)
+    (tmp_path / "run/raw/a").write_text("a")
+    (tmp_path / "run/.a").write_text("")
+    (tmp_path / "run/a").symlink_to("raw/a")
+    monkeypatch.chdir(tmp_path / "run")
+    return tmp_path / "run"
+
+
+@pytest.mark.parametrize("path", [".", "../run", "../run/", "raw/.."])
+def test_the_names_begin_with_the_folder_however_it_is_written(run: Path, path: str) -> None:
+    assert [(one.name, one.bytes) for one in find([path], None)] == [("run/.a", 0), ("run/a", 1), ("run/raw/a", 1)]
+
+
+def test_the_checksums_are_those_of_rucio(run: Path) -> None:
+    (run / "large").write_bytes(os.urandom(upload_files.READ_BYTES + 1))
+    for one in find([run], None):
+        assert one.checksums() == {"adler32": adler32(one.path), "md5": md5(one.path)}
+
+
+def test_what_rucio_cannot_hold_is_refused_or_reported(run: Path) -> None:
+    (run / "empty").mkdir()
+    (run / "circle").symlink_to(".")
+    (run / "self").symlink_to("self")
+    os.mkfifo(run / "pipe")
+    with pytest.raises(UploadRefused, match=r"'./circle' \(link to a folder\), .* and 1 more; --skip"):
+        find(["."], None)
+    skipped: dict[str, str] = {}
+    assert len(find(["."], skipped.__setitem__)) == 3
+    kinds = {"circle": "link to a folder", "empty": "empty folder", "pipe": "special file", "self": "broken link"}
+    assert skipped == {f"./{name}": kind for name, kind in kinds.items()}
+    with pytest.raises(UploadRefused, match="no file to upload"):
+        find(["empty"], skipped.__setitem__)
+    with pytest.raises(FileNotFoundError):
+        find(["none"], skipped.__setitem__)
+
+
+def test_two_files_never_get_one_name(run: Path) -> None:
+    with pytest.raises(UploadRefused, match="'a' and 'raw/a' would both be named 'a'"):
+        find(["a", "raw/a"], None)
+
+
+def test_too_many_files_are_refused(run: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(upload_files, "FILES_MAX", 2)
+    with pytest.raises(UploadRefused, match="more than 2 files; split them"):
+        find([run], None)
