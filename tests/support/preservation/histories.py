@@ -194,7 +194,8 @@ class History:
 
     def _verify(self, at: RucioInstance, *options: str) -> list[tuple[str, str, bool]]:
         """Returns what `nsync verify` finds bad. It may never name a copy that has stayed right."""
-        held = [data.did for data in self.datasets if any(row[1] == lent_rse(at) for row in self.world.rows(at, data))]
+        available = (lent_rse(at), "A")
+        held = [data.did for data in self.datasets if any(row[1:3] == available for row in self.world.rows(at, data))]
         if not held:
             return []
         right = {copy.file for copy in self.safe if copy.at == at}
