@@ -164,7 +164,9 @@ class World:
         return done
 
     def mirror(self, at: RucioInstance, name: str, *what: str) -> None:
-        operate(at, "mirror", "add", *what, "--rse", lent_rse(at), "--name", name, "--yes")
+        """Adds a mirror. If a daemon holds one of its files just now, the node makes that rule."""
+        done = self.type(at, "mirror", "add", *what, "--rse", lent_rse(at), "--name", name, "--yes")
+        assert done.returncode == 0 or "the node tries again" in done.stdout, done.stdout + done.stderr
 
     def mirrored(self, files: int, *mirrors: RucioInstance, size: int = 2000) -> Dataset:
         """Returns a new dataset of atlas, when everybody knows that `mirrors` hold it too."""
