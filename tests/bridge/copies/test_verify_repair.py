@@ -15,7 +15,8 @@ from nsync import failpoints
 from nsync.admin.verify import repair
 from nsync.admin.verify.request import VerifyWatcher
 from nsync.core.namespace.checks import BadFile
-from tests.support.bridge import storage
+from nsync.core.namespace.ops import encode_revoke
+from tests.support.bridge import mirrors, storage
 from tests.support.bridge.held_files import content, exchange, holders, mirrored
 from tests.support.scenarios import daemons
 
@@ -38,6 +39,47 @@ def assert_nothing_is_lost(holder, files):
     assert holder.instance.children("atlas", "d") == set(files)
     assert holder.query("SELECT name FROM dids WHERE availability = 'L'") == []
     assert holder.query("SELECT count(*) FROM locks") == [(len(files),)]
+
+
+def test_after_a_failed_transfer_all_copies_are_read_again(pair):
+    atlas, cms = pair
+    file = mirrored(atlas, cms)[0]
+    atlas.damage(file)
+    assert atlas.verify().bad[0].declared
+    storage.update(atlas.instance, "CMS_SE", availability_read=False)
+    assert atlas.fetch() == [] and atlas.query("SELECT state FROM rules") == [("S",)]
+    storage.update(atlas.instance, "CMS_SE", availability_read=True)
+    assert "could not fetch it: CMS_SE has a right copy" in (why := atlas.verify().bad[0].why) and "--boost-rule" in why
+
+    del cms.shelf.files["SE", file]
+    assert "no other copy was found right (at CMS_SE it is missing too)" in atlas.verify().bad[0].why
+    atlas.shelf.files["SE", file] = content(file)  # from a backup
+    report = atlas.verify()
+    assert (report.right, report.bad, atlas.status()) == (4, (), {})
+    assert atlas.query("SELECT locks_ok_cnt, locks_stuck_cnt FROM rules") == [(4, 0)]
+
+
+def test_a_mirror_whose_grant_is_revoked_is_no_reason_to_declare(pair):
+    atlas, cms = pair
+    atlas.damage(mirrored(atlas, cms)[0])
+    bridge = atlas.instance.bridge
+    with bridge.database.quick_read() as tx:
+        revocations = [encode_revoke(one.revoke) for one in tx.branches.grants_of(tx.charter.organisation("atlas"))]
+    bridge.publish_ops(revocations, atlas.instance.now_ms)
+    before = atlas.rucio_rows()
+    assert "its grant is revoked" in atlas.verify().bad[0].why and atlas.rucio_rows() == before
+
+
+def test_a_mirror_with_a_bad_file_is_not_called_done(pair):
+    atlas, cms = pair
+    file = mirrored(atlas, cms)[0]
+    mirrors.add(cms.instance, "atlas:d", rse_expression="SE")
+    assert mirrors.problems(cms.instance) == {}
+    for one in pair:
+        one.damage(file)
+    cms.verify()
+    problem = mirrors.problems(cms.instance)["bad-file"]
+    assert not problem.is_note and problem.text == f"1 copied file is missing or damaged, such as atlas:{file}"
 
 
 def test_a_damaged_and_a_missing_file_come_back_from_the_mirror(either):

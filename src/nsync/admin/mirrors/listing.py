@@ -56,7 +56,7 @@ def reports(host: MirrorHost, name: Optional[str] = None) -> list[MirrorReport]:
 def report(tx: RucioTransaction, mirror: Mirror, shared_expression: str) -> MirrorReport:
     """Reports a mirror within a snapshot."""
     taken = stored.datasets(tx.connection, mirror.name, progress.IS_TAKEN, progress.IS_PUBLIC)
-    problems = progress.problems(tx, mirror, utc_now())
+    problems = progress.problems(tx, mirror, utc_now()) + progress.bad_files(tx, mirror)
     problems += visibility.problems(tx, mirror, (one.did for one in taken), shared_expression, wall_ms())
     problems += [NO_NODE] * (not node_runs(tx.connection))
     return MirrorReport(mirror, progress.amounts(tx, mirror), [one._replace(fix=worded(one.fix)) for one in problems])

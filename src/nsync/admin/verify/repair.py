@@ -75,25 +75,28 @@ class Repairer:
         """Tells whether the last declaration has waited in vain. Then the next does not wait."""
 
     def repair(self, rse: LocalRse, files: Collection[Did]) -> None:
-        """Declares these replicas bad, or stores why not. One that is right now is forgotten."""
+        """Declares these replicas bad, or stores why not. One that is right now is forgotten. One
+        that Rucio has failed to fetch is looked at again."""
         for some in chunks(files, AT_ONCE):
             with self._database.reading() as tx:
                 cases = self._cases(tx, rse, some)
             self._side_by_side(cases)
 
     def _cases(self, tx: RucioTransaction, at: LocalRse, files: Collection[Did]) -> list[_Steps]:
-        in_use = [one for one in local_copies.of_files(tx.session, files).values() if one.is_available]
-        copies = local_copies.with_addresses(tx.session, in_use)
-        rses, known = tx.rows.rses({one.rse_id for one in copies}), bad_copies.of(tx.connection, at.id, files)
-        cases = []
-        for own in (one for one in copies if one.rse_id == at.id and one.did in known):
+        rows, known = local_copies.of_files(tx.session, files), bad_copies.of(tx.connection, at.id, files)
+        declared = {did for did, one in known.items() if one.standing == DECLARED}
+        failed = {did for did in declared if (at.id, did) in rows and rows[at.id, did].is_given_up}
+        asked = [one for one in rows.values() if one.is_available or (one.rse_id == at.id and one.did in failed)]
+        copies = local_copies.with_addresses(tx.session, [one._replace(is_available=True) for one in asked])
+        rses, cases = tx.rows.rses({one.rse_id for one in copies}), []
+        for own in (one for one in copies if one.rse_id == at.id and one.did in known.keys() - (declared - failed)):
             others = [
                 _Other(one, rses[one.rse_id], declaring.why_not_from(tx, own, rses[at.id], rses[one.rse_id]))
                 for one in copies
                 if one.did == own.did and one is not own
             ]
             others.sort(key=lambda one: (bool(one.obstacle), one.rse.fact.instance != tx.me.name, one.rse.name))
-            cases.append(self._settle(at, own, known[own.did], others))
+            cases.append((self._follow_up if own.did in failed else self._settle)(at, own, known[own.did], others))
         return cases
 
     def _side_by_side(self, cases: list[_Steps]) -> None:
@@ -119,12 +122,7 @@ class Repairer:
                     bad_copies.store(tx, at.id, [], ended=[own.did])
             return
         answers: dict[str, Optional[Probed]] = {}
-        good = None
-        for other in (one for one in others if local_copies.never_asked(one.rse) is None):
-            answers[other.rse.id] = answer = yield self._asking.ask(other.rse, other.copy, must_read=True)
-            if answer is not None and answer.outcome == probe.RIGHT:
-                good = other
-                break
+        good = yield from self._right_one(others, answers)
         bad = BadCopy(at.id, own.did, FINDINGS[found.outcome], found.text, self._now_ms(), UNREPAIRED)
         bad = bad._replace(why=self._why_none(others, answers))
         spoilt = [one for one in others if (answer := answers.get(one.rse.id)) and answer.outcome in FINDINGS]
@@ -132,6 +130,42 @@ class Repairer:
         stored = self._store(own, bad, good, spoilt)
         if stored is not None and (stored.standing, stored.why) != (before.standing, before.why):
             self._watcher.found(report_of(stored, at.name))
+
+    def _follow_up(self, at: LocalRse, own: FileCopy, before: BadCopy, others: list[_Other]) -> _Steps:
+        """Reads all copies again after Rucio's transfer has failed. What was found before the
+        declaration holds no more."""
+        found = yield self._asking.ask(at, own, must_read=True)
+        answers: dict[str, Optional[Probed]] = {}
+        is_right = found is not None and found.outcome == probe.RIGHT
+        good = None if is_right else (yield from self._right_one(others, answers))
+        with self._database.writing_known_rucio("nothing is repaired") as tx:
+            now = local_copies.of_files(tx.session, [own.did]).get((at.id, own.did))
+            if now is None or now.version != own.version or not now.is_given_up:
+                return
+            if is_right:
+                declaring.take_back(tx, own)
+                bad_copies.store(tx, at.id, [], ended=[own.did])
+                return
+            why = self._why_none(others, answers)
+            if good is not None:
+                again = " and ".join(
+                    f"'rucio rule update {one} --boost-rule'" for one in declaring.stuck_rules(tx, own)
+                )
+                why = f"{good.rse.name} has a right copy; {good.obstacle or 'remove the cause'}, and run {again}"
+            after = before._replace(why=f"Rucio could not fetch it: {why}", checked_ms=self._now_ms())
+            bad_copies.store(tx, at.id, [after])
+        if after.why != before.why:
+            self._watcher.found(report_of(after, at.name))
+
+    def _right_one(
+        self, others: list[_Other], answers: dict[str, Optional[Probed]]
+    ) -> Generator[Future[Optional[Probed]], Optional[Probed], Optional[_Other]]:
+        """Reads one replica after another, and returns the first right one. It fills `answers`."""
+        for other in (one for one in others if local_copies.never_asked(one.rse) is None):
+            answers[other.rse.id] = answer = yield self._asking.ask(other.rse, other.copy, must_read=True)
+            if answer is not None and answer.outcome == probe.RIGHT:
+                return other
+        return None
 
     def _why_none(self, others: list[_Other], answers: Mapping[str, Optional[Probed]]) -> str:
         """Says why no other replica is known to be right."""
@@ -187,7 +221,7 @@ class Repairer:
             if good is not None:
                 if (why := _why_not(tx, own, good.copy, now.get((good.rse.id, own.did)))) is None:
                     declaring.declare(tx, own, bad.finding)
-                    why = f"declared bad; Rucio fetches it again, and {good.rse.name} has a right copy"
+                    why = f"declared bad; Rucio fetches it again, and the copy at {good.rse.name} was right"
                     bad = bad._replace(standing=DECLARED)
                 bad = bad._replace(why=why)
             bad_copies.store(tx, own.rse_id, [bad])

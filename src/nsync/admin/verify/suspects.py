@@ -73,7 +73,9 @@ def pages_of_known(
     for some in known(database, scope):
         rse = scope.rses[some[0].rse_id]
         if local_copies.never_asked(rse) is None and rse.id not in halted:
-            repairer.repair(rse, [one.did for one in some if one.standing == UNREPAIRED and one.checked_ms < before_ms])
+            repairer.repair(
+                rse, [one.did for one in some if one.standing in (UNREPAIRED, DECLARED) and one.checked_ms < before_ms]
+            )
             yield from _pages(database, rse, [one.did for one in some if one.standing != UNREPAIRED])
 
 

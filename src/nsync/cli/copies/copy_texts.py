@@ -92,7 +92,7 @@ class CopyLines:
             effect = "others do not see" if at.instance == self._me else "this list does not count"
             yield (
                 f"{effect} {counted(at.ungranted, 'file')} there, as {at.instance} has no grant of replica; the home"
-                " gives it with [nsync] mirrors"
+                " gives it with [nsync] mirrors, or after a revocation with 'nsync grant add'"
             )
 
 

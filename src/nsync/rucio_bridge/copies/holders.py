@@ -72,7 +72,7 @@ def reports(checks: Checks, me: str) -> tuple[DamageReport, ...]:
 def _unanswered(checks: Checks) -> Iterator[tuple[Rse, DamageReport]]:
     """Yields what one instance has found bad at the RSE of another, which has not checked since."""
     for by, check in checks.items():
-        for one, rse in ((one, Rse(*other)) for one in check.bad for other in one.also_bad):
+        for one, rse in ((bad, Rse(*other)) for bad in check.bad for other in bad.also_bad):
             if rse.instance != by.instance and (rse not in checks or checks[rse].checked_ms < check.checked_ms):
                 yield rse, DamageReport(by.instance, check.checked_ms, rse.rse, one.scope, one.name)
 

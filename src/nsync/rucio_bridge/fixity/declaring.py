@@ -19,11 +19,11 @@ from typing import Any, Optional
 
 from rucio.common.constants import RseAttr
 from rucio.common.types import InternalAccount, InternalScope
-from rucio.core.replica import declare_bad_file_replicas
+from rucio.core.replica import declare_bad_file_replicas, update_replicas_states
 from rucio.core.rule import update_rules_for_bad_replica
 from rucio.core.transfer import list_transfer_admin_accounts
 from rucio.db.sqla import models
-from rucio.db.sqla.constants import BadFilesStatus
+from rucio.db.sqla.constants import BadFilesStatus, ReplicaState
 from sqlalchemy import or_, select
 
 from nsync.core.namespace.keys import Did
@@ -79,6 +79,12 @@ def why_not_at(tx: RucioTransaction, bad: FileCopy, at: LocalRse) -> Optional[st
 def why_not_from(tx: RucioTransaction, bad: FileCopy, at: LocalRse, source: LocalRse) -> Optional[str]:
     """Says why Rucio's conveyor would not copy from `source`, and what to do; None if it would."""
     is_local = source.fact.instance == tx.me.name
+    owner = tx.charter.by_name(source.fact.instance)
+    if not is_local and not (
+        owner and tx.catalogue.rulings.may(owner, bad.did.scope, bad.did.name, "replica").effective
+    ):
+        grant = f"nsync grant add {source.fact.instance} {bad.did.scope} replica"
+        return f"its grant is revoked, and a checksum finds no forgery; if the home trusts it, it runs '{grant}'"
     if source.attributes.get(RseAttr.RESTRICTED_READ) and not _are_admins(tx, _lockers(tx, bad)):
         return "it has restricted_read, and a rule of an account without the attribute admin locks the file"
     if not any(source.attributes.get(key) and at.attributes.get(key) for key in _TOOLS):
@@ -104,6 +110,20 @@ def declare(tx: RucioTransaction, bad: FileCopy, finding: str) -> None:
     failpoint("verify-declared")
     update_rules_for_bad_replica(**named, nowait=True, session=tx.session, logger=lambda *_: None)
     tx.session.flush()
+
+
+def take_back(tx: RucioTransaction, copy: FileCopy) -> None:
+    """Makes a declared replica AVAILABLE, as a transfer does. Call it only for one that was just
+    read and found right, and that Rucio has given up."""
+    named = {"scope": _scope(copy.did), "name": copy.did.name, "rse_id": copy.rse_id}
+    update_replicas_states([{**named, "state": ReplicaState.AVAILABLE}], session=tx.session)
+
+
+def stuck_rules(tx: RucioTransaction, copy: FileCopy) -> list[str]:
+    """Returns the ids of the rules that wait for a replica."""
+    lock = models.ReplicaLock
+    named = (lock.scope == _scope(copy.did), lock.name == copy.did.name, lock.rse_id == copy.rse_id)
+    return sorted(tx.session.execute(select(lock.rule_id).where(*named)).scalars())
 
 
 def _lockers(tx: RucioTransaction, copy: FileCopy) -> set[Any]:

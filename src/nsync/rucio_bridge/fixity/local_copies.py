@@ -70,6 +70,11 @@ class FileCopy(NamedTuple):
         return self.state == "D" or (self.state in "CU" and self.locks > 0)
 
     @property
+    def is_given_up(self) -> bool:
+        """Tells whether Rucio's transfer has failed, so that a rule is STUCK."""
+        return self.state == "U" and self.locks > 0
+
+    @property
     def is_leaving(self) -> bool:
         """Tells whether the replica is out of use, and will not come back."""
         return self.state not in "AT" and not self.is_being_repaired

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 from rucio.db.sqla.constants import LockState, RuleState
 from sqlalchemy import ColumnElement, Select, exists, func, select
+from sqlalchemy import text as sql
 
 from nsync.errors import some_of
 from nsync.rucio_bridge.database import RucioTransaction
@@ -42,6 +43,17 @@ IS_TAKEN = (MIRRORED.state == WANTED) | _IS_RULED
 """Holds the condition for the datasets that have a rule, or are to get one."""
 _IS_DONE = (RULES.c.state == RuleState.OK) & (RULES.c.locks_ok_cnt >= MIRRORED.files)
 _IS_STUCK = RULES.c.state.in_((RuleState.STUCK, RuleState.SUSPENDED))
+
+
+_BAD_FILES = sql(
+    """
+    SELECT count(*) OVER (), b.scope, b.name FROM nsync_bad_copy b
+    WHERE b.standing <> 'declared' AND EXISTS (
+        SELECT 1 FROM locks k JOIN nsync_mirrored m ON m.rule_id = k.rule_id AND m.mirror = :mirror
+        WHERE k.scope = b.scope AND k.name = b.name AND replace(CAST(k.rse_id AS VARCHAR(36)), '-', '') = b.rse_id
+    ) ORDER BY b.scope, b.name LIMIT 1
+    """
+)
 
 
 class MirrorAmount(NamedTuple):
@@ -86,6 +98,15 @@ def problems(tx: RucioTransaction, mirror: Mirror, now: datetime) -> list[Mirror
     if mirror.is_ending:
         return [MirrorProblem("ending", "its removal has not ended", f"run 'nsync mirror remove {mirror.name}'")]
     return [*_held_up(tx, mirror, now), *_refused(tx, mirror), *_of_budget(tx, mirror), *_notes(tx, mirror)]
+
+
+def bad_files(tx: RucioTransaction, mirror: Mirror) -> list[MirrorProblem]:
+    """Reports the files that `nsync verify` has found bad, and that Rucio takes for copied."""
+    count, scope, name = tx.connection.execute(_BAD_FILES, {"mirror": mirror.name}).first() or (0, "", "")
+    found = (
+        f"{counted(count, 'copied file')} {'is' if count == 1 else 'are'} missing or damaged, such as {scope}:{name}"
+    )
+    return [MirrorProblem("bad-file", found, "'nsync verify' says why it is not repaired")] * bool(count)
 
 
 def _held_up(tx: RucioTransaction, mirror: Mirror, now: datetime) -> Iterator[MirrorProblem]:

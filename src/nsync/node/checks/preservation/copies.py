@@ -56,7 +56,14 @@ def _advice(one: PublicDataset, settings: PublicSettings) -> str:
         return f"all members hold it, so invite another one, or set [nsync] copies_min = {members}"
     for its in partial:
         if its.ungranted and its.organisation != me:
-            return f"{its.organisation} has replicas that do not count without a grant; name it in [nsync] mirrors"
+            at = next(
+                rse.instance
+                for held in one.holdings
+                for rse in held.rses
+                if rse.ungranted and rse.instance != settings.me.name
+            )
+            give = f"nsync grant add {at} {quote(one.did.scope)} replica"
+            return f"{its.organisation} has replicas that do not count without a grant; if you trust it, run: {give}"
         lacks = f"{its.organisation} lacks {one.files - its.files} of {counted(one.files, 'file')}"
         if its.bad_files:
             there = "" if its.organisation == me else " there"
