@@ -93,7 +93,10 @@ def test_records_are_drafts_until_they_are_published_and_then_equal_at_a_peer(si
     assert everything(atlas) == before
 
     records[0] = record(1, odd[0], file("b.root", size=11), doi="10.5072/ATLAS.1")
-    assert "1 changed, 1 unchanged" in imported(atlas, records)
+    for options in ((), ("--dry-run",)):
+        assert "this would mean 2 files removed; if that is right" in imported(atlas, records, *options, code=4)
+    assert everything(atlas) == before
+    assert "1 changed, 1 unchanged" in imported(atlas, records, "--allow-removals")
     assert causes(sites, did) == ["", ""] and state_of(cms, did) == "PUBLIC"
     assert [one[0] for one in replicas(cms, did)] == [7, 11]
 
@@ -115,6 +118,17 @@ def test_what_cannot_be_imported_is_named_with_its_record_and_the_rest_goes_on(s
     settle(sites)
     assert [record_of(cms, Did(scope, "record-20"))["record_id"] for scope in ("cms.open", "atlas.open")] == [20, None]
     assert {"record-22", "record-23"} <= cms.names("atlas.open") and "record-21" not in atlas.names("atlas.open")
+
+
+def test_a_doi_in_other_letters_and_a_late_checksum_are_not_dropped_silently(sites):
+    atlas, _ = sites
+    first = record(40, file("late", None), doi="10.5072/ATLAS.40")
+    said = imported(atlas, [first, record(41, doi="10.5072/atlas.40")], "--publish", code=4)
+    assert "record 41: its DOI 10.5072/atlas.40 was left out" in said
+    settle(sites)
+    said = imported(atlas, [{**first, "files": [file("late")]}, record(42, doi="10.5072/Atlas.40")], code=4)
+    assert "does not get its new checksum" in said and "record 42: its DOI" in said
+    assert "would mean DOI removed" in imported(atlas, [{**first, "doi": None}], code=4)
 
 
 def test_a_folder_can_have_several_addresses_and_loses_none_by_accident(sites):

@@ -38,6 +38,7 @@ _RESULTS = ("created", "changed", "unchanged", "refused")
 @click.option("--scope", required=True, type=forms.NAME, help="Make the datasets and files in this scope.")
 @click.option("--new-scope", is_flag=True, help="Make the scope even if its name looks mistyped.")
 @click.option("--publish", is_flag=True, help="Make them PUBLIC, which others keep for ever. Default: drafts.")
+@click.option("--allow-removals", is_flag=True, help="Let a record take files or its DOI from published data.")
 @click.option("--dry-run", is_flag=True, help="Show what would happen, and change nothing.")
 @click.option("--rse", type=forms.NAME, help="The RSE of the files. Default: the one that has their address.")
 @click.option(
@@ -54,6 +55,7 @@ def records(
     scope: str,
     new_scope: bool,
     publish: bool,
+    allow_removals: bool,
     dry_run: bool,
     rse: Optional[str],
     storage: tuple[str, ...],
@@ -67,7 +69,9 @@ def records(
 
     Exit codes: 0 all are imported, 1 failed, 2 wrong usage, 4 some are refused or lack something.
     """
-    options = library.record_import.RecordOptions(scope, publish, dry_run, rse, storage, new_scope, account)
+    options = library.record_import.RecordOptions(
+        scope, publish, dry_run, rse, storage, new_scope, account, allow_removals
+    )
     job = library.record_import.RecordImport(paths, options, Terminal())
     report = _RecordReport(job, dry_run)
     try:

@@ -71,6 +71,8 @@ class Refusals:
         if not (case.row.identity.agrees(wanted) and report.id in case.parts):
             why = f"{did} is a {wanted} at the source, and a {case.row.identity} here"
             raise ItemRefused("content", f"{why}, which others use or have made; give it another name")
+        if any(new and not old for old, new in zip(case.row.identity[2:], wanted[2:])):
+            report.note("checksum", f"{did} does not get its new checksum, since it is shared or others use it")
 
     def _compare(self, case: ImportCase, first: tuple[int, Wish], place: int, wish: Wish) -> None:
         if first[0] == place:

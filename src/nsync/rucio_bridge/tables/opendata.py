@@ -16,6 +16,7 @@ from sqlalchemy import Connection, DateTime, bindparam, func, select, text
 from sqlalchemy.orm import Session
 
 from nsync.core.catalogue.entries import DidEntry, Entry
+from nsync.core.catalogue.opendata import UniqueName, unique_name
 from nsync.core.namespace import fields, keys
 from nsync.core.namespace.keys import Did, Fact
 from nsync.rucio_bridge.host import release
@@ -158,6 +159,13 @@ def dids_with(session: Session, column: UniqueColumn, values: Collection[Any]) -
         for value, scope, of in session.execute(query.bindparams(bindparam("chunk", expanding=True)), {"chunk": chunk}):
             found[value] = Did(external(scope), of)
     return found
+
+
+def dids_with_any_case(session: Session, column: UniqueColumn, values: Collection[Any]) -> dict[UniqueName, Did]:
+    """Does the same by the rules of the merge, in which letter case does not count (R6.6)."""
+    compared = column._replace(column=f"upper({column.column})") if column.field == fields.DOI else column
+    found = dids_with(session, compared, {unique_name(column.field, one)[1] for one in values})
+    return {(column.field, value): did for value, did in found.items()}
 
 
 def _dids(

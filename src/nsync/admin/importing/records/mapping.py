@@ -20,6 +20,7 @@ from nsync.core.namespace.large_values import DOCUMENT_BYTES_MAX
 from nsync.records import doi
 from nsync.rucio_bridge.host.naming_rules import is_valid, name_problem
 from nsync.rucio_bridge.importing.shapes import ImportedDid, ImportedFile, OpenDataValues
+from nsync.wording import meant
 
 RULES = {
     "renamed": "have a name that Rucio refuses, and got another one",
@@ -41,6 +42,11 @@ NAME_CHARS_MAX = 250
 
 _DIGITS = {"adler32": 8, "md5": 32}
 _MISSPELT = {"alder32": "adler32"}
+_OTHER_KINDS = re.compile("(sha|blake|crc|xxh)[a-z0-9_-]*")
+"""Matches the checksums that exist, and that Rucio cannot hold."""
+_SLIP = 0.85
+"""Says from which likeness (difflib) a key is taken for a mistyped one."""
+_SECRETS = re.compile(r"(?<=://)[^/]*(?=@)|(?<=\?).*", re.DOTALL)
 _RECID = re.compile("[A-Za-z0-9][A-Za-z0-9._-]{0,99}")
 _DOI = re.compile(r"10\.\d{4,9}/[-._;()/:A-Za-z0-9]+", re.ASCII)
 """Holds the form that Rucio accepts."""
@@ -74,6 +80,7 @@ def recid_of(record: Any) -> str:
 def mapped(record: Mapping[str, Any], scope: str, where: Places, publishes: bool) -> MappedRecord:
     """Returns the dataset of a record. Raises BadRecord."""
     recid, applied = recid_of(record), dict[str, list[str]]()
+    _check_keys("it ", record, "files", "doi")
     listed = record.get("files") or []
     if not isinstance(listed, list):
         raise BadRecord("its 'files' should be a list of objects with 'uri', 'size' and 'checksum'")
@@ -110,6 +117,13 @@ def file_name(path: str) -> str:
     return name if _is_taken(name) else name.replace("/", ".")
 
 
+def _check_keys(who: str, values: Mapping[str, Any], *wanted: str) -> None:
+    """Raises BadRecord if a key is missing, and another one looks like it."""
+    for key in (one for one in wanted if one not in values):
+        if (typed := meant(key, values, _SLIP)) is not None:
+            raise BadRecord(f"{who}has the key {typed!r} and not {key!r}; correct that, or add {key!r} as null")
+
+
 def _is_taken(name: str) -> bool:
     is_plain = re.fullmatch("[A-Za-z0-9][A-Za-z0-9._/-]*", name) is not None or is_valid("name", name)
     return is_plain and name_problem("name", name) is None
@@ -124,10 +138,11 @@ def _file(listed: Any, scope: str, where: Places, applied: dict[str, list[str]])
             raise ValueError("is a folder")
         if (size := _whole(listed.get("size"))) is None or size > fields.BYTES_MAX:
             raise ValueError(f"has the size {fields.show(listed.get('size'))}; write its bytes as a whole number")
+        _check_keys("", listed, "checksum")
         checksums, rule = _checksums(listed.get("checksum"))
         replica = where.replica(address)
     except ValueError as error:
-        raise BadRecord(f"its file {fields.show(uri)} {error}") from error
+        raise BadRecord(f"its file {fields.show(_SECRETS.sub('…', uri))} {error}") from error
     name = file_name(address.path)
     for code in filter(None, (rule, "renamed" * (name != address.path))):
         applied.setdefault(code, []).append(f"{address.path} as {name}" if code == "renamed" else address.path)
@@ -141,8 +156,10 @@ def _checksums(listed: Any) -> tuple[dict[str, str], str]:
     written, colon, digits = (one.strip().lower() for one in str(listed).partition(":"))
     if not colon or not isinstance(listed, str):
         raise ValueError(f"has the checksum {fields.show(listed)}; write its kind before it, as adler32:0a1b2c3d")
-    if (kind := _MISSPELT.get(written, written)) not in _DIGITS:
+    if _OTHER_KINDS.fullmatch(written):
         return {}, "no-checksum"
+    if (kind := _MISSPELT.get(written, written)) not in _DIGITS:
+        raise ValueError(f"has a checksum of the unknown kind {fields.show(written)}; Rucio holds adler32 and md5")
     if not re.fullmatch(f"[0-9a-f]{{{1 if kind == 'adler32' else 32},{_DIGITS[kind]}}}", digits):
         raise ValueError(f"has the checksum {fields.show(listed)}; {kind} has {_DIGITS[kind]} hexadecimal digits")
     return {kind: digits.zfill(_DIGITS[kind])}, "short-checksum" * (len(digits) < _DIGITS[kind] or kind != written)

@@ -21,6 +21,7 @@ from nsync.admin.importing.records.mapping import OF_FILES as OF_FILES
 from nsync.admin.importing.records.mapping import RULES as RULES
 from nsync.admin.importing.records.mapping import BadRecord, MappedRecord
 from nsync.admin.importing.records.places import Places
+from nsync.admin.importing.records.shrinking import shrinking
 from nsync.core.namespace.keys import Did
 from nsync.core.namespace.storage import StorageProtocol
 from nsync.errors import ConfigError
@@ -29,7 +30,7 @@ from nsync.rucio_bridge.database import RucioDatabase
 from nsync.rucio_bridge.host.engine import get_engine
 from nsync.rucio_bridge.host.naming_rules import is_valid, name_problem
 from nsync.rucio_bridge.importing.importer import Importer
-from nsync.rucio_bridge.importing.shapes import REFUSED, ImportedRse, ImportOutcome
+from nsync.rucio_bridge.importing.shapes import REFUSED, ImportedDid, ImportedRse, ImportOutcome
 from nsync.rucio_bridge.storage.rse_rows import LocalRse, protocol_of, protocol_rows
 from nsync.wording import choices, hint, slip_of
 
@@ -49,6 +50,7 @@ class RecordOptions(NamedTuple):
     storage: Sequence[str] = ()
     new_scope: bool = False
     account: str = "root"
+    allows_removals: bool = False
 
 
 class RecordOutcome(NamedTuple):
@@ -131,9 +133,32 @@ class RecordImport:
         for name in sorted(used & self._unshared):
             self._unshared.remove(name)
             self._dialogue.warn(f"the RSE {name} is not shared, so others cannot read its files; see rse_expression")
-        outcomes = {one.did: one for one in self._importer.write(items)} if items else {}
+        outcomes = {} if self._options.allows_removals else self._tried(items)
+        outcomes.update(
+            (one.did, one) for one in self._importer.write([one for one in items if one.did not in outcomes])
+        )
         for path, recid, found in batch:
             yield RecordOutcome(path, recid, outcomes[found.item.did], found.applied)
+
+    def _tried(self, items: Sequence[ImportedDid]) -> dict[Did, ImportOutcome]:
+        """Refuses the records that would take files or a DOI from published data. It tries those
+        that may do so; in a dry run it returns the outcomes of all these."""
+        with self._database.quick_read() as tx:
+            suspects = shrinking(tx.session, items)
+        is_dry = self._options.dry_run
+        trial = self._importer if is_dry else Importer(self._database, SOURCE, self._options.account, dry_run=True)
+        found = {}
+        for one in trial.write(suspects):
+            if lost := [
+                text for text in one.changes if text.endswith(("file removed", "files removed", "DOI removed"))
+            ]:
+                why = (
+                    f"it is published, and this would mean {' and '.join(lost)}; if that is right, add --allow-removals"
+                )
+                found[one.did] = ImportOutcome(one.did, REFUSED, notes=(("removal", why),))
+            elif is_dry:
+                found[one.did] = one
+        return found
 
     # ---- the options
 

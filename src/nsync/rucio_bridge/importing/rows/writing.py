@@ -16,6 +16,7 @@ from rucio.core.scope import add_scope, check_scope
 from sqlalchemy import text
 
 from nsync.core.catalogue.entries import DidEntry, Entry, ReplicaEntry
+from nsync.core.catalogue.opendata import unique_name
 from nsync.core.namespace import fields
 from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Attachment, Did, Fact, Replica
@@ -109,12 +110,12 @@ class ImportWriter:
             wanting = [(case.did, *one) for case, its in zip(cases, wishes) for one in its.items() if key in one[1]]
             if not wanting:
                 continue
-            owners = opendata.dids_with(self.tx.session, column, {values[key] for *_, values in wanting})
+            owners = opendata.dids_with_any_case(self.tx.session, column, {values[key] for *_, values in wanting})
             for case, its in zip(cases, wishes):  # what they give up is free
                 if key in case.values and key in merged(case.values, case.parts, its, self.source).changed:
-                    owners.pop(case.values[key], None)
+                    owners.pop(unique_name(key, case.values[key]), None)
             for did, item, values in sorted(wanting, key=lambda one: one[1]):
-                if (owner := owners.setdefault(values[key], did)) != did:
+                if (owner := owners.setdefault(unique_name(key, values[key]), did)) != did:
                     said = f"its {_WORDS[key]} {values.pop(key)} was left out, since {owner} has it"
                     self.reports[item].note(_CODES[key], said)
 

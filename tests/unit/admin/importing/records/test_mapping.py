@@ -40,13 +40,14 @@ def test_a_checksum_is_written_as_rucio_has_it(checksum, adler32, md5, rules):
     ("file", "said"),
     [
         ({"checksum": "adler32:0a1b2c3d4"}, "adler32 has 8 hexadecimal digits"),
+        ({"checksum": "adler:0a1b2c3d"}, "unknown kind 'adler'"),
         ({"checksum": "md5:0f"}, "md5 has 32"),
         ({"checksum": "0a1b2c3d"}, "write its kind before it"),
         *(({"size": size}, "whole number") for size in (None, -1, 1.5, True, "1,024", "7 kB", 1 << 60)),
         ({"uri": None}, "has no 'uri'"),
         ({"uri": "/open/a.root"}, "should be SCHEME://HOST"),
-        ({"uri": "https://me:secret@eos.example.org/a"}, "without a user"),
-        ({"uri": "https://eos.example.org/a?token=1"}, "has a query"),
+        ({"uri": "https://me:secret@eos.example.org/a"}, "https://…@eos.*without a user"),
+        ({"uri": "https://eos.example.org/a?token=1"}, r"a\?…' has a query"),
         ({"uri": "https://eos.example.org/a/%2e%2e/b"}, r"has '\.', '\.\.'"),
         ({"uri": "https://eos.example.org/a/"}, "is a folder"),
         ({"uri": "ftp://eos.example.org/a"}, "no RSE is made for ftp:"),
@@ -61,6 +62,20 @@ def test_a_wrong_file_refuses_its_record(file, said):
 def test_what_no_document_holds_refuses_its_record(title):
     with pytest.raises(BadRecord, match="which no document holds"):
         mapped(title=title)
+
+
+@pytest.mark.parametrize(
+    "record",
+    [
+        {"Files": [FILE]},
+        {"file": [FILE]},
+        {"DOI": "10.5072/A"},
+        {"files": [{"uri": FILE["uri"], "size": 1, "cheksum": ""}]},
+    ],
+)
+def test_a_mistyped_key_refuses_its_record(record):
+    with pytest.raises(BadRecord, match=r"has the key '.*' and not"):
+        mapping.mapped({"recid": 1, **record}, "ska", Places({}, may_add=True), publishes=False)
 
 
 def test_a_text_about_a_null_character_is_text():
