@@ -199,7 +199,7 @@ def run(
 
 def installed(command: Sequence[str]) -> list[str]:
     """Returns the command with the full path of the installed program."""
-    return [str(Path(sys.executable).with_name(command[0])), *command[1:]]
+    return [str(Path(sys.executable).parent / command[0]), *command[1:]]
 
 
 class Process:

@@ -9,7 +9,10 @@ import fcntl
 import shutil
 import subprocess
 import sys
+from collections.abc import Callable
 from pathlib import Path
+
+from tests.support.programs import venvs
 
 FOLDER = Path(sys.prefix) / "rucios"
 
@@ -17,16 +20,34 @@ FOLDER = Path(sys.prefix) / "rucios"
 def installed(release: str, with_dependencies: bool = False) -> Path:
     """Returns the folder of a release. `with_dependencies`: it also has the newest packages that
     this release allows, which takes a minute more."""
-    folder = FOLDER / f"{release}-{'whole' if with_dependencies else 'alone'}"
+    wanted = [f"rucio[postgresql]=={release}"] if with_dependencies else ["--no-deps", f"rucio=={release}"]
+    name = f"{release}-{'whole' if with_dependencies else 'alone'}"
+    return _once(name, lambda part: _pip("install", "--no-compile", "--target", str(part), *wanted))
+
+
+def own_python(release: str) -> Path:
+    """Returns the interpreter of a virtual environment that has a release and gunicorn, and no
+    nsync. Its programs must be started with `-m`, since it was moved."""
+
+    def make(part: Path) -> None:
+        venvs.run(sys.executable, "-m", "venv", "--without-pip", part)
+        _pip("--python", str(part), "install", "--no-compile", f"rucio[postgresql]=={release}", "gunicorn")
+
+    return _once(f"{release}-venv", make) / "bin" / "python"
+
+
+def _once(name: str, make: Callable[[Path], None]) -> Path:
     FOLDER.mkdir(exist_ok=True)
-    with (FOLDER / f"{folder.name}.lock").open("w") as lock:
+    with (FOLDER / f"{name}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        if not folder.exists():
-            part = FOLDER / f"{folder.name}.part"
+        if not (FOLDER / name).exists():
+            part = FOLDER / f"{name}.part"
             shutil.rmtree(part, ignore_errors=True)
-            pip = (sys.executable, "-m", "pip", "install", "--quiet", "--no-compile", "--target", str(part))
-            wanted = [f"rucio[postgresql]=={release}"] if with_dependencies else ["--no-deps", f"rucio=={release}"]
-            done = subprocess.run([*pip, *wanted], capture_output=True, text=True)
-            assert done.returncode == 0, f"Rucio {release} cannot be installed:\n{done.stdout}{done.stderr}"
-            part.rename(folder)
-    return folder
+            make(part)
+            part.rename(FOLDER / name)
+    return FOLDER / name
+
+
+def _pip(*arguments: str) -> None:
+    done = subprocess.run([sys.executable, "-m", "pip", "--quiet", *arguments], capture_output=True, text=True)
+    assert done.returncode == 0, f"pip {' '.join(arguments)} has failed:\n{done.stdout}{done.stderr}"

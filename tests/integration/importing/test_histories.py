@@ -1,0 +1,52 @@
+"""Tests that a peer never sees part of an imported dataset, never loses what the source still has,
+and ends equal to it, whatever happens between the source and the import."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import pytest
+
+from tests.support.importing.flaky_proxy import Mishap
+from tests.support.importing.histories import Weather, history
+
+pytestmark = [pytest.mark.postgres, pytest.mark.timeout(900)]
+
+
+@pytest.fixture
+def new_history(postgres_server, rucio_on_postgres, tmp_path):
+    return partial(history, postgres_server, rucio_on_postgres, tmp_path)
+
+
+def test_a_short_history_keeps_the_promises(new_history):
+    with new_history("open-data", 0) as played:
+        played.play(rounds=3)
+        assert played.oracle.peer and played.oracle.lost
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(1, 5))
+def test_any_history_keeps_the_promises(new_history, seed):
+    with new_history("scope" if seed == 2 else "open-data", seed) as played:
+        played.play(rounds=8)
+
+
+PLANTED = {
+    "not whole": ("reading._is_sealed = lambda *_: True", ("/bulkfiles", Mishap("short-at-line", 0.9))),
+    "not kept": ("calls.RucioCalls.is_gone = lambda *_: True", ("/bulkmeta", Mishap("empty"))),
+    "not true": ("calls.RucioCalls.json_keys = lambda *_: {'title': 'made up'}", None),
+    "not equal": ("plan.Planner._has_scope = lambda self, did: did in self._known", None),
+}
+"""Holds for each promise a fault of the import, and a mishap with which it breaks the promise."""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("broken", PLANTED)
+def test_the_oracle_finds_a_planted_fault(new_history, broken):
+    with new_history("open-data", 0) as played:
+        played.curator.publish("PUBLIC")
+        assert played.round(Weather())
+        played.curator.publish("PUBLIC")
+        played.planted, spell = PLANTED[broken]
+        with pytest.raises(AssertionError, match=f"^{broken}"):
+            played.round(Weather(spell=spell))

@@ -1,0 +1,187 @@
+"""Judges what a peer shows of a source. Both are read by the functions of Rucio's core alone.
+
+1. *Whole.* The content of a collection at the peer is one that it had at the source.
+2. *Kept.* The peer loses only what the source has lacked at some moment of the present round.
+3. *True.* The peer has only what the source has offered: no draft, and no private replica.
+4. *Equal.* After a round that claims success, the peer has what the source offers.
+
+A node shares no new DID that lies in nothing PUBLIC (R7.2). So SUSPENDED data may lack what was
+added to them, and no more is asked of them until they are PUBLIC again.
+
+Rucio counts the files in a container, and not its children. So a list that was cut can hide a
+child without files until the next round.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from typing import Any, NamedTuple, Optional
+
+from rucio.common.exception import DataIdentifierNotFound, OpenDataDataIdentifierNotFound
+from rucio.common.types import InternalScope
+from rucio.core import did, opendata, replica
+from rucio.db.sqla import session as rucio_session
+
+from tests.support.databases.instances import Instance
+
+COLUMNS = ("project", "campaign")
+
+Claim = tuple[Any, ...]
+"""Holds one thing that a Rucio says, beginning with the name of the collection."""
+
+
+class SeenCollection(NamedTuple):
+    """Holds what Rucio says about a dataset or container."""
+
+    is_dataset: bool
+    is_open: bool
+    content: frozenset[tuple[Any, ...]]
+    """Holds the name of each child, and the size and checksum of a file."""
+    replicas: frozenset[tuple[str, str]]
+    metadata: Mapping[str, Any]
+    state: Optional[str]
+    record: Mapping[str, Any]
+    """Holds its DOI, record id and document."""
+
+    @property
+    def children(self) -> list[str]:
+        return sorted(one[0] for one in self.content)
+
+
+Seen = dict[str, SeenCollection]
+
+
+def seen_at(at: Instance, scope: str, rses: Optional[str] = None) -> Seen:
+    """Returns the collections of a scope, with their available replicas at `rses`."""
+    inner, found = InternalScope(scope), Seen()
+    with _as_default(at), at.session() as session:
+        names = sorted(did.list_dids(inner, [{"name": "*"}], did_type="collection", session=session))
+        contents = {name: list(did.list_content(inner, name, session=session)) for name in names}
+        files = {one["name"] for its in contents.values() for one in its if one["type"].name == "FILE"}
+        asked = [{"scope": inner, "name": name, "type": "FILE"} for name in files]
+        listed = replica.list_replicas(asked, rse_expression=rses, domain="wan", session=session) if asked else ()
+        pfns = {one["name"]: list(one["pfns"]) for one in listed}
+        for name, content in contents.items():
+            row, keys, entry = did.get_metadata(inner, name, session=session), {}, dict[str, Any]()
+            with suppress(DataIdentifierNotFound):
+                keys = did.get_metadata(inner, name, plugin="JSON", session=session)
+            with suppress(OpenDataDataIdentifierNotFound):
+                parts = {"include_files": False, "include_rule": False, "include_metadata": True}
+                entry = opendata.get_opendata_did(scope=inner, name=name, session=session, **parts)
+            is_dataset = row["did_type"].name == "DATASET"
+            found[name] = SeenCollection(
+                is_dataset,
+                row["is_open"],
+                frozenset((one["name"], *(one["bytes"], one["adler32"]) * is_dataset) for one in content),
+                frozenset((one["name"], pfn) for one in content for pfn in pfns.get(one["name"], ())),
+                {**keys, **{key: row[key] for key in COLUMNS if row[key] is not None}},
+                entry["state"].name if entry else None,
+                {key: entry[key] for key in ("doi", "record_id", "meta") if entry.get(key)},
+            )
+    return found
+
+
+@contextmanager
+def _as_default(at: Instance) -> Iterator[None]:
+    """Rucio reads protocols in a session of its own."""
+    before = rucio_session._ENGINE, rucio_session._MAKER
+    rucio_session._ENGINE, rucio_session._MAKER = at.engine, None
+    try:
+        yield
+    finally:
+        rucio_session._ENGINE, rucio_session._MAKER = before
+
+
+def offered(source: Seen, select: str, known: Collection[str]) -> Seen:
+    """Returns what a peer should have, as docs/operator/importing_rucio.md says. `known` names what
+    it has got before."""
+    if select == "scope":
+        return {name: one._replace(state="PUBLIC") for name, one in source.items()}
+    states = {name: ("PUBLIC", "SUSPENDED") if name in known else ("PUBLIC",) for name in source}
+    waiting, found = [name for name, one in source.items() if one.state in states[name]], Seen()
+    while waiting:
+        one = source[name := waiting.pop()]
+        found[name] = one._replace(state=None, record={}) if one.state == "DRAFT" else one
+        waiting += [] if one.is_dataset else one.children
+    return found
+
+
+def claims(seen: Seen) -> set[Claim]:
+    """Returns all that is said about these collections."""
+    found: set[Claim] = set()
+    for name, one in seen.items():
+        found |= {(name, "exists"), *[(name, "is", one.state)] * (one.state is not None)}
+        found |= {(name, "holds", *child) for child in one.content} | {(name, "copy", *its) for its in one.replicas}
+        values = {**one.metadata, **one.record}
+        found |= {(name, "has", key, json.dumps(value, sort_keys=True)) for key, value in values.items()}
+    return found
+
+
+def has_files(seen: Seen, name: str) -> bool:
+    """Tells whether a collection holds any file."""
+    one = seen[name]
+    return bool(one.content) if one.is_dataset else any(has_files(seen, child) for child in one.children)
+
+
+def _is_whole(name: str, one: SeenCollection, source: Seen, is_public: bool) -> bool:
+    was = source.get(name)
+    if was is None or not one.content <= was.content or (was.is_open and one.is_dataset and one.state):
+        return False
+    lacking = [child[0] for child in was.content - one.content]
+    return not is_public or not any(one.is_dataset or has_files(source, child) for child in lacking)
+
+
+class PeerOracle:
+    """Remembers each state of the source, and the last one of the peer."""
+
+    def __init__(self, select: str) -> None:
+        self._select = select
+        self._versions: list[Seen] = [{}]
+        self._first = 0
+        self.peer: Seen = {}
+        self.lost = 0
+        """Counts what the peer has rightly lost."""
+
+    @property
+    def source(self) -> Seen:
+        return self._versions[-1]
+
+    def source_is(self, seen: Seen) -> None:
+        """Notes the source after a transaction."""
+        self._versions.append(seen)
+
+    def round_begins(self) -> None:
+        """Notes that the import can no longer see an earlier state of the source."""
+        self._first = len(self._versions) - 1
+
+    def peer_is(self, seen: Seen) -> None:
+        """Checks the first three promises."""
+        public = offered(seen, "open-data", ())
+        for name, one in seen.items():
+            is_whole = any(_is_whole(name, one, version, name in public) for version in self._versions)
+            assert is_whole, f"not whole: {name} holds {one.children}"
+        lost = claims(self.peer) - claims(seen)
+        self.lost += len(lost)
+        for version in self._versions[self._first :]:
+            lost &= claims(offered(version, self._select, self.peer))
+        assert not lost, f"not kept: {sorted(lost)}"
+        untrue = claims(seen) - claims(self.peer)
+        for version in self._versions:
+            untrue -= claims(offered(version, self._select, seen))
+        # Open data cannot lose their state at a peer, so they are suspended on their way out.
+        untrue -= {(name, "is", "SUSPENDED") for name in self.peer if name not in self.source}
+        assert not untrue, f"not true: {sorted(untrue)}"
+        self.peer = seen
+
+    def require_equal(self) -> None:
+        """Checks the last promise."""
+        wanted, there = claims(offered(self.source, self._select, self.peer)), claims(self.peer)
+        public = offered(self.source, self._select, ())
+        wanted -= {
+            one
+            for one in wanted - there
+            if one[0] not in public and (one[0] not in self.peer or one[1] in ("holds", "copy"))
+        }
+        assert there == wanted, f"not equal: it lacks {sorted(wanted - there)}, and has {sorted(there - wanted)}"
