@@ -50,7 +50,9 @@ def slip_of(typed: str, known: Iterable[str]) -> Optional[str]:
     """Returns the known name of which `typed` is probably a slip. Names that differ only in their
     digits are a series, such as run1 and run2."""
     series = re.sub("[0-9]", "", typed)
-    return meant(typed, (one for one in known if re.sub("[0-9]", "", one) != series), MISTYPED)
+    others = [one for one in known if re.sub("[0-9]", "", one) != series]
+    swapped = {typed[:at] + typed[at + 1] + typed[at] + typed[at + 2 :] for at in range(len(typed) - 1)}
+    return meant(typed, others, MISTYPED) or next((one for one in others if one in swapped), None)
 
 
 def hint(typed: str, known: Iterable[str]) -> str:

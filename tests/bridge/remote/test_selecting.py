@@ -98,6 +98,18 @@ def test_data_without_a_state_are_published_only_if_asked_and_never_with_drafts(
     assert site.at_peer() == site.home.names(site.scope) == {"plain", "plain.f0", "growing"}
 
 
+def test_a_scope_publishes_no_dataset_at_private_storage_and_a_wrong_one_is_named(site: RemoteSite) -> None:
+    site.dataset("open", 1, None)
+    site.source.add_did(site.scope, "private")
+    site.source.add_files(site.scope, ["private.f0"])
+    site.source.attach(site.scope, "private", [(site.scope, "private.f0")])
+    site.close("private", None, site.scope)
+    done = cli.run(*site.arguments(*BY_SCOPE, "--publish", "--scope", "atlas.opne"))
+    assert "private  skipped  it has no state, and no file at --rse" in done.stdout
+    assert "nothing is selected in --scope atlas.opne" in done.stderr
+    assert site.at_peer() == {"open", "open.f0"}
+
+
 def test_a_rule_selects_and_only_a_whole_answer_ends_that(site: RemoteSite) -> None:
     for name in ("block1", "block2", "block3", "unruled"):
         site.dataset(name, 1, None)

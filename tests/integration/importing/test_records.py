@@ -100,6 +100,13 @@ def test_records_are_drafts_until_they_are_published_and_then_equal_at_a_peer(si
     assert causes(sites, did) == ["", ""] and state_of(cms, did) == "PUBLIC"
     assert [one[0] for one in replicas(cms, did)] == [7, 11]
 
+    for options, state in ((["--suspend"], "SUSPENDED"), ([], "SUSPENDED"), (["--publish"], "PUBLIC")):
+        imported(atlas, records[0], *options)
+        settle(sites)
+        assert state_of(cms, did) == state
+    slip = nsync(atlas, "import", "records", atlas.home / "records.json", "--scope", "atlas.opne")
+    assert slip.returncode == 1 and "Did you mean 'atlas.open'?" in slip.stderr
+
 
 def test_what_cannot_be_imported_is_named_with_its_record_and_the_rest_goes_on(sites):
     atlas, cms = sites

@@ -38,6 +38,7 @@ _RESULTS = ("created", "changed", "unchanged", "refused")
 @click.option("--scope", required=True, type=forms.NAME, help="Make the datasets and files in this scope.")
 @click.option("--new-scope", is_flag=True, help="Make the scope even if its name looks mistyped.")
 @click.option("--publish", is_flag=True, help="Make them PUBLIC, which others keep for ever. Default: drafts.")
+@click.option("--suspend", is_flag=True, help="Make them SUSPENDED, until they are published again.")
 @click.option("--allow-removals", is_flag=True, help="Let a record take files or its DOI from published data.")
 @click.option("--dry-run", is_flag=True, help="Show what would happen, and change nothing.")
 @click.option("--rse", type=forms.NAME, help="The RSE of the files. Default: the one that has their address.")
@@ -55,6 +56,7 @@ def records(
     scope: str,
     new_scope: bool,
     publish: bool,
+    suspend: bool,
     allow_removals: bool,
     dry_run: bool,
     rse: Optional[str],
@@ -69,8 +71,11 @@ def records(
 
     Exit codes: 0 all are imported, 1 failed, 2 wrong usage, 4 some are refused or lack something.
     """
+    if publish and suspend:
+        raise click.UsageError("give --publish or --suspend, not both")
+    state = "PUBLIC" if publish else "SUSPENDED" if suspend else None
     options = library.record_import.RecordOptions(
-        scope, publish, dry_run, rse, storage, new_scope, account, allow_removals
+        scope, state, dry_run, rse, storage, new_scope, account, allow_removals
     )
     job = library.record_import.RecordImport(paths, options, Terminal())
     report = _RecordReport(job, dry_run)
@@ -82,7 +87,7 @@ def records(
                 click.echo(printable(line))
     finally:
         click.echo("\n".join(report.summary()), err=True)
-    if not (publish or dry_run) and report.totals["created"]:
+    if not (state or dry_run) and report.totals["created"]:
         click.echo("The new datasets are drafts. To publish them, run this again with --publish.", err=True)
     sys.exit(exit_codes.ATTENTION if report.totals["refused"] or report.totals["lacking"] else exit_codes.OK)
 

@@ -77,8 +77,8 @@ def recid_of(record: Any) -> str:
     return found.strip()
 
 
-def mapped(record: Mapping[str, Any], scope: str, where: Places, publishes: bool) -> MappedRecord:
-    """Returns the dataset of a record. Raises BadRecord."""
+def mapped(record: Mapping[str, Any], scope: str, where: Places, state: Optional[str]) -> MappedRecord:
+    """Returns the dataset of a record, with this open-data state. Raises BadRecord."""
     recid, applied = recid_of(record), dict[str, list[str]]()
     _check_keys("it ", record, "files", "doi")
     listed = record.get("files") or []
@@ -94,7 +94,6 @@ def mapped(record: Mapping[str, Any], scope: str, where: Places, publishes: bool
         applied["no-files"] = []
     if indexes := [one["uri"] for one in listed if str(one.get("type")).startswith("index.")]:
         applied["index-files"] = indexes
-    state = fields.PUBLIC if publishes else None
     values = OpenDataValues(state, _document(record, applied), _doi(record, applied), _record_id(recid, applied))
     item = ImportedDid(Did(scope, f"record-{recid}"), fields.DATASET, tuple(files.values()), opendata=values)
     return MappedRecord(item, applied)

@@ -44,7 +44,8 @@ class RecordOptions(NamedTuple):
     """Holds the options of `nsync import records`."""
 
     scope: str
-    publishes: bool = False
+    state: Optional[str] = None
+    """PUBLIC or SUSPENDED. None makes drafts, and leaves the states of the others."""
     dry_run: bool = False
     rse: Optional[str] = None
     storage: Sequence[str] = ()
@@ -109,7 +110,7 @@ class RecordImport:
                     recid = mapping.recid_of(record)
                     if self._is_new(recid, record, path):
                         options = self._options
-                        yield path, recid, mapping.mapped(record, options.scope, self._places, options.publishes)
+                        yield path, recid, mapping.mapped(record, options.scope, self._places, options.state)
                 except BadRecord as error:
                     yield path, recid, str(error) if recid else f"record number {number} in it: {error}"
             self.files_read += 1
@@ -176,6 +177,8 @@ class RecordImport:
             raise ConfigError(problem)
         if scope not in own and not self._options.new_scope and (right := slip_of(scope, own)) is not None:
             raise ConfigError(f"there is no scope {scope!r} here. Did you mean {right!r}? To make it, add --new-scope")
+        if scope not in own:
+            self._dialogue.note(f"The scope {scope} is new.")
 
     def _check_account(self) -> None:
         with self._database.quick_read() as tx:

@@ -120,6 +120,8 @@ class ImportRound:
         planner, storage, selected = self._plan(asking)
         self._reader = SourceReader(self._calls, asking, storage, self._terms.choice, self._scopes)
         report.selected, report.files_read = len(selected), lambda: self._reader.files_read
+        for scope in sorted(set(self._terms.choice.scopes) - {did.scope for did in selected}):
+            report.warnings.append(f"nothing is selected in --scope {scope}; is that its name at the source?")
         due = self._due(selected.values())
         report.due, report.read_before, now_s = len(due), len(selected) - len(due), time.monotonic()
         self._until_s = now_s + max(self._terms.reading_s_max, READING_PER_PLANNING * (now_s - began_s))
@@ -226,6 +228,8 @@ class ImportRound:
                 self._leave(one, FAILED if isinstance(read, SourceError) else REFUSED, str(read))
             elif read.item is None:
                 self._leave(one, SKIPPED, read.waits)
+            elif self._is_elsewhere(read):
+                self._leave(one, SKIPPED, f"it has no state, and no file at --rse {self._terms.choice.rse}")
             elif lacking := set(read.item.children) - self._here - self._would_be - coming:
                 if not self._report.is_cut:
                     self._leave(one, SKIPPED, f"it waits for {min(lacking)}, which is not imported", is_read=False)
@@ -240,6 +244,13 @@ class ImportRound:
             if outcomes[index].result == UNCHANGED and len(written.children) < len(item.children):
                 outcomes[index] = outcomes[index]._replace(result=CHANGED, changes=("collections added",))
         self._store([self._written(read, outcome) for read, outcome in zip(ready, outcomes)])
+
+    def _is_elsewhere(self, read: ReadDid) -> bool:
+        """Tells whether only its scope speaks for a new dataset, and it lies at other RSEs. It may
+        be private, and what is published cannot be recalled."""
+        one, counts = read.planned, read.files.counts
+        is_new = one.is_marked and not (one.is_content or read.state or self._local(one.did) in self._here)
+        return is_new and 0 < counts["files"] == counts["nowhere"]
 
     def _is_held(self, read: ReadDid, allowed: dict[Did, Amount]) -> bool:
         """Holds back a DID that would lose something, unless that is allowed."""

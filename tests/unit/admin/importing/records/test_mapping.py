@@ -17,7 +17,7 @@ FILE = {"uri": "root://eos.example.org//open/a.root", "size": 7, "checksum": "ad
 
 def mapped(file=None, where=None, **values):
     record = {"recid": "1", "files": [{**FILE, **(file or {})}], **values}
-    return mapping.mapped(record, "ska", where or Places({}, may_add=True), publishes=False)
+    return mapping.mapped(record, "ska", where or Places({}, may_add=True), state=None)
 
 
 @pytest.mark.parametrize(
@@ -75,7 +75,7 @@ def test_what_no_document_holds_refuses_its_record(title):
 )
 def test_a_mistyped_key_refuses_its_record(record):
     with pytest.raises(BadRecord, match=r"has the key '.*' and not"):
-        mapping.mapped({"recid": 1, **record}, "ska", Places({}, may_add=True), publishes=False)
+        mapping.mapped({"recid": 1, **record}, "ska", Places({}, may_add=True), state=None)
 
 
 def test_a_text_about_a_null_character_is_text():
