@@ -54,6 +54,14 @@ def test_a_stream_that_ends_early_gives_no_part_of_a_dataset(site: RemoteSite) -
     assert problems(site) == []
 
 
+def test_a_cut_list_hides_no_empty_dataset_of_a_container(site: RemoteSite) -> None:
+    site.dataset("empty", 0, None)
+    site.container("c", "empty")
+    site.server.fault = cut("/c/dids", 0, times=1)
+    site.run()
+    assert site.home.children(site.scope, "c") == {"empty"}
+
+
 def test_no_error_and_no_empty_answer_removes_anything(site: RemoteSite) -> None:
     site.dataset("a", 2, None)
     site.dataset("empty", 0, None)

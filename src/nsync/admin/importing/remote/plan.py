@@ -237,6 +237,8 @@ class Planner:
     def _content(self, did: Did) -> tuple[Did, ...]:
         def ask() -> tuple[Did, ...]:
             found = self._calls.children(did)
+            if found != self._calls.children(did):  # the sums of `_prove` do not show a child without files
+                raise UnsureAnswer("two lists of its content differ: it changes, or a list is cut")
             lacking = set(self._known[did].children if did in self._known else ()) - found
             if lacking and (lacking := lacking - self._calls.children(did, ever=True)):
                 for some in _parts(sorted(lacking)):
