@@ -94,7 +94,7 @@ def test_records_are_drafts_until_they_are_published_and_then_equal_at_a_peer(si
 
     records[0] = record(1, odd[0], file("b.root", size=11), doi="10.5072/ATLAS.1")
     for options in ((), ("--dry-run",)):
-        assert "this would mean 2 files removed; if that is right" in imported(atlas, records, *options, code=4)
+        assert "2 files removed" in imported(atlas, records, *options, code=4)
     assert everything(atlas) == before
     assert "1 changed, 1 unchanged" in imported(atlas, records, "--allow-removals")
     assert causes(sites, did) == ["", ""] and state_of(cms, did) == "PUBLIC"
@@ -136,6 +136,9 @@ def test_a_doi_in_other_letters_and_a_late_checksum_are_not_dropped_silently(sit
     said = imported(atlas, [{**first, "files": [file("late")]}, record(42, doi="10.5072/Atlas.40")], code=4)
     assert "does not get its new checksum" in said and "record 42: its DOI" in said
     assert "would mean DOI removed" in imported(atlas, [{**first, "doi": None}], code=4)
+    assert "would mean DOI changed" in imported(atlas, [{**first, "doi": "10.5072/ATLAS.4"}], code=4)
+    elsewhere = {**file("late", None), "uri": EOS.replace(".org", ".org:1095") + "late"}
+    assert "replica removed" in imported(atlas, [{**first, "files": [elsewhere]}], code=4)
 
 
 def test_a_folder_can_have_several_addresses_and_loses_none_by_accident(sites):

@@ -39,7 +39,9 @@ _RESULTS = ("created", "changed", "unchanged", "refused")
 @click.option("--new-scope", is_flag=True, help="Make the scope even if its name looks mistyped.")
 @click.option("--publish", is_flag=True, help="Make them PUBLIC, which others keep for ever. Default: drafts.")
 @click.option("--suspend", is_flag=True, help="Make them SUSPENDED, until they are published again.")
-@click.option("--allow-removals", is_flag=True, help="Let a record take files or its DOI from published data.")
+@click.option(
+    "--allow-removals", is_flag=True, help="Let a record take files, addresses or its DOI from published data."
+)
 @click.option("--dry-run", is_flag=True, help="Show what would happen, and change nothing.")
 @click.option("--rse", type=forms.NAME, help="The RSE of the files. Default: the one that has their address.")
 @click.option(

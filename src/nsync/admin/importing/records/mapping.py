@@ -35,6 +35,7 @@ RULES = {
 """Says what each rule does. The first three are about files, and the others about records."""
 OF_FILES = tuple(RULES)[:3]
 
+SLASH = "--"
 RECORD_ID_MAX = (1 << 31) - 1
 """Holds the greatest number that Rucio's column for record ids holds."""
 NAME_CHARS_MAX = 250
@@ -100,20 +101,17 @@ def mapped(record: Mapping[str, Any], scope: str, where: Places, state: Optional
 
 
 def file_name(path: str) -> str:
-    """Returns the name of the DID for a path: the path itself, if Rucio takes it.
+    """Returns the name of the DID for a path: the path with SLASH for each slash. Rucio's client
+    makes no folders for a name, and some schemas refuse slashes.
 
-    Otherwise a hash of the path stands before as much of its end as fits, so that two paths never
-    get one name, and the file keeps its ending.
+    If Rucio refuses that name, or another path could have it too, a hash of the path stands before
+    as much of its end as fits.
     """
-    if "//" not in path and _is_taken(path):
-        return path
-    parts = [re.sub("[^A-Za-z0-9._-]", "_", one) for one in path.split("/") if one]
+    name = path.replace("/", SLASH)
+    if not re.search("[-/]{2}", path) and _is_taken(name):
+        return name
     mark = sha256(path.encode()).hexdigest()[:16]
-    room = NAME_CHARS_MAX - len(mark) - 1
-    while len(parts) > 1 and len("/".join(parts)) > room:
-        del parts[0]
-    name = f"{mark}/{'/'.join(parts)[-room:]}"
-    return name if _is_taken(name) else name.replace("/", ".")
+    return f"{mark}.{re.sub('[^A-Za-z0-9._-]', '_', name)[len(mark) + 1 - NAME_CHARS_MAX :]}"
 
 
 def _check_keys(who: str, values: Mapping[str, Any], *wanted: str) -> None:
@@ -143,7 +141,7 @@ def _file(listed: Any, scope: str, where: Places, applied: dict[str, list[str]])
     except ValueError as error:
         raise BadRecord(f"its file {fields.show(_SECRETS.sub('…', uri))} {error}") from error
     name = file_name(address.path)
-    for code in filter(None, (rule, "renamed" * (name != address.path))):
+    for code in filter(None, (rule, "renamed" * (name != address.path.replace("/", SLASH)))):
         applied.setdefault(code, []).append(f"{address.path} as {name}" if code == "renamed" else address.path)
     return ImportedFile(scope, name, size, checksums.get("adler32"), checksums.get("md5"), (replica,))
 

@@ -38,6 +38,16 @@ SOURCE = "records"
 """Names the source of all records, whatever files they were in."""
 BATCH_RECORDS, BATCH_FILES = 200, 10_000
 """Say with how many records or files a transaction is full."""
+_LOSSES = (
+    "file removed",
+    "files removed",
+    "replica removed",
+    "replicas removed",
+    " moved",
+    "DOI removed",
+    "DOI changed",
+)
+"""Holds the endings of the importer's changes that take something from readers."""
 
 
 class RecordOptions(NamedTuple):
@@ -142,17 +152,15 @@ class RecordImport:
             yield RecordOutcome(path, recid, outcomes[found.item.did], found.applied)
 
     def _tried(self, items: Sequence[ImportedDid]) -> dict[Did, ImportOutcome]:
-        """Refuses the records that would take files or a DOI from published data. It tries those
-        that may do so; in a dry run it returns the outcomes of all these."""
+        """Refuses the records that would take files, addresses or a DOI from published data. It
+        tries those that may do so; in a dry run it returns the outcomes of all these."""
         with self._database.quick_read() as tx:
             suspects = shrinking(tx.session, items)
         is_dry = self._options.dry_run
         trial = self._importer if is_dry else Importer(self._database, SOURCE, self._options.account, dry_run=True)
         found = {}
         for one in trial.write(suspects):
-            if lost := [
-                text for text in one.changes if text.endswith(("file removed", "files removed", "DOI removed"))
-            ]:
+            if lost := [text for text in one.changes if text.endswith(_LOSSES)]:
                 why = (
                     f"it is published, and this would mean {' and '.join(lost)}; if that is right, add --allow-removals"
                 )

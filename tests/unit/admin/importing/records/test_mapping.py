@@ -122,7 +122,7 @@ def test_a_file_lies_at_the_rse_with_the_longest_prefix_however_its_address_is_s
         mapped(where=where)
 
 
-PATHS = st.text("ab/._~ é", min_size=1, max_size=6).flatmap(lambda end: st.sampled_from([end, "x" * 260 + end]))
+PATHS = st.text("ab/-._~ é", min_size=1, max_size=6).flatmap(lambda end: st.sampled_from([end, "x" * 260 + end]))
 
 
 @given(st.sets(PATHS.filter(lambda one: not {"", ".", ".."} & set(one.split("/"))), max_size=20))
@@ -131,4 +131,4 @@ def test_rucio_takes_the_name_of_any_path_and_no_two_paths_share_one(paths):
     assert len(names) == len(paths)
     for name in names:
         validate_schema("name", name)
-        assert not {".", ".."} & set(name.split("/"))
+        assert "/" not in name  # Rucio's client would look for a folder
