@@ -321,9 +321,17 @@ def ask(path: Path, sql: str, *values: Any) -> list[tuple[Any, ...]]:
         return list(connection.execute(sql, values))
 
 
-_NODE_VALUES = ("token key", "storage settings", "connected RSEs", "lent RSEs")
+_NODE_VALUES = ("basis of the counts", "token key", "storage settings", "connected RSEs", "lent RSEs")
 """The stored values that are random, have generated ids, or are written only by a running node."""
-_NODE_TABLES = ("nsync_peer", "nsync_node", "heartbeats", "nsync_audit", "nsync_comparison")
+_NODE_TABLES = (
+    "nsync_dataset",
+    "nsync_dataset_in",
+    "nsync_peer",
+    "nsync_node",
+    "heartbeats",
+    "nsync_audit",
+    "nsync_comparison",
+)
 """Tables in which a node notes its own state and what it measures. They can change at any time."""
 
 

@@ -59,7 +59,7 @@ verify:
   enabled: false
   args: --read --rate 50MB
 
-# One more pod for each source runs 'nsync import rucio --follow' with these arguments, which a shell reads.
+# One more pod for each source runs 'nsync import rucio' with --follow and these arguments, which a shell reads.
 # Give it the credentials by secretMounts: docs/operator/importing_rucio.md.
 imports: {}
   # atlas: https://rucio.example.org --cert /opt/source/proxy.pem

@@ -14,7 +14,8 @@ from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 from sqlalchemy import text
 
 from nsync.core.namespace.keys import Did
-from nsync.store import migrations
+from nsync.store import migrations, schema
+from nsync.store.migrations.unreleased import COLUMNS_OF_0001
 from nsync.store.schema.records import WORDS
 from nsync.web.limits import shares, turns
 from nsync.web.limits.options import ServerLimits
@@ -163,10 +164,17 @@ def test_a_record_that_has_lost_a_file_is_incomplete_at_each_moment(atlas, cms, 
     assert listed(atlas) == listed(cms) == (2, True)
 
 
+TABLES_OF_0003 = {
+    *COLUMNS_OF_0001,
+    *("nsync_comparison", "nsync_expired", "nsync_unwritten", "nsync_withheld"),
+    *("nsync_keeping", "nsync_kept_file", "nsync_withdrawn"),
+}
+
+
 def test_after_an_upgrade_readers_get_no_empty_list_until_the_node_has_filled_the_index(atlas, caplog):
     with atlas.engine.begin() as connection:
-        for sql in (f"DROP TABLE {WORDS}", "DROP TABLE nsync_record"):
-            connection.execute(text(sql))
+        for table in (WORDS, *(set(schema.TABLES) - TABLES_OF_0003)):
+            connection.execute(text(f"DROP TABLE {table}"))
         connection.execute(text(f"UPDATE {migrations.VERSION_TABLE} SET version_num = '0003'"))
     with serving(atlas) as client:
         assert client.get("/nsync/public/records").status_code == 503

@@ -72,6 +72,11 @@ ELSEWHERE = (
     "brought-data-removed",
     "documents-after-commit",
     "documents-before-commit",
+    "import-attached",
+    "import-checked",
+    "import-detached",
+    "import-dids",
+    "import-written",
     "key-replaced",
     "mirror-ending",
     "mirror-rules",
@@ -80,14 +85,20 @@ ELSEWHERE = (
     "setup-files",
     "setup-keys",
     "setup-tables",
+    "sidecar-configured",
+    "sidecar-tables",
     "upload-part",
     "upload-registered",
     "upload-reserved",
     "upload-rows",
     "upload-stored",
+    "verify-declared",
+    "verify-found-right",
+    "verify-page",
 )
 """Failpoints that other tests try (tests/bridge/drift, tests/bridge/web/test_uploads.py,
-tests/bridge/materialise/test_foreign_data.py, test_guests.py, test_commands.py)."""
+tests/bridge/materialise/test_foreign_data.py, test_guests.py, test_commands.py,
+tests/bridge/importing, tests/integration/sidecar, tests/integration/preservation)."""
 
 RANDOM_KILLS = 10
 RANDOM_S_MAX = 0.6

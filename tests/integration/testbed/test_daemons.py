@@ -8,10 +8,12 @@ import random
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
 from nsync.testbed import control, layout, status
+from nsync.testbed import instance as files
 from nsync.testbed.layout import Layout, RucioInstance
 from nsync.testbed.process import last_lines
 from nsync.testbed.site import lent_rse
@@ -27,7 +29,13 @@ REACTION_S_MAX = 60
 
 @pytest.fixture(scope="module")
 def bed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Layout]:
-    with running(layout.plan(tmp_path_factory.mktemp("daemons"), 2, storage="https").with_daemons()) as made:
+    """Provides a testbed on which nobody may mirror, so that a home knows only its own copies."""
+    planned, sections = layout.plan(tmp_path_factory.mktemp("daemons"), 2, storage="https"), files._server_sections
+
+    def without_mirrors(instance: Any) -> Any:
+        return {**sections(instance), "nsync": {**sections(instance)["nsync"], "mirrors": "none"}}
+
+    with patch.object(files, "_server_sections", without_mirrors), running(planned.with_daemons()) as made:
         rucio(made.instances[0], "scope", "add", SCOPE, "--account", "root")
         yield made
     for instance in made.instances:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 import shlex
+from pathlib import Path
+from unittest.mock import patch
 
 import click
 import pytest
@@ -26,7 +28,8 @@ def parse(words: list[str]) -> str:
     rest = words[len(name.split()) :]
     assert not isinstance(TREE[name], click.Group), f"{words} names no command"
     if "--help" not in rest:
-        TREE[name].make_context(name, rest)
+        with patch.object(click.Path, "convert", lambda _, value, *__: Path(value)):  # its files are made up
+            TREE[name].make_context(name, rest)
     return name
 
 
