@@ -14,6 +14,7 @@ from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
 import pytest
 from rucio.alembicrevision import ALEMBIC_REVISION
 
+from nsync import exit_codes
 from nsync.transport.http import tls
 from tests.support import nodes
 from tests.support.databases.instances import cycle
@@ -137,7 +138,14 @@ def test_a_peer_and_readers_get_what_is_imported_and_nothing_needs_attention(atl
     assert cms.query("SELECT 1 FROM rse_protocols WHERE scheme = 'root' AND third_party_copy_read IS NOT NULL")
     found = {one["check"]: one["problem"] for one in json.loads(atlas.says("doctor", "--json")) if one["problem"]}
     assert set(found) <= {"unauthenticated read", "rucio"}, found  # no storage runs
-    assert "'rucio " not in atlas.says("status")
+    shown = []
+
+    def has_caught_up():
+        shown.append(nodes.run(["nsync", "status"], atlas.environment()))
+        return shown[-1].returncode != exit_codes.UNFINISHED
+
+    wait_until(has_caught_up, lambda: shown[-1].stdout)
+    assert shown[-1].returncode == 0 and "'rucio " not in shown[-1].stdout, shown[-1].stdout
     assert node.printed() == "" and "Traceback" not in node.said()
 
 
