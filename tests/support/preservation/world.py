@@ -60,7 +60,7 @@ _BUSY = {
     "attachments to judge": "SELECT name FROM updated_dids",
     "rules at work": "SELECT name FROM rules WHERE state IN ('R', 'I') OR expires_at IS NOT NULL",
 }
-"""What Rucio's daemons still have to do."""
+"""Finds what Rucio's daemons still have to do."""
 
 
 @dataclass(eq=False)
