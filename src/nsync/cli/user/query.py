@@ -139,7 +139,7 @@ def query(
     with closing(_Asker(Reader(url), instance)) as asker:
         found = asker.search(terms) if show is None else asker.show(terms, show)
         states: Mapping[str, Mapping[str, Any]] = getattr(found, "instances", {})
-        lines = _Counted(islice(found, limit))
+        lines = _Counted(map(query_text.with_sorted_replicas, islice(found, limit)))
         if json_:
             stream_json({"instances": states}, "dids", lines)
         else:

@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import json
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from itertools import groupby
+from operator import itemgetter
 from typing import Any, Optional
 
 import click
@@ -25,6 +26,23 @@ _Cells = tuple[str, ...]
 
 _OF_KEYS = ("json_metadata", "metadata", "document")
 """Names the values whose keys are shown as those of the DID, as a filter takes them."""
+_IN_ORDER: dict[str, Callable[[Any], Any]] = {
+    "replicas": lambda listed: sorted(listed, key=itemgetter("rse", "pfn")),
+    "pfns": lambda pfns: dict(sorted(pfns.items(), key=lambda one: (one[1]["rse"], one[0]))),
+    "rses": lambda rses: {rse: sorted(pfns) if isinstance(pfns, list) else pfns for rse, pfns in sorted(rses.items())},
+    "states": lambda states: dict(sorted(states.items())),
+}
+"""Sorts each value that lists replicas. The public routes have the first, and Rucio the others."""
+
+
+def with_sorted_replicas(line: _Line) -> _Line:
+    """Returns a line with its replicas in the order of their RSEs and addresses. Rucio lists them
+    at random. What has not the usual form stays as it is."""
+    found = dict(line)
+    for key, in_order in _IN_ORDER.items():
+        with suppress(AttributeError, LookupError, TypeError):
+            found[key] = in_order(line[key]) if line[key] else line[key]
+    return found
 
 
 def print_dids(lines: Iterable[_Line], show: Optional[str]) -> None:
@@ -38,6 +56,8 @@ def print_dids(lines: Iterable[_Line], show: Optional[str]) -> None:
         ordered = list(rows.values())
         if show == "metadata":
             ordered.sort(key=lambda row: row[0][0].partition(" = ")[0])
+        elif show == "replicas":
+            ordered.sort(key=itemgetter(0))
         for cells, instances in ordered:
             _print(did, (*cells, ", ".join(sorted(instances))), is_terminal, show not in ("metadata", "replicas"))
 
