@@ -215,7 +215,7 @@ LOG_FAULTS = (
     # ---- packed files
     Fault(
         "a file of a sheet counts as new though there are statements about it",
-        wrapped(DidNames, "pack", lambda pack: lambda self, *sheet: pack(self, *sheet) and []),
+        wrapped(DidNames, "pack", lambda pack: lambda self, *sheet: pack(self, *sheet) and set()),
         f"{PACKED}[one was attached before it came]",
     ),
     Fault(

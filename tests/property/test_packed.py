@@ -9,12 +9,15 @@ from itertools import product
 from typing import Any, Union
 
 import pytest
+from sqlalchemy import event
 
 from nsync.admin.reports.provenance import did_history, statement_reports
+from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import DATASET, FILE, Attachment, Attribute, Constituent, Did, Identity, Key, Rse, Scope
 from nsync.core.namespace.ops import Assert, Retract, Statement, decode_ops, encode_op
 from nsync.core.namespace.sheets import Holder, Location, encode_sheet, make_sheet
+from nsync.store.logs import op_reader
 from nsync.store.transaction import Transaction
 from nsync.store.update import deriver
 from tests.property.stories import UNOWNED, play
@@ -48,6 +51,9 @@ STORIES: dict[str, Sequence[Step]] = {
     "with their dataset and RSE": [says("atlas", [IS_DATASET], [Assert(RSE, True)], SHEET, [CLOSED])],
     "before their dataset and RSE": [says("atlas", SHEET), says("atlas", [IS_DATASET], [Assert(RSE, True)])],
     "one was attached before it came": [says("atlas", [IS_DATASET, ATTACHED]), says("atlas", SHEET)],
+    "two sheets of one segment have the same file": [
+        says("atlas", [IS_DATASET], sheet("f2", "f3"), sheet("f1", "f3"), sheet("f1", scope="cms"), sheet("f3"))
+    ],
     "one was there before and taken away": [says("atlas", [SAID, ATTACHED]), says("atlas", [Retract(F1)], SHEET)],
     "another claims one with another size": [
         ("grant_all", True),
@@ -131,6 +137,25 @@ def test_files_are_packed_until_something_else_is_shown_of_them() -> None:
             packed = connection.exec_driver_sql("SELECT name FROM nsync_did WHERE branch IS NOT NULL ORDER BY name")
             assert list(packed.scalars()) == ["f1", "f2"]
             assert connection.exec_driver_sql("SELECT count(*) FROM nsync_entry").scalar() == 2 + 3
+
+
+@pytest.mark.parametrize("kept", [op_reader.SHEETS_BYTES_MAX, 10_000], ids=["all are kept", "few are kept"])
+def test_small_sheets_are_read_together_in_any_order(kept: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(op_reader, "BLOCK_OPS", 50)
+    monkeypatch.setattr(op_reader, "SHEETS_BYTES_MAX", kept)
+    sheets = [sheet(*(f"f{number}.{index}" for index in range(1 + number % 4))) for number in range(70)]
+    story = play([says("atlas", [IS_DATASET], [Assert(RSE, True)], *sheets[:9], [CLOSED], *sheets[9:], [CLOSED])])
+    with disposed(memory_engine()) as engine:
+        deliver(engine, story, random.Random(0))
+        with engine.connect() as connection:
+            files = list(connection.exec_driver_sql("SELECT name, branch, seq FROM nsync_did WHERE branch IS NOT NULL"))
+            random.Random(0).shuffle(files)
+            reader, statements = op_reader.OpReader(connection), list[None]()
+            event.listen(connection, "before_cursor_execute", lambda *_: statements.append(None))
+            for name, branch, seq in files:
+                stored = reader.sheet_with(LogPosition(branch, seq))
+                assert stored.sheet.names[seq - stored.first] == name
+    assert len(files) == 173 and (len(statements) <= 3 * 4 or kept == 10_000)
 
 
 @pytest.mark.parametrize("newest", [1, 2, 50])

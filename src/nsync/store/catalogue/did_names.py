@@ -9,6 +9,7 @@ the file is unpacked, and is like any other one.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from itertools import count
 from typing import Any, Optional
 
 from sqlalchemy import ColumnElement, Connection, delete, func, select, text, update
@@ -16,6 +17,7 @@ from sqlalchemy import ColumnElement, Connection, delete, func, select, text, up
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did, Fact, anchor_of
+from nsync.core.namespace.sheets import Sheet
 from nsync.store import schema
 from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.long_keys import name_column
@@ -90,21 +92,30 @@ class DidNames:
 
     # ---- writing
 
-    def pack(self, branch: int, first: int, scope: str, names: Sequence[str]) -> list[int]:
-        """Adds the files of a sheet whose first op is at `first`. Returns the indexes of those of
-        which there was a statement before: they are not packed."""
-        if self.connection.dialect.name == "postgresql":
-            values = {"scope": scope, "names": "\n".join(names), "branch": branch, "before": first - 1}
-            added = self.connection.execute(_PACK, {**values, "first": names[0], "last": names[-1]}).rowcount
-        else:
-            rows = [(scope, name, fields.FILE, branch, seq) for seq, name in enumerate(names, first)]
-            added = bulk_insert(self.connection, schema.did.name, _COLUMNS, rows, skip_known=True)
-        self._forget()
-        if added == len(names):
-            return []
-        dids = [Did(scope, name) for name in names]
-        held = self.packed(dids)
-        return [index for index, did in enumerate(dids) if held.get(did) != (branch, first + index)]
+    def pack(self, branch: int, sheets: Mapping[int, Sheet]) -> set[int]:
+        """Adds the files of sheets, which are given by the number of their first op. Returns the
+        numbers of the ops about files that a statement has named before: they are not packed."""
+        by_scope: dict[str, dict[str, int]] = {}
+        for first, sheet in sorted(sheets.items(), reverse=True):  # of two ops about one file, the first stays
+            by_scope.setdefault(sheet.scope, {}).update(zip(sheet.names, count(first)))
+        added = sum(self._add_files(branch, scope, seqs) for scope, seqs in by_scope.items())
+        if sheets:
+            self._forget()
+        if added == sum(len(sheet.names) for sheet in sheets.values()):
+            return set()
+        held = self.packed(Did(scope, name) for scope, seqs in by_scope.items() for name in seqs)
+        stated = {seq for first, sheet in sheets.items() for seq in range(first, first + len(sheet.names))}
+        return stated - {position.seq for position in held.values() if position.branch == branch}
+
+    def _add_files(self, branch: int, scope: str, seqs: Mapping[str, int]) -> int:
+        """Adds the rows of those files that have none. Returns how many these are."""
+        if self.connection.dialect.name != "postgresql":
+            rows = [(scope, name, fields.FILE, branch, seq) for name, seq in seqs.items()]
+            return bulk_insert(self.connection, schema.did.name, _COLUMNS, rows, skip_known=True)
+        names = sorted(seqs)
+        files = {"names": "\n".join(names), "seqs": ",".join([str(seqs[name]) for name in names])}
+        values = {**files, "scope": scope, "branch": branch, "first": names[0], "last": names[-1]}
+        return self.connection.execute(_PACK, values).rowcount
 
     def unpack(self, dids: Collection[Did]) -> None:
         """Notes that `dids` are not packed any more."""
@@ -157,8 +168,8 @@ _IN_SCOPE = "FROM nsync_did k WHERE k.scope = CAST(:scope AS VARCHAR)"
 _PACK = text(
     f"""
     INSERT INTO nsync_did ({", ".join(_COLUMNS)})
-    SELECT CAST(:scope AS VARCHAR), f.name, '{fields.FILE}', :branch, :before + f.number
-    FROM unnest(string_to_array(:names, chr(10))) WITH ORDINALITY f (name, number)
+    SELECT CAST(:scope AS VARCHAR), f.name, '{fields.FILE}', :branch, f.seq
+    FROM unnest(string_to_array(:names, chr(10)), CAST(string_to_array(:seqs, ',') AS bigint[])) f (name, seq)
     WHERE (SELECT min(k.name) {_IN_SCOPE} AND k.name BETWEEN :first AND :last) IS NULL
     OR (SELECT 1 {_IN_SCOPE} AND k.name = f.name LIMIT 1) IS NULL
     """  # noqa: S608 - constants

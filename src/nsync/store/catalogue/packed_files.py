@@ -79,7 +79,7 @@ class PackedFiles:
 
     def read_sheet(self, files: SheetFiles) -> tuple[Sheet, str]:
         """Returns the sheet of these files, and the instance that published it."""
-        (stored,) = self._statements.reader.sheets_in(files.branch, files.first, files.first)
+        stored = self._statements.reader.sheet_with(LogPosition(files.branch, files.first))
         sheet = stored.sheet if len(files.indexes) == files.size else stored.sheet.only(files.indexes)
         return sheet, self.origin(LogPosition(files.branch, files.first))
 

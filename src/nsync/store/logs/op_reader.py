@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from bisect import bisect_right, insort
+from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from typing import Any, NamedTuple, Optional
+from typing import Any, NamedTuple, Optional, Union
 
 from sqlalchemy import Connection, bindparam, func, select
 
 from nsync.core.log.branches import LogPosition
-from nsync.core.namespace.ops import STATEMENTS_KIND, is_sheet, stored_op
+from nsync.core.namespace.ops import STATEMENTS_KIND, count_ops, is_sheet, stored_op
 from nsync.core.namespace.sheets import SHEET_KIND, Sheet, read_sheet
 from nsync.crdt.clock import Stamp
 from nsync.store import schema
@@ -17,6 +19,9 @@ from nsync.store.sql.queries import chunks, rows_of_pairs
 _OP = schema.op.c
 _OPS_OF_BRANCH = select(_OP.seq, _OP.stamp_ms, _OP.stamp_logical, _OP.raw).where(_OP.branch == bindparam("branch"))
 _SHEET_WITH = _OPS_OF_BRANCH.where(_OP.seq <= bindparam("seq")).order_by(_OP.seq.desc()).limit(1)
+_SHEETS_IN = _OPS_OF_BRANCH.where(
+    func.substr(_OP.raw, 2, 1) == bytes([SHEET_KIND]), _OP.seq.between(bindparam("first"), bindparam("last"))
+)
 
 OPS_KEPT = 1 << 15
 """Says how many decoded ops one transaction keeps. One op often has statements about several keys
@@ -28,6 +33,18 @@ KiB. Decoded, OPS_KEPT usual ones take about 35 MB, and the worst ones up to 250
 
 SHEET_OP_BYTES = 512
 """Says how many bytes the op of a file in a sheet is taken to have."""
+
+SHEETS_BYTES_MAX = 16 << 20
+"""Says how many bytes the sheets that one transaction keeps may take, at SHEET_OP_BYTES for each
+file and twice as many for the sheet itself. These are 32,000 files, or 4,000 small datasets."""
+
+BLOCK_OPS = 1024
+"""Says how many numbers of the log make a block, whose small sheets are read together."""
+SMALL_SHEET_BYTES_MAX = 8 << 10
+"""Says how large such a sheet may be as it is stored. A larger one has enough files for a statement
+of its own."""
+
+_SMALL_SHEETS_IN = _SHEETS_IN.where(func.length(_OP.raw) <= SMALL_SHEET_BYTES_MAX)
 
 RETRACT = None
 """Marks a Retract where an Assert has its value. No value is None."""
@@ -56,6 +73,56 @@ class StoredSheet(NamedTuple):
         return DecodedOp(self.stamp, self.sheet.statements(seq - self.first), SHEET_OP_BYTES)
 
 
+class _Undecoded(NamedTuple):
+    """Holds a sheet as it is stored, until somebody asks for it."""
+
+    stamp: Stamp
+    raw: bytes
+
+
+class _KeptSheets:
+    """Keeps sheets within SHEETS_BYTES_MAX, and finds them by the position of any of their ops."""
+
+    def __init__(self) -> None:
+        self._sheets: dict[tuple[int, int], Union[StoredSheet, _Undecoded]] = {}
+        self._firsts: dict[int, list[int]] = {}
+        """Holds the numbers at which the sheets of each branch begin, sorted."""
+        self._bytes = 0
+        self.misses: Counter[tuple[int, int]] = Counter()
+        """Says how often a sheet was not found, by branch and block."""
+
+    def find(self, position: LogPosition) -> Optional[StoredSheet]:
+        """Returns the sheet with the op at `position`, if it is kept."""
+        branch, seq = position
+        firsts = self._firsts.get(branch, ())
+        if not (index := bisect_right(firsts, seq)):
+            return None
+        held = self._sheets[branch, (first := firsts[index - 1])]
+        if isinstance(held, _Undecoded):
+            if seq - first >= count_ops(held.raw):
+                return None
+            held = self.keep(StoredSheet(branch, first, held.stamp, read_sheet(stored_op(held.raw))))
+        return held if seq - first < len(held.sheet.names) else None
+
+    def keep(self, stored: StoredSheet) -> StoredSheet:
+        """Keeps a decoded sheet, and returns it."""
+        self._put(stored.branch, stored.first, stored, (len(stored.sheet.names) + 2) * SHEET_OP_BYTES)
+        return stored
+
+    def keep_raw(self, branch: int, first: int, stamp: Stamp, raw: bytes) -> None:
+        """Keeps a sheet as it is stored, unless it is kept already."""
+        if (branch, first) not in self._sheets:
+            self._put(branch, first, _Undecoded(stamp, raw), len(raw))
+
+    def _put(self, branch: int, first: int, sheet: Union[StoredSheet, _Undecoded], size: int) -> None:
+        if self._bytes + size > SHEETS_BYTES_MAX:
+            self._sheets, self._firsts, self._bytes, self.misses = {}, {}, 0, Counter()
+        if (branch, first) not in self._sheets:
+            insort(self._firsts.setdefault(branch, []), first)
+        self._sheets[branch, first] = sheet
+        self._bytes += size
+
+
 class OpReader:
     """Reads ops within one transaction."""
 
@@ -63,8 +130,7 @@ class OpReader:
         self._connection = connection
         self._ops: dict[LogPosition, DecodedOp] = {}
         self._bytes = 0
-        self._sheet: Optional[StoredSheet] = None
-        """Holds the sheet that was read last. Its ops are often read one after the other."""
+        self._sheets = _KeptSheets()
 
     def remember(self, position: LogPosition, op: DecodedOp) -> None:
         """Keeps an op that is already decoded."""
@@ -121,11 +187,14 @@ class OpReader:
     def _fetch(self, positions: Collection[LogPosition]) -> Iterator[tuple[LogPosition, DecodedOp]]:
         """Reads the stored ops at `positions`."""
         in_sheets = set(positions)
+        unknown = [position for position in in_sheets if self._sheets.find(position) is None]
         columns, at = "a.branch, a.seq, a.stamp_ms, a.stamp_logical, a.raw", "a.branch = t.x AND a.seq = t.y"
         for branch, seq, ms, logical, raw in rows_of_pairs(
-            self._connection, columns, f"nsync_op a WHERE {at}", positions
+            self._connection, columns, f"nsync_op a WHERE {at}", unknown
         ):
-            if not is_sheet(raw):
+            if is_sheet(raw):
+                self._sheets.keep_raw(branch, seq, Stamp(ms, logical), raw)
+            else:
                 position = LogPosition(branch, seq)
                 in_sheets.remove(position)
                 yield position, read_op(Stamp(ms, logical), stored_op(raw), len(raw))
@@ -133,24 +202,33 @@ class OpReader:
             yield position, self.sheet_with(position).op(position.seq)
 
     def remember_sheet(self, branch: int, first: int, stamp: Stamp, sheet: Sheet) -> StoredSheet:
-        """Keeps a sheet that is already decoded, in place of the last one."""
-        self._sheet = StoredSheet(branch, first, stamp, sheet)
-        return self._sheet
+        """Keeps a sheet that is already decoded."""
+        return self._sheets.keep(StoredSheet(branch, first, stamp, sheet))
 
     def sheets_in(self, branch: int, first: int, last: int) -> Iterator[StoredSheet]:
-        """Reads the sheets in a part of a branch."""
-        is_one = func.substr(_OP.raw, 2, 1) == bytes([SHEET_KIND])
-        query = _OPS_OF_BRANCH.where(is_one, _OP.seq.between(first, last))
-        for seq, ms, logical, raw in self._connection.execute(query, {"branch": branch}):
+        """Reads the sheets that begin in a part of a branch."""
+        values = {"branch": branch, "first": first, "last": last}
+        for seq, ms, logical, raw in self._connection.execute(_SHEETS_IN, values):
             yield self.remember_sheet(branch, seq, Stamp(ms, logical), read_sheet(stored_op(raw)))
 
     def sheet_with(self, position: LogPosition) -> StoredSheet:
-        """Returns the sheet that has the op at `position`."""
-        held, (branch, seq) = self._sheet, position
-        if held is None or held.branch != branch or not 0 <= seq - held.first < len(held.sheet.names):
-            first, ms, logical, raw = self._connection.execute(_SHEET_WITH, position._asdict()).one()
-            held = self.remember_sheet(branch, first, Stamp(ms, logical), read_sheet(stored_op(raw)))
-        return held
+        """Returns the sheet that has the op at `position`.
+
+        The second sheet that must be read in one block brings all small ones of that block. Ask in
+        the order of the positions if they are many, since only the last sheets are kept.
+        """
+        if (held := self._sheets.find(position)) is not None:
+            return held
+        branch, block = position.branch, position.seq // BLOCK_OPS
+        self._sheets.misses[branch, block] += 1
+        if self._sheets.misses[branch, block] == 2:
+            values = {"branch": branch, "first": block * BLOCK_OPS, "last": (block + 1) * BLOCK_OPS - 1}
+            for first, ms, logical, raw in self._connection.execute(_SMALL_SHEETS_IN, values).all():
+                self._sheets.keep_raw(branch, first, Stamp(ms, logical), raw)
+            if (held := self._sheets.find(position)) is not None:
+                return held
+        first, ms, logical, raw = self._connection.execute(_SHEET_WITH, position._asdict()).one()
+        return self.remember_sheet(branch, first, Stamp(ms, logical), read_sheet(stored_op(raw)))
 
 
 def read_op(stamp: Stamp, wire: Sequence[Any], size: int) -> DecodedOp:

@@ -25,7 +25,7 @@ from nsync.store.sql.queries import chunks
 
 PART_LINKS = 4096
 """Says how many links of changed DIDs and RSEs are derived at once."""
-PART_SHEETS = 64
+PART_SHEETS = 512
 """About how many sheets the rules decide at once."""
 
 

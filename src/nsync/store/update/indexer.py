@@ -19,7 +19,7 @@ from nsync.core.namespace.ops import (
     numbered,
     stored_op,
 )
-from nsync.core.namespace.sheets import SHEET_KIND, read_sheet
+from nsync.core.namespace.sheets import SHEET_KIND, Sheet, read_sheet
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.catalogue.changes import SheetFiles
@@ -51,14 +51,16 @@ class Indexer:
         decided: list[tuple[str, int, int]] = []
         grants, revocations = [], []
         instance = self.catalogue.charter.name_of(branch.author)
-        for seq, raw in numbered(ops, header.first, header.n):
-            wire = stored_op(raw)
+        wires = [(seq, raw, stored_op(raw)) for seq, raw in numbered(ops, header.first, header.n)]
+        sheets = {seq: read_sheet(wire) for seq, _, wire in wires if wire[0] == SHEET_KIND}
+        alone = self._pack(branch.id, sheets, instance)
+        for seq, raw, wire in wires:
             if wire[0] == STATEMENTS_KIND:
                 op = read_op(header.stamp, wire, len(raw))
                 decided += self._index_op(LogPosition(branch.id, seq), op, instance, index_rows)
             elif wire[0] == SHEET_KIND:
-                sheet = self.statements.reader.remember_sheet(branch.id, seq, header.stamp, read_sheet(wire))
-                for position, op in self._index_sheet(sheet, instance, index_rows):
+                sheet = self.statements.reader.remember_sheet(branch.id, seq, header.stamp, sheets[seq])
+                for position, op in self._index_sheet(sheet, alone, index_rows):
                     decided += self._index_op(position, op, instance, index_rows)
             elif wire[0] == GRANT_KIND:
                 grants.append((branch.id, seq))
@@ -86,25 +88,31 @@ class Indexer:
             self._unjudged.append(position)
         return [(home, *position) for home in deciders]
 
+    def _pack(self, branch: int, sheets: Mapping[int, Sheet], instance: str) -> set[int]:
+        """Packs the files of the sheets of one segment. Returns the numbers of the ops that are
+        indexed one by one: about files that are known already, or about which others may decide."""
+        own, alone = {}, set[int]()
+        for first, sheet in sheets.items():
+            if any(who_decides(self.catalogue.charter, sheet.statements(0), instance)):
+                alone.update(range(first, first + len(sheet.names)))
+            else:
+                own[first] = sheet
+        return alone | self.catalogue.names.pack(branch, own)
+
     def _index_sheet(
-        self, stored: StoredSheet, instance: str, index_rows: IndexRows
+        self, stored: StoredSheet, alone: Collection[int], index_rows: IndexRows
     ) -> Iterator[tuple[LogPosition, DecodedOp]]:
-        """Packs the files of a sheet, and yields the ops that are indexed one by one: about files
-        that are known already, or about which others may decide."""
+        """Indexes the packed files of a sheet, and yields those of its ops that are in `alone`."""
         branch, first, _, sheet = stored
-        alone: Collection[int] = range(len(sheet.names))
-        if not any(who_decides(self.catalogue.charter, sheet.statements(0), instance)):
-            alone = set(self.catalogue.names.pack(branch, first, sheet.scope, sheet.names))
-            packed = [index for index in range(len(sheet.names)) if index not in alone]
-            if packed:
-                index_rows.add_ends(first, sheet)
-                if self._deriver is not None:
-                    self._deriver.sheets.append(SheetFiles(branch, first, len(sheet.names), packed))
-                self.statement_count += len(packed)
-                last = LogPosition(branch, first + packed[-1])
-                self.statements.reader.remember(last, stored.op(last.seq))  # for the deriver
-        for index in alone:
-            yield LogPosition(branch, first + index), stored.op(first + index)
+        seqs = range(first, first + len(sheet.names))
+        singles = [seq for seq in seqs if seq in alone] if alone else []
+        if packed := [seq - first for seq in seqs if seq not in alone] if singles else range(len(seqs)):
+            index_rows.add_ends(first, sheet)
+            if self._deriver is not None:
+                self._deriver.sheets.append(SheetFiles(branch, first, len(seqs), packed))
+            self.statement_count += len(packed)
+        for seq in singles:
+            yield LogPosition(branch, seq), stored.op(seq)
 
     def count_void(self) -> int:
         """Returns how many of the indexed statements are void."""
