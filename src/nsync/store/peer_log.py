@@ -26,6 +26,7 @@ from nsync.failpoints import failpoint
 from nsync.metrics import REFUSED_SEGMENTS
 from nsync.store import documents, join_requests
 from nsync.store.logs import damage
+from nsync.store.sql import single_statements
 from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Transaction, decode_batch
 
@@ -86,7 +87,7 @@ class PeerLog:
 
     def documents_digest(self) -> bytes:
         """Returns the digest of all documents that are known here."""
-        with self.engine.connect() as connection:
+        with single_statements.connect(self.engine) as connection:
             return documents.digest(connection)
 
     def learn(self, texts: Sequence[str]) -> bool:
@@ -121,12 +122,12 @@ class PeerLog:
 
     def heads(self) -> list[Head]:
         """Returns the end of each stored branch of each log."""
-        with self.engine.connect() as connection:
+        with single_statements.connect(self.engine) as connection:
             return self._transaction(connection).stored_heads()
 
     def unknown(self, theirs: Collection[Head]) -> list[Head]:
         """Returns those of a peer's heads that are not stored here."""
-        with self.engine.connect() as connection:
+        with single_statements.connect(self.engine) as connection:
             return self._transaction(connection).unknown(theirs)
 
     def locator(self, author: bytes) -> list[Place]:

@@ -24,7 +24,7 @@ from sqlalchemy.exc import ArgumentError, DBAPIError, NoSuchModuleError
 
 from nsync.errors import ConfigError
 from nsync.rucio_bridge.host.server_file import not_set
-from nsync.store.sql import pooler
+from nsync.store.sql import pooler, single_statements
 
 OLDEST = 14
 """Holds the oldest PostgreSQL that the tests run with."""
@@ -71,6 +71,8 @@ def any_engine() -> Engine:
 def _lift_time_limit(connection: Connection) -> None:
     """Switches the role's time limits off for this transaction, as pg_dump does. They are meant for
     requests of users. A changeset that exceeds one would fail at each try."""
+    if single_statements.is_single(connection):
+        return
     has_both = (connection.dialect.server_version_info or ()) >= (17,)
     connection.exec_driver_sql("SET LOCAL statement_timeout = 0" + has_both * "; SET LOCAL transaction_timeout = 0")
 
@@ -87,6 +89,7 @@ def search_schema(engine: Engine) -> None:
         and not event.contains(engine, "begin", _search)
     ):
         event.listen(engine, "begin", _search)
+        engine.update_execution_options(**{single_statements.SCHEMA: session.DEFAULT_SCHEMA_NAME})
 
 
 def _search(connection: Connection) -> None:
@@ -95,6 +98,8 @@ def _search(connection: Connection) -> None:
 
     The default path follows, because PostgreSQL creates Rucio's enumeration types there.
     """
+    if single_statements.is_single(connection):
+        return
     schema = connection.dialect.identifier_preparer.quote_identifier(session.DEFAULT_SCHEMA_NAME)
     connection.exec_driver_sql(f'SET LOCAL search_path = {schema}, "$user", public')
 
