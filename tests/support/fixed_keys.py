@@ -19,14 +19,24 @@ from tests.support.simulator.federation import documents_of
 from tests.support.simulator.workload import sharing
 
 NAMES = ("atlas", "cms", "belle2")
-KEYS = {name: SigningKey(bytes([index + 1]) * 32) for index, name in enumerate(NAMES)}
+
+
+def keys_of(names: Sequence[str], first: int = 1) -> dict[str, SigningKey]:
+    """Returns a key for each name, which depends only on its place."""
+    return {name: SigningKey(bytes([index]) * 32) for index, name in enumerate(names, first)}
+
+
+KEYS = keys_of(NAMES)
 URLS = {name: f"https://{name}.example.org" for name in NAMES}
-ROOTS = {name: SigningKey(bytes([index + 101]) * 32) for index, name in enumerate(NAMES)}
+_FIRST_ROOT = 101
+ROOTS = keys_of(NAMES, _FIRST_ROOT)
 
 
-def charter_document(urls: Optional[dict[str, str]] = None, pins: Optional[dict[str, list[str]]] = None) -> str:
+def charter_document(
+    urls: Optional[dict[str, str]] = None, pins: Optional[dict[str, list[str]]] = None, names: Sequence[str] = NAMES
+) -> str:
     """Returns the documents of the federation as the text of a file."""
-    return known(documents_of("test", ROOTS, KEYS, urls or {}, pins or {})).text()
+    return known(documents_of("test", keys_of(names, _FIRST_ROOT), keys_of(names), urls or {}, pins or {})).text()
 
 
 def manifest(federation: FederationId, name: str, number: int, instances: Sequence[Mapping[str, Any]]) -> Document:

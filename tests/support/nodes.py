@@ -32,7 +32,7 @@ from nsync.store.sql import named_values
 from nsync.testbed.layout import free_ports
 from nsync.transport.http.client import PeerClient, open_session
 from tests.support.databases.instances import Instance
-from tests.support.fixed_keys import KEYS, NAMES, charter_document, load
+from tests.support.fixed_keys import KEYS, NAMES, charter_document, keys_of, load
 from tests.support.programs import fork_server
 
 LOOPBACK = "127.0.0.1"
@@ -57,12 +57,14 @@ class Federation:
     """Holds the instances of one charter, in one directory. Their URLs are part of the signed
     documents, and the ports are new each time. So each one is a federation of its own."""
 
-    def __init__(self, template: Path, directory: Path) -> None:
+    def __init__(self, template: Path, directory: Path, names: Sequence[str] = NAMES) -> None:
         self.template = template
         self.directory = directory
-        self.ports = dict(zip(NAMES, free_ports(len(NAMES))))
+        self.ports = dict(zip(names, free_ports(len(names))))
+        self.keys = keys_of(names)
         self.charter_file = directory / "charter.json"
-        document = charter_document({name: f"http://{LOOPBACK}:{port}" for name, port in self.ports.items()})
+        urls = {name: f"http://{LOOPBACK}:{port}" for name, port in self.ports.items()}
+        document = charter_document(urls, names=names)
         self.charter_file.write_text(document, encoding="utf-8")
         self.charter = load(document)
         self.processes: list[Process] = []

@@ -34,7 +34,6 @@ from nsync.store import migrations
 from tests.support import nodes
 from tests.support.databases import rucio_postgres
 from tests.support.databases.instances import EXPRESSION
-from tests.support.fixed_keys import KEYS
 from tests.support.nodes import LOOPBACK, Federation, Process, Site, wait_until
 from tests.support.programs.postgres import SCHEMA, Server
 
@@ -104,7 +103,7 @@ class ReleaseSite(Site):
         """The node that `serve` started last."""
         self.home = federation.directory / f"{name}-home"
         self.home.mkdir()
-        KEYS[name].save(self.home / "nsync.key")
+        federation.keys[name].save(self.home / "nsync.key")
         shutil.copyfile(federation.charter_file, self.home / "nsync.key.documents")  # the node learns them
         self.options = {
             "instance": name,
