@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import random
 import threading
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -18,6 +19,7 @@ from rucio.db.sqla.constants import AccountType
 from sqlalchemy import text
 from sqlalchemy.exc import DBAPIError
 
+from nsync.failpoints import watched
 from nsync.rucio_bridge.operations.dry_run import dry_run
 from nsync.store.sql import transactions
 from nsync.store.sql.transactions import begin_writing
@@ -55,6 +57,22 @@ def test_the_session_of_a_node_that_is_silent_amid_a_transaction_is_ended(
         with pytest.raises(DBAPIError, match="idle-in-transaction"):
             silent.execute(text("SELECT 1"))
         silent.rollback()
+
+
+def test_a_node_that_computes_for_long_keeps_its_transaction(
+    nodes: list[PostgresInstance], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A node with little CPU is silent for longer than PostgreSQL lets a writer be idle."""
+    monkeypatch.setattr(transactions, "IDLE_TRANSACTION_S_MAX", 1)
+    nodes[0].add_did(ONE, "d1")
+
+    def compute(point: str) -> None:
+        until = time.monotonic() + 1.5
+        while point == "publish-drained" and time.monotonic() < until:
+            pass
+
+    with watched(compute):
+        assert nodes[0].work() == 1
 
 
 def test_a_rehearsal_leaves_nothing_behind(nodes: list[PostgresInstance]) -> None:

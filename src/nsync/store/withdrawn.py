@@ -12,12 +12,15 @@ from sqlalchemy import Connection, delete, insert, select, tuple_
 from nsync.core.namespace.keys import Did
 from nsync.store import schema
 from nsync.store.sql.queries import chunks
+from nsync.store.sql.writers.memory import is_known_empty
 
 _ROW = schema.withdrawn.c
 
 
 def has_any(connection: Connection) -> bool:
     """Tells whether any DID is withdrawn."""
+    if is_known_empty(connection, schema.withdrawn):
+        return False
     return connection.execute(select(_ROW.name).limit(1)).first() is not None
 
 

@@ -16,6 +16,7 @@ from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replic
 from nsync.store import schema
 from nsync.store.sql.long_keys import key_column, key_columns, prefix_bytes
 from nsync.store.sql.queries import chunks, is_among
+from nsync.store.sql.writers.memory import is_known_empty
 
 VALUE, NAME, LIMIT, SIZE, CONTENT = "value", "name", "limit", "size", "content"
 NO_HOME, NO_GRANT, REVOKED, REOPENED, WITHDRAWN = "no-home", "no-grant", "revoked", "reopened", "withdrawn"
@@ -85,6 +86,8 @@ class Withheld(NamedTuple):
 
 def codes(connection: Connection) -> set[str]:
     """Returns the codes that any row has."""
+    if is_known_empty(connection, schema.withheld):
+        return set()
     found = (select(_WITHHELD.code).where(_WITHHELD.code == code).limit(1).scalar_subquery() for code in FIXES)
     return set(connection.execute(select(*found)).one()) - {None}
 

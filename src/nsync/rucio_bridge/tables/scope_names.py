@@ -20,6 +20,7 @@ from contextvars import ContextVar
 from sqlalchemy import Connection, delete, insert
 
 from nsync.store import schema
+from nsync.store.sql.writers.memory import is_known_empty
 
 _NOTHING: Mapping[str, str] = {}
 _SWAPS: ContextVar[Mapping[str, str]] = ContextVar("nsync_scope_map", default=_NOTHING)
@@ -38,6 +39,8 @@ def swapped_sql(column: str) -> str:
 
 def stored_map(connection: Connection) -> dict[str, str]:
     """Returns the foreign scopes that have another name here, with that name."""
+    if is_known_empty(connection, schema.scope_name):
+        return {}
     return {row.scope: row.local for row in connection.execute(schema.scope_name.select())}
 
 

@@ -13,6 +13,8 @@ from typing import Any
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
+from nsync.store.sql.writers import watch
+
 RowValues = tuple[Any, ...]
 """Stands for the values of one row, in the order of its columns."""
 
@@ -103,6 +105,8 @@ def _copy(
         found = connection.exec_driver_sql(query).cursor.description
         types = connection.info[query] = ["bytea" if column[1] == _UUID else column[1] for column in found]
     statement = f"COPY {table} ({names}) FROM STDIN (FORMAT BINARY)"
+    if (following := watch.of(connection)) is not None:
+        following.before(connection, statement)  # SQLAlchemy does not see it
     driver: Any = connection.dialect.dbapi
     cursor: Any = connection.connection.cursor()
     try:

@@ -4,16 +4,30 @@ from __future__ import annotations
 
 from typing import Optional
 
-from sqlalchemy import Connection, delete, insert, select
+from sqlalchemy import Connection, bindparam, case, delete, func, insert, select
 
 from nsync.store import schema
+from nsync.store.sql.writers import memory
+from nsync.store.sql.writers.watch import BY_KEY
+
+SHORT_BYTES_MAX = 1024
+"""Says up to which size a writing transaction reads all values at once. Longer ones, such as the
+documents of the federation, are seldom needed."""
 
 _KEPT = schema.kept.c
+_ONE = select(_KEPT.value).where(_KEPT.name == bindparam("name")).suffix_with(BY_KEY)
+_SHORT = select(_KEPT.name, case((func.length(_KEPT.value) <= SHORT_BYTES_MAX, _KEPT.value))).suffix_with(BY_KEY)
 
 
 def read(connection: Connection, name: str) -> Optional[bytes]:
     """Returns the value of `name`; None if there is none."""
-    value = connection.execute(select(_KEPT.value).where(_KEPT.name == name)).scalar()
+    if memory.remembers(connection, memory.LOCKED):
+        short = memory.once(connection, memory.LOCKED, _SHORT, lambda: dict(connection.execute(_SHORT).tuples().all()))
+        if name not in short:
+            return None
+        if short[name] is not None:
+            return bytes(short[name])
+    value = connection.execute(_ONE, {"name": name}).scalar()
     return None if value is None else bytes(value)
 
 

@@ -18,6 +18,9 @@ from sqlalchemy import (
     text,
 )
 
+from nsync.store.sql.writers import watch
+from nsync.store.sql.writers.watch import BY_KEY, NOT_BY_INDEX, USUAL, Planner
+
 CHUNK = 400
 """Says how many keys one statement may ask for. This is below the limit of bound parameters of
 every database."""
@@ -48,7 +51,7 @@ def is_among(connection: Connection, column: ColumnElement[Any], values: Sequenc
     return column == any_(_NUMBERS.bindparams(bindparam("values", ",".join(map(str, values)), unique=True)))
 
 
-_BYTES = text("(ARRAY(SELECT decode(x, 'hex') FROM unnest(string_to_array(:values, ',')) x))")
+_BYTES = text(f"({BY_KEY} ARRAY(SELECT decode(x, 'hex') FROM unnest(string_to_array(:values, ',')) x))")  # noqa: S608
 _TEXTS = text("(string_to_array(:values, chr(10)))")
 _NUMBERS = text("(CAST(string_to_array(:values, ',') AS bigint[]))")
 
@@ -78,7 +81,7 @@ def rows_of_pairs(
             values: Any = ("{" + ",".join(map(str, column)) + "}" for column in zip(*chunk))
         else:
             table, values = "VALUES " + ", ".join(["(?, ?)"] * len(chunk)), chain.from_iterable(chunk)
-        query = f"WITH t(x, y) AS ({table}) SELECT {columns} FROM t CROSS JOIN {found} {end}"  # noqa: S608
+        query = f"WITH t(x, y) AS ({table}) SELECT {columns} FROM t CROSS JOIN {found} {end} {BY_KEY}"  # noqa: S608
         yield from plain_rows(connection.exec_driver_sql(query, tuple(values)))
 
 
@@ -90,17 +93,27 @@ def using_indexes(connection: Connection) -> AbstractContextManager[None]:
     Foreign keys are checked with plans that PostgreSQL keeps. Writing transactions usually make a
     new plan for each row, which takes four times as long here.
     """
-    return avoiding_plans(connection, "hashjoin", "mergejoin", "seqscan", "bitmapscan", "sort", plans="auto")
+    return avoiding_plans(connection, *NOT_BY_INDEX, plans="auto")
 
 
 @contextmanager
-def avoiding_plans(connection: Connection, *methods: str, plans: str = "force_custom_plan") -> Iterator[None]:
+def avoiding_plans(connection: Connection, *methods: str, plans: str = USUAL.plans) -> Iterator[None]:
     """Lets PostgreSQL use these planner methods only where no other is possible. `plans` is the
-    `plan_cache_mode` meanwhile."""
+    `plan_cache_mode` meanwhile.
+
+    In a transaction with the write lock this sends nothing itself. The settings change before the
+    first statement that needs others (`writers.watch`).
+    """
+    wish = Planner(frozenset(methods), plans)
     if connection.dialect.name != "postgresql":
         yield
-        return
-    off, on = ("; ".join(f"SET LOCAL enable_{name} = {state}" for name in methods) for state in ("off", "default"))
-    connection.exec_driver_sql(f"{off}; SET LOCAL plan_cache_mode = {plans}")
-    yield
-    connection.exec_driver_sql(f"{on}; SET LOCAL plan_cache_mode = force_custom_plan")
+    elif (found := watch.of(connection)) is not None:
+        found.wishes.append(wish)
+        try:
+            yield
+        finally:
+            found.wishes.remove(wish)
+    else:
+        connection.exec_driver_sql(wish.sql(USUAL.avoided))
+        yield
+        connection.exec_driver_sql(USUAL.sql(wish.avoided))

@@ -39,13 +39,14 @@ from sqlalchemy.exc import OperationalError
 from nsync.errors import ConfigError
 from nsync.store import schema
 from nsync.store.sql.stand_alone import WRITE_LOCK_WAIT_S_MAX, thread_lock
+from nsync.store.sql.writers import keep_alive, watch
 
 IDLE_TRANSACTION_S_MAX = 20
 """After how many idle seconds PostgreSQL ends a session that holds the write lock, because its node
 was stopped or lost its network. Its transaction is rolled back.
 
-This is shorter than the others wait for the lock, and longer than a busy machine delays the next
-statement of a node.
+This is shorter than the others wait for the lock. A node that computes for longer is not idle
+(`writers.keep_alive`).
 """
 
 
@@ -98,8 +99,11 @@ def begin_writing(connection: Connection) -> None:
     writes would not be safe."""
     if connection.dialect.name == "sqlite":
         connection.exec_driver_sql("BEGIN IMMEDIATE")
+        watch.begin(connection, sees_one_moment=True)
     elif connection.dialect.name == "postgresql":
         _take_write_lock(connection)
+        watch.begin(connection, sees_one_moment=connection.info.get(_REPEATABLE_READ, False))
+        keep_alive.begin(connection, IDLE_TRANSACTION_S_MAX)
 
 
 def _take_write_lock(connection: Connection) -> None:

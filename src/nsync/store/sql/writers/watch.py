@@ -1,0 +1,131 @@
+"""Follows each statement of a transaction that holds the write lock.
+
+So it knows which answers still hold (`memory`), and which settings of the planner are in force
+(`queries.avoiding_plans`). Both end with the transaction, and with the rollback of a savepoint.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Hashable
+from functools import lru_cache
+from typing import Any, NamedTuple, Optional
+from weakref import WeakKeyDictionary
+
+from sqlalchemy import Connection, event
+
+BY_KEY = "/* by key */"
+"""Marks a statement that finds its rows by keys, or asks for any one row. It does not need the
+usual settings of the planner back after `queries.using_indexes`."""
+
+NOT_BY_INDEX = frozenset({"hashjoin", "mergejoin", "seqscan", "bitmapscan", "sort"})
+"""Holds the methods of the planner that a search by keys does not need."""
+
+_READING = {"SELECT", "WITH", "SET", "SAVEPOINT", "RELEASE", "ANALYZE"}
+_WRITING = {"INSERT", "UPDATE", "DELETE", "MERGE"}
+
+Tables = Optional[frozenset[str]]
+"""Names the tables on which an answer depends. None stands for all tables."""
+
+
+class Planner(NamedTuple):
+    """Holds settings of PostgreSQL's planner."""
+
+    avoided: frozenset[str]
+    """Holds the methods that it uses only where no other is possible."""
+    plans: str
+    """Holds the `plan_cache_mode`."""
+
+    def sql(self, before: frozenset[str]) -> str:
+        """Returns the SQL that puts them in force. The methods `before` may be avoided so far."""
+        states = {**dict.fromkeys(before, "default"), **dict.fromkeys(self.avoided, "off")}
+        methods = "".join(f"SET LOCAL enable_{name} = {state}; " for name, state in sorted(states.items()))
+        return f"{methods}SET LOCAL plan_cache_mode = {self.plans}"
+
+
+USUAL = Planner(frozenset(), "force_custom_plan")
+"""Holds the settings with which a writing transaction begins."""
+
+
+class _Effects(NamedTuple):
+    """Says what the text of a statement tells about it."""
+
+    may_write: frozenset[str]
+    """Holds all its words if it may write, and so the names of the tables. Else it is empty."""
+    undoes: bool
+    is_planned: bool
+    """Tells whether settings of the planner can matter to it."""
+    is_easy: bool
+    """Tells whether its plan is good also while the methods NOT_BY_INDEX are avoided."""
+
+
+@lru_cache(maxsize=1024)
+def _effects(statement: str) -> _Effects:
+    words = re.findall(r"\w+", statement.replace(BY_KEY, "")) or [""]
+    verb, upper = words[0].upper(), set(map(str.upper, words))
+    reads = verb in _READING and upper.isdisjoint(_WRITING)
+    is_planned = "SELECT" in upper or not upper.isdisjoint(_WRITING)
+    is_easy = BY_KEY in statement or upper.isdisjoint(("SELECT", "WHERE"))
+    return _Effects(frozenset(() if reads else words), verb == "ROLLBACK", is_planned, is_easy)
+
+
+class Watch:
+    """Holds what is known within one transaction."""
+
+    def __init__(self, sees_one_moment: bool) -> None:
+        self.sees_one_moment = sees_one_moment
+        """Tells whether only its own statements change what the transaction reads."""
+        self.answers: dict[Tables, dict[Hashable, Any]] = {}
+        self.wishes: list[Planner] = []
+        """Holds the settings that are asked for now, the innermost last."""
+        self._in_force: Optional[Planner] = USUAL
+        self._ever_avoided = USUAL.avoided
+
+    def before(self, connection: Connection, statement: str) -> None:
+        """Prepares for a statement that is about to be sent."""
+        effects = _effects(statement)
+        if effects.undoes:
+            self.answers.clear()
+            self._in_force = None if self._ever_avoided else USUAL
+        elif effects.may_write:
+            for tables in [one for one in self.answers if one is None or not one.isdisjoint(effects.may_write)]:
+                del self.answers[tables]
+        if effects.is_planned:
+            self._set_planner(connection, effects.is_easy)
+
+    def _set_planner(self, connection: Connection, is_easy: bool) -> None:
+        now, wanted = self._in_force, USUAL
+        for wish in self.wishes:
+            wanted = Planner(wanted.avoided | wish.avoided, wish.plans)
+        if now == wanted or (is_easy and now is not None and wanted.avoided <= now.avoided <= NOT_BY_INDEX):
+            return
+        self._ever_avoided |= wanted.avoided
+        connection.exec_driver_sql(wanted.sql(self._ever_avoided if now is None else now.avoided))
+        self._in_force = wanted
+
+
+_WATCHES: WeakKeyDictionary[Connection, Optional[Watch]] = WeakKeyDictionary()
+
+
+def begin(connection: Connection, sees_one_moment: bool) -> None:
+    """Follows the present transaction of `connection` until its end."""
+    if connection not in _WATCHES:
+        event.listen(connection, "before_cursor_execute", _before, retval=True)
+        event.listen(connection, "commit", _end)
+        event.listen(connection, "rollback", _end)
+    _WATCHES[connection] = Watch(sees_one_moment)
+
+
+def of(connection: Connection) -> Optional[Watch]:
+    """Returns what follows the transaction of `connection`; None if it has no write lock."""
+    return _WATCHES.get(connection)
+
+
+def _before(connection: Connection, _: object, statement: str, values: object, *__: object) -> tuple[str, object]:
+    if (watch := of(connection)) is not None:
+        watch.before(connection, statement)
+    return statement, values
+
+
+def _end(connection: Connection) -> None:
+    _WATCHES[connection] = None
