@@ -29,6 +29,7 @@ from nsync.core.log.segment import (
     segment_name,
     split_into_changesets,
 )
+from nsync.core.namespace.keys import fact_of, key_of
 from nsync.crdt.clock import Stamp, next_stamp
 from nsync.errors import RejectedSegment
 from nsync.failpoints import failpoint
@@ -198,11 +199,13 @@ class Transaction:
         (`Catalogue.changes`)."""
         catalogue = self.catalogue
         catalogue.tables.save_copy()
-        single_files = rebuild(catalogue).single_files
+        rebuilt = rebuild(catalogue)
         failpoint("rebuild-derived")
         catalogue.changes.add_differences()
         catalogue.tables.drop_copy()
-        catalogue.list_facts(single_files)
+        catalogue.list_facts(rebuilt.single_files)
+        for _, op in catalogue.statements.ops(rebuilt.single_runs):
+            catalogue.changes.add(fact_of(key_of(key)) for key in op.values)
         return len(catalogue.changes)
 
     def upgrade(self) -> int:

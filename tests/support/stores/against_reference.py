@@ -93,7 +93,7 @@ def expected(story: Story, rng: random.Random) -> dict[str, Any]:
     return reference_contents(reference)
 
 
-def check(engine: Engine, steps: Sequence[tuple[Any, ...]], rng: random.Random) -> None:
+def check(engine: Engine, steps: Sequence[tuple[Any, ...]], rng: random.Random) -> Story:
     """Compares the store with the reference. Changesets have one segment or several, and are
     derived as a whole or in parts."""
     with mock.patch.object(segments, "OPS_MAX", rng.choice((1, 2, 4096))):
@@ -109,6 +109,7 @@ def check(engine: Engine, steps: Sequence[tuple[Any, ...]], rng: random.Random) 
     wanted = expected(story, rng)
     for part in wanted:
         assert found[part] == wanted[part], part
+    return story
 
 
 def check_rebuilt(engine: Engine, steps: Sequence[tuple[Any, ...]], rng: random.Random) -> None:

@@ -55,7 +55,7 @@ class DidHistory(NamedTuple):
 def did_history(state: Catalogue, did: Did, newest: int) -> DidHistory:
     """Returns the `newest` ops with statements about `did`, by their stamps."""
     hashes = state.statements.hashes
-    found = {position for position, _ in state.statements.packed_ops([did]).values()}
+    found = state.statements.of_packed([did])
     cut = False
     for branch in state.branches.by_id:
         for kind in (ITSELF, LINK, OTHER_END):

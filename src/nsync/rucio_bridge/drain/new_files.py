@@ -123,7 +123,7 @@ class NewFiles:
                 locations = self._locations(part.scope, its_names, group.rse_ids)
                 sheet = make_sheet(part.scope, group.holders, locations, its_names, its_columns)
                 if not group.is_new:
-                    done.update(unchanged_files(sheet, part.positions, self.tx.catalogue.statements.reader))
+                    done.update(unchanged_files(sheet, part.positions, self.tx))
                     self.compared_in.update(Did(holder.scope, holder.name) for holder in group.holders)
                 elif len(some) >= FILES_MIN and self._add(sheet):
                     done.update(its_names)

@@ -3,7 +3,7 @@ scopes (R5.6)."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator, Mapping
 from typing import Any, Optional
 
 from sqlalchemy import select
@@ -18,12 +18,27 @@ from nsync.core.namespace.keys import Did, fact_of, key_of
 from nsync.core.namespace.ops import Assert, encode_op
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
-from nsync.store.logs.op_reader import DecodedOp
+from nsync.store.logs.op_reader import RETRACT, DecodedOp
 
 _DECIDER = schema.decider.c
 
 UNACKNOWLEDGED_MAX = 4096
 """Says how many ops of other organisations in its scopes a home may leave unacknowledged."""
+
+
+def only_revokes(home: str) -> str:
+    """Returns the name under which those ops are listed that `home` can only revoke. It makes no
+    difference to them whether it has seen them."""
+    return f"{home}*"
+
+
+def decider_rows(
+    homes: Collection[str], position: LogPosition, stated: Mapping[Any, Any]
+) -> list[tuple[str, int, int]]:
+    """Returns the rows of `nsync_decider` for an op about which `homes` decide. One that only adds
+    replicas needs no acknowledgement."""
+    adds_replicas = bool(homes) and all(key[0] == fields.REPLICA and stated[key] is not RETRACT for key in stated)
+    return [(only_revokes(home) if adds_replicas else home, *position) for home in homes]
 
 
 def owes_acknowledgement(state: Catalogue, me: Instance) -> bool:

@@ -20,7 +20,7 @@ from nsync.core.catalogue.state import DidStatements, Link, LinkEnd
 from nsync.core.charter.charter import Charter, Instance
 from nsync.core.charter.permissions import VOID, WAITING, Ruling, Rulings
 from nsync.core.log.branches import LogPosition
-from nsync.core.namespace import large_values
+from nsync.core.namespace import codec, large_values
 from nsync.core.namespace.keys import Attachment, Attribute, Did, Fact, Key, fact_of
 from nsync.core.namespace.ops import (
     Retract,
@@ -35,6 +35,7 @@ from nsync.store.catalogue.index import name_hashes
 from nsync.store.catalogue.packed_files import PackedFiles
 from nsync.store.catalogue.statements import LocatedStatement, Statements
 from nsync.store.logs.branches import Branches
+from nsync.store.sql import long_keys
 
 
 class Catalogue:
@@ -134,6 +135,18 @@ class Catalogue:
         """Adds the facts of `sheets` to `changes`, one by one."""
         for sheet in sheets:
             self.changes.add(self.packed.facts_of(sheet))
+
+    def list_runs(self) -> bool:
+        """Adds the DIDs whose columns runs have changed to `changes`, one by one, each with its
+        entry before all of these. Tells whether there are any."""
+        runs = [run for run in self.changes.runs if run.topic.column is not None]
+        self.changes.runs = [run for run in self.changes.runs if run.topic.column is None]
+        positions = {position for run in runs for position in run.positions}
+        for run in runs:
+            dids = [Did(run.topic.scope, name) for name in run.columns()[0]]
+            before = self.packed.entries_of(dids, without=positions)
+            self.changes.put([(did[0], *long_keys.key_columns(did), codec.pack(before[did])) for did in dids])
+        return bool(runs)
 
     def pages(self, scope: Optional[str], most: int) -> Iterator[dict[Fact, Entry]]:
         """Yields all that is shown, or what is shown in one scope. First come the stored entries,

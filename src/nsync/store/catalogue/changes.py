@@ -13,9 +13,10 @@ from typing import Callable, NamedTuple, Optional
 
 from sqlalchemy import Connection, text
 
-from nsync.core.catalogue.entries import AttachmentEntry, Entry, entry_from_wire
+from nsync.core.catalogue.entries import AttachmentEntry, Entry, ReplicaEntry, entry_from_wire
 from nsync.core.namespace import codec, fields
 from nsync.core.namespace.keys import Fact, key_of
+from nsync.store.catalogue.changed_runs import ChangedRun
 from nsync.store.catalogue.entries import ChangedFact
 from nsync.store.sql import long_keys
 from nsync.store.sql.bulk_insert import bulk_insert
@@ -77,10 +78,14 @@ class Changes:
         self.sheets: list[SheetFiles] = []
         """Holds the new files that came in sheets, and are shown as these state them. Their facts
         are in no list."""
+        self.runs: list[ChangedRun] = []
+        """Holds what runs have changed of packed files. Their replicas come first in `parts`. The
+        DIDs whose columns they change are in no list."""
 
     def __len__(self) -> int:
-        """Returns the number of facts in all lists, and of files in sheets."""
-        return sum(self._counts.values()) + sum(len(sheet.indexes) for sheet in self.sheets)
+        """Returns the number of facts in all lists, and of files in sheets and runs."""
+        in_bulk = sum(len(sheet.indexes) for sheet in self.sheets) + sum(run.size for run in self.runs)
+        return sum(self._counts.values()) + in_bulk
 
     def count(self, list_: int) -> int:
         """Returns the number of facts in one list."""
@@ -120,6 +125,7 @@ class Changes:
     def parts(self, list_: int) -> Iterator[ChangedEntries]:
         """Reads a list in parts, each fact with its entry or None. Facts that are added meanwhile
         are read too."""
+        yield from (_replicas_in(run) for run in self.runs if list_ == fields.REPLICA and run.topic.rse is not None)
         after = 0
         while after < self.count(list_):
             part, after = self._part(list_, after)
@@ -146,7 +152,7 @@ class Changes:
 
     def clear(self) -> None:
         """Empties all lists."""
-        self.sheets = []
+        self.sheets, self.runs = [], []
         if self._counts:
             self.connection.exec_driver_sql(f"DELETE FROM {_TABLE}")  # noqa: S608
             self._counts = {}
@@ -165,6 +171,14 @@ class Changes:
             self.connection.exec_driver_sql(_MAKE[self.connection.dialect.name])
             self.connection.exec_driver_sql(f"DELETE FROM {_TABLE}")  # noqa: S608
             self._is_made = True
+
+
+@collector_paused()
+def _replicas_in(run: ChangedRun) -> ChangedEntries:
+    (names, paths), found = run.columns(), ChangedEntries()
+    entries = [None if path is None else ReplicaEntry(path) for path in paths]
+    found.update(zip(map(key_of, run.topic.keys(names)), entries))  # type: ignore[arg-type]  # replicas are facts
+    return found
 
 
 _ATTACHED = AttachmentEntry()

@@ -1,9 +1,9 @@
 """Keeps the names of all DIDs of which there is a statement, and knows which of them are packed.
 
-A file that came in a sheet is packed while its op there says all that is shown of it. It has one
-row, with the position of that op, and neither entries nor rows in the index. Whoever asks for them
-gets them from the op (`Statements`, `Catalogue.entries`). As soon as one of its entries changes,
-the file is unpacked, and is like any other one.
+A file that came in a sheet is packed while its op there, and the runs after it, say all that is
+shown of it. It has one row, with the position of that op, and neither entries nor rows in the
+index. Whoever asks for them gets them from the ops (`Statements`, `Catalogue.entries`). As soon as
+the rules change one of its entries, the file is unpacked, and is like any other one.
 """
 
 from __future__ import annotations

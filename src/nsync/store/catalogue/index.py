@@ -2,11 +2,12 @@
 indexed under it, are stored together.
 
 An op is listed under (node, key) for each of its statements. `node` is a hash of the statement's
-anchor (namespace.keys.anchor_of). Its last bits hold one of three kinds:
+anchor (namespace.keys.anchor_of). Its last bits hold one of four kinds:
 
     ITSELF       the fact and its attributes
     LINK         attachments, constituents and replicas that are indexed under it
     OTHER_END    those links whose other end it is
+    RUNS         the runs about a block of packed files, which is the anchor (`run_index`)
 
 `key` tells the statements of one kind apart. It is 0 for the fact itself and for OTHER_END, so the
 links at one node are listed in the order in which they came. A sheet has one row under each
@@ -21,19 +22,19 @@ from __future__ import annotations
 
 import hashlib
 import secrets
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from functools import lru_cache
 from typing import Any, NamedTuple
 
 from sqlalchemy import Connection
 
 from nsync.core.catalogue.opendata import UniqueName, claimed_name
-from nsync.core.namespace import fields
+from nsync.core.namespace import codec, fields
 from nsync.core.namespace.keys import key_bytes
 from nsync.core.namespace.sheets import Sheet
 from nsync.store.sql import named_values
 
-ITSELF, OTHER_END, LINK = 0, 1, 2
+ITSELF, OTHER_END, LINK, RUNS = range(4)
 _KIND_BITS = 2
 
 INDEX_COLUMNS = ("node", "key", "branch", "seq")
@@ -75,6 +76,15 @@ class NameHashes:
             digest = hashlib.blake2b(raw, digest_size=8, key=self._secret).digest()
             found = self._hashes[anchor] = int.from_bytes(digest, "big") >> 1 + _KIND_BITS << _KIND_BITS
         return found | kind
+
+    def of_files(self, scope: str, names: Iterable[str]) -> list[int]:
+        """Returns the node of each of many files, and keeps none."""
+        start = hashlib.blake2b(key_bytes((fields.DID, scope, ""))[:-1], digest_size=8, key=self._secret)
+        found = []
+        for name in names:
+            (state := start.copy()).update(codec.pack(name))
+            found.append(int.from_bytes(state.digest(), "big") >> 1 + _KIND_BITS << _KIND_BITS)
+        return found
 
     def about(self, key: Any) -> IndexKey:
         """Returns the index key of the statements about `key`."""

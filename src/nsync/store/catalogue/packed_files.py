@@ -1,26 +1,29 @@
 """Reads what is shown of packed files, and unpacks them.
 
-A file that came in a sheet is packed while its op there says all that is shown of it (`did_names`).
-So its entries follow from this op. They are written when one of them changes, or when something
-else must be shown beside them.
+A file that came in a sheet is packed while its op there, and the runs after it (`run_index`), say
+all that is shown of it (`did_names`). So its entries follow from these ops. They are written when
+the rules change one of them.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
-from typing import Optional
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from itertools import repeat
+from typing import Any, Optional
 
 from nsync.core.catalogue.entries import Entry, stated_entries
 from nsync.core.log.branches import LogPosition
-from nsync.core.namespace.keys import Did, Fact, anchor_of, fact_of, key_of
+from nsync.core.namespace.keys import Did, Fact, Wire, anchor_of, fact_of, key_of
 from nsync.core.namespace.sheets import Sheet
 from nsync.store import schema
 from nsync.store.catalogue.changes import SheetFiles
 from nsync.store.catalogue.entries import CatalogueTables
 from nsync.store.catalogue.index import INDEX_COLUMNS, IndexRows
+from nsync.store.catalogue.packed_columns import PackedColumns
 from nsync.store.catalogue.statements import Statements
 from nsync.store.logs.branches import Branches
-from nsync.store.logs.op_reader import DecodedOp
+from nsync.store.logs.op_reader import RETRACT, DecodedOp
 from nsync.store.sql.bulk_insert import bulk_insert
 
 PackedOps = Mapping[Did, tuple[LogPosition, DecodedOp]]
@@ -40,12 +43,12 @@ class PackedFiles:
 
     def entries(self, facts: Collection[Fact]) -> dict[Fact, Entry]:
         """Returns the entries of those `facts` that belong to packed files."""
-        found = self._entries_in(self._statements.packed_ops(map(anchor_of, facts)))
+        found = self.entries_in(self._statements.packed_ops(map(anchor_of, facts)))
         return {fact: found[fact] for fact in facts if fact in found} if found else found
 
-    def entries_of(self, dids: Collection[Did]) -> dict[Fact, Entry]:
-        """Returns all entries of the packed files `dids`."""
-        return self._entries_in(self._statements.packed_ops(dids))
+    def entries_of(self, dids: Collection[Did], without: Collection[LogPosition] = ()) -> dict[Fact, Entry]:
+        """Returns all entries of the packed files `dids`, as they are `without` these runs."""
+        return self.entries_in(self._statements.packed_ops(dids), without)
 
     def pages(self, scope: Optional[str], most: int) -> Iterator[dict[Fact, Entry]]:
         """Yields all entries of packed files, or those in one scope, of at most `most` files at
@@ -56,11 +59,36 @@ class PackedFiles:
                 after = dids[-1].name
                 yield self.entries_of(dids)
 
-    def _entries_in(self, packed: PackedOps) -> dict[Fact, Entry]:
+    def entries_in(self, packed: PackedOps, without: Collection[LogPosition] = ()) -> dict[Fact, Entry]:
+        """Returns the entries that follow from ops in sheets, and from the runs after them."""
+        later: dict[Did, dict[Wire, Any]] = defaultdict(dict)
+        for position, key, value in self.in_runs({did: position for did, (position, _) in packed.items()}):
+            if position not in without:
+                later[anchor_of(key)][key] = value  # type: ignore[index]  # runs are about files
         found: dict[Fact, Entry] = {}
-        for position, op in packed.values():
-            found.update(stated_entries(op.values, self.origin(position)))
+        for did, (position, op) in packed.items():
+            stated = op.values
+            if did in later:
+                stated = {key: value for key, value in {**stated, **later[did]}.items() if value is not RETRACT}
+            found.update(stated_entries(stated, self.origin(position)))
         return found
+
+    def in_runs(self, files: Mapping[Did, LogPosition]) -> Iterator[tuple[LogPosition, Wire, Any]]:
+        """Yields what runs have stated about these packed files, of each file the oldest first."""
+        by_scope: dict[str, dict[str, LogPosition]] = defaultdict(dict)
+        for did, position in files.items():
+            by_scope[did[1]][did[2]] = position
+        for scope, its in by_scope.items():
+            for op in self._statements.runs.ops(its, scope):
+                yield from zip(repeat(op.position), op.topic.keys(list(op.values)), op.values.values())
+
+    def columns(self, scope: str, files: Mapping[str, LogPosition]) -> PackedColumns:
+        """Returns what is shown of packed files, column by column."""
+        return PackedColumns(self._statements.reader, self._statements.runs, scope, files)
+
+    def sheets(self, scope: str, names: Sequence[str], positions: Sequence[LogPosition]) -> Iterator[Sheet]:
+        """Yields what is shown of the packed files at `positions`, as sheets."""
+        return self.columns(scope, dict(zip(names, positions))).sheets()
 
     def origin(self, position: LogPosition) -> str:
         """Returns the instance that signed an op."""
@@ -87,14 +115,16 @@ class PackedFiles:
 
     def unpack(self, packed: PackedOps) -> None:
         """Writes the entries and the index rows of packed files, which are then like all others."""
-        for branch in {position.branch for position, _ in packed.values()}:
+        said = [(position, op.values) for position, op in packed.values()]
+        said += [(at, {key: value}) for at, key, value in self.in_runs({did: packed[did][0] for did in packed})]
+        for branch in {position.branch for position, _ in said}:
             index_rows = IndexRows(self._statements.hashes, branch)
-            for position, op in packed.values():
+            for position, values in said:
                 if position.branch == branch:
-                    index_rows.add(position.seq, op.values)
-            # The only file of a sheet has the same rows as the sheet.
-            rows = sorted(index_rows.rows)
+                    index_rows.add(position.seq, values)
+            # A run is listed under its RSE already, and so is a sheet with one file.
+            rows = sorted(set(index_rows.rows))
             bulk_insert(self._tables.connection, schema.about.name, INDEX_COLUMNS, rows, skip_known=True)
         if packed:
-            self._tables.add(self._entries_in(packed))
+            self._tables.add(self.entries_in(packed))
             self._names.unpack(packed)

@@ -27,6 +27,7 @@ from nsync.crdt import Dot, Slot, earliest_per_instance, latest_per_instance
 from nsync.store import schema
 from nsync.store.catalogue.did_names import DidNames
 from nsync.store.catalogue.index import ITSELF, LINK, OTHER_END, IndexKey, NameHashes, name_node
+from nsync.store.catalogue.run_index import RunIndex
 from nsync.store.logs.branches import Branches
 from nsync.store.logs.op_reader import OPS_KEPT, RETRACT, DecodedOp, OpReader
 from nsync.store.sql.queries import avoiding_plans, rows_of_pairs
@@ -51,6 +52,11 @@ class Statements:
         self.reader = OpReader(names.connection)
         self._names = names
         self.hashes = hashes
+        self.runs = RunIndex(names.connection, self.reader, hashes)
+
+    def use_hashes(self, hashes: NameHashes) -> None:
+        """Takes the hashes of an index that has just been begun."""
+        self.hashes = self.runs.hashes = hashes
 
     def use_rulings(self, rulings: Rulings) -> None:
         """Judges by other rulings from now on, because the logs have changed."""
@@ -98,10 +104,15 @@ class Statements:
         columns = "DISTINCT a.branch, max(a.seq), CASE a.key WHEN 0 THEN min(a.seq) ELSE max(a.seq) END"
         rows = self._listed(columns, match, index_keys, "GROUP BY a.node, a.key, a.branch")
         found = {LogPosition(branch, seq) for branch, newest, oldest in rows for seq in {newest, oldest}}
-        return found.union(self._names.packed(anchors).values())
+        return found | self.of_packed(anchors)
+
+    def of_packed(self, anchors: Iterable[Any]) -> set[LogPosition]:
+        """Returns the ops in sheets and runs that may be about the packed files among `anchors`."""
+        files = self._names.packed(anchors).values()
+        return self.runs.positions(files).union(files)
 
     def packed_ops(self, anchors: Iterable[Any]) -> dict[Did, tuple[LogPosition, DecodedOp]]:
-        """Returns the op of each packed file among `anchors`."""
+        """Returns the op in a sheet of each packed file among `anchors`."""
         positions = sorted(self._names.packed(anchors).items(), key=itemgetter(1))
         return {did: (position, self.reader.packed_op(position)) for did, position in positions}
 
@@ -160,7 +171,7 @@ class Statements:
             _ABOUT.node == index_key.node, _ABOUT.key == index_key.key, _ABOUT.branch == position.branch
         )
         ordered = query.order_by(_ABOUT.seq.desc() if newest else _ABOUT.seq)
-        packed = {one.seq for one in self._names.packed([anchor_of(key)]).values() if one.branch == position.branch}
+        packed = {one.seq for one in self.of_packed([anchor_of(key)]) if one.branch == position.branch}
         while True:
             size = min(size * 4, 4096)
             page = ordered.where(_ABOUT.seq < last if newest else _ABOUT.seq > last).limit(size)
@@ -260,7 +271,7 @@ class Statements:
     def history(self, key: Key) -> list[tuple[LocatedStatement, Optional[Ruling]]]:
         """Returns every applied statement about `key`, the oldest first, with its ruling. The
         ruling is None for a statement after the last valid position of a revoked key."""
-        positions = [*self.at([self.hashes.about(key)]), *self._names.packed([anchor_of(key)]).values()]
+        positions = [*self.at([self.hashes.about(key)]), *self.of_packed([anchor_of(key)])]
         found = [
             LocatedStatement(position, self.slot_of(key, position, op))
             for position, op in self.ops(positions)

@@ -96,7 +96,8 @@ decider = Table(
     sqlite_with_rowid=False,
 )
 """Holds the applied ops with a statement that another organisation, `home`, decides about. Only
-these can change by acknowledgements and revocations."""
+these can change by acknowledgements and revocations. A `*` after its name marks those that need no
+acknowledgement."""
 
 step = Table(
     "nsync_step",

@@ -13,6 +13,7 @@ from nsync.core.charter.charter import organisation_of
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace.keys import scope_of
 from nsync.store import schema
+from nsync.store.catalogue.acknowledgements import only_revokes
 from nsync.store.logs.branches import Branches, BranchRow
 from nsync.store.sql.queries import chunks
 from nsync.store.update.deriver import Deriver
@@ -51,7 +52,7 @@ class AffectedKeys:
         """Adds the keys of statements that the author of `branch` decides about and sees only now.
         They may become valid, or change their order."""
         for other, (before, now) in grown.items():
-            self._add_decided(other, before, now, branch.author)
+            self._add_decided(other, before, now, [self._organisation(branch.author)])
 
     def add_revoked(self, revocation: LogPosition) -> None:
         """Adds the keys of the statements that become void by a revocation: those of the grantee
@@ -67,7 +68,7 @@ class AffectedKeys:
                     query = select(_DECIDER.seq).where(
                         _DECIDER.branch == branch.id, _DECIDER.seq > seen.get(branch.id, 0)
                     )
-                    query = query.where(_DECIDER.home == home.name)
+                    query = query.where(_DECIDER.home.in_([home.name, only_revokes(home.name)]))
                     self._add_keys(
                         [LogPosition(branch.id, seq) for seq in self.connection.execute(query).scalars()],
                         given.grant.scope,
@@ -88,14 +89,17 @@ class AffectedKeys:
                 for some in chunks(range(max(one.first, low + 1), min(high, one.applied) + 1), PART_OPS):
                     self._add_keys([LogPosition(branch, seq) for seq in some])
             if moved:
+                home = self._organisation(author)
                 for branch in self.branches.by_id:
-                    self._add_decided(branch, 0, 1 << 62, author)
+                    self._add_decided(branch, 0, 1 << 62, [home, only_revokes(home)])
 
-    def _add_decided(self, branch: int, after: int, until: int, decider: bytes) -> None:
-        """Adds the keys of ops in a part of `branch` that the organisation of `decider` decides
-        about."""
+    def _organisation(self, author: bytes) -> str:
+        return organisation_of(self.branches.charter.name_of(author))
+
+    def _add_decided(self, branch: int, after: int, until: int, homes: Collection[str]) -> None:
+        """Adds the keys of ops in a part of `branch` that are listed under one of `homes`."""
         query = select(_DECIDER.seq).where(_DECIDER.branch == branch, _DECIDER.seq > after, _DECIDER.seq <= until)
-        query = query.where(_DECIDER.home == organisation_of(self.branches.charter.name_of(decider)))
+        query = query.where(_DECIDER.home.in_(homes))
         self._add_keys([LogPosition(branch, seq) for seq in self.connection.execute(query).scalars()])
 
     def _add_keys(self, positions: Collection[LogPosition], scope: Optional[str] = None) -> None:

@@ -14,6 +14,7 @@ from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import scope_of
 from nsync.store import schema
+from nsync.store.catalogue.acknowledgements import decider_rows
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.update.affected import counted_logs
@@ -53,7 +54,7 @@ def _index_again(deriver: Deriver, concerns: Callable[[Any], bool]) -> None:
                 if concerned:
                     deriver.changed_keys.update(concerned)
                     homes, _ = who_decides(state.charter, op.values, state.charter.name_of(branch.author))
-                    decided += [(home, *position) for home in homes]
+                    decided += decider_rows(homes, position, op.values)
             bulk_insert(state.connection, schema.decider.name, ("home", "branch", "seq"), decided, skip_known=True)
 
 

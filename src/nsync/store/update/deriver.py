@@ -10,18 +10,21 @@ from itertools import islice
 from typing import Any, Optional
 
 from nsync.core.catalogue.derive import derive, key_batches
-from nsync.core.catalogue.entries import Entry, stated_entries
 from nsync.core.catalogue.readings import SlotReader
 from nsync.core.catalogue.state import Derived, Link, LinkEnd
 from nsync.core.log.branches import LogPosition
-from nsync.core.namespace.keys import Did, Fact, Key, anchor_of, key_of
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import Did, Fact, Replica, anchor_of, fact_of, key_of
 from nsync.store import copies
 from nsync.store.catalogue import rules_version
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.catalogue.changes import SheetFiles
 from nsync.store.catalogue.entries import ChangedFact
+from nsync.store.catalogue.run_index import run_in
+from nsync.store.logs.op_reader import DecodedOp
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.queries import chunks
+from nsync.store.update.run_check import RunCheck
 
 PART_LINKS = 4096
 """Says how many links of changed DIDs and RSEs are derived at once."""
@@ -48,10 +51,15 @@ class Deriver:
         """Holds the sheets that are not derived yet."""
         self.single_files: list[SheetFiles] = []
         """New files in sheets about which the rules have decided one by one."""
+        self._runs: list[LogPosition] = []
+        """Holds the ops of runs that a rebuild has not checked yet."""
+        self.single_runs: list[LogPosition] = []
+        """Holds those of them about which the rules have decided one by one."""
 
     def links_to(self, nodes: Collection[LinkEnd]) -> Iterable[Link]:
-        """Returns the links to `nodes`, without those in sheets and segments that come later."""
+        """Returns the links to `nodes`, without those in sheets and ops that come later."""
         besides = {(sheet.branch, sheet.first, sheet.size - 1) for sheet in self.sheets}
+        besides.update((*position, 0) for position in self._runs)
         return self.catalogue.statements.links_to(nodes, besides, self._until)
 
     def run(self) -> None:
@@ -76,6 +84,12 @@ class Deriver:
                     self.single_files.append(sheet)
                     self.changed_keys.update(key for op in self.catalogue.packed.ops_of(sheet) for key in op.values)
                     yield from self._derive_changed()
+        check, runs, self._runs = RunCheck(self.catalogue), self._runs, []
+        for position, op in self.catalogue.statements.ops(runs):
+            if not (run := run_in(position, op)) or not check.has_rse(run.topic) or not check.is_valid(run):
+                self.single_runs.append(position)
+                self.changed_keys.update(op.values)
+                yield from self._derive_changed()
 
     def _derive_changed(self) -> Iterator[list[ChangedFact]]:
         keys, self.changed_keys = set(map(key_of, self.changed_keys)), set()
@@ -95,9 +109,22 @@ class Deriver:
         known = self.catalogue.names.without_new(derived.entries)
         before = self.entries([fact for fact in known if fact not in derived.before])
         before.update((fact, entry) for fact, entry in derived.before.items() if entry is not None)
-        moved = {anchor_of(fact) for fact in known if fact in before and derived.entries[fact] != before[fact]}
-        self.catalogue.packed.unpack(self.catalogue.statements.packed_ops(moved))
+        self._unpack([fact for fact in known if derived.entries[fact] != before.get(fact)], before)
         return self.catalogue.tables.update(derived, before, self.catalogue.conflicts(known))
+
+    def _unpack(self, changed: Sequence[Fact], before: Collection[Fact]) -> None:
+        """Unpacks the files of which something changes that was shown, or that a run has taken
+        away."""
+        catalogue, added = (
+            self.catalogue,
+            {fact for fact in changed if fact[0] == fields.REPLICA and fact not in before},
+        )
+        moved = {anchor_of(fact) for fact in changed if fact in before}
+        in_runs = catalogue.packed.in_runs(catalogue.names.packed(map(anchor_of, added)))
+        moved.update(anchor_of(key) for _, key, _ in in_runs if key in added)
+        if packed := catalogue.statements.packed_ops(moved):
+            catalogue.list_runs()
+            catalogue.packed.unpack(packed)
 
     def _shows_all(self, sheets: Sequence[SheetFiles]) -> bool:
         """Tells whether the catalogue shows all that sheets state about these files.
@@ -106,14 +133,15 @@ class Deriver:
         the last one. If it is shown as stated, the others are too, unless something else is stated
         about them, and that has been derived already.
         """
-        keys, stated = set[Key](), dict[Fact, Entry]()
-        for position, op in self.catalogue.statements.ops(
-            LogPosition(one.branch, one.first + one.indexes[-1]) for one in sheets
-        ):
-            keys.update(map(key_of, op.values))
-            stated.update(stated_entries(op.values, self.catalogue.packed.origin(position)))
+        ops = self.catalogue.statements.ops(LogPosition(one.branch, one.first + one.indexes[-1]) for one in sheets)
+        last: Any = {anchor_of(next(iter(op.values))): (position, op) for position, op in ops}
+        keys = {key_of(key) for _, op in last.values() for key in op.values}
+        stated, facts = self.catalogue.packed.entries_in(last), set(map(fact_of, keys))
         derived = derive(self, SlotReader(self.catalogue.rulings), keys)
-        return all(derived.entries[fact] == entry and not derived.conflicts[fact] for fact, entry in stated.items())
+        # A run may have taken this file from an RSE at which the others still are.
+        left = {fact.rse for fact in facts - stated.keys() if isinstance(fact, Replica)}
+        is_shown = (derived.entries[fact] == stated.get(fact) and not derived.conflicts[fact] for fact in facts)
+        return all(is_shown) and (not left or left == self.entries(left).keys())
 
     def add_again(self, branch: int, first: int, last: int) -> None:
         """Adds the keys and sheets of an applied segment, to derive them again."""
@@ -125,5 +153,17 @@ class Deriver:
             singles.difference_update(stored.first + index for index in indexes)
             if indexes:
                 self.sheets.append(SheetFiles(branch, stored.first, len(dids), indexes))
-        for _, op in self.catalogue.statements.ops([LogPosition(branch, seq) for seq in sorted(singles)]):
-            self.changed_keys.update(op.values)
+        for position, op in self.catalogue.statements.ops([LogPosition(branch, seq) for seq in sorted(singles)]):
+            self.changed_keys.update(self._without_run(position, op))
+
+    def _without_run(self, position: LogPosition, op: DecodedOp) -> Iterable[Any]:
+        """Returns the keys of an op. If it is listed as a run, it is noted, and the keys about its
+        packed files are left out."""
+        if (run := run_in(position, op)) is None:
+            return op.values
+        index = self.catalogue.statements.runs
+        packed = index.packed(run.topic.scope, run.values)
+        if position not in index.positions(packed.values()):
+            return op.values
+        self._runs.append(position)
+        return run.topic.keys([name for name in run.values if name not in packed])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from itertools import islice
 from typing import Any, Optional
 
 from nsync.core.catalogue.opendata import claimed_name
@@ -21,13 +22,16 @@ from nsync.core.namespace.ops import (
 )
 from nsync.core.namespace.sheets import SHEET_KIND, Sheet, read_sheet
 from nsync.store import schema
+from nsync.store.catalogue.acknowledgements import decider_rows
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.catalogue.changes import SheetFiles
 from nsync.store.catalogue.index import INDEX_COLUMNS, NO_HASHES, IndexRows, create_name_hashes
+from nsync.store.catalogue.run_index import RunOp, run_in
 from nsync.store.logs.branches import BranchRow
 from nsync.store.logs.op_reader import DecodedOp, StoredSheet, read_op
 from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.update.deriver import Deriver
+from nsync.store.update.run_check import RunCheck
 
 
 class Indexer:
@@ -42,11 +46,13 @@ class Indexer:
         self.revocations: list[LogPosition] = []
         self._unjudged: list[LogPosition] = []
         """Holds the ops that may be void."""
+        self._runs: list[RunOp] = []
+        """Holds the ops of runs. They wait until all else is derived."""
 
     def index_segment(self, branch: BranchRow, header: Header, ops: Sequence[bytes]) -> None:
         """Indexes the ops of a segment, and hands their keys to the deriver."""
         if self.statements.hashes is NO_HASHES:
-            self.statements.hashes = create_name_hashes(self.connection)
+            self.statements.use_hashes(create_name_hashes(self.connection))
         index_rows = IndexRows(self.statements.hashes, branch.id)
         decided: list[tuple[str, int, int]] = []
         grants, revocations = [], []
@@ -79,14 +85,35 @@ class Indexer:
     ) -> list[tuple[str, int, int]]:
         """Indexes one op of `instance`. Returns the rows that say which others decide about it."""
         self.statement_count += len(op.values)
-        index_rows.add(position.seq, op.values)
+        run = None if self._deriver is None else run_in(position, op)
+        alike = op.values if run is None else dict(islice(op.values.items(), 1))
+        deciders, is_void = who_decides(self.catalogue.charter, alike, instance)
         if self._deriver is not None:
             self.statements.reader.remember(position, op)
+        if run is not None:
+            self._runs.append(run)
+        else:
+            self._add(position, op, index_rows, may_be_void=bool(deciders) or is_void)
+        return decider_rows(deciders, position, op.values)
+
+    def _add(self, position: LogPosition, op: DecodedOp, index_rows: IndexRows, may_be_void: bool) -> None:
+        """Lists each statement of an op, and hands its key to the deriver."""
+        index_rows.add(position.seq, op.values)
+        if self._deriver is not None:
             self._deriver.changed_keys.update(op.values)
-        deciders, is_void = who_decides(self.catalogue.charter, op.values, instance)
-        if deciders or is_void:
+        if may_be_void:
             self._unjudged.append(position)
-        return [(home, *position) for home in deciders]
+
+    def index_runs(self) -> bool:
+        """Indexes the ops of runs, after all else is derived. Tells whether the deriver has got
+        keys by that."""
+        runs, self._runs, has_keys = self._runs, [], False
+        for others in RunCheck(self.catalogue).show(runs):
+            index_rows, has_keys = IndexRows(self.statements.hashes, others[0].branch), True
+            for position, op in self.statements.ops(others):
+                self._add(position, op, index_rows, may_be_void=True)
+            bulk_insert(self.connection, schema.about.name, INDEX_COLUMNS, sorted(index_rows.rows))
+        return has_keys
 
     def _pack(self, branch: int, sheets: Mapping[int, Sheet], instance: str) -> set[int]:
         """Packs the files of the sheets of one segment. Returns the numbers of the ops that are

@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from sqlalchemy import select
 
+from nsync.core.log.branches import LogPosition
 from nsync.store import schema
 from nsync.store.catalogue import rules_version
 from nsync.store.catalogue.catalogue import Catalogue
@@ -42,6 +43,8 @@ class Rebuilt(NamedTuple):
     """Says how many ops were read."""
     single_files: Sequence[SheetFiles]
     """Holds the files in sheets about which the rules have decided one by one."""
+    single_runs: Sequence[LogPosition]
+    """Holds the ops of runs about which they have."""
 
 
 def rebuild(state: Catalogue) -> Rebuilt:
@@ -52,7 +55,7 @@ def rebuild(state: Catalogue) -> Rebuilt:
     count = sum(_derive(deriver, until, part) for part in _parts(state))
     state.changes.sheets.clear()  # their rows have not changed
     rules_version.mark_current(state.connection)
-    return Rebuilt(count, deriver.single_files)
+    return Rebuilt(count, deriver.single_files, deriver.single_runs)
 
 
 @collector_paused()

@@ -58,6 +58,8 @@ class Updater:
                 failpoint("log-head-advanced")
                 if derives:
                     self.update(before, indexer.revocations)
+                    if indexer.index_runs():
+                        self.deriver.run()
                 else:
                     rules_version.mark_behind(self.connection)
                 void += indexer.count_void()

@@ -1,0 +1,71 @@
+"""Encodes and recognises runs. A run says the same kind of thing about many files of one scope:
+where they are at one RSE, or what one of their columns is.
+
+A run travels as plain ops of statements, so no rule of the catalogue knows runs, and every release
+reads them. They only let the store keep files packed (`store.catalogue.run_index`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, NamedTuple, Optional
+
+from nsync.core.namespace import codec, fields
+from nsync.core.namespace.keys import Rse, Wire, key_of
+from nsync.core.namespace.ops import STATEMENTS_KIND, STATEMENTS_MAX
+
+STATEMENTS_MIN = 8
+"""Says how many statements an op of a run has at least. Whoever reads a packed file reads all such
+ops about it and its neighbours, so they must not become many."""
+
+COLUMNS = frozenset(fields.METADATA) - {"transient"}
+"""Holds the columns that a run can change. A flag is none of them, since false is no value."""
+
+
+class Topic(NamedTuple):
+    """Says what a run is about. It has either a `column`, or an `rse`."""
+
+    scope: str
+    column: Optional[str] = None
+    rse: Optional[Rse] = None
+
+    def keys(self, names: Sequence[str]) -> list[Wire]:
+        """Returns the wire key for each file."""
+        scope = self.scope
+        if self.rse is None:
+            return [(fields.ATTRIBUTE, self.column, fields.DID, scope, name) for name in names]
+        _, instance, rse = self.rse
+        return [(fields.REPLICA, scope, name, instance, rse) for name in names]
+
+    def by_name(self, stated: Mapping[Wire, Any]) -> dict[str, Any]:
+        """Returns the values of an op about this topic by the names of the files."""
+        at = 4 if self.rse is None else 2
+        return {key[at]: value for key, value in stated.items()}
+
+
+def topic_of(key: Wire) -> Optional[Topic]:
+    """Returns the topic of a run that can have a statement about `key`; None if none can."""
+    if key[0] == fields.REPLICA:
+        return Topic(key[1], rse=key_of((fields.RSE, *key[3:])))  # type: ignore[arg-type]
+    is_column = key[0] == fields.ATTRIBUTE and key[2] == fields.DID and key[1] in COLUMNS
+    return Topic(key[3], column=key[1]) if is_column else None
+
+
+def common_topic(stated: Mapping[Wire, Any]) -> Optional[Topic]:
+    """Returns the topic of an op that has the form of a run; None for any other op."""
+    if len(stated) < STATEMENTS_MIN or (topic := topic_of(first := next(iter(stated)))) is None:
+        return None
+    if set(map(len, stated)) != {len(first)}:
+        return None
+    return topic if topic.keys(list(topic.by_name(stated))) == list(stated) else None
+
+
+def ops_of_run(topic: Topic, values: Mapping[str, Any]) -> Iterator[tuple[Sequence[str], bytes]]:
+    """Yields the ops that give the files these values, each with the names of its files. None is
+    a Retract. All ops are about equally long, and none is checked."""
+    names = list(values)
+    said = [(key,) if value is None else (key, value) for key, value in zip(topic.keys(names), values.values())]
+    count = -(-len(said) // STATEMENTS_MAX)
+    for number in range(count):
+        part = slice(number * len(said) // count, (number + 1) * len(said) // count)
+        yield names[part], codec.pack((STATEMENTS_KIND, *said[part]))

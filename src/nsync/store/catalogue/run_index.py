@@ -1,0 +1,163 @@
+"""Finds the ops of runs that have changed packed files.
+
+Such an op has no row in the index for each of its statements. It has one for each block of packed
+files that it is about: those whose ops in sheets have neighbouring numbers. So a change of a
+million files takes some 30 000 rows, and no entry.
+
+Each statement of a listed op has replaced all earlier ones about its key (`update.run_check`). So
+the last one says what is shown.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import Any, NamedTuple, Optional
+
+from sqlalchemy import Connection, text
+
+from nsync.core.log.branches import LogPosition
+from nsync.core.namespace import fields
+from nsync.core.namespace.runs import Topic, common_topic, topic_of
+from nsync.store import schema
+from nsync.store.catalogue.index import INDEX_COLUMNS, ITSELF, LINK, OTHER_END, RUNS, NameHashes
+from nsync.store.logs.op_reader import DecodedOp, OpReader
+from nsync.store.sql.bulk_insert import bulk_insert
+from nsync.store.sql.queries import plain_rows
+
+BLOCK_FILES = 64
+"""Says how many numbers of a log one block has: as many as an op has statements. It is part of the
+format of the index."""
+BLOCK_OPS_MAX = 128
+"""Says how many ops one block may have. To read one of its files then takes 10 ms. Later changes
+unpack the files."""
+BLOCKS_KEPT = 1 << 12
+"""Says how many blocks are kept with their ops. The same files are asked for again and again."""
+
+Block = tuple[int, int]
+"""Stands for a branch, and the number of a block in it."""
+
+
+class RunOp(NamedTuple):
+    """Holds an op of a run."""
+
+    position: LogPosition
+    topic: Topic
+    values: Mapping[str, Any]
+    """Holds the value for each file, by its name; None for a Retract."""
+
+
+def run_in(position: LogPosition, op: DecodedOp) -> Optional[RunOp]:
+    """Returns an op as one of a run; None if it has another form."""
+    topic = common_topic(op.values)
+    return None if topic is None else RunOp(position, topic, topic.by_name(op.values))
+
+
+class RunIndex:
+    """Reads and writes the rows of runs within one transaction."""
+
+    def __init__(self, connection: Connection, reader: OpReader, hashes: NameHashes) -> None:
+        self._connection, self._reader, self.hashes = connection, reader, hashes
+        self._blocks: dict[Block, list[LogPosition]] = {}
+
+    def blocks(self, files: Iterable[LogPosition]) -> dict[Block, list[LogPosition]]:
+        """Returns the ops of each block in which one of these packed files lies."""
+        wanted = blocks_of(files)
+        if len(self._blocks) + len(wanted) > BLOCKS_KEPT and not wanted <= self._blocks.keys():
+            self._blocks.clear()
+        unread = {self._node(block): block for block in wanted if block not in self._blocks}
+        self._blocks.update((block, []) for block in unread.values())
+        for node, _, branch, seq in self._rows(unread, RUNS, RUNS):
+            self._blocks[unread[node]].append(LogPosition(branch, seq))
+        return {block: self._blocks[block] for block in wanted}
+
+    def positions(self, files: Iterable[LogPosition]) -> set[LogPosition]:
+        """Returns the ops that may be about these packed files."""
+        return {position for listed in self.blocks(files).values() for position in listed}
+
+    def ops(self, files: Mapping[str, LogPosition], scope: str) -> list[RunOp]:
+        """Returns what runs have said about these packed files of one scope, the oldest op
+        first."""
+        found = []
+        for position, op in self._reader.ops(self.positions(files.values())):
+            topic = topic_of(next(iter(op.values)))
+            assert topic is not None, "only ops of runs are listed"
+            if topic.scope == scope:
+                values = {name: value for name, value in topic.by_name(op.values).items() if name in files}
+                found += [(op.stamp, RunOp(position, topic, values))] if values else []
+        return [op for _, op in sorted(found, key=lambda one: (one[0], one[1].position))]
+
+    def add(self, ops: Sequence[tuple[RunOp, Collection[Block]]]) -> None:
+        """Lists ops under their blocks, and under their RSEs."""
+        rows = []
+        for op, blocks in ops:
+            rows += [(self._node(block), 0, *op.position) for block in blocks]
+            if op.topic.rse is not None:
+                rows.append((self.hashes.node(op.topic.rse, OTHER_END), 0, *op.position))
+        bulk_insert(self._connection, schema.about.name, INDEX_COLUMNS, sorted(rows))
+        self._blocks.clear()
+
+    def stated_singly(self, topic: Topic, names: Collection[str]) -> set[str]:
+        """Returns the files of which a statement outside of sheets and runs is about the file
+        itself, about one of its fields, or about its replica at the RSE of `topic`."""
+        nodes = dict(zip(self.hashes.of_files(topic.scope, names), names))
+        if topic.rse is None:
+            return {nodes[row[0]] for row in self._rows(nodes, ITSELF, ITSELF)}
+        rse = self.hashes.node(topic.rse)
+        keys = (rse, rse ^ self.hashes.node(fields.STATE.encode()))
+        rows = self._rows(nodes, ITSELF, LINK)
+        return {nodes[node & ~LINK] for node, key, *_ in rows if node in nodes or (node & LINK and key in keys)}
+
+    def packed(self, scope: str, names: Collection[str]) -> dict[str, LogPosition]:
+        """Returns the packed files among `names`, each with the position of its op in a sheet."""
+        if self._connection.dialect.name == "postgresql":
+            rows = self._connection.execute(_PACKED_POSTGRESQL, {"scope": scope, "names": "\n".join(names)})
+        else:
+            rows = self._connection.execute(_PACKED_SQLITE, {"scope": scope, "names": json.dumps(list(names))})
+        return {name: LogPosition(branch, seq) for name, branch, seq in plain_rows(rows) if branch is not None}
+
+    def _node(self, block: Block) -> int:
+        return self.hashes.node(block, RUNS)
+
+    def _rows(self, nodes: Collection[int], least: int, most: int) -> Sequence[Any]:
+        """Reads the index rows of `nodes`, of the kinds from `least` to `most`."""
+        if not nodes:
+            return []
+        is_postgresql = self._connection.dialect.name == "postgresql"
+        listed = ("{%s}" if is_postgresql else "[%s]") % ",".join([str(node | least) for node in nodes])
+        query = _ROWS_POSTGRESQL if is_postgresql else _ROWS_SQLITE
+        return plain_rows(self._connection.execute(query, {"nodes": listed, "more": most - least}))
+
+
+def blocks_of(files: Iterable[LogPosition]) -> set[Block]:
+    """Returns the blocks in which these packed files lie."""
+    return {(branch, seq // BLOCK_FILES) for branch, seq in files}
+
+
+_ROWS_POSTGRESQL = text(
+    """
+    SELECT a.* FROM unnest(CAST(:nodes AS bigint[])) t (x), LATERAL (
+        SELECT node, key, branch, seq FROM nsync_about WHERE node BETWEEN t.x AND t.x + :more ORDER BY node OFFSET 0
+    ) a
+    """
+)
+"""Looks up each node. With the order of the index, no statistics make PostgreSQL read the table."""
+_ROWS_SQLITE = text(
+    """
+    SELECT a.node, a.key, a.branch, a.seq FROM json_each(:nodes) t
+    CROSS JOIN nsync_about a WHERE a.node BETWEEN t.value AND t.value + :more
+    """
+)
+_PACKED_POSTGRESQL = text(
+    """
+    SELECT f.name, k.* FROM unnest(string_to_array(:names, chr(10))) f (name), LATERAL (
+        SELECT branch, seq FROM nsync_did k WHERE k.scope = :scope AND k.name = f.name OFFSET 0
+    ) k
+    """
+)
+_PACKED_SQLITE = text(
+    """
+    SELECT k.name, k.branch, k.seq FROM json_each(:names) f
+    CROSS JOIN nsync_did k WHERE k.scope = :scope AND k.name = f.value
+    """
+)
