@@ -22,10 +22,10 @@ check: .venv/dev.stamp  ## the checks that every commit passes
 	$(BIN)/mypy
 	$(BIN)/lint-imports
 
-bench-quick: .venv/bench.stamp  ## every measurement at 100 000 entries
+bench-quick: .venv/dev.stamp  ## every measurement at a hundredth of its size
 	$(BIN)/python -m benchmarks --quick
 
-bench: .venv/bench.stamp  ## every measurement at full size, recorded in docs/developer/benchmarks.md
+bench: .venv/dev.stamp  ## every measurement at full size, recorded in the documentation; started again it goes on at this commit
 	$(BIN)/python -m benchmarks --record
 
 constraints: .venv/dev.stamp  ## the newest versions of everything, for each Python that is supported: test with them, then commit the file
@@ -44,4 +44,3 @@ clean:  ## what the other targets made; testbeds stay
 
 .venv/testbed.stamp: EXTRAS = testbed
 .venv/dev.stamp: EXTRAS = testbed,dev
-.venv/bench.stamp: EXTRAS = testbed,dev,bench

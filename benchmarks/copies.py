@@ -24,7 +24,7 @@ from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
 from benchmarks.memory import ROOT, in_own_process, resident_bytes_max
-from benchmarks.results import Row, say
+from benchmarks.results import Goal, Row, say
 from benchmarks.testbeds import SCOPE, execute, publish, ratio, testbed
 
 NAMES = (
@@ -38,8 +38,17 @@ NAMES = (
     "verify_vs_download_small",
     "verify_rss_mib",
 )
-FILES_MIN, FILES_MAX, DATASET_FILES, STEP_FILES = 2000, 1_000_000, 100, 50_000
-LARGE_BYTES, LARGE_MAX, SMALL_BYTES, SMALL_MAX = 250_000_000, 48, 100_000, 3000
+GOALS = {
+    "copies_growth": Goal(most=2),
+    "copies_json_growth": Goal(most=2),
+    "status_growth": Goal(most=2),
+    "copies_rss_mib": Goal(most=512),
+    "status_rss_mib": Goal(most=512),
+    "verify_vs_download_large": Goal(least=0.8),
+    "verify_rss_mib": Goal(most=512),
+}
+FILES_MIN, FILES_MAX, DATASET_FILES, STEP_FILES = 2000, 200_000, 100, 50_000
+LARGE_BYTES, LARGE_MAX, SMALL_BYTES, SMALL_MAX = 250_000_000, 40, 100_000, 3000
 ROUNDS, THREADS, COUNTED_S_MAX, MIB = 3, 4, 3600, 1 << 20
 
 _SHARE = f"--share=atlas={SCOPE}"
@@ -62,7 +71,7 @@ _ROWS = (
 )
 _COMPARED = f"""UPDATE nsync_comparison SET due = 0, state = 'complete', cause = '', files = {DATASET_FILES} WHERE (scope, name) IN
     (SELECT scope, name FROM nsync_comparison WHERE due > 0 AND name LIKE 'data.%' FOR UPDATE SKIP LOCKED)"""
-"""Spares the node the comparisons, which `bridge.compare` measures."""
+"""Spares the node the comparisons, which `life` measures."""
 _COUNTED = """SELECT coalesce(sum(files), 0) FROM nsync_dataset WHERE due = 0 AND copies = 1
     AND NOT EXISTS (SELECT 1 FROM nsync_comparison WHERE due > 0)"""
 
@@ -76,7 +85,7 @@ class Ran(NamedTuple):
 
 
 def measure(directory: Path, entries: int) -> Iterator[Row]:
-    many = max(FILES_MIN, min(entries // 10, FILES_MAX)) // (10 * DATASET_FILES) * 10 * DATASET_FILES
+    many = max(FILES_MIN, min(entries // 50, FILES_MAX)) // (10 * DATASET_FILES) * 10 * DATASET_FILES
     directory.chmod(0o711)
     with testbed(directory / "few", _SHARE) as (small, users, _):
         with testbed(directory / "many", _SHARE) as (large, _, _):

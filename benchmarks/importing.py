@@ -19,7 +19,7 @@ from typing import Any
 from benchmarks.copies import Ran
 from benchmarks.copies import _nsync as as_operator
 from benchmarks.memory import in_own_process
-from benchmarks.results import Row, say
+from benchmarks.results import Goal, Row, say
 from benchmarks.testbeds import execute, ratio
 
 NAMES = (
@@ -28,7 +28,12 @@ NAMES = (
     "import_records_rss_mib",
     "import_rucio_vs_listing",
 )
-RECORDS_MAX, RECORD_FILES, CLIENT_SHARE, LARGE_MAX = 6000, 7, 60, 100_000
+GOALS = {
+    "import_records_vs_client": Goal(least=20),
+    "import_records_rss_mib": Goal(most=512),
+    "import_rucio_vs_listing": Goal(least=0.7),
+}
+RECORDS_MAX, RECORD_FILES, CLIENT_SHARE, LARGE_MAX = 3000, 7, 60, 100_000
 DATASETS_MAX, DATASET_FILES, ROUNDS = 10, 1000, 3
 RSE, URL = "PORTAL", "root://eos.example.org:1094//eos/opendata/"
 

@@ -10,7 +10,6 @@ checksums, so that making a dataset takes only seconds.
 from __future__ import annotations
 
 import atexit
-import itertools
 import os
 import random
 import shutil
@@ -24,7 +23,6 @@ from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from benchmarks import names
 from benchmarks.results import Spent
 from nsync.store.sql.bulk_insert import bulk_insert
 
@@ -54,13 +52,15 @@ class File(NamedTuple):
 
 
 def files(n: int, seed: int = 1) -> list[File]:
-    return as_files(names.atlas(random.Random(seed), n), n)
+    """Returns the numbered files of one task of ATLAS. Their sizes and checksums are random."""
+    rng = random.Random(seed)
 
+    def file(number: int) -> File:
+        size, adler32, guid = int(rng.lognormvariate(20.5, 0.8)), rng.getrandbits(32), rng.getrandbits(128)
+        name = f"DAOD_PHYSLITE.37110937._{number:07d}.pool.root.1"
+        return File(name, size, f"{adler32:08x}", f"{guid:032x}", 1000 + size % 9000)
 
-def as_files(source: Iterator[names.File], n: int) -> list[File]:
-    """Returns the next `n` files of `source`."""
-    made = itertools.islice(source, n)
-    return [File(file.name, file.size, file.adler32.hex(), file.md5.hex(), 1000 + file.size % 9000) for file in made]
+    return [file(number) for number in range(n)]
 
 
 # ---- databases
@@ -204,6 +204,14 @@ def settle_disk(instance: Any) -> None:
         connection.exec_driver_sql(
             "CHECKPOINT" if instance.engine.dialect.name == "postgresql" else "PRAGMA wal_checkpoint(TRUNCATE)"
         )
+
+
+def remove_triggers(instance: Any) -> None:
+    from nsync.rucio_bridge.capture import triggers
+    from nsync.store.sql.transactions import writing
+
+    with writing(instance.engine) as connection:
+        triggers.remove(connection)
 
 
 # ---- datasets

@@ -21,9 +21,10 @@ def in_own_process(module: str, *arguments: object, environment: Optional[Mappin
     )
 
 
-def resident_bytes_max() -> int:
-    """Returns the most memory that this process has ever had."""
-    for line in Path("/proc/self/status").read_text().splitlines():
+def resident_bytes_max(pid: Optional[int] = None) -> int:
+    """Returns the most memory that the process `pid`, or this one, has ever had."""
+    status = Path(f"/proc/{pid or 'self'}/status")
+    for line in status.read_text().splitlines():
         if line.startswith("VmHWM:"):
             return int(line.split()[1]) << 10
-    raise OSError("/proc/self/status has no VmHWM")
+    raise OSError(f"{status} has no VmHWM")

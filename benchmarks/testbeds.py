@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.memory import ROOT
-from benchmarks.results import Row, say
+from benchmarks.results import Row, number, say
 
 SCOPE, BLOCK_BYTES, PUBLISHED_S_MAX = "atlas.bench", 1_000_000, 900
 
@@ -61,11 +61,11 @@ def publish(
 
     did, prefix, rse = f"{SCOPE}:{dataset}", f"DAOD_PHYSLITE.37019878.{dataset}.pool.root.", lent_rse(atlas)
     stored, adler32, block = [], 1, os.urandom(min(size, BLOCK_BYTES))
-    for number in range(count):
-        digest = hashlib.md5(f"{SCOPE}:{prefix}{number + 1}".encode()).hexdigest()
-        stored.append(path := atlas.storage / rse / SCOPE / digest[:2] / digest[2:4] / f"{prefix}{number + 1}")
+    for at in range(count):
+        digest = hashlib.md5(f"{SCOPE}:{prefix}{at + 1}".encode()).hexdigest()
+        stored.append(path := atlas.storage / rse / SCOPE / digest[:2] / digest[2:4] / f"{prefix}{at + 1}")
         path.parent.mkdir(parents=True, exist_ok=True)
-        if links and number:
+        if links and at:
             os.link(stored[0], path)
             continue
         adler32 = 1
@@ -107,6 +107,6 @@ def run(command: Sequence[str], environment: Mapping[str, str], folder: Path = R
 
 def ratio(name: str, ours: Sequence[float], rival: Sequence[float], what: str, amount: float, unit: str) -> Row:
     ratios = sorted(its / one for one, its in zip(ours, rival))
-    rates = " and ".join(f"{amount / statistics.median(spent):.3g}" for spent in (ours, rival))
+    rates = " and ".join(number(amount / statistics.median(spent)) for spent in (ours, rival))
     spread = f"{ratios[0]:.3g} to {ratios[-1]:.3g} in {len(ratios)} rounds"
     return Row(name, statistics.median(ratios), f"{what}: {rates} {unit} a second; {spread}")

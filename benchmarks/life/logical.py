@@ -19,15 +19,16 @@ POLL_S, ARRIVAL_S_MAX = 0.02, 1800
 _MARKS = "CREATE TABLE IF NOT EXISTS bench_marks (n int PRIMARY KEY)"
 
 
-def copy_database(directory: str | Path, name: str, to: Server) -> str:
-    """Copies the database `name` from the server whose socket is in `directory` to another server,
+def copy_database(directory: str | Path, name: str, to: Server, new_name: str = "") -> str:
+    """Copies the database `name` from the server whose socket is in `directory` to the server `to`,
     without nsync's triggers. Returns its URL there."""
+    new_name = new_name or name
     dump = [f"{to.plan.binaries}/pg_dump", "-U", "postgres", "-h", str(directory), name]
     sql = re.sub(rb"(?m)^CREATE TRIGGER nsync.*$", b"", subprocess.run(dump, check=True, capture_output=True).stdout)
-    to.execute(f"CREATE DATABASE {name}")
-    restore = [f"{to.plan.binaries}/psql", "-U", "postgres", "-h", to.plan.directory, name]
+    to.execute(f"CREATE DATABASE {new_name}")
+    restore = [f"{to.plan.binaries}/psql", "-U", "postgres", "-h", to.plan.directory, new_name]
     subprocess.run(restore, input=sql, check=True, capture_output=True)
-    return to.url(name)
+    return to.url(new_name)
 
 
 class Publication:

@@ -18,10 +18,10 @@ from http.client import HTTPConnection, HTTPResponse
 from pathlib import Path
 from typing import NamedTuple
 
-from benchmarks.results import Row, say
+from benchmarks.results import Goal, Row, say
 
 LOOPBACK, DID, TOKEN = "127.0.0.1", "/dids/atlas.common/d", "X-Rucio-Auth-Token"
-ROUNDS, TURN_S, REQUESTS_MAX = 5, 4.0, 2000
+ROUNDS, TURN_S, REQUESTS_MAX = 3, 3.0, 2000
 
 
 class Sender(NamedTuple):
@@ -32,6 +32,9 @@ class Sender(NamedTuple):
     pause_s: float
 
 
+GOALS = {
+    name: Goal(most=2) for name in ("own_time_beside_guest", "own_time_beside_stock_guest", "own_time_beside_readers")
+}
 GUESTS = {
     "own_time_beside_guest": (4, "curl", 0.07, "4 connections that ignore Retry-After"),
     "own_time_beside_stock_guest": (2, "rucio-clients", 0.0, "2 connections as the stock client, without a pause"),

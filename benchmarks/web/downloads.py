@@ -13,14 +13,19 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
 from benchmarks.memory import resident_bytes_max
-from benchmarks.results import Row, say
+from benchmarks.results import Goal, Row, say
 from benchmarks.testbeds import publish, ratio, run, testbed
 
 USERS = ("reader", "account")
 NAMES_SPEED = tuple(f"download_vs_{rival}_{who}" for rival in ("rucio", "curl") for who in USERS)
 NAMES_MEMORY = tuple(f"download_growth_mib_{who}" for who in USERS)
-FILES_MIN, FILES_MAX, FILE_BYTES = 30, 1000, 1_000_000
-LARGE_BYTES_MAX, MANY_MAX, ROUNDS = 2_000_000_000, 100_000, 3
+GOALS = {
+    **{f"download_vs_rucio_{who}": Goal(least=3) for who in USERS},
+    **{f"download_vs_curl_{who}": Goal(least=0.8) for who in USERS},
+    **{name: Goal(most=200) for name in NAMES_MEMORY},
+}
+FILES_MIN, FILES_MAX, FILE_BYTES = 30, 400, 1_000_000
+LARGE_BYTES_MAX, MANY_MAX, ROUNDS = 2_000_000_000, 30_000, 3
 NSYNC = (sys.executable, "-m", "nsync", "download")
 
 
@@ -49,7 +54,7 @@ def measure_speed(directory: Path, entries: int) -> Iterator[Row]:
 
         did, _ = publish(atlas, users["reader"], "large", 1, large_bytes)
         url = run((sys.executable, "-m", "nsync", "files", did), users["reader"]).strip()
-        spent = compare(did, ("curl", "--silent", "--fail", "--insecure", "--output", "file", url), 3 * ROUNDS)
+        spent = compare(did, ("curl", "--silent", "--fail", "--insecure", "--output", "file", url), 2 * ROUNDS)
         for who in USERS:
             what = f"of the rate of curl for a file of {large_bytes / 1e9:g} GB, with start and checksum"
             yield ratio(f"download_vs_curl_{who}", spent[who], spent["rival"], what, large_bytes / 1e6, "MB")

@@ -14,10 +14,13 @@ from datetime import datetime, timedelta, timezone
 from pathlib import Path
 
 from benchmarks import instances
-from benchmarks.results import Row, timed
+from benchmarks.results import Goal, Row, timed
 
 NAMES = ("guests_cost_own_users_ms", "guest_request_ms")
-ROUNDS, REQUESTS = 15, 100
+GOALS = {
+    "guests_cost_own_users_ms": Goal(most=0.2),
+}
+ROUNDS, REQUESTS = 11, 50
 PATH = "/dids/atlas.shared/d1"
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks import instances
-from benchmarks.results import Row
+from benchmarks.results import Goal, Row
 
 NAMES = (
     "query_first_page_in_scope_ms",
@@ -20,6 +20,12 @@ NAMES = (
     "query_one_did_ms",
     "query_worst_s",
 )
+GOALS = {
+    "query_first_page_in_scope_ms": Goal(most=30),
+    "query_first_page_everywhere_ms": Goal(most=10),
+    "query_one_did_ms": Goal(most=2),
+    "query_worst_s": Goal(most=5),
+}
 SCOPES, FILES_A_DATASET, PAGE, ROUNDS = 8, 1000, 100, 15
 DIDS_MIN = 80_000
 
@@ -48,8 +54,9 @@ _FILL = (
 def measure(directory: Path, entries: int) -> Iterator[Row]:
     del directory  # the server has its own
     with instances.on_postgres("atlas") as atlas:
-        fill(atlas, max(DIDS_MIN, entries))
-        yield from measure_filled(atlas, max(DIDS_MIN, entries))
+        dids = max(DIDS_MIN, entries // 10)
+        fill(atlas, dids)
+        yield from measure_filled(atlas, dids)
 
 
 def fill(atlas: Any, dids: int) -> None:

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks import instances
-from benchmarks.results import Row, say
+from benchmarks.results import Goal, Row, say
 
 NAMES = (
     "search_first_page_ms",
@@ -22,7 +22,11 @@ NAMES = (
     "search_by_filter_ms",
     "public_files_per_s",
 )
-RECORDS_MAX, PAGE, ROUNDS, REPEATS, SCOPE = 100_000, 20, 7, 5, "atlas.records"
+GOALS = {
+    "search_growth_median": Goal(most=2),
+    "search_growth_worst": Goal(most=2),
+}
+RECORDS_MAX, LISTED_MAX, PAGE, ROUNDS, REPEATS, SCOPE = 100_000, 20_000, 20, 7, 5, "atlas.records"
 
 VOCABULARY = [f"w{''.join(chr(98 + int(digit)) for digit in str(n))}q" for n in range(30_000)]
 """Holds the words of the records, the commonest one first."""
@@ -51,8 +55,8 @@ _ROWS = (
 def measure(directory: Path, entries: int) -> Iterator[Row]:
     del directory  # the server has its own
     instances.home()
-    yield from _search(min(entries, RECORDS_MAX))
-    yield _listing(min(entries, RECORDS_MAX))
+    yield from _search(min(entries // 100, RECORDS_MAX))
+    yield _listing(min(entries // 100, LISTED_MAX))
 
 
 def _search(many: int) -> Iterator[Row]:
@@ -81,7 +85,7 @@ def _search(many: int) -> Iterator[Row]:
     worst = max(growth, key=growth.__getitem__)
     typical = [statistics.median(ms[name, size] for name in QUERIES) for size in sizes]
     what = f"ms for the first {PAGE} of {many:,} records, median of {len(QUERIES)} searches"
-    yield Row(NAMES[0], typical[1], f"{what}; of {many // 10:,}: {typical[0]:.3g}")
+    yield Row(NAMES[0], typical[1], f"{what}; of {many // 10:,}: {typical[0]:.3g}", {"records": many})
     yield Row(NAMES[1], statistics.median(growth.values()), "times as long with ten times the records")
     yield Row(NAMES[2], growth[worst], f"times as long for {worst}, which grows most")
     yield Row(NAMES[3], filter_s * 1000, f"ms for a filter that none of {many:,} documents meets; it reads them all")

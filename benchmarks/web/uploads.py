@@ -13,14 +13,18 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from benchmarks.results import Row, say
+from benchmarks.results import Goal, Row, say
 
 if TYPE_CHECKING:
     from nsync.testbed.layout import Layout, RucioInstance
 
 NAMES, NAMES_FOLDER = ("upload_vs_rucio",), ("upload_folder_vs_released",)
-FILES_MIN, FILES_MAX, FILE_BYTES = 30, 1000, 1_000_000
-SMALL_FILES_MAX, SMALL_BYTES = 5000, 1000
+GOALS = {
+    "upload_vs_rucio": Goal(least=5),
+    "upload_folder_vs_released": Goal(least=1),
+}
+FILES_MIN, FILES_MAX, RUCIO_FILES_MAX, FILE_BYTES = 30, 500, 100, 1_000_000
+SMALL_FILES_MAX, SMALL_BYTES = 2500, 1000
 RELEASED, START_S = "8686c51", 180
 SCOPE, NSYNC = "atlas.common", (sys.executable, "-m", "nsync")
 
@@ -30,21 +34,24 @@ def measure(directory: Path, entries: int) -> Iterator[Row]:
     from nsync.testbed.instance import client_environment
     from nsync.testbed.site import lent_rse
 
-    count, rates = max(FILES_MIN, min(entries // 10_000, FILES_MAX)), {}
+    ours, rates = max(FILES_MIN, min(entries // 10_000, FILES_MAX)), {}
+    theirs = min(ours, RUCIO_FILES_MAX)
     with _testbed(directory, 2) as bed:
         atlas = bed.instances[0]
-        for who, program in (("nsync", NSYNC), ("rucio", (stock.RUCIO,))):
+        for who, program, count in (("nsync", NSYNC, ours), ("rucio", (stock.RUCIO,), theirs)):
             stock.rucio(atlas, "did", "add", "--type", "dataset", f"{SCOPE}:{who}")
             files = _written([directory / f"{who}.{number}" for number in range(count)], FILE_BYTES)
             scope = ("--scope", SCOPE) if who == "rucio" else ()
             where = ("--rse", lent_rse(atlas), *scope, f"{SCOPE}:{who}")
             rates[who] = count / _seconds(client_environment(atlas), *program, "upload", *where, *files)
-    yield _row(NAMES[0], rates, count)
+    what = f"times the rate of Rucio's command, {ours} and {theirs} files of 1 MB"
+    found = f"{rates['nsync']:.3g} and {rates['rucio']:.3g} files a second"
+    yield Row(NAMES[0], rates["nsync"] / rates["rucio"], f"{what}: {found}")
 
 
 def measure_folder(directory: Path, entries: int) -> Iterator[Row]:
-    """Lets release 0.2.0, as client and as server, upload a fifth of the files: the 1000 that it
-    takes at most."""
+    """Lets release 0.2.0, as client and as server, upload a fifth of the files. It takes at most
+    1000."""
     from nsync.testbed import control, stock
     from nsync.testbed.instance import client_environment
     from nsync.testbed.site import lent_rse
@@ -127,10 +134,3 @@ def _seconds(environment: Mapping[str, str], *command: str) -> float:
     done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr[-2000:]
     return time.perf_counter() - began
-
-
-def _row(name: str, rates: dict[str, float], count: int) -> Row:
-    found = f"{rates['nsync']:.3g} and {rates['rucio']:.3g} files a second"
-    return Row(
-        name, rates["nsync"] / rates["rucio"], f"times the rate of Rucio's command, {count} files of 1 MB: {found}"
-    )

@@ -1,36 +1,129 @@
-"""Tests that the page of the benchmarks shows what was recorded, and nothing else."""
+"""Tests that the documentation shows the figures that were recorded, under their own commit."""
 
 from __future__ import annotations
 
-import json
 import shutil
+import subprocess
+from collections.abc import Callable, Collection
 from pathlib import Path
+from typing import Optional
+from xml.etree import ElementTree
 
 import pytest
-from benchmarks import results
-from benchmarks.__main__ import FAMILIES, main
+from benchmarks.__main__ import main
+from benchmarks.families import FAMILIES, GOALS
+from benchmarks.life.workloads import WORKLOADS
+from benchmarks.report import pages, recorded
+from benchmarks.results import Row
+
+ROOT = Path(__file__).parents[2]
+FIGURES = ("units", "floor", "floor_least", "floor_most", "writer", "checks", "nsync_bytes", "rucio_bytes", "records")
 
 
-def test_the_tables_of_the_page_are_those_of_the_recorded_runs() -> None:
-    assert results.DOCUMENT.read_text(encoding="utf-8") == results.page()
+def test_the_pages_and_the_picture_are_those_of_the_recorded_results() -> None:
+    """If this fails, run `python -m benchmarks --pages`."""
+    made = pages.made(ROOT)
+    assert {path: (ROOT / path).read_text(encoding="utf-8") for path in made} == made
+    assert (ROOT / pages.PICTURE).exists() == (pages.PICTURE in made)
 
 
 def test_each_recorded_row_and_each_goal_is_still_measured() -> None:
-    for family, run in json.loads(results.ROWS.read_text(encoding="utf-8")).items():
-        assert tuple(run["rows"]) == tuple(FAMILIES[family][0])
-    assert set(results.GOALS) <= {name for names, _ in FAMILIES.values() for name in names}
+    for family, result in recorded.read(ROOT).items():
+        assert [row.name for row in result.rows] == list(FAMILIES[family].names)
+    assert set(GOALS) <= {name for family in FAMILIES.values() for name in family.names}
 
 
-def test_a_run_changes_the_figures_only_if_it_is_recorded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in ("ROWS", "DOCUMENT"):
-        monkeypatch.setattr(results, name, Path(shutil.copy(getattr(results, name), tmp_path)))
-    before = results.ROWS.read_bytes(), results.DOCUMENT.read_bytes()
+class Checkout:
+    """Holds a repository with the pages and no results, whose families yield made-up rows."""
 
-    assert main(["--entries", "50", "rebuild"]) == 0
-    assert (results.ROWS.read_bytes(), results.DOCUMENT.read_bytes()) == before
+    def __init__(self, root: Path) -> None:
+        self.root = root
+        for path in (*pages.made(ROOT).keys() - {pages.PICTURE}, recorded.FILE):
+            (root / path).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(ROOT / path, root / path)
+        (root / recorded.FILE).write_text("{}")
+        (root / "src").mkdir()
+        self.git("init", "--quiet")
+        self.change_code()
 
-    assert main(["--entries", "50", "--record", "rebuild"]) == 0
-    page = results.DOCUMENT.read_text(encoding="utf-8")
-    assert "derived anew from 50 ops" in page
-    assert "| `--entries 50 rebuild` |" in page
-    assert json.loads(results.ROWS.read_bytes())["push"] == json.loads(before[0])["push"]
+    def git(self, *arguments: str) -> str:
+        options = ["-c", "user.name=test", "-c", "user.email=test@example.org", "-c", "commit.gpgsign=false"]
+        return subprocess.check_output(["git", *options, *arguments], cwd=self.root, text=True)
+
+    def commit(self) -> str:
+        self.git("add", "--all")
+        self.git("commit", "--quiet", "--message=Change something")
+        return self.git("rev-parse", "HEAD")[:8]
+
+    def change_code(self) -> None:
+        with (self.root / "src/code.py").open("a") as file:
+            file.write("pass\n")
+        self.code = self.commit()
+
+    def run(
+        self, *arguments: str, failing: Collection[str] = (), meanwhile: Callable[[], None] = lambda: None
+    ) -> tuple[int, list[str]]:
+        """Returns the exit code, and the families that were measured."""
+        measured = []
+
+        def measure(family: str, _: Optional[Path], entries: int) -> Optional[list[Row]]:
+            measured.append(family)
+            meanwhile()
+            figures = {**dict.fromkeys(FIGURES, 10), "sender": 50, "receiver": 20, "logical": 14}
+            return None if family in failing else [Row(name, 7, "things", figures) for name in FAMILIES[family].names]
+
+        return main(arguments, self.root, measure), measured
+
+    def text(self, path: str = pages.PAGE) -> str:
+        return " ".join((self.root / path).read_text(encoding="utf-8").split())
+
+
+@pytest.fixture
+def checkout(tmp_path: Path) -> Checkout:
+    return Checkout(tmp_path)
+
+
+def test_a_run_changes_nothing_unless_it_is_recorded(checkout: Checkout) -> None:
+    assert checkout.run("--quick", "downloads") == (0, ["downloads.speed", "downloads.memory"])
+    assert checkout.git("status", "--porcelain") == ""
+
+
+def test_a_whole_run_gives_one_commit_all_goals_and_the_picture(checkout: Checkout) -> None:
+    assert checkout.run("--record") == (0, list(FAMILIES))
+    assert f"from one run of commit {checkout.code}" in checkout.text()
+    assert "| a release of new files | **7** | ≤ 2: **missed** | 5 | 1 | 1 |" in checkout.text()
+    assert "| one column of each file changed | **7** | ≤ 10: met | 5 | 1 | 1 |" in checkout.text()
+    assert "not yet measured" not in checkout.text() + checkout.text("README.md")
+    assert "nsync takes 5 times its CPU for new files" in checkout.text("README.md")
+    assert "| publishing ten million new files | 8.3 minutes |" in checkout.text("docs/operator/capacity.md")
+    labels = set(ElementTree.parse(checkout.root / pages.PICTURE).getroot().itertext())
+    assert {workload.title for workload in WORKLOADS.values()} <= labels
+
+
+def test_a_run_goes_on_with_the_family_that_failed_also_after_its_pages_were_committed(checkout: Checkout) -> None:
+    assert checkout.run("--record", failing=["life"]) == (1, list(FAMILIES))
+    assert "| `life` | not yet measured |" in checkout.text()
+    assert not (checkout.root / pages.PICTURE).exists()
+    checkout.commit()
+    assert checkout.run("--record") == (0, ["life"])
+    assert f"from one run of commit {checkout.code}" in checkout.text()
+    assert checkout.run("--record", "query") == (0, ["query"])
+    assert checkout.run("--record", "--quick") == (0, list(FAMILIES))
+
+
+def test_families_of_different_commits_each_name_their_own(checkout: Checkout) -> None:
+    checkout.run("--record", "life")
+    before = checkout.code
+    checkout.change_code()
+    checkout.run("--record", "query")
+    assert f"`life` at {before}, `query` at {checkout.code}." in checkout.text()
+    assert "one run" not in checkout.text()
+
+
+def test_code_that_no_commit_names_is_not_recorded(checkout: Checkout, capsys: pytest.CaptureFixture[str]) -> None:
+    assert checkout.run("--record", meanwhile=checkout.change_code) == (1, ["life"])
+    assert "the code has changed while life was measured" in capsys.readouterr().err
+    (checkout.root / "src/new.py").touch()
+    assert checkout.run("--record") == (1, [])
+    assert "src/new.py" in capsys.readouterr().err
+    assert recorded.read(checkout.root) == {}

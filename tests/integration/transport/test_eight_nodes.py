@@ -118,7 +118,6 @@ async def _converge(directory: Path) -> None:
 @pytest.mark.long
 @on_a_loop
 async def test_a_push_becomes_visible_everywhere(tmp_path: Path) -> None:
-    """A benchmark measures how long this takes (benchmarks/push.py)."""
     async with BareFederation(tmp_path, EIGHT, SEED, interval_s=1000.0) as federation:
         await federation.start()
         for name in EIGHT[:3]:

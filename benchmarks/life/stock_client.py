@@ -5,8 +5,7 @@ There are two real Rucio servers on PostgreSQL, each with one worker. The client
 with its replicas at one of them. It registers the replicas, the dataset and its content at the
 other one, a thousand files in a call. Like nsync, it copies the GUID and the events of each file.
 
-    python -m benchmarks.bridge.client SERVER_FROM SERVER_TO DATASET    # only the client, in an
-                                                                        # environment of its own
+    python -m benchmarks.life.stock_client SERVER_FROM SERVER_TO DATASET    # only the client
 """
 
 from __future__ import annotations
@@ -16,40 +15,56 @@ import json
 import os
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 from benchmarks import instances
-from benchmarks.bridge import baseline
-from benchmarks.instances import BATCH, DATASET, SCOPE, File, count, fill, make_seed
+from benchmarks.instances import BATCH, DATASET, SCOPE, count, fill, make_seed
+from benchmarks.life import rows
+from benchmarks.life.nodes import SHARED, Federation, exchange
+from benchmarks.life.workloads import Writer
 from benchmarks.memory import in_own_process
+from benchmarks.results import Goal, Row, timed
+from benchmarks.testbeds import ratio
 
-START_S_MAX = 120
+NAMES = ("release_vs_client",)
+GOALS = {"release_vs_client": Goal(least=60)}
+FILES_MIN, FILES_MAX, CLIENT_SHARE, ROUNDS, START_S_MAX = 1000, 20_000, 20, 3, 120
 
 
-def copied_per_s(directory: Path, n: int) -> float:
-    """Returns how many files a second the client copies between two empty instances."""
-    with instances.on_postgres("atlas") as atlas, instances.on_postgres("cms") as cms:
+def measure(directory: Path, entries: int) -> Iterator[Row]:
+    """Compares by the clock, because the client waits for its servers. The rivals take turns."""
+    files, writer, ours, theirs = max(FILES_MIN, min(entries // 100, FILES_MAX)), Writer(), [], []
+    warm_up, releases = writer.warm_up(), [writer.dataset(SHARED, files) for _ in range(ROUNDS)]
+    with ExitStack() as stack:
+        nodes = Federation(stack, instances.server(), "present")
+        rows.stage(nodes.atlas.user, writer.used)
+        nodes.atlas.user.execute(";".join(warm_up.transactions))
+        exchange(nodes.atlas, nodes.cms)
+        for turn, release in enumerate(releases):
+            nodes.atlas.user.execute(release)
+            ours.append(timed(lambda: exchange(nodes.atlas, nodes.cms)).wall_s)
+            assert rows.digest(nodes.cms.user) == rows.digest(nodes.atlas.user)
+            theirs.append(_client_s(directory / str(turn), files // CLIENT_SHARE) * CLIENT_SHARE)
+    what = f"times the rate of the stock client, {files:,} and {files // CLIENT_SHARE:,} new files"
+    yield ratio(NAMES[0], ours, theirs, what, files, "files")
+
+
+def _client_s(directory: Path, files: int) -> float:
+    """Returns the seconds in which the client copies a dataset between two new instances."""
+    with instances.on_postgres("atlas") as atlas, instances.on_postgres("cms") as cms, ExitStack() as stack:
         make_seed(atlas)
         cms.add_scope(SCOPE)
         for instance in (atlas, cms):
-            baseline.remove_triggers(instance)
-        return copied_between(directory, atlas, cms, instances.files(n))
-
-
-def copied_between(directory: Path, atlas: Any, cms: Any, files: Sequence[File], dataset: str = DATASET) -> float:
-    """Makes a dataset at atlas, and returns how many of its files a second the client copies to
-    cms."""
-    fill(atlas, files, dataset)
-    with ExitStack() as stack:
+            instances.remove_triggers(instance)
+        fill(atlas, instances.files(files))
         urls = [stack.enter_context(_server(directory / instance.name, instance)) for instance in (atlas, cms)]
-        environment = _client_environment(directory / "cms")
-        found = in_own_process("benchmarks.bridge.client", *urls, dataset, environment=environment)
-    assert count(cms, dataset) == len(files)
-    return len(files) / float(found["s"])
+        found = in_own_process(__name__, *urls, DATASET, environment=_client_environment(directory / "cms"))
+        assert count(cms) == files
+    return float(found["s"])
 
 
 @contextmanager

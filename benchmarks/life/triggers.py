@@ -14,12 +14,14 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks import instances
-from benchmarks.bridge import baseline
 from benchmarks.instances import BATCH, DATASET, SCOPE, File
-from benchmarks.results import Row, Spent, timed
+from benchmarks.results import Goal, Row, Spent, timed
 
 NAMES = ("capture_trigger_share_pg", "capture_wall_ratio_pg")
-FILES_MAX = 20_000
+GOALS = {
+    "capture_trigger_share_pg": Goal(most=0.05),
+}
+FILES_MAX = 10_000
 
 _IN_TRIGGERS = "SELECT coalesce(sum(total_time), 0) FROM pg_stat_user_functions WHERE funcname LIKE 'nsync_capture_%'"
 
@@ -48,7 +50,7 @@ def _ratio(name: str, ours: Sequence[float], theirs: Sequence[float]) -> Row:
 
 def _in_turn(with_triggers: Any, without_triggers: Any, made: Sequence[File]) -> tuple[list[float], list[float]]:
     """Returns the seconds of each call, with triggers and without."""
-    baseline.remove_triggers(without_triggers)
+    instances.remove_triggers(without_triggers)
     pairs = [
         (ours.wall_s, theirs.wall_s)
         for ours, theirs in zip(core_writes(with_triggers, made), core_writes(without_triggers, made))

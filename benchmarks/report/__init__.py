@@ -1,0 +1,1 @@
+"""Keeps the results of a run, and makes the figures of the documentation from them."""

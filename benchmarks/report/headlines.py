@@ -1,0 +1,177 @@
+"""Makes the figures of the README and of docs/operator/capacity.md from the recorded results.
+
+A sentence whose rows are not measured is left out, or says so.
+"""
+
+from __future__ import annotations
+
+import textwrap
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Optional
+
+from benchmarks.life.workloads import BULK
+from benchmarks.report.recorded import Result
+from benchmarks.results import Row
+
+Results = Mapping[str, Result]
+
+COLUMNS, FILES, CHANGED_FILES = 100, 10_000_000, 1_000_000
+"""Give the width of prose, and the sizes for which capacity is computed."""
+NOT_MEASURED = "not yet measured"
+CHANGES = ("second_replica", "replicas_deleted", "mirror_replica", "column_changed")
+"""Names the workloads that change each file of the release."""
+
+
+def fill(text: str, first: str = "") -> list[str]:
+    indents = {"initial_indent": first, "subsequent_indent": " " * len(first)}
+    return textwrap.wrap(text, COLUMNS, break_long_words=False, break_on_hyphens=False, **indents)
+
+
+def table(heads: Sequence[str], lines: Sequence[Sequence[str]]) -> list[str]:
+    first, *others = (f"| {' | '.join(cells)} |" for cells in (heads, *lines))
+    return [first, "|---" * len(heads) + "|", *others]
+
+
+def times_logical(row: Row) -> float:
+    return (row.figures["sender"] + row.figures["receiver"]) / row.figures["logical"]
+
+
+def _by_name(results: Results) -> dict[str, Row]:
+    return {row.name: row for result in results.values() for row in result.rows}
+
+
+def _about(*values: float) -> str:
+    """Returns a value with two digits, or the range of several."""
+    ends = dict.fromkeys(f"{float(f'{value:.2g}'):,.10g}" for value in (min(values), max(values)))
+    return " to ".join(ends)
+
+
+# ---- the README
+
+
+def readme(results: Results) -> Iterator[str]:
+    machines = " and ".join(sorted({result.run.machine for result in results.values()}))
+    yield from fill(f"Everything ran on one machine, without a network: {machines}." if machines else "")
+    yield ""
+    for text in _headlines(_by_name(results)):
+        yield from fill(text, "- ")
+
+
+def _headlines(rows: Mapping[str, Row]) -> Iterator[str]:
+    def about(*names: str) -> str:
+        return _about(*(rows[name].value for name in names))
+
+    yield from _life(rows) if "life_release" in rows else [f"The speed from Rucio to Rucio is {NOT_MEASURED}."]
+    if "commit_to_visible_ms" in rows:
+        yield f"A small public dataset is visible at a peer {about('commit_to_visible_ms')} ms after its COMMIT."
+    if "release_vs_client" in rows:
+        yield f"New files arrive {about('release_vs_client')} times as fast as by a copy script with the stock client."
+    if "capture_trigger_share_pg" in rows:
+        yield f"nsync's triggers take {_about(rows['capture_trigger_share_pg'].value * 100)} % of the time of Rucio's own writes."
+    if "download_vs_rucio_reader" in rows:
+        small, large = (about(f"download_vs_{it}_reader", f"download_vs_{it}_account") for it in ("rucio", "curl"))
+        yield f"`nsync download` fetches files of 1 MB {small} times as fast as `rucio download`, and a large file at {large} of curl's rate."
+    if search := rows.get("search_first_page_ms"):
+        yield f"A search among {search.figures['records']:,.0f} records takes {_about(search.value)} ms."
+    if "copies_growth" in rows:
+        yield (
+            f"With ten times the files, `nsync copies` and `nsync status` take {about('copies_growth', 'status_growth')} times as long."
+            f" Verifying reads large files at {about('verify_vs_download_large')} of a plain download's rate, and small ones at"
+            f" {about('verify_vs_download_small')}."
+        )
+    if "import_records_vs_client" in rows:
+        yield f"`nsync import records` is {about('import_records_vs_client')} times as fast as the stock client."
+
+
+def _life(rows: Mapping[str, Row]) -> Iterator[str]:
+    def times(*workloads: str) -> str:
+        return _about(*(times_logical(rows[f"life_{name}"]) for name in workloads))
+
+    release = rows["life_release"]
+    rate = 1e6 / (release.figures["sender"] + release.figures["receiver"])
+    yield (
+        f"A release of {release.figures['units']:,.0f} new files goes from one Rucio database to another at {_about(rate)} files"
+        f" a CPU second. That is {_about(release.value)} times the CPU of writing the bare rows once."
+    )
+    yield (
+        f"PostgreSQL's logical replication signs, checks and merges nothing. nsync takes {times('release')} times its CPU for new"
+        f" files, {times(*CHANGES)} times for a change of each file, {times('datasets_public', 'datasets_shared')} times for many"
+        f" small datasets, and {times('one_file', 'one_dataset')} times for a single small change."
+    )
+    yield (
+        f"nsync's tables take {_about(rows['life_disk_bytes'].value)} bytes for a new file. After four changes of each file"
+        f" they take {_about(rows['life_disk_vs_rucio'].value)} times the room of Rucio's rows."
+    )
+
+
+# ---- capacity
+
+
+def disk(results: Results) -> Iterator[str]:
+    if "life" not in results:
+        yield f"The size of the tables is {NOT_MEASURED}."
+        return
+    lines, rows = [], _by_name(results)
+    for at, name in enumerate(("release", *CHANGES)):
+        sizes = (
+            f"{_about(rows[f'life_{name}'].figures[f'{whose}_bytes'] * FILES / 1e9)} GB" for whose in ("nsync", "rucio")
+        )
+        lines.append((f"{'then' if at else 'after'} {BULK[name].title}", *sizes))
+    yield from table(("ten million files, with indexes", "nsync's tables", "Rucio's tables"), lines)
+
+
+def memory(results: Results) -> Iterator[str]:
+    rows = _by_name(results)
+    if "life" not in results:
+        yield f"The memory for large changesets is {NOT_MEASURED}."
+        return
+    files = rows["life_release"].figures["units"]
+    yield from fill(
+        f"With changesets of {files:,.0f} files, no node needed more than {rows['life_memory_mib'].value:.0f} MiB."
+    )
+
+
+def time(results: Results) -> Iterator[str]:
+    rows = _by_name(results)
+
+    def by_rate(name: str, rows_a_file: int = 1) -> str:
+        return _duration(FILES * rows_a_file / rows[name].value if name in rows else None)
+
+    def by_cpu(workloads: Sequence[str], side: str, files: int) -> str:
+        found = [rows[f"life_{name}"].figures[side] * files / 1e6 for name in workloads if f"life_{name}" in rows]
+        return _duration(max(found, default=None))
+
+    tasks = [
+        ("first publication of ten million files", by_rate("first_publish_rows_per_s", 3), "part by part"),
+        ("publishing ten million new files", by_cpu(["release"], "sender", FILES), "for each changeset"),
+        ("receiving them", by_cpu(["release"], "receiver", FILES), "for each changeset"),
+        ("comparing and counting them, both sides together", by_cpu(["release"], "checks", FILES), "no"),
+        (
+            "publishing a change of one million files, made at once",
+            by_cpu(CHANGES, "sender", CHANGED_FILES),
+            "all the time",
+        ),
+        ("receiving it", by_cpu(CHANGES, "receiver", CHANGED_FILES), "all the time"),
+        (
+            "catching up with ten million files and their history",
+            by_cpu(["new_member"], "receiver", FILES),
+            "for each changeset",
+        ),
+        ("`nsync diff` of ten million files", by_rate("diff_files_per_s"), "no, but it keeps a snapshot open"),
+        ("`nsync bridge rebuild` of ten million new files", by_rate("rebuild_files_per_s"), "all the time"),
+    ]
+    yield from table(("task", "takes about", "holds the [write lock](databases.md)"), tasks)
+
+
+def _duration(seconds: Optional[float]) -> str:
+    if seconds is None:
+        return NOT_MEASURED
+    if seconds >= 7200:
+        return f"{_about(seconds / 3600)} hours"
+    return f"{_about(seconds / 60)} minutes" if seconds >= 120 else f"{_about(seconds)} seconds"
+
+
+def network(results: Results) -> Iterator[str]:
+    wire = _by_name(results).get("life_wire_bytes")
+    size = f"about {_about(wire.value * FILES / 1e6)} MB" if wire else NOT_MEASURED
+    yield f"The traffic between two nodes for ten million new files is {size}."

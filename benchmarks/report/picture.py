@@ -1,0 +1,114 @@
+"""Draws the workloads beside logical replication, as SVG.
+
+The same figures give the same bytes, so a test can tell whether the picture is that of the file. It
+has a background of its own, so it can be read on a light and on a dark page.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Sequence
+from html import escape
+from typing import NamedTuple, Optional
+
+from benchmarks.results import number
+
+WIDTH, LEFT, RIGHT, TOP, ROW, BOTTOM = 820, 300, 770, 78, 32, 52
+"""Give the layout, in pixels."""
+_STYLE = """<style>
+text { font: 13px system-ui, sans-serif; fill: #1f2328 }
+.back { fill: #ffffff } .grid { stroke: #d8dee4 } .bare { stroke: #59636e } .gap { stroke: #afb8c1; stroke-width: 2 }
+.nsync { fill: #0969da } .logical { fill: #bc4c00 } .goal { stroke: #1f2328; stroke-width: 2 }
+@media (prefers-color-scheme: dark) {
+  text { fill: #e6edf3 }
+  .back { fill: #0d1117 } .grid { stroke: #2a313c } .bare { stroke: #9198a1 } .gap { stroke: #59636e }
+  .nsync { fill: #58a6ff } .logical { fill: #f0883e } .goal { stroke: #e6edf3 }
+}
+</style>"""
+
+
+class Line(NamedTuple):
+    """Holds the CPU of one workload, in times that of the bare rows."""
+
+    title: str
+    nsync: float
+    logical: float
+    goal: Optional[float]
+
+
+class _Axis(NamedTuple):
+    """Places values between two powers of ten."""
+
+    least: int
+    most: int
+
+    def x(self, value: float) -> float:
+        return round(LEFT + (RIGHT - LEFT) * (math.log10(value) - self.least) / (self.most - self.least), 1)
+
+
+def draw(lines: Sequence[Line]) -> str:
+    powers = [math.log10(value) for line in lines for value in (line.nsync, line.logical, line.goal or 1)]
+    axis = _Axis(math.floor(min(powers) - 0.3), math.ceil(max(powers)))
+    bottom = TOP + ROW * len(lines)
+    size = f'width="{WIDTH}" height="{bottom + BOTTOM}"'
+    parts = [
+        f'<svg xmlns="http://www.w3.org/2000/svg" {size} viewBox="0 0 {WIDTH} {bottom + BOTTOM}">',
+        _STYLE,
+        f'<rect class="back" {size} rx="6"/>',
+        *_legend(),
+        *_grid(axis, bottom),
+        *(part for at, line in enumerate(lines) for part in _line(line, axis, TOP + ROW * at + ROW // 2)),
+    ]
+    return "\n".join([*parts, "</svg>\n"])
+
+
+def _legend() -> Iterator[str]:
+    yield from (_circle(24, 26), _text(36, 26, "nsync", "start"))
+    yield from (_goal(106, 26), _text(116, 26, "its goal", "start"))
+    yield from (
+        _square(196, 26),
+        _text(208, 26, "logical replication, which signs, checks and merges nothing", "start"),
+    )
+
+
+def _grid(axis: _Axis, bottom: int) -> Iterator[str]:
+    for power in range(axis.least, axis.most + 1):
+        x = axis.x(10**power)
+        yield f'<path class="{"grid" if power else "bare"}" d="M{x} {TOP}V{bottom}"/>'
+        yield _text(x, bottom + 13, number(10**power), "middle")
+    yield _text(axis.x(1), TOP - 12, "the bare rows", "middle")
+    yield _text(
+        (LEFT + RIGHT) / 2, bottom + 35, "CPU of both sides, in times that of the bare rows; less is better", "middle"
+    )
+
+
+def _line(line: Line, axis: _Axis, y: int) -> Iterator[str]:
+    ours, theirs = axis.x(line.nsync), axis.x(line.logical)
+    yield _text(LEFT - 14, y, line.title, "end")
+    yield f'<path class="gap" d="M{theirs} {y}H{ours}"/>'
+    if line.goal is not None:
+        yield _goal(axis.x(line.goal), y)
+    yield from (_square(theirs, y), _circle(ours, y))
+    marks = [ours, theirs, *([axis.x(line.goal)] if line.goal is not None else [])]
+    yield _text(max(marks) + 11, y, _rounded(line.nsync), "start", "nsync")
+    yield _text(min(marks) - 11, y, _rounded(line.logical), "end", "logical")
+
+
+def _rounded(value: float) -> str:
+    return f"{value:,.0f}" if value >= 20 else f"{value:.1f}"
+
+
+def _circle(x: float, y: int) -> str:
+    return f'<circle class="nsync" cx="{x}" cy="{y}" r="6"/>'
+
+
+def _square(x: float, y: int) -> str:
+    return f'<rect class="logical" x="{x - 5:.1f}" y="{y - 5}" width="10" height="10"/>'
+
+
+def _goal(x: float, y: int) -> str:
+    return f'<path class="goal" d="M{x} {y - 10}v20"/>'
+
+
+def _text(x: float, y: int, text: str, anchor: str, kind: str = "label") -> str:
+    return f'<text class="{kind}" x="{x:.1f}" y="{y + 4}" text-anchor="{anchor}">{escape(text)}</text>'
