@@ -16,7 +16,7 @@ from nsync.core.catalogue.collections import Candidate, ClosedCollection
 from nsync.core.catalogue.entries import AttachmentEntry, Conflict, DidEntry, ScopeEntry
 from nsync.core.catalogue.readings import attachable_key, close_key, open_data_key
 from nsync.core.catalogue.state import CatalogueUpdate
-from nsync.core.namespace.fields import CONTAINER
+from nsync.core.namespace.fields import CONTAINER, FILE
 from nsync.core.namespace.keys import Attachment, Did, Scope
 from nsync.crdt import Slot
 
@@ -27,6 +27,12 @@ def derive_attachments(update: CatalogueUpdate, edges: Collection[Attachment], c
     """Derives the entries of `edges`, and of the attachments that they show or hide. `edges` must
     hold all attachments of the collections in `complete`."""
     _Attachments(update, complete).run(set(edges))
+
+
+def shown_attachments_of_files(update: CatalogueUpdate, edges: Mapping[Attachment, Slot]) -> set[Attachment]:
+    """Returns those of `edges` that are shown, if each has a shown file as its child, and this
+    valid Assert as its only statement. Nothing is read about the files."""
+    return _Attachments(update, ()).of_files(edges)
 
 
 def closed_collections(update: CatalogueUpdate, parents: Iterable[Did]) -> dict[Did, ClosedCollection]:
@@ -64,6 +70,19 @@ class _Attachments:
             self.update.put(
                 edge, None, [collections.cycle_conflict(self.reader, edge, self.candidates[edge].statement)]
             )
+
+    def of_files(self, edges: Mapping[Attachment, Slot]) -> set[Attachment]:
+        by_parent = _by_parent(edges)
+        self.update.load_entries(by_parent)
+        closed, marks = closed_collections(self.update, by_parent), self._marks({edge[3] for edge in edges})
+        shown = set()
+        for parent, its in by_parent.items():
+            above = self.update.did_entry(parent)
+            for edge in its if above is not None and FILE in collections.CHILD_TYPES[above.identity.type] else ():
+                slots = [edges[edge]]
+                if self._conflict(edge, slots, slots, slots[0], marks.get(edge[3], ()), closed.get(parent)) is None:
+                    shown.add(edge)
+        return shown
 
     # ---- all rules but the one against cycles
 

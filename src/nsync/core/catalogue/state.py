@@ -93,6 +93,8 @@ class Derived(NamedTuple):
     ends: Collection[LinkEnd]
     """Holds the datasets, archives and RSEs whose other links (`State.links_to`) must be derived
     next. These can be millions, and none depends on another, so the caller can do it in parts."""
+    statements: Mapping[Did, DidStatements] = {}
+    """Holds the statements about the DIDs that `derive` had to read."""
 
 
 class CatalogueUpdate:
@@ -124,6 +126,12 @@ class CatalogueUpdate:
             for did in fresh:
                 self.statements[did] = found.get(did, NO_STATEMENTS)
 
+    def learn(self, derived: Derived, dids: Collection[Did]) -> None:
+        """Takes what was derived of `dids` in the place of reading it."""
+        for did, statements in derived.statements.items():
+            if did in dids and did in derived.entries:
+                self._before[did], self.statements[did] = derived.entries[did], statements
+
     def entry_before(self, fact: Fact) -> Optional[Entry]:
         """Returns the entry that the catalogue has shown so far. It must be loaded."""
         return self._before[fact]
@@ -146,7 +154,7 @@ class CatalogueUpdate:
 
     def derived(self, ends: Collection[LinkEnd]) -> Derived:
         """Returns all that was derived."""
-        return Derived(self.entries, self.conflicts, self._before, ends)
+        return Derived(self.entries, self.conflicts, self._before, ends, self.statements)
 
     def may_be_container(self, did: Did) -> bool:
         """Tells whether a DID is a container, or has been one so far."""

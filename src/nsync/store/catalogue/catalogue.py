@@ -110,12 +110,13 @@ class Catalogue:
         An attachment can be hidden because one of its ends is missing, or by a rule. Only a rule
         leaves a conflict.
         """
-        found: set[Attachment] = set()
-        for did, slots in home_statements.items():
-            found |= self.tables.attachment_conflicts(did)
-            if slots is not None:
-                seen = self.branches.closure(LogPosition(slot.dot.branch, slot.dot.seq - 1) for slot in slots)
-                found |= self.statements.unseen_attachments(did, seen)
+        found = self.tables.attachment_conflicts(home_statements.keys())
+        closed = {did: slots for did, slots in home_statements.items() if slots is not None}
+        for did, last_ops in self.statements.last_links_to(closed).items():
+            before = [LogPosition(slot.dot.branch, slot.dot.seq - 1) for slot in closed[did]]
+            # Most often the home has attached all on the branch on which it closes.
+            if not all(any(one.branch == last.branch and one.seq >= last.seq for one in before) for last in last_ops):
+                found |= self.statements.unseen_attachments(did, self.branches.closure(before))
         return found
 
     def claimants(self, names: Collection[UniqueName]) -> Iterable[Did]:

@@ -47,12 +47,15 @@ class CatalogueTables:
             found.setdefault(fact, []).append(Conflict(*(getattr(row, name) for name in Conflict._fields)))
         return {fact: sorted(conflicts) for fact, conflicts in found.items()}
 
-    def attachment_conflicts(self, parent: Did) -> set[Attachment]:
-        """Returns the attachments to `parent` that have a conflict."""
-        low = long_keys.key_column(Attachment(parent, parent))[: long_keys.prefix_bytes(parent)]
-        query = select(_CONFLICT.key, _CONFLICT.whole).where(_CONFLICT.key >= low, _CONFLICT.key < low + b"\xff")
-        facts = map(long_keys.key_in, self.connection.execute(query))
-        return {fact for fact in facts if isinstance(fact, Attachment) and fact.parent == parent}
+    def attachment_conflicts(self, parents: Collection[Did]) -> set[Attachment]:
+        """Returns the attachments to `parents` that have a conflict. It reads those to the
+        collections between them too: conflicts are few."""
+        lows = [long_keys.key_column(Attachment(one, one))[: long_keys.prefix_bytes(one)] for one in parents]
+        if not lows:
+            return set()
+        between = _CONFLICT.key >= min(lows), _CONFLICT.key < max(low + b"\xff" for low in lows)
+        facts = map(long_keys.key_in, self.connection.execute(select(_CONFLICT.key, _CONFLICT.whole).where(*between)))
+        return {fact for fact in facts if isinstance(fact, Attachment) and fact.parent in parents}
 
     def pages(self, scope: Optional[str], most: int) -> Iterator[dict[Fact, Entry]]:
         """Yields all entries, or those in one scope, at most `most` at once. They come in the order

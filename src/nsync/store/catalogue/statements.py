@@ -231,6 +231,15 @@ class Statements:
         rows = (row for row in self._listed("a.branch, a.seq, a.key", match, index_keys) if row not in besides)
         return (fact for fact in self._links_in(rows) if other_end(fact) in wanted)
 
+    def last_links_to(self, dids: Collection[Did]) -> dict[Did, list[LogPosition]]:
+        """Returns for each of `dids` with links the last op of each branch that states one."""
+        nodes = {did: self.hashes.node(did, OTHER_END) for did in dids}
+        columns, index_keys = "a.node, a.branch, max(a.seq + a.key)", [(node, 0) for node in nodes.values()]
+        found: dict[int, list[LogPosition]] = {}
+        for node, branch, seq in self._listed(columns, "a.node = t.x", index_keys, "GROUP BY a.node, a.branch"):
+            found.setdefault(node, []).append(LogPosition(branch, seq))
+        return {did: found[node] for did, node in nodes.items() if node in found}
+
     def unseen_attachments(self, parent: Did, seen: Mapping[int, int]) -> set[Any]:
         """Returns every attachment to `parent` with a statement that is not in `seen` (branch →
         seq)."""

@@ -23,13 +23,11 @@ from nsync.store.catalogue.entries import ChangedFact
 from nsync.store.catalogue.run_index import run_in
 from nsync.store.logs.op_reader import DecodedOp
 from nsync.store.sql.gc_pause import collector_paused
-from nsync.store.sql.queries import chunks
 from nsync.store.update.run_check import RunCheck
+from nsync.store.update.sheet_check import SheetCheck
 
 PART_LINKS = 4096
 """Says how many links of changed DIDs and RSEs are derived at once."""
-PART_SHEETS = 512
-"""About how many sheets the rules decide at once."""
 
 
 class Deriver:
@@ -73,17 +71,18 @@ class Deriver:
     def derive(self) -> Iterator[list[ChangedFact]]:
         """Derives the entries of all changed keys. Returns the facts whose entries changed, in
         batches. The files of sheets come to `changes` by themselves."""
-        yield from self._derive_changed()
+        sheet_check = SheetCheck(self.catalogue, self, self.sheets, self._shows_all)
+        yield from self._derive_changed(sheet_check)
         sheets, self.sheets = self.sheets, []
-        for some in chunks(sheets, PART_SHEETS):
-            all_shown = self._shows_all(some)
-            for sheet in some:
-                if all_shown or self._shows_all([sheet]):
-                    self.catalogue.changes.sheets.append(sheet)
-                else:
-                    self.single_files.append(sheet)
-                    self.changed_keys.update(key for op in self.catalogue.packed.ops_of(sheet) for key in op.values)
-                    yield from self._derive_changed()
+        not_shown = sheet_check.not_shown() if sheets else ()
+        for sheet in sheets:
+            if sheet[:2] in not_shown:
+                self.single_files.append(sheet)
+                self.changed_keys.update(key for op in self.catalogue.packed.ops_of(sheet) for key in op.values)
+            else:
+                self.catalogue.changes.sheets.append(sheet)
+            if len(self.changed_keys) >= PART_LINKS or (self.changed_keys and sheet is sheets[-1]):
+                yield from self._derive_changed()
         check, runs, self._runs = RunCheck(self.catalogue), self._runs, []
         for position, op in self.catalogue.statements.ops(runs):
             if not (run := run_in(position, op)) or not check.has_rse(run.topic) or not check.is_valid(run):
@@ -91,12 +90,14 @@ class Deriver:
                 self.changed_keys.update(op.values)
                 yield from self._derive_changed()
 
-    def _derive_changed(self) -> Iterator[list[ChangedFact]]:
+    def _derive_changed(self, check: Optional[SheetCheck] = None) -> Iterator[list[ChangedFact]]:
         keys, self.changed_keys = set(map(key_of, self.changed_keys)), set()
         rules_version.note_large_values(self.catalogue.connection, keys)
         copies.mark_checked(self.catalogue.connection, keys)
         for batch in list(key_batches(list(keys))):
             derived = derive(self, SlotReader(self.catalogue.rulings), batch)
+            if check is not None:
+                check.note(derived)
             yield self._write(derived)
             keys.difference_update(batch)
             links = (one for one in self.links_to(derived.ends) if one not in derived.entries and one not in keys)
