@@ -233,7 +233,7 @@ FAULTS = (
     # ---- sheets
     Fault(
         "a private collection is published with the files that it holds",
-        method(NewFiles, "_is_shared", lambda self, did: True),
+        method(NewFiles, "_sharing", lambda self, dids: dict.fromkeys(dids, True)),
         f"{SHEETS}::test_a_dataset_that_becomes_public_takes_its_files_along",
     ),
     Fault(

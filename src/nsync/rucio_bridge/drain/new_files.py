@@ -2,8 +2,10 @@
 object (R7.1).
 
 A file is new if no statement has ever named it. It goes into a sheet if all that is shared of it
-fits there, and if enough files are like it: in the same collections, at the same RSEs, with the
-same fields. All other files, and archives, are published fact by fact (`drain`).
+fits there, and if its scope has enough new files in this drain. A sheet holds the files that are
+alike: in the same collections, at the same RSEs, with the same fields. It may hold only one, and no
+SQL statement is sent for a single sheet or collection. All other files, and archives, are published
+fact by fact (`drain`).
 
 An audit names files that were published long ago. If they are packed, their rows are read in the
 same way, and compared with their sheets (`packed_audit`). If they agree, there is nothing to
@@ -19,7 +21,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple, Optional
 
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, key_of
+from nsync.core.namespace.keys import Did, Fact, Wire, key_of
 from nsync.core.namespace.large_values import TEXT_COLUMNS
 from nsync.core.namespace.ops import Assert, Statement
 from nsync.core.namespace.sheets import FILES_MAX, Holder, Location, Sheet, encode_sheet, hashed_paths, make_sheet
@@ -38,14 +40,15 @@ from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.queries import chunks, using_indexes
 
 FILES_MIN = 32
-"""Says how many files a sheet has at least. For fewer of them, single facts cost less."""
+"""Says how many new files of one scope a drain must have to make sheets. For fewer of them, single
+facts cost less."""
 
 
 class _SheetGroup(NamedTuple):
     """Holds what the files of one sheet have in common, besides which of their fields are empty."""
 
-    holders: Optional[tuple[Holder, ...]]
-    """Their shared collections and archives; None if that is not known yet."""
+    holders: tuple[Holder, ...]
+    """Holds their shared collections and archives."""
     rse_ids: tuple[str, ...]
     is_new: bool
     """Tells whether they are new. Otherwise they are packed."""
@@ -63,20 +66,20 @@ class NewFiles:
         self._shared_scopes = shared_scopes
         self._opening: set[Did] = set()
         """Collections that begin to be shared, since something PUBLIC holds them."""
-        self._sharing: dict[Did, Optional[bool]] = {}
         self.ops: list[bytes] = []
         """Holds the sheets."""
-        self.samples: list[Statement] = []
-        """Says what is stated about one file of each sheet, for what must be stated with it."""
+        self.holders: set[Fact] = set()
+        """Holds the collections and archives of the files in sheets."""
+        self._samples: dict[Wire, Statement] = {}
         self._paths: dict[str, dict[str, str]] = {}
         """Holds the paths that may not be those of `hash`, by RSE and file, of the last part."""
         self.candidates = SheetCandidates(tx.session)
 
     @property
-    def holders(self) -> set[Fact]:
-        """Returns the collections and archives of the files in sheets."""
-        links = (one.key for one in self.samples if isinstance(one.key, (Attachment, Constituent)))
-        return {Did(*link[1:3]) for link in links}
+    def samples(self) -> list[Statement]:
+        """Returns one statement of the sheets for each scope, holder and RSE that they name. What
+        must be stated with these must be stated with all."""
+        return list(self._samples.values())
 
     def take_captured(self, until: int) -> Iterator[Sequence[Any]]:
         """Publishes the new files in shared scopes that the outbox names up to `until`. Compares
@@ -94,14 +97,14 @@ class NewFiles:
     def take_below(self, dids: Collection[Did], through: Callable[[set[Did]], set[Did]]) -> None:
         """Publishes the new files below `dids`, whatever their scopes are. It follows the
         collections that `through` returns."""
-        opening = self.rows.collections_below(dids, through)
-        self._opening |= opening
-        self._sharing.clear()
-        for did in sorted(opening):
-            for scope in filter(self._is_own, self.candidates.scopes_in(did, FILES_MIN)):
-                with using_indexes(self.session.connection()):
-                    for part in self.candidates.add_content(scope, did):
-                        self._make_sheets(part)
+        if not dids:
+            return
+        with using_indexes(self.session.connection()):
+            opening = self.rows.collections_below(dids, through)
+            self._opening |= opening
+            for scope, collections in self.candidates.scopes_in(opening, FILES_MIN).items():
+                for part in self.candidates.add_content(scope, collections) if self._is_own(scope) else ():
+                    self._make_sheets(part)
 
     def _is_own(self, scope: str) -> bool:
         return self.tx.charter.is_home(self.tx.me, scope) and swapped(scope) == scope
@@ -114,8 +117,10 @@ class NewFiles:
         All others are no candidates any more."""
         names, columns = self._read_files(part)
         done: set[str] = set()
-        for group, indexes in self._groups(part, names, columns):
-            if group.holders is None:
+        groups = self._groups(part, names, columns)
+        takes_new = sum(len(indexes) for group, indexes in groups if group.is_new) >= FILES_MIN
+        for group, indexes in groups:
+            if group.is_new and not takes_new:
                 continue
             for some in chunks(sorted(indexes, key=names.__getitem__), FILES_MAX):
                 its_names = [names[index] for index in some]
@@ -125,14 +130,14 @@ class NewFiles:
                 if not group.is_new:
                     done.update(unchanged_files(sheet, part.positions, self.tx))
                     self.compared_in.update(Did(holder.scope, holder.name) for holder in group.holders)
-                elif len(some) >= FILES_MIN and self._add(sheet):
+                elif self._add(sheet):
                     done.update(its_names)
         part.keep_only(done)
 
     def _groups(
         self, part: FilePart, names: Sequence[str], columns: Mapping[str, Sequence[Any]]
-    ) -> Iterator[tuple[_SheetGroup, list[int]]]:
-        """Yields the groups of files that fit into one sheet, each with its indexes in `names`."""
+    ) -> list[tuple[_SheetGroup, list[int]]]:
+        """Returns the groups of files that fit into one sheet, each with its indexes in `names`."""
         holders, rse_ids = self._read_holders(part), self._read_rses(part, dict(zip(names, columns.get("bytes", ()))))
         keys = zip(  # plain tuples, since there is one for each file
             [holders.get(name, ()) for name in names],
@@ -143,19 +148,20 @@ class NewFiles:
         groups: dict[Any, list[int]] = defaultdict(list)
         for index, key in enumerate(keys):
             groups[key].append(index)
-        return ((_SheetGroup(*key[:3]), indexes) for key, indexes in groups.items())
+        return [(_SheetGroup(*key[:3]), indexes) for key, indexes in groups.items() if key[0] is not None]
 
     def _add(self, sheet: Sheet) -> bool:
         """Adds the bytes of a sheet, if this instance may state what is in it, and peers accept
         it."""
-        sample = [Assert(key_of(key), fields.typed(key, value)) for key, value in sheet.statements(0).items()]
-        if self.tx.catalogue.allowed_statements(self.tx.me, sample) != sample:
+        samples = _samples(sheet)
+        if len(self.tx.catalogue.allowed_statements(self.tx.me, samples.values())) < len(samples):
             return False
         try:
             self.ops.append(encode_sheet(sheet))
         except RejectedSegment:
             return False  # `drain` finds out which file it is
-        self.samples += sample
+        self._samples.update(samples)
+        self.holders.update(Did(holder.scope, holder.name) for holder in sheet.holders)
         return True
 
     # ---- the rows of one part
@@ -187,28 +193,37 @@ class NewFiles:
         content: dict[tuple[int, str, str], list[str]] = defaultdict(list)
         for kind, table in ((fields.ATTACHMENT, CONTENTS), (fields.CONSTITUENT, ARCHIVES)):
             for name, in_scope, in_name in part.read(table, "c.scope", "c.name", file="c.child_"):
-                content[kind, in_scope, in_name].append(name)
+                if name in part.positions:
+                    content[kind, in_scope, in_name].append(name)
         by_holder = {Holder(kind, external(scope), name): names for (kind, scope, name), names in content.items()}
+        sharing = self._sharing({Did(holder.scope, holder.name) for holder in by_holder})
         for holder, names in sorted(by_holder.items()):
-            shared, this_one = self._is_shared(Did(holder.scope, holder.name)), (holder,)
+            shared, this_one = sharing[Did(holder.scope, holder.name)], (holder,)
             for name in names if shared is not False else ():
                 before = found.get(name, ())
                 found[name] = before + this_one if shared and before is not None else None
         return found
 
-    def _is_shared(self, did: Did) -> Optional[bool]:
-        """Tells whether a collection or archive is shared. None if it or something that holds it is
-        PUBLIC, and it is not known yet what this shares; for reopened open data, whose late
+    def _sharing(self, dids: set[Did]) -> dict[Did, Optional[bool]]:
+        """Tells whether each collection or archive is shared. None if it or something that holds it
+        is PUBLIC, and it is not known yet what this shares; for reopened open data, whose late
         attachments must be stated alone; and for what is withdrawn."""
-        if did not in self._sharing:
-            shared = did.scope in self._shared_scopes or did in self._opening or bool(self.tx.catalogue.entries([did]))
-            above = {did, *self.rows.held_by([did])} if not shared else ()
-            is_open = any(row.opendata == fields.PUBLIC for row in self.rows.read_dids(above).values())
-            self._sharing[did] = None if is_open or self.rows.reopened([did]) or self._is_withdrawn(did) else shared
-        return self._sharing[did]
+        private = {did for did in dids if did.scope not in self._shared_scopes and did not in self._opening}
+        private.difference_update(self.tx.catalogue.entries(private) if private else ())
+        unknown = private & self._in_public(private)
+        unknown |= self.rows.reopened(dids) | withdrawn.among(self.tx.connection, dids)
+        return {did: None if did in unknown else did not in private for did in dids}
 
-    def _is_withdrawn(self, did: Did) -> bool:
-        return bool(withdrawn.among(self.tx.connection, [did]))
+    def _in_public(self, dids: set[Did]) -> set[Did]:
+        """Returns those of `dids`, and of the DIDs above them, that are PUBLIC in Rucio or lie in
+        something that is."""
+        held, found = self.rows.held_by(dids), set[Did]()
+        rows = self.rows.read_dids(dids.union(held))
+        frontier = {did for did, row in rows.items() if row.opendata == fields.PUBLIC}
+        while frontier:
+            found |= frontier
+            frontier = {child for did in frontier for child in held.get(did, ())} - found
+        return found
 
     def _read_rses(self, part: FilePart, sizes: Mapping[str, int]) -> dict[str, tuple[str, ...]]:
         """Returns the ids of the shared RSEs where each file is with the right size. Keeps the
@@ -238,6 +253,17 @@ class NewFiles:
             paths = tuple(known.get(name, path) for name, path in zip(names, hashed))
             found.append(Location(local.fact.instance, local.fact.rse, None if paths == hashed else paths))
         return sorted(found, key=lambda location: location[:2])
+
+
+def _samples(sheet: Sheet) -> dict[Wire, Statement]:
+    """Returns what a sheet states about its first file, by the scope, holder or RSE that is named.
+    Its fields are left out: the home of a file may state them all."""
+    found: dict[Wire, Statement] = {}
+    for key, value in sheet.statements(0).items():
+        if key[0] != fields.ATTRIBUTE:
+            named = key[:2] if key[0] == fields.DID else (key[0], *key[3:]) if key[0] == fields.REPLICA else key[:3]
+            found[named] = Assert(key_of(key), fields.typed(key, value))
+    return found
 
 
 def _has_values(column: Sequence[Any]) -> bool:

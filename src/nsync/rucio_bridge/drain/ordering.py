@@ -47,7 +47,7 @@ def ops_of(
         phase, fact = group_of(statement.key)
         groups.setdefault((Phase.LATE if statement.key in late else phase, fact), []).append(statement)
     rest = iter(of_files)
-    for group in sorted(groups, key=lambda group: (group[0], keys.key_bytes(group[1]))):
+    for group in sorted(groups, key=_order):
         if group[0] >= Phase.CLOSES:
             yield from rest
         for stated in chunks(groups[group], STATEMENTS_MAX):
@@ -56,6 +56,13 @@ def ops_of(
             except RejectedSegment:  # too large together, or one of them is a large value
                 yield from (encode_op([one]) for statement in stated for one in _in_parts(statement))
     yield from rest
+
+
+def _order(group: tuple[Phase, Key]) -> tuple[Phase, bytes, Phase]:
+    """Puts the open data of a DID right after its close. A large changeset is derived in parts, and
+    so both are in the same one."""
+    phase, fact = group
+    return Phase.CLOSES if phase == Phase.OPEN_DATA else phase, keys.key_bytes(fact), phase
 
 
 def _in_parts(statement: Statement) -> list[Statement]:

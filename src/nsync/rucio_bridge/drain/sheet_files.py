@@ -6,6 +6,8 @@ no sheet covers. The files that stay are done, and the rest of the drain leaves 
 
 from __future__ import annotations
 
+import json
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any, Optional
 
@@ -15,7 +17,7 @@ from sqlalchemy.orm import Session
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.capture.captured_tables import DID, RANGE, REPLICA, ROW_IS_THERE
-from nsync.rucio_bridge.tables.lookup import external, internal
+from nsync.rucio_bridge.tables.lookup import KEYS_MAX, external, internal, names_of
 from nsync.rucio_bridge.tables.metadata import CONTENTS, DIDS
 from nsync.rucio_bridge.tables.rows import Excluded
 from nsync.store.sql.queries import avoiding_plans, chunks, is_among, plain_rows
@@ -87,21 +89,31 @@ class SheetCandidates:
                     names = self._session.execute(text(in_range), {"scope": local, "after": after, "last": last})
                     yield [(DID, local, name, None, None) for name in names.scalars()]
 
-    # ---- files in a collection
+    # ---- files in collections
 
-    def scopes_in(self, collection: Did, least: int) -> list[str]:
-        """Returns the scopes of which `collection` holds at least `least` files."""
-        values = {"in_scope": internal(collection.scope), "in_name": collection.name, "least": least}
-        return list(map(external, self._session.execute(text(_SCOPES_IN_COLLECTION), values).scalars()))
+    def scopes_in(self, collections: Collection[Did], least: int) -> dict[str, list[Did]]:
+        """Returns the scopes of which `collections` together hold at least `least` files that are
+        not listed yet, each with the collections that hold these."""
+        counts, found = Counter[str](), defaultdict[str, list[Did]](list)
+        query = text(_SCOPES_IN.format(self._files_in, _IS_NOT_LISTED if self._parts else "1 = 1"))
+        for some in chunks(sorted(collections), KEYS_MAX):
+            for in_scope, in_name, scope, count in self._session.execute(query, {"wanted": _as_json(some)}):
+                counts[external(scope)] += count
+                found[external(scope)].append(Did(external(in_scope), in_name))
+        return {scope: found[scope] for scope in sorted(found) if counts[scope] >= least}
 
-    def add_content(self, scope: str, collection: Did) -> Iterator[FilePart]:
-        """Adds the new and the packed files of `scope` in `collection`. Yields the parts that they
+    def add_content(self, scope: str, collections: Collection[Did]) -> Iterator[FilePart]:
+        """Adds the new and the packed files of `scope` in `collections`. Yields the parts that they
         make."""
         if not self._parts:
             self._make()
             self._index()
-        values = {"in_scope": internal(collection.scope), "in_name": collection.name, "takes_new": True}
-        return self._add(scope, _CONTENT, values)
+        values = {"wanted": _as_json(collections), "takes_new": True}
+        return self._add(scope, _CONTENT.format(self._files_in), values)
+
+    @property
+    def _files_in(self) -> str:
+        return _FILES_IN[self._session.connection().dialect.name]
 
     def _make(self) -> None:
         self._session.execute(text(f"DROP TABLE IF EXISTS {_TABLE.name}"))
@@ -155,6 +167,10 @@ class FilePart:
         return plain_rows(self._connection.execute(text(query), self._values))
 
 
+def _as_json(dids: Collection[Did]) -> str:
+    return json.dumps(list(map(names_of, dids)), ensure_ascii=False)
+
+
 # ---- which files are candidates
 
 _CAPTURED_SCOPES = f"""
@@ -165,12 +181,24 @@ _CAPTURED_SCOPES = f"""
 _IN_RANGE = f"SELECT name FROM {DIDS.name} WHERE scope = :scope AND name > :after AND name <= :last"
 _CAPTURED = f"{_IN_RANGE} UNION SELECT b FROM nsync_outbox WHERE kind = '{DID}' AND a = :scope AND id <= :until"
 
-_FROM_COLLECTION = f"FROM {CONTENTS.name} WHERE scope = :in_scope AND name = :in_name AND child_type = 'F'"
-_SCOPES_IN_COLLECTION = f"SELECT child_scope {_FROM_COLLECTION} GROUP BY child_scope HAVING count(*) >= :least"
-_CONTENT = f"""
-    SELECT child_name AS name {_FROM_COLLECTION} AND child_scope = :scope
-    AND (SELECT 1 FROM nsync_in_sheet n WHERE n.scope = :scope AND n.name = child_name LIMIT 1) IS NULL
-    """
+_LINKS = f"SELECT t.scope, t.name, t.child_scope, t.child_name FROM {{}} {CONTENTS.name} t WHERE t.child_type = 'F'"
+_FILES_IN = {
+    "postgresql": f"""
+        json_array_elements(CAST(:wanted AS json)) w CROSS JOIN LATERAL
+        ({_LINKS.format("")} AND t.scope = w.value ->> 0 AND t.name = w.value ->> 1 OFFSET 0) c
+        """,
+    "sqlite": f"""
+        ({_LINKS.format("json_each(:wanted) w CROSS JOIN")}
+        AND t.scope = json_extract(w.value, '$[0]') AND t.name = json_extract(w.value, '$[1]') LIMIT -1 OFFSET 0) c
+        """,
+}
+"""Holds the attachments `c` of the files in the `wanted` collections. OFFSET keeps the conditions
+on `c` out, for which the database might read all files of a scope for each collection."""
+_IS_NOT_LISTED = (
+    "(SELECT 1 FROM nsync_in_sheet n WHERE n.scope = c.child_scope AND n.name = c.child_name LIMIT 1) IS NULL"
+)
+_SCOPES_IN = "SELECT c.scope, c.name, c.child_scope, count(*) FROM {} WHERE {} GROUP BY c.scope, c.name, c.child_scope"
+_CONTENT = f"SELECT DISTINCT c.child_name AS name FROM {{}} WHERE c.child_scope = :scope AND {_IS_NOT_LISTED}"
 
 _ADD = """
     INSERT INTO nsync_in_sheet (part, scope, name, branch, seq)

@@ -33,7 +33,7 @@ from nsync.store.catalogue.changes import SheetFiles
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.queries import avoiding_plans
 
-PART_FILES, PART_SHEETS = 1 << 14, 256
+PART_FILES, PART_SHEETS = 1 << 14, 4096
 """Says how many files, or how many sheets, are enough to be written together."""
 
 _CHECKSUMS = ("adler32", "md5")

@@ -342,7 +342,7 @@ def _links_in(table: Table, excluded: Excluded) -> str:
     if excluded is None:
         return f"{table.name} c"
     is_excluded = f"SELECT 1 FROM {excluded} n WHERE n.scope = t.child_scope AND n.name = t.child_name"
-    return f"(SELECT * FROM {table.name} t WHERE NOT EXISTS ({is_excluded})) c"
+    return f"(SELECT * FROM {table.name} t WHERE ({is_excluded} LIMIT 1) IS NULL) c"
 
 
 def _stands_for(fact: Rse) -> ColumnElement[bool]:
