@@ -80,8 +80,9 @@ class RucioDatabase:
 
     @contextmanager
     def quick_read(self) -> Iterator[RucioTransaction]:
-        """Begins a short transaction that only reads, without a lock and without the scope map."""
-        with self._sessions() as session:
+        """Begins a short transaction that only reads, without a lock and without the scope map.
+        It ends with COMMIT, because after a ROLLBACK psycopg drops all prepared statements."""
+        with self._sessions.begin() as session:
             yield self._transaction(session)
 
     @contextmanager

@@ -132,7 +132,7 @@ class PeerLog:
 
     def locator(self, author: bytes) -> list[Place]:
         """Returns positions of `author`'s log here, from which a peer can continue."""
-        with self.engine.connect() as connection:
+        with single_statements.connect(self.engine) as connection:
             return self._transaction(connection).locator(author)
 
     def segments_after(self, have: Mapping[bytes, Sequence[Place]], bytes_max: int) -> list[StoredSegment]:
@@ -140,7 +140,7 @@ class PeerLog:
         Leaves out damaged segments, which a peer would refuse."""
         while True:
             try:
-                with self.engine.connect() as connection:
+                with single_statements.connect(self.engine) as connection:
                     return self._transaction(connection).segments_after(have, bytes_max, self._verify)
             except DamagedSegment as error:
                 self.record_damage(error)  # now the log ends before it

@@ -284,10 +284,10 @@ class Transaction:
         this position of its log, as far as is known here. Otherwise a restored database could sign
         again exactly the segment that it had signed before."""
         stamp = next_stamp(now_ms, [tip.stamp, *(branch.applied_stamp for branch in self.branches.by_id.values())])
-        at = select(_OP.stamp_ms, _OP.stamp_logical).where(
-            _OP.branch.in_([b.id for b in self.branches.of(author)]), _OP.seq == tip.seq + 1
-        )
-        taken = {tuple(row) for row in self.connection.execute(at)}
+        taken = set()
+        if further := [branch.id for branch in self.branches.of(author) if branch.last > tip.seq]:
+            at = select(_OP.stamp_ms, _OP.stamp_logical).where(_OP.branch.in_(further), _OP.seq == tip.seq + 1)
+            taken = {tuple(row) for row in self.connection.execute(at)}
         while stamp in taken:
             stamp = next_stamp(0, [stamp])
         return stamp

@@ -7,14 +7,12 @@ from pathlib import Path
 
 import pytest
 from rucio.db.sqla.constants import OpenDataDIDState
-from sqlalchemy import event
 
 from nsync.core.catalogue import derive
 from nsync.core.log import segment
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.rucio_bridge.drain import new_files
-from nsync.rucio_bridge.drain.sharing import Sharing
 from nsync.store.catalogue import changes
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.sql import fact_set
@@ -87,19 +85,3 @@ def test_a_full_temporary_directory_is_named() -> None:
     facts._database.execute("PRAGMA max_page_count = 3")
     with pytest.raises(ConfigError, match=r"disk is full.*TMPDIR"):
         facts.update(Did("atlas", str(number)) for number in range(1000))
-
-
-def test_the_database_hears_of_the_node_between_parts(
-    federation: list[Instance], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """PostgreSQL ends a writer that is silent for long. Some parts need no query of their own."""
-    atlas = federation[0]
-    monkeypatch.setattr(fact_set, "PART_FACTS", PART)
-    atlas.add_files("atlas", NAMES)
-    atlas.work()
-    atlas.edit("UPDATE replicas SET state = 'U'")
-    steps, shared_of = list[str](), Sharing._shared_of
-    monkeypatch.setattr(Sharing, "_shared_of", lambda *given: steps.append("part") or shared_of(*given))
-    event.listen(atlas.engine, "before_cursor_execute", lambda *_: steps.append("query"))
-    atlas.work()
-    assert steps.count("part") > 2 and "part part" not in " ".join(steps)

@@ -17,7 +17,7 @@ from itertools import chain
 from typing import NamedTuple, Optional
 
 import zstandard
-from sqlalchemy import delete, func, select
+from sqlalchemy import bindparam, delete, func, select
 from sqlalchemy.orm import Session
 
 from nsync.core.catalogue.entries import DidEntry
@@ -38,8 +38,13 @@ from nsync.rucio_bridge.tables.lookup import external
 from nsync.store import schema, withheld
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.gc_pause import collector_paused
+from nsync.store.sql.writers import memory
+from nsync.store.sql.writers.watch import BY_KEY
 
 LOG = logging.getLogger(__name__)
+
+_NEWEST = select(func.max(schema.outbox.c.id)).suffix_with(BY_KEY)
+_PUBLISHED = delete(schema.outbox).where(schema.outbox.c.id <= bindparam("until")).prefix_with(BY_KEY)
 
 
 class Drained(NamedTuple):
@@ -65,7 +70,7 @@ class Capture:
     def drain(self) -> Optional[Drained]:
         """Returns ops for all that has changed; None if the outbox is empty. Call `forget` once
         they are in the log."""
-        until = self.session.execute(select(func.max(schema.outbox.c.id))).scalar()
+        until = _newest_id(self.session)
         if until is None:
             return None
         new_files = self.sharing.new_files = NewFiles(self.tx, self.sharing.scopes, bool(self._withheld.codes))
@@ -93,7 +98,7 @@ class Capture:
     def forget(self, until: int) -> None:
         """Deletes the rows of the outbox up to `until`: they are published. Rows that others have
         committed since this transaction began stay, whatever their ids are."""
-        self.session.execute(delete(schema.outbox).where(schema.outbox.c.id <= until))
+        self.tx.connection.execute(_PUBLISHED, {"until": until})
 
     def _waiting_for_a_close(self, captured: FactSet) -> set[Fact]:
         """Returns the late attachments of the captured collections, which may be closed now."""
@@ -171,4 +176,9 @@ def _did(scope: Optional[str], name: Optional[str]) -> Did:
 
 def outbox_is_empty(session: Session) -> bool:
     """Tells whether nothing waits to be published. It takes no lock."""
-    return session.execute(select(schema.outbox.c.id).limit(1)).first() is None
+    return _newest_id(session) is None
+
+
+def _newest_id(session: Session) -> Optional[int]:
+    connection = session.connection()  # by the triggers, a write of any table may add rows
+    return memory.once(connection, None, _NEWEST, lambda: connection.execute(_NEWEST).scalar())

@@ -27,6 +27,7 @@ from nsync.rucio_bridge.drain.sharing import can_leave, is_public
 from nsync.rucio_bridge.tables import metadata
 from nsync.store import schema, withheld
 from nsync.store.sql.long_keys import key_in
+from nsync.store.sql.writers import memory
 from nsync.store.withheld import Withheld
 
 Entries = Mapping[Fact, Entry]
@@ -191,6 +192,8 @@ class StatementMaker:
 
     @cached_property
     def _disputed(self) -> set[Key]:
+        if memory.is_known_empty(self.tx.connection, schema.conflict):
+            return set()
         conflict = schema.conflict.c
         query = select(conflict.key, conflict.whole).where(conflict.rule == identity.RULE)
         return set(map(key_in, self.session.execute(query)))
@@ -336,6 +339,8 @@ class StatementMaker:
 
     def _waiting_for_home(self, wanted: Collection[Key]) -> dict[Key, Slot]:
         """Returns this instance's last statements about `wanted`, where they wait for the home."""
+        if memory.is_known_empty(self.tx.connection, schema.decider):
+            return {}  # nobody has stated anything that another organisation decides about
         waits, name = self.catalogue.waiting_statements(self.me, wanted), self.charter.name_of
         stated = {
             key: [s.order for s in slots if name(s.dot.author) == self.me.name]

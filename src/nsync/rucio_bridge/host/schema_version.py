@@ -13,6 +13,7 @@ from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
 from nsync.rucio_bridge.host import release
+from nsync.store.sql.writers.watch import BY_KEY
 
 COLUMNS = {
     "account_map": "account identity identity_type",
@@ -80,7 +81,7 @@ def unknown_schema(connection: Connection) -> Optional[str]:
     """Says why nsync must not write rows into this database; None if it has all the columns."""
     try:
         with connection.begin_nested():
-            connection.exec_driver_sql(f"SELECT {_NAMED}")
+            connection.exec_driver_sql(f"SELECT {_NAMED} {BY_KEY}")
     except DBAPIError as error:
         problem = str(error.orig).partition("\n")[0]
         if not str(getattr(error.orig, "sqlstate", problem)).startswith(_NO_SUCH):

@@ -16,15 +16,17 @@ from collections.abc import Collection, Iterator, Sequence
 from datetime import datetime, timezone
 from functools import lru_cache
 from itertools import chain
-from typing import Any
+from typing import Any, NamedTuple
 
 from rucio.common.types import InternalScope
-from sqlalchemy import Row, text
+from sqlalchemy import Row
 from sqlalchemy.orm import Session
 
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.tables.scope_names import swapped
-from nsync.store.sql.queries import chunks
+from nsync.store.sql.queries import FEW_ROWS, chunks, prepared, streamed, using_indexes
+from nsync.store.sql.writers import memory
+from nsync.store.sql.writers.watch import BY_KEY
 
 KEYS_MAX = 10_000
 """Says how many keys one statement has: their names take a few MiB at most."""
@@ -34,6 +36,14 @@ ROWS = 1000
 
 Names = tuple[str, ...]
 """Names of columns, or the values of these columns in one row."""
+
+
+class Search(NamedTuple):
+    """Asks for `columns` of the rows of `source` whose columns `on` have wanted values."""
+
+    columns: str
+    source: str
+    on: Names
 
 
 def look_up(
@@ -47,17 +57,50 @@ def look_up(
 ) -> Iterator[Row[Any]]:
     """Yields `columns` of the rows of `source` whose columns `on` have one of the `wanted` values.
     `values` are the parameters of `source`. `many`: the rows may not fit into memory at once."""
+    return look_up_all(session, (Search(columns, source, tuple(on)),), wanted, many, **values)
+
+
+def look_up_all(
+    session: Session, searches: tuple[Search, ...], wanted: Collection[Names], many: bool = False, **values: Any
+) -> Iterator[Row[Any]]:
+    """Does the same for several searches with the same kinds of columns, in one statement."""
     if not wanted:
         return
-    is_postgresql = session.connection().dialect.name == "postgresql"
-    query = text((_postgresql if is_postgresql else _sqlite)(columns, source, tuple(on)))
-    query = query.execution_options(stream_results=many)
+    connection = session.connection()
+    # A plan that was kept for a few keys may be from a time when the tables were small.
+    query = _query(connection.dialect.name, searches) + (f" {BY_KEY}" if len(wanted) <= FEW_ROWS else "")
     for chunk in chunks(wanted, KEYS_MAX):
-        with session.execute(query, {"wanted": json.dumps(chunk, ensure_ascii=False), **values}) as found:
-            yield from chain.from_iterable(found.partitions(ROWS))  # row by row takes twice as long
+        bound = {"wanted": json.dumps(chunk, ensure_ascii=False), **values}
+        if many:
+            yield from chain.from_iterable(streamed(connection, query, bound, ROWS))
+        else:
+            with connection.execute(prepared(query), bound) as found:
+                yield from chain.from_iterable(found.partitions(ROWS))  # row by row takes twice as long
 
 
-@lru_cache
+def look_up_once(
+    session: Session, searches: tuple[Search, ...], wanted: Collection[Names], key_at: int = 0
+) -> Iterator[Row[Any]]:
+    """Does the same, but asks for no key again before the transaction has written something
+    (`store.sql.writers.memory`). The columns `on` must be in each row, from `key_at` on."""
+
+    def read(keys: Collection[Names]) -> dict[Names, list[Row[Any]]]:
+        found: dict[Names, list[Row[Any]]] = {}
+        with using_indexes(connection):
+            for row in look_up_all(session, searches, keys):
+                found.setdefault(row[key_at : key_at + len(searches[0].on)], []).append(row)
+        return found
+
+    if not wanted or len(wanted) > FEW_ROWS or not memory.remembers(connection := session.connection(), None):
+        return look_up_all(session, searches, wanted)
+    return chain.from_iterable(memory.once_each(connection, None, searches, wanted, read).values())
+
+
+@lru_cache(maxsize=512)
+def _query(dialect: str, searches: tuple[Search, ...]) -> str:
+    return " UNION ALL ".join((_postgresql if dialect == "postgresql" else _sqlite)(*one) for one in searches)
+
+
 def _postgresql(columns: str, source: str, on: Names) -> str:
     same = " AND ".join(f"{column} = k.value ->> {index}" for index, column in enumerate(on))
     keys = "json_array_elements(CAST(:wanted AS json)) k"
@@ -68,7 +111,6 @@ def _postgresql(columns: str, source: str, on: Names) -> str:
         """
 
 
-@lru_cache
 def _sqlite(columns: str, source: str, on: Names) -> str:
     same = " AND ".join(f"{column} = json_extract(k.value, '$[{index}]')" for index, column in enumerate(on))
     return f"""

@@ -7,11 +7,11 @@ that differ from the rows. Both use the same comparison (`matches`).
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Optional, TypeVar
+from typing import Any, Optional, TypeVar, Union
 
 from rucio.db.sqla import models
 from rucio.db.sqla.constants import ReplicaState
-from sqlalchemy import ColumnElement, Row, Table, or_, select
+from sqlalchemy import Row, Select, Table, bindparam, or_, select
 from sqlalchemy.orm import Session
 
 from nsync.core.catalogue.entries import (
@@ -35,13 +35,23 @@ from nsync.rucio_bridge.storage.rse_rows import shared_attributes as shared_attr
 from nsync.rucio_bridge.tables import metadata
 from nsync.rucio_bridge.tables.archives import ARCHIVES
 from nsync.rucio_bridge.tables.did_rows import AT_DID, DidRows, SharedRecords
-from nsync.rucio_bridge.tables.lookup import Names, external, internal, look_up, names_of
+from nsync.rucio_bridge.tables.lookup import (
+    Names,
+    Search,
+    external,
+    internal,
+    look_up,
+    look_up_all,
+    look_up_once,
+    names_of,
+)
 from nsync.rucio_bridge.tables.metadata import CONTENTS as CONTENTS
 from nsync.rucio_bridge.tables.metadata import DIDS as DIDS
 from nsync.rucio_bridge.tables.opendata import OPEN as OPEN
 from nsync.rucio_bridge.tables.rse_names import FORMER, ORIGIN, SHARED_NAME, rse_name, shared_rse
 from nsync.store import schema
 from nsync.store.sql.fact_set import FactSet
+from nsync.store.sql.writers.watch import BY_KEY
 
 REPLICAS = models.RSEFileAssociation.__table__
 RSES = models.RSE.__table__
@@ -68,6 +78,20 @@ _REPLICA = (
     f"{REPLICAS.name} c JOIN {DIDS.name} d "
     f"ON d.scope = c.scope AND d.name = c.name AND d.bytes = c.bytes AND {RSE_ID} = :rse"
 )
+
+
+_ATTRIBUTES = models.RSEAttrAssociation.__table__
+_ALL_RSES = select(
+    *(RSES.c.id, RSES.c.rse, RSES.c.deterministic, RSES.c.deleted, _ATTRIBUTES.c.key, _ATTRIBUTES.c.value),
+    *(RSES.c[name] for name, _ in SHARED_COLUMNS),
+).join_from(RSES, _ATTRIBUTES, _ATTRIBUTES.c.rse_id == RSES.c.id, isouter=True)
+_SOME_RSES = _ALL_RSES.suffix_with(BY_KEY)
+_RSES_BY_ID = _SOME_RSES.where(RSES.c.id.in_(bindparam("ids", expanding=True)))
+_OWN_RSE = _SOME_RSES.where(RSES.c.rse == bindparam("name"))
+_NAMED = select(_ATTRIBUTES.c.rse_id).where(_ATTRIBUTES.c.key == SHARED_NAME, _ATTRIBUTES.c.value == bindparam("name"))
+_FOREIGN_RSE = _ALL_RSES.where(or_(RSES.c.rse == bindparam("local"), RSES.c.id.in_(_NAMED)))
+"""Finds a foreign RSE under the name that nsync gives it, or under the operator's."""
+_LENT = select(schema.lent.c.rse_id).suffix_with(BY_KEY)
 
 
 class ForeignReplicaRow(ReplicaEntry):
@@ -104,7 +128,7 @@ class Rows:
     def all_rses(self) -> Collection[LocalRse]:
         """Returns all RSEs. To read a thousand of them with their attributes takes longer than a
         drain."""
-        self._read_rses()
+        self._read_rses(_ALL_RSES)
         return self._rses.values()
 
     def rses(self, ids: Collection[str]) -> dict[str, LocalRse]:
@@ -112,19 +136,14 @@ class Rows:
         wanted = set(ids) - self._rses.keys()
         former = {one: one.removeprefix(FORMER) for one in wanted if one.startswith(FORMER)}
         if wanted := wanted - former.keys():
-            self._read_rses(RSES.c.id.in_(wanted))
+            self._read_rses(_RSES_BY_ID, ids=sorted(wanted))
         gone = {one: LocalRse(one, name, Rse(self.instance, name), False, True, {}) for one, name in former.items()}
         return self._rses | gone if gone else self._rses
 
-    def _read_rses(self, *where: ColumnElement[bool]) -> None:
-        table = models.RSEAttrAssociation.__table__
-        columns = (RSES.c.id, RSES.c.rse, RSES.c.deterministic, RSES.c.deleted, table.c.key, table.c.value)
-        shared = (RSES.c[name] for name, _ in SHARED_COLUMNS)
+    def _read_rses(self, query: Select[Any], **values: Any) -> None:
         rows: dict[str, Any] = {}
         attributes: dict[str, dict[str, Any]] = {}
-        for row in self.session.execute(
-            select(*columns, *shared).join_from(RSES, table, table.c.rse_id == RSES.c.id, isouter=True).where(*where)
-        ):
+        for row in self.session.execute(query, values):
             rows[row.id] = row
             attributes.setdefault(row.id, {}).update({} if row.key is None else {row.key: row.value})
         found = [self._local_rse(row, attributes[rse_id]) for rse_id, row in rows.items()]
@@ -139,7 +158,8 @@ class Rows:
     def rse_of(self, fact: Rse) -> Optional[LocalRse]:
         """Returns the RSE of this Rucio that stands for `fact`, or None."""
         if fact not in self._by_fact:
-            self._read_rses(RSES.c.rse == fact.rse if fact.instance == self.instance else _stands_for(fact))
+            query = _OWN_RSE if fact.instance == self.instance else _FOREIGN_RSE
+            self._read_rses(query, name=fact.rse, local=rse_name(fact))
         return self._by_fact.setdefault(fact, None)
 
     def forget_rses(self) -> None:
@@ -155,7 +175,7 @@ class Rows:
     def shared_rse_ids(self) -> set[str]:
         """Returns the ids of the own RSEs whose replicas are shared (R7.2, `shared_rses`)."""
         if self._shared_rse_ids is None:
-            self._shared_rse_ids = set(self.session.execute(select(schema.lent.c.rse_id)).scalars())
+            self._shared_rse_ids = set(self.session.execute(_LENT).scalars())
         return self._shared_rse_ids
 
     # ---- reading
@@ -190,15 +210,17 @@ class Rows:
         return dict(self._dids(facts))
 
     def _dids(self, facts: Collection[Did]) -> Iterable[tuple[Did, DidEntry]]:
+        if not facts:
+            return ()
         reader = DidRows(self.session, self.shared_records)
-        rows = self._look_up(reader.columns, reader.source, AT_DID, list(map(names_of, facts)))
+        rows = look_up_once(self.session, (Search(reader.columns, reader.source, AT_DID),), list(map(names_of, facts)))
         return ((did, entry) for _, did, entry in reader.entries(rows))
 
     def _edges(
         self, table: Table, kind: type[Edge], entry: Entry, facts: Collection[Edge]
     ) -> Iterable[tuple[Fact, Entry]]:
         wanted = [(internal(fact[1]), fact[2], internal(fact[3]), fact[4]) for fact in facts]
-        for row in self._look_up(_EDGE, f"{table.name} c", _EDGE.split(", "), wanted):
+        for row in look_up_once(self.session, (Search(_EDGE, f"{table.name} c", (*_PARENT, *_CHILD)),), wanted):
             yield _edge(kind, row), entry
 
     def _rse_entries(self, facts: Collection[Rse]) -> Iterable[tuple[Fact, Entry]]:
@@ -253,9 +275,8 @@ class Rows:
                 fresh = set(part) - found.among(part)
                 found.update(fresh)
                 wanted = list(map(names_of, through(fresh)))
-                for table in (CONTENTS, ARCHIVES):
-                    rows = self._look_up(", ".join(_CHILD), _links_in(table, excluded), _PARENT, wanted, many=True)
-                    dids.update(Did(external(scope), name) for scope, name in rows)
+                rows = look_up_all(self.session, _link_searches(_PARENT, excluded), wanted, many=True)
+                dids.update(Did(external(row[2]), row[3]) for row in rows)
         return found
 
     def collections_below(self, dids: Collection[Did], through: Callable[[set[Did]], set[Did]]) -> set[Did]:
@@ -271,7 +292,7 @@ class Rows:
 
     def reopened(self, dids: Collection[Did]) -> set[Did]:
         """Returns those of `dids` that are open data, and were reopened after they were closed."""
-        rows = self._look_up("d.scope, d.name", _REOPENED, AT_DID, list(map(names_of, dids)))
+        rows = look_up_once(self.session, (Search("d.scope, d.name", _REOPENED, AT_DID),), list(map(names_of, dids)))
         return {Did(external(scope), name) for scope, name in rows}
 
     def attached(self, dids: Collection[Did], since_closed: bool) -> Iterator[Attachment]:
@@ -287,20 +308,19 @@ class Rows:
         held: dict[Did, set[Did]] = {}
         frontier = set(dids)
         while frontier:
-            wanted, level = list(map(names_of, frontier)), set()
-            for table in (CONTENTS, ARCHIVES):
-                for row in self._look_up(_EDGE, f"{table.name} c", _CHILD, wanted):
-                    parent = Did(external(row[0]), row[1])
-                    if parent not in held:
-                        level.add(parent)
-                    held.setdefault(parent, set()).add(Did(external(row[2]), row[3]))
+            level = set()
+            for link in self._links(_CHILD, frontier):
+                parent = Did(*link[1:3])
+                if parent not in held:
+                    level.add(parent)
+                held.setdefault(parent, set()).add(link.child)
             frontier = level
         return held
 
     def links_to(self, dids: Collection[Did]) -> set[Fact]:
         """Returns the attachments and constituents with one of `dids` at either end, and the
         replicas of `dids` at shared RSEs."""
-        return self._links(_PARENT, dids) | self.links_of(dids)
+        return self.links_of(dids).union(self._links(_PARENT, dids))
 
     def links_of(self, dids: Collection[Did], excluded: Excluded = None) -> set[Fact]:
         """Returns the attachments and constituents that put `dids` into something, and the replicas
@@ -311,15 +331,14 @@ class Rows:
             (Did(external(scope), name), rse_id) for scope, name, rse_id in replicas if rse_id in self.shared_rse_ids()
         ]
         rses = self.rses({rse_id for _, rse_id in located})
-        return found | {Replica(did, rses[rse_id].fact) for did, rse_id in located}
+        return {*found, *(Replica(did, rses[rse_id].fact) for did, rse_id in located)}
 
-    def _links(self, ends: Sequence[str], dids: Collection[Did], excluded: Excluded = None) -> set[Fact]:
-        found: set[Fact] = set()
-        wanted = list(map(names_of, dids))
-        attached, archived = _links_in(CONTENTS, excluded), _links_in(ARCHIVES, excluded)
-        found.update(_edge(Attachment, row) for row in self._look_up(_EDGE, attached, ends, wanted))
-        found.update(_edge(Constituent, row) for row in self._look_up(_EDGE, archived, ends, wanted))
-        return found
+    def _links(
+        self, end: Names, dids: Collection[Did], excluded: Excluded = None
+    ) -> list[Union[Attachment, Constituent]]:
+        wanted, key_at = list(map(names_of, dids)), 0 if end == _PARENT else len(_PARENT)
+        rows = look_up_once(self.session, _link_searches(end, excluded), wanted, key_at)
+        return [_edge(Constituent, row) if row[-1] else _edge(Attachment, row) for row in rows]
 
 
 def matches(entry: Optional[Entry], row: Optional[Entry]) -> bool:
@@ -345,11 +364,11 @@ def _links_in(table: Table, excluded: Excluded) -> str:
     return f"(SELECT * FROM {table.name} t WHERE ({is_excluded} LIMIT 1) IS NULL) c"
 
 
-def _stands_for(fact: Rse) -> ColumnElement[bool]:
-    """Matches a foreign RSE under the name that nsync gives it, or under the operator's."""
-    attributes = models.RSEAttrAssociation.__table__.c
-    named = select(attributes.rse_id).where(attributes.key == SHARED_NAME, attributes.value == fact.rse)
-    return or_(RSES.c.rse == rse_name(fact), RSES.c.id.in_(named))
+def _link_searches(end: Names, excluded: Excluded) -> tuple[Search, ...]:
+    """Returns the searches for attachments and constituents by one end. The last column is 1 for a
+    constituent."""
+    tables = enumerate((CONTENTS, ARCHIVES))
+    return tuple(Search(f"{_EDGE}, {kind}", _links_in(table, excluded), end) for kind, table in tables)
 
 
 def _edge(kind: type[Edge], row: Sequence[str]) -> Edge:

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Optional
 
-from sqlalchemy import Connection, func, insert, select, update
+from sqlalchemy import Connection, func, insert, select
 
 from nsync.core.charter.charter import Charter, Verify, organisation_of
 from nsync.core.log.admission import admit, check_segment
@@ -160,7 +160,6 @@ class SegmentWriter:
         for branches in self._branches.values():
             for branch in branches:
                 self._write_branch(branch)
-        self._stored.forget()
 
     # ---- one segment
 
@@ -304,6 +303,7 @@ class SegmentWriter:
                 "applied": branch.first - 1,
             }
             self._connection.execute(insert(schema.branch).values(**fixed, **tip))
+            self._stored.forget()
         elif branch.moved:
-            self._connection.execute(update(schema.branch).where(_BRANCH.id == branch.id).values(**tip))
+            self._stored.change(branch.id, **tip)
         branch.new = branch.moved = False

@@ -13,10 +13,10 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from functools import cached_property
-from typing import NamedTuple, Optional, Union
+from functools import cached_property, partial
+from typing import Any, NamedTuple, Optional, Union
 
-from sqlalchemy import Connection, bindparam, func, insert, select
+from sqlalchemy import Connection, bindparam, func, insert, select, update
 
 from nsync.core.charter.charter import Charter, Instance, Organisation, Place
 from nsync.core.charter.permissions import RecordedGrant
@@ -28,6 +28,8 @@ from nsync.crdt import Dot
 from nsync.crdt.clock import Stamp
 from nsync.store import schema
 from nsync.store.sql import named_values
+from nsync.store.sql.writers import memory
+from nsync.store.sql.writers.watch import BY_KEY
 
 _BRANCH, _STEP, _SEGMENT = schema.branch.c, schema.step.c, schema.segment.c
 _OP, _GRANT, _REVOCATION = schema.op.c, schema.grant.c, schema.revocation.c
@@ -36,6 +38,17 @@ _BETWEEN = (_STEP.branch == bindparam("branch"), _STEP.other == bindparam("other
 _FIRST = select(_STEP.seq).where(*_BETWEEN, _STEP.seq >= bindparam("seq")).order_by(_STEP.seq).limit(1)
 _BEFORE = select(_STEP.seq).where(*_BETWEEN, _STEP.seq < bindparam("seq")).order_by(_STEP.seq.desc()).limit(1)
 _STEP_OF = select(*(one.scalar_subquery() for one in (_FIRST, _BEFORE, _FIRST.with_only_columns(_STEP.position))))
+_LAST_SEEN = (
+    select(_STEP.seq)
+    .where(_STEP.branch == bindparam("branch"), _STEP.other == _BRANCH.id, _STEP.position <= bindparam("seq"))
+    .order_by(_STEP.position.desc())
+    .limit(1)
+    .correlate(schema.branch)
+)
+_PAST = select(_BRANCH.id, _LAST_SEEN.scalar_subquery()).suffix_with(BY_KEY)
+_STEPS = frozenset({schema.step.name})
+_ALL = select(schema.branch, _DAMAGED).suffix_with(BY_KEY)
+_CHANGE = update(schema.branch).where(_BRANCH.id == bindparam("at")).prefix_with(BY_KEY)
 
 
 _OWN = "own "
@@ -100,10 +113,14 @@ class Branches:
     @cached_property
     def by_id(self) -> dict[int, BranchRow]:
         """Returns every branch of every log."""
-        return {
-            row.id: BranchRow(*row)
-            for row in self._connection.execute(select(schema.branch, _DAMAGED).order_by(_BRANCH.id))
-        }
+        return {row.id: BranchRow(*row) for row in sorted(self._connection.execute(_ALL))}
+
+    def change(self, branch: int, **columns: Any) -> None:
+        """Writes columns of a stored branch, and forgets what followed from them."""
+        rows = self.by_id
+        self._connection.execute(_CHANGE, {"at": branch, **columns})
+        self.forget()
+        self.by_id = {**rows, branch: rows[branch]._replace(**columns)}
 
     @cached_property
     def _by_author(self) -> dict[bytes, list[BranchRow]]:
@@ -236,18 +253,13 @@ class Branches:
         before it is not listed."""
         found: dict[int, int] = {}
         for part in path_to(self.by_id, position):
-            last = (
-                select(_STEP.seq)
-                .where(_STEP.branch == part.branch, _STEP.other == _BRANCH.id, _STEP.position <= part.seq)
-                .order_by(_STEP.position.desc())
-                .limit(1)
-                .correlate(schema.branch)
-                .scalar_subquery()
-            )
-            for other, seq in self._connection.execute(select(_BRANCH.id, last)):
+            for other, seq in memory.once(self._connection, _STEPS, (_PAST, part), partial(self._read_past, part)):
                 if seq is not None:
                     found[other] = max(seq, found.get(other, 0))
         return found
+
+    def _read_past(self, part: LogPosition) -> Sequence[Any]:
+        return self._connection.execute(_PAST, part._asdict()).all()
 
     def closure(self, positions: Iterable[LogPosition]) -> dict[int, int]:
         """Returns what a segment sees that names these positions: the positions, what they

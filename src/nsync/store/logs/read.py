@@ -13,9 +13,10 @@ If a segment is damaged here, the log ends before it for everybody who asks (sto
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from functools import cache, partial
 from typing import Any, NamedTuple, Optional
 
-from sqlalchemy import Connection, Row, select
+from sqlalchemy import BigInteger, Connection, Row, bindparam, cast, literal_column, select
 
 from nsync.core.charter.charter import Place, Verify
 from nsync.core.log.branches import BranchPath, LogPosition, path_to
@@ -25,8 +26,30 @@ from nsync.core.namespace import codec
 from nsync.errors import DamagedSegment
 from nsync.store import schema
 from nsync.store.logs.branches import Branches, BranchRow
+from nsync.store.sql.writers.watch import BY_KEY
 
 _SEGMENT, _OP = schema.segment.c, schema.op.c
+_BRANCH, _SEQ, _FIRST, _LAST = (bindparam(name, type_=BigInteger) for name in ("branch", "seq", "first", "last"))
+_OPS = (
+    select(_OP.raw).where(_OP.branch == _BRANCH, _OP.seq.between(_FIRST, _LAST)).order_by(_OP.seq).suffix_with(BY_KEY)
+)
+_BACKWARDS = (
+    select(_SEGMENT.last, _SEGMENT.hash).where(_SEGMENT.branch == _BRANCH).order_by(_SEGMENT.first.desc()).limit(1)
+)
+_BEFORE = _BACKWARDS.where(_SEGMENT.first <= _SEQ)
+_AFTER = (
+    select(schema.segment)
+    .where(_SEGMENT.branch == _BRANCH, _SEGMENT.first > _SEQ, _SEGMENT.last <= _LAST)
+    .order_by(_SEGMENT.first)
+    .limit(bindparam("most"))
+)
+_ONE = select(cast(literal_column("1"), BigInteger).label("distance")).cte("distances", recursive=True)
+_DISTANCES = _ONE.union_all(select(_ONE.c.distance * 2).where(_ONE.c.distance <= _LAST - _FIRST - _ONE.c.distance))
+_AT_DISTANCE = _BACKWARDS.where(_SEGMENT.first <= _LAST - _DISTANCES.c.distance).correlate(_DISTANCES)
+_DOUBLING = select(
+    *(_AT_DISTANCE.with_only_columns(column).scalar_subquery() for column in (_SEGMENT.last, _SEGMENT.hash))
+).select_from(_DISTANCES)
+"""Finds the segments of a branch that are 1, 2, 4 and so on ops before `last`, down to `first`."""
 
 MISSING = "it is missing"
 WRONG_HEADER = "its header is not the one that its author signed"
@@ -72,12 +95,12 @@ def locator(connection: Connection, branches: Branches, author: bytes) -> list[P
     for branch in branches.of(author):
         end = _end(connection, branches, branch) or BEGINNING
         found |= {BEGINNING, end}
-        step = 1
-        while end.seq - step >= branch.first:
-            place = segment_before(connection, branch.id, end.seq - step)
-            assert place is not None, "a branch has no holes"
-            found.add(place)
-            step *= 2
+        if end.seq > branch.first:
+            for seq, hash in connection.execute(
+                _DOUBLING, {"branch": branch.id, "first": branch.first, "last": end.seq}
+            ):
+                assert seq is not None, "a branch has no holes"
+                found.add(Place(seq, hash))
     return sorted(found, reverse=True)
 
 
@@ -121,8 +144,7 @@ def _end(connection: Connection, branches: Branches, branch: BranchRow) -> Optio
 
 def ops_of(connection: Connection, branch: int, first: int, last: int) -> tuple[bytes, ...]:
     """Returns the stored ops of a part of a branch."""
-    query = select(_OP.raw).where(_OP.branch == branch, _OP.seq >= first, _OP.seq <= last)
-    return tuple(connection.execute(query.order_by(_OP.seq)).scalars().all())
+    return tuple(connection.execute(_OPS, {"branch": branch, "first": first, "last": last}).scalars().all())
 
 
 def signed_ops(connection: Connection, branch: int, header: Header) -> tuple[bytes, ...]:
@@ -140,11 +162,7 @@ def _segments(
     """Reads the next segments of each branch of `author`'s log, each one after those that it
     continues."""
     log_branches, by_id = branches.of(author), branches.by_id
-    paths = {
-        place: path_to(by_id, position)
-        for place in places
-        if (position := _find(connection, log_branches, place)) is not None
-    }
+    find = cache(partial(_find, connection, log_branches))  # most often the newest place is enough
     for branch in log_branches:
         until = branches.whole_until(branch)
         if until < branch.first:
@@ -154,7 +172,8 @@ def _segments(
         for place in sorted(places, reverse=True):
             if known_until is not None and place.seq <= known_until:
                 break
-            shared = [_last_common_seq(path, paths[place])] if place in paths else [0] * (place == BEGINNING)
+            there = find(place)
+            shared = [0] * (place == BEGINNING) if there is None else [_last_common_seq(path, path_to(by_id, there))]
             known_until = max([*shared, known_until] if known_until is not None else shared, default=None)
         if known_until is not None:  # otherwise the peer gave no position that is stored here
             rows = list(_path_after(connection, path, known_until, ANSWER_SEGMENTS_MAX))
@@ -186,10 +205,8 @@ def _path_after(connection: Connection, path: BranchPath, known_until: int, rows
     """Reads the next rows of `path` after seq `known_until`."""
     for part in path:
         if known_until < part.seq and rows_max:
-            query = select(schema.segment).where(
-                _SEGMENT.branch == part.branch, _SEGMENT.first > known_until, _SEGMENT.last <= part.seq
-            )
-            rows = connection.execute(query.order_by(_SEGMENT.first).limit(rows_max)).all()
+            values = {"branch": part.branch, "seq": known_until, "last": part.seq, "most": rows_max}
+            rows = connection.execute(_AFTER, values).all()
             rows_max -= len(rows)
             yield from rows
 
@@ -211,6 +228,5 @@ def _find(connection: Connection, branches: Sequence[BranchRow], place: Place) -
 
 def segment_before(connection: Connection, branch: int, seq: int) -> Optional[Place]:
     """Returns the end of the last segment of `branch` that begins at or before `seq`."""
-    query = select(_SEGMENT.last, _SEGMENT.hash).where(_SEGMENT.branch == branch, _SEGMENT.first <= seq)
-    row = connection.execute(query.order_by(_SEGMENT.first.desc()).limit(1)).first()
+    row = connection.execute(_BEFORE, {"branch": branch, "seq": seq}).first()
     return Place(*row) if row is not None else None

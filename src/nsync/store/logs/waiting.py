@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from typing import NamedTuple, Optional
+from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
+from itertools import takewhile
+from typing import Any, NamedTuple, Optional
 
-from sqlalchemy import Connection, select, update
+from sqlalchemy import Connection, Row, bindparam, select
 
 from nsync.core.charter.charter import Place
 from nsync.core.log.admission import check_deps
 from nsync.core.log.branches import LogPosition
 from nsync.core.log.segment import (
+    CHANGESET_SEGMENTS_MAX,
     Dep,
     Header,
     decode_header,
@@ -19,8 +22,18 @@ from nsync.crdt.clock import AHEAD_MS_MAX, Stamp
 from nsync.store import schema
 from nsync.store.logs import read
 from nsync.store.logs.branches import Branches, BranchRow
+from nsync.store.sql.writers import memory
+from nsync.store.sql.writers.watch import BY_KEY
 
-_SEGMENT, _BRANCH = schema.segment.c, schema.branch.c
+_SEGMENT = schema.segment.c
+_SEGMENTS = frozenset({schema.segment.name})
+_NEXT = (
+    select(schema.segment)
+    .where(_SEGMENT.branch == bindparam("branch"), _SEGMENT.first > bindparam("after"))
+    .order_by(_SEGMENT.first)
+    .limit(bindparam("most"))
+    .suffix_with(BY_KEY)
+)
 
 
 class StoredChangeset(NamedTuple):
@@ -67,14 +80,24 @@ class WaitingChangesets:
     def _waiting(self, branch: BranchRow, until: int) -> Iterator[tuple[Header, bool]]:
         """Reads the next segments of `branch` before the first damaged one, and whether each ends a
         changeset."""
-        query = select(schema.segment).where(
-            _SEGMENT.branch == branch.id, _SEGMENT.first > branch.applied, _SEGMENT.last <= until
+        is_damaged = branch.damaged is not None and branch.damaged > branch.applied
+        rows = takewhile(
+            lambda row: row.last <= until and not (is_damaged and row.first >= branch.damaged), self._rows(branch)
         )
-        if branch.damaged is not None and branch.damaged > branch.applied:
-            query = query.where(_SEGMENT.first < branch.damaged)
-        rows, line = self.connection.execute(query.order_by(_SEGMENT.first)), (LogPosition(branch.id, branch.last),)
-        for row, header in read.check_rows(rows, branch.author, line, branch.applied):
+        for row, header in read.check_rows(rows, branch.author, (LogPosition(branch.id, branch.last),), branch.applied):
             yield header, row.commits
+
+    def _rows(self, branch: BranchRow) -> Iterator[Row[Any]]:
+        """Reads the rows after what is applied. Many may wait, and most changesets have one
+        segment. So the first is read alone, and only once while other branches are applied."""
+        first = partial(self._next, branch.id, branch.applied, 1)
+        rows = memory.once(self.connection, _SEGMENTS, (_NEXT, branch.id, branch.applied), first)
+        while rows:
+            yield from rows
+            rows = self._next(branch.id, rows[-1].first, CHANGESET_SEGMENTS_MAX)
+
+    def _next(self, branch: int, after: int, most: int) -> Sequence[Row[Any]]:
+        return self.connection.execute(_NEXT, {"branch": branch, "after": after, "most": most}).all()
 
     def waits_for(self, changeset: StoredChangeset, now_ms: int) -> Optional[str]:
         """Returns what a complete changeset waits for; None if it can be applied."""
@@ -125,8 +148,7 @@ class WaitingChangesets:
     def refuse(self, branch: BranchRow, reason: str) -> None:
         """Marks a branch whose next changeset has a valid signature and still cannot be applied.
         Nothing of the branch is applied from there on."""
-        self.connection.execute(update(schema.branch).where(_BRANCH.id == branch.id).values(refused=reason))
-        self.branches.forget()
+        self.branches.change(branch.id, refused=reason)
 
 
 def has_seen(seen: Mapping[int, int], position: Optional[LogPosition]) -> bool:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
+from functools import lru_cache
 from itertools import chain
 from typing import Any, TypeVar
 
@@ -12,7 +13,9 @@ from sqlalchemy import (
     Connection,
     CursorResult,
     LargeBinary,
+    Row,
     String,
+    TextClause,
     any_,
     bindparam,
     text,
@@ -24,6 +27,9 @@ from nsync.store.sql.writers.watch import BY_KEY, NOT_BY_INDEX, USUAL, Planner
 CHUNK = 400
 """Says how many keys one statement may ask for. This is below the limit of bound parameters of
 every database."""
+
+FEW_ROWS = 100
+"""Says up to how many rows a result is small: to read them twice costs less than a cursor."""
 
 T = TypeVar("T")
 
@@ -60,6 +66,27 @@ def plain_rows(result: CursorResult[Any]) -> Sequence[Any]:
     """Returns all rows as the driver makes them. Those of SQLAlchemy are slower to take apart."""
     with result:
         return result.cursor.fetchall()
+
+
+def streamed(connection: Connection, query: str, values: Mapping[str, Any], rows: int) -> Iterator[Sequence[Row[Any]]]:
+    """Yields the rows of `query`, `rows` at once, also if they do not fit into memory together.
+
+    A cursor of PostgreSQL takes five round trips. So the first few rows are asked for without one,
+    and the query is repeated if there are more. It must not have a LIMIT.
+    """
+    if connection.dialect.name == "postgresql":
+        first = connection.execute(prepared(f"{query} LIMIT {FEW_ROWS + 1}"), values).all()
+        if len(first) <= FEW_ROWS:
+            yield from chunks(first, rows)
+            return
+    with connection.execute(prepared(query), values, execution_options={"stream_results": True}) as found:
+        yield from found.partitions(rows)
+
+
+@lru_cache(maxsize=512)
+def prepared(query: str) -> TextClause:
+    """Returns the statement with this text. To build it anew takes as long as to run it."""
+    return text(query)
 
 
 def rows_of_pairs(

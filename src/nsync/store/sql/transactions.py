@@ -24,6 +24,7 @@ What is committed must be durable, so on PostgreSQL `synchronous_commit` must no
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import wraps
@@ -40,6 +41,7 @@ from nsync.errors import ConfigError
 from nsync.store import schema
 from nsync.store.sql.stand_alone import WRITE_LOCK_WAIT_S_MAX, thread_lock
 from nsync.store.sql.writers import keep_alive, watch
+from nsync.store.sql.writers.watch import BY_INDEX
 
 IDLE_TRANSACTION_S_MAX = 20
 """After how many idle seconds PostgreSQL ends a session that holds the write lock, because its node
@@ -55,15 +57,18 @@ _LOCK = "LOCK TABLE {table} IN SHARE ROW EXCLUSIVE MODE"
 wait."""
 _SETTINGS = (
     "SET LOCAL lock_timeout = {wait_ms}; SET LOCAL idle_in_transaction_session_timeout = '{idle_s}s'; "
-    "SET LOCAL jit = off; SET LOCAL plan_cache_mode = force_custom_plan; SET LOCAL work_mem = '32MB'"
+    "SET LOCAL jit = off; SET LOCAL work_mem = '32MB'; {planner}"
 )
 """Holds the settings of a writing transaction on PostgreSQL.
 
 JIT is off: for a table that was just filled, PostgreSQL expects a long query, and compiles 0.4 s
-for a query of 2 ms. Plans are made for the given keys: a generic plan for 400 keys compares each
-row with each key, and publishing 5000 files took 25 s instead of 5. With the usual 4 MB of memory,
-the names of 50 000 files would be sorted on disk.
+for a query of 2 ms. With the usual 4 MB of memory, the names of 50 000 files would be sorted on
+disk. A transaction begins with searches by keys, so the planner is set for these (`writers.watch`).
 """
+PLANS_KEPT_S_MAX = 30
+"""Says after how many seconds a writer lets its session make all plans anew. PostgreSQL keeps a
+plan until the next ANALYZE, also if its table was empty then and is large now."""
+_PLANNED_AT = "nsync planned at"
 _IF_THERE = "DO $$ BEGIN IF to_regclass('{table}') IS NOT NULL THEN {lock}; END IF; END $$"
 LOCK_KEY = "hashtextextended('nsync writes in ' || current_schema(), 0)"
 """Holds the key of the advisory lock, one for each schema. PostgreSQL keeps the locks of different
@@ -102,14 +107,19 @@ def begin_writing(connection: Connection) -> None:
         watch.begin(connection, sees_one_moment=True)
     elif connection.dialect.name == "postgresql":
         _take_write_lock(connection)
-        watch.begin(connection, sees_one_moment=connection.info.get(_REPEATABLE_READ, False))
+        watch.begin(connection, connection.info.get(_REPEATABLE_READ, False), BY_INDEX)
         keep_alive.begin(connection, IDLE_TRANSACTION_S_MAX)
 
 
 def _take_write_lock(connection: Connection) -> None:
     repeatable_read = connection.info.get(_REPEATABLE_READ, False)
     lock = _LOCK.format(table=_lock_table())
-    settings = _SETTINGS.format(wait_ms=f"{WRITE_LOCK_WAIT_S_MAX * 1000:.0f}", idle_s=IDLE_TRANSACTION_S_MAX)
+    settings = _SETTINGS.format(
+        wait_ms=f"{WRITE_LOCK_WAIT_S_MAX * 1000:.0f}", idle_s=IDLE_TRANSACTION_S_MAX, planner=BY_INDEX.sql(frozenset())
+    )
+    if time.monotonic() - connection.info.setdefault(_PLANNED_AT, time.monotonic()) > PLANS_KEPT_S_MAX:
+        connection.info[_PLANNED_AT] = time.monotonic()
+        settings += "; DISCARD PLANS"
     connection.exec_driver_sql(
         f"{settings}; {lock if repeatable_read else _IF_THERE.format(table=_lock_table(), lock=lock)}"
     )

@@ -15,8 +15,8 @@ from weakref import WeakKeyDictionary
 from sqlalchemy import Connection, event
 
 BY_KEY = "/* by key */"
-"""Marks a statement that finds its rows by keys, or asks for any one row. It does not need the
-usual settings of the planner back after `queries.using_indexes`."""
+"""Marks a statement that finds its rows by keys, or asks for any one row. It runs as well under
+the settings BY_INDEX as under the USUAL ones, so they are not changed for it."""
 
 NOT_BY_INDEX = frozenset({"hashjoin", "mergejoin", "seqscan", "bitmapscan", "sort"})
 """Holds the methods of the planner that a search by keys does not need."""
@@ -44,7 +44,11 @@ class Planner(NamedTuple):
 
 
 USUAL = Planner(frozenset(), "force_custom_plan")
-"""Holds the settings with which a writing transaction begins."""
+"""Holds the settings for a statement that asks for no others. Plans are made for the given
+keys: a generic plan for 400 keys may compare each row with each key."""
+BY_INDEX = Planner(NOT_BY_INDEX, "auto")
+"""Holds those for searches by keys. PostgreSQL may keep their plans, which take longer to make than
+to run."""
 
 
 class _Effects(NamedTuple):
@@ -72,14 +76,14 @@ def _effects(statement: str) -> _Effects:
 class Watch:
     """Holds what is known within one transaction."""
 
-    def __init__(self, sees_one_moment: bool) -> None:
+    def __init__(self, sees_one_moment: bool, planner: Planner) -> None:
         self.sees_one_moment = sees_one_moment
         """Tells whether only its own statements change what the transaction reads."""
         self.answers: dict[Tables, dict[Hashable, Any]] = {}
         self.wishes: list[Planner] = []
         """Holds the settings that are asked for now, the innermost last."""
-        self._in_force: Optional[Planner] = USUAL
-        self._ever_avoided = USUAL.avoided
+        self._in_force: Optional[Planner] = planner
+        self._ever_avoided = planner.avoided
 
     def before(self, connection: Connection, statement: str) -> None:
         """Prepares for a statement that is about to be sent."""
@@ -107,13 +111,13 @@ class Watch:
 _WATCHES: WeakKeyDictionary[Connection, Optional[Watch]] = WeakKeyDictionary()
 
 
-def begin(connection: Connection, sees_one_moment: bool) -> None:
-    """Follows the present transaction of `connection` until its end."""
+def begin(connection: Connection, sees_one_moment: bool, planner: Planner = USUAL) -> None:
+    """Follows the present transaction of `connection` until its end. `planner` is in force."""
     if connection not in _WATCHES:
         event.listen(connection, "before_cursor_execute", _before, retval=True)
         event.listen(connection, "commit", _end)
         event.listen(connection, "rollback", _end)
-    _WATCHES[connection] = Watch(sees_one_moment)
+    _WATCHES[connection] = Watch(sees_one_moment, planner)
 
 
 def of(connection: Connection) -> Optional[Watch]:
