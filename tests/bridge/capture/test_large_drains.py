@@ -81,7 +81,7 @@ def test_what_is_too_much_for_one_changeset_makes_several(
 
 
 def test_a_full_temporary_directory_is_named() -> None:
-    facts = fact_set.FactSet()
+    facts = fact_set.FactSet(Did("atlas", f"few{i}") for i in range(fact_set.FEW_FACTS + 1))
     facts._database.execute("PRAGMA max_page_count = 3")
     with pytest.raises(ConfigError, match=r"disk is full.*TMPDIR"):
         facts.update(Did("atlas", str(number)) for number in range(1000))
