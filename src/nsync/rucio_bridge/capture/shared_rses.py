@@ -34,6 +34,7 @@ from nsync.rucio_bridge.storage.offers import Offer
 from nsync.rucio_bridge.tables.rows import RSES, Rows
 from nsync.rucio_bridge.tables.rse_names import FORMER, ORIGIN
 from nsync.store import schema
+from nsync.store.sql.writers.watch import BY_KEY
 
 LOG = logging.getLogger(__name__)
 
@@ -50,6 +51,8 @@ _NO = ("false", "no", "n", "0", "off", "none")
 _ALIKE = 0.85
 """From which likeness (difflib) a key is a slip of another: one letter of `OpenData`."""
 
+_RSE_CHANGED = select(schema.outbox.c.id).where(schema.outbox.c.kind == RSE).limit(1).suffix_with(BY_KEY)
+
 
 def request_renewal(connection: Connection) -> None:
     """Lets the next drain evaluate the expression first: a row of the outbox says that RSEs have
@@ -59,9 +62,7 @@ def request_renewal(connection: Connection) -> None:
 
 def is_renewal_requested(connection: Connection) -> bool:
     """Tells whether RSEs have changed since the last drain."""
-    return (
-        connection.execute(select(schema.outbox.c.id).where(schema.outbox.c.kind == RSE).limit(1)).first() is not None
-    )
+    return connection.execute(_RSE_CHANGED).first() is not None
 
 
 def renew(rows: Rows, expression: str) -> Optional[str]:

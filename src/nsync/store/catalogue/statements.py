@@ -30,7 +30,7 @@ from nsync.store.catalogue.index import ITSELF, LINK, OTHER_END, IndexKey, NameH
 from nsync.store.catalogue.run_index import RunIndex
 from nsync.store.logs.branches import Branches
 from nsync.store.logs.op_reader import OPS_KEPT, RETRACT, DecodedOp, OpReader
-from nsync.store.sql.queries import avoiding_plans, rows_of_pairs
+from nsync.store.sql.queries import rows_of_pairs, using_indexes
 
 _ABOUT = schema.about.c
 
@@ -304,7 +304,7 @@ class Statements:
         key."""
         if not index_keys:
             return []
-        with avoiding_plans(self._connection, "seqscan"):
+        with using_indexes(self._connection):
             return list(rows_of_pairs(self._connection, columns, f"nsync_about a WHERE {match}", index_keys, end))
 
 

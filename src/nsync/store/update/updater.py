@@ -8,14 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from sqlalchemy import select, update
-
+from nsync.core.charter.charter import Place
 from nsync.core.log.branches import LogPosition
 from nsync.core.log.segment import (
     Header,
 )
 from nsync.failpoints import failpoint
-from nsync.store import schema
 from nsync.store.catalogue import rules_version
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.logs import read
@@ -29,8 +27,6 @@ from nsync.store.update.indexer import Indexer
 PART_STATEMENTS = 1 << 15
 """After how many statements of a changeset the catalogue is updated, within the same transaction.
 So only these are in memory at once."""
-
-_SEGMENT, _BRANCH = schema.segment.c, schema.branch.c
 
 
 class Updater:
@@ -77,12 +73,12 @@ class Updater:
         self.deriver.run()
 
     def _advance(self, branch: BranchRow, header: Header) -> None:
-        query = select(_SEGMENT.hash).where(_SEGMENT.branch == branch.id, _SEGMENT.first == header.first)
-        end = {
-            "applied": header.last,
-            "applied_hash": self.connection.execute(query).scalar_one(),
-            "applied_stamp_ms": header.stamp.ms,
-            "applied_stamp_logical": header.stamp.logical,
-        }
-        self.connection.execute(update(schema.branch).where(_BRANCH.id == branch.id).values(**end))
-        self.branches.forget()
+        is_last = header.last == branch.last
+        end = (
+            Place(branch.last, branch.hash)
+            if is_last
+            else read.segment_before(self.connection, branch.id, header.first)
+        )
+        assert end is not None, "the segment was just read"
+        stamp = {"applied_stamp_ms": header.stamp.ms, "applied_stamp_logical": header.stamp.logical}
+        self.branches.change(branch.id, applied=header.last, applied_hash=end.hash, **stamp)
