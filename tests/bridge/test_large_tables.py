@@ -15,6 +15,8 @@ from sqlalchemy import event
 
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.drain import new_files
+from nsync.rucio_bridge.drift import packed_rows, unexpected_rows
+from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.store.sql.transactions import writing
 from tests.support.databases.bulk_rows import load_files
 from tests.support.databases.instances import ROOT, Instance, cycle, settle
@@ -108,3 +110,34 @@ def test_statistics_of_a_small_log_do_not_make_it_read_again_and_again(
         with noting_long_reads(atlas, found):
             assert atlas.work() == 1
     assert not found, "\n\n".join(sorted(found))
+
+
+@pytest.mark.postgres
+def test_a_diff_in_many_parts_reads_each_row_a_few_times(
+    prepared_postgresql: Prepared, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Half of the files are in datasets whose names are mixed, so they are read by key. Each table
+    has a row too much."""
+    files = FILES // 2
+    monkeypatch.setattr(packed_rows, "PART_FILES", 100)
+    monkeypatch.setattr(unexpected_rows, "ROWS_MAX", 100)
+    with prepared_postgresql.copied(tmp_path) as (atlas, cms, _):
+        load_files(atlas, "atlas", files)
+        for number in range(10):
+            atlas.add_did("atlas", f"d{number}")
+        atlas.edit(
+            "INSERT INTO contents (scope, name, child_scope, child_name, did_type, child_type, created_at, updated_at)"
+            " SELECT scope, 'd' || right(name, 1), scope, name, 'D', 'F', created_at, updated_at"
+            " FROM dids WHERE did_type = 'F' AND name < 'bulk.3'"
+        )
+        settle([atlas, cms])
+        for one in (atlas, cms):
+            large = [oid for (oid,) in one.query(LARGE)]
+            one.add_files("atlas", ["more"])
+            one.attach("atlas", "d1", [("atlas", "more")])
+            for statement in ("DELETE FROM pg_statistic", "ANALYZE"):
+                with one.bridge.database.reading() as tx:
+                    tx.connection.exec_driver_sql(statement)
+                    before = tx.connection.exec_driver_sql(READ, (large,)).scalar_one()
+                    assert 2 <= len(list(Comparison(tx).differences())) <= 3
+                    assert tx.connection.exec_driver_sql(READ, (large,)).scalar_one() - before < 20 * files

@@ -2,8 +2,9 @@
 each difference (R7.5).
 
 Both sides are read as catalogue entries (`Rows`), in parts of PART_FACTS, and compared as
-`materialise` compares them. Then follow the rows that no entry stands for (`UnexpectedRows`). Each
-difference has a standing:
+`materialise` compares them. Packed files that agree with their rows column by column are left out
+(`packed_rows`). Then follow the rows that no entry stands for (`UnexpectedRows`). Each difference
+has a standing:
 
   drift        Nobody published it: a local edit of another instance's data. `repair` writes the
                catalogue's entry back on request.
@@ -42,8 +43,9 @@ from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drain.drain import facts_in
 from nsync.rucio_bridge.drain.sharing import Sharing, named_dids
 from nsync.rucio_bridge.drain.statements import StatementMaker
+from nsync.rucio_bridge.drift.packed_rows import compare_packed
 from nsync.rucio_bridge.drift.row_fields import Field, fields_of, statement_of
-from nsync.rucio_bridge.drift.unexpected_rows import RowGroup, UnexpectedRows, group_of
+from nsync.rucio_bridge.drift.unexpected_rows import RowGroup, UnexpectedRows, group_of, groups_of
 from nsync.rucio_bridge.materialise import changed_fields
 from nsync.rucio_bridge.materialise.checks import EntryChecks
 from nsync.rucio_bridge.tables import metadata
@@ -52,6 +54,7 @@ from nsync.rucio_bridge.tables.rows import REPLICAS, matches
 from nsync.store import schema, withheld
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.gc_pause import collector_paused
+from nsync.store.sql.queries import chunks
 
 PART_FACTS = 5000
 """Says how many facts are in memory together, with their entries and rows."""
@@ -133,12 +136,22 @@ class Comparison:
     def differences(self, scope: Optional[str] = None) -> Iterator[Difference]:
         """Yields all differences, or those in one scope."""
         present: Counter[RowGroup] = Counter()
-        for page in self.catalogue.pages(scope, PART_FACTS):
+        for page in self._pages(scope, present):
             yield from self._classified(self._mismatches(page, present))
             yield from self._lost(page)
         for facts in UnexpectedRows(self.tx, self._is_own, scope).parts(present):
             yield from self.unexpected(facts)
         yield from self._kept(scope)
+
+    def _pages(self, scope: Optional[str], present: Counter[RowGroup]) -> Iterator[Mapping[Fact, Entry]]:
+        """Yields the entries that must be compared one by one. Counts all others in `present`."""
+        yield from self.catalogue.tables.pages(scope, PART_FACTS)
+        for agreeing, others in compare_packed(self.tx, scope):
+            for sheet, files in agreeing:
+                for group in groups_of(sheet, self._rse_ids):
+                    present[group] += files
+                    self.compared += files
+            yield from map(self.catalogue.packed.entries_of, chunks(others, PART_FACTS))
 
     def target(self, entry: Optional[Entry], row: Optional[Entry]) -> Optional[Entry]:
         """Returns what a repair makes of a row."""

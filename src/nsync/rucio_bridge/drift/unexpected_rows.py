@@ -10,22 +10,25 @@ catalogue shows with all that is in them, foreign RSEs, and PUBLIC open data.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from typing import Any, Callable, NamedTuple, Optional, Union
+from typing import Any, Callable, NamedTuple, Optional
 
 from rucio.db.sqla.constants import ReplicaState
-from sqlalchemy import Row, Table, select, text
+from sqlalchemy import Row, select, text
 
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replica, Rse
+from nsync.core.namespace.sheets import Sheet
 from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.tables.archives import ARCHIVES
+from nsync.rucio_bridge.drift.packed_rows import LINKS, sheets_of
 from nsync.rucio_bridge.tables.lookup import external, internal
 from nsync.rucio_bridge.tables.opendata import OPEN
-from nsync.rucio_bridge.tables.rows import CONTENTS, DIDS, REPLICAS
+from nsync.rucio_bridge.tables.rows import DIDS, REPLICAS
 from nsync.rucio_bridge.tables.rse_names import ORIGIN
 from nsync.rucio_bridge.tables.scope_names import swapped_sql
 from nsync.store import schema
+from nsync.store.sql.gc_pause import collector_paused
 
 ROWS_MAX = 10_000
 """Says how many rows are in memory together."""
@@ -38,7 +41,6 @@ _SHOWN = "(SELECT 1 FROM nsync_did e WHERE e.scope = :shown AND e.name = c.name 
 """Finds a DID in the catalogue through the index. For an EXISTS, PostgreSQL would make a join,
 which takes quadratic time on tables without statistics."""
 _SHARED_STATES = ", ".join(f"'{ReplicaState[name].value}'" for name in fields.STATES)
-_LINK = ("name", "child_scope", "child_name")
 
 
 def _shown_anywhere() -> str:
@@ -50,14 +52,21 @@ def group_of(fact: Fact, rse_ids: Mapping[Rse, str]) -> RowGroup:
     return fact[0], rse_ids.get(fact.rse, "") if isinstance(fact, Replica) else str(fact[1])
 
 
+def groups_of(sheet: Sheet, rse_ids: Mapping[Rse, str]) -> list[RowGroup]:
+    """Returns the group of each row that one file of `sheet` has."""
+    links = [(holder.kind, holder.scope) for holder in sheet.holders]
+    replicas = [(fields.REPLICA, rse_ids.get(Rse(*place[:2]), "")) for place in sheet.places]
+    return [(fields.DID, sheet.scope), *links, *replicas]
+
+
 class _Source(NamedTuple):
-    """Says how to read the rows of one group in order."""
+    """Says how to read the rows of one group."""
 
     group: RowGroup
-    table: Table
-    columns: Sequence[str]
-    """Holds the columns that name a row, in the order of its index."""
-    where: str
+    rows: str
+    """Holds their table `c` with a WHERE clause."""
+    shown: str
+    """Holds the end of that clause that leaves out the rows of private DIDs, if any is needed."""
     values: Mapping[str, Any]
 
 
@@ -65,7 +74,7 @@ class UnexpectedRows:
     """Finds such rows within one transaction, everywhere or in `scope`."""
 
     def __init__(self, tx: RucioTransaction, is_own: Callable[[str], bool], scope: Optional[str]) -> None:
-        self.session, self.rows, self.names = tx.session, tx.rows, tx.catalogue.names
+        self.tx, self.session, self.rows, self.names = tx, tx.session, tx.rows, tx.catalogue.names
         self.is_own = is_own
         self.scope = scope
         self.shared = set(tx.session.execute(select(schema.shared_scope.c.scope)).scalars())
@@ -76,10 +85,10 @@ class UnexpectedRows:
         scopes = self._scopes()
         for scope in scopes:
             if scope in self.shared or not self.is_own(scope):
-                yield from self._unshown_dids(scope)
+                yield from self._unshown_dids(scope, counts.get((fields.DID, scope), 0))
         yield from self._public()
         for source in self._sources(scopes):
-            if self._count(source) != counts.get(source.group, 0):
+            if self._has_others(source, counts.get(source.group, 0)):
                 yield from self._facts(source)
         if self.scope is None:
             yield {rse.fact for rse in self.rows.all_rses() if ORIGIN in rse.attributes and not rse.deleted}
@@ -94,37 +103,19 @@ class UnexpectedRows:
 
     # ---- DIDs
 
-    def _unshown_dids(self, scope: str) -> Iterator[Collection[Fact]]:
-        query = text(
-            f"""
-            SELECT c.name
-            FROM {DIDS.name} c
-            WHERE c.scope = :scope AND c.name > :after AND {_SHOWN} IS NULL
-            ORDER BY c.name
-            LIMIT :size
-            """
-        )
-        values = {"scope": internal(scope), "shown": scope, "size": ROWS_MAX}
-        names: Sequence[str] = [""]
-        while names:
-            names = self.session.execute(query, {**values, "after": names[-1]}).scalars().all()
-            yield [Did(scope, name) for name in names]
+    def _unshown_dids(self, scope: str, count: int) -> Iterator[Collection[Fact]]:
+        """Yields the DIDs of `scope` that the catalogue does not show. `count` rows belong to
+        entries."""
+        rows, values = f"{DIDS.name} c WHERE c.scope = :scope", {"scope": internal(scope), "shown": scope}
+        if self._count(rows, values) != count:
+            for part in self._parts(f"SELECT c.name FROM {rows} AND {_SHOWN} IS NULL ORDER BY c.name", values):
+                yield [Did(scope, name) for (name,) in part]
 
     def _public(self) -> Iterator[Collection[Fact]]:
         """Yields open data in this organisation's scopes that the catalogue does not show yet."""
-        query = text(
-            f"""
-            SELECT c.scope, c.name
-            FROM {OPEN.name} c
-            WHERE c.state = 'P' AND (c.scope, c.name) > (:scope, :name) AND {_shown_anywhere()} IS NULL
-            ORDER BY c.scope, c.name
-            LIMIT :size
-            """
-        )
-        last: Union[Row[Any], tuple[str, str]] = ("", "")
-        while page := self.session.execute(query, {"scope": last[0], "name": last[1], "size": ROWS_MAX}).all():
-            last = page[-1]
-            dids = [Did(external(scope), name) for scope, name in page]
+        rows = f"{OPEN.name} c WHERE c.state = 'P' AND {_shown_anywhere()} IS NULL"
+        for part in self._parts(f"SELECT c.scope, c.name FROM {rows} ORDER BY c.scope, c.name", {}):
+            dids = [Did(external(scope), name) for scope, name in part]
             yield [
                 did
                 for did in dids
@@ -135,49 +126,84 @@ class UnexpectedRows:
 
     def _sources(self, scopes: Collection[str]) -> Iterator[_Source]:
         for scope in scopes:
-            where = "c.scope = :scope" + ("" if scope in self.shared else f" AND {_SHOWN} IS NOT NULL")
-            values = {"scope": internal(scope), **({} if scope in self.shared else {"shown": scope})}
-            for kind, table in ((fields.ATTACHMENT, CONTENTS), (fields.CONSTITUENT, ARCHIVES)):
-                yield _Source((kind, scope), table, _LINK, where, values)
+            shown = "" if scope in self.shared else f" AND {_SHOWN} IS NOT NULL"
+            values = {"scope": internal(scope), "shown": scope}
+            for kind, table in LINKS.items():
+                yield _Source((kind, scope), f"{table.name} c WHERE c.scope = :scope", shown, values)
         for rse in self.rows.all_rses():
             is_mine = rse.fact.instance == self.rows.instance
             if rse.deleted or (is_mine and rse.id not in self.rows.shared_rse_ids()):
                 continue
-            where = (
-                f"c.rse_id = :rse AND c.state IN ({_SHARED_STATES}) AND {_shown_anywhere()} IS NOT NULL"
-                if is_mine
-                else "c.rse_id = :rse"
-            )
-            within = "" if self.scope is None else " AND c.scope = :scope"
+            rows = f"{REPLICAS.name} c WHERE c.rse_id = :rse"
+            rows += f" AND c.state IN ({_SHARED_STATES})" if is_mine else ""
+            rows += "" if self.scope is None else " AND c.scope = :scope"
+            shown = f" AND {_shown_anywhere()} IS NOT NULL" if is_mine else ""
             values = {"rse": rse.id, **({} if self.scope is None else {"scope": internal(self.scope)})}
-            yield _Source((fields.REPLICA, rse.id), REPLICAS, ("scope", "name"), where + within, values)
+            yield _Source((fields.REPLICA, rse.id), rows, shown, values)
 
-    def _count(self, source: _Source) -> int:
-        query = text(f"SELECT count(*) FROM {source.table.name} c WHERE {source.where}")
-        return int(self.session.execute(query, source.values).scalar_one())
+    def _has_others(self, source: _Source, count: int) -> bool:
+        """Tells whether a group may have other rows than the `count` that belong to entries. The
+        first count looks nothing up, and takes a tenth of the time."""
+        if self._count(source.rows, source.values) == count:
+            return False
+        return not source.shown or self._count(source.rows + source.shown, source.values) != count
 
     def _facts(self, source: _Source) -> Iterator[Collection[Fact]]:
-        columns = ", ".join(f"c.{name}" for name in source.columns)
-        after = ", ".join(f":after{i}" for i in range(len(source.columns)))
-        query = text(
-            f"""
-            SELECT {columns}
-            FROM {source.table.name} c
-            WHERE {source.where} AND ({columns}) > ({after})
-            ORDER BY {columns}
-            LIMIT :size
-            """
-        )
-        last: Sequence[str] = [""] * len(source.columns)
-        while page := self.session.execute(
-            query, {**source.values, **{f"after{i}": name for i, name in enumerate(last)}, "size": ROWS_MAX}
-        ).all():
-            last = page[-1]
-            yield [self._fact(source, row) for row in page]
+        """Yields the facts of a group's rows, without those that sheets show. They come in the
+        order of the logs, as in `packed_rows`."""
+        columns = "c.scope, c.name" + ("" if source.group[0] == fields.REPLICA else ", c.child_scope, c.child_name")
+        *_, scope, name = columns.split(", ")
+        its_did = f"k.scope = {swapped_sql(scope)} AND k.name = {name}"
+        if self.session.connection().dialect.name == "postgresql":
+            joined = f"LATERAL (SELECT k.branch, k.seq FROM nsync_did k WHERE {its_did} OFFSET 0) k ON true"
+        else:
+            joined = f"nsync_did k ON {its_did}"
+        rows = f"(SELECT {columns} FROM {source.rows}{source.shown}) c LEFT JOIN {joined}"
+        query = f"SELECT {columns}, k.branch, k.seq FROM {rows} ORDER BY k.branch, k.seq, {columns}"
+        for part in self._parts(query, source.values):
+            yield self._beside_sheets(source.group, part)
 
-    def _fact(self, source: _Source, row: Sequence[str]) -> Fact:
-        kind, owner = source.group
+    @collector_paused()
+    def _beside_sheets(self, group: RowGroup, part: Sequence[Row[Any]]) -> list[Fact]:
+        """Returns the facts of those rows that no sheet shows. A row ends with the scope, name,
+        branch and seq of its file."""
+        (kind, owner), rows = group, list(map(tuple, part))
+        sheets = self._sheets(rows)
         if kind == fields.REPLICA:
-            return Replica(Did(external(row[0]), row[1]), self.rows.rses([owner])[owner].fact)
+            rse = self.rows.rses([owner])[owner].fact
+            shown = {
+                (scope, name)
+                for scope, sheet in sheets
+                if any(place[:2] == (rse.instance, rse.rse) for place in sheet.places)
+                for name in sheet.names
+            }
+            return [Replica(Did(external(row[0]), row[1]), rse) for row in rows if row[:2] not in shown]
+        held = {
+            (holder.name, scope, name)
+            for scope, sheet in sheets
+            for holder in sheet.holders
+            if (holder.kind, holder.scope) == group
+            for name in sheet.names
+        }
         make = Attachment if kind == fields.ATTACHMENT else Constituent
-        return make(Did(owner, row[0]), Did(external(row[1]), row[2]))
+        return [make(Did(owner, row[1]), Did(external(row[2]), row[3])) for row in rows if row[1:4] not in held]
+
+    def _sheets(self, rows: Collection[tuple[Any, ...]]) -> Iterator[tuple[str, Sheet]]:
+        """Yields the sheets of the packed files in `rows`, each after its scope in Rucio."""
+        packed: dict[str, dict[str, tuple[Any, ...]]] = defaultdict(dict)
+        for row in rows:
+            if row[-1] is not None:
+                packed[row[-4]][row[-3]] = row[-3:]
+        for scope, files in packed.items():
+            yield from ((scope, sheet) for sheet in sheets_of(self.tx, external(scope), files.values()))
+
+    # ---- SQL
+
+    def _count(self, rows: str, values: Mapping[str, Any]) -> int:
+        return int(self.session.execute(text(f"SELECT count(*) FROM {rows}"), values).scalar_one())
+
+    def _parts(self, query: str, values: Mapping[str, Any]) -> Iterator[Sequence[Row[Any]]]:
+        """Yields the rows of one query in parts. With a query for each part, PostgreSQL would read
+        and sort all the rest each time, if a table has no statistics."""
+        with self.tx.connection.execute(text(query).execution_options(stream_results=True), values) as found:
+            yield from found.partitions(ROWS_MAX)

@@ -1,0 +1,196 @@
+"""Compares packed files with their rows column by column, so that no file becomes an object (R7.5).
+
+It only finds the files that agree in all that their sheets say. All others are compared fact by
+fact (`compare`), which alone decides what a difference is. So a doubt here costs time, and changes
+no finding.
+
+Files come in the order of the logs. In the order of their names, each sheet would be read again and
+again if the names of several datasets are mixed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from itertools import repeat
+from typing import Any, NamedTuple, Optional
+
+from sqlalchemy import select
+
+from nsync.core.log.branches import LogPosition
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import Did, Rse
+from nsync.core.namespace.sheets import Holder, Location, Sheet, hashed_paths
+from nsync.rucio_bridge import parked
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.drift.name_ranges import NameRanges
+from nsync.rucio_bridge.tables.archives import ARCHIVES
+from nsync.rucio_bridge.tables.lookup import internal
+from nsync.rucio_bridge.tables.metadata import COLUMNS, CONTENTS, DID_META, FLAGS, shared_values
+from nsync.rucio_bridge.tables.opendata import OPEN
+from nsync.rucio_bridge.tables.rows import REPLICAS, RSE_ID
+from nsync.rucio_bridge.tables.scope_names import swapped
+from nsync.store import schema
+from nsync.store.sql.gc_pause import collector_paused
+from nsync.store.sql.queries import avoiding_plans
+
+PART_FILES = 1 << 13
+"""Says how many files are in memory together, with their rows."""
+BY_COLUMNS = True
+"""Tells whether sheets are used. Tests switch it off, and expect the same findings."""
+
+LINKS = {fields.ATTACHMENT: CONTENTS, fields.CONSTITUENT: ARCHIVES}
+"""Holds the table for each kind of holder."""
+
+_DID = schema.did.c
+_FIELDS = (*fields.FILE_IDENTITY, *COLUMNS)
+_VALUES = ["replace(CAST(c.guid AS VARCHAR(36)), '-', '')" if name == "guid" else f"c.{name}" for name in _FIELDS]
+_IS_PLAIN = " AND ".join(
+    ("c.did_type = 'F'", "(c.availability = 'L') IS NOT TRUE", *(f"c.{flag} IS NOT TRUE" for flag in FLAGS))
+)
+
+_Replicas = dict[str, tuple[Optional[str], int]]
+"""Stands for the stored path and the size of the available replicas at one RSE, by file."""
+
+
+class ComparedFiles(NamedTuple):
+    """Holds what was found out about some packed files."""
+
+    agreeing: list[tuple[Sheet, int]]
+    """Holds their sheets, each with how many of its files agree with their rows."""
+    others: list[Did]
+
+
+def compare_packed(tx: RucioTransaction, scope: Optional[str]) -> Iterator[ComparedFiles]:
+    """Compares all packed files, or those in one scope, in parts."""
+    is_packed = _DID.branch.is_not(None)
+    query = select(_DID.name, _DID.branch, _DID.seq).where(is_packed).order_by(_DID.branch, _DID.seq)
+    for one in tx.catalogue.names.scopes(is_packed) if scope is None else [scope]:
+        with tx.connection.execute(query.where(_DID.scope == one).execution_options(stream_results=True)) as found:
+            for files in found.partitions(PART_FILES):
+                yield _compare_part(tx, one, files)
+
+
+def sheets_of(tx: RucioTransaction, scope: str, files: Collection[Sequence[Any]]) -> list[Sheet]:
+    """Returns what is shown of packed files. Each is given by its name, branch and seq."""
+    if not BY_COLUMNS:
+        return []
+    names, branches, seqs = zip(*files)
+    return list(tx.catalogue.packed.sheets(scope, names, list(map(LogPosition, branches, seqs))))
+
+
+@collector_paused()
+def _compare_part(tx: RucioTransaction, scope: str, files: Collection[Sequence[Any]]) -> ComparedFiles:
+    sheets, agreeing, others = sheets_of(tx, scope, files), [], {file[0] for file in files}
+    rows = _FileRows(tx, scope, sheets)
+    for sheet in sheets:
+        names = set(sheet.names).difference(rows.doubtful(sheet))
+        agreeing.append((sheet, len(names)))
+        others -= names
+    return ComparedFiles(agreeing, [Did(scope, name) for name in sorted(others)])
+
+
+class _FileRows:
+    """Holds the rows of which some sheets of one scope speak."""
+
+    def __init__(self, tx: RucioTransaction, scope: str, sheets: Sequence[Sheet]) -> None:
+        self._tx, self._scope = tx, scope
+        self._private = set(filter(tx.private.has, COLUMNS)) if tx.charter.is_home(tx.me, scope) else set()
+        """Holds the columns whose values stay in this Rucio."""
+        with avoiding_plans(tx.connection, "seqscan", "bitmapscan"):
+            self._ranges = NameRanges(tx.session, internal(scope), [sheet.names for sheet in sheets])
+            self._plain, self._columns = self._read_files()
+            self._held = self._read_links({holder for sheet in sheets for holder in sheet.holders})
+            self._replicas = self._read_replicas({Rse(*place[:2]) for sheet in sheets for place in sheet.places})
+
+    # ---- comparing
+
+    def doubtful(self, sheet: Sheet) -> Iterator[str]:
+        """Yields the files of `sheet` whose rows may differ from it, some of them several times."""
+        names = sheet.names
+        yield from set(names) - self._plain
+        for field in {*sheet.same, *sheet.columns, *self._columns}:
+            is_stated = field in sheet.same or field in sheet.columns
+            if is_stated or not (field in fields.FILE_IDENTITY or field in self._private):
+                yield from _unequal(names, _column(sheet, field), list(map(self._columns.get(field, {}).get, names)))
+        for holder in sheet.holders:
+            yield from set(names) - self._held[holder]
+        for place in sheet.places:
+            yield from self._doubtful_at(sheet, place)
+
+    def _doubtful_at(self, sheet: Sheet, place: Location) -> list[str]:
+        """Returns the files that lack an available replica with their size and path at one RSE."""
+        names, rse, rows = sheet.names, Rse(*place[:2]), self._tx.rows
+        local = rows.rse_of(rse)
+        if local is None:
+            return list(names)
+        stored, sizes = zip(*map(self._replicas[rse].get, names, repeat((None, None))))
+        found = _unequal(names, _column(sheet, "bytes"), sizes)
+        if rse.instance != rows.instance:
+            paths = [(path or "").lstrip("/") for path in stored]
+        elif (rule := rows.path_rule(local)).is_hashed and not any(stored):
+            if place.paths is None and swapped(self._scope) == self._scope:
+                return found
+            paths = hashed_paths(swapped(self._scope), names)
+        else:
+            paths = list(map(rule.path, repeat(self._scope), names, stored))
+        return found + _unequal(names, place.paths or hashed_paths(self._scope, names), paths)
+
+    # ---- reading
+
+    def _read_files(self) -> tuple[set[str], dict[str, Mapping[str, Any]]]:
+        """Returns the files whose rows say nothing that a sheet cannot, and their values by field
+        and name. Fields without a value are left out."""
+        rows = self._ranges.dids(*_VALUES, where=_IS_PLAIN)
+        names, *values = zip(*rows) if rows else ((),)
+        columns: dict[str, Mapping[str, Any]] = {
+            field: dict(zip(names, shared))
+            for field, column in zip(_FIELDS, values)
+            if _has_values(column) and _has_values(shared := shared_values(field, column))
+        }
+        plain = set(names).difference(name for table in (OPEN, DID_META) for (name,) in self._ranges.rows(table))
+        if self._private & columns.keys() and parked.has_any(self._tx.session):
+            # A parked DID is counted if its row differs, also in a private value.
+            waiting = parked.among(self._tx.session, [Did(self._scope, name) for name in plain])
+            plain.difference_update(key[2] for key in waiting)
+        return plain, columns
+
+    def _read_links(self, holders: Collection[Holder]) -> dict[Holder, set[str]]:
+        """Returns the files in each of `holders`."""
+        held = {holder: set[str]() for holder in holders}
+        for kind, table in LINKS.items():
+            if wanted := {(internal(one.scope), one.name): names for one, names in held.items() if one.kind == kind}:
+                for name, in_scope, in_name in self._ranges.rows(table, "c.scope", "c.name", file="c.child_"):
+                    if (names := wanted.get((in_scope, in_name))) is not None:
+                        names.add(name)
+        return held
+
+    def _read_replicas(self, rses: Collection[Rse]) -> dict[Rse, _Replicas]:
+        """Returns the available replicas at each of `rses`. An own RSE has none unless it is
+        shared."""
+        rows, found = self._tx.rows, {rse: _Replicas() for rse in rses}
+        wanted = {
+            local.id: replicas
+            for rse, replicas in found.items()
+            if (local := rows.rse_of(rse)) and (rse.instance != rows.instance or local.id in rows.shared_rse_ids())
+        }
+        if wanted:
+            # The state is compared here, so that PostgreSQL does not choose the index on it.
+            for name, id, path, size, state in self._ranges.rows(REPLICAS, RSE_ID, "c.path", "c.bytes", "c.state"):
+                if state == "A" and id in wanted:
+                    wanted[id][name] = path, size
+        return found
+
+
+def _column(sheet: Sheet, field: str) -> Sequence[Any]:
+    return sheet.columns.get(field) or [sheet.same.get(field)] * len(sheet.names)
+
+
+def _unequal(names: Sequence[str], stated: Sequence[Any], found: Sequence[Any]) -> list[str]:
+    """Returns the names at which two columns differ."""
+    if tuple(stated) == tuple(found):
+        return []
+    return [name for name, one, other in zip(names, stated, found) if one != other]
+
+
+def _has_values(column: Sequence[Any]) -> bool:
+    return column[0] is not None or column.count(None) < len(column)
