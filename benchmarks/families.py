@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple, Optional
 
-from benchmarks import copies, importing
+from benchmarks import copies, diff, importing
 from benchmarks.life import family as life
 from benchmarks.life import first_share, stock_client, triggers
 from benchmarks.memory import ROOT
@@ -35,6 +35,7 @@ FAMILIES: Mapping[str, Family] = {
     "first_share": Family(first_share.NAMES, first_share.measure, first_share.GOALS),
     "stock_client": Family(stock_client.NAMES, stock_client.measure, stock_client.GOALS),
     "triggers": Family(triggers.NAMES, triggers.measure, triggers.GOALS),
+    "diff": Family(diff.NAMES, diff.measure, diff.GOALS),
     "query": Family(query.NAMES, query.measure, query.GOALS),
     "readers": Family(readers.NAMES, readers.measure, readers.GOALS),
     "downloads.speed": Family(downloads.NAMES_SPEED, downloads.measure_speed, downloads.GOALS),
