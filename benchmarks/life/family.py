@@ -70,6 +70,7 @@ def measure(directory: Path, entries: int) -> Iterator[Row]:
 
 def _row(name: str, cost: Cost, **more: float) -> Row:
     """Returns the row of a workload. Its figures are CPU microseconds for each unit."""
+    assert min(cost.floor_s, cost.logical_s) > 0, f"a process of a server has ended and blurred a short time: {cost}"
     seconds = {
         "sender": cost.nsync.sender_s,
         "receiver": cost.nsync.receiver_s,

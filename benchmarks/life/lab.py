@@ -16,6 +16,7 @@ from __future__ import annotations
 import statistics
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
+from functools import partial
 from typing import NamedTuple
 
 from tests.support.programs.postgres import serve
@@ -113,12 +114,12 @@ class Lab:
         """Makes `change` in all databases. `with_nsync` returns what the user and the nodes spent.
         The bare rows are written before and after it, since the speed of a machine drifts."""
         first, *others = self._floors
-        floors_s = [self._main_s(lambda: write(first, change.transactions))]
+        floors_s = [self._main_s(partial(write, first, change.transactions))]
         self._publication.wait(self._target)
         logical_s = self._logical_s(self._target, lambda: self._replicate(change))
         self._checkpoint()
         writer_s, work = with_nsync()
-        floors_s += [self._main_s(lambda user=user: write(user, change.transactions)) for user in others]
+        floors_s += [self._main_s(partial(write, user, change.transactions)) for user in others]
         self.require_equal([self._source, self._target, *others], self.nodes)
         return Cost(change.units, work, floors_s, logical_s, writer_s)
 
@@ -193,11 +194,11 @@ class Lab:
         """Lets `node` get the whole history from cms. The rivals copy only the present rows."""
         copies = [self._bare(f"copy{n}") for n in range(FLOORS)]
         late, present = self._bare("late"), {table: _exported(self._floors[0], table) for table in TABLES}
-        floors_s = [self._main_s(lambda: _load(copies[0], present))]
+        floors_s = [self._main_s(partial(_load, copies[0], present))]
         logical_s = self._logical_s(late, lambda: self._publication.subscribe(late, "late", with_old_rows=True))
         self._checkpoint()
         _, cpu_s, statements = node.work(self.cms)
-        floors_s += [self._main_s(lambda user=user: _load(user, present)) for user in copies[1:]]
+        floors_s += [self._main_s(partial(_load, user, present)) for user in copies[1:]]
         self.require_equal([late, *copies], [node])
         files = late.execute("SELECT count(*) FROM dids WHERE did_type = 'F'").fetchall()[0][0]
         return Cost(files, Work(0.0, cpu_s, statements), floors_s, logical_s)

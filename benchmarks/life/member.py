@@ -29,8 +29,8 @@ from nsync.cli import main as command
 
 try:
     from tests.support.databases.rucio_postgres import PostgresInstance, build
-except ModuleNotFoundError:
-    from tests.support.rucio_postgres import PostgresInstance, build  # where release 0.2.0 has them
+except ModuleNotFoundError:  # in release 0.2.0
+    from tests.support.rucio_postgres import PostgresInstance, build  # type: ignore[import-not-found, no-redef]
 
 BATCH_BYTES = 4 << 20
 """Limits the frames that are stored together, as the transport does."""
@@ -49,26 +49,28 @@ def _counted(statement: object) -> Iterator[None]:
     SECONDS[str(statement)] += time.perf_counter() - began  # type: ignore[assignment]
 
 
-class _Counting:
-    """Counts what a cursor sends. One statement with many rows counts once."""
+class _Cursor(psycopg.Cursor[Any]):
+    """Counts what it sends. One statement with many rows counts once."""
 
-    def execute(self, statement: object, *arguments: Any, **options: Any) -> Any:
-        with _counted(statement):
-            return super().execute(statement, *arguments, **options)  # type: ignore[misc]
+    def execute(self, query: Any, params: Any = None, **options: Any) -> Any:
+        with _counted(query):
+            return super().execute(query, params, **options)
 
-
-class _Cursor(_Counting, psycopg.Cursor[Any]):
-    def executemany(self, statement: Any, *arguments: Any, **options: Any) -> None:
-        with _counted(statement):
-            super().executemany(statement, *arguments, **options)
+    def executemany(self, query: Any, params_seq: Any, **options: Any) -> None:
+        with _counted(query):
+            super().executemany(query, params_seq, **options)
 
     @contextmanager
-    def copy(self, statement: Any, *arguments: Any, **options: Any) -> Iterator[psycopg.Copy]:
-        with _counted(statement), super().copy(statement, *arguments, **options) as made:
+    def copy(self, statement: Any, params: Any = None, **options: Any) -> Iterator[psycopg.Copy]:
+        with _counted(statement), super().copy(statement, params, **options) as made:
             yield made
 
 
-class _ServerCursor(_Counting, psycopg.ServerCursor[Any]):
+class _ServerCursor(psycopg.ServerCursor[Any]):
+    def execute(self, query: Any, params: Any = None, **options: Any) -> Any:
+        with _counted(query):
+            return super().execute(query, params, **options)
+
     def fetchmany(self, size: int = 0) -> list[Any]:
         with _counted("FETCH"):
             return super().fetchmany(size)

@@ -124,8 +124,14 @@ class Federation:
 @contextmanager
 def _process(code: Path) -> Iterator[subprocess.Popen[str]]:
     environment = {**os.environ, "PYTHONPATH": str(code / "src")}
-    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
-    with subprocess.Popen([sys.executable, "-c", _MEMBER], cwd=code, env=environment, text=True, **pipes) as process:
+    with subprocess.Popen(
+        [sys.executable, "-c", _MEMBER],
+        cwd=code,
+        env=environment,
+        text=True,
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+    ) as process:
         try:
             yield process
         finally:

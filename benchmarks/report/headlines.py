@@ -23,8 +23,8 @@ CHANGES = ("second_replica", "replicas_deleted", "mirror_replica", "column_chang
 
 
 def fill(text: str, first: str = "") -> list[str]:
-    indents = {"initial_indent": first, "subsequent_indent": " " * len(first)}
-    return textwrap.wrap(text, COLUMNS, break_long_words=False, break_on_hyphens=False, **indents)
+    indent = " " * len(first)
+    return textwrap.wrap(text, COLUMNS, initial_indent=first, subsequent_indent=indent, break_on_hyphens=False)
 
 
 def table(heads: Sequence[str], lines: Sequence[Sequence[str]]) -> list[str]:

@@ -53,7 +53,7 @@ def _workloads(results: Results) -> Iterator[str]:
         return
     rows = _workload_rows(results)
     yield from (f"![The CPU of each workload with nsync and with logical replication.]({Path(PICTURE).name})", "")
-    heads = ("workload", "× bare rows", "goal", "× logical replication", "triggers", "checks")
+    heads: tuple[str, ...] = ("workload", "× bare rows", "goal", "× logical replication", "triggers", "checks")
     yield from table(heads, [_ratios(name, row) for name, row in rows.items()])
     yield from ("", "The same in CPU microseconds for each file, dataset or changeset:", "")
     heads = ("workload", "size", "sender", "receiver", "logical replication", "bare rows (least to most)", "growth")

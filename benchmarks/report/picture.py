@@ -13,8 +13,10 @@ from typing import NamedTuple, Optional
 
 from benchmarks.results import number
 
-WIDTH, LEFT, RIGHT, TOP, ROW, BOTTOM = 820, 300, 770, 78, 32, 52
+WIDTH, LEFT, RIGHT, TOP, ROW, BOTTOM = 820, 300, 690, 78, 32, 52
 """Give the layout, in pixels."""
+NSYNC_X, LOGICAL_X = 750, 800
+"""Say where the two columns of values end."""
 _STYLE = """<style>
 text { font: 13px system-ui, sans-serif; fill: #1f2328 }
 .back { fill: #ffffff } .grid { stroke: #d8dee4 } .bare { stroke: #59636e } .gap { stroke: #afb8c1; stroke-width: 2 }
@@ -48,7 +50,7 @@ class _Axis(NamedTuple):
 
 def draw(lines: Sequence[Line]) -> str:
     powers = [math.log10(value) for line in lines for value in (line.nsync, line.logical, line.goal or 1)]
-    axis = _Axis(math.floor(min(powers) - 0.3), math.ceil(max(powers)))
+    axis = _Axis(math.floor(min(0, *powers)), math.ceil(max(powers)))
     bottom = TOP + ROW * len(lines)
     size = f'width="{WIDTH}" height="{bottom + BOTTOM}"'
     parts = [
@@ -76,6 +78,7 @@ def _grid(axis: _Axis, bottom: int) -> Iterator[str]:
         x = axis.x(10**power)
         yield f'<path class="{"grid" if power else "bare"}" d="M{x} {TOP}V{bottom}"/>'
         yield _text(x, bottom + 13, number(10**power), "middle")
+    yield from (_circle(NSYNC_X - 8, TOP - 12), _square(LOGICAL_X - 8, TOP - 12))
     yield _text(axis.x(1), TOP - 12, "the bare rows", "middle")
     yield _text(
         (LEFT + RIGHT) / 2, bottom + 35, "CPU of both sides, in times that of the bare rows; less is better", "middle"
@@ -89,9 +92,8 @@ def _line(line: Line, axis: _Axis, y: int) -> Iterator[str]:
     if line.goal is not None:
         yield _goal(axis.x(line.goal), y)
     yield from (_square(theirs, y), _circle(ours, y))
-    marks = [ours, theirs, *([axis.x(line.goal)] if line.goal is not None else [])]
-    yield _text(max(marks) + 11, y, _rounded(line.nsync), "start", "nsync")
-    yield _text(min(marks) - 11, y, _rounded(line.logical), "end", "logical")
+    yield _text(NSYNC_X, y, _rounded(line.nsync), "end", "nsync")
+    yield _text(LOGICAL_X, y, _rounded(line.logical), "end", "logical")
 
 
 def _rounded(value: float) -> str:
