@@ -7,6 +7,7 @@ nsync and to Rucio without it.
 
 from __future__ import annotations
 
+import logging
 import secrets
 import statistics
 from collections.abc import Callable, Iterator
@@ -26,6 +27,7 @@ PATH = "/dids/atlas.shared/d1"
 
 def measure(directory: Path, entries: int) -> Iterator[Row]:
     """Measures both times. They do not depend on `entries`."""
+    logging.disable(logging.WARNING)  # Rucio warns of its own defaults with each write
     with instances.on_sqlite(directory, "atlas", ["atlas.shared"]) as atlas:
         from rucio.common.constants import DEFAULT_VO  # only now is there a configuration of Rucio
         from rucio.common.types import InternalAccount
