@@ -21,7 +21,7 @@ from collections.abc import Awaitable, Collection, Sequence
 from typing import Callable, Optional, Protocol
 
 from nsync.clocks import monotonic_ms
-from nsync.core.log.heads import Head, Receipt
+from nsync.core.log.heads import Head, Receipt, StoredSegment
 from nsync.errors import NotAuthorised, NsyncError, ProtocolError, RejectedSegment
 from nsync.transport.ports import AsyncLog, OnBatch
 from nsync.transport.protocol import messages, sync_plan
@@ -253,22 +253,29 @@ class Exchange:
         """Pushes what the peer lacks, if it is little. Otherwise notifies the peer of it, which
         then pulls it if it can."""
         lacking = sorted({head for head in mine if head.author in have}.difference(theirs))
-        if await self._is_little(have, lacking, theirs) or not await self._client.tell(lacking):
-            await self._push(have, theirs, lacking)
+        little = await self._if_little(have, lacking, theirs)
+        if little is not None or not await self._client.tell(lacking):
+            await self._push(have, theirs, lacking, little or ())
 
-    async def _is_little(self, have: sync_plan.Have, lacking: Collection[Head], theirs: Sequence[Head]) -> bool:
+    async def _if_little(
+        self, have: sync_plan.Have, lacking: Collection[Head], theirs: Sequence[Head]
+    ) -> Optional[Sequence[StoredSegment]]:
+        """Returns all that the peer lacks, if it fits into one push."""
         if sum(sync_plan.count_missing_ops(theirs, lacking).values()) > PUSH_OPS_MAX:
-            return False
+            return None
         batch = await self._log.segments_after(have, PUSH_BYTES_MAX) if have else []
         ends = {Head(segment.author, segment.last, segment.hash) for segment in batch}
-        return ends.issuperset(lacking) and sum(len(segment.frame) for segment in batch) <= PUSH_BYTES_MAX
+        fits = ends.issuperset(lacking) and sum(len(segment.frame) for segment in batch) <= PUSH_BYTES_MAX
+        return batch if fits else None
 
-    async def _push(self, have: sync_plan.Have, theirs: Sequence[Head], lacking: Collection[Head]) -> None:
+    async def _push(
+        self, have: sync_plan.Have, theirs: Sequence[Head], lacking: Collection[Head], whole: Sequence[StoredSegment]
+    ) -> None:
         """Pushes batches until the peer has everything, or says that it will ask for the rest.
-        Stops if the peer stores nothing of a batch."""
+        Stops if the peer stores nothing of a batch. `whole` has everything, if that was read."""
         left = set(lacking)
         while have:
-            batch = await self._log.segments_after(have, PUSH_BYTES_MAX)
+            batch = whole or await self._log.segments_after(have, PUSH_BYTES_MAX)
             if not batch:
                 return
             have = sync_plan.advance(have, batch)
@@ -282,7 +289,7 @@ class Exchange:
                 if not receipt.refusals:
                     await self._check_heads_changed(theirs)
                 return
-            if left and await self._client.tell(sorted(left)):
+            if whole or (left and await self._client.tell(sorted(left))):
                 return
 
     async def _check_heads_changed(self, before: Sequence[Head]) -> None:

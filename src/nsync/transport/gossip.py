@@ -26,6 +26,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import random
 from collections.abc import Iterable, Sequence
 from contextlib import AbstractAsyncContextManager
@@ -59,6 +60,8 @@ RELAY_PEERS_MAX = 4
 RELAY_S_MAX = 0.5
 """Holds the longest delay before segments of others are passed on. Usually their author was faster,
 and the exchange costs one small round trip."""
+RELAY_PAUSE_S = 1.0
+"""Holds the shortest time between two rounds of passing on, for members that write all the time."""
 START_S_PER_PEER = 0.02
 """Holds the average pause between two first exchanges in a large federation. When the process
 starts, perhaps all others have just started, too."""
@@ -114,6 +117,7 @@ class Gossip:
         self._releases = 0
         """Says how often claims were released."""
         self._relay_timer: Optional[asyncio.TimerHandle] = None
+        self._relayed_s = -math.inf
         self._postponed_timer: Optional[asyncio.TimerHandle] = None
         self._applied = asyncio.Event()
         self.all_met = asyncio.Event()
@@ -166,7 +170,9 @@ class Gossip:
         if self._is_large:
             self._flood.wake()
         elif self._relay_timer is None:
-            self._relay_timer = asyncio.get_running_loop().call_later(self._rng.uniform(0, RELAY_S_MAX), self._relay)
+            loop = asyncio.get_running_loop()
+            delay_s = max(self._rng.uniform(0, RELAY_S_MAX), self._relayed_s + RELAY_PAUSE_S - loop.time())
+            self._relay_timer = loop.call_later(delay_s, self._relay)
 
     def applied(self) -> None:
         """Notes that a waiting changeset was applied here, so there is room for more segments."""
@@ -244,7 +250,7 @@ class Gossip:
     # ---- when to exchange
 
     def _relay(self) -> None:
-        self._relay_timer = None
+        self._relay_timer, self._relayed_s = None, asyncio.get_running_loop().time()
         for name in self._rng.sample(sorted(self._links), min(RELAY_PEERS_MAX, len(self._links))):
             self._links[name].want_exchange()
 
