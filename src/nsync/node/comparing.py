@@ -5,10 +5,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from concurrent.futures import Executor
 from functools import partial
+from typing import Optional
 
 from sqlalchemy import Connection
 
@@ -17,15 +19,18 @@ from nsync.core.charter.charter import Charter
 from nsync.core.log.heads import EXAMPLES_MAX, PeerWord, heads_digest
 from nsync.core.namespace.keys import Did
 from nsync.errors import CharterChanged
+from nsync.node.tasks.pace import Pace
 from nsync.rucio_bridge import failures, parked
 from nsync.rucio_bridge.bridge import Bridge, WorkReport
 from nsync.rucio_bridge.capture import audit
+from nsync.rucio_bridge.completeness.comparer import COLLECTIONS_MAX
 from nsync.rucio_bridge.copies import counter
 from nsync.rucio_bridge.host import listing_cache
 from nsync.rucio_bridge.tables.scope_names import swapped
-from nsync.rucio_bridge.worker import IDLE
-from nsync.store import comparisons
+from nsync.rucio_bridge.worker import IDLE, REST_MS_MAX
+from nsync.store import comparisons, copies
 from nsync.store.logs import progress
+from nsync.store.sql import single_statements
 from nsync.store.sql.transactions import reading
 from nsync.store.transaction import Transaction
 from nsync.transport.gossip import Gossip
@@ -36,6 +41,9 @@ QUIET_S = 0.3
 """Says how long the node waits after a change before it compares. More changes often follow."""
 LOOK_S = 5.0
 """Says how often it looks without a reason: another process may have marked a collection."""
+BUSY_S_MAX = 10.0
+"""Says how long it waits at most while users write steadily. Their inventories then share one
+changeset."""
 
 REASON_CHARS_MAX = 300
 """Says how much of the reason of a parked batch a peer is told."""
@@ -50,10 +58,21 @@ class Comparing:
     """Compares what is due. The rows are read in a thread of their own, so that a large collection
     holds up no changeset."""
 
-    def __init__(self, bridge: Bridge, gossip: Gossip, reader: Executor, run_job: RunJob) -> None:
+    def __init__(self, bridge: Bridge, gossip: Gossip, reader: Executor, run_job: RunJob, pace: Pace) -> None:
         self._bridge, self._gossip, self._reader, self._run_job = bridge, gossip, reader, run_job
+        self._pace = pace
         self._changed = asyncio.Event()
         self._cache_fails = False
+        self._is_behind = False
+        """Tells whether more was due than the last round could take."""
+        self._tally: Optional[comparisons.Tally] = None
+        """Holds the results that peers were told of."""
+        self._holds_until_s = -math.inf
+        """Says until when the last round holds, unless the results have changed."""
+
+    def note_change(self) -> None:
+        """Notes that the tables have changed, perhaps by another process."""
+        self._holds_until_s = -math.inf
 
     def wake(self) -> None:
         """Notes that the bridge has worked. What peers were told may not hold any more."""
@@ -63,10 +82,14 @@ class Comparing:
 
     async def run(self) -> None:
         """Compares until it is cancelled. It takes at most half of the time."""
+        compared_before = False
         while True:
+            await self._wait_while_busy()
             began, compared = time.monotonic(), False
             try:
-                compared = await self.step() | await self.count()
+                if compared_before or self._changed.is_set() or not await self._still_holds():
+                    self._holds_until_s, self._is_behind = began + REST_MS_MAX / 1000, False
+                    compared = await self.step() | await self.count()
             except CharterChanged:
                 raise
             except Exception:  # the collections stay due, so nothing is called complete
@@ -76,12 +99,33 @@ class Comparing:
             if not compared:
                 await wait_for_event(self._changed, LOOK_S)
             await asyncio.sleep(time.monotonic() - began if compared else QUIET_S)
+            compared_before = compared
+
+    async def _wait_while_busy(self) -> None:
+        until_s = time.monotonic() + (0 if self._is_behind else BUSY_S_MAX)
+        while (wait_s := min(until_s - time.monotonic(), self._pace.busy_s(time.monotonic()))) > 0:  # noqa: ASYNC110
+            await asyncio.sleep(wait_s)
+
+    async def _still_holds(self) -> bool:
+        """Tells by two statements whether a round would find nothing new."""
+        word = self._gossip.word
+        if word is None or word.pending or word.parked or time.monotonic() >= self._holds_until_s:
+            return False
+
+        def read() -> bool:
+            with single_statements.connect(self._bridge.engine) as connection:
+                return comparisons.tally(connection) == self._tally and not copies.next_due(connection, 1)
+
+        return await asyncio.get_running_loop().run_in_executor(self._reader, read)
 
     async def step(self) -> bool:
         """Compares some collections. Tells whether there were any."""
         loop, bridge = asyncio.get_running_loop(), self._bridge
         results = await loop.run_in_executor(self._reader, bridge.read_due)
-        done = bool(results) and not (await self._run_job(partial(bridge.record_compared, results, wall_ms()))).idle
+        began = time.monotonic()
+        worked = await self._run_job(partial(bridge.record_compared, results, wall_ms())) if results else IDLE
+        if worked.published:
+            self._pace.charge(time.monotonic() - began, time.monotonic())
         if listing_cache.is_in_use():
             await loop.run_in_executor(self._reader, self._refresh_listings, [one.did for one in results])
         was_changed = self._changed.is_set()
@@ -90,12 +134,14 @@ class Comparing:
         self._gossip.word = word._replace(pending=word.pending or int(self._changed.is_set()))
         if was_changed and word.pending:
             self._changed.set()
-        return done
+        self._is_behind |= word.pending >= COLLECTIONS_MAX
+        return not worked.idle
 
     async def count(self) -> bool:
         """Counts the copies of some datasets. Tells whether there were any."""
         database = self._bridge.database
         found = await asyncio.get_running_loop().run_in_executor(self._reader, counter.read_due, database)
+        self._is_behind |= found is not None and len(found.datasets) >= counter.DATASETS_MAX
 
         def record(counts: counter.Recount) -> WorkReport:
             counter.record(database, counts, wall_ms())
@@ -116,12 +162,14 @@ class Comparing:
 
     def _read_word(self) -> PeerWord:
         with reading(self._bridge.engine) as connection:
-            return word_of(connection, self._bridge.charter)
+            self._tally = comparisons.tally(connection)
+            return word_of(connection, self._bridge.charter, self._tally)
 
 
-def word_of(connection: Connection, charter: Charter) -> PeerWord:
+def word_of(connection: Connection, charter: Charter, tally: Optional[comparisons.Tally] = None) -> PeerWord:
     """Returns what this instance tells its peers. Call it within one snapshot."""
-    tally, is_busy = comparisons.tally(connection), progress.has_work(connection) or bool(audit.pending(connection))
+    tally = tally or comparisons.tally(connection)
+    is_busy = progress.has_work(connection) or bool(audit.pending(connection))
     examples = comparisons.incomplete(connection, EXAMPLES_MAX) if tally.faulty else ()
     return PeerWord(
         applied=heads_digest(Transaction(connection, charter).stored_heads()),

@@ -1,15 +1,15 @@
 """Runs one instance: the API for peers, the gossip and the bridge, in one asyncio process. Only
 this module knows all parts.
 
-Database calls never run on the event loop. One thread writes, and others read for peers. The write
-lock is held for at most 100 ms, unless one changeset takes longer, and then left free for at least
-as long as it was held. So Rucio's own writers get their turn.
+Database calls never run on the event loop. One thread writes, and others read for peers. On SQLite
+Rucio needs the same write lock, so it is left free for at least as long as it was held.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import random
 import time
 from collections.abc import Iterator, Sequence
@@ -31,10 +31,12 @@ from nsync.node.start import bridge_of, check_installed, copy_documents
 from nsync.node.tasks import upkeep
 from nsync.node.tasks.mirroring import Mirroring
 from nsync.node.tasks.observing import Observing
+from nsync.node.tasks.pace import Pace
 from nsync.rucio_bridge.applier import HOLD_MS_MAX
 from nsync.rucio_bridge.bridge import WorkReport
 from nsync.rucio_bridge.capture.outbox_watch import Watch
 from nsync.rucio_bridge.host import database_metrics
+from nsync.rucio_bridge.worker import PAUSED, Turn
 from nsync.store import comparisons
 from nsync.store.peers.peer_table import PeerTable
 from nsync.transport.gossip import Gossip, SyncReport
@@ -53,6 +55,8 @@ RETRY_PARKED_S = 30.0
 removing the cause."""
 FAILED_PAUSE_S = 5.0
 """Says how long the node waits after a database error before it tries again."""
+SEND_S = 0.03
+"""Says how long it leaves the interpreter to the gossip after it has published."""
 
 MEET_S_MAX = 5.0
 """Says how long a starting node waits for its peers before it signs."""
@@ -82,7 +86,12 @@ class Node:
         self._presence = Presence(self.bridge.engine, self._status_reader, where)
         self._outage = OutageLog()
         self._wake = asyncio.Event()
-        self._watch = Watch(self.bridge.engine, self._watcher)
+        self._watch = Watch(
+            self.bridge.engine, self._watcher, glance_s=settings.sleep_time_s, has_triggers=not settings.polling
+        )
+        self._pace = Pace()
+        self._upkeep_s = -math.inf
+        """Says when the small jobs are due again."""
         self.gossip = Gossip(
             settings.charter,
             settings.me,
@@ -91,7 +100,7 @@ class Node:
             random.Random(),  # noqa: S311 - jitter, not a secret
             settings.gossip_interval_s,
         )
-        self._comparing = Comparing(self.bridge, self.gossip, self._comparer, self._run_job)
+        self._comparing = Comparing(self.bridge, self.gossip, self._comparer, self._run_job, self._pace)
         self._observing = Observing(settings, self.bridge.engine, self.gossip, self._presence, self._status_reader)
         metrics.PEER_FAILURES.clear()  # a peer may have left while the node restarted
         self.peer_table_writer = PeerTableWriter(
@@ -127,9 +136,7 @@ class Node:
         )
         work = (self.gossip.run(), self._keep_working(), self.peer_table_writer.run(), self._observing.tell_progress())
         background = [self._presence.keep_beating(), self._presence.keep_noted(), self._keep_comparing()]
-        background.append(self._mirroring.run())
-        if not self.settings.polling:  # a poll fills the outbox itself
-            background.append(self._watch.run(self._wake.set))
+        background += [self._mirroring.run(), self._watch.run(self._wake.set, self._note_change)]
         if self.settings.metrics is not None:
             background.append(self._observing.keep_checked())
         tasks = [asyncio.ensure_future(one) for one in (*work, *background)]
@@ -234,8 +241,7 @@ class Node:
         await self._write(lambda: copy_documents(self.bridge, self.settings.documents_copy))
         await self._write(lambda: self.bridge.map_scopes(self.settings.scope_map))
         await self._write(lambda: self.bridge.share(self.settings.shared_scopes))
-        await self._write(partial(upkeep.renew_token_key, self.bridge.database, self.settings))
-        await self._write(partial(upkeep.note_partitions, self.bridge.database))
+        await self._write(partial(upkeep.run, self.bridge.database, self.settings))
         await self.peer_table_writer.restore()
 
     @contextmanager
@@ -254,20 +260,18 @@ class Node:
     async def _keep_working(self) -> None:
         if self.gossip.status():
             await wait_for_event(self.gossip.all_met, MEET_S_MAX)  # their clocks show whether the local one is right
-        retried = -RETRY_PARKED_S
-        publish_only = False
+        publish_only = is_behind = False
         while True:
             self._wake.clear()
             try:
-                worked = await self._run_job(partial(self.bridge.work, wall_ms(), publish_only))
+                turn = Turn.PAUSED if self._pace.wait_s(time.monotonic()) and not is_behind else Turn.LONG
+                worked = await self._run_job(partial(self.bridge.work, wall_ms(), publish_only, turn))
+                if worked.found_captured and worked is not PAUSED:
+                    self._pace.charge(worked.held_ms / 1000, time.monotonic())
+                await asyncio.sleep(SEND_S if worked.published else 0)
                 await self._run_job(lambda: self.bridge.update_grants(self.settings.shared_scopes, wall_ms()))
-                if time.monotonic() - retried > RETRY_PARKED_S:
-                    retried = time.monotonic()
-                    await self._run_job(lambda: self.bridge.retry_parked(wall_ms(), HOLD_MS_MAX))
-                    database_metrics.PARKED_FACTS.set(await self._write(self.bridge.count_parked))
-                    await self._write(partial(upkeep.renew_token_key, self.bridge.database, self.settings))
-                    await self._write(partial(upkeep.end_left_uploads, self.bridge.database))
-                    await self._write(partial(upkeep.note_partitions, self.bridge.database))
+                if time.monotonic() >= self._upkeep_s:
+                    await self._keep_up()
             except CharterChanged:
                 raise  # the whole node restarts
             except Exception as error:  # rolled back; the gossip continues, and so do publications of local users
@@ -283,12 +287,29 @@ class Node:
                 await asyncio.sleep(FAILED_PAUSE_S)
                 publish_only = not publish_only
                 continue
-            publish_only = False
+            publish_only, is_behind = False, worked.is_behind
             self._presence.note_failure("")
             self._outage.end()
-            await asyncio.sleep(worked.held_ms / 1000)
-            if all(one.author == self.bridge.me.author for one in worked.applied):  # all captured rows are published
+            await self._leave_lock_free(worked)
+            if worked is PAUSED:
+                await asyncio.sleep(self._pace.wait_s(time.monotonic()))
+            elif all(one.author == self.bridge.me.author for one in worked.applied):  # all captured rows are published
                 await self._wait_for_work()
+
+    async def _keep_up(self) -> None:
+        self._upkeep_s = time.monotonic() + RETRY_PARKED_S
+        await self._run_job(lambda: self.bridge.retry_parked(wall_ms(), HOLD_MS_MAX))
+        database_metrics.PARKED_FACTS.set(await self._write(self.bridge.count_parked))
+        await self._write(partial(upkeep.run, self.bridge.database, self.settings))
+        await self._write(partial(upkeep.end_left_uploads, self.bridge.database))
+
+    async def _leave_lock_free(self, worked: WorkReport) -> None:
+        if self.bridge.engine.dialect.name == "sqlite":
+            await asyncio.sleep(worked.held_ms / 1000)
+
+    def _note_change(self) -> None:
+        self._wake.set()
+        self._comparing.note_change()
 
     async def _keep_comparing(self) -> None:
         if self.gossip.status():
@@ -303,8 +324,7 @@ class Node:
         if worked.held_ms:
             database_metrics.WRITE_LOCK_SECONDS.observe(worked.held_ms / 1000)
         database_metrics.PUBLISHED_OPS.inc(worked.published)
-        for peer in self.gossip.status():
-            metrics.PEER_FAILURES.labels(peer.name).set(peer.failures)
+        self._record_peers()
         if worked.published:
             LOG.info("published %d ops", worked.published)
             self.gossip.wake()
@@ -317,21 +337,28 @@ class Node:
             database_metrics.CHANGED_ENTRIES.labels(author=name).inc(applied.changed)
             database_metrics.VOID_STATEMENTS.labels(author=name).inc(applied.void)
 
+    def _record_peers(self) -> None:
+        for peer in self.gossip.status():
+            metrics.PEER_FAILURES.labels(peer.name).set(peer.failures)
+
     async def _wait_for_work(self) -> None:
-        """Waits until segments arrive, or the watch reports captured rows. Continues after
-        sleep_time in any case, for what these may miss."""
-        await wait_for_event(self._wake, self.settings.sleep_time_s)
+        """Waits until segments arrive, or the watch reports a change. Every sleep_time it checks
+        whether something else is due, or the watch fails."""
+        while not await wait_for_event(self._wake, self.settings.sleep_time_s):
+            if not (self._watch.is_calm and self.bridge.can_rest(wall_ms()) and time.monotonic() < self._upkeep_s):
+                return
+            self._record_peers()
 
     async def _work_until_idle(self) -> bool:
         """Works until there is nothing left to do. Tells whether something was applied."""
         applied = False
         while True:
-            worked = await self._run_job(lambda: self.bridge.work(wall_ms()))
+            worked = await self._run_job(lambda: self.bridge.work(wall_ms(), turn=Turn.LONG))
             applied |= bool(worked.applied)
             granted = await self._run_job(lambda: self.bridge.update_grants(self.settings.shared_scopes, wall_ms()))
             if worked.idle and granted.idle:
                 return applied
-            await asyncio.sleep(worked.held_ms / 1000)
+            await self._leave_lock_free(worked)
 
     async def _run_job(self, job: Callable[[], WorkReport]) -> WorkReport:
         self.bridge.publisher.held_back = clock_problem(self.gossip.clock_ahead_ms())

@@ -39,9 +39,10 @@ from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.rucio_bridge.storage import dataset_replicas, released_rows
 from nsync.rucio_bridge.storage.own_storage import OwnStorage
 from nsync.rucio_bridge.storage.settings import StorageSettings
-from nsync.rucio_bridge.worker import IDLE, Worker, WorkReport, count_ops
+from nsync.rucio_bridge.worker import IDLE, Turn, Worker, WorkReport, count_ops
 from nsync.store import documents, schema
 from nsync.store.peer_log import PeerLog
+from nsync.store.sql import single_statements
 from nsync.store.sql.transactions import retried
 from nsync.store.transaction import Applied
 
@@ -185,14 +186,19 @@ class Bridge:
 
     # ---- publish and apply
 
-    def work(self, now_ms: int, publish_only: bool = False) -> WorkReport:
+    def work(self, now_ms: int, publish_only: bool = False, turn: Turn = Turn.SHORT) -> WorkReport:
         """Publishes what was captured, then applies waiting changesets and writes their rows.
 
-        It holds the write lock for about HOLD_MS_MAX, or longer if publishing or a single changeset
-        takes longer. `publish_only` applies nothing: for a caller whose last attempt failed, so
-        that a changeset that cannot be applied does not stop publishing.
+        It holds the write lock as long as `turn` says, or longer if publishing or a single
+        changeset takes longer. `publish_only` applies nothing: for a caller whose last attempt
+        failed, so that a changeset that cannot be applied does not stop publishing.
         """
-        return self._worker.step(now_ms, publish_only)
+        return self._worker.step(now_ms, publish_only, turn)
+
+    def can_rest(self, now_ms: int) -> bool:
+        """Tells whether `work` and `update_grants` would do nothing, unless the tables have changed
+        since they ran. It reads nothing, and does not block."""
+        return self._worker.can_rest(now_ms) and self.grants.can_rest(now_ms)
 
     def held_up_audit(self) -> Optional[str]:
         """Describes an audit that waits for open transactions; None if none does."""
@@ -219,8 +225,8 @@ class Bridge:
 
     def count_parked(self) -> int:
         """Returns how many facts are parked."""
-        with self.database.quick_read() as tx:
-            return tx.session.execute(select(func.count()).select_from(schema.parked)).scalar_one()
+        with single_statements.connect(self.engine) as connection:
+            return connection.execute(select(func.count()).select_from(schema.parked)).scalar_one()
 
     def retry_parked(self, now_ms: int, ms_max: float = math.inf) -> WorkReport:
         """Tries to write the parked batches again, and the record ids that local DIDs had, and

@@ -2,6 +2,9 @@
 
 New versions of the charter and the manifests come first. Then it publishes what users did, goes on
 with an audit, applies the changesets of others, and acknowledges those of grantees.
+
+While users write all the time, each step must publish before it applies. So a step that has
+published applies many changesets. Otherwise members would make them faster than they apply them.
 """
 
 from __future__ import annotations
@@ -9,6 +12,7 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Collection, Sequence
+from enum import Enum, auto
 from typing import NamedTuple
 
 from sqlalchemy import exists, func, select
@@ -16,7 +20,7 @@ from sqlalchemy import exists, func, select
 from nsync.core.charter.charter import Charter, Instance
 from nsync.errors import DamagedSegment
 from nsync.failpoints import failpoint
-from nsync.rucio_bridge.applier import Applier
+from nsync.rucio_bridge.applier import HOLD_MS_MAX, Applier
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.drain.drain import outbox_is_empty
@@ -37,6 +41,27 @@ LOG = logging.getLogger(__name__)
 STUCK_MS = 2000
 """Says how long to leave segments alone that wait for others or for the clock, while nothing new
 comes."""
+REST_MS_MAX = 60_000
+"""Says how long an idle node relies on its watch of the database, and makes no step."""
+
+POSTGRESQL_HOLD_MS_MAX = 500
+"""Says how long a node applies changesets in one transaction on PostgreSQL. There the write lock
+keeps only nsync waiting."""
+CHANGESETS_PER_MEMBER = 2
+"""Says how many changesets for each member a node applies in a step that has published."""
+PUBLISHED_HOLD_MS_MAX = 5000
+"""Limits how long it holds the write lock for these."""
+
+
+class Turn(Enum):
+    """Says what the caller of a step allows."""
+
+    SHORT = auto()
+    """Publishes, and applies for HOLD_MS_MAX."""
+    LONG = auto()
+    """Publishes, and applies many changesets."""
+    PAUSED = auto()
+    """Does the same if the outbox is empty, and otherwise nothing."""
 
 
 class WorkReport(NamedTuple):
@@ -53,6 +78,10 @@ class WorkReport(NamedTuple):
     audited: bool = False
     """Tells whether a part of an audit or of the comparisons was done, or of a sweep that goes
     on."""
+    found_captured: bool = False
+    """Tells whether the step began with rows in the outbox."""
+    is_behind: bool = False
+    """Tells whether the time of the step was over before all changesets were applied."""
 
     @property
     def idle(self) -> bool:
@@ -61,6 +90,7 @@ class WorkReport(NamedTuple):
 
 
 IDLE = WorkReport(0, (), 0.0)
+PAUSED = WorkReport(0, (), 0.0, found_captured=True)
 
 
 class _Stuck(NamedTuple):
@@ -87,29 +117,43 @@ class Worker:
         self._stuck = _Stuck(0, 0)
         self._retry_documents_at = 0
         """Says when (ms) to try again to apply new documents."""
+        self._resting_ms = range(0)
+        """Holds the times at which the last step has seen nothing due."""
 
-    def step(self, now_ms: int, publish_only: bool) -> WorkReport:
+    def can_rest(self, now_ms: int) -> bool:
+        """Tells whether a step would do nothing, unless the tables have changed since the last."""
+        poll = self.publisher.poll
+        return now_ms in self._resting_ms and not (poll is not None and poll.is_due(now_ms))
+
+    def step(self, now_ms: int, publish_only: bool, turn: Turn) -> WorkReport:
         """Does what is due, in one transaction (`Bridge.work`). It takes the write lock only if
         there is something to do."""
+        self._resting_ms, poll = range(0), self.publisher.poll
         with self.database.quick_read() as tx:
             require_charter(tx.connection, self.database.charter)
             newest = _newest_waiting(tx)
             stuck = newest == 0 or (newest == self._stuck.newest and now_ms < self._stuck.until_ms)
             self._may_be_outdated = self._may_be_outdated and _is_outdated(tx)
-            idle = stuck and not self._may_be_outdated and outbox_is_empty(tx.session) and not self._is_due(tx, now_ms)
-            has_documents = now_ms >= self._retry_documents_at and documents.has_newer(tx.connection)
+            has_captured, has_newer = not outbox_is_empty(tx.session), documents.has_newer(tx.connection)
+            idle = stuck and not (self._may_be_outdated or has_captured or (poll is not None and poll.is_due(now_ms)))
+            rests = idle and not self._is_due(tx, now_ms + REST_MS_MAX)
+            idle = rests or (idle and not self._is_due(tx, now_ms))
+        has_documents = has_newer and now_ms >= self._retry_documents_at
         if has_documents and not self.apply_documents(now_ms):
             self._retry_documents_at = now_ms + STUCK_MS
         elif idle and not has_documents:
+            self._resting_ms = range(now_ms, now_ms + REST_MS_MAX * (rests and not newest and not has_newer))
             return IDLE
+        if has_captured and turn is Turn.PAUSED and not has_documents:
+            return PAUSED
         try:
-            return self._work(now_ms, publish_only, newest)
+            return self._work(now_ms, publish_only, newest, turn)._replace(found_captured=has_captured)
         except DamagedSegment as error:
             self.peer_log.record_damage(error)  # it is applied once a peer has brought it again
             return IDLE
 
     @retried
-    def _work(self, now_ms: int, publish_only: bool, newest: int) -> WorkReport:
+    def _work(self, now_ms: int, publish_only: bool, newest: int, turn: Turn) -> WorkReport:
         poll = self.publisher.poll
         with self.database.writing_rucio() as tx:
             if not self.database.is_known(tx):
@@ -127,9 +171,10 @@ class Worker:
                 self._writer.write(tx, released_rows.BATCH, now_ms)
             audited, unseen = self.publisher.audit(tx, now_ms, mine)
             only_mine = publish_only or unseen
-            theirs = [] if only_mine else self._applier.apply(tx, now_ms, began, mine)
+            theirs, is_behind = ([], False) if only_mine else self._apply(tx, now_ms, began, mine, turn)
+            is_last = not theirs or (bool(mine) and not is_behind)  # under steady writes, each step applies some
             mine += self.publisher.acknowledge(tx, now_ms)
-            if not theirs:
+            if is_last:
                 self._large_datasets.count(tx, now_ms)
             failpoint("work-before-commit")
         failpoint("work-after-commit")
@@ -138,15 +183,30 @@ class Worker:
         if not theirs and not only_mine:
             self._stuck = _Stuck(newest, now_ms + STUCK_MS)
         held_ms = (time.monotonic() - began) * 1000
-        return WorkReport(count_ops(mine), (*mine, *theirs), held_ms, audited=goes_on or audited)
+        return WorkReport(count_ops(mine), (*mine, *theirs), held_ms, audited=goes_on or audited, is_behind=is_behind)
+
+    def _apply(
+        self, tx: RucioTransaction, now_ms: int, began: float, mine: list[Applied], turn: Turn
+    ) -> tuple[list[Applied], bool]:
+        """Applies changesets. Returns them, and whether a long turn has ended before the last."""
+        if turn is Turn.SHORT:
+            return self._applier.apply(tx, now_ms, began, mine), False
+        hold_ms_max = POSTGRESQL_HOLD_MS_MAX if tx.connection.dialect.name == "postgresql" else HOLD_MS_MAX
+        count_min = CHANGESETS_PER_MEMBER * len(tx.charter.instances)
+        theirs: list[Applied] = []
+        while (found := self._applier.apply_one(tx, now_ms, mine)) is not None:
+            theirs.append(found)
+            is_owed = bool(mine) and len(theirs) < count_min
+            if (time.monotonic() - began) * 1000 >= (PUBLISHED_HOLD_MS_MAX if is_owed else hold_ms_max):
+                return theirs, any(one.applied < one.last and not one.refused for one in tx.branches.by_id.values())
+        return theirs, False
 
     def _is_due(self, tx: RucioTransaction, now_ms: int) -> bool:
-        """Tells whether a sweep, an audit or a count is due: work that no trigger has reported."""
-        poll, interval_ms = self.publisher.poll, self.publisher.audit_interval_ms
-        if (poll is not None and poll.is_due(now_ms)) or self._large_datasets.are_due(tx.connection, now_ms):
-            return True
-        return audit.reason_to_run(tx.connection, now_ms) is not None or audit.is_old(
-            tx.connection, now_ms, interval_ms
+        """Tells whether an audit or a count is due: work that no trigger has reported."""
+        return (
+            self._large_datasets.are_due(tx.connection, now_ms)
+            or audit.reason_to_run(tx.connection, now_ms) is not None
+            or audit.is_old(tx.connection, now_ms, self.publisher.audit_interval_ms)
         )
 
     @retried

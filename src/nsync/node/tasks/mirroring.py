@@ -27,6 +27,7 @@ from nsync.rucio_bridge.mirrors import planning, rules, stored
 from nsync.rucio_bridge.mirrors.planning import MirrorPlan
 from nsync.rucio_bridge.mirrors.stored import Mirror
 from nsync.store import copies
+from nsync.store.sql import single_statements
 from nsync.store.sql.transactions import retried
 
 LOG = logging.getLogger(__name__)
@@ -81,11 +82,14 @@ class Mirroring:
         self._retried_s = now_s if is_retry else self._retried_s
         self._planned_s = now_s if is_woken else self._planned_s
         seen, self._seen = self._seen, await self._logged(self._read(self._mirrors), "the mirrors") or {}
-        for name, mirror in self._seen.items():
+        for name, mirror in list(self._seen.items()):
             if (may_differ := is_woken or mirror != seen.get(name)) or is_retry:
                 await self._logged(self._update(mirror, may_differ, is_retry), f"mirror {name}")
 
     async def _update(self, mirror: Mirror, may_differ: bool, is_retry: bool) -> None:
+        if not await self._read(self._is_known):
+            del self._seen[mirror.name]  # so the next round tries again
+            return
         if may_differ and (planned := await self._read(self._plan, mirror)) is not None:
             await self._write(self._store, planned)
         dids, made = await self._read(self._wanted, mirror, is_retry), 0
@@ -96,9 +100,12 @@ class Mirroring:
             self._is_behind = True  # refused rules may be wanted again
 
     def _mirrors(self) -> dict[str, Mirror]:
+        with single_statements.connect(self._database.engine) as connection:
+            return {name: one for name, one in stored.mirrors(connection).items() if not one.is_ending}
+
+    def _is_known(self) -> bool:
         with self._database.quick_read() as tx:
-            found = {name: one for name, one in stored.mirrors(tx.connection).items() if not one.is_ending}
-            return found if found and self._database.is_known(tx) else {}
+            return self._database.is_known(tx)
 
     def _plan(self, mirror: Mirror) -> Optional[MirrorPlan]:
         with self._database.reading() as tx:

@@ -20,6 +20,7 @@ from nsync.node.checks.subject import LiveNode, Subject
 from nsync.node.config import PublicSettings, Settings
 from nsync.node.presence import Presence
 from nsync.store.logs import progress
+from nsync.store.sql import single_statements
 from nsync.transport.gossip import Gossip
 from nsync.transport.http.health import NO_DATABASE, Reasons
 from nsync.transport.peer_state import clock_problem
@@ -46,17 +47,21 @@ class Observing:
     async def tell_progress(self) -> None:
         """Logs how far this node is, while it lacks something."""
         before: Optional[progress.Progress] = None
+        told: Sequence[Head] = ()
         while True:
             await asyncio.sleep(PROGRESS_S)
             with suppress(DBAPIError):
                 heads = progress.believed_heads(self._gossip.records(), self._settings.charter)
+                if heads == told and before is not None and not before.behind:
+                    continue
+                told = heads
                 now = await asyncio.get_running_loop().run_in_executor(self._reader, self._progress, heads)
                 if before is not None and before.behind and now != before:
                     LOG.info("%s: %s", "catching up" if now.behind else "caught up", now)
                 before = now
 
     def _progress(self, heads: Sequence[Head]) -> progress.Progress:
-        with self._engine.connect() as connection:
+        with single_statements.connect(self._engine) as connection:
             return progress.progress(connection, heads)
 
     async def problems(self) -> Reasons:

@@ -1,4 +1,4 @@
-"""Does the small jobs that a node repeats twice a minute. Each has a transaction of its own."""
+"""Does the small jobs that a node repeats twice a minute."""
 
 from __future__ import annotations
 
@@ -14,16 +14,11 @@ from nsync.store import token_key
 LOG = logging.getLogger(__name__)
 
 
-def renew_token_key(database: RucioDatabase, settings: Settings) -> None:
-    """Makes a new key twice a day, with which Rucio's servers sign tokens for users of this
-    instance."""
+def run(database: RucioDatabase, settings: Settings) -> None:
+    """Renews the key with which Rucio's servers sign tokens, twice a day. Requests an audit if a
+    partition of one of Rucio's tables is gone."""
     with database.writing() as tx:
         token_key.renew(tx.connection, settings.me.author, settings.key.sign, wall_ms() // 1000)
-
-
-def note_partitions(database: RucioDatabase) -> None:
-    """Requests an audit if a partition of one of Rucio's tables is gone."""
-    with database.writing() as tx:
         partitions.audit_if_gone(tx.connection)
 
 

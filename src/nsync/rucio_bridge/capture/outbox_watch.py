@@ -1,9 +1,9 @@
-"""Wakes the node when Rucio has put something into the outbox, so that a change does not wait for
-the next poll.
+"""Wakes the node when there is work in its database, so that an idle node need not ask.
 
-Every LOOK_S, a connection that stays open polls the outbox. On PostgreSQL this
-reads the first entry of an index. On SQLite, `PRAGMA data_version` first tells whether another
-connection has committed. That takes microseconds, since it only reads some bytes of shared memory.
+A connection that stays open sends one statement every LOOK_S. Most of them read the first row of
+the outbox. On SQLite, `PRAGMA data_version` first tells whether another connection has committed.
+Every GLANCE_S the statement also reads what other processes can leave for the node: segments,
+documents, audits and other stored values.
 
 The node does not depend on the watch. If the watch fails, the log says so once, the watch starts
 again, and meanwhile the node finds changes by its own poll. After a restart it finds what was
@@ -14,58 +14,126 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
+import time
 from concurrent.futures import Executor
 from contextlib import suppress
-from typing import Callable, Optional, TypeVar
+from typing import Any, Callable, NamedTuple, Optional, TypeVar
 
-from sqlalchemy import Connection, Engine
+from sqlalchemy import Connection, Engine, case, func, literal_column, null, select, union_all
 from sqlalchemy.exc import DBAPIError
+
+from nsync.store import schema
+from nsync.store.sql import single_statements
 
 LOG = logging.getLogger(__name__)
 
-LOOK_S = 0.2
-"""Holds the time between two checks, and the shortest time between two wake-ups. All that is
-committed within it goes into one changeset, so a busy Rucio makes at most five a second."""
+LOOK_S = 0.1
+"""Holds the time between two statements. A change waits half as long on average."""
+GLANCE_S = 0.5
+"""Holds the longest time between two statements that read more than the outbox."""
+SILENT_S_MAX = 2.0
+"""Says after how long without an answer the node no longer relies on the watch."""
 
 RETRY_S = 5.0
 """Says how long to wait after the watch has failed."""
 
+VALUE_BYTES_MAX = 64
+"""Says up to which size a stored value is read: times and digests. Of others the length is read."""
+
 Wake = Callable[[], None]
 T = TypeVar("T")
 
+_BRANCH, _KEPT = schema.branch.c, schema.kept.c
+_CAPTURED = select(func.min(schema.outbox.c.id))
+_NUMBERS = {
+    "#captured": _CAPTURED,
+    "#waiting": select(func.max(_BRANCH.id)).where(_BRANCH.applied < _BRANCH.last, _BRANCH.refused.is_(None)),
+    "#audits": select(func.max(schema.audit.c.id)),
+    "#stored": select(func.sum(_BRANCH.last)),
+    "#applied": select(func.sum(_BRANCH.applied)),
+    "#damaged": select(func.count()).select_from(schema.damaged),
+}
+_LENGTH = func.length(_KEPT.value)
+_GLANCE = union_all(
+    select(_KEPT.name, _LENGTH, case((literal_column(str(VALUE_BYTES_MAX)) >= _LENGTH, _KEPT.value))),
+    *(select(literal_column(f"'{name}'"), one.scalar_subquery(), null()) for name, one in _NUMBERS.items()),
+)
+
+
+class Glance(NamedTuple):
+    """Holds what one statement has shown of the nsync tables."""
+
+    has_captured: bool
+    has_waiting: bool
+    """Tells whether segments or audits wait."""
+    state: object
+    """Holds a value that changes with the logs, the audits and the stored values."""
+
 
 class Watch:
-    """Watches the outbox of one database. `executor` has one thread, which nobody else uses."""
+    """Watches one database. `executor` has one thread, which nobody else uses."""
 
-    def __init__(self, engine: Engine, executor: Executor, retry_s: float = RETRY_S) -> None:
+    def __init__(
+        self,
+        engine: Engine,
+        executor: Executor,
+        retry_s: float = RETRY_S,
+        glance_s: float = GLANCE_S,
+        has_triggers: bool = True,
+    ) -> None:
+        """Prepares the watch. Without triggers it only glances, since a poll fills the outbox."""
         self._engine = engine
         self._executor = executor
         self._retry_s = retry_s
+        self._glance_s = min(glance_s, GLANCE_S)
+        self._look_s = min(LOOK_S, self._glance_s) if has_triggers else self._glance_s
         self._failing = False
+        self._state: object = None
+        self._calm_s = -math.inf
+        """Says when the last glance was made, if it has shown no work."""
 
-    async def run(self, wake: Wake) -> None:
-        """Calls `wake` whenever something was captured, until it is cancelled."""
+    @property
+    def is_calm(self) -> bool:
+        """Tells whether the watch works, and nothing waits in the database."""
+        return not self._failing and time.monotonic() - self._calm_s < SILENT_S_MAX
+
+    async def run(self, wake: Wake, changed: Wake = lambda: None) -> None:
+        """Calls `wake` whenever something was captured, and `changed` when the nsync tables have
+        changed otherwise, until it is cancelled."""
         while True:
             try:
-                await self._watch(wake)
+                await self._watch(wake, changed)
             except Exception as error:  # the node's poll goes on and finds the changes
                 if not self._failing:
                     LOG.warning(
                         "changes of Rucio wake nobody, and are found by the poll, until this is over: %s", error
                     )
                 self._failing = True
+                changed()
             await asyncio.sleep(self._retry_s)
 
-    async def _watch(self, wake: Wake) -> None:
-        reader = OutboxReader(self._engine)
+    async def _watch(self, wake: Wake, changed: Wake) -> None:
+        reader, glanced_s = OutboxReader(self._engine), -math.inf
         try:
             while True:
-                if await self._in_thread(reader.has_changes):
+                if time.monotonic() + self._look_s > glanced_s + self._glance_s:
+                    glanced_s = time.monotonic()
+                    self._note(await self._in_thread(reader.glance), wake, changed)
+                elif await self._in_thread(reader.has_changes):
                     wake()
                 self._works()
-                await asyncio.sleep(LOOK_S)
+                await asyncio.sleep(self._look_s)
         finally:
             await self._in_thread(reader.close)
+
+    def _note(self, glance: Glance, wake: Wake, changed: Wake) -> None:
+        self._calm_s = -math.inf if glance.has_captured or glance.has_waiting else time.monotonic()
+        if glance.has_captured:
+            wake()
+        if glance.state != self._state:
+            self._state = glance.state
+            changed()
 
     def _works(self) -> None:
         if self._failing:
@@ -77,8 +145,8 @@ class Watch:
 
 
 class OutboxReader:
-    """Polls the outbox of one database, on a connection outside the pool. All calls must come
-    from the same thread."""
+    """Polls one database, on a connection outside the pool. All calls must come from the same
+    thread."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
@@ -88,15 +156,20 @@ class OutboxReader:
     def has_changes(self) -> bool:
         """Tells whether something is in the outbox. On SQLite it returns False if nobody else has
         committed since the last call."""
-        connection = self._connection = self._connection or self._connected()
-        version = None
+        connection, version = self._connected(), -1
         if connection.dialect.name == "sqlite":
-            version = _number(connection, "PRAGMA data_version")
+            version = connection.exec_driver_sql("PRAGMA data_version").scalar_one()
             if version == self._version:
                 return False
-        is_full = _number(connection, "SELECT CASE WHEN EXISTS (SELECT 1 FROM nsync_outbox) THEN 1 ELSE 0 END")
-        self._version = -1 if version is None else version  # only now: a failed check is repeated
-        return bool(is_full)
+        is_full = connection.execute(_CAPTURED).scalar() is not None
+        self._version = version  # only now: a failed check is repeated
+        return is_full
+
+    def glance(self) -> Glance:
+        """Reads the outbox and all else that can give the node work."""
+        found: dict[str, Any] = {name: (number, value) for name, number, value in self._connected().execute(_GLANCE)}
+        has_waiting = any(found[name][0] is not None for name in ("#waiting", "#audits"))
+        return Glance(found.pop("#captured")[0] is not None, has_waiting, found)
 
     def close(self) -> None:
         with suppress(DBAPIError):
@@ -104,11 +177,7 @@ class OutboxReader:
                 self._connection.close()
 
     def _connected(self) -> Connection:
-        connection = self._engine.connect()
-        connection.detach()
-        return connection
-
-
-def _number(connection: Connection, sql: str) -> int:
-    with connection.begin():
-        return int(connection.exec_driver_sql(sql).scalar_one())
+        if self._connection is None:
+            self._connection = single_statements.connect(self._engine)
+            self._connection.detach()
+        return self._connection

@@ -67,14 +67,22 @@ class GrantUpkeep:
         self._seen = _Seen()
         self._search_ms = 0.0
         """Says from when the next search may run."""
+        self._is_done = False
+        """Tells whether the last step has found nothing new."""
+
+    def can_rest(self, now_ms: int) -> bool:
+        """Tells whether a step would do nothing, unless a changeset was applied since the last."""
+        return self._is_done and now_ms < self._seen.end_ms
 
     def step(self, shared_scopes: Sequence[str], now_ms: int) -> GrantStep:
         """Does what is due."""
+        self._is_done = False
         with self._database.quick_read() as tx:
             *counts, ops = tx.connection.execute(_COUNTS).one()
             seen, grants = self._seen, (*counts, tx.charter.hash, self.option)
             is_news = grants != seen.grants or now_ms >= seen.end_ms
             if not is_news and (not self.option or ops == seen.ops):
+                self._is_done = True
                 return GrantStep()
             if is_news:
                 seen = _Seen(grants, granted_scopes.ended(tx, now_ms)[1], self._settled(tx))

@@ -16,6 +16,7 @@ from nsync.core.log.heads import Head, PeerWord
 from nsync.core.namespace import codec
 from nsync.peer_record import PeerRecord
 from nsync.store import schema
+from nsync.store.sql import single_statements
 from nsync.store.sql.transactions import writing
 
 _PEER = schema.peer.c
@@ -40,7 +41,7 @@ class PeerTable:
 
     def resets(self) -> list[str]:
         """Returns the peers that an operator wants to be tried now."""
-        with self._engine.connect() as connection:
+        with single_statements.connect(self._engine) as connection:
             return resets(connection)
 
     def done(self, names: Collection[str]) -> None:

@@ -1,0 +1,50 @@
+"""Decides when a node may publish again: the first changes at once, and later ones together.
+
+A changeset of one file costs each member about as much as one of twenty. So each step that
+publishes takes an interval from a credit, which time fills again. While the credit is used up,
+changes gather in the outbox. The changesets of others wait as long, since what users did must be
+published first (R7.1).
+
+A step also applies what the others have published, so it takes longer when more members write. The
+interval grows with it. Pure: the time is passed in, in seconds of a monotonic clock.
+"""
+
+from __future__ import annotations
+
+import math
+
+INTERVAL_S_MIN = 0.5
+"""Holds the shortest mean time between two changesets. Slower members must apply them too."""
+INTERVAL_S_MAX = 5.0
+"""Holds the longest interval, and so limits how long a change waits."""
+STEP_TIMES = 4
+"""Says how many times as long as a step its interval is: steps take a quarter of the time."""
+CREDIT_S = 2.0
+"""Says how far the intervals may run ahead of the clock: enough for a user who adds, fills, closes
+and publishes a dataset."""
+
+
+class Pace:
+    """Keeps the credit of one node."""
+
+    def __init__(self) -> None:
+        self._until_s = -math.inf
+        """Says when the credit is full again."""
+        self._interval_s = INTERVAL_S_MIN
+
+    def charge(self, took_s: float, now_s: float) -> None:
+        """Notes a step that has just ended.
+
+        The interval begins small, and at most doubles. So one large step delays nothing.
+        """
+        longest_s = min(2 * self._interval_s, INTERVAL_S_MAX) if now_s - took_s < self._until_s else 0
+        self._interval_s = max(INTERVAL_S_MIN, min(took_s * STEP_TIMES, longest_s))
+        self._until_s = min(max(self._until_s, now_s) + self._interval_s, now_s + CREDIT_S + INTERVAL_S_MAX)
+
+    def wait_s(self, now_s: float) -> float:
+        """Returns how long the changes of users must wait; 0 if they may be published now."""
+        return max(0.0, self._until_s - CREDIT_S - now_s)
+
+    def busy_s(self, now_s: float) -> float:
+        """Returns how long inventories must wait. Half of the credit is kept for users."""
+        return max(0.0, self._until_s - CREDIT_S / 2 - now_s)
