@@ -5,6 +5,9 @@ If both nodes have the same logs, an exchange takes one round trip and a few byt
 interrupted at any moment: each batch is durable before the next one is read, and the next exchange
 compares the heads again.
 
+If the peer had all of the own log at the end of the last exchange, a little that is new in it is
+pushed before the heads are compared. So it arrives one round trip sooner.
+
 If one side refuses a segment, the other segments are still exchanged. At its end the exchange fails
 with the reason, so it is tried again later and not in a loop. Two refusals are no failure. After a
 gap, the side that lacks the earlier segments asks for them. If too many segments wait here to be
@@ -18,6 +21,7 @@ cannot reach this instance, everything is pushed to it.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Collection, Sequence
+from contextlib import suppress
 from typing import Callable, Optional, Protocol
 
 from nsync.clocks import monotonic_ms
@@ -105,6 +109,8 @@ class Exchange:
         """Tells whether the peer gave any answer."""
         self.peer_heads: Optional[Sequence[Head]] = None
         """Holds the heads that the peer reported in this exchange."""
+        self.delivered: Optional[Sequence[Head]] = None
+        """Holds the heads here, if the peer has them all at the end of a whole exchange."""
         self.pulled = 0
         """Says how many segments from the peer were new here."""
         self.pushed = 0
@@ -113,10 +119,16 @@ class Exchange:
         """Heads of the peer that were not pulled from it, because other peers are asked for them,
         or because too many segments wait here."""
 
-    async def run(self) -> None:
-        """Runs the whole exchange. Raises TransportError, ProtocolError, NotAuthorised, or
-        RejectedSegment when either side refused a segment."""
+    async def run(self, own: Optional[bytes] = None, delivered: Optional[Sequence[Head]] = None) -> None:
+        """Runs the whole exchange. `own` is the author that has just published here, and
+        `delivered` is that of the last exchange.
+
+        Raises TransportError, ProtocolError, NotAuthorised, or RejectedSegment when either side
+        refused a segment.
+        """
         mine = await self._log.heads()
+        if delivered is not None:
+            await self._push_ahead([head for head in mine if head.author == own], delivered)
         try:
             is_same = await self._hello(mine)
         except NotAuthorised:  # our key may be newer than the documents of the peer
@@ -125,14 +137,16 @@ class Exchange:
         if self._client.documents not in (None, (await self._log.documents_digest()).hex().encode()):
             await self._exchange_documents()
         if is_same:
+            self.delivered = mine
             return
         theirs = self.peer_heads or ()
         unknown = await self._unknown(theirs)
         if unknown:
             await self._pull(unknown)
             mine, unknown = await self._log.heads(), await self._log.unknown(unknown)
-        await self._send_missing(mine, sync_plan.logs_to_push(mine, theirs, unknown), theirs)
+        is_whole = await self._send_missing(mine, sync_plan.logs_to_push(mine, theirs, unknown), theirs)
         self._raise_failure()
+        self.delivered = mine if is_whole and not unknown else None
 
     async def fetch(self, heads: Sequence[Head]) -> None:
         """Pulls only what leads to `heads`, which the peer has announced. Raises the same errors as
@@ -249,13 +263,22 @@ class Exchange:
 
     # ---- push
 
-    async def _send_missing(self, mine: Sequence[Head], have: sync_plan.Have, theirs: Sequence[Head]) -> None:
+    async def _push_ahead(self, own: Sequence[Head], theirs: Sequence[Head]) -> None:
+        """Pushes what leads from `theirs` to `own`, if it is little. What the peer refuses is left
+        to the rest of the exchange."""
+        lacking = set(own).difference(theirs)
+        if lacking and (batch := await self._if_little(sync_plan.logs_to_push(own, theirs, ()), lacking, theirs)):
+            with suppress(NotAuthorised):
+                self.pushed += (await self._client.push([segment.frame for segment in batch])).stored
+
+    async def _send_missing(self, mine: Sequence[Head], have: sync_plan.Have, theirs: Sequence[Head]) -> bool:
         """Pushes what the peer lacks, if it is little. Otherwise notifies the peer of it, which
-        then pulls it if it can."""
+        then pulls it if it can. Tells whether it lacked nothing, or has stored the little."""
         lacking = sorted({head for head in mine if head.author in have}.difference(theirs))
-        little = await self._if_little(have, lacking, theirs)
+        little, before = await self._if_little(have, lacking, theirs), self.pushed
         if little is not None or not await self._client.tell(lacking):
             await self._push(have, theirs, lacking, little or ())
+        return little is not None and self.pushed - before == len(little)
 
     async def _if_little(
         self, have: sync_plan.Have, lacking: Collection[Head], theirs: Sequence[Head]

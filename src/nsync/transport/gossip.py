@@ -163,6 +163,7 @@ class Gossip:
             self._flood.wake()
         else:
             for link in self._links.values():
+                link.has_published = True
                 link.want_exchange()
 
     def received(self) -> None:
@@ -300,19 +301,21 @@ class Gossip:
             link.reset.clear()
             heads, link.told, link.postponed = [*link.told, *link.postponed], (), ()
             is_whole, link.is_whole_due = link.is_whole_due, False
+            delivered, link.has_published = link.delivered if link.has_published else None, False
             releases = self._releases
             exchange = link.exchange = Exchange(
                 client, self.log, self._authors, self._claims, self._wait_for_room, link.meter.heads
             )
             error = ""
             try:
-                await (exchange.run() if is_whole else exchange.fetch(heads))
+                await (exchange.run(self.me.author, delivered) if is_whole else exchange.fetch(heads))
             except NsyncError as failure:
                 error = str(failure)
             except Exception as failure:  # whatever the store raises must not end the gossip
                 logger.exception("exchange with %s failed here", client.name)
                 error = f"{type(failure).__name__}: {failure}".partition("\n")[0]
             link.exchange = None
+            link.delivered = exchange.delivered if is_whole or error else link.delivered
             link.note(exchange, error, self._rng)
             if exchange.postponed:
                 self._postpone(link, exchange.postponed, is_released=self._releases != releases)

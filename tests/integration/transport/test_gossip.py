@@ -104,6 +104,18 @@ async def test_a_local_segment_is_pushed_at_once() -> None:
 
 
 @on_a_loop
+async def test_a_local_segment_does_not_wait_for_a_hello() -> None:
+    async with federation("ab", interval_s=3600, start=False) as (a, b):
+        await b.start(gossip=False)
+        await a.start()
+        await until(lambda: a.met("b"), "met")
+        for count in (1, 2):
+            write(a)
+            await until(lambda: a.gossip.records()[0].heads == tuple(a.log.heads()), "its only hello finds it at b")
+            assert b.log.received == [1] * count
+
+
+@on_a_loop
 async def test_what_comes_from_a_peer_is_passed_on() -> None:
     """a can reach only b, and b tells c. The timers never fire."""
     async with federation("abc", interval_s=3600, start=False) as (a, b, c):
