@@ -72,6 +72,10 @@ _NAMED = " OR ".join(
 """Names all columns and reads no row, so it fails if one is missing. It is ten times faster than a
 query of the database's own catalogue."""
 
+_ASK = f"SELECT {_NAMED} {BY_KEY}"
+_IN_SAVEPOINT = f"SAVEPOINT nsync_columns; {_ASK}; RELEASE nsync_columns"
+"""Asks in one round trip, and so that an error does not end the transaction on PostgreSQL."""
+
 _NO_SUCH = ("42", "no such")
 """Says how the error for a missing column or table begins: its SQLSTATE on PostgreSQL, its text on
 SQLite."""
@@ -79,13 +83,15 @@ SQLite."""
 
 def unknown_schema(connection: Connection) -> Optional[str]:
     """Says why nsync must not write rows into this database; None if it has all the columns."""
+    is_postgresql = connection.dialect.name == "postgresql"
     try:
-        with connection.begin_nested():
-            connection.exec_driver_sql(f"SELECT {_NAMED} {BY_KEY}")
+        connection.exec_driver_sql(_IN_SAVEPOINT if is_postgresql else _ASK)
     except DBAPIError as error:
         problem = str(error.orig).partition("\n")[0]
         if not str(getattr(error.orig, "sqlstate", problem)).startswith(_NO_SUCH):
             raise
+        if is_postgresql:
+            connection.exec_driver_sql("ROLLBACK TO nsync_columns; RELEASE nsync_columns")
         if getattr(error.orig, "sqlstate", None) == "42501":
             return (
                 f"the database role lacks a right on Rucio's own tables ({problem}); their owner must run 'GRANT"

@@ -88,7 +88,7 @@ def look_up_once(
         found: dict[Names, list[Row[Any]]] = {}
         with using_indexes(connection):
             for row in look_up_all(session, searches, keys):
-                found.setdefault(row[key_at : key_at + len(searches[0].on)], []).append(row)
+                found.setdefault(tuple(row[key_at : key_at + len(searches[0].on)]), []).append(row)
         return found
 
     if not wanted or len(wanted) > FEW_ROWS or not memory.remembers(connection := session.connection(), None):

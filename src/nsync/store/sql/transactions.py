@@ -33,7 +33,6 @@ from typing import Any, Callable, Optional, TypeVar, cast
 from sqlalchemy import (
     Connection,
     Engine,
-    text,
 )
 from sqlalchemy.exc import OperationalError
 
@@ -73,10 +72,8 @@ _IF_THERE = "DO $$ BEGIN IF to_regclass('{table}') IS NOT NULL THEN {lock}; END 
 LOCK_KEY = "hashtextextended('nsync writes in ' || current_schema(), 0)"
 """Holds the key of the advisory lock, one for each schema. PostgreSQL keeps the locks of different
 databases apart."""
-_ADVISORY = text(
-    f"SELECT pg_advisory_xact_lock({LOCK_KEY}), current_setting('transaction_isolation') AS level, "
-    "current_setting('synchronous_commit') AS syncs"
-)
+_TAKE = "SHOW transaction_isolation; SHOW synchronous_commit; {settings}; {lock}; SELECT pg_advisory_xact_lock({key})"
+"""Begins a writing transaction in one round trip. Only the SELECT at its end takes a snapshot."""
 _REPEATABLE_READ = "nsync repeatable read"
 """Marks a connection whose transactions run as REPEATABLE READ."""
 
@@ -120,17 +117,18 @@ def _take_write_lock(connection: Connection) -> None:
     if time.monotonic() - connection.info.setdefault(_PLANNED_AT, time.monotonic()) > PLANS_KEPT_S_MAX:
         connection.info[_PLANNED_AT] = time.monotonic()
         settings += "; DISCARD PLANS"
-    connection.exec_driver_sql(
-        f"{settings}; {lock if repeatable_read else _IF_THERE.format(table=_lock_table(), lock=lock)}"
-    )
-    found = connection.execute(_ADVISORY).one()
-    if found.level != "read committed" and not repeatable_read:
+    lock = lock if repeatable_read else _IF_THERE.format(table=_lock_table(), lock=lock)
+    with connection.exec_driver_sql(_TAKE.format(settings=settings, lock=lock, key=LOCK_KEY)) as result:
+        ((level,),) = result.cursor.fetchall()
+        result.cursor.nextset()
+        ((syncs,),) = result.cursor.fetchall()
+    if level != "read committed" and not repeatable_read:
         raise ConfigError(
-            f"transactions of this database run as {found.level.upper()}, in which a writer does not see what the"
+            f"transactions of this database run as {level.upper()}, in which a writer does not see what the"
             " previous writer committed; set default_transaction_isolation of the role or database, or isolation_level"
             " of the engine, to READ COMMITTED"
         )
-    if found.syncs == "off":
+    if syncs == "off":
         raise ConfigError(
             "synchronous_commit of this database is off, so a crash would lose data that peers believe is stored; "
             "set it to on (or local) for the role or the database"

@@ -23,6 +23,8 @@ NOT_BY_INDEX = frozenset({"hashjoin", "mergejoin", "seqscan", "bitmapscan", "sor
 
 _READING = {"SELECT", "WITH", "SET", "SAVEPOINT", "RELEASE", "ANALYZE"}
 _WRITING = {"INSERT", "UPDATE", "DELETE", "MERGE"}
+_CHOOSING = {"WHERE", "JOIN", "GROUP", "ORDER", "DISTINCT", "OVER", "UNION", "EXCEPT", "INTERSECT"}
+"""Holds the words without which a statement leaves the planner little choice."""
 
 Tables = Optional[frozenset[str]]
 """Names the tables on which an answer depends. None stands for all tables."""
@@ -69,7 +71,7 @@ def _effects(statement: str) -> _Effects:
     verb, upper = words[0].upper(), set(map(str.upper, words))
     reads = verb in _READING and upper.isdisjoint(_WRITING)
     is_planned = "SELECT" in upper or not upper.isdisjoint(_WRITING)
-    is_easy = BY_KEY in statement or upper.isdisjoint(("SELECT", "WHERE"))
+    is_easy = BY_KEY in statement or upper.isdisjoint(_CHOOSING)
     return _Effects(frozenset(() if reads else words), verb == "ROLLBACK", is_planned, is_easy)
 
 
