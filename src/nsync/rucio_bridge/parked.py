@@ -21,6 +21,7 @@ from nsync.store import schema
 from nsync.store.catalogue.changes import PART_FACTS, Changes
 from nsync.store.sql.long_keys import key_column, key_columns, key_in, name_column, prefix_bytes
 from nsync.store.sql.queries import chunks, is_among
+from nsync.store.sql.writers import memory
 
 _PARKED = schema.parked.c
 _IS_HIDDEN = _PARKED.batch.startswith(schema.HIDDEN) & _PARKED.is_cause
@@ -107,7 +108,7 @@ def among(session: Session, wanted: Collection[Key], had_row: tuple[bool, ...] =
     """Returns those of `wanted` that are parked. `had_row`: only those that had a row here when
     they were parked, or only those that had none."""
     found: set[Key] = set()
-    for chunk in chunks(sorted(map(key_column, wanted))):
+    for chunk in chunks(sorted(map(key_column, wanted)) if wanted and not _is_empty(session) else ()):
         found |= {
             key_in(row)
             for row in session.execute(
@@ -131,7 +132,7 @@ def reasons(connection: Connection, wanted: Collection[Fact]) -> dict[Fact, str]
 def hidden(session: Session, wanted: Collection[Did]) -> dict[Fact, str]:
     """Returns those of `wanted` that the operator hides, with the reason."""
     found: dict[Fact, str] = {}
-    for chunk in chunks(sorted(map(key_column, wanted)) if hides_any(session) else ()):
+    for chunk in chunks(sorted(map(key_column, wanted)) if wanted and hides_any(session) else ()):
         rows = session.execute(select(_PARKED.key, _PARKED.whole).where(_among(session, chunk), _IS_HIDDEN))
         found.update((_fact(row), HIDDEN_REASON) for row in rows)
     return found
@@ -139,12 +140,14 @@ def hidden(session: Session, wanted: Collection[Did]) -> dict[Fact, str]:
 
 def hides_any(session: Session) -> bool:
     """Tells whether the operator hides any DID."""
-    return session.execute(select(_PARKED.key).where(_IS_HIDDEN).limit(1)).first() is not None
+    return (
+        not _is_empty(session) and session.execute(select(_PARKED.key).where(_IS_HIDDEN).limit(1)).first() is not None
+    )
 
 
 def has_any(session: Session) -> bool:
     """Tells whether anything is parked."""
-    return session.execute(select(_PARKED.key).limit(1)).first() is not None
+    return not _is_empty(session) and session.execute(select(_PARKED.key).limit(1)).first() is not None
 
 
 def count(session: Session, batch: str) -> int:
@@ -370,6 +373,10 @@ def release(session: Session, facts: Collection[Fact]) -> None:
     """Removes `facts` from the parked ones. What the operator hides stays hidden."""
     for chunk in chunks(sorted(map(key_column, facts))):
         session.execute(delete(schema.parked).where(_among(session, chunk), ~_IS_HIDDEN))
+
+
+def _is_empty(session: Session) -> bool:
+    return memory.is_known_empty(session.connection(), schema.parked)
 
 
 def _among(session: Session, keys: Sequence[bytes]) -> ColumnElement[bool]:

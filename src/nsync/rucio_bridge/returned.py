@@ -8,12 +8,13 @@ until the operator adds rules.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from sqlalchemy import Connection, func, select
 from sqlalchemy.orm import Session
 
-from nsync.rucio_bridge.materialise.staging import STAGED_REPLICAS, same_key
+from nsync.rucio_bridge.materialise.staging import same_key
 from nsync.rucio_bridge.tables.rows import CONTENTS, REPLICAS, RSES
 from nsync.store import schema
 from nsync.store.sql.bulk_insert import bulk_insert
@@ -37,12 +38,8 @@ class Returned(NamedTuple):
         )
 
 
-def remember(session: Session) -> None:
-    """Stores the names of the replicas that are staged now."""
-    rows = [
-        tuple(row)
-        for row in session.execute(select(STAGED_REPLICAS.c.scope, STAGED_REPLICAS.c.name, STAGED_REPLICAS.c.rse_id))
-    ]
+def remember(session: Session, rows: Sequence[tuple[str, str, str]]) -> None:
+    """Stores the scopes, names and RSE ids of replicas."""
     bulk_insert(session.connection(), _RETURNED.name, ("scope", "name", "rse_id"), rows, skip_known=True)
 
 

@@ -127,11 +127,6 @@ def next_due(connection: Connection, most: int) -> dict[Did, Version]:
     return {Did(scope, name): (due, ms) for scope, name, due, ms in connection.execute(query)}
 
 
-def has_any(connection: Connection) -> bool:
-    """Tells whether there is any public collection."""
-    return connection.execute(select(_ROW.due).limit(1)).first() is not None
-
-
 # ---- writing
 
 

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Iterable, Iterator, Mapping
-from functools import cached_property
+from collections.abc import Iterable, Mapping
 from typing import Optional
 
 from sqlalchemy import select, text
@@ -15,29 +14,43 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Constituent, Did, Fact, Replica, Rse, Scope
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.host import release
-from nsync.rucio_bridge.tables.lookup import Names, external, look_up, names_of
+from nsync.rucio_bridge.tables import scope_names
+from nsync.rucio_bridge.tables.lookup import KEYS_MAX, Names, external, internal
 from nsync.rucio_bridge.tables.rows import Rows
 from nsync.rucio_bridge.tables.rse_names import ORIGIN
 from nsync.store import comparisons, copies, schema
+from nsync.store.bound_rows import BoundQuery, KeyedSql, has_row, same
 from nsync.store.catalogue.changes import ChangedEntries
 from nsync.store.sql import named_values
 from nsync.store.sql.queries import chunks
 
-_AT = ("c.scope", "c.name")
 _READABLE = "readable RSEs"
 """Holds the name of the stored value with the RSEs that could be read at the last check."""
 
 
 class DueCollections:
-    """Collects public collections within one transaction. It writes nothing before `mark`."""
+    """Collects public collections within one transaction. It writes nothing before `mark`. It reads
+    when it is asked, or when many facts wait: so ask before rows change."""
 
     def __init__(self, tx: RucioTransaction, datasets_too: bool = True) -> None:
         self._tx, self._datasets_too = tx, datasets_too
-        self.found: set[Did] = set()
-        """Holds the public collections that hold something that was added, at any depth."""
-        self.datasets: set[Did] = set()
-        """Holds the same of what `store.copies` counts."""
+        self._found: set[Did] = set()
+        self._datasets: set[Did] = set()
+        self._waiting: dict[Names, bool] = {}
+        """Holds the DIDs whose holders are not read yet, each with whether a replica changed."""
         self._public: dict[Did, str] = {}
+
+    @property
+    def found(self) -> set[Did]:
+        """Returns the public collections that hold something that was added, at any depth."""
+        self._read()
+        return self._found
+
+    @property
+    def datasets(self) -> set[Did]:
+        """Returns the same of what `store.copies` counts."""
+        self._read()
+        return self._datasets
 
     def add(self, facts: Iterable[Fact], entries: Optional[Mapping[Fact, Optional[Entry]]] = None) -> None:
         """Adds the collections that `facts` concern. Those among `entries` that are PUBLIC may be
@@ -47,23 +60,25 @@ class DueCollections:
             for did, entry in (entries or {}).items()
             if isinstance(entry, DidEntry) and entry.opendata == fields.PUBLIC
         )
-        # An attachment begins with its parent, and a replica with its file.
-        facts = [fact for fact in facts if not isinstance(fact, (Scope, Rse))]
-        if facts and self._has_any:
-            dids = {Did(fact[1], fact[2]) for fact in facts} | self._read_through(facts)
-            names = [did[1:] for did in dids.union(self._tx.rows.held_by(dids))]
-            self.found.update(self._among(schema.comparison.name, names))
-            self.datasets.update(self._among(schema.dataset.name, names) if self._datasets_too else ())
+        for fact in facts:
+            if isinstance(fact, Replica):
+                self._waiting[fact[1:3]] = True
+            elif not isinstance(fact, (Scope, Rse)):
+                self._waiting.setdefault(fact[1:3], False)  # an attachment begins with its parent
+                if isinstance(fact, Constituent):
+                    self._waiting.setdefault(fact[3:5], False)
+        if len(self._waiting) >= KEYS_MAX:
+            self._read()
 
-    def _among(self, table: str, names: Collection[Names]) -> Iterator[Did]:
-        return (Did(*row) for row in look_up(self._tx.session, "c.scope, c.name", f"{table} c", _AT, names))
-
-    def _read_through(self, facts: Collection[Fact]) -> set[Did]:
-        """Returns the files in archives that can be read because of `facts`."""
-        names = {names_of(fact.did) for fact in facts if isinstance(fact, Replica)}
-        rows = look_up(self._tx.session, "c.child_scope, c.child_name", "archive_contents c", _AT, list(names))
-        found = {Did(external(scope), name) for scope, name in rows}
-        return found | {fact.child for fact in facts if isinstance(fact, Constituent)}
+    def _read(self) -> None:
+        waiting, self._waiting, connection = self._waiting, {}, self._tx.session.connection()
+        rows = [(internal(scope), name, is_replica) for (scope, name), is_replica in waiting.items()]
+        scopes = json.dumps(scope_names.swaps())
+        for scope, name, is_compared, is_counted in _ABOVE.rows(connection, rows, scopes=scopes):
+            if is_compared:
+                self._found.add(Did(scope, name))
+            if is_counted and self._datasets_too:
+                self._datasets.add(Did(scope, name))
 
     def add_changed(self, part: ChangedEntries) -> None:
         """Adds the collections that changed entries concern. A new inventory concerns only its own
@@ -74,7 +89,7 @@ class DueCollections:
             if isinstance(did, Did) and isinstance(entry, DidEntry) and was[:-1] == entry[:-1]:
                 others.remove(did)
                 if entry.inventory is None or keeper_of(tx.charter, did, entry) != tx.me.name:
-                    self.found.add(did)
+                    self._found.add(did)
         self.add(others, part)
 
     def mark(self) -> None:
@@ -84,10 +99,6 @@ class DueCollections:
         comparisons.add(connection, [did for did, kind in self._public.items() if kind != fields.FILE])
         copies.mark_due(connection, self.datasets)
         copies.add(connection, self._tx.charter, self._public)
-
-    @cached_property
-    def _has_any(self) -> bool:
-        return comparisons.has_any(self._tx.connection) or copies.has_any(self._tx.connection)
 
 
 def is_compared(entry: Optional[Entry]) -> bool:
@@ -131,6 +142,43 @@ def note_rses(tx: RucioTransaction) -> None:
         named_values.write(tx.connection, _READABLE, json.dumps(now, sort_keys=True).encode())
 
 
+_PUBLIC_TABLES = (schema.comparison, schema.dataset)
+
+
+def _above(sql: KeyedSql) -> str:
+    """Spells the query for the public ones among the bound DIDs and all that hold them. The replica
+    of an archive also concerns the files in it. `:scopes` has the scopes with another name here."""
+    compared, counted = (has_row(one.name, "t", same("t", "scope", "name")) for one in _PUBLIC_TABLES)
+    swaps = "json_each_text(CAST(:scopes AS json))" if sql.is_postgresql else "json_each(:scopes)"
+    holders = "SELECT CAST(c.scope AS text), CAST(c.name AS text) FROM"
+    holds, tables = "c.child_scope = up.scope AND c.child_name = up.name", ("contents", "archive_contents")
+    if sql.is_postgresql:  # it lets a query name itself only once
+        both = " UNION ALL ".join(f"{holders} {table} c WHERE {holds}" for table in tables)
+        step = f"SELECT h.* FROM up CROSS JOIN LATERAL ({both} OFFSET 0) h"
+    else:
+        step = " UNION ".join(f"{holders} up {sql.join(table, 'c', holds)}" for table in tables)
+    return f"""
+        WITH RECURSIVE named AS MATERIALIZED (
+            SELECT s.* FROM {sql.rows}
+            WHERE {" OR ".join(has_row(one.name, "t", "TRUE") for one in _PUBLIC_TABLES)}
+        ),
+        up (scope, name) AS (
+            SELECT scope, name FROM named
+            UNION
+            SELECT CAST(c.child_scope AS text), CAST(c.child_name AS text)
+            FROM named s {sql.join("archive_contents", "c", f"s.is_replica AND {same('c', 'scope', 'name')}")}
+            UNION
+            {step}
+        ),
+        swaps AS MATERIALIZED (SELECT key, value FROM {swaps}),
+        shared AS MATERIALIZED (
+            SELECT coalesce((SELECT value FROM swaps WHERE key = up.scope), up.scope) AS scope, name FROM up
+        )
+        SELECT s.scope, s.name, {compared}, {counted} FROM shared s WHERE {compared} OR {counted}
+        """
+
+
+_ABOVE = BoundQuery(("scope", "name", "is_replica boolean"), _above)
 _PUBLIC = text(
     """
     SELECT d.scope, d.name FROM dids_opendata o JOIN dids d ON d.scope = o.scope AND d.name = o.name

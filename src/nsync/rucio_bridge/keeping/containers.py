@@ -17,6 +17,7 @@ from sqlalchemy.orm import Session
 
 from nsync.rucio_bridge.tables.metadata import CONTENTS, DIDS
 from nsync.store import schema
+from nsync.store.sql.writers import memory
 
 LOG = logging.getLogger(__name__)
 
@@ -56,6 +57,8 @@ class Keeping(NamedTuple):
 
 def keepings(connection: Connection) -> list[Keeping]:
     """Returns all containers."""
+    if memory.is_known_empty(connection, schema.keeping):
+        return []
     return [Keeping(*row) for row in connection.execute(select(schema.keeping).order_by(schema.keeping.c.container))]
 
 

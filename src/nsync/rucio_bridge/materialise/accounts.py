@@ -8,18 +8,19 @@ that is not in its file. One of a person must be corrected by the operator first
 
 from __future__ import annotations
 
-from typing import Optional
+from typing import Any, Optional
 
 from rucio.common.types import InternalAccount
 from rucio.core.account import add_account, update_account
 from rucio.db.sqla import models
 from rucio.db.sqla.constants import AccountStatus, AccountType
-from sqlalchemy import select
+from sqlalchemy import Row, bindparam, select
 from sqlalchemy.orm import Session
 
 from nsync.rucio_bridge.host.naming_rules import is_valid
 
 _ACCOUNTS, _HELD = models.Account, models.IdentityAccountAssociation
+_READ = select(_ACCOUNTS.account_type, _ACCOUNTS.status).where(_ACCOUNTS.account == bindparam("account"))
 
 
 def account_of(instance: str) -> str:
@@ -31,20 +32,23 @@ def ensure_account(session: Session, instance: str) -> InternalAccount:
     """Returns the account that owns here what `instance` shares. Makes it if it is missing, and
     brings it back if it was deleted."""
     account = InternalAccount(account_of(instance))
-    status = session.execute(select(_ACCOUNTS.status).where(_ACCOUNTS.account == account)).scalar()
-    if status is None:
+    if (row := read_account(session, instance)) is None:
         add_account(account, AccountType.SERVICE, None, session=session)
-    elif status == AccountStatus.DELETED:
+    elif row.status == AccountStatus.DELETED:
         update_account(account, "status", AccountStatus.ACTIVE, session=session)
     return account
 
 
-def account_problem(session: Session, instance: str) -> Optional[str]:
+def read_account(session: Session, instance: str) -> Optional[Row[Any]]:
+    """Returns the type and status of the account of `instance`; None if there is none."""
+    return session.execute(_READ, {"account": InternalAccount(account_of(instance))}).first()
+
+
+def account_problem(session: Session, instance: str, row: Optional[Row[Any]]) -> Optional[str]:
     """Says why the account of `instance` cannot own anything here, and what to do; None if it can,
-    or can be made."""
+    or can be made. `row` is what `read_account` returns."""
     account = InternalAccount(account_of(instance))
-    account_type = session.execute(select(_ACCOUNTS.account_type).where(_ACCOUNTS.account == account)).scalar()
-    wrong = _not_made(account) if account_type is None else _not_used(session, account, account_type)
+    wrong = _not_made(account) if row is None else _not_used(session, account, row.account_type)
     return (
         None if wrong is None else f"account {account.external!r}, which is to own here what {instance} shares, {wrong}"
     )
@@ -57,8 +61,10 @@ def _not_made(account: InternalAccount) -> Optional[str]:
 
 
 def _not_used(session: Session, account: InternalAccount, account_type: AccountType) -> Optional[str]:
+    if account_type == AccountType.SERVICE:
+        return None
     held = session.execute(select(_HELD.identity, _HELD.identity_type).where(_HELD.account == account)).first()
-    if account_type == AccountType.SERVICE or held is None:
+    if held is None:
         return None
     remove = f"rucio account identity remove --type {held.identity_type.name} --id '{held.identity}' {account.external}"
     return f'is a {account_type.name} account that {held.identity!r} acts as; take its identities away: "{remove}"'

@@ -14,6 +14,7 @@ import logging
 from collections.abc import Collection, Iterable, Mapping
 from enum import IntEnum
 from functools import partial
+from itertools import islice
 from typing import TypeVar
 
 from rucio.core.message import add_message
@@ -38,8 +39,9 @@ from nsync.rucio_bridge.materialise.staging import Stage
 from nsync.rucio_bridge.storage import dataset_replicas
 from nsync.rucio_bridge.tables import archives, metadata, opendata
 from nsync.rucio_bridge.tables.private_values import OF_DRAFTS
-from nsync.store.catalogue.changes import ChangedEntries
+from nsync.store.catalogue.changes import PART_FACTS, ChangedEntries
 from nsync.store.sql.gc_pause import collector_paused
+from nsync.store.sql.queries import using_indexes
 
 LOG = logging.getLogger(__name__)
 
@@ -82,6 +84,10 @@ class Attempt:
         self.keeper = Keeper(tx, stage)
         self.published_drafts: set[Fact] = set()
         """Holds the drafts here that others have made open data."""
+        self._added: dict[Fact, DidEntry] = {}
+        """Holds the rows of up to PART_FACTS DIDs that this try has added, and that are still to be
+        closed or to become open data. They need not be read."""
+        self.checks.forget_seen()
         self.rows.forget_rses()
         self.catalogue.changes.forget(*_Later)
         parking.begin()
@@ -89,7 +95,7 @@ class Attempt:
     def run(self) -> None:
         """Writes everything except what waits alone, or nothing. Raises DoesNotFit, and what Rucio
         or the database raise."""
-        with self.session.begin_nested():
+        with self.session.begin_nested(), using_indexes(self.session.connection()):
             self._write()
             if self.parking.reasons:
                 raise DoesNotFit
@@ -133,7 +139,7 @@ class Attempt:
         """Writes the new files that came in sheets."""
         if not self.parking.reasons and not self.is_captured and not self.sheet_rows.add(self.catalogue.changes.sheets):
             raise DoesNotFit
-        self.collections.changed(self.sheet_rows.datasets)
+        self.collections.filled(self.sheet_rows.datasets)
 
     @collector_paused()
     def _write_part(self, kind: int, part: ChangedEntries) -> None:
@@ -193,6 +199,16 @@ class Attempt:
         )
         changes.add(opendata.changed(wanted, gone, actual), _Later.OPEN_DATA.value)
         changes.add(gone, _Later.GONE.value)
+        later = ((did, entry) for did, entry in new.items() if entry.closed is not None or entry.opendata is not None)
+        for did, entry in islice(later, max(0, PART_FACTS - len(self._added))):
+            self._added[did] = DidEntry(entry.identity, "", None if entry.closed is None else False, None, None)
+        for fact in actual:  # it is listed twice
+            self._added.pop(fact, None)
+
+    def _rows_of(self, dids: Collection[Fact]) -> dict[Fact, Entry]:
+        """Returns the rows of DIDs, as far as closing and open data need them."""
+        added = {did: self._added[did] for did in dids if did in self._added}
+        return {**added, **self.rows.read([did for did in dids if did not in added])}
 
     def _attachments(self, wanted: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]) -> None:
         leaving = _of(Attachment, self._leaving(gone))
@@ -234,6 +250,8 @@ class Attempt:
     def _has_rses(self, rses: set[Rse]) -> bool:
         """Tells whether these RSEs are here. Makes those that are missing."""
         missing = {rse for rse in rses if self.rows.rse_of(rse) is None}
+        if not missing:
+            return not self.parking.reasons
         entries = self.catalogue.entries(missing)
         self.parking.refuse(self.checks.reasons(fields.RSE, entries, {}))
         own = {rse for rse in missing if rse.instance == self.instance}
@@ -250,11 +268,11 @@ class Attempt:
     def _close(self) -> None:
         """Closes and reopens collections, and computes the sizes of closed ones again."""
         for part in self._listed(_Later.COLLECTIONS):
-            rows = self.rows.read_dids(_of(Did, part))
-            wanted = self.changed.later(part, dict(rows.items())).items()
+            rows = {did: row for did, row in self._rows_of(part).items() if isinstance(row, DidEntry)}
+            wanted = self.changed.later(part, rows).items()
             entries = {did: entry for did, entry in wanted if isinstance(did, Did) and isinstance(entry, DidEntry)}
             opening = {did for did, entry in entries.items() if not entry.closed and did in rows and rows[did].closed}
-            opening -= self._closed_by_me(opening)
+            opening -= self._closed_by_me(opening) if opening else set()
             self.collections.set_open(opening, True)
             self.collections.set_open(
                 [did for did, entry in entries.items() if entry.closed and did in rows and not rows[did].closed], False
@@ -274,11 +292,11 @@ class Attempt:
         """Writes open data. All DOIs and record ids that change are released before any is
         written."""
         for part in self._listed(_Later.OPEN_DATA):
-            rows = self.rows.read(part.keys())
+            rows = self._rows_of(part)
             is_own = partial(is_home, self.charter, self.instance)
             opendata.release_names(self.session, self.changed.later(part, rows), rows, is_own)
         for part in self._listed(_Later.OPEN_DATA):
-            rows = self.rows.read(part.keys())
+            rows = self._rows_of(part)
             shown = {did: entry for did, entry in self.changed.later(part, rows).items() if isinstance(entry, DidEntry)}
             self.parking.refuse(self.checks.taken_names(shown, fields.DOI))
             for did, reason in self.checks.taken_names(shown, fields.RECORD).items():

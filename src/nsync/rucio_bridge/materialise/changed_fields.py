@@ -27,6 +27,7 @@ from nsync.store import schema
 from nsync.store.catalogue.changes import ChangedEntries
 from nsync.store.sql.long_keys import key_column, key_columns, key_in
 from nsync.store.sql.queries import chunks, is_among
+from nsync.store.sql.writers import memory
 
 RowTargets = Mapping[Fact, Optional[Entry]]
 """Facts, each with the entry that its row is to have; None if the row is to go."""
@@ -47,7 +48,7 @@ class ChangedFields:
         what each row is to be, because the operator has asked for a repair."""
         self._tx, self.is_captured, self._repairs = tx, is_captured, repairs
         self.has_parked = parked.has_any(tx.session)
-        self._has_unwritten = tx.connection.execute(select(_UNWRITTEN.id).limit(1)).first() is not None
+        self._has_unwritten = not memory.is_known_empty(tx.connection, schema.unwritten)
         self._later: dict[Fact, set[str]] = {}
 
     def targets(self, part: ChangedEntries, rows: Mapping[Fact, Entry]) -> dict[Fact, Optional[Entry]]:

@@ -14,7 +14,8 @@ from urllib.parse import unquote
 
 from rucio.common.types import InternalScope
 from rucio.db.sqla import models
-from sqlalchemy import select
+from rucio.db.sqla.constants import AccountStatus
+from sqlalchemy import bindparam, select
 
 from nsync.core.catalogue.entries import DidEntry, Entry, RseEntry
 from nsync.core.charter.charter import Charter, organisation_of
@@ -37,6 +38,7 @@ from nsync.store import schema
 
 RSE_NAME_CHARS_MAX = 255
 
+_OWNER = select(SCOPES.c.account).where(SCOPES.c.scope == bindparam("scope"))
 _NAME_RSE = (
     "add one with a name that is allowed here ('rucio rse add'), with the attributes nsync_origin = {} and nsync_rse ="
     " {}: it then stands for this RSE"
@@ -57,6 +59,14 @@ class EntryChecks:
         self._asked: dict[str, Optional[str]] = {}
         self._accounts: dict[str, Optional[str]] = {}
         self._owners: dict[str, Optional[str]] = {}
+        self.seen_scopes: set[str] = set()
+        """Holds the foreign scopes that a check has found here."""
+        self.seen_accounts: set[str] = set()
+        """Holds the instances whose accounts a check has found here, and not deleted."""
+
+    def forget_seen(self) -> None:
+        """Forgets what was found here, since the rollback of a savepoint may have removed it."""
+        self.seen_scopes, self.seen_accounts = set(), set()
 
     def reasons(self, kind: int, wanted: Mapping[Fact, Entry], actual: Mapping[Fact, Entry]) -> dict[Fact, str]:
         """Returns why facts of one kind cannot be written here. `wanted` has the entries that
@@ -70,7 +80,7 @@ class EntryChecks:
             fields.REPLICA: lambda fact, entry: _path_reason(entry.path),
         }.get(kind)
         found = {fact: ask(fact, entry) for fact, entry in wanted.items()} if ask is not None else {}
-        hidden = parked.hidden(self.session, [fact for fact in wanted if isinstance(fact, Did)])
+        hidden = parked.hidden(self.session, [one for one in wanted if isinstance(one, Did)])
         return {**{fact: reason for fact, reason in found.items() if reason is not None}, **hidden}
 
     def hides_any(self) -> bool:
@@ -101,7 +111,9 @@ class EntryChecks:
         if home is None or home.name == organisation_of(self.instance):
             return None
         local = swapped(scope)
-        owner = self.session.execute(select(SCOPES.c.account).where(SCOPES.c.scope == InternalScope(local))).scalar()
+        owner = self.session.execute(_OWNER, {"scope": InternalScope(local)}).scalar()
+        if owner is not None:
+            self.seen_scopes.add(scope)
         if owner is None or owner.external == account_of(home.name) or scope in self._shared_scopes:
             return None
         return release.worded(
@@ -122,7 +134,10 @@ class EntryChecks:
         """Says why the account for the data of `instance` cannot own them. A suspended account can:
         nobody acts with it."""
         if instance not in self._accounts:
-            self._accounts[instance] = accounts.account_problem(self.session, instance)
+            row = accounts.read_account(self.session, instance)
+            self._accounts[instance] = accounts.account_problem(self.session, instance, row)
+            if row is not None and row.status != AccountStatus.DELETED:
+                self.seen_accounts.add(instance)
         return self._accounts[instance]
 
     @cached_property

@@ -12,21 +12,16 @@ from collections.abc import Collection
 
 from rucio.core.rule import generate_rule_notifications
 from rucio.db.sqla import models
-from sqlalchemy import DateTime, bindparam, func, insert, literal, select, text
+from rucio.db.sqla.constants import DIDReEvaluation
+from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from nsync.core.namespace.keys import Did
-from nsync.rucio_bridge.materialise.staging import (
-    NAMES,
-    REEVALUATED,
-    RESIZED,
-    SIZES,
-    Stage,
-    as_column_value,
-)
-from nsync.rucio_bridge.tables.lookup import names_of, utc_now
+from nsync.rucio_bridge.materialise.staging import Stage
+from nsync.rucio_bridge.tables.lookup import look_up, names_of
 from nsync.rucio_bridge.tables.rows import CONTENTS, DIDS
-from nsync.store.sql.queries import using_indexes
+from nsync.store.bound_rows import BoundQuery, as_letter, has_row, same
+from nsync.store.sql.queries import chunks
 
 LOCKS = models.DatasetLock.__table__
 UPDATED = models.UpdatedDID.__table__
@@ -41,128 +36,110 @@ class CollectionWriter:
 
     def changed(self, collections: Collection[Did]) -> None:
         """Notes that the content of `collections` may have changed."""
-        if collections:
-            self.stage.put(NAMES, list(map(names_of, collections)))
-            self.stage.gather(RESIZED, select(*NAMES.columns))
+        self.stage.resized.update(map(names_of, collections))
+
+    def filled(self, datasets: Collection[Did]) -> None:
+        """Notes that files were attached to `datasets`."""
+        self.changed(datasets)
+        self.stage.reevaluated.update((*names_of(did), DIDReEvaluation.ATTACH.value) for did in datasets)
 
     def set_open(self, collections: Collection[Did], is_open: bool) -> None:
         """Closes `collections`, or reopens them."""
-        if not collections:
-            return
         self.changed(collections)
-        with using_indexes(self.session.connection()):
-            self.session.execute(_OPEN if is_open else _CLOSE, {"now": utc_now()})
-            ruled = [] if is_open else self.session.execute(_RULED).scalars().all()
-        if ruled:
+        connection, names = self.session.connection(), set(map(names_of, collections))
+        if is_open:
+            _OPEN.run(connection, names)
+        elif ruled := [(scope, name) for scope, name, has_rule in _CLOSE.rows(connection, names) if has_rule]:
             self.session.expire_all()  # core reads through the identity map
-            rules = select(models.ReplicationRule).where(models.ReplicationRule.id.in_(ruled))
-            for rule in self.session.execute(rules).scalars():
-                generate_rule_notifications(rule=rule, session=self.session)
+            ids = [str(row.id) for row in look_up(self.session, "r.id", f"{_RULES} r", ("r.scope", "r.name"), ruled)]
+            for some in chunks(ids):
+                rules = select(models.ReplicationRule).where(models.ReplicationRule.id.in_(some))
+                for rule in self.session.execute(rules).scalars():
+                    generate_rule_notifications(rule=rule, session=self.session)
 
     def recount(self) -> None:
         """Computes the sizes of closed collections again, and lets Rucio's judge evaluate the rules
         where content changed."""
-        if self.stage.used.isdisjoint((RESIZED.name, REEVALUATED.name)):
-            return
-        for table in (RESIZED, REEVALUATED, SIZES):
-            self.stage.gathered(table)
-        now = {"now": utc_now()}
-        with using_indexes(self.session.connection()):
-            self.stage.count(RESIZED)
-            self.session.execute(_COUNT)
-            self.stage.count(SIZES)
-            self.session.execute(_RESIZE, now)
-            self.session.execute(_RESIZE_LOCKS, now)
+        connection = self.session.connection()
+        sizes = [(*row[:2], *map(int, row[2:])) for row in _COUNT.rows(connection, self.stage.resized)]
+        _RESIZE.run(connection, [row[:-1] for row in sizes])
+        _RESIZE_LOCKS.run(connection, [row[:-1] for row in sizes if row[-1]])
         self._queue_rule_evaluation()
+        self.stage.resized, self.stage.reevaluated = set(), set()
 
     def _queue_rule_evaluation(self) -> None:
-        is_postgresql = self.session.connection().dialect.name == "postgresql"
-        now = literal(utc_now(), DateTime())
-        values = {
-            "id": func.gen_random_uuid() if is_postgresql else func.lower(func.hex(func.randomblob(16))),
-            "scope": REEVALUATED.c.scope,
-            "name": REEVALUATED.c.name,
-            "rule_evaluation_action": as_column_value(UPDATED.c.rule_evaluation_action, REEVALUATED.c.action),
-            "created_at": now,
-            "updated_at": now,
-        }
-        self.session.execute(insert(UPDATED).from_select(list(values), select(*values.values())))
+        _EVALUATE.run(self.session.connection(), sorted(self.stage.reevaluated))
 
 
-_NOW = bindparam("now", type_=DateTime)
-_IN_STAGE = f"(scope, name) IN (SELECT scope, name FROM {NAMES.name})"
+_DID = ("scope", "name")
+_AT_DID = same("t", *_DID)
+_RULES = models.ReplicationRule.__tablename__
 
-_CLOSE = text(
-    f"""
-    UPDATE {DIDS.name}
-    SET is_open = FALSE, closed_at = :now, updated_at = :now
-    WHERE {_IN_STAGE} AND is_open = TRUE
-    """
-).bindparams(_NOW)
-_OPEN = text(
-    f"""
-    UPDATE {DIDS.name}
-    SET is_open = TRUE, updated_at = :now
-    WHERE {_IN_STAGE} AND is_open = FALSE
-    """
-).bindparams(_NOW)
-_RULED = text(
-    f"""
-    SELECT r.id
-    FROM {NAMES.name} s
-    JOIN {models.ReplicationRule.__table__.name} r ON r.scope = s.scope AND r.name = s.name
-    """
+_CLOSE = BoundQuery(
+    _DID,
+    lambda sql: (
+        sql.update(DIDS.name, "is_open = FALSE, closed_at = :now, updated_at = :now", f"{_AT_DID} AND t.is_open")
+        + f" RETURNING {DIDS.name}.scope, {DIDS.name}.name, {has_row(_RULES, 'r', same('r', *_DID, of=DIDS.name))}"
+    ),
+)
+_OPEN = BoundQuery(
+    _DID, lambda sql: sql.update(DIDS.name, "is_open = TRUE, updated_at = :now", f"{_AT_DID} AND NOT t.is_open")
 )
 
-_COUNT = text(
-    f"""
+_IN_BELOW = same("c", *_DID, of="b")
+_COUNT = BoundQuery(
+    _DID,
+    lambda sql: (
+        f"""
     WITH RECURSIVE
     up (scope, name) AS (
-        SELECT scope, name FROM {RESIZED.name}
+        SELECT s.scope, s.name FROM {sql.rows}
         UNION
-        SELECT c.scope, c.name
-        FROM up
-        JOIN {CONTENTS.name} c ON c.child_scope = up.scope AND c.child_name = up.name
-    ),
-    closed AS (
-        SELECT up.scope, up.name, (
-            SELECT d.did_type FROM {DIDS.name} d WHERE d.scope = up.scope AND d.name = up.name AND d.is_open = FALSE
-        ) AS did_type
-        FROM up
+        SELECT CAST(c.scope AS text), CAST(c.name AS text)
+        FROM up {sql.join(CONTENTS.name, "c", "c.child_scope = up.scope AND c.child_name = up.name")}
     ),
     below (at_scope, at_name, scope, name, is_dataset) AS (
-        SELECT scope, name, scope, name, did_type = 'D' FROM closed WHERE did_type <> 'F'
+        SELECT up.scope, up.name, up.scope, up.name, d.did_type = 'D'
+        FROM up {sql.join(DIDS.name, "d", same("d", *_DID, of="up"))}
+        WHERE NOT d.is_open AND d.did_type <> 'F'
         UNION
-        SELECT b.at_scope, b.at_name, c.child_scope, c.child_name, c.child_type = 'D'
-        FROM below b
-        JOIN {CONTENTS.name} c ON c.scope = b.scope AND c.name = b.name
-        WHERE NOT b.is_dataset
+        SELECT b.at_scope, b.at_name, CAST(c.child_scope AS text), CAST(c.child_name AS text), c.child_type = 'D'
+        FROM below b {sql.join(CONTENTS.name, "c", f"NOT b.is_dataset AND {_IN_BELOW}")}
     )
-    INSERT INTO {SIZES.name} (scope, name, length, bytes, events)
-    SELECT b.at_scope, b.at_name, count(c.child_name), coalesce(sum(c.bytes), 0), coalesce(sum(c.events), 0)
-    FROM below b
-    LEFT JOIN {CONTENTS.name} c ON b.is_dataset AND c.scope = b.scope AND c.name = b.name
+    SELECT b.at_scope, b.at_name, count(c.child_name), coalesce(sum(c.bytes), 0), coalesce(sum(c.events), 0),
+        {has_row(LOCKS.name, "k", "k.scope = b.at_scope AND k.name = b.at_name")}
+    FROM below b {sql.join(CONTENTS.name, "c", f"b.is_dataset AND {_IN_BELOW}", is_outer=True)}
     GROUP BY b.at_scope, b.at_name
     """
+    ),
 )
-"""Counts the content of closed collections. `up`: the collections that changed, and all above them.
-`closed`: the types of the closed ones; for a join, PostgreSQL would search all DIDs. `below`: each
-of these with the containers and datasets in it."""
-_SIZES_DIFFER = "coalesce(t.length, -1) <> z.length OR coalesce(t.bytes, -1) <> z.bytes"
-_RESIZE = text(
-    f"""
-    UPDATE {DIDS.name} AS t
-    SET length = z.length, bytes = z.bytes, events = z.events, updated_at = :now
-    FROM {SIZES.name} z
-    WHERE t.scope = z.scope AND t.name = z.name
-        AND ({_SIZES_DIFFER} OR coalesce(t.events, -1) <> z.events)
+"""Counts the content of closed collections, and tells whether they have dataset locks. `up`: the
+collections that changed, and all above them. `below`: each closed one with the containers and
+datasets in it."""
+_SIZES = (*_DID, "length bigint", "bytes bigint", "events bigint")
+_SIZES_DIFFER = "coalesce(t.length, -1) <> s.length OR coalesce(t.bytes, -1) <> s.bytes"
+_RESIZE = BoundQuery(
+    _SIZES,
+    lambda sql: sql.update(
+        DIDS.name,
+        "length = s.length, bytes = s.bytes, events = s.events, updated_at = :now",
+        f"{_AT_DID} AND ({_SIZES_DIFFER} OR coalesce(t.events, -1) <> s.events)",
+    ),
+)
+_RESIZE_LOCKS = BoundQuery(
+    _SIZES,
+    lambda sql: sql.update(
+        LOCKS.name, "length = s.length, bytes = s.bytes, updated_at = :now", f"{_AT_DID} AND ({_SIZES_DIFFER})"
+    ),
+)
+_EVALUATE = BoundQuery(
+    (*_DID, "action"),
+    lambda sql: (
+        f"""
+    INSERT INTO {UPDATED.name} (id, scope, name, rule_evaluation_action, created_at, updated_at)
+    SELECT {"gen_random_uuid()" if sql.is_postgresql else "lower(hex(randomblob(16)))"}, s.scope, s.name,
+        {as_letter(UPDATED.c.rule_evaluation_action, "s.action")}, :now, :now
+    FROM {sql.rows}
     """
-).bindparams(_NOW)
-_RESIZE_LOCKS = text(
-    f"""
-    UPDATE {LOCKS.name} AS t
-    SET length = z.length, bytes = z.bytes, updated_at = :now
-    FROM {SIZES.name} z
-    WHERE t.scope = z.scope AND t.name = z.name AND ({_SIZES_DIFFER})
-    """
-).bindparams(_NOW)
+    ),
+)

@@ -1,5 +1,5 @@
-"""Adds rows for new DIDs, attachments and replicas: a part of a changeset is staged, and one
-statement writes it.
+"""Adds rows for new DIDs, attachments and replicas: one statement writes a part of a
+changeset.
 
 The database copies what Rucio copies from a DID into its attachments and replicas: types, sizes and
 checksums. So a row whose DID is missing is not written, and the caller learns which one.
@@ -9,55 +9,32 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import lru_cache
 from typing import Any, Optional, Union
 
 from rucio.common.types import InternalAccount
 from rucio.core.rse_counter import increase
 from rucio.db.sqla.constants import DIDAvailability, DIDReEvaluation, ReplicaState
-from sqlalchemy import (
-    DateTime,
-    Select,
-    Table,
-    and_,
-    case,
-    false,
-    func,
-    insert,
-    literal,
-    null,
-    or_,
-    select,
-    true,
-    update,
-)
-from sqlalchemy.orm import Session, aliased
+from sqlalchemy.orm import Session
 
 from nsync.core.catalogue.entries import DidEntry, ReplicaEntry
 from nsync.core.namespace import keys
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Replica
 from nsync.rucio_bridge import returned
-from nsync.rucio_bridge.materialise.staging import (
-    EDGES,
-    NEW_DIDS,
-    REEVALUATED,
-    STAGED_REPLICAS,
-    Stage,
-    as_column_value,
-    count_known,
-    drop_known,
-    same_key,
-)
+from nsync.rucio_bridge.materialise.staging import Stage
 from nsync.rucio_bridge.tables import archives
-from nsync.rucio_bridge.tables.lookup import external, internal, utc_now
-from nsync.rucio_bridge.tables.metadata import COLUMNS, FLAGS, columns_of
-from nsync.rucio_bridge.tables.rows import CONTENTS, DIDS, REPLICAS, LocalRse, foreign_state
-from nsync.store.sql.queries import using_indexes
+from nsync.rucio_bridge.tables.lookup import external, internal
+from nsync.rucio_bridge.tables.metadata import COLUMNS, FLAGS, bound_column, column_value, columns_of
+from nsync.rucio_bridge.tables.rows import CONTENTS, DIDS, REPLICAS, RSE_ID, LocalRse, foreign_state
+from nsync.store.bound_rows import BoundQuery, KeyedSql, as_letter, has_row, same
 
 _OF_FILES = ("bytes", "adler32", "md5", "guid", "events")
 """Holds the columns that an attachment copies from a file."""
-_OF_REPLICAS = ("bytes", "adler32", "md5")
-_EDGE = ("scope", "name", "child_scope", "child_name")
-_REPLICA = ("scope", "name", "rse_id")
+EDGE = ("scope", "name", "child_scope", "child_name")
+AT_REPLICA = f"t.scope = s.scope AND t.name = s.name AND {RSE_ID.replace('c.rse_id', 't.rse_id')} = s.rse_id"
+"""Finds the replica `t` of a bound row. The id of its RSE is compared as text, so that no index on
+it alone is used. Otherwise PostgreSQL would read all replicas of an RSE for each row."""
+RSE_AND_SIZE = f"{RSE_ID.replace('c.rse_id', 'replicas.rse_id')}, replicas.bytes"
 _LETTERS = {state.name: state.value for state in ReplicaState}
 _FOREIGN_LETTERS = {state: _LETTERS[foreign_state(state)] for state in _LETTERS}
 
@@ -86,24 +63,8 @@ class Inserts:
         owners = {of: str(owner(*of).internal) for of in {(did.scope, entry.origin) for did, entry in new.items()}}
         used = sorted({name for entry in new.values() for name, _ in entry.meta if name in COLUMNS})
         rows = [_did_row(did, entry, owners[did.scope, entry.origin], used) for did, entry in new.items()]
-        self.stage.put(NEW_DIDS, rows, (*_DID_COLUMNS, *used))
-        s, now = NEW_DIDS.c, _now()
-        is_file = s.did_type == keys.FILE
-        values: dict[str, Any] = {
-            **{name: s[name] for name in ("scope", "name", "account", "bytes", "adler32", "md5", *FLAGS)},
-            **{name: as_column_value(DIDS.c[name], s[name]) for name in used},
-            "transient": func.coalesce(s.transient, false()),
-            "did_type": as_column_value(DIDS.c.did_type, s.did_type),
-            "is_open": case((is_file, null()), else_=true()),
-            "availability": literal(DIDAvailability.AVAILABLE, DIDS.c.availability.type),
-            # Subscriptions ignore DIDs with NULL.
-            "is_new": case((is_file, true() if self.is_imported else null()), else_=true()) if self.is_new else null(),
-            "suppressed": false(),
-            "purge_replicas": true(),
-            "created_at": now,
-            "updated_at": now,
-        }
-        self.written["dids"] += self._insert(DIDS, values, select(NEW_DIDS))
+        statement = _new_dids(tuple(used), self.is_new, self.is_imported)
+        self.written["dids"] += statement.run(self.session.connection(), rows)
 
     # ---- attachments
 
@@ -115,37 +76,18 @@ class Inserts:
         """
         if not edges:
             return None
-        new = self._new(EDGES, CONTENTS, _EDGE, _edge_rows(edges))
-        parent, child = aliased(DIDS, name="p"), aliased(DIDS, name="d")
-        s, now = EDGES.c, _now()
-        is_file = child.c.did_type == keys.FILE
-        values = {
-            **{name: s[name] for name in _EDGE},
-            "did_type": as_column_value(CONTENTS.c.did_type, parent.c.did_type),
-            "child_type": as_column_value(CONTENTS.c.child_type, child.c.did_type),
-            **{name: case((is_file, child.c[name]), else_=null()) for name in _OF_FILES},
-            "rule_evaluation": true(),
-            "created_at": now,
-            "updated_at": now,
-        }
-        ends = select(EDGES).join(parent, same_key(parent, EDGES, "scope", "name"))
-        ends = ends.join(child, and_(child.c.scope == s.child_scope, child.c.name == s.child_name))
-        if new and self._insert(CONTENTS, values, ends) < new:
-            found = self._with_missing_did(EDGES, (("scope", "name"), ("child_scope", "child_name")))
+        connection, rows = self.session.connection(), edge_rows(edges)
+        added = _ATTACH.rows(connection, rows)
+        for found in _LOOSE_EDGE.rows(connection, rows) if len(added) < len(rows) else ():
             return Attachment(Did(external(found[0]), found[1]), Did(external(found[2]), found[3]))
-        if new:
-            self.written["attachments"] += new
-            with using_indexes(self.session.connection()):
-                archives.mark_datasets(self.session, EDGES.name)
-            self.stage.gather(REEVALUATED, select(s.scope, s.name, literal(DIDReEvaluation.ATTACH.value)))
+        self.written["attachments"] += len(added)
+        self.stage.reevaluated.update((scope, name, DIDReEvaluation.ATTACH.value) for scope, name, _ in set(added))
+        archives.mark(self.session, {(scope, name) for scope, name, is_archive in added if is_archive})
         return None
 
     def constituents(self, new: Collection[Constituent]) -> None:
         """Adds constituents whose ends are all here."""
-        if new:
-            self.stage.put(EDGES, _edge_rows(new))
-            with using_indexes(self.session.connection()):
-                archives.add(self.session, EDGES.name)
+        archives.add(self.session, edge_rows(new))
 
     # ---- replicas
 
@@ -167,87 +109,26 @@ class Inserts:
             for (_, scope, name, instance, rse), entry in wanted.items()
             for local in [rses[instance, rse]]
         ]
-        new = self._new(STAGED_REPLICAS, REPLICAS, _REPLICA, rows, (lambda: None) if mine else self._move)
-        if not new:
-            return None
-        s, now = STAGED_REPLICAS.c, _now()
-        values = {
-            **{
-                name: as_column_value(REPLICAS.c[name], s[name])
-                for name in ("rse_id", "scope", "name", "path", "state")
-            },
-            **{name: DIDS.c[name] for name in _OF_REPLICAS},
-            "lock_cnt": literal(int(self.is_imported)),
-            "tombstone": null(),
-            "created_at": now,
-            "updated_at": now,
-        }
-        placed = select(STAGED_REPLICAS).join(DIDS, same_key(DIDS, STAGED_REPLICAS, "scope", "name"))
-        if self._insert(REPLICAS, values, placed) < new:
-            found = self._with_missing_did(STAGED_REPLICAS, (("scope", "name"),))
-            did = Did(external(found.scope), found.name)
-            return next(replica for replica in wanted if replica.did == did)
-        self.written["replicas"] += new
+        connection = self.session.connection()
+        added = _PLACE.rows(connection, rows, locks=int(self.is_imported))
+        if len(added) < len(rows):
+            for scope, name in _LOOSE_REPLICA.rows(connection, [row[:2] for row in rows]):
+                return next(replica for replica in wanted if replica.did == Did(external(scope), name))
+            _MOVE.run(connection, () if mine else rows)
+        self.written["replicas"] += len(added)
         if mine:
-            returned.remember(self.session)
-        with using_indexes(self.session.connection()):
-            sums = placed.with_only_columns(s.rse_id, func.count(), func.coalesce(func.sum(DIDS.c.bytes), 0)).group_by(
-                s.rse_id
-            )
-            for rse_id, files, size in self.session.execute(sums).all():
-                increase(rse_id, files, int(size), session=self.session)
+            returned.remember(self.session, [(scope, name, rse_id) for rse_id, _, scope, name in added])
+        for rse_id, (files, size) in sums_by_rse(added).items():
+            increase(rse_id, files, size, session=self.session)
         return None
 
-    def _move(self) -> None:
-        """Updates the paths and states of staged replicas that exist already. No tombstone stays:
-        only their own instance deletes them."""
-        state = as_column_value(REPLICAS.c.state, STAGED_REPLICAS.c.state)
-        moved = REPLICAS.c.path.is_distinct_from(STAGED_REPLICAS.c.path)
-        differs = or_(moved, REPLICAS.c.state != state, REPLICAS.c.tombstone.is_not(None))
-        values = {"path": STAGED_REPLICAS.c.path, "state": state, "tombstone": null(), "updated_at": _now()}
-        self.session.execute(
-            update(REPLICAS).where(same_key(REPLICAS, STAGED_REPLICAS, *_REPLICA), differs).values(values)
-        )
 
-    # ---- leaves
-
-    def _new(
-        self,
-        stage: Table,
-        table: Table,
-        key: Sequence[str],
-        rows: Sequence[tuple[Any, ...]],
-        others: Callable[[], None] = lambda: None,
-    ) -> int:
-        """Stages `rows`, and removes those that `table` has already. Returns how many are left.
-        Calls `others` before that if there are any of these."""
-        self.stage.put(stage, rows)
-        with using_indexes(self.session.connection()):
-            there = count_known(self.session, table, stage, *key)
-            if there:
-                others()
-                drop_known(self.session, table, stage, *key)
-        return len(rows) - there
-
-    def _insert(self, table: Table, values: Mapping[str, Any], source: Select[Any]) -> int:
-        with using_indexes(self.session.connection()):
-            statement = insert(table).from_select(list(values), source.with_only_columns(*values.values()))
-            done = self.session.execute(statement, execution_options={"preserve_rowcount": True})
-        return int(done.rowcount)  # type: ignore[attr-defined]
-
-    def _with_missing_did(self, stage: Table, ends: Sequence[tuple[str, str]]) -> Any:
-        """Returns a staged row whose DIDs are not all here."""
-        there = [
-            select(literal(1))
-            .where(DIDS.c.scope == stage.c[scope], DIDS.c.name == stage.c[name])
-            .correlate(stage)
-            .exists()
-            for scope, name in ends
-        ]
-        return self.session.execute(select(stage).where(or_(*(~one for one in there))).limit(1)).one()
-
-
-_DID_COLUMNS = ("scope", "name", "account", "did_type", "adler32", "md5", "bytes", *FLAGS)
+def sums_by_rse(replicas: Sequence[Any]) -> dict[str, tuple[int, int]]:
+    """Returns the files and bytes of rows that begin with the id of an RSE and a size."""
+    sizes: dict[str, list[int]] = {}
+    for row in replicas:
+        sizes.setdefault(row[0], []).append(row[1] or 0)
+    return {rse_id: (len(its), sum(its)) for rse_id, its in sizes.items()}
 
 
 def _did_row(did: Did, entry: DidEntry, account: str, used: Sequence[str]) -> tuple[Any, ...]:
@@ -270,9 +151,91 @@ def _did_row(did: Did, entry: DidEntry, account: str, used: Sequence[str]) -> tu
     return (*row, *(values[name] for name in used))
 
 
-def _edge_rows(edges: Collection[Union[Attachment, Constituent]]) -> list[tuple[Any, ...]]:
+def edge_rows(edges: Collection[Union[Attachment, Constituent]]) -> list[tuple[Any, ...]]:
+    """Returns the names of both ends of each link, as Rucio's columns have them."""
     return [(internal(e[1]), e[2], internal(e[3]), e[4]) for e in edges]
 
 
-def _now() -> Any:
-    return literal(utc_now(), DateTime())
+@lru_cache(maxsize=64)
+def _new_dids(used: tuple[str, ...], is_new: bool, is_imported: bool) -> BoundQuery:
+    """Returns the statement that adds DIDs with values in the metadata columns `used`."""
+    is_file = f"s.did_type = '{keys.FILE}'"
+
+    def spell(sql: KeyedSql) -> str:
+        values = {
+            **{name: f"s.{name}" for name in ("scope", "name", "account", "bytes", "adler32", "md5", *FLAGS)},
+            "transient": "FALSE",
+            **{name: column_value(sql, name) for name in used},
+            "did_type": as_letter(DIDS.c.did_type, "s.did_type"),
+            "is_open": f"CASE WHEN NOT {is_file} THEN TRUE END",
+            "availability": f"'{DIDAvailability.AVAILABLE.value}'",
+            # Subscriptions ignore DIDs with NULL.
+            "is_new": "NULL" if not is_new else "TRUE" if is_imported else f"CASE WHEN NOT {is_file} THEN TRUE END",
+            "suppressed": "FALSE",
+            "purge_replicas": "TRUE",
+            "created_at": ":now",
+            "updated_at": ":now",
+        }
+        return f"INSERT INTO {DIDS.name} ({', '.join(values)}) SELECT {', '.join(values.values())} FROM {sql.rows}"
+
+    named = ("scope", "name", "account", "did_type", "adler32", "md5")
+    return BoundQuery((*named, *map(bound_column, ("bytes", *FLAGS, *used))), spell)
+
+
+_AT_DID, _AT_CHILD = same("d", "scope", "name"), "d.scope = s.child_scope AND d.name = s.child_name"
+_ATTACH = BoundQuery(
+    EDGE,
+    lambda sql: (
+        f"""
+    INSERT INTO {CONTENTS.name} (
+        {", ".join((*EDGE, *_OF_FILES))}, did_type, child_type, rule_evaluation, created_at, updated_at
+    )
+    SELECT s.scope, s.name, s.child_scope, s.child_name,
+        {", ".join(f"CASE WHEN d.did_type = 'F' THEN d.{name} END" for name in _OF_FILES)},
+        {as_letter(CONTENTS.c.did_type, "p.did_type")}, {as_letter(CONTENTS.c.child_type, "d.did_type")},
+        TRUE, :now, :now
+    FROM {sql.rows} {sql.join(DIDS.name, "p", same("p", "scope", "name"))} {sql.join(DIDS.name, "d", _AT_CHILD)}
+    WHERE NOT {has_row(CONTENTS.name, "c", same("c", *EDGE))}
+    RETURNING scope, name, (
+        SELECT a.is_archive AND a.did_type = 'F' FROM {DIDS.name} a
+        WHERE a.scope = {CONTENTS.name}.child_scope AND a.name = {CONTENTS.name}.child_name
+    )
+    """
+    ),
+)
+_LOOSE_EDGE = BoundQuery(
+    EDGE,
+    lambda sql: (
+        f"SELECT s.* FROM {sql.rows}"
+        f" WHERE NOT {has_row(DIDS.name, 'd', _AT_DID)} OR NOT {has_row(DIDS.name, 'd', _AT_CHILD)} LIMIT 1"
+    ),
+)
+
+_PLACED = ("scope", "name", "rse_id", "path", "state")
+_STATE = as_letter(REPLICAS.c.state, "s.state")
+_PLACE = BoundQuery(
+    _PLACED,
+    lambda sql: (
+        f"""
+    INSERT INTO {REPLICAS.name} ({", ".join(_PLACED)}, bytes, adler32, md5, lock_cnt, created_at, updated_at)
+    SELECT s.scope, s.name, {sql.uuid("s.rse_id")}, s.path, {_STATE}, d.bytes, d.adler32, d.md5, :locks, :now, :now
+    FROM {sql.rows} {sql.join(DIDS.name, "d", _AT_DID)}
+    WHERE NOT {has_row(REPLICAS.name, "t", AT_REPLICA)}
+    RETURNING {RSE_AND_SIZE}, scope, name
+    """
+    ),
+)
+_LOOSE_REPLICA = BoundQuery(
+    ("scope", "name"), lambda sql: f"SELECT s.* FROM {sql.rows} WHERE NOT {has_row(DIDS.name, 'd', _AT_DID)} LIMIT 1"
+)
+_MOVE = BoundQuery(
+    _PLACED,
+    lambda sql: sql.update(
+        REPLICAS.name,
+        f"path = s.path, state = {_STATE}, tombstone = NULL, updated_at = :now",
+        f"{AT_REPLICA} AND (t.path {'IS DISTINCT FROM' if sql.is_postgresql else 'IS NOT'} s.path"
+        " OR CAST(t.state AS text) <> s.state OR t.tombstone IS NOT NULL)",
+    ),
+)
+"""Updates the paths and states of replicas that exist already. No tombstone stays: only their own
+instance deletes them."""

@@ -56,7 +56,7 @@ class Materialise:
         self.sees_all = sees_all
         self.is_captured = is_captured
         self.checks = EntryChecks(tx)
-        self.prerequisites = Prerequisites(tx)
+        self.prerequisites = Prerequisites(tx, self.checks)
         self.changed = ChangedFields(tx, is_captured, repairs)
         self.to_read_again: set[Fact] = set()
         """Says what the next drain must read, after `run`."""

@@ -19,6 +19,7 @@ from nsync.core.namespace.keys import Did, Fact, Rse, Scope
 from nsync.errors import ConfigError
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.materialise.accounts import account_of, ensure_account
+from nsync.rucio_bridge.materialise.checks import EntryChecks
 from nsync.rucio_bridge.storage import foreign_rses, transfers
 from nsync.rucio_bridge.tables.rows import DIDS, SCOPES
 from nsync.rucio_bridge.tables.scope_names import store_map, stored_map, swapped
@@ -65,7 +66,8 @@ def _owner(session: Session, scope: str) -> Optional[InternalAccount]:
 class Prerequisites:
     """Makes accounts, scopes and RSEs within one transaction."""
 
-    def __init__(self, tx: RucioTransaction) -> None:
+    def __init__(self, tx: RucioTransaction, checks: EntryChecks) -> None:
+        self._checks = checks
         self.session, self.rows, self.charter, self.instance = tx.session, tx.rows, tx.charter, tx.me.name
         self._owners: dict[str, InternalAccount] = {}
 
@@ -78,14 +80,16 @@ class Prerequisites:
         """Returns the account that owns a DID in `scope` that `origin` made. A DID of this instance
         that came back belongs to the owner of its scope."""
         if origin != self.instance:
-            return ensure_account(self.session, origin)
+            if origin not in self._checks.seen_accounts:
+                ensure_account(self.session, origin)
+            return InternalAccount(account_of(origin))
         if scope not in self._owners:
             self._owners[scope] = _owner(self.session, swapped(scope)) or InternalAccount("root")
         return self._owners[scope]
 
     def _scopes(self, wanted: Mapping[Fact, Entry], actual: Mapping[Fact, Entry]) -> None:
         scopes = {fact.scope for fact in wanted if isinstance(fact, (Scope, Did)) and fact not in actual}
-        for name in sorted(scopes):
+        for name in sorted(scopes - self._checks.seen_scopes):
             home = self.charter.home(name)
             scope = InternalScope(swapped(name))
             if home is not None and not check_scope(scope, session=self.session):

@@ -12,14 +12,13 @@ again by itself.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any
 
 from rucio.common.types import InternalAccount
 from rucio.core.rse_counter import decrease
 from rucio.db.sqla import models
 from rucio.db.sqla.constants import DIDReEvaluation, OpenDataDIDState, ReplicaState
-from sqlalchemy import String, cast, func, insert, literal, select, update
 
 from nsync.core.namespace.keys import Attachment, Did, Fact, Key, Replica, ends_of
 from nsync.crdt import Slot
@@ -27,20 +26,11 @@ from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.keeping.containers import KEPT_SCOPE
 from nsync.rucio_bridge.materialise.accounts import account_of
 from nsync.rucio_bridge.materialise.checks import is_home
-from nsync.rucio_bridge.materialise.staging import (
-    EDGES,
-    NAMES,
-    REEVALUATED,
-    STAGED_REPLICAS,
-    Stage,
-    as_column_value,
-    count_known,
-    delete_staged,
-    same_key,
-)
-from nsync.rucio_bridge.tables.lookup import external, internal, look_up, names_of, utc_now
+from nsync.rucio_bridge.materialise.inserts import AT_REPLICA, EDGE, RSE_AND_SIZE, edge_rows, sums_by_rse
+from nsync.rucio_bridge.materialise.staging import Stage
+from nsync.rucio_bridge.tables.lookup import external, internal, look_up, names_of
 from nsync.rucio_bridge.tables.rows import CONTENTS, DIDS, OPEN, REPLICAS, RSE_ID
-from nsync.store.sql.queries import using_indexes
+from nsync.store.bound_rows import BoundQuery, as_letter, has_row, same
 
 HISTORY = models.DataIdentifierAssociationHistory.__table__
 
@@ -52,9 +42,6 @@ _IN_USE = """(
     ) c"""
 """Holds the replicas that a rule locks, or that a transfer reads."""
 _NAMED = ("c.scope", "c.name")
-_REPLICA = ("scope", "name", "rse_id")
-_EDGE = ("scope", "name", "child_scope", "child_name")
-_REMEMBERED = (*_EDGE, "bytes", "adler32", "md5", "guid", "events", "rule_evaluation", "created_at", "updated_at")
 
 
 class Removal:
@@ -70,23 +57,10 @@ class Removal:
     def attachments(self, edges: Collection[Attachment]) -> None:
         """Moves existing attachments to Rucio's history. Rucio's judge evaluates the rules of each
         parent."""
-        if not edges:
-            return
-        self.stage.put(EDGES, [(internal(e[1]), e[2], internal(e[3]), e[4]) for e in edges])
-        values = {name: CONTENTS.c[name] for name in _REMEMBERED}
-        types = {name: as_column_value(HISTORY.c[name], CONTENTS.c[name]) for name in ("did_type", "child_type")}
-        # For a join, PostgreSQL may begin with all DIDs.
-        created = select(DIDS.c.created_at).where(same_key(DIDS, EDGES, "scope", "name")).scalar_subquery()
-        dated = {"did_created_at": created, "deleted_at": literal(utc_now(), HISTORY.c.deleted_at.type)}
-        everything = {**values, **types, **dated}
-        gone = select(*everything.values()).select_from(EDGES).join(CONTENTS, same_key(CONTENTS, EDGES, *_EDGE))
-        detached = literal(DIDReEvaluation.DETACH.value)
-        with using_indexes(self.session.connection()):
-            if not count_known(self.session, CONTENTS, EDGES, *_EDGE):
-                return
-            self.session.execute(insert(HISTORY).from_select(list(everything), gone))
-            self.stage.gather(REEVALUATED, gone.with_only_columns(EDGES.c.scope, EDGES.c.name, detached))
-            self.removed["attachments"] += delete_staged(self.session, CONTENTS, EDGES, _EDGE)
+        connection, rows = self.session.connection(), edge_rows(edges)
+        if parents := set(_REMEMBER.rows(connection, rows)):
+            self.stage.reevaluated.update((*parent, DIDReEvaluation.DETACH.value) for parent in parents)
+            self.removed["attachments"] += _DETACH.run(connection, rows)
 
     def replicas(self, replicas: Collection[Replica]) -> dict[Replica, str]:
         """Deletes rows of foreign replicas that no local rule locks, and that no transfer reads.
@@ -102,12 +76,7 @@ class Removal:
             self.session, f"c.scope, c.name, {RSE_ID}, c.lock_cnt", _IN_USE, _NAMED, {one[:2] for one in named}
         )
         held = {(scope, name, at): locks for scope, name, at, locks in found if (scope, name, at) in named}
-        staged = same_key(REPLICAS, STAGED_REPLICAS, *_REPLICA)
-        if read := [one for one, locks in held.items() if not locks]:
-            self.stage.put(STAGED_REPLICAS, read, _REPLICA)
-            with using_indexes(self.session.connection()):
-                offered = (staged, REPLICAS.c.state != ReplicaState.UNAVAILABLE)
-                self.session.execute(update(REPLICAS).where(*offered).values(state=ReplicaState.UNAVAILABLE))
+        _STOP_OFFERING.run(self.session.connection(), [one for one, locks in held.items() if not locks])
         self.delete_replicas([one for one in named if one not in held])
         stays = "left the shared namespace and stays here, unshared, since"
         return {
@@ -117,16 +86,10 @@ class Removal:
 
     def delete_replicas(self, rows: Sequence[tuple[str, str, str]]) -> None:
         """Deletes the rows with these scopes, names and RSE ids, and counts that."""
-        self.stage.put(STAGED_REPLICAS, rows, _REPLICA)
-        staged = same_key(REPLICAS, STAGED_REPLICAS, *_REPLICA)
-        sums = select(STAGED_REPLICAS.c.rse_id, func.count(), func.coalesce(func.sum(REPLICAS.c.bytes), 0)).join(
-            REPLICAS, staged
-        )
-        with using_indexes(self.session.connection()):
-            counted = self.session.execute(sums.group_by(STAGED_REPLICAS.c.rse_id)).all()
-            self.removed["replicas"] += delete_staged(self.session, REPLICAS, STAGED_REPLICAS, _REPLICA)
-        for rse_id, files, size in counted:
-            decrease(rse_id, files, int(size), session=self.session)
+        deleted = _DELETE_REPLICAS.rows(self.session.connection(), rows)
+        self.removed["replicas"] += len(deleted)
+        for rse_id, (files, size) in sums_by_rse(deleted).items():
+            decrease(rse_id, files, size, session=self.session)
 
     def own_links(self, gone: Collection[Fact], is_captured: bool) -> set[Fact]:
         """Returns the attachments or constituents in own scopes whose rows stay: those that users
@@ -173,22 +136,11 @@ class Removal:
     def dids(self, dids: Collection[Did]) -> dict[Did, str]:
         """Deletes those of the `removable` DIDs on which nothing local depends. Suspends the
         others, and returns them with their reasons."""
-        named = {names_of(did): did for did in dids}
-        if not named:
-            return {}
-        self.stage.put(NAMES, list(named))
-        held: dict[Did, str] = {}
-        with using_indexes(self.session.connection()):
-            for names, holder in self._holders():
-                held.setdefault(named[names], holder)
-            if held:
-                self.stage.put(NAMES, [names_of(did) for did in held])
-                shown = [same_key(OPEN, NAMES, "scope", "name"), OPEN.c.state != OpenDataDIDState.SUSPENDED]
-                suspended = {"state": OpenDataDIDState.SUSPENDED, "updated_at": utc_now()}
-                self.session.execute(update(OPEN).where(*shown).values(suspended))
-                self.stage.put(NAMES, [names for names, did in named.items() if did not in held])
-            delete_staged(self.session, models.CollectionReplica.__table__, NAMES, ("scope", "name"))
-            self.removed["dids"] += delete_staged(self.session, DIDS, NAMES, ("scope", "name"))
+        held = {did: holders[0] for did, holders in self._holders(dids).items()}
+        connection, free = self.session.connection(), [names_of(did) for did in dids if did not in held]
+        _SUSPEND.run(connection, list(map(names_of, held)))
+        _DELETE_DATASET_REPLICAS.run(connection, free)
+        self.removed["dids"] += _DELETE_DIDS.run(connection, free)
         return {
             did: f"{did} left the shared namespace and stays here, suspended and unshared, since local {holder} hold it"
             for did, holder in held.items()
@@ -204,27 +156,16 @@ class Removal:
 
     def holders(self, dids: Collection[Did]) -> dict[Did, set[str]]:
         """Returns those of `dids` that something here holds, each with what holds it."""
-        named = {names_of(did): did for did in dids}
-        found: dict[Did, set[str]] = {}
-        if named:
-            self.stage.put(NAMES, list(named))
-            for names, holder in self._holders():
-                found.setdefault(named[names], set()).add(holder)
-        return found
+        return {did: set(holders) for did, holders in self._holders(dids).items()}
 
-    def _holders(self) -> Iterator[tuple[tuple[str, str], str]]:
-        """Yields the staged DIDs that something holds, with what holds them."""
-        for holder, table, (scope, name), *conditions in _HOLDERS:
-            there = (
-                select(literal(1))
-                .where(table.c[scope] == NAMES.c.scope, table.c[name] == NAMES.c.name, *conditions)
-                .correlate(NAMES)
-                .limit(1)  # for an EXISTS, PostgreSQL may begin with the other table
-                .scalar_subquery()
-                .is_not(None)
-            )
-            for row in self.session.execute(select(NAMES.c.scope, NAMES.c.name).where(there)).all():
-                yield tuple(row), holder
+    def _holders(self, dids: Collection[Did]) -> dict[Did, list[str]]:
+        """Does the same in the order of _HOLDERS."""
+        named = {names_of(did): did for did in dids}
+        return {
+            named[row[:2]]: [holder for (holder, *_), holds in zip(_HOLDERS, row[2:]) if holds]
+            for row in _HELD.rows(self.session.connection(), named)
+            if any(row[2:])
+        }
 
 
 def made_here(facts: Iterable[Fact]) -> dict[Fact, str]:
@@ -236,20 +177,58 @@ def made_here(facts: Iterable[Fact]) -> dict[Fact, str]:
     return {fact: f"{fact} {why}" for fact in facts}
 
 
-_IS_KEPT = cast(CONTENTS.c.scope, String) == KEPT_SCOPE
-_HOLDERS: tuple[tuple[Any, ...], ...] = (
-    ("replicas", REPLICAS, ("scope", "name")),
-    ("rules", models.ReplicationRule.__table__, ("scope", "name")),
-    ("rules", CONTENTS, ("child_scope", "child_name"), _IS_KEPT),
-    ("attachments", CONTENTS, ("scope", "name")),
-    ("attachments", CONTENTS, ("child_scope", "child_name"), ~_IS_KEPT),
-    ("metadata", models.DidMeta.__table__, ("scope", "name")),
-    ("archives", models.ConstituentAssociation.__table__, ("scope", "name")),
-    ("archives", models.ConstituentAssociation.__table__, ("child_scope", "child_name")),
-    ("followers", models.DidFollowed.__table__, ("scope", "name")),
-    ("dataset locks", models.DatasetLock.__table__, ("scope", "name")),
-    ("requests", models.Request.__table__, ("scope", "name")),
-    ("virtual placements", models.VirtualPlacements.__table__, ("scope", "name")),
+_DID = ("scope", "name")
+_AT_DID, _AT_CHILD = same("t", *_DID), "t.child_scope = s.scope AND t.child_name = s.name"
+_HOLDERS: tuple[tuple[str, Any, str], ...] = (
+    ("replicas", REPLICAS, _AT_DID),
+    ("rules", models.ReplicationRule.__table__, _AT_DID),
+    ("rules", CONTENTS, f"{_AT_CHILD} AND t.scope || '' = '{KEPT_SCOPE}'"),  # so not by the index of scopes
+    ("attachments", CONTENTS, _AT_DID),
+    ("attachments", CONTENTS, f"{_AT_CHILD} AND t.scope <> '{KEPT_SCOPE}'"),
+    ("metadata", models.DidMeta.__table__, _AT_DID),
+    ("archives", models.ConstituentAssociation.__table__, _AT_DID),
+    ("archives", models.ConstituentAssociation.__table__, _AT_CHILD),
+    ("followers", models.DidFollowed.__table__, _AT_DID),
+    ("dataset locks", models.DatasetLock.__table__, _AT_DID),
+    ("requests", models.Request.__table__, _AT_DID),
+    ("virtual placements", models.VirtualPlacements.__table__, _AT_DID),
 )
 """Holds the tables that refer to a DID, and so keep its row. Its open-data row and its dataset
 replicas are not among them: they are deleted with the DID."""
+_HOLDS = ", ".join(has_row(table.name, "t", on) for _, table, on in _HOLDERS)
+_HELD = BoundQuery(_DID, lambda sql: f"SELECT s.scope, s.name, {_HOLDS} FROM {sql.rows}")
+_SUSPENDED = f"'{OpenDataDIDState.SUSPENDED.value}'"
+_SUSPEND = BoundQuery(
+    _DID,
+    lambda sql: sql.update(
+        OPEN.name, f"state = {_SUSPENDED}, updated_at = :now", f"{_AT_DID} AND t.state <> {_SUSPENDED}"
+    ),
+)
+_DELETE_DATASET_REPLICAS = BoundQuery(_DID, lambda sql: sql.delete(models.CollectionReplica.__tablename__, _AT_DID))
+_DELETE_DIDS = BoundQuery(_DID, lambda sql: sql.delete(DIDS.name, _AT_DID))
+
+_REMEMBERED = (*EDGE, "bytes", "adler32", "md5", "guid", "events", "rule_evaluation", "created_at", "updated_at")
+_REMEMBER = BoundQuery(
+    EDGE,
+    lambda sql: (
+        f"""
+    INSERT INTO {HISTORY.name} ({", ".join(_REMEMBERED)}, did_type, child_type, did_created_at, deleted_at)
+    SELECT {", ".join(f"c.{name}" for name in _REMEMBERED)},
+        {as_letter(HISTORY.c.did_type, "c.did_type")}, {as_letter(HISTORY.c.child_type, "c.child_type")},
+        (SELECT t.created_at FROM {DIDS.name} t WHERE {_AT_DID}), :now
+    FROM {sql.rows} {sql.join(CONTENTS.name, "c", same("c", *EDGE))}
+    RETURNING scope, name
+    """
+    ),
+)
+_DETACH = BoundQuery(EDGE, lambda sql: sql.delete(CONTENTS.name, same("t", *EDGE)))
+
+_REPLICA = (*_DID, "rse_id")
+_UNAVAILABLE = f"'{ReplicaState.UNAVAILABLE.value}'"
+_STOP_OFFERING = BoundQuery(
+    _REPLICA,
+    lambda sql: sql.update(
+        REPLICAS.name, f"state = {_UNAVAILABLE}, updated_at = :now", f"{AT_REPLICA} AND t.state <> {_UNAVAILABLE}"
+    ),
+)
+_DELETE_REPLICAS = BoundQuery(_REPLICA, lambda sql: f"{sql.delete(REPLICAS.name, AT_REPLICA)} RETURNING {RSE_AND_SIZE}")

@@ -13,7 +13,7 @@ from itertools import repeat
 from typing import Any
 
 from rucio.core.rse_counter import increase
-from rucio.db.sqla.constants import DIDAvailability, DIDReEvaluation, DIDType, ReplicaState
+from rucio.db.sqla.constants import DIDAvailability, DIDType, ReplicaState
 from sqlalchemy import ColumnElement, DateTime, false, func, insert, literal, null, select, true
 
 from nsync.core.catalogue.entries import Entry, stated_entries
@@ -25,7 +25,7 @@ from nsync.rucio_bridge.host.naming_rules import accepts_names
 from nsync.rucio_bridge.materialise.checks import EntryChecks, is_path_below
 from nsync.rucio_bridge.materialise.inserts import Inserts
 from nsync.rucio_bridge.materialise.prerequisites import Prerequisites
-from nsync.rucio_bridge.materialise.staging import DATASETS, FILES, REEVALUATED, as_column_value
+from nsync.rucio_bridge.materialise.staging import DATASETS, FILES, as_column_value
 from nsync.rucio_bridge.tables.lookup import internal, utc_now
 from nsync.rucio_bridge.tables.metadata import COLUMNS, FLAGS
 from nsync.rucio_bridge.tables.rows import CONTENTS, DIDS, REPLICAS
@@ -158,7 +158,6 @@ class SheetRows:
             "rule_evaluation": true(),
         }
         self.inserts.written["attachments"] += self._insert(CONTENTS, values, parent.sheet == FILES.c.sheet)
-        self.inserts.stage.gather(REEVALUATED, select(parent.scope, parent.name, literal(DIDReEvaluation.ATTACH.value)))
 
     def _insert_replicas(self, sheets: Sequence[Sheet], stated: _Values, rse_index: int) -> None:
         local = self.rows.rse_of(Rse(*sheets[0].places[rse_index][:2]))

@@ -1,9 +1,8 @@
-"""Stages new rows in temporary tables, from which one statement writes them all into Rucio's
-tables.
+"""Stages many rows in temporary tables, from which several statements write them into Rucio's
+tables. So they are sent once. A staged table is filled again for each part of a changeset.
 
-So the database itself copies what Rucio copies from other rows, and constants are not sent a
-million times. A staged table is filled again for each part of a changeset. A gathered one grows
-until the transaction ends.
+To fill one takes some milliseconds, however few the rows are. Rows that only one statement needs
+are bound to it instead (`store.bound_rows`).
 """
 
 from __future__ import annotations
@@ -26,14 +25,12 @@ from sqlalchemy import (
     cast,
     delete,
     func,
-    literal,
-    select,
-    tuple_,
 )
 from sqlalchemy.orm import Session
 from sqlalchemy.schema import CreateTable
 
-from nsync.rucio_bridge.tables.metadata import COLUMNS, DIDS, FLAGS
+from nsync.rucio_bridge.tables.lookup import Names
+from nsync.rucio_bridge.tables.metadata import COLUMNS, DIDS
 from nsync.store.sql.bulk_insert import bulk_insert
 
 _METADATA = MetaData()
@@ -58,12 +55,6 @@ def _metadata(name: str) -> Column[Any]:
     return Column(name, Boolean if isinstance(kind, Boolean) else BigInteger if isinstance(kind, Integer) else String)
 
 
-NEW_DIDS = staged_table(
-    "new_dids",
-    *_text("scope", "name", "account", "did_type", "adler32", "md5"),
-    *_number("bytes"),
-    *map(_metadata, (*FLAGS, *COLUMNS)),
-)
 FILES = staged_table(
     "sheet_files",
     *_number("sheet", "bytes"),
@@ -73,31 +64,21 @@ FILES = staged_table(
 """Holds the new files of some sheets, each with the number of its sheet."""
 DATASETS = staged_table("sheet_datasets", *_number("sheet"), *_text("scope", "name"))
 """Holds the datasets that hold the files of these sheets."""
-NAMES = staged_table("names", *_text("scope", "name"))
-EDGES = staged_table("edges", *_text("scope", "name", "child_scope", "child_name"))
-STAGED_REPLICAS = staged_table("places", *_text("scope", "name", "rse_id", "path", "state"))
-REEVALUATED = staged_table("reevaluated", *_text("scope", "name", "action"))
-"""Gathered: the collections whose content changed, with the letter that tells Rucio's judge why to
-evaluate their rules."""
-RESIZED = staged_table("resized", *_text("scope", "name"))
-"""Gathered: the collections whose sizes may have changed."""
-SIZES = staged_table("sizes", *_text("scope", "name"), *_number("length", "bytes", "events"))
-COUNTED = staged_table("counted", *_text("scope", "name"), *_number("is_shown"))
-"""Holds the datasets whose replicas at foreign RSEs are counted."""
-DATASET_REPLICAS = staged_table(
-    "dataset_replicas",
-    *_text("scope", "name", "rse_id"),
-    *_number("length", "bytes", "available_length", "available_bytes"),
-)
 
 
 class Stage:
-    """Fills the staged tables of one transaction. Each is made when it is first used."""
+    """Fills the staged tables of one transaction. Each is made when it is first used. It also
+    collects what `CollectionWriter.recount` does at the end."""
 
     def __init__(self, session: Session) -> None:
         self.session = session
         self.used: set[str] = set()
         """Holds the names of the tables that this transaction has used."""
+        self.resized: set[Names] = set()
+        """Holds the collections whose sizes may have changed."""
+        self.reevaluated: set[Names] = set()
+        """Holds the collections whose content changed, each with the letter that tells Rucio's
+        judge why to evaluate their rules."""
 
     def put(self, table: Table, rows: Sequence[tuple[Any, ...]], columns: Sequence[str] = ()) -> Table:
         """Replaces the content of `table` by `rows`. Returns the table."""
@@ -106,12 +87,6 @@ class Stage:
         bulk_insert(self.session.connection(), table.name, columns or [column.name for column in table.columns], rows)
         self.count(table)
         return table
-
-    def gather(self, table: Table, rows: Any) -> None:
-        """Adds the rows of the SELECT `rows` to `table`, without duplicates."""
-        self._is_used(table)
-        names = [column.name for column in table.columns]
-        self.session.execute(table.insert().from_select(names, rows.except_(select(*table.columns))))
 
     def gathered(self, table: Table) -> Table:
         """Returns `table`, also if nothing was added to it."""
@@ -159,27 +134,3 @@ def as_column_value(column: Any, value: Any) -> Any:
     if isinstance(column.type, Enum):
         return cast(cast(value, String), column.type)
     return cast(value, column.type) if type(column.type).__name__ == "GUID" else value
-
-
-def count_known(session: Session, table: Table, stage: Table, *names: str) -> int:
-    """Returns how many of the staged rows `table` has already."""
-    query = select(func.count()).select_from(stage).join(table, same_key(table, stage, *names))
-    return int(session.execute(query).scalar_one())
-
-
-def drop_known(session: Session, table: Table, stage: Table, *names: str) -> None:
-    """Removes from the stage what `table` has already."""
-    there = select(literal(1)).where(same_key(table, stage, *names)).correlate(stage).exists()
-    session.execute(delete(stage).where(there))
-
-
-def delete_staged(
-    session: Session, table: Table, stage: Table, names: Sequence[str], *conditions: ColumnElement[bool]
-) -> int:
-    """Deletes the staged rows from `table`. Returns how many there were."""
-    if session.connection().dialect.name == "sqlite":
-        keys = select(*(stage.c[name] for name in names))
-        within: ColumnElement[bool] = tuple_(*(table.c[name] for name in names)).in_(keys)
-    else:
-        within = same_key(table, stage, *names)
-    return int(session.execute(delete(table).where(within, *conditions)).rowcount)  # type: ignore[attr-defined]

@@ -14,21 +14,24 @@ import json
 import time
 from collections.abc import Collection, Iterable, Iterator
 
-from sqlalchemy import Connection, DateTime, bindparam, select, text
+from rucio.db.sqla import models
+from sqlalchemy import Connection, select, text
 
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.materialise.staging import COUNTED, DATASET_REPLICAS, Stage
-from nsync.rucio_bridge.tables.lookup import external, look_up, names_of, utc_now
+from nsync.rucio_bridge.tables.lookup import KEYS_MAX, Names, external, look_up, names_of
 from nsync.rucio_bridge.tables.rse_names import ORIGIN
 from nsync.store import schema
+from nsync.store.bound_rows import BoundQuery, as_letter, has_row, same
 from nsync.store.sql import named_values
 from nsync.store.sql.fact_set import FactSet
-from nsync.store.sql.queries import using_indexes
+from nsync.store.sql.queries import chunks
+from nsync.store.sql.writers.watch import BY_KEY
 
-FILES_MAX = 10_000
-"""Says how many files a dataset may have that is counted with its changeset."""
+FILES_MAX = 1000
+"""Says how many files a dataset may have that is counted with its changeset. So many take about as
+long as the rest of a small changeset."""
 PAUSE_TIMES = 10
 """Says how many times as long as it has counted large datasets a node waits before it does so
 again."""
@@ -38,12 +41,13 @@ _LARGE = "large datasets"
 
 def update(tx: RucioTransaction, filled: Collection[Did]) -> None:
     """Follows the changes of the catalogue. `filled`: the datasets that got files in sheets."""
-    if tx.session.execute(_ANY_FOREIGN).first() is not None:
-        datasets = FactSet(filled)
-        for some in _changed(tx):
-            datasets.update(some)
-        for part in datasets.parts(tx.session):
-            count(tx, part)
+    if tx.session.execute(_ANY_FOREIGN).first() is None:
+        return
+    datasets = set(filled)
+    for some in _changed(tx):
+        datasets |= some
+    for part in chunks(sorted(datasets), KEYS_MAX):
+        count(tx, part)
 
 
 def _changed(tx: RucioTransaction) -> Iterator[set[Did]]:
@@ -59,8 +63,7 @@ def _changed(tx: RucioTransaction) -> Iterator[set[Did]]:
 
 def holding(tx: RucioTransaction, dids: Collection[Did]) -> set[Did]:
     """Returns the collections to which one of `dids` is attached."""
-    wanted = list(map(names_of, dids))
-    return _dids(look_up(tx.session, "c.scope, c.name", "contents c", ("c.child_scope", "c.child_name"), wanted))
+    return _dids(_HOLDING.rows(tx.session.connection(), list(map(names_of, dids))))
 
 
 def count_all(tx: RucioTransaction) -> None:
@@ -74,13 +77,9 @@ def count_all(tx: RucioTransaction) -> None:
 
 def count(tx: RucioTransaction, dids: Collection[Did]) -> None:
     """Writes the dataset replicas of `dids`, or notes them if they are large."""
-    shown = _shown(tx, dids)
-    source = f"dids d JOIN (SELECT 1 AS one) o ON {_IS_LARGE.format(FILES_MAX)}"
-    with using_indexes(tx.connection):
-        large = _dids(look_up(tx.session, "d.scope, d.name", source, ("d.scope", "d.name"), list(map(names_of, shown))))
-    if large:
-        _note_large(tx.connection, large | _noted(tx.connection))
-    _write(tx, set(dids) - large, shown)
+    large = _write(tx, dids, _shown(tx, dids), FILES_MAX)
+    if large and not large <= (noted := _noted(tx.connection)):
+        _note_large(tx.connection, large | noted)
 
 
 def remove(tx: RucioTransaction, did: Did) -> None:
@@ -124,19 +123,29 @@ def _dids(rows: Iterable[Iterable[str]]) -> set[Did]:
     return {Did(external(scope), name) for scope, name in set(map(tuple, rows))}
 
 
-def _write(tx: RucioTransaction, dids: Collection[Did], shown: Collection[Did]) -> None:
-    """Counts those of `dids` that are `shown`. The others have no foreign dataset replicas."""
-    if not dids:
-        return
-    stage = Stage(tx.session)
-    stage.put(COUNTED, [(*names_of(did), int(did in shown)) for did in dids])
-    stage.gathered(DATASET_REPLICAS)
-    with using_indexes(tx.connection):
-        tx.session.execute(_COUNT)
-        stage.count(DATASET_REPLICAS)
-        tx.session.execute(_DELETE)
-        for statement in (_EMPTY, _INSERT, _UPDATE):
-            tx.session.execute(statement, {"now": utc_now()})
+def _write(tx: RucioTransaction, dids: Collection[Did], shown: Collection[Did], most: int = 1 << 62) -> set[Did]:
+    """Counts those of `dids` that are `shown`. The others have no foreign dataset replicas. Leaves
+    out those with more than `most` files, and returns them."""
+    connection, large = tx.session.connection(), set[Did]()
+    there: dict[Names, tuple[tuple[int, ...], bool]] = {}
+    counted: dict[Names, tuple[int, ...]] = {}
+    for what, scope, name, rse_id, *rest in _READ.rows(
+        connection, [(*names_of(d), d in shown) for d in dids], most=most
+    ):
+        numbers = tuple(map(int, rest))
+        if what == "large":
+            large.add(Did(external(scope), name))
+        elif what == "counted":
+            counted[scope, name, rse_id] = numbers
+        else:
+            there[scope, name, rse_id] = numbers, what == "locked"
+    rows = {at: (*at, *numbers, "A" if numbers[2] >= numbers[0] else "U") for at, numbers in counted.items()}
+    _INSERT.run(connection, [row for at, row in rows.items() if at not in there])
+    _UPDATE.run(connection, [row for at, row in rows.items() if at in there and there[at][0] != counted[at]])
+    empty = [(at, is_locked) for at, (_, is_locked) in there.items() if at not in counted]
+    _DELETE.run(connection, [at for at, is_locked in empty if not is_locked])
+    _EMPTY.run(connection, [at for at, is_locked in empty if is_locked])
+    return large
 
 
 def _as_text(column: str) -> str:
@@ -144,62 +153,80 @@ def _as_text(column: str) -> str:
     return f"replace(CAST({column} AS VARCHAR(36)), '-', '')"
 
 
-_NOW = bindparam("now", type_=DateTime)
 _FOREIGN = f"SELECT {_as_text('a.rse_id')} FROM rse_attr_map a WHERE a.key = '{ORIGIN}'"
-_ANY_FOREIGN = text(f"{_FOREIGN} LIMIT 1")
-_IS_LARGE = "(SELECT 1 FROM contents c WHERE c.scope = d.scope AND c.name = d.name LIMIT 1 OFFSET {}) = 1"
-_OF_DATASET = "FROM contents c WHERE c.scope = n.scope AND c.name = n.name"
-_COUNT = text(
-    f"""
-    WITH sizes AS MATERIALIZED (
-        SELECT n.scope, n.name,
-            (SELECT count(*) {_OF_DATASET}) AS length, (SELECT coalesce(sum(c.bytes), 0) {_OF_DATASET}) AS bytes
-        FROM {COUNTED.name} n WHERE n.is_shown = 1
-    )
-    INSERT INTO {DATASET_REPLICAS.name} (scope, name, rse_id, length, bytes, available_length, available_bytes)
-    SELECT z.scope, z.name, {_as_text("r.rse_id")}, z.length, z.bytes, count(*), coalesce(sum(r.bytes), 0)
-    FROM sizes z
-    CROSS JOIN contents c
-    CROSS JOIN replicas r
-    WHERE c.scope = z.scope AND c.name = z.name AND r.scope = c.child_scope AND r.name = c.child_name
-        AND CAST(r.state AS VARCHAR(1)) = 'A' AND {_as_text("r.rse_id")} IN ({_FOREIGN})
-    GROUP BY z.scope, z.name, r.rse_id, z.length, z.bytes
-    """
+_ANY_FOREIGN = text(f"{_FOREIGN} LIMIT 1 {BY_KEY}")
+_HOLDS = "c.child_scope = s.scope AND c.child_name = s.name"
+_HOLDING = BoundQuery(
+    ("scope", "name"),
+    lambda sql: f"SELECT DISTINCT c.scope, c.name FROM {sql.rows} {sql.join('contents', 'c', _HOLDS)}",
 )
-_SAME = f"t.scope = s.scope AND t.name = s.name AND {_as_text('t.rse_id')} = s.rse_id"
-_HAS_NO_FILES = f"""
-    (scope, name) IN (SELECT scope, name FROM {COUNTED.name}) AND {_as_text("t.rse_id")} IN ({_FOREIGN})
-    AND (t.scope, t.name, {_as_text("t.rse_id")}) NOT IN (SELECT scope, name, rse_id FROM {DATASET_REPLICAS.name})
-    """
-_IS_LOCKED = "SELECT 1 FROM dataset_locks k WHERE k.scope = t.scope AND k.name = t.name AND k.rse_id = t.rse_id"
-_DELETE = text(f"DELETE FROM collection_replicas AS t WHERE {_HAS_NO_FILES} AND NOT EXISTS ({_IS_LOCKED})")
-_EMPTY = text(
-    f"""
-    UPDATE collection_replicas AS t SET available_replicas_cnt = 0, available_bytes = 0, state = 'U', updated_at = :now
-    WHERE {_HAS_NO_FILES}
-    """
-).bindparams(_NOW)
-"""Changes the rows that stay, because a local rule needs them."""
-_INSERT = text(
-    f"""
-    INSERT INTO collection_replicas (scope, name, rse_id, did_type, length, bytes, state, created_at, updated_at)
-    SELECT s.scope, s.name, a.rse_id, 'D', 0, 0, 'U', :now, :now
-    FROM {DATASET_REPLICAS.name} s
-    JOIN rse_attr_map a ON a.key = '{ORIGIN}' AND {_as_text("a.rse_id")} = s.rse_id
-    WHERE NOT EXISTS (SELECT 1 FROM collection_replicas t WHERE {_SAME})
-    """
-).bindparams(_NOW)
-_UPDATE = text(
-    f"""
-    UPDATE collection_replicas AS t
-    SET length = s.length, bytes = s.bytes, available_replicas_cnt = s.available_length,
-        available_bytes = s.available_bytes, updated_at = :now,
-        state = CASE WHEN s.available_length >= s.length THEN 'A' WHEN FALSE THEN t.state ELSE 'U' END
-    FROM {DATASET_REPLICAS.name} s
-    WHERE {_SAME} AND (t.scope, t.name) IN (SELECT scope, name FROM {COUNTED.name}) AND (
-        t.length <> s.length OR t.bytes <> s.bytes OR coalesce(t.available_replicas_cnt, -1) <> s.available_length
-        OR coalesce(t.available_bytes, -1) <> s.available_bytes
+_IN_DATASET = same("c", "scope", "name")
+_IS_LOCKED = has_row("dataset_locks", "k", f"{same('k', 'scope', 'name', of='t')} AND k.rse_id = t.rse_id")
+_READ = BoundQuery(
+    ("scope", "name", "is_shown boolean"),
+    lambda sql: (
+        f"""
+    WITH named AS MATERIALIZED (
+        SELECT s.*, s.is_shown
+            AND (SELECT 1 FROM contents c WHERE {_IN_DATASET} LIMIT 1 OFFSET :most) IS NOT NULL AS is_large
+        FROM {sql.rows}
+    ),
+    sizes AS MATERIALIZED (
+        SELECT s.scope, s.name, (SELECT count(*) FROM contents c WHERE {_IN_DATASET}) AS length,
+            (SELECT coalesce(sum(c.bytes), 0) FROM contents c WHERE {_IN_DATASET}) AS bytes
+        FROM named s WHERE s.is_shown AND NOT s.is_large
     )
+    SELECT 'large', s.scope, s.name, '', 0, 0, 0, 0 FROM named s WHERE s.is_large
+    UNION ALL
+    SELECT 'counted', s.scope, s.name, {_as_text("r.rse_id")}, s.length, s.bytes, count(*), coalesce(sum(r.bytes), 0)
+    FROM sizes s {sql.join("contents", "c", _IN_DATASET)}
+    {sql.join("replicas", "r", "r.scope = c.child_scope AND r.name = c.child_name")}
+    WHERE CAST(r.state AS VARCHAR(1)) = 'A'
+    GROUP BY s.scope, s.name, r.rse_id, s.length, s.bytes
+    HAVING {_as_text("r.rse_id")} IN ({_FOREIGN})
+    UNION ALL
+    SELECT CASE WHEN {_IS_LOCKED} THEN 'locked' ELSE 'there' END, s.scope, s.name, {_as_text("t.rse_id")},
+        coalesce(t.length, -1), coalesce(t.bytes, -1),
+        coalesce(t.available_replicas_cnt, -1), coalesce(t.available_bytes, -1)
+    FROM named s {sql.join("collection_replicas", "t", same("t", "scope", "name"))}
+    WHERE NOT s.is_large AND ({_as_text("t.rse_id")} IN ({_FOREIGN})) IS TRUE
     """
-).bindparams(_NOW)
-"""`WHEN FALSE` gives the letters the type of the column, which is an enumeration on PostgreSQL."""
+    ),
+)
+"""Yields the datasets that are large. Of the others, it yields what each foreign RSE has, and the
+dataset replicas that are there. Those that a local rule needs are "locked"."""
+
+_AT = ("scope", "name", "rse_id")
+_ROW = (*_AT, "length bigint", "bytes bigint", "available_length bigint", "available_bytes bigint", "state")
+_SAME = f"{same('t', 'scope', 'name')} AND {_as_text('t.rse_id')} = s.rse_id"
+_STATE = as_letter(models.CollectionReplica.__table__.c.state, "s.state")
+_INSERT = BoundQuery(
+    _ROW,
+    lambda sql: (
+        f"""
+    INSERT INTO collection_replicas (
+        scope, name, rse_id, did_type, length, bytes, available_replicas_cnt, available_bytes, state,
+        created_at, updated_at
+    )
+    SELECT s.scope, s.name, {sql.uuid("s.rse_id")}, 'D', s.length, s.bytes, s.available_length, s.available_bytes,
+        {_STATE}, :now, :now
+    FROM {sql.rows}
+    """
+    ),
+)
+_UPDATE = BoundQuery(
+    _ROW,
+    lambda sql: sql.update(
+        "collection_replicas",
+        "length = s.length, bytes = s.bytes, available_replicas_cnt = s.available_length,"
+        f" available_bytes = s.available_bytes, state = {_STATE}, updated_at = :now",
+        _SAME,
+    ),
+)
+_DELETE = BoundQuery(_AT, lambda sql: sql.delete("collection_replicas", _SAME))
+_EMPTY = BoundQuery(
+    _AT,
+    lambda sql: sql.update(
+        "collection_replicas", "available_replicas_cnt = 0, available_bytes = 0, state = 'U', updated_at = :now", _SAME
+    ),
+)

@@ -11,11 +11,12 @@ import json
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from decimal import Decimal
+from functools import lru_cache
 from typing import Any, Callable, Optional
 from uuid import UUID
 
 from rucio.db.sqla import models
-from sqlalchemy import DateTime, Integer, String, bindparam, text
+from sqlalchemy import Boolean, Integer, String, text
 from sqlalchemy.orm import Session
 
 from nsync.core.catalogue.entries import DidEntry, Entry
@@ -24,7 +25,8 @@ from nsync.core.namespace import fields, keys
 from nsync.core.namespace.canonical_json import written
 from nsync.core.namespace.keys import Attribute, Did, Fact
 from nsync.core.namespace.large_values import large_field
-from nsync.rucio_bridge.tables.lookup import external, internal, look_up, names_of, utc_now
+from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
+from nsync.store.bound_rows import BoundQuery, KeyedSql, same
 
 DIDS = models.DataIdentifier.__table__
 CONTENTS = models.DataIdentifierAssociation.__table__
@@ -206,6 +208,17 @@ def columns_of(entry: DidEntry) -> dict[str, Any]:
     return values
 
 
+def bound_column(name: str) -> str:
+    """Returns a column of `dids` as a `BoundQuery` takes it."""
+    kind = DIDS.c[name].type
+    return name + (" boolean" if isinstance(kind, Boolean) else " bigint" if isinstance(kind, Integer) else "")
+
+
+def column_value(sql: KeyedSql, name: str) -> str:
+    """Returns the value for a column of `dids` in the bound rows."""
+    return sql.uuid("s.guid") if name == "guid" else f"s.{name}"
+
+
 def write(session: Session, desired: Mapping[Fact, Optional[Entry]], actual: Mapping[Fact, Entry]) -> None:
     """Writes the metadata of DIDs. New rows already have their columns (`columns_of`), so only JSON
     is added to them.
@@ -213,7 +226,7 @@ def write(session: Session, desired: Mapping[Fact, Optional[Entry]], actual: Map
     As Rucio's `set_metadata` does, it copies the events and GUID of a file into its attachments,
     and adds up the events of the collections that hold it.
     """
-    changed: dict[tuple[str, ...], list[dict[str, Any]]] = {}
+    changed: dict[tuple[str, ...], list[tuple[Any, ...]]] = {}
     documents, files, eventful = [], [], []
     for did, entry in desired.items():
         if not isinstance(did, Did) or not isinstance(entry, DidEntry):
@@ -225,33 +238,33 @@ def write(session: Session, desired: Mapping[Fact, Optional[Entry]], actual: Map
         moved = differences(entry, was if was is not None else DidEntry(entry.identity, "", None, None, None))
         columns = tuple(field for field in moved if not is_json(field))
         if was is not None and columns:
-            values = {"at_scope": internal(did.scope), "at_name": did.name, **columns_of(entry), "now": utc_now()}
-            changed.setdefault(columns, []).append(values)
+            names, values = names_of(did), columns_of(entry)
+            changed.setdefault(columns, []).append((*names, *(values[name] for name in columns)))
             if entry.identity.type == keys.FILE and not moved.keys().isdisjoint(_OF_FILES):
-                files.append(values)
+                files.append((*names, values["events"], values["guid"]))
             if "events" in moved:
-                eventful.append(did)
+                eventful.append(names)
         if any(field.startswith(fields.JSON_PREFIX) for field in moved):
             documents.append(_document(did, moved))
+    connection = session.connection()
     for columns, rows in changed.items():
-        assigned = ", ".join(f"{name} = :{name}" for name in columns)
-        session.execute(text(f"UPDATE {DIDS.name} SET {assigned}, updated_at = :now{_AT}").bindparams(_NOW), rows)
-    if files:
-        session.execute(_CHANGE_ATTACHMENTS, files)
-    _add_up_events(session, eventful)
-    if documents and holds_json(session):
-        session.execute(_PUT_JSON, documents)
+        _changing(columns).run(connection, rows)
+    _CHANGE_ATTACHMENTS.run(connection, files)
+    parents = look_up(session, "c.scope, c.name", f"{CONTENTS.name} c", ("c.child_scope", "c.child_name"), eventful)
+    _ADD_UP_EVENTS.run(connection, sorted(set(map(tuple, parents))))
+    _PUT_JSON.run(connection, documents if holds_json(session) else ())
 
 
-def _add_up_events(session: Session, files: Collection[Did]) -> None:
-    held = f"{CONTENTS.name} c"
-    rows = look_up(session, "c.scope, c.name", held, ("c.child_scope", "c.child_name"), list(map(names_of, files)))
-    parents = [{"at_scope": scope, "at_name": name, "now": utc_now()} for scope, name in sorted(set(map(tuple, rows)))]
-    if parents:
-        session.execute(_ADD_UP_EVENTS, parents)
+@lru_cache(maxsize=64)
+def _changing(columns: tuple[str, ...]) -> BoundQuery:
+    def spell(sql: KeyedSql) -> str:
+        assigned = ", ".join(f"{name} = {column_value(sql, name)}" for name in columns)
+        return sql.update(DIDS.name, f"{assigned}, updated_at = :now", _AT_DID)
+
+    return BoundQuery((*_DID, *map(bound_column, columns)), spell)
 
 
-def _document(did: Did, moved: Mapping[str, Any]) -> dict[str, Any]:
+def _document(did: Did, moved: Mapping[str, Any]) -> tuple[str, ...]:
     changed = {
         field[len(fields.JSON_PREFIX) :]: value
         for field, value in moved.items()
@@ -259,7 +272,7 @@ def _document(did: Did, moved: Mapping[str, Any]) -> dict[str, Any]:
     }
     kept = ",".join(f"{json.dumps(key)}:{value}" for key, value in changed.items() if value is not None)
     gone = [key for key, value in changed.items() if value is None]
-    return {"at_scope": internal(did.scope), "at_name": did.name, "kept": f"{{{kept}}}", "gone": gone, "now": utc_now()}
+    return (*names_of(did), f"{{{kept}}}", json.dumps(gone))
 
 
 def delete_json(
@@ -274,12 +287,11 @@ def delete_json(
     documents = {Did(external(scope), name): json.loads(document or "null") for scope, name, document in rows}
     statements = about(documents)
     gone = [
-        {"at_scope": internal(did.scope), "at_name": did.name}
+        names_of(did)
         for did, document in documents.items()
         if all(was_stated(statements[did], did, f"{fields.JSON_PREFIX}{key}") for key in document or ())
     ]
-    if gone:
-        session.execute(text(f"DELETE FROM {DID_META.name}{_AT}"), gone)
+    _DELETE_JSON.run(session.connection(), gone)
 
 
 def with_local_keys(entry: Optional[Entry], row: Optional[Entry]) -> Optional[Entry]:
@@ -294,30 +306,32 @@ def was_stated(about: DidStatements, did: Did, field: str) -> bool:
     return Attribute(did, field) in about.slots or Attribute(did, large_field(field)) in about.slots
 
 
-_AT = " WHERE scope = :at_scope AND name = :at_name"
-_NOW = bindparam("now", type_=DateTime)
-_CHANGE_ATTACHMENTS = text(
-    f"""
-    UPDATE {CONTENTS.name}
-    SET events = :events, guid = :guid, updated_at = :now
-    WHERE child_scope = :at_scope AND child_name = :at_name
+_DID = ("scope", "name")
+_AT_DID = same("t", *_DID)
+_CHANGE_ATTACHMENTS = BoundQuery(
+    (*_DID, "events bigint", "guid"),
+    lambda sql: sql.update(
+        CONTENTS.name,
+        f"events = s.events, guid = {sql.uuid('s.guid')}, updated_at = :now",
+        "t.child_scope = s.scope AND t.child_name = s.name",
+    ),
+)
+_EVENTS = f"(SELECT sum(c.events) FROM {CONTENTS.name} c WHERE {same('c', *_DID)})"
+_ADD_UP_EVENTS = BoundQuery(_DID, lambda sql: sql.update(DIDS.name, f"events = {_EVENTS}, updated_at = :now", _AT_DID))
+_PUT_JSON = BoundQuery(
+    (*_DID, "kept", "gone"),
+    lambda sql: (
+        f"""
+    INSERT INTO {DID_META.name} (scope, name, meta, created_at, updated_at)
+    SELECT s.scope, s.name,
+        (CASE WHEN jsonb_typeof(t.meta) = 'object' THEN t.meta ELSE '{{}}' END
+            - ARRAY(SELECT jsonb_array_elements_text(CAST(s.gone AS jsonb)))) || CAST(s.kept AS jsonb),
+        :now, :now
+    FROM {sql.rows} {sql.join(DID_META.name, "t", _AT_DID, is_outer=True)}
+    ON CONFLICT (scope, name) DO UPDATE SET meta = excluded.meta, updated_at = :now
     """
-).bindparams(_NOW)
-_ADD_UP_EVENTS = text(
-    f"""
-    UPDATE {DIDS.name}
-    SET updated_at = :now,
-        events = (SELECT sum(c.events) FROM {CONTENTS.name} c WHERE c.scope = :at_scope AND c.name = :at_name)
-    {_AT}
-    """
-).bindparams(_NOW)
-_PUT_JSON = text(
-    f"""
-    INSERT INTO {DID_META.name} AS m (scope, name, meta, created_at, updated_at)
-    VALUES (:at_scope, :at_name, CAST(:kept AS jsonb), :now, :now)
-    ON CONFLICT (scope, name) DO UPDATE
-    SET updated_at = :now,
-        meta = (CASE WHEN jsonb_typeof(m.meta) = 'object' THEN m.meta ELSE '{{}}' END - CAST(:gone AS text[]))
-            || excluded.meta
-    """
-).bindparams(_NOW)
+    ),
+)
+"""Changes some keys. If another transaction changes others meanwhile, this one is repeated
+(`store.sql.transactions.repeatable_read`)."""
+_DELETE_JSON = BoundQuery(_DID, lambda sql: sql.delete(DID_META.name, _AT_DID))

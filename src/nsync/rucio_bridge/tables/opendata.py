@@ -8,11 +8,12 @@ transaction.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
+from functools import cache
 from typing import Any, Callable, NamedTuple, Optional
 
 from rucio.db.sqla import models
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
-from sqlalchemy import Connection, DateTime, bindparam, func, select, text
+from sqlalchemy import Connection, bindparam, func, select, text
 from sqlalchemy.orm import Session
 
 from nsync.core.catalogue.entries import DidEntry, Entry
@@ -20,13 +21,17 @@ from nsync.core.catalogue.opendata import UniqueName, unique_name
 from nsync.core.namespace import fields, keys
 from nsync.core.namespace.keys import Did, Fact
 from nsync.rucio_bridge.host import release
-from nsync.rucio_bridge.tables.lookup import external, internal, utc_now
+from nsync.rucio_bridge.tables.lookup import external, names_of
 from nsync.rucio_bridge.tables.metadata import DIDS, differences, holds_json
+from nsync.store.bound_rows import BoundQuery, as_letter, same
 from nsync.store.sql.queries import chunks
 
 OPEN = models.OpenDataDid.__table__
 DOIS = models.OpenDataDOI.__table__
 DOCUMENTS = models.OpenDataMeta.__table__
+
+DOCUMENTS_MAX = 50
+"""Says how many documents one statement writes. Each can have megabytes."""
 
 STATES = {OpenDataDIDState.PUBLIC.value: keys.PUBLIC, OpenDataDIDState.SUSPENDED.value: keys.SUSPENDED}
 """Holds the states of the catalogue by the values of Rucio's column. A draft counts as no state."""
@@ -79,32 +84,22 @@ def release_names(
     local DID keeps the name that local users gave it."""
     for column in UNIQUE_COLUMNS:
         gone = [
-            _at(did)
+            names_of(did)
             for did, entry, row in _dids(desired, actual)
             if getattr(row, column.field, None) not in (None, getattr(entry, column.field, None)) and not is_home(did)
         ]
-        if gone:
-            session.execute(text(f"DELETE FROM {column.table} WHERE scope = :scope AND name = :name"), gone)
+        _deleting(column.table).run(session.connection(), gone)
 
 
 def write(session: Session, desired: Mapping[Fact, Optional[Entry]], actual: Mapping[Fact, Entry]) -> None:
     """Writes the state, names and document of DIDs whose rows exist."""
     moved = [(did, entry, row or _EMPTY) for did, entry, row in _dids(desired, actual) if entry is not None]
-    stated = [
-        {**_new(did), "value": _LETTERS[entry.opendata]}
-        for did, entry, row in moved
-        if entry.opendata not in (None, row.opendata)
-    ]
+    stated = {did: _LETTERS[entry.opendata] for did, entry, row in moved if entry.opendata not in (None, row.opendata)}
     _put(session, OPEN.name, "state", stated)
     add_drafts(session, [did for did, entry, _ in moved if entry.opendata is None and _open(entry) != _NOTHING])
     for column in UNIQUE_COLUMNS:
         names = [(did, getattr(entry, column.field), getattr(row, column.field, None)) for did, entry, row in moved]
-        _put(
-            session,
-            column.table,
-            column.column,
-            [{**_new(did), "value": value} for did, value, was in names if value not in (None, was)],
-        )
+        _put(session, column.table, column.column, {did: new for did, new, was in names if new not in (None, was)})
     if holds_json(session):
         _put_documents(session, moved)
 
@@ -112,43 +107,45 @@ def write(session: Session, desired: Mapping[Fact, Optional[Entry]], actual: Map
 def add_drafts(session: Session, dids: Collection[Did]) -> None:
     """Makes drafts of those DIDs that are no open data yet. Rucio cannot turn open data into a
     draft again."""
-    if dids:
-        rows = [{**_new(did), "value": OpenDataDIDState.DRAFT.value} for did in dids]
-        session.execute(_insert(OPEN.name, "state", "NOTHING"), rows)
+    _put(session, OPEN.name, "state", dict.fromkeys(dids, OpenDataDIDState.DRAFT.value), replaces=False)
 
 
 def suspend(session: Session, dids: Collection[Did]) -> None:
     """Suspends open data, and changes nothing else of them."""
-    _put(session, OPEN.name, "state", [{**_new(did), "value": OpenDataDIDState.SUSPENDED.value} for did in dids])
+    _put(session, OPEN.name, "state", dict.fromkeys(dids, OpenDataDIDState.SUSPENDED.value))
 
 
 def _put_documents(session: Session, moved: Collection[tuple[Did, DidEntry, Optional[DidEntry]]]) -> None:
     changed = [(did, entry) for did, entry, row in moved if fields.OPENDATA_META in differences(entry, row or _EMPTY)]
-    kept = [{**_new(did), "value": entry.opendata_meta} for did, entry in changed if entry.opendata_meta is not None]
-    gone = [_at(did) for did, entry in changed if entry.opendata_meta is None]
-    if kept:
-        session.execute(
-            _insert(
-                DOCUMENTS.name, "meta", "UPDATE SET meta = excluded.meta, updated_at = :now", "CAST(:value AS jsonb)"
-            ),
-            kept,
-        )
-    if gone:
-        session.execute(text(f"DELETE FROM {DOCUMENTS.name} WHERE scope = :scope AND name = :name"), gone)
+    for some in chunks(changed, DOCUMENTS_MAX):
+        kept = {did: entry.opendata_meta for did, entry in some if entry.opendata_meta is not None}
+        _put(session, DOCUMENTS.name, "meta", kept)
+    gone = [names_of(did) for did, entry in changed if entry.opendata_meta is None]
+    _deleting(DOCUMENTS.name).run(session.connection(), gone)
 
 
-def _put(session: Session, table: str, column: str, rows: list[dict[str, Any]]) -> None:
-    if rows:
-        session.execute(_insert(table, column, f"UPDATE SET {column} = excluded.{column}, updated_at = :now"), rows)
+def _put(session: Session, table: str, column: str, values: Mapping[Did, Any], replaces: bool = True) -> None:
+    rows = [(*names_of(did), value) for did, value in values.items()]
+    _putting(table, column, replaces).run(session.connection(), rows)
 
 
-def _insert(table: str, column: str, otherwise: str, value: str = ":value") -> Any:
-    query = f"""
-        INSERT INTO {table} (scope, name, {column}, created_at, updated_at)
-        VALUES (:scope, :name, {value}, :now, :now)
-        ON CONFLICT (scope, name) DO {otherwise}
-        """
-    return text(query).bindparams(bindparam("now", type_=DateTime))
+@cache
+def _putting(table: str, column: str, replaces: bool) -> BoundQuery:
+    value = {"state": as_letter(OPEN.c.state, "s.given"), "meta": "CAST(s.given AS jsonb)"}.get(column, "s.given")
+    otherwise = f"UPDATE SET {column} = excluded.{column}, updated_at = :now" if replaces else "NOTHING"
+    return BoundQuery(
+        ("scope", "name", "given bigint" if column == "record_id" else "given"),
+        lambda sql: (
+            f"INSERT INTO {table} (scope, name, {column}, created_at, updated_at)"
+            f" SELECT s.scope, s.name, {value}, :now, :now FROM {sql.rows}"
+            f" WHERE TRUE ON CONFLICT (scope, name) DO {otherwise}"  # SQLite needs a WHERE before it
+        ),
+    )
+
+
+@cache
+def _deleting(table: str) -> BoundQuery:
+    return BoundQuery(("scope", "name"), lambda sql: sql.delete(table, same("t", "scope", "name")))
 
 
 def dids_with(session: Session, column: UniqueColumn, values: Collection[Any]) -> dict[Any, Did]:
@@ -191,11 +188,3 @@ _EMPTY = DidEntry(keys.Identity(keys.FILE), "", None, None, None)
 
 def _differ(entry: DidEntry, row: Optional[DidEntry]) -> bool:
     return row is None or _open(entry)[:3] != _open(row)[:3] or fields.OPENDATA_META in differences(entry, row)
-
-
-def _at(did: Did) -> dict[str, Any]:
-    return {"scope": internal(did.scope), "name": did.name}
-
-
-def _new(did: Did) -> dict[str, Any]:
-    return {**_at(did), "now": utc_now()}

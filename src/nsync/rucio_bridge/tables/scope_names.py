@@ -31,6 +31,11 @@ def swapped(scope: str) -> str:
     return _SWAPS.get().get(scope, scope)
 
 
+def swaps() -> dict[str, str]:
+    """Returns what `swapped` does now with each scope that has two names."""
+    return dict(_SWAPS.get())
+
+
 def swapped_sql(column: str) -> str:
     """Returns an SQL expression that does the same with a column."""
     cases = " ".join(f"WHEN {_literal(scope)} THEN {_literal(other)}" for scope, other in sorted(_SWAPS.get().items()))

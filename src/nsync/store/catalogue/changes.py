@@ -1,5 +1,6 @@
-"""Collects the facts whose entries changed in this transaction, in a temporary table. So a
-changeset with a million files needs no memory.
+"""Collects the facts whose entries changed in this transaction. Each full part is compressed, and
+beyond MEMORY_BYTES these go to a temporary file. So a changeset with millions of files needs little
+memory. The rollback of a savepoint takes no fact out of a list: `forget` does.
 
 There is one list for each kind of fact, and the caller may use others. They are read in parts, in
 the order in which the facts were added. A fact may be in a list twice. The reader compares it with
@@ -8,38 +9,45 @@ the current rows, and finds nothing to do the second time.
 
 from __future__ import annotations
 
+import marshal
+import os
+import weakref
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from typing import Callable, NamedTuple, Optional
+from functools import cached_property
+from tempfile import SpooledTemporaryFile
+from typing import IO, Any, Callable, NamedTuple, Optional
 
+import zstandard
 from sqlalchemy import Connection, text
 
 from nsync.core.catalogue.entries import AttachmentEntry, Entry, ReplicaEntry, entry_from_wire
 from nsync.core.namespace import codec, fields
 from nsync.core.namespace.keys import Fact, key_of
+from nsync.errors import ConfigError
 from nsync.store.catalogue.changed_runs import ChangedRun
-from nsync.store.catalogue.entries import ChangedFact
+from nsync.store.catalogue.entries import ChangedFact, stored_entries
 from nsync.store.sql import long_keys
-from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.gc_pause import collector_paused
 
 PART_FACTS = 1 << 14
 """Says how many facts are in memory at once, with their entries and rows."""
 
-_TABLE = "nsync_changed"
-_MAKE = {
-    "sqlite": (
-        f"CREATE TEMPORARY TABLE IF NOT EXISTS {_TABLE} "
-        "(list INTEGER, n INTEGER, key BLOB, whole BLOB, was BLOB, PRIMARY KEY (list, n)) WITHOUT ROWID"
-    ),
-    "postgresql": (
-        f"CREATE TEMPORARY TABLE IF NOT EXISTS {_TABLE} "
-        "(list integer, n bigint, key bytea, whole bytea, was bytea, PRIMARY KEY (list, n)) ON COMMIT DELETE ROWS"
-    ),
-}
-_PART = text(
-    f"SELECT c.n, c.key, c.whole, c.was, e.entry FROM {_TABLE} c "  # noqa: S608 - a constant
-    "LEFT JOIN nsync_entry e ON e.key = c.key WHERE c.list = :list AND c.n > :after ORDER BY c.n LIMIT :size"
-)
+MEMORY_BYTES = 8 << 20
+"""Says how much of the compressed parts stays in memory: some hundred thousand facts."""
+
+_DIFFERENCES = text(
+    f"""
+    SELECT o.kind, o.key, o.whole, CASE o.kind WHEN {fields.DID} THEN o.entry END
+    FROM nsync_was o LEFT JOIN nsync_entry e ON e.key = o.key WHERE e.key IS NULL OR e.entry <> o.entry
+    UNION ALL
+    SELECT e.kind, e.key, e.whole, NULL
+    FROM nsync_entry e LEFT JOIN nsync_was o ON o.key = e.key WHERE o.key IS NULL
+    ORDER BY 2
+    """  # noqa: S608 - a constant
+).execution_options(stream_results=True)
+
+_Listed = tuple[bytes, Optional[bytes], Optional[bytes]]
+"""Stands for a `ChangedFact` without its kind."""
 
 
 class ChangedEntries(dict[Fact, Optional[Entry]]):
@@ -74,7 +82,13 @@ class Changes:
         self.connection = connection
         self._packed_entries = packed_entries
         self._counts: dict[int, int] = {}
-        self._is_made = False
+        self._last: dict[int, list[_Listed]] = {}
+        """Holds the part of each list that is not full."""
+        self._full: dict[int, list[tuple[int, int]]] = {}
+        """Holds the start and length of each full part in `_file`."""
+        self._part_facts = PART_FACTS
+        self._known: dict[bytes, tuple[Fact, Optional[Entry]]] = {}
+        """Holds facts and their entries by their keys, while all lists together are one part."""
         self.sheets: list[SheetFiles] = []
         """Holds the new files that came in sheets, and are shown as these state them. Their facts
         are in no list."""
@@ -93,34 +107,28 @@ class Changes:
 
     def add(self, facts: Iterable[Fact], list_: Optional[int] = None) -> None:
         """Adds `facts` to the lists of their kinds, or all of them to `list_`."""
-        self.put([(fact[0] if list_ is None else list_, *long_keys.key_columns(fact), None) for fact in facts])
+        self._append([(fact[0] if list_ is None else list_, *long_keys.key_columns(fact), None) for fact in facts])
+
+    def put(self, facts: Sequence[ChangedFact]) -> None:
+        """Adds facts in their stored form, each with its list. Call it whenever entries have
+        changed."""
+        self._known = {}
+        self._append(facts)
 
     @collector_paused()
-    def put(self, facts: Sequence[ChangedFact]) -> None:
-        """Adds facts in their stored form, each with its list."""
-        rows = []
+    def _append(self, facts: Iterable[Sequence[Any]]) -> None:
         for list_, key, whole, was in facts:
-            n = self._counts[list_] = self._counts.get(list_, 0) + 1
-            rows.append((list_, n, key, whole, was))
-        if rows:
-            self._make()
-            bulk_insert(self.connection, _TABLE, ("list", "n", "key", "whole", "was"), rows)
+            self._counts[list_] = self._counts.get(list_, 0) + 1
+            last = self._last.setdefault(list_, [])
+            last.append((key, whole, was))
+            if len(last) == self._part_facts:
+                self._full.setdefault(list_, []).append(self._store(self._last.pop(list_)))
 
     def add_differences(self) -> None:
         """Adds the facts whose entries differ from the saved copy (`CatalogueTables.save_copy`)."""
-        self._make()
-        self.connection.exec_driver_sql(
-            f"INSERT INTO {_TABLE} (list, n, key, whole, was) "  # noqa: S608
-            "SELECT kind, row_number() OVER (PARTITION BY kind ORDER BY key), key, whole, was FROM ("
-            f"SELECT o.kind, o.key, o.whole, CASE o.kind WHEN {fields.DID} THEN o.entry END AS was "
-            "FROM nsync_was o LEFT JOIN nsync_entry e ON e.key = o.key "
-            "WHERE e.key IS NULL OR e.entry <> o.entry "
-            "UNION ALL "
-            "SELECT e.kind, e.key, e.whole, NULL FROM nsync_entry e LEFT JOIN nsync_was o ON o.key = e.key "
-            "WHERE o.key IS NULL) changed"
-        )
-        counted = self.connection.exec_driver_sql(f"SELECT list, count(*) FROM {_TABLE} GROUP BY list")  # noqa: S608
-        self._counts = {row[0]: row[1] for row in counted}
+        self._known = {}
+        with self.connection.execute(_DIFFERENCES) as rows:
+            self._append(rows)
 
     def parts(self, list_: int) -> Iterator[ChangedEntries]:
         """Reads a list in parts, each fact with its entry or None. Facts that are added meanwhile
@@ -134,43 +142,66 @@ class Changes:
     @collector_paused()
     def _part(self, list_: int, after: int) -> tuple[ChangedEntries, int]:
         """Returns the next part of a list, and the number of its last fact."""
-        found, values = ChangedEntries(), {"list": list_, "after": after, "size": PART_FACTS}
-        for n, key, whole, was, entry in self.connection.execute(_PART, values):
-            fact: Fact = key_of(codec.load(key if whole is None else whole))  # type: ignore[assignment]
+        number, start = divmod(after, self._part_facts)
+        full = self._full.get(list_, ())
+        listed = (self._load(*full[number]) if number < len(full) else self._last[list_])[start:]
+        if sum(self._counts.values()) > self._part_facts or self._full:
+            known = self._read(listed)
+        else:
+            known = self._known
+            known.update(self._read([one for last in self._last.values() for one in last if one[0] not in known]))
+        found = ChangedEntries()
+        for key, _, was in listed:
+            fact, entry = known[key]
             if was is not None and fact not in found:
                 found.before[fact] = entry_from_wire(fact, codec.load(was))
-            found[fact] = (
-                None
-                if entry is None
-                else _ATTACHED
-                if fact[0] == fields.ATTACHMENT
-                else entry_from_wire(fact, codec.load(entry))
-            )
-            after = n
-        found.update(self._packed_entries([fact for fact, entry in found.items() if entry is None]))
-        return found, after
+            found[fact] = entry
+        return found, after + len(listed)
+
+    def _read(self, listed: Sequence[_Listed]) -> dict[bytes, tuple[Fact, Optional[Entry]]]:
+        """Returns facts with their entries, by their keys."""
+        facts: dict[bytes, Any] = {key: key_of(codec.load(whole or key)) for key, whole, _ in listed}
+        entries: dict[Fact, Entry] = {}
+        for key, raw in stored_entries(self.connection, facts):
+            fact = facts[key]
+            entries[fact] = _ATTACHED if fact[0] == fields.ATTACHMENT else entry_from_wire(fact, codec.load(raw))
+        if others := [fact for fact in facts.values() if fact not in entries]:
+            entries.update(self._packed_entries(others))
+        return {key: (fact, entries.get(fact)) for key, fact in facts.items()}
 
     def clear(self) -> None:
         """Empties all lists."""
         self.sheets, self.runs = [], []
-        if self._counts:
-            self.connection.exec_driver_sql(f"DELETE FROM {_TABLE}")  # noqa: S608
-            self._counts = {}
+        self._counts, self._last, self._full, self._known = {}, {}, {}, {}
+        if "_file" in vars(self):
+            self._file.truncate(0)
 
     def forget(self, *lists: int) -> None:
         """Empties some lists, for example after the rollback of a savepoint in which they were
         filled."""
         for list_ in lists:
-            if self._counts.pop(list_, 0):
-                self.connection.exec_driver_sql(f"DELETE FROM {_TABLE} WHERE list = {int(list_)}")  # noqa: S608
+            for by_list in (self._counts, self._last, self._full):
+                by_list.pop(list_, None)
 
-    def _make(self) -> None:
-        """Creates the table, or empties it: it stays with its connection, and may hold facts of an
-        earlier transaction."""
-        if not self._is_made:
-            self.connection.exec_driver_sql(_MAKE[self.connection.dialect.name])
-            self.connection.exec_driver_sql(f"DELETE FROM {_TABLE}")  # noqa: S608
-            self._is_made = True
+    @cached_property
+    def _file(self) -> IO[bytes]:
+        file = SpooledTemporaryFile(MEMORY_BYTES)  # noqa: SIM115 - it lives as long as the lists
+        weakref.finalize(self, file.close)
+        return file
+
+    def _store(self, part: list[_Listed]) -> tuple[int, int]:
+        packed = zstandard.compress(marshal.dumps(part), 1)
+        try:
+            return self._file.seek(0, os.SEEK_END), self._file.write(packed)
+        except OSError as error:
+            raise ConfigError(
+                f"the names of more than {len(self):,} changes do not fit into a temporary file: {error}; they wait."
+                " Set TMPDIR to a directory with 1 GB of room for each million"
+            ) from error
+
+    def _load(self, start: int, length: int) -> list[_Listed]:
+        self._file.seek(start)
+        return list(marshal.loads(zstandard.decompress(self._file.read(length))))  # noqa: S302 - `_store` wrote it
 
 
 @collector_paused()

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from operator import itemgetter
 from typing import Any, Optional
 
-from sqlalchemy import Row, Table, delete, select, text
+from sqlalchemy import Connection, bindparam, delete, select, text
 
 from nsync.core.catalogue.entries import Conflict, DidEntry, Entry, entry_from_wire
 from nsync.core.catalogue.state import Derived
@@ -18,13 +18,19 @@ from nsync.store.catalogue.did_names import DidNames
 from nsync.store.records import index as record_index
 from nsync.store.sql import long_keys
 from nsync.store.sql.bulk_insert import bulk_insert
-from nsync.store.sql.queries import chunks, is_among
+from nsync.store.sql.queries import chunks, is_among, plain_rows
+from nsync.store.sql.writers import memory
+from nsync.store.sql.writers.watch import BY_KEY
 
 ChangedFact = tuple[int, bytes, Optional[bytes], Optional[bytes]]
 """Stands for a fact whose entry changed: its kind, its values of the columns `key` and `whole`, and
 for a DID that was shown the entry before."""
 
+READ_KEYS = 4000
+"""Says how many entries one statement reads on PostgreSQL. More make nothing faster."""
+
 _first, _key = itemgetter(0), itemgetter(1)
+_ENTRIES = frozenset({schema.entry.name})
 _ENTRY, _CONFLICT = schema.entry.c, schema.conflict.c
 
 
@@ -38,20 +44,31 @@ class CatalogueTables:
 
     def entries(self, facts: Collection[Fact]) -> dict[Fact, Entry]:
         """Returns the entries of those `facts` that are shown."""
-        return {fact: entry_from_wire(fact, codec.load(row.entry)) for fact, row in self._rows(schema.entry, facts)}
+        return dict(memory.once_each(self.connection, _ENTRIES, "entries", facts, self._read))
+
+    def _read(self, facts: Collection[Fact]) -> dict[Fact, Entry]:
+        wanted = {long_keys.key_column(fact): fact for fact in facts}
+        rows = stored_entries(self.connection, wanted)
+        return {(fact := wanted[key]): entry_from_wire(fact, codec.load(raw)) for key, raw in rows}
 
     def conflicts(self, facts: Collection[Fact]) -> dict[Fact, list[Conflict]]:
         """Returns the conflicts of each of `facts`, sorted."""
         found: dict[Fact, list[Conflict]] = {}
-        for fact, row in self._rows(schema.conflict, facts):
-            found.setdefault(fact, []).append(Conflict(*(getattr(row, name) for name in Conflict._fields)))
+        if not facts or memory.is_known_empty(self.connection, schema.conflict):
+            return found
+        wanted = {long_keys.key_column(fact): fact for fact in facts}
+        for chunk in chunks(sorted(wanted)):
+            query = select(schema.conflict).where(is_among(self.connection, _CONFLICT.key, chunk))
+            for row in self.connection.execute(query):
+                conflict = Conflict(*(getattr(row, name) for name in Conflict._fields))
+                found.setdefault(wanted[row.key], []).append(conflict)
         return {fact: sorted(conflicts) for fact, conflicts in found.items()}
 
     def attachment_conflicts(self, parents: Collection[Did]) -> set[Attachment]:
         """Returns the attachments to `parents` that have a conflict. It reads those to the
         collections between them too: conflicts are few."""
         lows = [long_keys.key_column(Attachment(one, one))[: long_keys.prefix_bytes(one)] for one in parents]
-        if not lows:
+        if not lows or memory.is_known_empty(self.connection, schema.conflict):
             return set()
         between = _CONFLICT.key >= min(lows), _CONFLICT.key < max(low + b"\xff" for low in lows)
         facts = map(long_keys.key_in, self.connection.execute(select(_CONFLICT.key, _CONFLICT.whole).where(*between)))
@@ -167,15 +184,22 @@ class CatalogueTables:
         ]
         bulk_insert(self.connection, schema.conflict.name, ("key", "whole", *Conflict._fields), rows)
 
-    def _rows(self, table: Table, facts: Collection[Fact]) -> Iterator[tuple[Fact, Row[Any]]]:
-        """Reads the rows of each of `facts` that `table` has."""
-        wanted = {long_keys.key_column(fact): fact for fact in facts}
-        for chunk in chunks(sorted(wanted)):
-            for row in self.connection.execute(
-                select(table).where(is_among(self.connection, table.c.key, chunk))
-            ).all():
-                yield wanted[row.key], row
 
+def stored_entries(connection: Connection, keys: Collection[bytes]) -> Iterator[tuple[bytes, bytes]]:
+    """Yields those of `keys` that have an entry, each with its bytes."""
+    if connection.dialect.name == "postgresql":
+        for some in chunks(sorted(keys), READ_KEYS):
+            yield from plain_rows(connection.execute(_BY_KEYS, {"keys": ",".join(map(bytes.hex, some))}))
+    else:
+        for some in chunks(sorted(keys)):
+            yield from plain_rows(connection.execute(_AMONG_KEYS, {"keys": some}))
+
+
+_BY_KEYS = text(
+    "SELECT e.* FROM unnest(string_to_array(:keys, ',')) k CROSS JOIN LATERAL"  # noqa: S608 - constants
+    f" (SELECT key, entry FROM nsync_entry WHERE key = decode(k, 'hex') OFFSET 0) e {BY_KEY}"
+)
+_AMONG_KEYS = select(_ENTRY.key, _ENTRY.entry).where(_ENTRY.key.in_(bindparam("keys", expanding=True)))
 
 _NAMES = {fields.SCOPE: 1, fields.DID: 2, fields.ATTACHMENT: 4, fields.CONSTITUENT: 4, fields.REPLICA: 4}
 """Holds the kinds of facts in a scope, with the number of names in their keys."""

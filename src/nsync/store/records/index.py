@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 from typing import Optional
 
-from sqlalchemy import Connection, bindparam, delete, func, or_, select, text
+from sqlalchemy import Connection, delete, func, or_, select, text
 
 from nsync.core.catalogue.entries import DidEntry, Entry, entry_from_wire
 from nsync.core.namespace import codec, fields
 from nsync.core.namespace.keys import Did, Fact
 from nsync.store import schema
+from nsync.store.bound_rows import BoundQuery, KeyedSql, same
 from nsync.store.records.rows import id_of, row_of
 from nsync.store.schema.records import RANKS, WORDS
 from nsync.store.sql import long_keys, named_values
@@ -23,23 +24,25 @@ _UNINDEXED = "unindexed"
 """Names the value that migration 0004 stores, if the catalogue is older than the index."""
 
 _ROW, _ENTRY = schema.record.c, schema.entry.c
-_DELETE = delete(schema.record).where(_ROW.scope == bindparam("at_scope"), _ROW.name == bindparam("at_name"))
+_DELETE = BoundQuery(("scope", "name"), lambda sql: sql.delete(schema.record.name, same("t", "scope", "name")))
 _DELETE_WORDS = text(f"DELETE FROM {WORDS} WHERE rowid = :id")  # noqa: S608 - constants
 _ADD_WORDS = text(f"REPLACE INTO {WORDS} (rowid, {', '.join(RANKS)}) VALUES (:id, :{', :'.join(RANKS)})")  # noqa: S608
-_VALUES = {
-    "sqlite": dict.fromkeys(RANKS, "NULL"),
-    "postgresql": {
-        **{name: f"CAST(:{name} AS jsonb)" for name in ("metadata", "document_keys")},
-        **{name: f"strip(to_tsvector('english', :{name}))" for name in RANKS},
-    },
-}
-_ADD = {
-    dialect: text(
-        f"INSERT INTO nsync_record ({', '.join(_ROW.keys())})"  # noqa: S608 - constants
-        f" VALUES ({', '.join(values.get(column.name, f':{column.name}') for column in _ROW)})"
+_NUMBERS = ("id", "title_chars", "record_id")
+
+
+def _adding(sql: KeyedSql) -> str:
+    values = {column.name: f"s.{column.name}" for column in _ROW}
+    if sql.is_postgresql:
+        values.update((name, f"CAST(s.{name} AS jsonb)") for name in ("metadata", "document_keys"))
+    values.update((name, f"strip(to_tsvector('english', s.{name}))" if sql.is_postgresql else "NULL") for name in RANKS)
+    replaced = ", ".join(f"{name} = excluded.{name}" for name in values if name not in ("scope", "name"))
+    return (
+        f"INSERT INTO nsync_record ({', '.join(values)}) SELECT {', '.join(values.values())}"  # noqa: S608 - constants
+        f" FROM {sql.rows} WHERE TRUE ON CONFLICT (scope, name) DO UPDATE SET {replaced}"
     )
-    for dialect, values in _VALUES.items()
-}
+
+
+_ADD = BoundQuery([column.name + (" bigint" if column.name in _NUMBERS else "") for column in _ROW], _adding)
 
 
 def update(connection: Connection, entries: Mapping[Fact, Optional[Entry]], before: Mapping[Fact, Entry]) -> None:
@@ -48,7 +51,7 @@ def update(connection: Connection, entries: Mapping[Fact, Optional[Entry]], befo
     for did, entry in entries.items():
         if isinstance(did, Did) and (now := _indexed(did, entry)) != _indexed(did, before.get(did)):
             changed[did] = now
-    _delete(connection, changed)
+    _delete(connection, [did for did, entry in changed.items() if entry is None])
     _add(connection, {did: entry for did, entry in changed.items() if entry is not None})
 
 
@@ -81,8 +84,7 @@ def _indexed(did: Did, entry: Optional[Entry]) -> Optional[DidEntry]:
 
 
 def _delete(connection: Connection, dids: Collection[Did]) -> None:
-    if dids:
-        connection.execute(_DELETE, [{"at_scope": did.scope, "at_name": did.name} for did in dids])
+    _DELETE.run(connection, [did[1:] for did in dids])
     if dids and connection.dialect.name == "sqlite":
         connection.execute(_DELETE_WORDS, [{"id": id_of(did)} for did in dids])
 
@@ -90,7 +92,7 @@ def _delete(connection: Connection, dids: Collection[Did]) -> None:
 def _add(connection: Connection, records: Mapping[Did, DidEntry]) -> None:
     for some in chunks(sorted(records), PART_RECORDS):
         rows = [row_of(did, records[did]) for did in some]
-        connection.execute(_ADD[connection.dialect.name], rows)
+        _ADD.run(connection, [[row[column.name] for column in _ROW] for row in rows])
         if connection.dialect.name == "sqlite":
             connection.execute(_ADD_WORDS, rows)
 
