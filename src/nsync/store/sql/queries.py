@@ -22,7 +22,7 @@ from sqlalchemy import (
 )
 
 from nsync.store.sql.writers import watch
-from nsync.store.sql.writers.watch import BY_KEY, NOT_BY_INDEX, USUAL, Planner
+from nsync.store.sql.writers.watch import BY_KEY, NOT_BY_INDEX, USUAL, PlannerSettings
 
 CHUNK = 400
 """Says how many keys one statement may ask for. This is below the limit of bound parameters of
@@ -131,7 +131,7 @@ def avoiding_plans(connection: Connection, *methods: str, plans: str = USUAL.pla
     In a transaction with the write lock this sends nothing itself. The settings change before the
     first statement that needs others (`writers.watch`).
     """
-    wish = Planner(frozenset(methods), plans)
+    wish = PlannerSettings(frozenset(methods), plans)
     if connection.dialect.name != "postgresql":
         yield
     elif (found := watch.of(connection)) is not None:

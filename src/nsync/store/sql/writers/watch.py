@@ -1,6 +1,6 @@
 """Follows each statement of a transaction that holds the write lock.
 
-So it knows which answers still hold (`memory`), and which settings of the planner are in force
+So it knows which answers still hold (`memory`), and which settings of the planner are in effect
 (`queries.avoiding_plans`). Both end with the transaction, and with the rollback of a savepoint.
 """
 
@@ -30,7 +30,7 @@ Tables = Optional[frozenset[str]]
 """Names the tables on which an answer depends. None stands for all tables."""
 
 
-class Planner(NamedTuple):
+class PlannerSettings(NamedTuple):
     """Holds settings of PostgreSQL's planner."""
 
     avoided: frozenset[str]
@@ -39,16 +39,16 @@ class Planner(NamedTuple):
     """Holds the `plan_cache_mode`."""
 
     def sql(self, before: frozenset[str]) -> str:
-        """Returns the SQL that puts them in force. The methods `before` may be avoided so far."""
+        """Returns the SQL that puts them in effect. The methods `before` may be avoided so far."""
         states = {**dict.fromkeys(before, "default"), **dict.fromkeys(self.avoided, "off")}
         methods = "".join(f"SET LOCAL enable_{name} = {state}; " for name, state in sorted(states.items()))
         return f"{methods}SET LOCAL plan_cache_mode = {self.plans}"
 
 
-USUAL = Planner(frozenset(), "force_custom_plan")
+USUAL = PlannerSettings(frozenset(), "force_custom_plan")
 """Holds the settings for a statement that asks for no others. Plans are made for the given
 keys: a generic plan for 400 keys may compare each row with each key."""
-BY_INDEX = Planner(NOT_BY_INDEX, "auto")
+BY_INDEX = PlannerSettings(NOT_BY_INDEX, "auto")
 """Holds those for searches by keys. PostgreSQL may keep their plans, which take longer to make than
 to run."""
 
@@ -75,16 +75,16 @@ def _effects(statement: str) -> _Effects:
     return _Effects(frozenset(() if reads else words), verb == "ROLLBACK", is_planned, is_easy)
 
 
-class Watch:
+class WriterWatch:
     """Holds what is known within one transaction."""
 
-    def __init__(self, sees_one_moment: bool, planner: Planner) -> None:
+    def __init__(self, sees_one_moment: bool, planner: PlannerSettings) -> None:
         self.sees_one_moment = sees_one_moment
         """Tells whether only its own statements change what the transaction reads."""
         self.answers: dict[Tables, dict[Hashable, Any]] = {}
-        self.wishes: list[Planner] = []
+        self.wishes: list[PlannerSettings] = []
         """Holds the settings that are asked for now, the innermost last."""
-        self._in_force: Optional[Planner] = planner
+        self._in_effect: Optional[PlannerSettings] = planner
         self._ever_avoided = planner.avoided
 
     def before(self, connection: Connection, statement: str) -> None:
@@ -92,7 +92,7 @@ class Watch:
         effects = _effects(statement)
         if effects.undoes:
             self.answers.clear()
-            self._in_force = None if self._ever_avoided else USUAL
+            self._in_effect = None if self._ever_avoided else USUAL
         elif effects.may_write:
             for tables in [one for one in self.answers if one is None or not one.isdisjoint(effects.may_write)]:
                 del self.answers[tables]
@@ -100,29 +100,29 @@ class Watch:
             self._set_planner(connection, effects.is_easy)
 
     def _set_planner(self, connection: Connection, is_easy: bool) -> None:
-        now, wanted = self._in_force, USUAL
+        now, wanted = self._in_effect, USUAL
         for wish in self.wishes:
-            wanted = Planner(wanted.avoided | wish.avoided, wish.plans)
+            wanted = PlannerSettings(wanted.avoided | wish.avoided, wish.plans)
         if now == wanted or (is_easy and now is not None and wanted.avoided <= now.avoided <= NOT_BY_INDEX):
             return
         self._ever_avoided |= wanted.avoided
         connection.exec_driver_sql(wanted.sql(self._ever_avoided if now is None else now.avoided))
-        self._in_force = wanted
+        self._in_effect = wanted
 
 
-_WATCHES: WeakKeyDictionary[Connection, Optional[Watch]] = WeakKeyDictionary()
+_WATCHES: WeakKeyDictionary[Connection, Optional[WriterWatch]] = WeakKeyDictionary()
 
 
-def begin(connection: Connection, sees_one_moment: bool, planner: Planner = USUAL) -> None:
-    """Follows the present transaction of `connection` until its end. `planner` is in force."""
+def begin(connection: Connection, sees_one_moment: bool, planner: PlannerSettings = USUAL) -> None:
+    """Follows the present transaction of `connection` until its end. `planner` is in effect."""
     if connection not in _WATCHES:
         event.listen(connection, "before_cursor_execute", _before, retval=True)
         event.listen(connection, "commit", _end)
         event.listen(connection, "rollback", _end)
-    _WATCHES[connection] = Watch(sees_one_moment, planner)
+    _WATCHES[connection] = WriterWatch(sees_one_moment, planner)
 
 
-def of(connection: Connection) -> Optional[Watch]:
+def of(connection: Connection) -> Optional[WriterWatch]:
     """Returns what follows the transaction of `connection`; None if it has no write lock."""
     return _WATCHES.get(connection)
 
