@@ -23,7 +23,6 @@ from nsync.failpoints import failpoint
 from nsync.rucio_bridge.applier import HOLD_MS_MAX, Applier
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
-from nsync.rucio_bridge.drain.drain import outbox_is_empty
 from nsync.rucio_bridge.host import rows_release
 from nsync.rucio_bridge.operations import release_change
 from nsync.rucio_bridge.publisher import Publisher
@@ -34,6 +33,7 @@ from nsync.store.catalogue import rules_version
 from nsync.store.peer_log import PeerLog, require_charter
 from nsync.store.records import index as record_index
 from nsync.store.sql.transactions import retried
+from nsync.store.sql.writers import memory
 from nsync.store.transaction import Applied, Transaction
 
 LOG = logging.getLogger(__name__)
@@ -51,6 +51,14 @@ CHANGESETS_PER_MEMBER = 2
 """Says how many changesets for each member a node applies in a step that has published."""
 PUBLISHED_HOLD_MS_MAX = 5000
 """Limits how long it holds the write lock for these."""
+
+_IS_BEHIND = exists().where(schema.branch.c.applied < schema.branch.c.last, schema.branch.c.refused.is_(None))
+_WAITING = select(
+    func.coalesce(select(func.max(schema.segment.c.arrival)).where(_IS_BEHIND).scalar_subquery(), 0),
+    exists(schema.outbox.select()),
+)
+"""Asks for the arrival number of the newest segment if any segment is not applied yet, else 0, and
+whether the outbox has rows."""
 
 
 class Turn(Enum):
@@ -130,11 +138,12 @@ class Worker:
         there is something to do."""
         self._resting_ms, poll = range(0), self.publisher.poll
         with self.database.quick_read() as tx:
+            memory.allow(tx.connection)
             require_charter(tx.connection, self.database.charter)
-            newest = _newest_waiting(tx)
+            newest, has_captured = tx.connection.execute(_WAITING).one()
             stuck = newest == 0 or (newest == self._stuck.newest and now_ms < self._stuck.until_ms)
             self._may_be_outdated = self._may_be_outdated and _is_outdated(tx)
-            has_captured, has_newer = not outbox_is_empty(tx.session), documents.has_newer(tx.connection)
+            has_newer = documents.has_newer(tx.connection)
             idle = stuck and not (self._may_be_outdated or has_captured or (poll is not None and poll.is_due(now_ms)))
             rests = idle and not self._is_due(tx, now_ms + REST_MS_MAX)
             idle = rests or (idle and not self._is_due(tx, now_ms))
@@ -236,12 +245,6 @@ class Worker:
 def _is_outdated(tx: Transaction) -> bool:
     checks = (rules_version.is_outdated, record_index.is_behind, released_rows.may_exist, rows_release.is_another)
     return any(finds(tx.connection) for finds in checks)
-
-
-def _newest_waiting(tx: Transaction) -> int:
-    """Returns the arrival number of the newest segment if any segment is not applied yet, or 0."""
-    waits = exists().where(schema.branch.c.applied < schema.branch.c.last, schema.branch.c.refused.is_(None))
-    return tx.connection.execute(select(func.max(schema.segment.c.arrival)).where(waits)).scalar() or 0
 
 
 def _prefixes(charter: Charter, me: Instance) -> Collection[str]:

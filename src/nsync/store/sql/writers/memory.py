@@ -44,6 +44,12 @@ def _answers(connection: Connection, tables: Tables) -> Optional[dict[Hashable, 
     return found.answers.setdefault(tables, {})
 
 
+def allow(connection: Connection) -> None:
+    """Keeps answers in a short transaction without the write lock too. Its caller accepts that they
+    may be as old as the transaction."""
+    watch.begin(connection, sees_one_moment=True)
+
+
 def remembers(connection: Connection, tables: Tables) -> bool:
     """Tells whether answers that depend on `tables` are kept."""
     return _answers(connection, tables) is not None
