@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from sqlalchemy import make_url
 
+from nsync.core.namespace import runs
 from nsync.rucio_bridge.drain import new_files
 from tests.support.databases.filled import GROWN, grow
 from tests.support.databases.instances import Instance, settle
@@ -30,10 +31,11 @@ from tests.support.programs.postgres import Server
 
 @pytest.fixture(scope="module", autouse=True)
 def small_sheets() -> Iterator[None]:
-    """Publishes new files in sheets if there are two of them, so that nearly all tests have
-    some."""
+    """Publishes new files in sheets if there are two of them, and their changes in runs, so that
+    many tests have some."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(new_files, "FILES_MIN", 2)
+        patch.setattr(runs, "STATEMENTS_MIN", 2)
         yield
 
 

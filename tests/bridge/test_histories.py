@@ -14,6 +14,7 @@ from collections import Counter
 
 import pytest
 
+from nsync.core.namespace import runs
 from nsync.rucio_bridge.drain import new_files
 from nsync.store.sql import fact_set
 from nsync.store.update import affected, deriver
@@ -39,13 +40,14 @@ def test_a_guid_leaves_the_events_of_closed_collections(prepared_sqlite: Prepare
 
 @pytest.fixture
 def sheets(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Publishes each new file in a sheet if the seed is odd, and alone if it is even. For two
+    """Publishes each new file in a sheet and its changes in runs if the seed is odd. For two
     seeds of three, all else is compared and derived in tiny parts."""
     if seed % 3:
         monkeypatch.setattr(fact_set, "PART_FACTS", seed % 3 * 3)
         monkeypatch.setattr(deriver, "PART_LINKS", seed % 3)
         monkeypatch.setattr(affected, "PART_OPS", seed % 3)
     monkeypatch.setattr(new_files, "FILES_MIN", 1 if seed % 2 else 1_000_000)
+    monkeypatch.setattr(runs, "STATEMENTS_MIN", 1)
 
 
 @pytest.mark.parametrize("seed", SEEDS["sqlite"])

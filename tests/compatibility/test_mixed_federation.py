@@ -23,6 +23,9 @@ from tests.support.bridge.curating import authors, columns_of, delete_meta, keys
 from tests.support.databases.instances import common_rows
 from tests.support.programs.postgres import Server
 from tests.support.released import ReleaseSite, mixed, wait_for
+from tests.support.scenarios import bulk_histories as bulk
+from tests.support.scenarios.steps import add_tape
+from tests.support.scenarios.user_actions import TAPE
 
 pytestmark = pytest.mark.postgres
 
@@ -120,6 +123,27 @@ def test_a_later_value_or_removal_of_the_older_release_wins_over_a_large_one(sit
     set_meta(old, did, {"replaced": 2})
     delete_meta(old, did, "removed")
     wait_for(lambda: keys_of(new, did) == keys_of(old, did) == {"replaced": 2, "seen": 1}, *sites)
+
+
+def test_the_older_release_ends_with_the_same_rows_after_runs(sites: Pair) -> None:
+    old, new = sites
+    old.serve(), new.serve()
+    new.publish_dataset("cms", "d1", FILES)
+    add_tape(new)
+    where = ("cms", [f"d1.f{number}" for number in range(FILES)])
+    for count, change in enumerate(
+        (
+            lambda: None,
+            lambda: bulk.add_replicas(new, TAPE, *where),
+            lambda: bulk.set_column(new, "datatype", "AOD", *where),
+            lambda: bulk.delete_replicas(new, "DISK", *where),
+            lambda: bulk.set_column(new, "datatype", None, *where),
+        )
+    ):
+        change()
+        wait_for(lambda count=count: bulk.ops_in_runs(new) == count and bulk.packed(new) == FILES, *sites)
+        wait_for(lambda: "d1" in old.names("cms") and common_rows(*sites), *sites)
+    assert len(old.query("SELECT 1 FROM replicas")) == FILES
 
 
 def test_both_releases_federate_before_and_after_an_upgrade(sites: Pair) -> None:

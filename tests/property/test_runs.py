@@ -13,7 +13,7 @@ from sqlalchemy import Engine
 from nsync.core.namespace import fields, runs
 from nsync.core.namespace.keys import DATASET, FILE, Attachment, Attribute, Did, Identity, Replica, Rse
 from nsync.core.namespace.ops import VERBS, Assert, Retract, Statement, encode_op
-from nsync.core.namespace.runs import Topic, common_topic, ops_of_run
+from nsync.core.namespace.runs import RunTopic, common_topic, ops_of_run
 from nsync.core.namespace.sheets import Holder, Location, encode_sheet, make_sheet
 from nsync.store.catalogue import run_index
 from nsync.store.sql.transactions import writing
@@ -50,7 +50,7 @@ def sheet(names: Sequence[str]) -> bytes:
 
 def run(about: Any, value: Optional[str], names: Sequence[str] = NAMES) -> bytes:
     """Returns the op that gives files one path at an RSE, or one value of a column."""
-    topic = Topic("atlas", rse=about) if isinstance(about, Rse) else Topic("atlas", column=about)
+    topic = RunTopic("atlas", rse=about) if isinstance(about, Rse) else RunTopic("atlas", column=about)
     ((_, op),) = ops_of_run(topic, dict.fromkeys(names, value))
     return op
 
@@ -147,8 +147,8 @@ def test_files_are_unpacked_when_their_block_has_too_many_ops(monkeypatch: pytes
 def test_only_ops_about_one_topic_are_runs() -> None:
     replica, column = Replica(F1, DISK), Attribute(F1, "datatype")
     other = Did("atlas", "f2")
-    assert common_topic({replica: "p", Replica(other, DISK): None}) == Topic("atlas", rse=DISK)
-    assert common_topic({column: "A", Attribute(other, "datatype"): None}) == Topic("atlas", column="datatype")
+    assert common_topic({replica: "p", Replica(other, DISK): None}) == RunTopic("atlas", rse=DISK)
+    assert common_topic({column: "A", Attribute(other, "datatype"): None}) == RunTopic("atlas", column="datatype")
     for first, second in [
         (replica, Replica(other, TAPE)),
         (replica, Replica(Did("cms", "f2"), DISK)),

@@ -72,6 +72,7 @@ class Applier:
         with tx.connection.begin_nested() as attempt:
             tx.apply_next(now_ms, self._skipped(now_ms))
             tx.catalogue.list_facts(tx.catalogue.changes.sheets)
+            tx.catalogue.list_runs()
             rows = polling.outbox_rows_of(tx.connection, tx.catalogue.changes, tx.me.name)
             attempt.rollback()
         tx.forget()

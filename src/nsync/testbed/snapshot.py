@@ -18,13 +18,16 @@ from typing import Any
 
 from sqlalchemy import Connection, TextClause, text
 
+from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did, Replica, Rse
-from nsync.core.namespace.ops import is_sheet, stored_op
-from nsync.core.namespace.sheets import read_sheet
 from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.tables import scope_names
 from nsync.rucio_bridge.tables.rse_names import shared_rse
+from nsync.store.catalogue.index import name_hashes
+from nsync.store.catalogue.packed_columns import PackedColumns
+from nsync.store.catalogue.run_index import RunIndex
+from nsync.store.logs.op_reader import OpReader
 from nsync.store.sql.long_keys import key_column
 
 SharedRows = dict[str, frozenset[tuple[Any, ...]]]
@@ -162,14 +165,16 @@ def _shown_keys(connection: Connection, kind: int) -> set[bytes]:
 
 def _in_sheets(connection: Connection, instance: str) -> Iterator[bytes]:
     """Yields the keys of all replicas of packed files at the RSEs of `instance`."""
-    packed = set(map(tuple, connection.execute(text("SELECT branch, seq FROM nsync_did WHERE branch IS NOT NULL"))))
-    for branch, first, raw in connection.execute(text("SELECT branch, seq, raw FROM nsync_op")) if packed else ():
-        if is_sheet(raw):
-            sheet = read_sheet(stored_op(raw))
-            for seq, name in enumerate(sheet.names, first):
-                for place in sheet.places if (branch, seq) in packed else ():
-                    if place.instance == instance:
-                        yield key_column(Replica(Did(sheet.scope, name), Rse(place.instance, place.rse)))
+    reader, by_scope = OpReader(connection), dict[str, dict[str, LogPosition]]()
+    query = text("SELECT scope, name, branch, seq FROM nsync_did WHERE branch IS NOT NULL")
+    for scope, name, branch, seq in connection.execute(query):
+        by_scope.setdefault(scope, {})[name] = LogPosition(branch, seq)
+    for scope, files in by_scope.items():
+        for sheet in PackedColumns(
+            reader, RunIndex(connection, reader, name_hashes(connection)), scope, files
+        ).sheets():
+            rses = [Rse(instance, place.rse) for place in sheet.places if place.instance == instance]
+            yield from (key_column(Replica(Did(scope, name), rse)) for rse in rses for name in sheet.names)
 
 
 def _in_catalogue_names(query: str) -> TextClause:

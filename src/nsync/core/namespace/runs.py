@@ -22,7 +22,7 @@ COLUMNS = frozenset(fields.METADATA) - {"transient"}
 """Holds the columns that a run can change. A flag is none of them, since false is no value."""
 
 
-class Topic(NamedTuple):
+class RunTopic(NamedTuple):
     """Says what a run is about. It has either a `column`, or an `rse`."""
 
     scope: str
@@ -43,15 +43,15 @@ class Topic(NamedTuple):
         return {key[at]: value for key, value in stated.items()}
 
 
-def topic_of(key: Wire) -> Optional[Topic]:
+def topic_of(key: Wire) -> Optional[RunTopic]:
     """Returns the topic of a run that can have a statement about `key`; None if none can."""
     if key[0] == fields.REPLICA:
-        return Topic(key[1], rse=key_of((fields.RSE, *key[3:])))  # type: ignore[arg-type]
+        return RunTopic(key[1], rse=key_of((fields.RSE, *key[3:])))  # type: ignore[arg-type]
     is_column = key[0] == fields.ATTRIBUTE and key[2] == fields.DID and key[1] in COLUMNS
-    return Topic(key[3], column=key[1]) if is_column else None
+    return RunTopic(key[3], column=key[1]) if is_column else None
 
 
-def common_topic(stated: Mapping[Wire, Any]) -> Optional[Topic]:
+def common_topic(stated: Mapping[Wire, Any]) -> Optional[RunTopic]:
     """Returns the topic of an op that has the form of a run; None for any other op."""
     if len(stated) < STATEMENTS_MIN or (topic := topic_of(first := next(iter(stated)))) is None:
         return None
@@ -60,7 +60,7 @@ def common_topic(stated: Mapping[Wire, Any]) -> Optional[Topic]:
     return topic if topic.keys(list(topic.by_name(stated))) == list(stated) else None
 
 
-def ops_of_run(topic: Topic, values: Mapping[str, Any]) -> Iterator[tuple[Sequence[str], bytes]]:
+def ops_of_run(topic: RunTopic, values: Mapping[str, Any]) -> Iterator[tuple[Sequence[str], bytes]]:
     """Yields the ops that give the files these values, each with the names of its files. None is
     a Retract. All ops are about equally long, and none is checked."""
     names = list(values)

@@ -12,7 +12,7 @@ from typing import Any, Callable, Optional
 
 from sqlalchemy import Row, func, insert, select, text
 
-from nsync.core.namespace.keys import Attribute, Fact, Replica, Rse, Scope, scope_of
+from nsync.core.namespace.keys import Attribute, Fact, Replica, Rse, Scope, key_of, scope_of
 from nsync.rucio_bridge.capture.captured_tables import (
     CAPTURED,
     RANGE,
@@ -31,7 +31,7 @@ _IN_A_SCOPE = ("scopes", "dids", "contents", "archive_contents")
 """The replicas of a DID are read together with it (`Sharing.shared`)."""
 _ORDER = {"scopes": "scope", "rses": "rse", "dids_opendata": "scope, name", "contents": "name, child_scope, child_name"}
 _ORDER["archive_contents"] = _ORDER["contents"]
-_SHOWN, _PACKED = "nsync_entry", "nsync_did"
+_SHOWN, _PACKED, _IN_RUNS = "nsync_entry", "nsync_did", "nsync_about"
 """Holds the tables that name what the catalogue shows."""
 
 Unit = tuple[str, Optional[str]]
@@ -67,7 +67,7 @@ class AuditPart:
         start = units.index(begun) if begun in units else 0
         after, room = after if begun in units else (), rows_max
         for unit in units[start:]:
-            find = {_SHOWN: self._shown, _PACKED: self._packed}.get(unit[0], self._rows)
+            find = {_SHOWN: self._shown, _PACKED: self._packed, _IN_RUNS: self._in_runs}.get(unit[0], self._rows)
             with using_indexes(self.connection):
                 found, last = find(unit, after, room)
             if last is not None:
@@ -78,7 +78,7 @@ class AuditPart:
     def _units(self) -> Iterator[Unit]:
         if self.mark.scope is not None and self.mark.rses is not None:
             yield from [("replicas", self.mark.scope)] if self._rses else ()
-            yield (_SHOWN, self.mark.scope)
+            yield from ((_SHOWN, self.mark.scope), (_IN_RUNS, self.mark.scope))
             return
         if self.mark.scope is not None:
             yield from ((table, self.mark.scope) for table in _IN_A_SCOPE)
@@ -93,6 +93,7 @@ class AuditPart:
         yield from (("replicas", scope) for scope in self._mirrored if self._rses_in(scope))
         yield (_SHOWN, None)
         yield from ((_PACKED, scope) for scope in self._scopes())
+        yield from ((_IN_RUNS, scope) for scope in self._mirrored)
 
     def _scopes(self) -> Sequence[str]:
         """Returns the shared scopes, and those of which the catalogue shows something and in which
@@ -181,6 +182,13 @@ class AuditPart:
             collation = 'COLLATE "default"' if self.connection.dialect.name == "postgresql" else ""
             values = {"scope": unit[1], "after": start, "last": dids[-1].name}
             self.connection.execute(text(_GONE_FILES.format(collation=collation)), values)
+        return len(dids), [dids[-1].name] if len(dids) == room else None
+
+    def _in_runs(self, unit: Unit, after: Sequence[str], room: int) -> tuple[int, Optional[Sequence[str]]]:
+        """Does the same for the replicas that runs have added to the packed files of one scope."""
+        dids = self.catalogue.names.next_packed(str(unit[1]), after[0] if after else "", room)
+        stated = {key: path for _, key, path in self.catalogue.packed.in_runs(self.catalogue.names.packed(dids))}
+        self._put_missing(fact for key, path in stated.items() if path and isinstance(fact := key_of(key), Replica))
         return len(dids), [dids[-1].name] if len(dids) == room else None
 
     def _put_missing(self, keys: Iterable[Fact]) -> None:

@@ -34,6 +34,7 @@ from nsync.rucio_bridge.drain.ordering import Phase, group_of, ops_of
 from nsync.rucio_bridge.drain.sharing import Sharing, can_leave, is_public
 from nsync.rucio_bridge.drain.statements import StatementMaker
 from nsync.rucio_bridge.drain.withholding import WithheldList
+from nsync.rucio_bridge.runs.finding import RunFinder
 from nsync.rucio_bridge.tables.lookup import external
 from nsync.store import schema, withheld
 from nsync.store.sql.fact_set import FactSet
@@ -73,6 +74,8 @@ class Capture:
         until = _newest_id(self.session)
         if until is None:
             return None
+        runs = RunFinder(self.tx)
+        runs.take_captured(until)
         new_files = self.sharing.new_files = NewFiles(self.tx, self.sharing.scopes, bool(self._withheld.codes))
         captured, again = FactSet(), set[Fact]()
         for rows in new_files.take_captured(until):
@@ -81,6 +84,7 @@ class Capture:
         captured.update(again | new_files.holders | self._waiting_for_a_close(captured))
         shared = self.sharing.shared(captured, again)
         self._leaving.add_to(shared)
+        runs.finish(shared)
         self._pass_private(captured, shared)
         # The ops about files wait compressed. All other statements come before or after them.
         compressed, others = [], dict[Key, Statement]()
@@ -88,12 +92,13 @@ class Capture:
             of_files, rest = self._statements(facts)
             compressed.append(zstandard.compress(codec.pack(tuple(ops_of(of_files)))))
             others.update((s.key, s) for s in rest)
-        self._restated.add(new_files.holders)
-        others.update((s.key, s) for s in (*self._maker.context(new_files.samples), *self._outdated_inventories()))
-        self._due.add(new_files.holders | new_files.compared_in)
+        self._restated.add(new_files.holders | runs.restated)
+        samples = [*new_files.samples, *runs.samples.values()]
+        others.update((s.key, s) for s in (*self._maker.context(samples), *self._outdated_inventories()))
+        self._due.add(new_files.holders | new_files.compared_in | runs.holders | runs.restated)
         self._due.mark()
         single = (op for part in compressed for op in codec.load(zstandard.decompress(part)))
-        return Drained(ops_of(others.values(), chain(single, new_files.ops), self.sharing.late), until)
+        return Drained(ops_of(others.values(), chain(single, new_files.ops, runs.ops()), self.sharing.late), until)
 
     def forget(self, until: int) -> None:
         """Deletes the rows of the outbox up to `until`: they are published. Rows that others have

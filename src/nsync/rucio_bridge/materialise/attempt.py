@@ -36,6 +36,7 @@ from nsync.rucio_bridge.materialise.prerequisites import Prerequisites
 from nsync.rucio_bridge.materialise.removals import Removal, made_here
 from nsync.rucio_bridge.materialise.sheet_rows import SheetRows
 from nsync.rucio_bridge.materialise.staging import Stage
+from nsync.rucio_bridge.runs import columns
 from nsync.rucio_bridge.storage import dataset_replicas
 from nsync.rucio_bridge.tables import archives, metadata, opendata
 from nsync.rucio_bridge.tables.private_values import OF_DRAFTS
@@ -84,6 +85,8 @@ class Attempt:
         self.keeper = Keeper(tx, stage)
         self.published_drafts: set[Fact] = set()
         """Holds the drafts here that others have made open data."""
+        self.holders: set[Did] = set()
+        """Holds the collections of the files whose columns runs have changed."""
         self._added: dict[Fact, DidEntry] = {}
         """Holds the rows of up to PART_FACTS DIDs that this try has added, and that are still to be
         closed or to become open data. They need not be read."""
@@ -110,6 +113,8 @@ class Attempt:
 
     def _write(self) -> None:
         """Writes in foreign-key order: what others refer to comes first and goes last."""
+        if not columns.write(self.tx, self.holders):
+            raise DoesNotFit
         for kind in FACTS:
             for part in self.catalogue.changes.parts(kind):
                 self._write_part(kind, part)

@@ -4,7 +4,7 @@ catalogue (R7.3).
 All facts of a call (`Catalogue.changes`) appear together or not at all. An `Attempt` writes them
 within a savepoint. If it fails, the first of these steps that applies is taken:
 
-    there are sheets                   try again, fact by fact, so that each misfit has its reason
+    there are sheets or runs           try again, fact by fact, so that each misfit has its reason
     the misfits may wait alone         try again without them
     otherwise                          park all that differs (`parking`)
 
@@ -27,6 +27,7 @@ from nsync.rucio_bridge.materialise.checks import EntryChecks
 from nsync.rucio_bridge.materialise.parking import FACTS, Parking
 from nsync.rucio_bridge.materialise.prerequisites import Prerequisites
 from nsync.rucio_bridge.parked import Batch
+from nsync.rucio_bridge.runs import columns
 from nsync.store import comparisons, copies, withdrawn, withheld
 from nsync.store.sql.transactions import StaleSnapshot, is_key_violation
 
@@ -65,6 +66,7 @@ class Materialise:
         """Writes what changed (`Catalogue.changes`), or parks it. Tells whether all of it is
         written. Raises StaleSnapshot."""
         self.parking = Parking(self.tx, self.checks, self.changed, Batch.named(batch), now_ms)
+        columns.sort_out(self.tx, self.is_captured, self.checks.in_private_scopes)
         self.parking.join_batches()
         is_settled, drafts = False, set[Fact]()
         while not is_settled:
@@ -74,7 +76,7 @@ class Materialise:
         self.parking.report()
         is_news = not self.is_captured or attempt.has_changed_rows  # otherwise the drain has followed it up
         if is_news and not self.parking.is_as_before:
-            self._follow_up(attempt.sheet_rows.holders, drafts)
+            self._follow_up(attempt.holders | attempt.sheet_rows.holders, drafts)
         self.catalogue.changes.clear()
         return self.parking.is_whole
 
@@ -91,7 +93,7 @@ class Materialise:
     def _follow_up(self, holders: Collection[Fact], drafts: Collection[Fact]) -> None:
         """Lets the node compare the collections again in which something changed. Lets it read
         again what was withheld of these facts, and `drafts`, which others have published. `holders`
-        has the collections of the files in sheets."""
+        has the collections of the files in sheets and runs."""
         due, changes = DueCollections(self.tx), self.catalogue.changes
         due.add(holders)
         withholds, again = bool(withheld.codes(self.tx.connection)), set(drafts)
@@ -128,8 +130,8 @@ class Materialise:
         return True
 
     def _take_sheets_apart(self) -> bool:
-        """Lets the next try write the files of sheets fact by fact, so that each fact that does not
-        fit has its reason. Tells whether there are any."""
+        """Lets the next try write the files of sheets and runs fact by fact, so that each fact that
+        does not fit has its reason. Tells whether there are any."""
         sheets, self.catalogue.changes.sheets = self.catalogue.changes.sheets, []
         self.catalogue.list_facts(sheets)
-        return bool(sheets)
+        return self.catalogue.list_runs() or bool(sheets)

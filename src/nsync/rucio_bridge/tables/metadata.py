@@ -25,7 +25,7 @@ from nsync.core.namespace import fields, keys
 from nsync.core.namespace.canonical_json import written
 from nsync.core.namespace.keys import Attribute, Did, Fact
 from nsync.core.namespace.large_values import large_field
-from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
+from nsync.rucio_bridge.tables.lookup import Names, external, look_up, names_of
 from nsync.store.bound_rows import BoundQuery, KeyedSql, same
 
 DIDS = models.DataIdentifier.__table__
@@ -37,7 +37,7 @@ COLUMNS = tuple(sorted(fields.METADATA))
 _TRANSIENT = COLUMNS.index("transient")
 FLAGS = (fields.MONOTONIC, fields.HIDDEN, fields.OBSOLETE)
 _CHECKSUMS = {"adler32": fields.ADLER32_BYTES, "md5": fields.MD5_BYTES}
-_OF_FILES = ("events", "guid")
+OF_FILES = ("events", "guid")
 """Holds the columns that an attachment copies from its file. The events of a collection follow from
 its content."""
 
@@ -240,7 +240,7 @@ def write(session: Session, desired: Mapping[Fact, Optional[Entry]], actual: Map
         if was is not None and columns:
             names, values = names_of(did), columns_of(entry)
             changed.setdefault(columns, []).append((*names, *(values[name] for name in columns)))
-            if entry.identity.type == keys.FILE and not moved.keys().isdisjoint(_OF_FILES):
+            if entry.identity.type == keys.FILE and not moved.keys().isdisjoint(OF_FILES):
                 files.append((*names, values["events"], values["guid"]))
             if "events" in moved:
                 eventful.append(names)
@@ -250,9 +250,14 @@ def write(session: Session, desired: Mapping[Fact, Optional[Entry]], actual: Map
     for columns, rows in changed.items():
         _changing(columns).run(connection, rows)
     _CHANGE_ATTACHMENTS.run(connection, files)
-    parents = look_up(session, "c.scope, c.name", f"{CONTENTS.name} c", ("c.child_scope", "c.child_name"), eventful)
-    _ADD_UP_EVENTS.run(connection, sorted(set(map(tuple, parents))))
+    add_up_events(session, eventful)
     _PUT_JSON.run(connection, documents if holds_json(session) else ())
+
+
+def add_up_events(session: Session, files: Collection[Names]) -> None:
+    """Computes the events of the collections that hold these files again."""
+    parents = look_up(session, "c.scope, c.name", f"{CONTENTS.name} c", ("c.child_scope", "c.child_name"), files)
+    _ADD_UP_EVENTS.run(session.connection(), sorted(set(map(tuple, parents))))
 
 
 @lru_cache(maxsize=64)

@@ -9,13 +9,13 @@ import zstandard
 
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import codec
-from nsync.core.namespace.runs import Topic
+from nsync.core.namespace.runs import RunTopic
 
 
 class ChangedRun(NamedTuple):
     """Names packed files of which a run has changed a column or a replica."""
 
-    topic: Topic
+    topic: RunTopic
     origin: str
     """Holds the instance that has stated it."""
     positions: Sequence[LogPosition]
@@ -25,7 +25,7 @@ class ChangedRun(NamedTuple):
 
     @classmethod
     def of(
-        cls, topic: Topic, origin: str, positions: Sequence[LogPosition], columns: Sequence[Sequence[Any]]
+        cls, topic: RunTopic, origin: str, positions: Sequence[LogPosition], columns: Sequence[Sequence[Any]]
     ) -> ChangedRun:
         """Returns the run with these `columns`."""
         return cls(topic, origin, positions, len(columns[0]), zstandard.compress(codec.pack(columns), 1))

@@ -11,7 +11,7 @@ from typing import Any
 
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace.keys import Rse
-from nsync.core.namespace.runs import Topic
+from nsync.core.namespace.runs import RunTopic
 from nsync.core.namespace.sheets import Location, Sheet, hashed_paths, make_sheet
 from nsync.store.catalogue.run_index import RunIndex
 from nsync.store.logs.op_reader import OpReader
@@ -27,20 +27,20 @@ class PackedColumns:
         self.names = [name for sheet in self._sheets for name in sheet.names]
         """Holds the names in the order of their positions."""
         self.runs = index.ops(files, scope)
-        self._later: dict[Topic, dict[str, Any]] = defaultdict(dict)
+        self._later: dict[RunTopic, dict[str, Any]] = defaultdict(dict)
         for op in self.runs:
             self._later[op.topic].update(op.values)
 
     def column(self, field: str) -> list[Any]:
         """Returns a metadata column, or a part of the identities."""
-        return self.shown(Topic(self.scope, column=field))
+        return self.shown(RunTopic(self.scope, column=field))
 
-    def shown(self, topic: Topic) -> list[Any]:
+    def shown(self, topic: RunTopic) -> list[Any]:
         """Returns the values of a column, or the paths at an RSE."""
         stated = self.stated(topic)
         return list(map(self._later[topic].get, self.names, stated)) if topic in self._later else stated
 
-    def stated(self, topic: Topic) -> list[Any]:
+    def stated(self, topic: RunTopic) -> list[Any]:
         """Returns the same as the sheets have it."""
         return list(chain.from_iterable(_stated(sheet, topic) for sheet in self._sheets))
 
@@ -70,7 +70,7 @@ def _sheets_of(reader: OpReader, positions: Sequence[LogPosition]) -> Iterator[S
         start = end
 
 
-def _stated(sheet: Sheet, topic: Topic) -> Sequence[Any]:
+def _stated(sheet: Sheet, topic: RunTopic) -> Sequence[Any]:
     """Returns what a sheet states about a topic, for each of its files."""
     if topic.column is not None:
         return sheet.columns.get(topic.column) or [sheet.same.get(topic.column)] * len(sheet.names)
@@ -80,10 +80,10 @@ def _stated(sheet: Sheet, topic: Topic) -> Sequence[Any]:
     return [None] * len(sheet.names)
 
 
-def _with_changes(sheet: Sheet, changed: Mapping[Topic, Sequence[Any]]) -> Iterator[Sheet]:
+def _with_changes(sheet: Sheet, changed: Mapping[RunTopic, Sequence[Any]]) -> Iterator[Sheet]:
     """Yields the sheets that show the files of `sheet` with other values for some topics."""
-    topics = [Topic(sheet.scope, column=field) for field in (*sheet.same, *sheet.columns)]
-    topics += [Topic(sheet.scope, rse=Rse(*place[:2])) for place in sheet.places]
+    topics = [RunTopic(sheet.scope, column=field) for field in (*sheet.same, *sheet.columns)]
+    topics += [RunTopic(sheet.scope, rse=Rse(*place[:2])) for place in sheet.places]
     values = {**{topic: _stated(sheet, topic) for topic in topics if topic not in changed}, **changed}
     groups: dict[Any, list[int]] = defaultdict(list)
     for index, lacks in enumerate(zip(*([value is None for value in column] for column in changed.values()))):

@@ -10,20 +10,19 @@ the last one says what is shown.
 
 from __future__ import annotations
 
-import json
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple, Optional
 
-from sqlalchemy import Connection, text
+from sqlalchemy import Connection
 
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import fields
-from nsync.core.namespace.runs import Topic, common_topic, topic_of
+from nsync.core.namespace.runs import RunTopic, common_topic, topic_of
 from nsync.store import schema
+from nsync.store.bound_rows import BoundQuery
 from nsync.store.catalogue.index import INDEX_COLUMNS, ITSELF, LINK, OTHER_END, RUNS, NameHashes
 from nsync.store.logs.op_reader import DecodedOp, OpReader
 from nsync.store.sql.bulk_insert import bulk_insert
-from nsync.store.sql.queries import plain_rows
 
 BLOCK_FILES = 64
 """Says how many numbers of a log one block has: as many as an op has statements. It is part of the
@@ -42,7 +41,7 @@ class RunOp(NamedTuple):
     """Holds an op of a run."""
 
     position: LogPosition
-    topic: Topic
+    topic: RunTopic
     values: Mapping[str, Any]
     """Holds the value for each file, by its name; None for a Retract."""
 
@@ -97,7 +96,7 @@ class RunIndex:
         bulk_insert(self._connection, schema.about.name, INDEX_COLUMNS, sorted(rows))
         self._blocks.clear()
 
-    def stated_singly(self, topic: Topic, names: Collection[str]) -> set[str]:
+    def stated_singly(self, topic: RunTopic, names: Collection[str]) -> set[str]:
         """Returns the files of which a statement outside of sheets and runs is about the file
         itself, about one of its fields, or about its replica at the RSE of `topic`."""
         nodes = dict(zip(self.hashes.of_files(topic.scope, names), names))
@@ -110,23 +109,15 @@ class RunIndex:
 
     def packed(self, scope: str, names: Collection[str]) -> dict[str, LogPosition]:
         """Returns the packed files among `names`, each with the position of its op in a sheet."""
-        if self._connection.dialect.name == "postgresql":
-            rows = self._connection.execute(_PACKED_POSTGRESQL, {"scope": scope, "names": "\n".join(names)})
-        else:
-            rows = self._connection.execute(_PACKED_SQLITE, {"scope": scope, "names": json.dumps(list(names))})
-        return {name: LogPosition(branch, seq) for name, branch, seq in plain_rows(rows) if branch is not None}
+        rows = _PACKED.rows(self._connection, [(name,) for name in names], scope=scope)
+        return {name: LogPosition(branch, seq) for name, branch, seq in rows}
 
     def _node(self, block: Block) -> int:
         return self.hashes.node(block, RUNS)
 
     def _rows(self, nodes: Collection[int], least: int, most: int) -> Sequence[Any]:
         """Reads the index rows of `nodes`, of the kinds from `least` to `most`."""
-        if not nodes:
-            return []
-        is_postgresql = self._connection.dialect.name == "postgresql"
-        listed = ("{%s}" if is_postgresql else "[%s]") % ",".join([str(node | least) for node in nodes])
-        query = _ROWS_POSTGRESQL if is_postgresql else _ROWS_SQLITE
-        return plain_rows(self._connection.execute(query, {"nodes": listed, "more": most - least}))
+        return _ROWS.rows(self._connection, [(node | least,) for node in nodes], more=most - least)
 
 
 def blocks_of(files: Iterable[LogPosition]) -> set[Block]:
@@ -134,30 +125,17 @@ def blocks_of(files: Iterable[LogPosition]) -> set[Block]:
     return {(branch, seq // BLOCK_FILES) for branch, seq in files}
 
 
-_ROWS_POSTGRESQL = text(
-    """
-    SELECT a.* FROM unnest(CAST(:nodes AS bigint[])) t (x), LATERAL (
-        SELECT node, key, branch, seq FROM nsync_about WHERE node BETWEEN t.x AND t.x + :more ORDER BY node OFFSET 0
-    ) a
-    """
+_ROWS = BoundQuery(
+    ("x bigint",),
+    lambda sql: (
+        f"SELECT a.node, a.key, a.branch, a.seq FROM {sql.rows}"  # noqa: S608 - constants
+        f" {sql.join('nsync_about', 'a', 'a.node BETWEEN s.x AND s.x + :more')}"
+    ),
 )
-"""Looks up each node. With the order of the index, no statistics make PostgreSQL read the table."""
-_ROWS_SQLITE = text(
-    """
-    SELECT a.node, a.key, a.branch, a.seq FROM json_each(:nodes) t
-    CROSS JOIN nsync_about a WHERE a.node BETWEEN t.value AND t.value + :more
-    """
-)
-_PACKED_POSTGRESQL = text(
-    """
-    SELECT f.name, k.* FROM unnest(string_to_array(:names, chr(10))) f (name), LATERAL (
-        SELECT branch, seq FROM nsync_did k WHERE k.scope = :scope AND k.name = f.name OFFSET 0
-    ) k
-    """
-)
-_PACKED_SQLITE = text(
-    """
-    SELECT k.name, k.branch, k.seq FROM json_each(:names) f
-    CROSS JOIN nsync_did k WHERE k.scope = :scope AND k.name = f.value
-    """
+_PACKED = BoundQuery(
+    ("name",),
+    lambda sql: (
+        f"SELECT k.name, k.branch, k.seq FROM {sql.rows}"  # noqa: S608 - constants
+        f" {sql.join('nsync_did', 'k', 'k.scope = :scope AND k.name = s.name')} WHERE k.branch IS NOT NULL"
+    ),
 )

@@ -22,7 +22,7 @@ from nsync.core.charter.charter import organisation_of
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import key_of
-from nsync.core.namespace.runs import Topic
+from nsync.core.namespace.runs import RunTopic
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.catalogue.changed_runs import ChangedRun
 from nsync.store.catalogue.packed_columns import PackedColumns
@@ -75,7 +75,7 @@ class RunCheck:
             catalogue.changes.runs.append(self._changed([op for op, _ in plain], columns))
         return others
 
-    def has_rse(self, topic: Topic) -> bool:
+    def has_rse(self, topic: RunTopic) -> bool:
         """Tells whether the RSE of a topic is shown, if it has one."""
         return topic.rse is None or bool(self._catalogue.entries([topic.rse]))
 

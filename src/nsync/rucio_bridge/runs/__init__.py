@@ -1,0 +1,1 @@
+"""Publishes and writes the same change of many packed files as a run (`core.namespace.runs`)."""

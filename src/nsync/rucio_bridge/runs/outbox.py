@@ -1,0 +1,139 @@
+"""Reads the packed files that the outbox names in bulk, each with its row, in the order of their
+sheets."""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Collection, Iterator, Sequence
+from typing import Any, NamedTuple, Optional
+
+from sqlalchemy import Connection, delete, text
+
+from nsync.core.log.branches import LogPosition
+from nsync.core.namespace import fields, runs
+from nsync.rucio_bridge.capture.captured_tables import DID, REPLICA
+from nsync.rucio_bridge.tables.lookup import external
+from nsync.rucio_bridge.tables.metadata import COLUMNS, FLAGS
+from nsync.rucio_bridge.tables.rows import RSE_ID
+from nsync.store import schema
+from nsync.store.bound_rows import KeyedSql, has_row
+from nsync.store.sql.queries import CHUNK, is_among
+
+PART_FILES = 1 << 14
+"""Says how many rows of the outbox are read at once."""
+
+OF_FILES = (*fields.FILE_IDENTITY, *COLUMNS)
+"""Holds the columns that are read for a changed DID."""
+OF_REPLICAS = (*fields.FILE_IDENTITY, "state", "path")
+"""Holds those for a changed replica. The identity is that of its file."""
+
+
+class OutboxGroup(NamedTuple):
+    """Names the rows of the outbox about the DIDs of a scope, or about its replicas at one RSE."""
+
+    local_scope: str
+    rse_id: Optional[str]
+    first: str
+    last: str
+    """Holds the greatest name, by its bytes."""
+    size: int
+
+
+class CapturedFiles(NamedTuple):
+    """Holds some packed files that the outbox names."""
+
+    positions: dict[str, LogPosition]
+    """Holds the files in the order of their positions."""
+    columns: dict[str, Sequence[Any]]
+    """Holds each column of their rows in that order. Without a row, all values are None."""
+
+
+class OutboxReader:
+    """Reads the outbox up to one row, within one transaction."""
+
+    def __init__(self, connection: Connection, until: int) -> None:
+        self._connection, self._until = connection, until
+        self._is_postgresql = connection.dialect.name == "postgresql"
+        self._part: Sequence[Any] = ()
+        self._done = array("q")
+        """Holds the ids of the rows of the present group that nobody needs to read again."""
+
+    def groups(self) -> list[OutboxGroup]:
+        """Returns the groups that have enough rows for a run."""
+        name = 'b COLLATE "C"' if self._is_postgresql else "b"
+        query = text(_GROUPS.format(name=name))
+        found = self._connection.execute(query, {"until": self._until, "least": runs.STATEMENTS_MIN})
+        return [OutboxGroup(*row) for row in found]
+
+    def files(self, group: OutboxGroup, rse_id: Optional[str] = None) -> Iterator[CapturedFiles]:
+        """Yields the packed files of a group in parts, with their replicas at `rse_id` if the group
+        is about replicas. Then deletes the rows about those that were marked as `done`.
+
+        Archives are left out, and so are DIDs of which more is shared than a sheet can say.
+        """
+        values = {**group._asdict(), "scope": external(group.local_scope), "until": self._until, "at": rse_id or ""}
+        names, last = OF_FILES if group.rse_id is None else OF_REPLICAS, None
+        query = text(self._query(group)).execution_options(stream_results=True)
+        with self._connection.execute(query, values) as found:
+            for self._part in found.partitions(PART_FILES):
+                # A file can be named twice. If a part ends in between, the drain reads it again.
+                rows = list({row[1]: row for row in self._part if row[1] != last}.values())
+                if rows:
+                    _, files, branches, seqs, *columns = zip(*rows)
+                    last = files[-1]
+                    yield CapturedFiles(dict(zip(files, map(LogPosition, branches, seqs))), dict(zip(names, columns)))
+        self._delete(group, values)
+
+    def done(self, names: Collection[str]) -> None:
+        """Notes that all is said about these files of the last part."""
+        self._done.extend([row[0] for row in self._part if row[1] in names])
+
+    def _delete(self, group: OutboxGroup, values: dict[str, Any]) -> None:
+        done, self._done = self._done, array("q")
+        if len(done) == group.size:
+            self._connection.execute(text(f"DELETE FROM nsync_outbox AS o WHERE {_in(group)}"), values)
+            return
+        size = PART_FILES if self._is_postgresql else CHUNK
+        for start in range(0, len(done), size):
+            named = is_among(self._connection, schema.outbox.c.id, done[start : start + size].tolist())
+            self._connection.execute(delete(schema.outbox).where(named))
+
+    def _query(self, group: OutboxGroup) -> str:
+        join = KeyedSql(self._is_postgresql, "nsync_outbox o").join
+        source = ["nsync_outbox o", join("nsync_did", "k", "k.scope = :scope AND k.name = o.b")]
+        conditions = [_in(group), _ANY_KNOWN, "k.branch IS NOT NULL", _has_none("archive_contents")]
+        if group.rse_id is None:
+            source.append(join("dids", "d", _of_file("d")))
+            columns = [_GUID if name == "guid" else f"d.{name}" for name in OF_FILES]
+            conditions += ["d.did_type = 'F'", *(f"d.{flag} IS NOT TRUE" for flag in FLAGS)]
+            conditions += map(_has_none, ("dids_opendata", "did_meta"))
+        else:
+            source.append(join("replicas", "c", f"{_of_file('c')} AND {RSE_ID} = :at", is_outer=True))
+            source.append(join("dids", "d", "d.scope = c.scope AND d.name = c.name AND d.bytes = c.bytes", True))
+            columns = [*(f"d.{name}" for name in fields.FILE_IDENTITY), "c.state", "c.path"]
+        return (
+            f"SELECT o.id, o.b, k.branch, k.seq, {', '.join(columns)} FROM {' '.join(source)}"
+            f" WHERE {' AND '.join(conditions)} ORDER BY k.branch, k.seq"
+        )
+
+
+def _in(group: OutboxGroup) -> str:
+    kind = f"o.kind = '{DID}'" if group.rse_id is None else f"o.kind = '{REPLICA}' AND o.c = :rse_id"
+    return f"{kind} AND o.a = :local_scope AND o.id <= :until"
+
+
+def _of_file(alias: str) -> str:
+    return f"{alias}.scope = :local_scope AND {alias}.name = o.b"
+
+
+def _has_none(table: str) -> str:
+    return f"NOT {has_row(table, 'x', _of_file('x'))}"
+
+
+_GUID = "replace(CAST(d.guid AS VARCHAR(36)), '-', '')"
+_GROUPS = f"""
+    SELECT a, c, min({{name}}), max({{name}}), count(*) FROM nsync_outbox
+    WHERE kind IN ('{DID}', '{REPLICA}') AND id <= :until GROUP BY a, c HAVING count(*) >= :least ORDER BY a, c
+    """
+_ANY_KNOWN = "(SELECT min(n.name) FROM nsync_did n WHERE n.scope = :scope AND n.name >= :first) <= :last"
+"""Holds a condition that is tested once. Most new files lie between no known names."""

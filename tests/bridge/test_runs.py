@@ -1,0 +1,170 @@
+"""Tests that the same change of many packed files is published and written as a run, with the same
+result as fact by fact (rucio_bridge.runs)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from nsync.core.namespace import runs
+from nsync.core.namespace.keys import Attribute, Did, Replica, Rse
+from nsync.core.namespace.ops import Assert, encode_op
+from nsync.rucio_bridge.runs import outbox
+from nsync.store.update import deriver, run_check, updater
+from tests.support.bridge.curating import causes, settle_and_compare, signed, withheld_at
+from tests.support.bridge.drift import diff
+from tests.support.databases.instances import Instance, common_rows, settle
+from tests.support.databases.prepared import Prepared
+from tests.support.plugins.repetitions import times
+from tests.support.scenarios import bulk_histories as bulk
+from tests.support.scenarios.bulk_histories import NAMES, BulkHistory, ops_in_runs, packed, seen
+from tests.support.scenarios.user_actions import TAPE
+
+KINDS = ["sqlite", pytest.param("postgresql", marks=pytest.mark.postgres)]
+SCOPE = "atlas.private"
+FIRST = Did(SCOPE, NAMES[0])
+
+
+@pytest.fixture
+def sites(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[list[Instance]]:
+    """Provides three instances with two public datasets of atlas, which cms may mirror."""
+    prepared: Prepared = request.getfixturevalue(f"prepared_{getattr(request, 'param', 'sqlite')}")
+    with prepared.copied(tmp_path) as made:
+        bulk.begin(made, [SCOPE])
+        yield made
+
+
+def entries(at: Instance) -> int:
+    return len(at.query("SELECT key FROM nsync_entry WHERE kind <> 5"))
+
+
+@pytest.mark.parametrize("sites", KINDS, indirect=True)
+def test_files_stay_packed_through_their_whole_life(sites: list[Instance]) -> None:
+    atlas, cms, belle2 = sites
+    before = entries(belle2)
+    for change in (
+        lambda: bulk.add_replicas(atlas, TAPE, SCOPE),
+        lambda: bulk.add_replicas(cms, "DISK", SCOPE),
+        lambda: bulk.delete_replicas(atlas, "DISK", SCOPE),
+        lambda: bulk.set_column(atlas, "datatype", "AOD", SCOPE),
+        lambda: bulk.set_column(atlas, "datatype", None, SCOPE),
+    ):
+        listed = ops_in_runs(belle2)
+        change()
+        settle(sites)
+        assert ops_in_runs(belle2) == listed + 1 and common_rows(*sites)
+    assert [packed(one) for one in sites] == [len(NAMES)] * 3 and entries(belle2) == before
+    published = signed(atlas), signed(cms)
+    for one in sites:
+        bulk.request_audit(one)
+        assert one.bridge.rebuild(one.now_ms) == 0
+    settle(sites)
+    assert (signed(atlas), signed(cms)) == published and packed(belle2) == len(NAMES)
+    assert not any(diff(one).differences for one in sites)
+
+
+def test_an_audit_finds_a_change_back_and_the_lost_replicas_of_a_mirror(sites: list[Instance]) -> None:
+    atlas, cms, belle2 = sites
+    bulk.set_column(atlas, "datatype", "AOD", SCOPE)
+    bulk.add_replicas(cms, "DISK", SCOPE)
+    settle(sites)
+    bulk.set_column(atlas, "datatype", None, SCOPE, NAMES, True)
+    bulk.delete_replicas(cms, "DISK", SCOPE, NAMES[:1], True)
+    assert len(diff(atlas).differences) == len(NAMES)
+    bulk.request_audit(atlas), bulk.request_audit(cms)
+    settle(sites)
+    assert not belle2.query("SELECT name FROM dids WHERE datatype IS NOT NULL")
+    assert Replica(FIRST, Rse("cms", "DISK")) not in belle2.catalogue() and common_rows(*sites)
+
+
+def test_nothing_is_said_of_a_file_that_leaves_in_the_same_drain(sites: list[Instance]) -> None:
+    atlas, _, belle2 = sites
+    bulk.add_replicas(atlas, TAPE, SCOPE)
+    bulk.set_column(atlas, "datatype", "AOD", SCOPE)
+    atlas.edit("DELETE FROM contents WHERE child_name = :name", name=FIRST.name)
+    settle(sites)
+    with belle2.bridge.database.reading() as tx:
+        assert not tx.catalogue.slots([Attribute(FIRST, "datatype")])
+        assert all(
+            slot.retract for its in tx.catalogue.slots([Replica(FIRST, Rse("atlas", TAPE))]).values() for slot in its
+        )
+    assert packed(belle2) == len(NAMES) - 1 and common_rows(*sites)
+
+
+def test_a_value_that_no_peer_accepts_is_withheld_and_the_others_come(sites: list[Instance]) -> None:
+    atlas, _, belle2 = sites
+    bulk.set_column(atlas, "events", 7, SCOPE)
+    bulk.set_column(atlas, "events", -1, SCOPE, NAMES[:1])
+    settle(sites)
+    assert [(one.fact, one.field) for one in withheld_at(atlas)] == [(FIRST, "events")]
+    assert len(belle2.query("SELECT name FROM contents WHERE events = 7")) == len(NAMES) - 1
+
+
+def test_a_run_makes_the_collections_of_its_files_due(sites: list[Instance]) -> None:
+    atlas, dataset = sites[0], Did(SCOPE, "d1")
+    settle_and_compare(sites)
+    bulk.set_column(atlas, "datatype", "AOD", SCOPE)
+    settle(sites)
+    assert sites[2].catalogue()[dataset].inventory is None
+    settle_and_compare(sites)
+    assert causes(sites, dataset) == [""] * 3
+    bulk.delete_replicas(atlas, "DISK", SCOPE)
+    settle_and_compare(sites)
+    assert all(causes(sites, dataset))
+
+
+def test_a_column_and_a_later_flag_of_one_changeset_are_both_written(
+    sites: list[Instance], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    atlas, _, belle2 = sites
+    monkeypatch.setattr(updater, "PART_STATEMENTS", 1)
+    monkeypatch.setattr("nsync.core.log.segment.OPS_MAX", 1)
+    ((_, run),) = runs.ops_of_run(runs.RunTopic(SCOPE, column="datatype"), dict.fromkeys(NAMES, "AOD"))
+    flag = encode_op([Assert(Attribute(FIRST, "hidden"), True)])
+    atlas.bridge.publish_ops([run, flag], atlas.now_ms)
+    settle(sites)
+    assert belle2.query("SELECT datatype FROM dids WHERE hidden") == [("AOD",)] and common_rows(*sites)
+    assert packed(belle2) == len(NAMES) - 1
+
+
+def test_the_home_does_not_derive_the_replicas_of_a_mirror_again(
+    sites: list[Instance], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    atlas, cms, _ = sites
+    bulk.add_replicas(cms, "DISK", SCOPE)
+    settle(sites)
+    derived, derive = [], deriver.derive
+    monkeypatch.setattr(deriver, "derive", lambda *given: derived.extend(given[2]) or derive(*given))
+    atlas.add_did("atlas", "later")
+    settle(sites)
+    assert derived and not [key for key in derived if isinstance(key, Replica)]
+
+
+@pytest.mark.parametrize(
+    ("kind", "seed"),
+    [
+        *(("sqlite", seed) for seed in range(times(2, 120))),
+        *(pytest.param("postgresql", seed, marks=pytest.mark.postgres) for seed in range(1000, 1000 + times(1, 30))),
+    ],
+)
+def test_any_history_ends_the_same_with_runs_and_without(
+    kind: str, seed: int, request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    prepared: Prepared = request.getfixturevalue(f"prepared_{kind}")
+    if seed % 3 == 0:
+        monkeypatch.setattr(outbox, "PART_FILES", 5)
+        monkeypatch.setattr(run_check, "PART_OPS", 1)
+    ends: list[list[dict[str, Any]]] = []
+    for least in (1 + seed % 2, 1 << 30):
+        monkeypatch.setattr(runs, "STATEMENTS_MIN", least)
+        (tmp_path / str(least)).mkdir()
+        with prepared.copied(tmp_path / str(least)) as made:
+            BulkHistory(made, seed).run()
+            assert least < 3 or not ops_in_runs(made[2])
+            ends.append([seen(one) for one in made])
+    for name, with_runs, without in zip(("atlas", "cms", "belle2"), *ends):
+        for what, found in without.items():
+            assert with_runs[what] == found, f"{what} at {name}"

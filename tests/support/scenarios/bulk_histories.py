@@ -1,0 +1,216 @@
+"""Runs random histories in which many files change at once, and returns all that can be seen at
+their end.
+
+The steps do not depend on the databases, so the same seed can be run with runs and without.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Sequence
+from contextlib import nullcontext, suppress
+from typing import Any
+
+from sqlalchemy import bindparam, text
+
+from nsync.core.namespace.keys import Did
+from nsync.core.namespace.ops import Grant, encode_grant, encode_revoke
+from nsync.errors import ConfigError
+from nsync.rucio_bridge.capture import audit, triggers
+from nsync.rucio_bridge.operations import withdrawing
+from tests.support.bridge.curating import keep_private, withheld_at
+from tests.support.bridge.drift import diff, repair_all
+from tests.support.databases.instances import Instance, settle
+from tests.support.scenarios.steps import add_tape
+from tests.support.scenarios.user_actions import TAPE
+
+SCOPES = ("atlas", "atlas.private", "atlas.shared")
+"""A shared scope, one of which only open data are shared, and one in which others may write."""
+FILES = 6
+NAMES = [f"{dataset}.f{number}" for dataset in ("d1", "d2") for number in range(FILES)]
+
+VALUES: Sequence[tuple[str, Sequence[Any]]] = (
+    *[("datatype", ("AOD", "RAW", None))] * 3,
+    ("run_number", (1, 2, None)),
+    ("events", (0, 5, None)),
+    ("guid", ("0123456789abcdef0123456789abcdef", None)),
+    ("project", ("data24", "", "with\ttab", None)),
+    ("transient", (True, False)),
+    ("hidden", (True, False)),
+    ("adler32", ("00000001", "00000002")),
+)
+
+_AT = "scope = :scope AND name IN :names"
+_RSE = "(SELECT id FROM rses WHERE rse = :rse)"
+_ADD_REPLICAS = f"""
+    INSERT INTO replicas (rse_id, scope, name, bytes, adler32, state, lock_cnt, created_at, updated_at, path)
+    SELECT {_RSE}, scope, name, bytes, adler32, 'A', 0, created_at, updated_at,
+        CASE :rse WHEN '{TAPE}' THEN 'x/' || name END
+    FROM dids d WHERE {_AT} AND NOT EXISTS (
+        SELECT 1 FROM replicas r WHERE r.scope = d.scope AND r.name = d.name AND r.rse_id = {_RSE}
+    )
+    """
+_SEEN = {
+    "dids": ", ".join(("scope", "name", "is_open", "bytes", "length", *dict(VALUES))),
+    "contents": "scope, name, child_name, events, guid",
+    "replicas t JOIN rses s ON s.id = t.rse_id": "rse, scope, name, path, state, bytes",
+    "collection_replicas t JOIN rses s ON s.id = t.rse_id": "rse, scope, name, state, length, available_replicas_cnt",
+    "updated_rse_counters t JOIN rses s ON s.id = t.rse_id GROUP BY rse": "rse, sum(files), sum(bytes)",
+    "nsync_comparison": "scope, name",
+}
+
+
+def edit(
+    at: Instance, sql: str, scope: str, names: Sequence[str] = NAMES, unheard: bool = False, **values: Any
+) -> None:
+    """Changes the rows of some files, if they are there."""
+    statement = text(sql).bindparams(bindparam("names", expanding=True))
+    with at.session() as session, triggers.not_captured(session.connection()) if unheard else nullcontext():
+        session.execute(statement, {"scope": scope, "names": list(names), **values})
+
+
+def add_replicas(at: Instance, rse: str, *where: Any) -> None:
+    edit(at, _ADD_REPLICAS, *where, rse=rse)
+
+
+def delete_replicas(at: Instance, rse: str, *where: Any) -> None:
+    edit(at, f"DELETE FROM replicas WHERE {_AT} AND rse_id = {_RSE}", *where, rse=rse)
+
+
+def set_column(at: Instance, column: str, value: Any, *where: Any) -> None:
+    edit(at, f"UPDATE dids SET {column} = :value WHERE {_AT}", *where, value=value)
+
+
+def grant_mirror(atlas: Instance, scope: str, prefix: str = "") -> None:
+    atlas.bridge.publish_ops([encode_grant(Grant("cms", scope, prefix, ("replica",), None))], atlas.now_ms)
+
+
+def request_audit(at: Instance) -> None:
+    with at.bridge.database.writing() as tx:
+        audit.request(tx.connection, "a test")
+
+
+def begin(instances: Sequence[Instance], scopes: Sequence[str] = SCOPES) -> None:
+    """Lets atlas publish two datasets in each scope, and cms mirror them."""
+    atlas, cms, _ = instances
+    for one in (atlas, cms):
+        add_tape(one)
+    for scope in scopes:
+        for dataset in ("d1", "d2"):
+            atlas.publish_dataset(scope, dataset, FILES)
+        if scope != "atlas.shared":
+            grant_mirror(atlas, scope)
+    settle(instances)
+
+
+class BulkHistory:
+    """Does random steps."""
+
+    def __init__(self, instances: Sequence[Instance], seed: int) -> None:
+        self.instances, self.rng = instances, random.Random(seed)
+        self.atlas, self.cms, self.belle2 = instances
+        self.scopes = self.rng.sample(SCOPES, self.rng.choice((1, 1, 2)))
+
+    def run(self) -> None:
+        begin(self.instances, self.scopes)
+        often = [self.replicas, self.replicas, self.column, self.network]
+        rare = [self.state, self.rights, self.leave, self.local, self.mend]
+        for _ in range(self.rng.randint(12, 30)):
+            self.rng.choice(often if self.rng.random() < 0.75 else rare)()
+        for one in self.instances:
+            request_audit(one)
+        for _ in range(2):
+            settle(self.instances)
+            for one in self.instances:
+                one.bridge.retry_parked(one.now_ms)
+        settle(self.instances)
+
+    def where(self, most: int = len(NAMES)) -> tuple[str, Sequence[str], bool]:
+        """Returns a scope, some of its files, and whether no trigger reports their change."""
+        names = self.rng.choice((NAMES, NAMES[:FILES], self.rng.sample(NAMES, 4), self.rng.sample(NAMES, 7)))
+        return self.rng.choice(self.scopes), names[:most], self.rng.random() < 0.1
+
+    def replicas(self) -> None:
+        change = self.rng.choice((add_replicas, add_replicas, delete_replicas))
+        change(self.rng.choice((self.atlas, self.cms)), self.rng.choice(("DISK", TAPE)), *self.where())
+
+    def column(self) -> None:
+        column, values = self.rng.choice(VALUES)
+        at = self.rng.choice((self.atlas, self.atlas, self.atlas, self.cms))
+        set_column(at, column, self.rng.choice(values), *self.where(2 if column in ("hidden", "adler32") else 99))
+
+    def network(self) -> None:
+        one, other = self.rng.sample(self.instances, 2)
+        if self.rng.random() < 0.6:
+            settle(self.instances)
+        else:
+            other.work(), one.fetch(other), one.work()
+
+    def state(self) -> None:
+        change = self.rng.choice(("state = 'D'", "state = 'C'", "state = 'A'", "path = 'y/' || name", "bytes = 3"))
+        at, rse = self.rng.choice((self.atlas, self.cms)), self.rng.choice(("DISK", TAPE))
+        edit(at, f"UPDATE replicas SET {change} WHERE {_AT} AND rse_id = {_RSE}", *self.where(5), rse=rse)
+
+    def rights(self) -> None:
+        scope, prefix = self.rng.choice(self.scopes), self.rng.choice((None, "", "d1"))
+        with self.atlas.bridge.database.quick_read() as tx:
+            given = [one for one in tx.catalogue.rulings.grants_to(self.cms.bridge.me) if one.grant.scope == scope]
+        if ops := [encode_revoke(one.revoke) for one in given if not one.revocations]:
+            self.atlas.bridge.publish_ops(ops, self.atlas.now_ms)
+        if prefix is not None:
+            grant_mirror(self.atlas, scope, prefix)
+
+    def leave(self) -> None:
+        """Takes a file out of its dataset, or withdraws it."""
+        (scope, (name,), _), atlas = self.where(1), self.atlas
+        if self.rng.random() < 0.5:
+            edit(atlas, "DELETE FROM contents WHERE child_scope = :scope AND child_name IN :names", scope, [name])
+            return
+        with suppress(ConfigError):
+            withdrawing.withdraw(atlas.bridge.database, atlas.bridge.publisher, Did(scope, name), atlas.now_ms)
+
+    def local(self) -> None:
+        """Does what makes rows wait or stay."""
+        (scope, names, _), what = self.where(2), self.rng.randrange(4)
+        if what == 0:
+            with suppress(ConfigError):
+                self.belle2.bridge.hide(Did(scope, names[0]), self.belle2.now_ms)
+        elif what == 1:
+            edit(self.belle2, f"UPDATE replicas SET lock_cnt = 1 WHERE {_AT}", scope, names)
+        elif what == 2:
+            set_column(self.belle2, "adler32", "00000003", scope, names, True)
+        else:
+            keep_private(self.atlas, *self.rng.choice(((), ("datatype",))))
+
+    def mend(self) -> None:
+        at, what = self.rng.choice(self.instances), self.rng.randrange(3)
+        if what == 0:
+            request_audit(at)
+        elif what == 1:
+            at.bridge.rebuild(at.now_ms)
+        else:
+            repair_all(at)
+
+
+def seen(at: Instance) -> dict[str, Any]:
+    """Returns what an operator or a user can see at an instance."""
+    found: dict[str, Any] = {
+        source: sorted(at.query(f"SELECT {columns} FROM {source}"), key=repr) for source, columns in _SEEN.items()
+    }
+    return {
+        **found,
+        "catalogue": at.catalogue(),
+        "conflicts": {fact: [one[:4] for one in its] for fact, its in at.conflicts().items()},
+        "parked": set(at.parked()),
+        "withheld": set(withheld_at(at)),
+        "drift": diff(at).drifts,
+    }
+
+
+def ops_in_runs(at: Instance) -> int:
+    """Returns how many ops are listed as runs."""
+    return len(at.query("SELECT DISTINCT branch, seq FROM nsync_about WHERE node & 3 = 3"))
+
+
+def packed(at: Instance) -> int:
+    return len(at.query("SELECT name FROM nsync_did WHERE branch IS NOT NULL"))
