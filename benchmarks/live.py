@@ -18,7 +18,7 @@ from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple, Optional
 
-from benchmarks import instances
+from benchmarks import clocks, instances
 from benchmarks.life import logical, rows
 from benchmarks.life.rows import Connection
 from benchmarks.results import Goal, Row, say
@@ -34,11 +34,14 @@ GOALS = {"commit_to_visible_vs_released": Goal(most=0.5), "idle_statements_per_s
 
 EIGHT = ("atlas", "cms", "belle2", "dune", "ska", "ligo", "icecube", "juno")
 RSE, FILES, CHANGES_PER_S = "DISK", 5, 20
+PUBLIC_EACH = 20
+"""Says that of so many small changes one is a public dataset of one file. The others add a file to
+an open dataset."""
 WARM_TURNS = 2
 """Counts the first turns, which are left out: in them the nodes compile their SQL."""
 PAUSE_S = (0.3, 0.5)
 """Lies after each turn. It is random, so that no turn keeps step with a poll."""
-SETTLE_S, ARRIVAL_S_MAX = 8, 120
+SETTLE_S, ARRIVAL_S_MAX = 15, 120
 
 
 class Size(NamedTuple):
@@ -58,6 +61,8 @@ class Member(NamedTuple):
 
     scope: str
     connection: Connection
+    pid: int = 0
+    """Holds the process of its node."""
 
 
 def measure(directory: Path, entries: int) -> Iterator[Row]:
@@ -67,7 +72,7 @@ def measure(directory: Path, entries: int) -> Iterator[Row]:
         yield from _latency(server, template, directory, size)
         with _federation(server, template, directory / "eight", EIGHT, FILES + CHANGES_PER_S * size.writing_s) as eight:
             yield _idle(server, eight, size.idle_s)
-            yield from _lag(eight, size.writing_s)
+            yield from _lag(server, eight, size.writing_s)
 
 
 # ---- the nodes
@@ -99,7 +104,7 @@ def _federation(
         schema = ""
 
     directory.mkdir()
-    federation, members = Federation(Path(), directory, names), []
+    federation, connections = Federation(Path(), directory, names), []
     with ExitStack() as opened:
         sites = []
         for name in names:
@@ -108,13 +113,14 @@ def _federation(
             del site.options["gossip_interval"]
             site.options["shared_scopes"] = name
             sites.append(site)
-            members.append(Member(name, opened.enter_context(closing(rows.connect(site.database)))))
-            rows.stage(members[-1].connection, files)
+            connections.append(opened.enter_context(closing(rows.connect(site.database))))
+            rows.stage(connections[-1], files)
         nodes = [site.start() for site in sites]
         for node in nodes:
             opened.callback(node.kill)
         for node in nodes:
             node.wait_for_ping()
+        members = [Member(*one) for one in zip(names, connections, (node.pid for node in nodes))]
         for one in members:
             _wait(one.connection, f"SELECT count(*) >= {len(names)} FROM scopes WHERE scope = ANY(%s)", list(names))
         yield members
@@ -207,12 +213,15 @@ def _log_statements(connection: Connection, which: str) -> None:
 
 # ---- eight members that write
 
+_SHOWN = "SELECT scope, count(*) FROM contents WHERE name LIKE 'steady%' GROUP BY scope"
 
-def _lag(members: Sequence[Member], seconds: int) -> Iterator[Row]:
-    """Lets each member commit public datasets of one file. The lag is the age of the oldest commit
+
+def _lag(server: Any, members: Sequence[Member], seconds: int) -> Iterator[Row]:
+    """Lets each member commit small changes. The lag is the age of the oldest commit
     that some node does not show."""
     commits: dict[str, list[float]] = {one.scope: [] for one in members}
     changesets, lags, stop = _changesets(members[0]), [], threading.Event()
+    cpu_s = _cpu_s(server, members)
     with ThreadPoolExecutor(len(members)) as users:
         writing = [users.submit(_write, one, seconds, commits[one.scope], stop) for one in members]
         try:
@@ -228,12 +237,15 @@ def _lag(members: Sequence[Member], seconds: int) -> Iterator[Row]:
         assert time.monotonic() - ended < ARRIVAL_S_MAX, "a node does not catch up"
         time.sleep(0.2)
     after_s, made = time.monotonic() - ended, _changesets(members[0]) - changesets
+    share = (_cpu_s(server, members) - cpu_s) / len(members) / seconds
     say(f"lag in each second: {' '.join(f'{one:.1f}' for one in lags)}")
     first, second = (statistics.median(half) for half in (lags[: len(lags) // 2], lags[len(lags) // 2 :]))
-    what = f"s, the longest lag of a node while {len(members)} members each commit {rate:.0f} public datasets a second"
+    what = f"s, the longest lag of a node while {len(members)} members each commit {rate:.0f} small changes a second"
     yield Row(NAMES[3], max(lags), f"{what} for {seconds} s; median of each half {first:.1f} and {second:.1f} s")
-    count = sum(map(len, commits.values()))
-    yield Row(NAMES[4], after_s, f"s after the last commit until all show all; {count} commits made {made} changesets")
+    what = (
+        f"s after the last commit until all show all; {sum(map(len, commits.values()))} commits made {made} changesets"
+    )
+    yield Row(NAMES[4], after_s, f"{what}; a node with its database and users took {share:.0%} of a core")
 
 
 def _write(member: Member, seconds: int, commits: list[float], stop: threading.Event) -> None:
@@ -243,7 +255,13 @@ def _write(member: Member, seconds: int, commits: list[float], stop: threading.E
             if stop.wait(began + number / CHANGES_PER_S - time.monotonic()) or time.monotonic() > began + seconds:
                 return
             numbers = range(FILES + number, FILES + number + 1)
-            connection.execute(rows.dataset(member.scope, f"steady.{number}", RSE, numbers).encode())
+            if number % PUBLIC_EACH == PUBLIC_EACH - 1:
+                change = rows.dataset(member.scope, f"steady.{number}", RSE, numbers)
+            elif number:
+                change = rows.files(member.scope, "steady", RSE, numbers)
+            else:
+                change = rows.dataset(member.scope, "steady", RSE, numbers, closed=False, public=False)
+            connection.execute(change.encode())
             commits.append(time.monotonic())
 
 
@@ -251,14 +269,14 @@ def _lag_s(members: Sequence[Member], commits: dict[str, list[float]]) -> float:
     """Returns the age of the oldest commit that some node does not show, or 0."""
     lag_s = 0.0
     for one in members:
-        now_s, query = (
-            time.monotonic(),
-            "SELECT scope, count(*) FROM dids_opendata WHERE name LIKE 'steady.%' GROUP BY 1",
-        )
-        shown = dict(one.connection.execute(query).fetchall())
+        now_s, shown = time.monotonic(), dict(one.connection.execute(_SHOWN).fetchall())
         for scope, times in commits.items():
             lag_s = max([lag_s, *(now_s - at for at in times[shown.get(scope, 0) :][:1])])
     return lag_s
+
+
+def _cpu_s(server: Any, members: Sequence[Member]) -> float:
+    return clocks.server_cpu_s(server.plan.directory) + sum(clocks.process_cpu_s(one.pid) for one in members)
 
 
 def _changesets(member: Member) -> int:
