@@ -27,7 +27,7 @@ from nsync.rucio_bridge.completeness.comparer import COLLECTIONS_MAX
 from nsync.rucio_bridge.copies import counter
 from nsync.rucio_bridge.host import listing_cache
 from nsync.rucio_bridge.tables.scope_names import swapped
-from nsync.rucio_bridge.worker import IDLE, REST_MS_MAX
+from nsync.rucio_bridge.worker import IDLE
 from nsync.store import comparisons, copies
 from nsync.store.logs import progress
 from nsync.store.sql import single_statements
@@ -41,6 +41,8 @@ QUIET_S = 0.3
 """Says how long the node waits after a change before it compares. More changes often follow."""
 LOOK_S = 5.0
 """Says how often it looks without a reason: another process may have marked a collection."""
+HOLDS_S_MAX = 300.0
+"""Says after how long it makes a whole round, although nothing seems to have changed."""
 BUSY_S_MAX = 10.0
 """Says how long it waits at most while users write steadily. Their inventories then share one
 changeset."""
@@ -88,7 +90,7 @@ class Comparing:
             began, compared = time.monotonic(), False
             try:
                 if compared_before or self._changed.is_set() or not await self._still_holds():
-                    self._holds_until_s, self._is_behind = began + REST_MS_MAX / 1000, False
+                    self._holds_until_s, self._is_behind = began + HOLDS_S_MAX, False
                     compared = await self.step() | await self.count()
             except CharterChanged:
                 raise

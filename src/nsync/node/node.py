@@ -57,6 +57,9 @@ FAILED_PAUSE_S = 5.0
 """Says how long the node waits after a database error before it tries again."""
 SEND_S = 0.03
 """Says how long it leaves the interpreter to the gossip after it has published."""
+PEERS_SHARE = 0.1
+"""Says for which part of a step a node that is behind then leaves PostgreSQL's write lock free. The
+pushes of peers have waited for it."""
 
 MEET_S_MAX = 5.0
 """Says how long a starting node waits for its peers before it signs."""
@@ -306,6 +309,8 @@ class Node:
     async def _leave_lock_free(self, worked: WorkReport) -> None:
         if self.bridge.engine.dialect.name == "sqlite":
             await asyncio.sleep(worked.held_ms / 1000)
+        elif worked.is_behind:
+            await asyncio.sleep(worked.held_ms / 1000 * PEERS_SHARE)
 
     def _note_change(self) -> None:
         self._wake.set()

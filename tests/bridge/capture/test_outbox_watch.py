@@ -12,6 +12,7 @@ import pytest
 from sqlalchemy import Engine, text
 
 from nsync.clocks import wait_for_event
+from nsync.rucio_bridge.capture.outbox_watch import ALERT_LOOK_S, ALERT_S, LOOK_S, look_s
 from tests.support.bridge.outbox import LONG_S, SOON_S, in_thread, watched
 from tests.support.databases.instances import Instance
 
@@ -61,6 +62,10 @@ async def _broken(atlas: Instance, caplog: pytest.LogCaptureFixture) -> None:
         await in_thread(lambda: atlas.add_did("atlas", "d1"))
         assert await wait_for_event(news, SOON_S), "the watch works again"
         assert "wake the node again" in caplog.text and caplog.text.count("are found by the poll") == 1
+
+
+def test_it_looks_more_often_only_for_a_while_after_a_change() -> None:
+    assert [look_s(empty_s) for empty_s in (0, 1, ALERT_S)] == [LOOK_S, ALERT_LOOK_S, LOOK_S]
 
 
 def rename(engine: Engine, old: str, new: str) -> None:

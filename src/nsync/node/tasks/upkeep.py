@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import logging
 
+from sqlalchemy import exists, or_, select
+
 from nsync.clocks import wall_ms
 from nsync.node.config import Settings
 from nsync.rucio_bridge.capture import partitions
 from nsync.rucio_bridge.database import RucioDatabase
 from nsync.rucio_bridge.tables import left_uploads
-from nsync.store import token_key
+from nsync.store import schema, token_key
+from nsync.store.sql import single_statements
 
 LOG = logging.getLogger(__name__)
 
@@ -24,6 +27,10 @@ def run(database: RucioDatabase, settings: Settings) -> None:
 
 def end_left_uploads(database: RucioDatabase) -> None:
     """Ends the uploads that were begun and never finished."""
+    over = [exists().where(table.c.until_ms < wall_ms()) for table in (schema.upload, schema.upload_part)]
+    with single_statements.connect(database.engine) as connection:
+        if not connection.execute(select(or_(*over))).scalar():
+            return
     with database.writing() as tx:
         if count := left_uploads.end(tx.session, wall_ms()):
             LOG.warning("%d files were never uploaded whole; Rucio's dark reaper deletes what is left", count)

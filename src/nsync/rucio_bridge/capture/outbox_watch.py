@@ -1,9 +1,9 @@
 """Wakes the node when there is work in its database, so that an idle node need not ask.
 
-A connection that stays open sends one statement every LOOK_S. Most of them read the first row of
-the outbox. On SQLite, `PRAGMA data_version` first tells whether another connection has committed.
-Every GLANCE_S the statement also reads what other processes can leave for the node: segments,
-documents, audits and other stored values.
+A connection that stays open sends one statement every LOOK_S, and more often after a change. Most
+of them read the first row of the outbox. On SQLite, `PRAGMA data_version` first tells whether
+another connection has committed. Every GLANCE_S the statement also reads what other processes can
+leave for the node: segments, documents, audits and other stored values.
 
 The node does not depend on the watch. If the watch fails, the log says so once, the watch starts
 again, and meanwhile the node finds changes by its own poll. After a restart it finds what was
@@ -28,8 +28,12 @@ from nsync.store.sql import single_statements
 
 LOG = logging.getLogger(__name__)
 
-LOOK_S = 0.1
-"""Holds the time between two statements. A change waits half as long on average."""
+LOOK_S = 0.15
+"""Holds the time between two statements, and the shortest time between two wake-ups."""
+ALERT_LOOK_S = 0.025
+"""Holds the time between two statements while the outbox is empty again after a change."""
+ALERT_S = 10.0
+"""Says how long this lasts. Users who publish make several changes, one after the other."""
 GLANCE_S = 0.5
 """Holds the longest time between two statements that read more than the outbox."""
 SILENT_S_MAX = 2.0
@@ -87,7 +91,7 @@ class Watch:
         self._executor = executor
         self._retry_s = retry_s
         self._glance_s = min(glance_s, GLANCE_S)
-        self._look_s = min(LOOK_S, self._glance_s) if has_triggers else self._glance_s
+        self._has_triggers = has_triggers
         self._failing = False
         self._state: object = None
         self._calm_s = -math.inf
@@ -114,26 +118,29 @@ class Watch:
             await asyncio.sleep(self._retry_s)
 
     async def _watch(self, wake: Wake, changed: Wake) -> None:
-        reader, glanced_s = OutboxReader(self._engine), -math.inf
+        reader, glanced_s, woken_s, pause_s = OutboxReader(self._engine), -math.inf, -math.inf, 0.0
         try:
             while True:
-                if time.monotonic() + self._look_s > glanced_s + self._glance_s:
-                    glanced_s = time.monotonic()
-                    self._note(await self._in_thread(reader.glance), wake, changed)
-                elif await self._in_thread(reader.has_changes):
+                if (now_s := time.monotonic()) + pause_s > glanced_s + self._glance_s:
+                    glanced_s, has_captured = now_s, await self._glance(reader, changed)
+                else:
+                    has_captured = await self._in_thread(reader.has_changes)
+                if has_captured:
+                    woken_s = now_s
                     wake()
                 self._works()
-                await asyncio.sleep(self._look_s)
+                pause_s = min(self._glance_s, look_s(now_s - woken_s)) if self._has_triggers else self._glance_s
+                await asyncio.sleep(pause_s)
         finally:
             await self._in_thread(reader.close)
 
-    def _note(self, glance: Glance, wake: Wake, changed: Wake) -> None:
+    async def _glance(self, reader: OutboxReader, changed: Wake) -> bool:
+        glance = await self._in_thread(reader.glance)
         self._calm_s = -math.inf if glance.has_captured or glance.has_waiting else time.monotonic()
-        if glance.has_captured:
-            wake()
         if glance.state != self._state:
             self._state = glance.state
             changed()
+        return glance.has_captured
 
     def _works(self) -> None:
         if self._failing:
@@ -142,6 +149,11 @@ class Watch:
 
     async def _in_thread(self, job: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._executor, job)
+
+
+def look_s(empty_s: float) -> float:
+    """Returns the time until the next statement, if the outbox has been empty for `empty_s`."""
+    return ALERT_LOOK_S if 0 < empty_s < ALERT_S else LOOK_S
 
 
 class OutboxReader:
