@@ -112,6 +112,7 @@ def test_statistics_of_a_small_log_do_not_make_it_read_again_and_again(
     assert not found, "\n\n".join(sorted(found))
 
 
+@pytest.mark.long
 @pytest.mark.postgres
 def test_a_diff_in_many_parts_reads_each_row_a_few_times(
     prepared_postgresql: Prepared, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -177,7 +177,6 @@ def test_only_what_differs_is_compared_fact_by_fact(either: list[Instance], monk
     atlas, cms, _ = either
     share_files(atlas, cms)
     singly: set[str] = set()
-    alone = {name for (name,) in cms.query("SELECT name FROM nsync_did WHERE branch IS NULL")}
 
     def noting(original: Any) -> Any:
         def compared(self: Comparison, facts: Any, *more: Any) -> Any:
@@ -189,10 +188,12 @@ def test_only_what_differs_is_compared_fact_by_fact(either: list[Instance], monk
     def files_at(at: Instance) -> tuple[set[str], int]:
         singly.clear()
         differences = diff(at).differences
-        return singly & set(NAMES) - alone, len(differences)
+        return singly & set(NAMES), len(differences)
 
     for method in ("_mismatches", "unexpected"):
         monkeypatch.setattr(Comparison, method, noting(getattr(Comparison, method)))
+    assert files_at(atlas) == files_at(cms) == (set(), 0)
+    change_in_bulk(atlas, cms)
     assert files_at(atlas) == files_at(cms) == (set(), 0)
     cms.edit(
         "UPDATE dids SET datatype = 'RAW' WHERE scope = 'far' AND name = 'f10'",
