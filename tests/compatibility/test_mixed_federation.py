@@ -20,6 +20,7 @@ from nsync.rucio_bridge.drain.new_files import FILES_MIN
 from nsync.store import migrations
 from tests.support import nodes
 from tests.support.bridge.curating import authors, columns_of, delete_meta, keys_of, record_of, set_meta, set_open_data
+from tests.support.bridge.small_datasets import add_all_cases
 from tests.support.databases.instances import common_rows
 from tests.support.programs.postgres import Server
 from tests.support.released import ReleaseSite, mixed, wait_for
@@ -188,6 +189,17 @@ def test_both_releases_federate_before_and_after_an_upgrade(sites: Pair) -> None
     for site in sites:
         assert site.json("conflict", "list") == {"parked": [], "conflicts": []}
         assert site.json("diff")["differences"] == []
+
+
+@pytest.mark.long
+def test_the_older_release_takes_the_sheets_of_many_small_datasets(sites: Pair) -> None:
+    old, new = sites
+    add_all_cases(new, "cms", FILES_MIN)
+    old.serve(), new.serve()
+    wait_for(lambda: f"d{FILES_MIN - 1:03}" in old.names("cms") and common_rows(*sites), *sites)
+    ((packed,),) = old.query("SELECT count(*) FROM nsync_did WHERE branch IS NOT NULL")
+    assert packed > FILES_MIN and old.children("cms", "d005") == {"d004.f0", "d005.f0", "d005.f1", "d005.f2"}
+    assert old.json("conflict", "list")["parked"] == []
 
 
 @pytest.mark.long

@@ -238,7 +238,7 @@ FAULTS = (
     ),
     Fault(
         "an audit takes every packed file for unchanged",
-        function(packed_audit.unchanged_files, lambda rows, positions, log: iter(rows.names)),
+        function(packed_audit.unchanged_files, lambda rows, *_: (name for one in rows for name in one.names)),
         f"{SHEETS}::test_an_audit_of_packed_files_finds_only_what_has_changed",
     ),
     Fault(

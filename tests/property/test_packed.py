@@ -34,9 +34,9 @@ ATTACHED = Assert(Attachment(D1, F1), True)
 Step = tuple[Any, ...]
 
 
-def sheet(*names: str, scope: str = "atlas", kinds: Sequence[int] = (fields.ATTACHMENT,)) -> bytes:
-    """Returns a sheet of files in dataset d1 and at an RSE."""
-    holders, places = [Holder(kind, scope, "d1") for kind in kinds], [Location("atlas", "DISK", None)]
+def sheet(*names: str, scope: str = "atlas", kinds: Sequence[int] = (fields.ATTACHMENT,), of: str = "d1") -> bytes:
+    """Returns a sheet of files in the dataset `of` and at an RSE."""
+    holders, places = [Holder(kind, scope, of) for kind in kinds], [Location("atlas", "DISK", None)]
     return encode_sheet(make_sheet(scope, holders, places, names, {"bytes": (1,), "adler32": (b"1234",)}))
 
 
@@ -53,6 +53,28 @@ STORIES: dict[str, Sequence[Step]] = {
     "one was attached before it came": [says("atlas", [IS_DATASET, ATTACHED]), says("atlas", SHEET)],
     "two sheets of one segment have the same file": [
         says("atlas", [IS_DATASET], sheet("f2", "f3"), sheet("f1", "f3"), sheet("f1", scope="cms"), sheet("f3"))
+    ],
+    "of many sheets, one is in a closed dataset, one in a container and one in nothing": [
+        says("atlas", [IS_DATASET], *([Assert(Did("atlas", name), Identity(name[0]))] for name in ("D2", "D3", "C4"))),
+        says("atlas", [Assert(Attribute(Did("atlas", "D2"), "closed"), True)]),
+        says("atlas", *(sheet(f"{of}.f", f"{of}.g", of=of) for of in ("D3", "D2", "C4", "D5", "d1")), [CLOSED]),
+    ],
+    "of many sheets, one comes after the close of its dataset and one after a mark": [
+        says("atlas", [Assert(Scope("atlas"), True)]),
+        says(
+            "atlas",
+            *([Assert(Did("atlas", name), Identity(DATASET))] for name in ("d1", "d2")),
+            *(sheet("f1"), [CLOSED], sheet("f2"), sheet("f3", of="d2")),
+            [Assert(Attribute(Scope("atlas"), "attachable"), False)],
+            *(sheet("f4", of="d2"), sheet("f5", kinds=())),
+        ),
+    ],
+    "many datasets are closed together, one of them by a clone that has not seen its files": [
+        says("atlas", *([Assert(Did("atlas", name), Identity(DATASET))] for name in ("d1", "d2", "d3"))),
+        ("clone", "atlas"),
+        says("atlas", sheet("f1"), sheet("f2", of="d2"), machine=0),
+        says("atlas", sheet("f3", of="d3"), machine=1),
+        says("atlas", *([Assert(Attribute(Did("atlas", name), "closed"), True)] for name in ("d1", "d2", "d3"))),
     ],
     "one was there before and taken away": [says("atlas", [SAID, ATTACHED]), says("atlas", [Retract(F1)], SHEET)],
     "another claims one with another size": [

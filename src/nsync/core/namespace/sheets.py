@@ -11,8 +11,9 @@ way to write ops, and no rule of the catalogue knows sheets.
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Iterable, Mapping, Sequence
-from functools import lru_cache
+from functools import cache, lru_cache
 from hashlib import md5
 from typing import Any, NamedTuple, Optional
 
@@ -41,6 +42,20 @@ accepts longer ones."""
 SIZE = "bytes"
 _LEVEL = 3
 """Holds the compression level: the default of zstd."""
+
+
+class _Zstd(threading.local):
+    """Keeps the contexts of zstd for each thread. To make them costs more than a small sheet."""
+
+    def __init__(self) -> None:
+        import zstandard
+
+        self.compress = zstandard.ZstdCompressor(level=_LEVEL).compress
+        self.decompress = zstandard.ZstdDecompressor().decompress
+
+
+_zstd = cache(_Zstd)
+"""Returns these contexts. The library is loaded only when a sheet is met."""
 
 
 class Holder(NamedTuple):
@@ -160,9 +175,7 @@ def encode_sheet(sheet: Sheet) -> bytes:
         tuple(sorted(sheet.same.items())),
         varying,
     )
-    import zstandard
-
-    op = (*head, zstandard.ZstdCompressor(level=_LEVEL).compress(columns))
+    op = (*head, _zstd().compress(columns))
     check_sheet(op)
     raw = codec.pack(op)
     require(len(raw) <= SHEET_BYTES_MAX, len(raw), f"the size of a sheet: at most {SHEET_BYTES_MAX} bytes")
@@ -188,9 +201,7 @@ def read_sheet(op: Wire) -> Sheet:
 def _read_columns(body: bytes) -> Any:
     """Returns the columns of a sheet: the names, the values of each varying field, and the paths at
     each RSE that has its own. The last ones are kept, since one change reads them many times."""
-    import zstandard
-
-    return codec.load(zstandard.decompress(body))
+    return codec.load(_zstd().decompress(body))
 
 
 def _checked_columns(body: bytes, count: int, width: int) -> Any:
@@ -201,7 +212,7 @@ def _checked_columns(body: bytes, count: int, width: int) -> Any:
     try:
         size = zstandard.get_frame_parameters(body).content_size
         require(size <= most, size, f"the size of the columns of {count} files: at most {most} bytes")
-        raw = zstandard.ZstdDecompressor().decompress(body, allow_extra_data=False)
+        raw = _zstd().decompress(body, allow_extra_data=False)
     except zstandard.ZstdError as error:
         raise RejectedSegment(f"the body of a sheet is no zstd frame: {error}") from error
     columns = codec.unpack(raw, "the body of a sheet", max(count, width), width + 1)

@@ -78,7 +78,7 @@ class Capture:
         runs.take_captured(until)
         new_files = self.sharing.new_files = NewFiles(self.tx, self.sharing.scopes, bool(self._withheld.codes))
         captured, again = FactSet(), set[Fact]()
-        for rows in new_files.take_captured(until):
+        for rows in new_files.take_captured(until, self.sharing.in_public):
             again |= facts_in(self.tx, ((DID, *row[1:]) for row in rows if row[0] == CLOSURE))
             captured.update(facts_in(self.tx, rows))
         captured.update(again | new_files.holders | self._waiting_for_a_close(captured))

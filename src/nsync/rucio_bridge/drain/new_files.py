@@ -17,11 +17,11 @@ publish.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple, Optional
 
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Did, Fact, Wire, key_of
+from nsync.core.namespace.keys import Did, Fact, Wire, anchor_of, key_of
 from nsync.core.namespace.large_values import TEXT_COLUMNS
 from nsync.core.namespace.ops import Assert, Statement
 from nsync.core.namespace.sheets import FILES_MAX, Holder, Location, Sheet, encode_sheet, hashed_paths, make_sheet
@@ -68,6 +68,8 @@ class NewFiles:
         """Collections that begin to be shared, since something PUBLIC holds them."""
         self.ops: list[bytes] = []
         """Holds the sheets."""
+        self._captured_ops = 0
+        """Says how many of them `take_captured` has made."""
         self.holders: set[Fact] = set()
         """Holds the collections and archives of the files in sheets."""
         self._samples: dict[Wire, Statement] = {}
@@ -81,17 +83,23 @@ class NewFiles:
         must be stated with these must be stated with all."""
         return list(self._samples.values())
 
-    def take_captured(self, until: int) -> Iterator[Sequence[Any]]:
-        """Publishes the new files in shared scopes that the outbox names up to `until`. Compares
-        the packed ones with their sheets, in all scopes. Returns what else the outbox names, in
-        parts."""
-        for local, after, last in self.candidates.captured_scopes(until, FILES_MIN):
-            if self._is_own(scope := external(local)):
-                with using_indexes(self.session.connection()):
-                    takes_new = scope in self._shared_scopes
-                    for part in self.candidates.add_captured(scope, until, (after or "", last or ""), takes_new):
-                        self._make_sheets(part)
-        self.candidates.end_captured()
+    def take_captured(self, until: int, in_public: Callable[[set[Did]], set[Did]]) -> Iterator[Sequence[Any]]:
+        """Publishes the new files that the outbox names up to `until`: those in shared scopes, and
+        those attached to the collections that `in_public` returns. Compares the packed ones with
+        their sheets, in all scopes. Returns what else the outbox names, in parts."""
+        rows = self.candidates.captured_scopes(until, FILES_MIN)
+        scopes = [(scope, *rest) for local, *rest in rows if self._is_own(scope := external(local))]
+        with using_indexes(self.session.connection()):
+            for scope, are_attached, after, last in scopes:
+                if not are_attached:
+                    between, takes_new = (after or "", last or ""), scope in self._shared_scopes
+                    self._take(self.candidates.add_captured(scope, until, between, takes_new))
+            self.candidates.end_captured()
+            for scope in (scope for scope, are_attached, *_ in scopes if are_attached):
+                named = set() if scope in self._shared_scopes else self.candidates.captured_parents(scope, until)
+                if named and (parents := in_public(named)):
+                    self._take(self.candidates.add_attached(scope, until, parents))
+        self._captured_ops = len(self.ops)
         return self.candidates.rest_of_outbox(until)
 
     def take_below(self, dids: Collection[Did], through: Callable[[set[Did]], set[Did]]) -> None:
@@ -103,8 +111,20 @@ class NewFiles:
             opening = self.rows.collections_below(dids, through)
             self._opening |= opening
             for scope, collections in self.candidates.scopes_in(opening, FILES_MIN).items():
-                for part in self.candidates.add_content(scope, collections) if self._is_own(scope) else ():
-                    self._make_sheets(part)
+                if self._is_own(scope):
+                    self._take(self.candidates.add_content(scope, collections))
+
+    def without_taken(self, facts: Collection[Fact]) -> set[Fact]:
+        """Leaves out the facts of the files that `take_below` has put into sheets. The outbox may
+        have named them before it was known that they are shared."""
+        if len(self.ops) == self._captured_ops:
+            return set(facts)
+        taken = self.candidates.new_among({did for did in map(anchor_of, facts) if isinstance(did, Did)})
+        return {fact for fact in facts if anchor_of(fact) not in taken}
+
+    def _take(self, parts: Iterable[FilePart]) -> None:
+        for part in parts:
+            self._make_sheets(part)
 
     def _is_own(self, scope: str) -> bool:
         return self.tx.charter.is_home(self.tx.me, scope) and swapped(scope) == scope
@@ -116,7 +136,7 @@ class NewFiles:
         """Publishes the new files of one part in sheets, and compares the packed ones with theirs.
         All others are no candidates any more."""
         names, columns = self._read_files(part)
-        done: set[str] = set()
+        done, packed = set[str](), list[Sheet]()
         groups = self._groups(part, names, columns)
         takes_new = sum(len(indexes) for group, indexes in groups if group.is_new) >= FILES_MIN
         for group, indexes in groups:
@@ -128,11 +148,11 @@ class NewFiles:
                 locations = self._locations(part.scope, its_names, group.rse_ids)
                 sheet = make_sheet(part.scope, group.holders, locations, its_names, its_columns)
                 if not group.is_new:
-                    done.update(unchanged_files(sheet, part.positions, self.tx))
+                    packed.append(sheet)
                     self.compared_in.update(Did(holder.scope, holder.name) for holder in group.holders)
                 elif self._add(sheet):
                     done.update(its_names)
-        part.keep_only(done)
+        part.keep_only(done.union(unchanged_files(packed, part.positions, self.tx)))
 
     def _groups(
         self, part: FilePart, names: Sequence[str], columns: Mapping[str, Sequence[Any]]
@@ -210,11 +230,11 @@ class NewFiles:
         attachments must be stated alone; and for what is withdrawn."""
         private = {did for did in dids if did.scope not in self._shared_scopes and did not in self._opening}
         private.difference_update(self.tx.catalogue.entries(private) if private else ())
-        unknown = private & self._in_public(private)
+        unknown = private & self._public_here(private)
         unknown |= self.rows.reopened(dids) | withdrawn.among(self.tx.connection, dids)
         return {did: None if did in unknown else did not in private for did in dids}
 
-    def _in_public(self, dids: set[Did]) -> set[Did]:
+    def _public_here(self, dids: set[Did]) -> set[Did]:
         """Returns those of `dids`, and of the DIDs above them, that are PUBLIC in Rucio or lie in
         something that is."""
         held, found = self.rows.held_by(dids), set[Did]()

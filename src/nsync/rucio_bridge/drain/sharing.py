@@ -21,6 +21,7 @@ from nsync.rucio_bridge.tables.scope_names import swapped
 from nsync.store import schema, withdrawn
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.gc_pause import collector_paused
+from nsync.store.sql.queries import using_indexes
 
 
 class Sharing:
@@ -62,15 +63,25 @@ class Sharing:
         PUBLIC is added to `facts` on the way.
         """
         closure, opened = self._public_closure(facts, again)
-        facts.update(self.late)
+        facts.update(self.late if self.new_files is None else self.new_files.holders.union(self.late))
         for part in closure.parts(self.session):
             facts.update(part)
             if any(did.scope not in self.scopes for did in part):
                 self.opened_unseen = opened
         return FactSet(fact for part in facts.parts(self.session) for fact in self._shared_of(set(part), closure))
 
+    def in_public(self, collections: set[Did]) -> set[Did]:
+        """Returns those of `collections` that share what is attached to them now: the catalogue
+        shows them as PUBLIC, or in something PUBLIC."""
+        return self._in_public(collections, self.catalogue.entries(collections))
+
+    def _in_public(self, dids: set[Did], shown: Mapping[Fact, Entry]) -> set[Did]:
+        public = {did for did in dids if is_public(shown.get(did))}
+        return self._attachable(public | self._inside_public(dids & shown.keys()))
+
     @collector_paused()
     def _shared_of(self, facts: set[Fact], closure: FactSet) -> set[Fact]:
+        facts = facts if self.new_files is None else self.new_files.without_taken(facts)
         dids = {fact for fact in facts if isinstance(fact, Did)}
         facts = facts.union(self.rows.links_of(dids, self._in_sheets), self.catalogue.packed.entries_of(dids))
         named = named_dids(facts)
@@ -91,8 +102,7 @@ class Sharing:
             self._find_late({did for did, row in rows.items() if row.opendata is not None and row.closed is False})
             links = (fact for fact in part if isinstance(fact, (Attachment, Constituent)) and fact not in self.late)
             fresh = {link: Did(*link[1:3]) for link in links if link.child not in shown}
-            parents = set(fresh.values())
-            within = self._attachable(parents & public | self._inside_public(parents & shown.keys()))
+            within = self._in_public(set(fresh.values()), shown)
             # The outbox also names what was detached.
             there = self.rows.read([link for link, parent in fresh.items() if parent in within])
             start.update(public.intersection(again) | {link.child for link in fresh if link in there})
@@ -100,7 +110,8 @@ class Sharing:
         if self.new_files is not None:
             for part in start.parts(self.session):
                 self.new_files.take_below(part, self._followed)
-        return self._with_content(start), opened
+        with using_indexes(self.session.connection()):  # by its statistics, one dataset may hold all files
+            return self._with_content(start), opened
 
     def _with_content(self, start: FactSet) -> FactSet:
         """Returns `start` with all that is in it, except for late attachments."""

@@ -9,6 +9,8 @@ from __future__ import annotations
 import json
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import nullcontext
+from itertools import chain, islice
 from typing import Any, Optional
 
 from sqlalchemy import BigInteger, Column, Integer, MetaData, String, Table, delete, func, select, text
@@ -16,11 +18,12 @@ from sqlalchemy.orm import Session
 
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace.keys import Did
-from nsync.rucio_bridge.capture.captured_tables import DID, RANGE, REPLICA, ROW_IS_THERE
-from nsync.rucio_bridge.tables.lookup import KEYS_MAX, external, internal, names_of
+from nsync.rucio_bridge.capture.captured_tables import ATTACHMENT, DID, RANGE, REPLICA, ROW_IS_THERE
+from nsync.rucio_bridge.tables.lookup import KEYS_MAX, external, internal, look_up, names_of
 from nsync.rucio_bridge.tables.metadata import CONTENTS, DIDS
 from nsync.rucio_bridge.tables.rows import Excluded
-from nsync.store.sql.queries import avoiding_plans, chunks, is_among, plain_rows
+from nsync.store.sql.queries import avoiding_plans, chunks, is_among, plain_rows, prepared, streamed, using_indexes
+from nsync.store.sql.writers.watch import BY_KEY
 
 PART_FILES = 1 << 14
 """Says how many files are read at once."""
@@ -55,9 +58,10 @@ class SheetCandidates:
     # ---- files that the outbox names
 
     def captured_scopes(self, until: int, least: int) -> Sequence[Any]:
-        """Returns the scopes of which the outbox names a range or `least` DIDs up to `until`, by
-        Rucio's names. Each comes with the two ends of its range, or None."""
-        return self._session.execute(text(_CAPTURED_SCOPES), {"until": until, "least": least}).all()
+        """Returns the scopes of which the outbox names a range, `least` DIDs, or `least` attached
+        DIDs up to `until`, by Rucio's names. Each comes with whether they are attached ones, and
+        with the two ends of its range, or None."""
+        return self._session.execute(prepared(_CAPTURED_SCOPES), {"until": until, "least": least}).all()
 
     def add_captured(self, scope: str, until: int, between: tuple[str, str], takes_new: bool) -> Iterator[FilePart]:
         """Adds the packed files of `scope` that the outbox names, and with `takes_new` the new
@@ -73,21 +77,34 @@ class SheetCandidates:
         if self._parts:
             self._index()
 
+    def captured_parents(self, scope: str, until: int) -> set[Did]:
+        """Returns the collections to which the outbox names attachments of DIDs in `scope`."""
+        rows = self._session.execute(text(_CAPTURED_PARENTS), {"scope": internal(scope), "until": until})
+        return {Did(external(in_scope), name) for in_scope, name in rows}
+
+    def add_attached(self, scope: str, until: int, parents: Collection[Did]) -> Iterator[FilePart]:
+        """Adds the new and the packed files of `scope` whose attachment to one of `parents` the
+        outbox names, and Rucio has. Yields the parts that they make."""
+        self._make_with_index()
+        wanted = json.dumps(["\n".join(names_of(did)) for did in parents], ensure_ascii=False)
+        values = {"until": until, "wanted": wanted, "between": "\n", "takes_new": True}
+        return self._add(scope, _ATTACHED.format(_TEXTS[self._session.connection().dialect.name]), values)
+
     def rest_of_outbox(self, until: int) -> Iterator[Sequence[Any]]:
         """Yields the rows of the outbox that are not about listed files, and a row for each other
         DID in their ranges."""
-        rows, in_range = f"SELECT kind, a, b, c, d FROM nsync_outbox o WHERE id <= {until}", _IN_RANGE
+        connection, rows, in_range = self._session.connection(), _OUTBOX, _IN_RANGE
         if self._parts:
             rows += f" AND NOT EXISTS ({_IS_DONE})"
             in_range += " EXCEPT SELECT name FROM nsync_in_sheet WHERE scope = :scope"
-        with avoiding_plans(self._session.connection(), "nestloop", "mergejoin"):  # the files are hashed
-            found = self._session.connection().execute(text(rows).execution_options(stream_results=True))
-        with found:
-            for part in found.partitions(PART_FILES):
-                yield part
-                for _, local, after, last, _ in (row for row in part if row[0] == RANGE):
-                    names = self._session.execute(text(in_range), {"scope": local, "after": after, "last": last})
-                    yield [(DID, local, name, None, None) for name in names.scalars()]
+        parts = streamed(connection, rows if self._parts else f"{rows} {BY_KEY}", {"until": until}, PART_FILES)
+        with avoiding_plans(connection, "nestloop", "mergejoin") if self._parts else nullcontext():
+            first = list(islice(parts, 1))  # the query is planned here, and the files are hashed
+        for part in chain(first, parts):
+            yield part
+            for _, local, after, last, _ in (row for row in part if row[0] == RANGE):
+                names = self._session.execute(text(in_range), {"scope": local, "after": after, "last": last})
+                yield [(DID, local, name, None, None) for name in names.scalars()]
 
     # ---- files in collections
 
@@ -95,7 +112,7 @@ class SheetCandidates:
         """Returns the scopes of which `collections` together hold at least `least` files that are
         not listed yet, each with the collections that hold these."""
         counts, found = Counter[str](), defaultdict[str, list[Did]](list)
-        query = text(_SCOPES_IN.format(self._files_in, _IS_NOT_LISTED if self._parts else "1 = 1"))
+        query = prepared(_SCOPES_IN.format(self._files_in, _CHILD_IS_NOT_LISTED if self._parts else "1 = 1"))
         for some in chunks(sorted(collections), KEYS_MAX):
             for in_scope, in_name, scope, count in self._session.execute(query, {"wanted": _as_json(some)}):
                 counts[external(scope)] += count
@@ -105,15 +122,24 @@ class SheetCandidates:
     def add_content(self, scope: str, collections: Collection[Did]) -> Iterator[FilePart]:
         """Adds the new and the packed files of `scope` in `collections`. Yields the parts that they
         make."""
-        if not self._parts:
-            self._make()
-            self._index()
+        self._make_with_index()
         values = {"wanted": _as_json(collections), "takes_new": True}
         return self._add(scope, _CONTENT.format(self._files_in), values)
+
+    def new_among(self, dids: Collection[Did]) -> set[Did]:
+        """Returns those of `dids` that are listed as new files."""
+        with using_indexes(self._session.connection()):
+            rows = look_up(self._session, "n.scope, n.name", _NEW, ("n.scope", "n.name"), list(map(names_of, dids)))
+            return {Did(external(scope), name) for scope, name in rows}
 
     @property
     def _files_in(self) -> str:
         return _FILES_IN[self._session.connection().dialect.name]
+
+    def _make_with_index(self) -> None:
+        if not self._parts:
+            self._make()
+            self._index()
 
     def _make(self) -> None:
         self._session.execute(text(f"DROP TABLE IF EXISTS {_TABLE.name}"))
@@ -173,10 +199,12 @@ def _as_json(dids: Collection[Did]) -> str:
 
 # ---- which files are candidates
 
+_OUTBOX = "SELECT kind, a, b, c, d FROM nsync_outbox o WHERE id <= :until"
 _CAPTURED_SCOPES = f"""
-    SELECT a, min(CASE kind WHEN '{RANGE}' THEN b END), max(c) FROM nsync_outbox
-    WHERE kind IN ('{DID}', '{RANGE}') AND id <= :until
-    GROUP BY a HAVING count(*) >= :least OR count(c) > 0
+    SELECT CASE kind WHEN '{ATTACHMENT}' THEN c ELSE a END, kind = '{ATTACHMENT}',
+        min(CASE kind WHEN '{RANGE}' THEN b END), max(CASE kind WHEN '{RANGE}' THEN c END)
+    FROM nsync_outbox WHERE kind IN ('{DID}', '{RANGE}', '{ATTACHMENT}') AND id <= :until
+    GROUP BY 1, 2 HAVING count(*) >= :least OR count(CASE kind WHEN '{RANGE}' THEN 1 END) > 0 {BY_KEY}
     """
 _IN_RANGE = f"SELECT name FROM {DIDS.name} WHERE scope = :scope AND name > :after AND name <= :last"
 _CAPTURED = f"{_IN_RANGE} UNION SELECT b FROM nsync_outbox WHERE kind = '{DID}' AND a = :scope AND id <= :until"
@@ -194,11 +222,23 @@ _FILES_IN = {
 }
 """Holds the attachments `c` of the files in the `wanted` collections. OFFSET keeps the conditions
 on `c` out, for which the database might read all files of a scope for each collection."""
-_IS_NOT_LISTED = (
-    "(SELECT 1 FROM nsync_in_sheet n WHERE n.scope = c.child_scope AND n.name = c.child_name LIMIT 1) IS NULL"
-)
+_IS_NOT_LISTED = "(SELECT 1 FROM nsync_in_sheet n WHERE n.scope = {} AND n.name = {} LIMIT 1) IS NULL"
+_CHILD_IS_NOT_LISTED = _IS_NOT_LISTED.format("c.child_scope", "c.child_name")
+_NEW = "(SELECT scope, name FROM nsync_in_sheet WHERE branch IS NULL) n"
 _SCOPES_IN = "SELECT c.scope, c.name, c.child_scope, count(*) FROM {} WHERE {} GROUP BY c.scope, c.name, c.child_scope"
-_CONTENT = f"SELECT DISTINCT c.child_name AS name FROM {{}} WHERE c.child_scope = :scope AND {_IS_NOT_LISTED}"
+_CONTENT = f"SELECT DISTINCT c.child_name AS name FROM {{}} WHERE c.child_scope = :scope AND {_CHILD_IS_NOT_LISTED}"
+
+_FROM_ATTACHMENTS = f"FROM nsync_outbox o WHERE o.kind = '{ATTACHMENT}' AND o.c = :scope AND o.id <= :until"
+_CAPTURED_PARENTS = f"SELECT DISTINCT o.a, o.b {_FROM_ATTACHMENTS}"
+_TEXTS = {
+    "postgresql": "SELECT json_array_elements_text(CAST(:wanted AS json))",
+    "sqlite": "SELECT value FROM json_each(:wanted)",
+}
+_ATTACHED = f"""
+    SELECT DISTINCT o.d AS name {_FROM_ATTACHMENTS} AND (o.a || :between || o.b IN ({{}})) IS TRUE
+    AND {ROW_IS_THERE} AND {_IS_NOT_LISTED.format("o.c", "o.d")}
+    """
+"""With IS TRUE, PostgreSQL hashes the `wanted` collections, and makes no join with them."""
 
 _ADD = """
     INSERT INTO nsync_in_sheet (part, scope, name, branch, seq)

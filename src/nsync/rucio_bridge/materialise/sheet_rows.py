@@ -7,9 +7,10 @@ facts are written one by one (`materialise`).
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import repeat
+from itertools import accumulate, chain, repeat
 from typing import Any
 
 from rucio.core.rse_counter import increase
@@ -72,7 +73,7 @@ class SheetRows:
 
     def _add(self, sheets: Sequence[Sheet], origin: str) -> bool:
         """Adds sheets that `origin` published, with the same scope and the same RSEs."""
-        samples = {did: entry for sheet in sheets for did, entry in _samples(sheet, origin).items()}
+        samples = _samples(sheets, origin)
         if not self._fits(sheets, samples):
             return False
         self.prerequisites.create(samples, {})
@@ -103,7 +104,7 @@ class SheetRows:
             or self.checks.reasons(fields.DID, samples, {})
             or self.checks.hides_any()
             or wanted != {(did, row.identity.type) for did, row in self.rows.read_dids(holders).items()}
-            or not all(accepts_names(sheet.names) for sheet in sheets)
+            or not accepts_names([name for sheet in sheets for name in sheet.names])
             or any(rse.instance == self.instance or self.rows.rse_of(rse) is None for rse in rses)
             or not all(
                 is_path_below(path) for sheet in sheets for rse_index in sheet.places for path in rse_index.paths or ()
@@ -205,12 +206,16 @@ def _column(sheet: Sheet, field: str, as_hex: bool = False) -> Iterable[Any]:
     return map(bytes.hex, column) if as_hex and column[0] is not None else column
 
 
-def _samples(sheet: Sheet, origin: str) -> dict[Fact, Entry]:
-    """Returns the entries of files whose values are the greatest or least. What fits for these fits
-    for all."""
-    indexes = {0, *(column.index(value) for column in sheet.columns.values() for value in extremes(column))}
+def _samples(sheets: Sequence[Sheet], origin: str) -> dict[Fact, Entry]:
+    """Returns the entries of files whose values are the greatest or least in all these sheets. What
+    fits for these fits for all."""
+    indexes, starts = {0}, list(accumulate((len(sheet.names) for sheet in sheets), initial=0))
+    for field in {field for sheet in sheets for field in (*sheet.same, *sheet.columns)}:
+        column = list(chain.from_iterable(_column(sheet, field) for sheet in sheets))
+        indexes.update(map(column.index, extremes([value for value in column if value is not None])))
     found: dict[Fact, Entry] = {}
     for index in indexes:
-        entries = stated_entries(sheet.statements(index), origin)
+        number = bisect_right(starts, index) - 1
+        entries = stated_entries(sheets[number].statements(index - starts[number]), origin)
         found.update((fact, entry) for fact, entry in entries.items() if isinstance(fact, Did))
     return found

@@ -22,6 +22,7 @@ from nsync.store import schema
 from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.long_keys import name_column
 from nsync.store.sql.queries import chunks, plain_rows
+from nsync.store.sql.writers.watch import BY_KEY
 
 _DID = schema.did.c
 
@@ -154,12 +155,12 @@ class DidNames:
 
 
 _AMONG = text(
-    """
-    ctid = ANY(ARRAY(
+    f"""
+    {BY_KEY} ctid = ANY(ARRAY(
         SELECT (SELECT k.ctid FROM nsync_did k WHERE k.scope = :of AND k.name = f.name)
         FROM unnest(string_to_array(:names, chr(10))) f (name)
     ))
-    """
+    """  # noqa: S608 - a constant
 )
 """Looks up each name. For a list of names, PostgreSQL would read a whole scope that its statistics
 do not know yet."""
