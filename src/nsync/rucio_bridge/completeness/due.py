@@ -71,14 +71,18 @@ class DueCollections:
             self._read()
 
     def _read(self) -> None:
-        waiting, self._waiting, connection = self._waiting, {}, self._tx.session.connection()
-        rows = [(internal(scope), name, is_replica) for (scope, name), is_replica in waiting.items()]
-        scopes = json.dumps(scope_names.swaps())
-        for scope, name, is_compared, is_counted in _ABOVE.rows(connection, rows, scopes=scopes):
-            if is_compared:
-                self._found.add(Did(scope, name))
-            if is_counted and self._datasets_too:
-                self._datasets.add(Did(scope, name))
+        connection, scopes = self._tx.session.connection(), json.dumps(scope_names.swaps())
+        rows = [(internal(scope), name, is_replica) for (scope, name), is_replica in self._waiting.items()]
+        self._waiting = {}
+        while rows:
+            found, rows = _ABOVE.rows(connection, rows, scopes=scopes), []
+            for scope, name, is_in_archive, is_compared, is_counted in found:
+                if is_in_archive:
+                    rows.append((scope, name, False))
+                if is_compared:
+                    self._found.add(Did(scope, name))
+                if is_counted and self._datasets_too:
+                    self._datasets.add(Did(scope, name))
 
     def add_changed(self, part: ChangedEntries) -> None:
         """Adds the collections that changed entries concern. A new inventory concerns only its own
@@ -146,8 +150,12 @@ _PUBLIC_TABLES = (schema.comparison, schema.dataset)
 
 
 def _above(sql: KeyedSql) -> str:
-    """Spells the query for the public ones among the bound DIDs and all that hold them. The replica
-    of an archive also concerns the files in it. `:scopes` has the scopes with another name here."""
+    """Spells the query for the public ones among the bound DIDs and all that hold them. `:scopes`
+    has the scopes with another name here.
+
+    The replica of an archive also concerns the files in it. They are only returned: PostgreSQL
+    would make room for a hundred times as many rows as it expects at the start of the recursion.
+    """
     compared, counted = (has_row(one.name, "t", same("t", "scope", "name")) for one in _PUBLIC_TABLES)
     swaps = "json_each_text(CAST(:scopes AS json))" if sql.is_postgresql else "json_each(:scopes)"
     holders = "SELECT CAST(c.scope AS text), CAST(c.name AS text) FROM"
@@ -165,16 +173,16 @@ def _above(sql: KeyedSql) -> str:
         up (scope, name) AS (
             SELECT scope, name FROM named
             UNION
-            SELECT CAST(c.child_scope AS text), CAST(c.child_name AS text)
-            FROM named s {sql.join("archive_contents", "c", f"s.is_replica AND {same('c', 'scope', 'name')}")}
-            UNION
             {step}
         ),
         swaps AS MATERIALIZED (SELECT key, value FROM {swaps}),
         shared AS MATERIALIZED (
             SELECT coalesce((SELECT value FROM swaps WHERE key = up.scope), up.scope) AS scope, name FROM up
         )
-        SELECT s.scope, s.name, {compared}, {counted} FROM shared s WHERE {compared} OR {counted}
+        SELECT s.scope, s.name, FALSE, {compared}, {counted} FROM shared s WHERE {compared} OR {counted}
+        UNION ALL
+        SELECT c.child_scope, c.child_name, TRUE, FALSE, FALSE
+        FROM named s {sql.join("archive_contents", "c", f"s.is_replica AND {same('c', 'scope', 'name')}")}
         """
 
 

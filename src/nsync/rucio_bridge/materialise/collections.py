@@ -2,7 +2,7 @@
 
 Rucio's own `set_status` handles one collection at a time. It does not correct length, bytes and
 events when a file goes with its last replica, or when a dataset below a container changes. So after
-the rows of a changeset are written, one statement computes the sizes of all closed collections that
+the rows of a changeset are written, the sizes are computed of all closed collections that
 changed, and of those above them. The owners of rules are notified of a close, as by Rucio.
 """
 
@@ -16,6 +16,7 @@ from rucio.db.sqla.constants import DIDReEvaluation
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
+from nsync.core.namespace.fields import CONTAINER, DATASET
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.materialise.staging import Stage
 from nsync.rucio_bridge.tables.lookup import look_up, names_of
@@ -61,7 +62,12 @@ class CollectionWriter:
         """Computes the sizes of closed collections again, and lets Rucio's judge evaluate the rules
         where content changed."""
         connection = self.session.connection()
-        sizes = [(*row[:2], *map(int, row[2:])) for row in _COUNT.rows(connection, self.stage.resized)]
+        closed = _CLOSED_ABOVE.rows(connection, self.stage.resized)
+        counted = [
+            *_COUNT_DATASETS.rows(connection, [(scope, name) for scope, name, kind in closed if kind == DATASET]),
+            *_COUNT_CONTAINERS.rows(connection, [(scope, name) for scope, name, kind in closed if kind == CONTAINER]),
+        ]
+        sizes = [(*row[:2], *map(int, row[2:])) for row in counted]
         _RESIZE.run(connection, [row[:-1] for row in sizes])
         _RESIZE_LOCKS.run(connection, [row[:-1] for row in sizes if row[-1]])
         self._queue_rule_evaluation()
@@ -86,36 +92,56 @@ _OPEN = BoundQuery(
     _DID, lambda sql: sql.update(DIDS.name, "is_open = TRUE, updated_at = :now", f"{_AT_DID} AND NOT t.is_open")
 )
 
-_IN_BELOW = same("c", *_DID, of="b")
-_COUNT = BoundQuery(
+_CLOSED_ABOVE = BoundQuery(
     _DID,
     lambda sql: (
         f"""
-    WITH RECURSIVE
-    up (scope, name) AS (
+    WITH RECURSIVE up (scope, name) AS (
         SELECT s.scope, s.name FROM {sql.rows}
         UNION
         SELECT CAST(c.scope AS text), CAST(c.name AS text)
         FROM up {sql.join(CONTENTS.name, "c", "c.child_scope = up.scope AND c.child_name = up.name")}
+    )
+    SELECT up.scope, up.name, CAST(d.did_type AS text)
+    FROM up {sql.join(DIDS.name, "d", same("d", *_DID, of="up"))} WHERE NOT d.is_open
+    """
     ),
-    below (at_scope, at_name, scope, name, is_dataset) AS (
-        SELECT up.scope, up.name, up.scope, up.name, d.did_type = 'D'
-        FROM up {sql.join(DIDS.name, "d", same("d", *_DID, of="up"))}
-        WHERE NOT d.is_open AND d.did_type <> 'F'
+)
+"""Finds the closed ones among some collections and all above them.
+
+Their content is counted by other statements. PostgreSQL makes room in advance for as many rows as
+it expects of a recursion. For one that goes up and then down, that took 0.1 s.
+"""
+_SUMS = "count(c.child_name), coalesce(sum(c.bytes), 0), coalesce(sum(c.events), 0)"
+_COUNT_DATASETS = BoundQuery(
+    _DID,
+    lambda sql: (
+        f"""
+    SELECT s.scope, s.name, {_SUMS}, {has_row(LOCKS.name, "t", _AT_DID)}
+    FROM {sql.rows} {sql.join(CONTENTS.name, "c", same("c", *_DID), is_outer=True)}
+    GROUP BY s.scope, s.name
+    """
+    ),
+)
+"""Counts the content of datasets, and tells whether they have dataset locks."""
+_IN_BELOW = same("c", *_DID, of="b")
+_COUNT_CONTAINERS = BoundQuery(
+    _DID,
+    lambda sql: (
+        f"""
+    WITH RECURSIVE below (at_scope, at_name, scope, name, is_dataset) AS (
+        SELECT s.scope, s.name, s.scope, s.name, FALSE FROM {sql.rows}
         UNION
         SELECT b.at_scope, b.at_name, CAST(c.child_scope AS text), CAST(c.child_name AS text), c.child_type = 'D'
         FROM below b {sql.join(CONTENTS.name, "c", f"NOT b.is_dataset AND {_IN_BELOW}")}
     )
-    SELECT b.at_scope, b.at_name, count(c.child_name), coalesce(sum(c.bytes), 0), coalesce(sum(c.events), 0),
-        {has_row(LOCKS.name, "k", "k.scope = b.at_scope AND k.name = b.at_name")}
+    SELECT b.at_scope, b.at_name, {_SUMS}, FALSE
     FROM below b {sql.join(CONTENTS.name, "c", f"b.is_dataset AND {_IN_BELOW}", is_outer=True)}
     GROUP BY b.at_scope, b.at_name
     """
     ),
 )
-"""Counts the content of closed collections, and tells whether they have dataset locks. `up`: the
-collections that changed, and all above them. `below`: each closed one with the containers and
-datasets in it."""
+"""Counts the same of containers. A dataset that lies in one twice counts once."""
 _SIZES = (*_DID, "length bigint", "bytes bigint", "events bigint")
 _SIZES_DIFFER = "coalesce(t.length, -1) <> s.length OR coalesce(t.bytes, -1) <> s.bytes"
 _RESIZE = BoundQuery(

@@ -35,6 +35,9 @@ long as the rest of a small changeset."""
 PAUSE_TIMES = 10
 """Says how many times as long as it has counted large datasets a node waits before it does so
 again."""
+COUNT_S_MIN = 0.1
+"""Says how long a count is taken to have lasted at least. So a dataset that grows file by file is
+counted once a second at most."""
 
 _LARGE = "large datasets"
 
@@ -103,7 +106,7 @@ class LargeDatasets:
             began, noted = time.monotonic(), _noted(tx.connection)
             _write(tx, noted, _shown(tx, noted))
             _note_large(tx.connection, ())
-            self._pause_until_ms = now_ms + int((time.monotonic() - began) * 1000 * PAUSE_TIMES)
+            self._pause_until_ms = now_ms + int(max(time.monotonic() - began, COUNT_S_MIN) * 1000 * PAUSE_TIMES)
 
 
 def _noted(connection: Connection) -> set[Did]:

@@ -60,7 +60,7 @@ class Catalogue:
     @cached_property
     def changes(self) -> Changes:
         """Returns the facts whose entries changed."""
-        return Changes(self.connection, self.packed.entries)
+        return Changes(self.connection, self._entries)
 
     @property
     def charter(self) -> Charter:
@@ -91,7 +91,9 @@ class Catalogue:
         return self.statements.about(dids)
 
     def entries(self, facts: Collection[Fact]) -> dict[Fact, Entry]:
-        facts = self.names.without_new(facts)
+        return self._entries(self.names.without_new(facts))
+
+    def _entries(self, facts: Collection[Fact]) -> dict[Fact, Entry]:
         found = self.tables.entries(facts)
         others = [fact for fact in facts if fact not in found]
         return {**found, **self.packed.entries(others)} if others else found

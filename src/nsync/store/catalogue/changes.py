@@ -20,12 +20,12 @@ from typing import IO, Any, Callable, NamedTuple, Optional
 import zstandard
 from sqlalchemy import Connection, text
 
-from nsync.core.catalogue.entries import AttachmentEntry, Entry, ReplicaEntry, entry_from_wire
+from nsync.core.catalogue.entries import Entry, ReplicaEntry, entry_from_wire
 from nsync.core.namespace import codec, fields
 from nsync.core.namespace.keys import Fact, key_of
 from nsync.errors import ConfigError
 from nsync.store.catalogue.changed_runs import ChangedRun
-from nsync.store.catalogue.entries import ChangedFact, stored_entries
+from nsync.store.catalogue.entries import ChangedFact
 from nsync.store.sql import long_keys
 from nsync.store.sql.gc_pause import collector_paused
 
@@ -77,10 +77,10 @@ class SheetFiles(NamedTuple):
 class Changes:
     """Holds the lists of one transaction. Make one for each changeset: a new one is empty."""
 
-    def __init__(self, connection: Connection, packed_entries: ReadEntries) -> None:
-        """`packed_entries` reads the entries of packed files, which are in no table."""
+    def __init__(self, connection: Connection, entries: ReadEntries) -> None:
+        """`entries` reads the entries that are shown now."""
         self.connection = connection
-        self._packed_entries = packed_entries
+        self._entries = entries
         self._counts: dict[int, int] = {}
         self._last: dict[int, list[_Listed]] = {}
         """Holds the part of each list that is not full."""
@@ -161,12 +161,7 @@ class Changes:
     def _read(self, listed: Sequence[_Listed]) -> dict[bytes, tuple[Fact, Optional[Entry]]]:
         """Returns facts with their entries, by their keys."""
         facts: dict[bytes, Any] = {key: key_of(codec.load(whole or key)) for key, whole, _ in listed}
-        entries: dict[Fact, Entry] = {}
-        for key, raw in stored_entries(self.connection, facts):
-            fact = facts[key]
-            entries[fact] = _ATTACHED if fact[0] == fields.ATTACHMENT else entry_from_wire(fact, codec.load(raw))
-        if others := [fact for fact in facts.values() if fact not in entries]:
-            entries.update(self._packed_entries(others))
+        entries = self._entries(facts.values()) if facts else {}
         return {key: (fact, entries.get(fact)) for key, fact in facts.items()}
 
     def clear(self) -> None:
@@ -210,6 +205,3 @@ def _replicas_in(run: ChangedRun) -> ChangedEntries:
     entries = [None if path is None else ReplicaEntry(path) for path in paths]
     found.update(zip(map(key_of, run.topic.keys(names)), entries))  # type: ignore[arg-type]  # replicas are facts
     return found
-
-
-_ATTACHED = AttachmentEntry()

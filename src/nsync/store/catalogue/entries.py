@@ -48,7 +48,7 @@ class CatalogueTables:
 
     def _read(self, facts: Collection[Fact]) -> dict[Fact, Entry]:
         wanted = {long_keys.key_column(fact): fact for fact in facts}
-        rows = stored_entries(self.connection, wanted)
+        rows = _stored(self.connection, wanted)
         return {(fact := wanted[key]): entry_from_wire(fact, codec.load(raw)) for key, raw in rows}
 
     def conflicts(self, facts: Collection[Fact]) -> dict[Fact, list[Conflict]]:
@@ -141,6 +141,8 @@ class CatalogueTables:
         self._write_names(derived, before)
         self._write_conflicts(derived, conflicts)
         record_index.update(self.connection, derived.entries, before)
+        # Their rows are written next, and for that they need not be read again.
+        memory.once_each(self.connection, _ENTRIES, "entries", [one[0] for one in differ], lambda _: derived.entries)
         return [
             (fact[0], key, whole, codec.pack(before[fact]) if fact[0] == fields.DID and fact in before else None)
             for fact, key, whole in differ
@@ -185,7 +187,7 @@ class CatalogueTables:
         bulk_insert(self.connection, schema.conflict.name, ("key", "whole", *Conflict._fields), rows)
 
 
-def stored_entries(connection: Connection, keys: Collection[bytes]) -> Iterator[tuple[bytes, bytes]]:
+def _stored(connection: Connection, keys: Collection[bytes]) -> Iterator[tuple[bytes, bytes]]:
     """Yields those of `keys` that have an entry, each with its bytes."""
     if connection.dialect.name == "postgresql":
         for some in chunks(sorted(keys), READ_KEYS):
