@@ -55,10 +55,21 @@ def while_materialising(instance: Instance, name: str, listener: Any) -> Iterato
         event.remove(instance.engine, name, hear)
 
 
-def rows_handled(plan: dict[str, Any]) -> float:
-    """Returns the most rows that one node of a plan has yielded or thrown away."""
-    each = plan["Actual Rows"] + sum(count for key, count in plan.items() if key.startswith("Rows Removed"))
-    return max([each * plan["Actual Loops"], *map(rows_handled, plan.get("Plans", ()))])
+def plan_of(cursor: Any, statement: str, values: Any) -> Iterator[dict[str, Any]]:
+    """Runs a statement and undoes it. Yields the nodes of its plan."""
+    if statement.split()[0] in ("SELECT", "WITH", "INSERT", "UPDATE", "DELETE"):
+        with cursor.connection.transaction(force_rollback=True):
+            ((plan,),) = cursor.connection.execute(f"EXPLAIN (ANALYZE, FORMAT JSON) {statement}", values).fetchone()
+        nodes = [plan["Plan"]]
+        for node in nodes:
+            nodes += node.get("Plans", ())
+        yield from nodes
+
+
+def rows_handled(node: dict[str, Any]) -> float:
+    """Returns how many rows a node of a plan has yielded or thrown away."""
+    each = node["Actual Rows"] + sum(count for key, count in node.items() if key.startswith("Rows Removed"))
+    return each * node["Actual Loops"]
 
 
 @pytest.mark.postgres
@@ -71,11 +82,8 @@ def test_no_plan_compares_each_row_with_each_without_statistics(
     found: set[str] = set()
 
     def explain(cursor: Any, statement: str, values: Any, _: object) -> None:
-        if statement.split()[0] in ("SELECT", "WITH", "INSERT", "UPDATE", "DELETE"):
-            with cursor.connection.transaction(force_rollback=True):
-                ((plan,),) = cursor.connection.execute(f"EXPLAIN (ANALYZE, FORMAT JSON) {statement}", values).fetchone()
-            if rows_handled(plan["Plan"]) > 10 * FILES:
-                found.add(" ".join(statement.split()))
+        if any(rows_handled(node) > 10 * FILES for node in plan_of(cursor, statement, values)):
+            found.add(" ".join(statement.split()))
 
     with prepared_postgresql.copied(tmp_path) as (atlas, cms, _):
         cms.edit(*before)
@@ -114,3 +122,26 @@ def test_few_statements_write_one_public_dataset_and_as_few_write_several(
             counts.append(len(sent) - sum(counts))
         assert counts[1] <= counts[0] <= 30, sent
         assert not [one for one in sent if "TEMPORARY" in one]
+
+
+@pytest.mark.postgres
+def test_a_small_dataset_beside_a_larger_one_needs_no_large_hash_table(
+    prepared_postgresql: Prepared, tmp_path: Path
+) -> None:
+    """PostgreSQL makes one in advance, for as many rows as it expects of a recursion."""
+    expected: list[int] = []
+
+    def explain(cursor: Any, statement: str, values: Any, _: object) -> None:
+        nodes = plan_of(cursor, statement, values) if "RECURSIVE" in statement else ()
+        expected.extend(node["Plan Rows"] for node in nodes if node["Node Type"] == "Recursive Union")
+
+    with prepared_postgresql.copied(tmp_path) as (atlas, cms, _):
+        load_files(atlas, "atlas", FILES)
+        atlas.add_did("atlas", "d")
+        atlas.edit(ATTACH)
+        settle([atlas, cms])
+        cms.edit("ANALYZE dids, contents, archive_contents")
+        atlas.publish_dataset("atlas", "small")
+        with while_materialising(cms, "do_execute", explain):
+            settle([atlas, cms])
+    assert max(expected) < 10_000

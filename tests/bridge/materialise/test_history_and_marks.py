@@ -10,6 +10,7 @@ import pytest
 from rucio.common.types import InternalScope
 from rucio.core import did as core_did
 from rucio.core.rule import add_rule
+from rucio.db.sqla.constants import DIDType
 from sqlalchemy import text
 
 from nsync.rucio_bridge.materialise import collections
@@ -71,6 +72,25 @@ def test_archives_and_what_is_in_them_are_marked_and_remembered(either: list[Ins
     settle(either)
     assert belle2.query("SELECT name FROM archive_contents") == []
     assert belle2.query("SELECT name, child_name, bytes FROM archive_contents_history") == [("a.zip", "f1", 10)]
+
+
+def test_a_closed_container_counts_each_dataset_below_it_once(either: list[Instance]) -> None:
+    atlas, cms, _ = either
+    cms.add_files("cms", ["f1", "f2"])
+    cms.add_did("cms", "d")
+    cms.attach("cms", "d", [("cms", "f1")])
+    for name, children in {"left": ["d"], "right": ["d"], "empty": [], "top": ["left", "right", "empty"]}.items():
+        cms.add_did("cms", name, DIDType.CONTAINER)
+        if children:
+            cms.attach("cms", name, [("cms", child) for child in children])
+    for name in ("top", "empty"):
+        cms.set_open("cms", name, False)
+    sizes = "SELECT name, length, bytes FROM dids WHERE length IS NOT NULL ORDER BY name"
+    settle([atlas, cms])
+    assert atlas.query(sizes) == [("empty", 0, 0), ("top", 1, 10)]
+    cms.attach("cms", "d", [("cms", "f2")])
+    settle([atlas, cms])
+    assert atlas.query(sizes) == [("empty", 0, 0), ("top", 2, 20)]
 
 
 def test_who_has_a_rule_is_notified_of_a_close(either: list[Instance], monkeypatch: pytest.MonkeyPatch) -> None:
