@@ -16,28 +16,18 @@ import shutil
 import sqlite3
 import subprocess
 import tempfile
-import time
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from benchmarks.results import Spent
 from nsync.store.sql.bulk_insert import bulk_insert
 
-FILES_MAX, FILES_MIN = 100_000, 1000
 SCOPE, SEED, DATASET = "atlas", "seed", "dataset"
 SEED_FILE = f"{SEED}.file"
-TABLES = ("dids", "contents", "replicas")
 BATCH = 1000
 """Counts the files of one call of Rucio."""
-
-
-def files_of(entries: int) -> int:
-    """Returns how many files a dataset has in a run with `entries` entries: 10 000 in a quick run,
-    and 100 000 in a whole one."""
-    return max(FILES_MIN, min(entries // 10, FILES_MAX))
 
 
 class File(NamedTuple):
@@ -119,91 +109,27 @@ def postgres_template() -> str:
 
 
 @contextmanager
-def on_postgres(name: str, shared: Sequence[str] = (), like: str = "rucio") -> Iterator[Any]:
-    """Opens an instance on a new copy of the database `like`."""
+def on_postgres(name: str, shared: Sequence[str] = ()) -> Iterator[Any]:
+    """Opens an instance on a new database of the server."""
     postgres_template()
     from tests.support.databases.rucio_postgres import PostgresInstance
 
-    with server().database(template=like) as url:
+    with server().database(template="rucio") as url:
         instance = PostgresInstance(url, name, shared)
         yield instance
         instance.close()
 
 
 @contextmanager
-def on_sqlite(directory: Path, name: str, shared: Sequence[str] = (), like: Path | None = None) -> Iterator[Any]:
-    """Opens an instance on a new copy of the file `like`."""
-    template = like or sqlite_template()
+def on_sqlite(directory: Path, name: str, shared: Sequence[str] = ()) -> Iterator[Any]:
+    """Opens an instance on a new file in `directory`."""
+    template = sqlite_template()
     from tests.support.databases.instances import Instance
 
     with tempfile.TemporaryDirectory(dir=directory) as folder:
         instance = Instance(template, Path(folder), name, shared)
         yield instance
         instance.close()
-
-
-NOW_MS = 1_800_000_000_000
-"""Lies after everything that is in the database, including its audits."""
-
-
-def open_existing(url: str, name: str) -> Any:
-    """Opens the instance `name` on the existing database at `url`, and leaves that as it is."""
-    from sqlalchemy.orm import sessionmaker
-    from tests.support.databases.instances import EXPRESSION, Instance
-    from tests.support.databases.rucio_postgres import engine_of
-    from tests.support.fixed_keys import CHARTER, KEYS
-
-    from nsync.rucio_bridge.bridge import Bridge
-    from nsync.signing import verify
-
-    made = object.__new__(Instance)
-    made.name, made.now_ms = name, NOW_MS
-    made.engine = engine_of(url)
-    made.sessions = sessionmaker(bind=made.engine)
-    me = CHARTER.by_name(name)
-    assert me is not None
-    made.bridge = Bridge(made.engine, CHARTER, me, KEYS[name].sign, verify, EXPRESSION)
-    return made
-
-
-def keep(instance: Any) -> Any:
-    """Closes an instance, and returns its database, which can then be copied as `like`."""
-    if instance.engine.dialect.name == "sqlite":
-        instance.checkpoint()
-        instance.close()
-        return instance.path
-    instance.close()
-    return instance.engine.url.database
-
-
-def timed(instance: Any, work: Callable[[], object]) -> Spent:
-    """Does `work`. Returns the seconds of the clock, and the CPU seconds of this process and of the
-    server processes."""
-    before, began = _serving_cpu_s(instance), time.perf_counter()
-    cpu = time.process_time()
-    work()
-    wall, cpu = time.perf_counter() - began, time.process_time() - cpu
-    return Spent(cpu + sum(s - before.get(pid, 0.0) for pid, s in _serving_cpu_s(instance).items()), wall)
-
-
-def _serving_cpu_s(instance: Any) -> dict[int, float]:
-    """Returns the CPU seconds of each server process for this database. They keep running, because
-    connections are kept. The file `stat` would count them only in steps of 10 ms."""
-    found = {}
-    if instance.engine.dialect.name == "postgresql":
-        assert Path("/proc/self/schedstat").exists(), "this kernel does not report the CPU time of the database"
-        for (pid,) in instance.query("SELECT pid FROM pg_stat_activity WHERE datname = current_database()"):
-            with suppress(FileNotFoundError):
-                found[pid] = int(Path(f"/proc/{pid}/schedstat").read_text().split()[0]) / 1e9
-    return found
-
-
-def settle_disk(instance: Any) -> None:
-    """Flushes what was written before, so that the next measurement does not wait for the disk."""
-    with instance.engine.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
-        connection.exec_driver_sql(
-            "CHECKPOINT" if instance.engine.dialect.name == "postgresql" else "PRAGMA wal_checkpoint(TRUNCATE)"
-        )
 
 
 def remove_triggers(instance: Any) -> None:
@@ -269,12 +195,6 @@ def add_shared_rse(instance: Any) -> str:
         rse_id = add_rse("SECOND", session=session)
         add_rse_attribute(rse_id, "OpenData", True, session=session)
     return str(rse_id)
-
-
-def copy_replicas(instance: Any, rse_id: str) -> None:
-    """Gives each file a second replica, in one transaction."""
-    columns = "scope, name, bytes, adler32, state, lock_cnt, created_at, updated_at"
-    instance.edit(f"INSERT INTO replicas (rse_id, {columns}) SELECT '{rse_id}', {columns} FROM replicas")
 
 
 def count(instance: Any, dataset: str = DATASET) -> int:

@@ -50,7 +50,7 @@ def _counted(statement: object) -> Iterator[None]:
 
 
 class _Cursor(psycopg.Cursor[Any]):
-    """Counts what it sends. One statement with many rows counts once."""
+    """Counts what it sends. Each call counts once, also with several statements or many rows."""
 
     def execute(self, query: Any, params: Any = None, **options: Any) -> Any:
         with _counted(query):
