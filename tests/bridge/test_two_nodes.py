@@ -23,6 +23,7 @@ from nsync.failpoints import watched
 from nsync.rucio_bridge.operations.dry_run import dry_run
 from nsync.store.sql import transactions
 from nsync.store.sql.transactions import begin_writing
+from nsync.store.sql.writers import keep_alive
 from tests.support.databases.instances import Instance, common_rows
 from tests.support.databases.rucio_postgres import PostgresInstance
 from tests.support.programs.postgres import Server
@@ -59,20 +60,33 @@ def test_the_session_of_a_node_that_is_silent_amid_a_transaction_is_ended(
         silent.rollback()
 
 
+def compute_for(seconds: float) -> None:
+    until = time.monotonic() + seconds
+    while time.monotonic() < until:
+        pass
+
+
 def test_a_node_that_computes_for_long_keeps_its_transaction(
     nodes: list[PostgresInstance], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A node with little CPU is silent for longer than PostgreSQL lets a writer be idle."""
     monkeypatch.setattr(transactions, "IDLE_TRANSACTION_S_MAX", 1)
     nodes[0].add_did(ONE, "d1")
-
-    def compute(point: str) -> None:
-        until = time.monotonic() + 1.5
-        while point == "publish-drained" and time.monotonic() < until:
-            pass
-
-    with watched(compute):
+    with watched(lambda point: compute_for(1.5) if point == "publish-drained" else None):
         assert nodes[0].work() == 1
+
+
+def test_a_node_that_computes_without_end_loses_its_transaction(
+    nodes: list[PostgresInstance], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(transactions, "IDLE_TRANSACTION_S_MAX", 1)
+    monkeypatch.setattr(keep_alive, "COMPUTING_S_MAX", 0.01)
+    with nodes[0].engine.connect() as looping:
+        begin_writing(looping)
+        compute_for(2)
+        with pytest.raises(DBAPIError, match="idle-in-transaction"):
+            looping.execute(text("SELECT 1"))
+        looping.rollback()
 
 
 def test_a_rehearsal_leaves_nothing_behind(nodes: list[PostgresInstance]) -> None:

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from sqlalchemy import Engine, select
 
-from nsync.core.log.heads import Head, StoredSegment
+from nsync.core.log.heads import BEGINNING, Head, StoredSegment
 from nsync.core.log.segment import EMPTY, FORMAT, NO_HASH, Header, Segment, Tip, body_hash, encode_header
 from nsync.crdt.clock import Stamp
 from nsync.store import schema
@@ -83,6 +83,16 @@ def test_who_knows_their_heads_sends_exactly_what_they_lack(ways: list[list[Segm
         have = sync_plan.advance(have, batch)
         sent += [segment.hash for segment in batch]
     assert sorted(sent) == sorted(_hashes(mine) - _hashes(theirs))
+
+
+@given(st.integers(1, 40))
+def test_a_locator_has_doubling_distances(count: int) -> None:
+    engine, way = memory_engine(), _continued([], count, 1, 0)
+    receive(engine, [segment.frame for segment in way])
+    with engine.connect() as connection:
+        places = Transaction(connection, CHARTER).locator(CMS)
+    before = [count - 2**power for power in range(6) if 2**power < count]
+    assert places == [*((seq, way[seq - 1].hash) for seq in (count, *before)), BEGINNING]
 
 
 def _after(engine: Engine, have: sync_plan.Have) -> list[StoredSegment]:

@@ -104,8 +104,8 @@ def begin_writing(connection: Connection) -> None:
         watch.begin(connection, sees_one_moment=True)
     elif connection.dialect.name == "postgresql":
         _take_write_lock(connection)
-        watch.begin(connection, connection.info.get(_REPEATABLE_READ, False), BY_INDEX)
-        keep_alive.begin(connection, IDLE_TRANSACTION_S_MAX)
+        writer = watch.begin(connection, connection.info.get(_REPEATABLE_READ, False), BY_INDEX)
+        keep_alive.begin(connection, writer, IDLE_TRANSACTION_S_MAX)
 
 
 def _take_write_lock(connection: Connection) -> None:

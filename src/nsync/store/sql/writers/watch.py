@@ -7,6 +7,7 @@ So it knows which answers still hold (`memory`), and which settings of the plann
 from __future__ import annotations
 
 import re
+import threading
 from collections.abc import Hashable
 from functools import lru_cache
 from typing import Any, NamedTuple, Optional
@@ -81,6 +82,9 @@ class WriterWatch:
     def __init__(self, sees_one_moment: bool, planner: PlannerSettings) -> None:
         self.sees_one_moment = sees_one_moment
         """Tells whether only its own statements change what the transaction reads."""
+        self.statements = 0
+        """Says how many statements it has sent."""
+        self.ended = threading.Event()
         self.answers: dict[Tables, dict[Hashable, Any]] = {}
         self.wishes: list[PlannerSettings] = []
         """Holds the settings that are asked for now, the innermost last."""
@@ -89,6 +93,7 @@ class WriterWatch:
 
     def before(self, connection: Connection, statement: str) -> None:
         """Prepares for a statement that is about to be sent."""
+        self.statements += 1
         effects = _effects(statement)
         if effects.undoes:
             self.answers.clear()
@@ -113,13 +118,15 @@ class WriterWatch:
 _WATCHES: WeakKeyDictionary[Connection, Optional[WriterWatch]] = WeakKeyDictionary()
 
 
-def begin(connection: Connection, sees_one_moment: bool, planner: PlannerSettings = USUAL) -> None:
+def begin(connection: Connection, sees_one_moment: bool, planner: PlannerSettings = USUAL) -> WriterWatch:
     """Follows the present transaction of `connection` until its end. `planner` is in effect."""
     if connection not in _WATCHES:
         event.listen(connection, "before_cursor_execute", _before, retval=True)
         event.listen(connection, "commit", _end)
         event.listen(connection, "rollback", _end)
-    _WATCHES[connection] = WriterWatch(sees_one_moment, planner)
+    _end(connection)
+    begun = _WATCHES[connection] = WriterWatch(sees_one_moment, planner)
+    return begun
 
 
 def of(connection: Connection) -> Optional[WriterWatch]:
@@ -134,4 +141,6 @@ def _before(connection: Connection, _: object, statement: str, values: object, *
 
 
 def _end(connection: Connection) -> None:
-    _WATCHES[connection] = None
+    if (watch := of(connection)) is not None:
+        watch.ended.set()
+        _WATCHES[connection] = None
