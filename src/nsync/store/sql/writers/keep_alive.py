@@ -8,6 +8,7 @@ something, and a lost network stay silent.
 
 from __future__ import annotations
 
+import select
 import threading
 import time
 from collections.abc import Callable
@@ -64,5 +65,9 @@ def _send(driver: Any, writer: WriterWatch) -> None:
     """Sends a comment, below psycopg, which would begin a transaction after this one. psycopg holds
     its lock during a statement, and the status is another during a COPY."""
     with driver.lock:
-        if not writer.ended.is_set() and driver.pgconn.transaction_status == _IN_TRANSACTION:
+        if writer.ended.is_set() or driver.pgconn.transaction_status != _IN_TRANSACTION:
+            return
+        unread = select.poll()
+        unread.register(driver.pgconn.socket, select.POLLIN)
+        if not unread.poll(0):  # else PostgreSQL has ended the session, and the writer shall read why
             driver.pgconn.exec_(b"-- nsync computes")
