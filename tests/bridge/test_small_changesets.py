@@ -18,6 +18,11 @@ STATEMENTS_MAX = 150
 BEGIN, its search path, and COMMIT."""
 
 
+@pytest.fixture(scope="module")
+def small_sheets() -> None:
+    """Leaves the sizes of sheets and runs as a node has them."""
+
+
 def statements_until_settled(sender: Instance, receiver: Instance) -> list[str]:
     """Brings what `sender` has captured to `receiver`. Returns all that the driver has sent, also
     beside SQLAlchemy."""
