@@ -88,7 +88,7 @@ class Capture:
         self._pass_private(captured, shared)
         # The ops about files wait compressed. All other statements come before or after them.
         compressed, others = [], dict[Key, Statement]()
-        for facts in shared.parts(self.session):
+        for facts in shared.parts():
             of_files, rest = self._statements(facts)
             compressed.append(zstandard.compress(codec.pack(tuple(ops_of(of_files)))))
             others.update((s.key, s) for s in rest)
@@ -116,7 +116,7 @@ class Capture:
     def _pass_private(self, captured: FactSet, shared: FactSet) -> None:
         """Notes the captured facts that are not shared, such as a foreign replica that a local
         daemon has removed. Nothing of them is withheld, and their collections are due."""
-        for part in captured.parts(self.session):
+        for part in captured.parts():
             private = set(part) - shared.among(part)
             self._withheld.replace(private)
             self._due.add(private)

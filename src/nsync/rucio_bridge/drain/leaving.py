@@ -34,14 +34,14 @@ class Leaving:
     def add_to(self, shared: FactSet) -> None:
         """Finds the DIDs that leave because of the facts in `shared`, and adds them and their links
         there."""
-        session, level = self._tx.session, FactSet()
-        for part in shared.parts(session):
+        level = FactSet()
+        for part in shared.parts():
             gone = self._sharing.withdrawn(named_dids(part))
             level.update(self._shown(gone))
             level.update(self._detached(part))
         while level:
             below = FactSet()
-            for part in level.parts(session):
+            for part in level.parts():
                 dids = set(part) - self._dids.among(part)
                 leaving = self._sharing.withdrawn(dids)
                 leaving |= self._unheld(dids - leaving, shared)

@@ -64,11 +64,11 @@ class Sharing:
         """
         closure, opened = self._public_closure(facts, again)
         facts.update(self.late if self.new_files is None else self.new_files.holders.union(self.late))
-        for part in closure.parts(self.session):
+        for part in closure.parts():
             facts.update(part)
             if any(did.scope not in self.scopes for did in part):
                 self.opened_unseen = opened
-        return FactSet(fact for part in facts.parts(self.session) for fact in self._shared_of(set(part), closure))
+        return FactSet(fact for part in facts.parts() for fact in self._shared_of(set(part), closure))
 
     def in_public(self, collections: set[Did]) -> set[Did]:
         """Returns those of `collections` that share what is attached to them now: the catalogue
@@ -94,7 +94,7 @@ class Sharing:
         """Returns the DIDs in `facts` that became PUBLIC or came into something PUBLIC, and those
         of `again` that are PUBLIC, each with everything below it. Also returns the first ones."""
         start, opened = FactSet(), set[Did]()
-        for part in facts.parts(self.session):
+        for part in facts.parts():
             named = named_dids(part)
             shown, rows = self.catalogue.entries(named), self.rows.read_dids(named)
             public = {did for did in named if is_public(shown.get(did))}
@@ -108,7 +108,7 @@ class Sharing:
             start.update(public.intersection(again) | {link.child for link in fresh if link in there})
         start.update(opened)
         if self.new_files is not None:
-            for part in start.parts(self.session):
+            for part in start.parts():
                 self.new_files.take_below(part, self._followed)
         with using_indexes(self.session.connection()):  # by its statistics, one dataset may hold all files
             return self._with_content(start), opened
@@ -119,7 +119,7 @@ class Sharing:
         while reopened := found.among(self._reopened - done):
             done |= reopened
             content = FactSet(link.child for link in self.rows.attached(reopened, since_closed=False))
-            for part in self.rows.with_content(content, self._followed, self._in_sheets).parts(self.session):
+            for part in self.rows.with_content(content, self._followed, self._in_sheets).parts():
                 found.update(part)
         return found
 

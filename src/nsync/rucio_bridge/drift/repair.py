@@ -123,9 +123,7 @@ class Repair:
         edges = {fact: fact.child for fact in extra if isinstance(fact, (Attachment, Constituent))}
         known = rows.read_dids(set(edges.values()))
         below = {
-            did: {did}
-            if row.identity.type == FILE
-            else set().union(*rows.with_content(FactSet([did]), set).parts(rows.session))
+            did: {did} if row.identity.type == FILE else set().union(*rows.with_content(FactSet([did]), set).parts())
             for did, row in known.items()
         }
         inside: set[Did] = set().union(*below.values())

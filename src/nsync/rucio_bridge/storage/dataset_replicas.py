@@ -74,7 +74,7 @@ def count_all(tx: RucioTransaction) -> None:
     named = select(schema.did.c.scope, schema.did.c.name).where(schema.did.c.type == fields.DATASET)
     with tx.session.execute(named.execution_options(stream_results=True)) as rows:
         datasets = FactSet(Did(*row) for row in rows)
-    for part in datasets.parts(tx.session):
+    for part in datasets.parts():
         count(tx, part)
 
 

@@ -271,7 +271,7 @@ class Rows:
         found = FactSet()
         while dids:
             level, dids = dids, FactSet()
-            for part in level.parts(self.session):
+            for part in level.parts():
                 fresh = set(part) - found.among(part)
                 found.update(fresh)
                 wanted = list(map(names_of, through(fresh)))

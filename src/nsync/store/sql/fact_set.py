@@ -73,7 +73,7 @@ class FactSet:
         query = "SELECT 1 FROM facts WHERE anchor = ? AND fact = ?"
         return {fact for fact in facts if self._database.execute(query, _row(fact)).fetchone()}
 
-    def parts(self, _: object = None) -> Iterator[list[Any]]:
+    def parts(self) -> Iterator[list[Any]]:
         """Yields all facts in parts. A DID is in one part with its replicas, and with its links to
         the DIDs that hold it."""
         part: list[Any] = []
