@@ -7,8 +7,9 @@ The steps do not depend on the databases, so the same seed can be run with runs 
 from __future__ import annotations
 
 import random
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import nullcontext, suppress
+from functools import partial
 from typing import Any
 
 from sqlalchemy import bindparam, text
@@ -125,19 +126,32 @@ class BulkHistory:
                 one.bridge.retry_parked(one.now_ms)
         settle(self.instances)
 
-    def where(self, most: int = len(NAMES)) -> tuple[str, Sequence[str], bool]:
-        """Returns a scope, some of its files, and whether no trigger reports their change."""
+    def where(self, most: int = len(NAMES)) -> tuple[str, Sequence[str]]:
+        """Returns a scope, and some of its files."""
         names = self.rng.choice((NAMES, NAMES[:FILES], self.rng.sample(NAMES, 4), self.rng.sample(NAMES, 7)))
-        return self.rng.choice(self.scopes), names[:most], self.rng.random() < 0.1
+        return self.rng.choice(self.scopes), names[:most]
+
+    def change(self, at: Instance, edits: Callable[..., None], most: int = len(NAMES)) -> None:
+        """Changes some files. Sometimes no trigger reports it, and an audit follows at once. Else a
+        drain fact by fact could find the change earlier, when it reads the file for another
+        reason."""
+        if unheard := self.rng.random() < 0.1:
+            at.work()
+        edits(*self.where(most), unheard)
+        if unheard:
+            request_audit(at)
+            at.work()
 
     def replicas(self) -> None:
         change = self.rng.choice((add_replicas, add_replicas, delete_replicas))
-        change(self.rng.choice((self.atlas, self.cms)), self.rng.choice(("DISK", TAPE)), *self.where())
+        at = self.rng.choice((self.atlas, self.cms))
+        self.change(at, partial(change, at, self.rng.choice(("DISK", TAPE))))
 
     def column(self) -> None:
         column, values = self.rng.choice(VALUES)
         at = self.rng.choice((self.atlas, self.atlas, self.atlas, self.cms))
-        set_column(at, column, self.rng.choice(values), *self.where(2 if column in ("hidden", "adler32") else 99))
+        most = 2 if column in ("hidden", "adler32") else len(NAMES)
+        self.change(at, partial(set_column, at, column, self.rng.choice(values)), most)
 
     def network(self) -> None:
         one, other = self.rng.sample(self.instances, 2)
@@ -149,7 +163,7 @@ class BulkHistory:
     def state(self) -> None:
         change = self.rng.choice(("state = 'D'", "state = 'C'", "state = 'A'", "path = 'y/' || name", "bytes = 3"))
         at, rse = self.rng.choice((self.atlas, self.cms)), self.rng.choice(("DISK", TAPE))
-        edit(at, f"UPDATE replicas SET {change} WHERE {_AT} AND rse_id = {_RSE}", *self.where(5), rse=rse)
+        self.change(at, partial(edit, at, f"UPDATE replicas SET {change} WHERE {_AT} AND rse_id = {_RSE}", rse=rse), 5)
 
     def rights(self) -> None:
         scope, prefix = self.rng.choice(self.scopes), self.rng.choice((None, "", "d1"))
@@ -162,7 +176,7 @@ class BulkHistory:
 
     def leave(self) -> None:
         """Takes a file out of its dataset, or withdraws it."""
-        (scope, (name,), _), atlas = self.where(1), self.atlas
+        (scope, (name,)), atlas = self.where(1), self.atlas
         if self.rng.random() < 0.5:
             edit(atlas, "DELETE FROM contents WHERE child_scope = :scope AND child_name IN :names", scope, [name])
             return
@@ -171,7 +185,7 @@ class BulkHistory:
 
     def local(self) -> None:
         """Does what makes rows wait or stay."""
-        (scope, names, _), what = self.where(2), self.rng.randrange(4)
+        (scope, names), what = self.where(2), self.rng.randrange(4)
         if what == 0:
             with suppress(ConfigError):
                 self.belle2.bridge.hide(Did(scope, names[0]), self.belle2.now_ms)

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple, Optional
 
 from nsync.core.namespace import codec, fields
-from nsync.core.namespace.keys import Rse, Wire, key_of
+from nsync.core.namespace.keys import Did, Rse, Wire, key_of
 from nsync.core.namespace.ops import STATEMENTS_KIND, STATEMENTS_MAX
 
 STATEMENTS_MIN = 8
@@ -36,6 +36,10 @@ class RunTopic(NamedTuple):
             return [(fields.ATTRIBUTE, self.column, fields.DID, scope, name) for name in names]
         _, instance, rse = self.rse
         return [(fields.REPLICA, scope, name, instance, rse) for name in names]
+
+    def facts(self, names: Sequence[str]) -> list[Any]:
+        """Returns the fact that changes for each file: the file itself, or its replica."""
+        return list(map(key_of, self.keys(names))) if self.rse else [Did(self.scope, name) for name in names]
 
     def by_name(self, stated: Mapping[Wire, Any]) -> dict[str, Any]:
         """Returns the values of an op about this topic by the names of the files."""

@@ -14,7 +14,7 @@ import logging
 from collections.abc import Collection, Iterable, Mapping
 from enum import IntEnum
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 from typing import TypeVar
 
 from rucio.core.message import add_message
@@ -36,7 +36,7 @@ from nsync.rucio_bridge.materialise.prerequisites import Prerequisites
 from nsync.rucio_bridge.materialise.removals import Removal, made_here
 from nsync.rucio_bridge.materialise.sheet_rows import SheetRows
 from nsync.rucio_bridge.materialise.staging import Stage
-from nsync.rucio_bridge.runs import columns
+from nsync.rucio_bridge.runs import writing
 from nsync.rucio_bridge.storage import dataset_replicas
 from nsync.rucio_bridge.tables import archives, metadata, opendata
 from nsync.rucio_bridge.tables.private_values import OF_DRAFTS
@@ -70,9 +70,16 @@ class Attempt:
     when it fails."""
 
     def __init__(
-        self, tx: RucioTransaction, parking: Parking, prerequisites: Prerequisites, is_new: bool, is_captured: bool
+        self,
+        tx: RucioTransaction,
+        parking: Parking,
+        prerequisites: Prerequisites,
+        is_new: bool,
+        is_captured: bool,
+        of_runs: set[Did],
     ) -> None:
-        """Prepares the try. `is_new` and `is_captured` are those of `Materialise`."""
+        """Prepares the try. `is_new` and `is_captured` are those of `Materialise`. `of_runs` has
+        the collections that runs concern."""
         self.tx, self.instance = tx, tx.me.name
         self.session, self.catalogue, self.rows, self.charter = tx.session, tx.catalogue, tx.rows, tx.charter
         self.parking, self.checks, self.changed = parking, parking.checks, parking.changed
@@ -85,8 +92,7 @@ class Attempt:
         self.keeper = Keeper(tx, stage)
         self.published_drafts: set[Fact] = set()
         """Holds the drafts here that others have made open data."""
-        self.holders: set[Did] = set()
-        """Holds the collections of the files whose columns runs have changed."""
+        self._of_runs = of_runs
         self._added: dict[Fact, DidEntry] = {}
         """Holds the rows of up to PART_FACTS DIDs that this try has added, and that are still to be
         closed or to become open data. They need not be read."""
@@ -113,10 +119,11 @@ class Attempt:
 
     def _write(self) -> None:
         """Writes in foreign-key order: what others refer to comes first and goes last."""
-        if not columns.write(self.tx, self.holders):
+        if not writing.write_columns(self.tx):
             raise DoesNotFit
         for kind in FACTS:
-            for part in self.catalogue.changes.parts(kind):
+            in_runs = writing.replicas(self.tx) if kind == fields.REPLICA else ()
+            for part in chain(in_runs, self.catalogue.changes.parts(kind)):
                 self._write_part(kind, part)
             if kind == fields.DID:
                 self._write_sheets()
@@ -128,7 +135,8 @@ class Attempt:
         failpoint("rows-replicas")
         self._close()
         if not self.parking.reasons and not self.is_captured:
-            dataset_replicas.update(self.tx, self.sheet_rows.datasets)
+            has_replicas = any(run.topic.rse for run in self.catalogue.changes.runs)
+            dataset_replicas.update(self.tx, self.sheet_rows.datasets | (self._of_runs if has_replicas else set()))
         failpoint("rows-closed")
         self._open_data()
         failpoint("rows-open-data")

@@ -27,7 +27,7 @@ from nsync.rucio_bridge.materialise.checks import EntryChecks
 from nsync.rucio_bridge.materialise.parking import FACTS, Parking
 from nsync.rucio_bridge.materialise.prerequisites import Prerequisites
 from nsync.rucio_bridge.parked import Batch
-from nsync.rucio_bridge.runs import columns
+from nsync.rucio_bridge.runs import writing
 from nsync.store import comparisons, copies, withdrawn, withheld
 from nsync.store.sql.transactions import StaleSnapshot, is_key_violation
 
@@ -66,17 +66,17 @@ class Materialise:
         """Writes what changed (`Catalogue.changes`), or parks it. Tells whether all of it is
         written. Raises StaleSnapshot."""
         self.parking = Parking(self.tx, self.checks, self.changed, Batch.named(batch), now_ms)
-        columns.sort_out(self.tx, self.is_captured, self.checks.in_private_scopes)
+        of_runs = writing.sort_out(self.tx, self.is_captured, self.checks.in_private_scopes)
         self.parking.join_batches()
         is_settled, drafts = False, set[Fact]()
         while not is_settled:
-            attempt = Attempt(self.tx, self.parking, self.prerequisites, self.is_new, self.is_captured)
+            attempt = Attempt(self.tx, self.parking, self.prerequisites, self.is_new, self.is_captured, of_runs)
             is_settled = self._try(attempt)
             drafts |= attempt.published_drafts
         self.parking.report()
         is_news = not self.is_captured or attempt.has_changed_rows  # otherwise the drain has followed it up
         if is_news and not self.parking.is_as_before:
-            self._follow_up(attempt.holders | attempt.sheet_rows.holders, drafts)
+            self._follow_up(of_runs | attempt.sheet_rows.holders, drafts)
         self.catalogue.changes.clear()
         return self.parking.is_whole
 

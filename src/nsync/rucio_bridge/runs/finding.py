@@ -71,7 +71,7 @@ class RunFinder:
                 left = [did.name for did in read]
                 for name in left:
                     del values[name]
-                shared.update(files.facts_of(topic, [*left, *self._encode(topic, values)]))
+                shared.update(topic.facts([*left, *self._encode(topic, values)]))
 
     def ops(self) -> Iterator[bytes]:
         """Yields all ops, after `finish`."""
@@ -112,7 +112,7 @@ class RunFinder:
     def _compare_dids(self, scope: str, part: CapturedFiles) -> set[str]:
         """Adds the runs of one part. Returns their files: one without a difference is named by an
         audit, and its links must be read too."""
-        shown = self._tx.catalogue.packed.columns(scope, part.positions)
+        shown = self._tx.catalogue.packed.columns(scope, part.positions, RunTopic(scope))
         others, changed = _other_identities(shown, part), {}
         for field in COLUMNS:
             is_private, was = self._tx.private.has(field), shown.column(field)
@@ -127,7 +127,7 @@ class RunFinder:
         names = {name for values in changed.values() for name in values}
         others |= self._not_plain(RunTopic(scope), list(names))
         self._add({topic: _without(values, others) for topic, values in changed.items()})
-        self.restated |= files.holders(self._tx, scope, names := names - others)
+        self.restated |= files.holders(self._tx, RunTopic(scope), names := names - others)
         return names
 
     # ---- replicas
@@ -143,7 +143,7 @@ class RunFinder:
     @collector_paused()
     def _compare_replicas(self, topic: RunTopic, part: CapturedFiles, rule: Optional[PathRule]) -> set[str]:
         """Adds the run of one part. Returns the files about whose replica all is said then."""
-        shown = self._tx.catalogue.packed.columns(topic.scope, part.positions)
+        shown = self._tx.catalogue.packed.columns(topic.scope, part.positions, topic)
         names, states = shown.names, part.columns["state"]
         paths = [None] * len(names) if rule is None else _paths(rule, topic.scope, names, part)
         different = _different(names, shown.shown(topic), paths)
@@ -152,7 +152,7 @@ class RunFinder:
         if not self._tx.charter.is_home(self._tx.me, topic.scope):
             others.update(name for name in _other_identities(shown, part) if different.get(name))
         self._add({topic: _without(different, others)})
-        self.holders |= files.holders(self._tx, topic.scope, names)
+        self.holders |= files.holders(self._tx, topic, names)
         return set(names) - others
 
     def _not_allowed(self, topic: RunTopic, paths: Mapping[str, Optional[str]]) -> set[str]:

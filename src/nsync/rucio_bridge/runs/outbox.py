@@ -69,7 +69,7 @@ class OutboxReader:
         """Yields the packed files of a group in parts, with their replicas at `rse_id` if the group
         is about replicas. Then deletes the rows about those that were marked as `done`.
 
-        Archives are left out, and so are DIDs of which more is shared than a sheet can say.
+        DIDs of which more is shared than a sheet can say are left out.
         """
         values = {**group._asdict(), "scope": external(group.local_scope), "until": self._until, "at": rse_id or ""}
         names, last = OF_FILES if group.rse_id is None else OF_REPLICAS, None
@@ -101,7 +101,7 @@ class OutboxReader:
     def _query(self, group: OutboxGroup) -> str:
         join = KeyedSql(self._is_postgresql, "nsync_outbox o").join
         source = ["nsync_outbox o", join("nsync_did", "k", "k.scope = :scope AND k.name = o.b")]
-        conditions = [_in(group), _ANY_KNOWN, "k.branch IS NOT NULL", _has_none("archive_contents")]
+        conditions = [_in(group), _ANY_KNOWN, "k.branch IS NOT NULL"]
         if group.rse_id is None:
             source.append(join("dids", "d", _of_file("d")))
             columns = [_GUID if name == "guid" else f"d.{name}" for name in OF_FILES]

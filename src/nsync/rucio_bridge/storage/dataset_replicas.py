@@ -43,7 +43,8 @@ _LARGE = "large datasets"
 
 
 def update(tx: RucioTransaction, filled: Collection[Did]) -> None:
-    """Follows the changes of the catalogue. `filled`: the datasets that got files in sheets."""
+    """Follows the changes of the catalogue. `filled`: the datasets whose files came in sheets, or
+    got other replicas by runs."""
     if tx.session.execute(_ANY_FOREIGN).first() is None:
         return
     datasets = set(filled)

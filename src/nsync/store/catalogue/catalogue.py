@@ -140,15 +140,15 @@ class Catalogue:
             self.changes.add(self.packed.facts_of(sheet))
 
     def list_runs(self) -> bool:
-        """Adds the DIDs whose columns runs have changed to `changes`, one by one, each with its
-        entry before all of these. Tells whether there are any."""
-        runs = [run for run in self.changes.runs if run.topic.column is not None]
-        self.changes.runs = [run for run in self.changes.runs if run.topic.column is None]
+        """Moves the facts of runs into the lists of `changes`, each DID with its entry before all
+        of these runs. Tells whether there are any."""
+        runs, self.changes.runs = self.changes.runs, []
         positions = {position for run in runs for position in run.positions}
         for run in runs:
-            dids = [Did(run.topic.scope, name) for name in run.columns()[0]]
-            before = self.packed.entries_of(dids, without=positions)
-            self.changes.put([(did[0], *long_keys.key_columns(did), codec.pack(before[did])) for did in dids])
+            facts = run.topic.facts(run.columns()[0])
+            before = self.packed.entries_of(facts, without=positions) if run.topic.rse is None else {}
+            was = [codec.pack(before[fact]) if before else None for fact in facts]
+            self.changes.put([(fact[0], *long_keys.key_columns(fact), one) for fact, one in zip(facts, was)])
         return bool(runs)
 
     def pages(self, scope: Optional[str], most: int) -> Iterator[dict[Fact, Entry]]:

@@ -20,7 +20,7 @@ from typing import IO, Any, Callable, NamedTuple, Optional
 import zstandard
 from sqlalchemy import Connection, text
 
-from nsync.core.catalogue.entries import Entry, ReplicaEntry, entry_from_wire
+from nsync.core.catalogue.entries import Entry, entry_from_wire
 from nsync.core.namespace import codec, fields
 from nsync.core.namespace.keys import Fact, key_of
 from nsync.errors import ConfigError
@@ -93,8 +93,7 @@ class Changes:
         """Holds the new files that came in sheets, and are shown as these state them. Their facts
         are in no list."""
         self.runs: list[ChangedRun] = []
-        """Holds what runs have changed of packed files. Their replicas come first in `parts`. The
-        DIDs whose columns they change are in no list."""
+        """Holds what runs have changed of packed files. These facts are in no list either."""
 
     def __len__(self) -> int:
         """Returns the number of facts in all lists, and of files in sheets and runs."""
@@ -133,7 +132,6 @@ class Changes:
     def parts(self, list_: int) -> Iterator[ChangedEntries]:
         """Reads a list in parts, each fact with its entry or None. Facts that are added meanwhile
         are read too."""
-        yield from (_replicas_in(run) for run in self.runs if list_ == fields.REPLICA and run.topic.rse is not None)
         after = 0
         while after < self.count(list_):
             part, after = self._part(list_, after)
@@ -197,11 +195,3 @@ class Changes:
     def _load(self, start: int, length: int) -> list[_Listed]:
         self._file.seek(start)
         return list(marshal.loads(zstandard.decompress(self._file.read(length))))  # noqa: S302 - `_store` wrote it
-
-
-@collector_paused()
-def _replicas_in(run: ChangedRun) -> ChangedEntries:
-    (names, paths), found = run.columns(), ChangedEntries()
-    entries = [None if path is None else ReplicaEntry(path) for path in paths]
-    found.update(zip(map(key_of, run.topic.keys(names)), entries))  # type: ignore[arg-type]  # replicas are facts
-    return found

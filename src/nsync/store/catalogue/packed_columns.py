@@ -7,7 +7,7 @@ from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain
-from typing import Any
+from typing import Any, Optional
 
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace.keys import Rse
@@ -21,12 +21,20 @@ class PackedColumns:
     """Holds some packed files of one scope. Each column has a value for each of `names`, or
     None."""
 
-    def __init__(self, reader: OpReader, index: RunIndex, scope: str, files: Mapping[str, LogPosition]) -> None:
+    def __init__(
+        self,
+        reader: OpReader,
+        index: RunIndex,
+        scope: str,
+        files: Mapping[str, LogPosition],
+        about: Optional[RunTopic] = None,
+    ) -> None:
+        """Reads the files. With `about`, it knows only the replicas at its RSE, or only columns."""
         self.scope = scope
         self._sheets = list(_sheets_of(reader, sorted(files.values())))
         self.names = [name for sheet in self._sheets for name in sheet.names]
         """Holds the names in the order of their positions."""
-        self.runs = index.ops(files, scope)
+        self.runs = index.ops(files, scope, about)
         self._later: dict[RunTopic, dict[str, Any]] = defaultdict(dict)
         for op in self.runs:
             self._later[op.topic].update(op.values)

@@ -15,6 +15,7 @@ from typing import Any, Optional
 from nsync.core.catalogue.entries import Entry, stated_entries
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace.keys import Did, Fact, Wire, anchor_of, fact_of, key_of
+from nsync.core.namespace.runs import RunTopic
 from nsync.core.namespace.sheets import Sheet
 from nsync.store import schema
 from nsync.store.catalogue.changes import SheetFiles
@@ -82,9 +83,9 @@ class PackedFiles:
             for op in self._statements.runs.ops(its, scope):
                 yield from zip(repeat(op.position), op.topic.keys(list(op.values)), op.values.values())
 
-    def columns(self, scope: str, files: Mapping[str, LogPosition]) -> PackedColumns:
+    def columns(self, scope: str, files: Mapping[str, LogPosition], about: Optional[RunTopic] = None) -> PackedColumns:
         """Returns what is shown of packed files, column by column."""
-        return PackedColumns(self._statements.reader, self._statements.runs, scope, files)
+        return PackedColumns(self._statements.reader, self._statements.runs, scope, files, about)
 
     def sheets(self, scope: str, names: Sequence[str], positions: Sequence[LogPosition]) -> Iterator[Sheet]:
         """Yields what is shown of the packed files at `positions`, as sheets."""

@@ -57,28 +57,31 @@ class RunIndex:
 
     def __init__(self, connection: Connection, reader: OpReader, hashes: NameHashes) -> None:
         self._connection, self._reader, self.hashes = connection, reader, hashes
-        self._blocks: dict[Block, list[LogPosition]] = {}
+        self._blocks: dict[Block, dict[LogPosition, int]] = {}
 
-    def blocks(self, files: Iterable[LogPosition]) -> dict[Block, list[LogPosition]]:
-        """Returns the ops of each block in which one of these packed files lies."""
+    def blocks(self, files: Iterable[LogPosition]) -> dict[Block, dict[LogPosition, int]]:
+        """Returns the ops of each block in which one of these packed files lies, each with the key
+        of its topic."""
         wanted = blocks_of(files)
         if len(self._blocks) + len(wanted) > BLOCKS_KEPT and not wanted <= self._blocks.keys():
             self._blocks.clear()
         unread = {self._node(block): block for block in wanted if block not in self._blocks}
-        self._blocks.update((block, []) for block in unread.values())
-        for node, _, branch, seq in self._rows(unread, RUNS, RUNS):
-            self._blocks[unread[node]].append(LogPosition(branch, seq))
+        self._blocks.update((block, {}) for block in unread.values())
+        for node, key, branch, seq in self._rows(unread, RUNS, RUNS):
+            self._blocks[unread[node]][LogPosition(branch, seq)] = key
         return {block: self._blocks[block] for block in wanted}
 
-    def positions(self, files: Iterable[LogPosition]) -> set[LogPosition]:
-        """Returns the ops that may be about these packed files."""
-        return {position for listed in self.blocks(files).values() for position in listed}
+    def positions(self, files: Iterable[LogPosition], about: Optional[RunTopic] = None) -> set[LogPosition]:
+        """Returns the ops that may be about these packed files. `about` limits them to those about
+        its RSE, or to those about columns."""
+        wanted = None if about is None else self._key(about)
+        return {at for listed in self.blocks(files).values() for at, key in listed.items() if wanted in (None, key)}
 
-    def ops(self, files: Mapping[str, LogPosition], scope: str) -> list[RunOp]:
+    def ops(self, files: Mapping[str, LogPosition], scope: str, about: Optional[RunTopic] = None) -> list[RunOp]:
         """Returns what runs have said about these packed files of one scope, the oldest op
         first."""
         found = []
-        for position, op in self._reader.ops(self.positions(files.values())):
+        for position, op in self._reader.ops(self.positions(files.values(), about)):
             topic = topic_of(next(iter(op.values)))
             assert topic is not None, "only ops of runs are listed"
             if topic.scope == scope:
@@ -90,7 +93,7 @@ class RunIndex:
         """Lists ops under their blocks, and under their RSEs."""
         rows = []
         for op, blocks in ops:
-            rows += [(self._node(block), 0, *op.position) for block in blocks]
+            rows += [(self._node(block), self._key(op.topic), *op.position) for block in blocks]
             if op.topic.rse is not None:
                 rows.append((self.hashes.node(op.topic.rse, OTHER_END), 0, *op.position))
         bulk_insert(self._connection, schema.about.name, INDEX_COLUMNS, sorted(rows))
@@ -111,6 +114,9 @@ class RunIndex:
         """Returns the packed files among `names`, each with the position of its op in a sheet."""
         rows = _PACKED.rows(self._connection, [(name,) for name in names], scope=scope)
         return {name: LogPosition(branch, seq) for name, branch, seq in rows}
+
+    def _key(self, topic: RunTopic) -> int:
+        return 0 if topic.rse is None else self.hashes.node(topic.rse)
 
     def _node(self, block: Block) -> int:
         return self.hashes.node(block, RUNS)

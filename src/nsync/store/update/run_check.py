@@ -55,7 +55,7 @@ class RunCheck:
         """Does that for ops of one branch about one topic."""
         topic, catalogue = ops[0].topic, self._catalogue
         files = self._index.packed(topic.scope, {name: None for op in ops for name in op.values})
-        columns = catalogue.packed.columns(topic.scope, files)
+        columns = catalogue.packed.columns(topic.scope, files, topic)
         shown = dict(zip(columns.names, columns.shown(topic)))
         for name in (*self._index.stated_singly(topic, files), *self._of_others(ops[0], files, columns)):
             shown.pop(name, None)

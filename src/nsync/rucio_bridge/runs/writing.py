@@ -1,15 +1,17 @@
-"""Writes the columns that runs have changed: one statement for each run.
+"""Writes what runs have changed: the columns by one statement for each run, and the replicas
+through the writer of all others.
 
-This is only for files that fit without exception. Otherwise their DIDs are written one by one
-(`materialise`). The replicas of runs need no writer of their own.
+This is only for files that fit without exception. Otherwise their facts are listed, and written one
+by one (`materialise`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import lru_cache
+from typing import Any
 
-from nsync.core.catalogue.entries import DidEntry
+from nsync.core.catalogue.entries import DidEntry, ReplicaEntry
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did, Fact
 from nsync.core.namespace.sheets import extremes
@@ -19,47 +21,65 @@ from nsync.rucio_bridge.tables import metadata
 from nsync.rucio_bridge.tables.lookup import internal
 from nsync.store.bound_rows import BoundQuery
 from nsync.store.catalogue.changed_runs import ChangedRun
+from nsync.store.catalogue.changes import ChangedEntries
 from nsync.store.sql.gc_pause import collector_paused
 
 
-def sort_out(tx: RucioTransaction, is_captured: bool, is_private: Callable[[Collection[Fact]], object]) -> None:
-    """Leaves only those runs in the catalogue's changes that can be written as such, as far as that
-    can be known before.
+def sort_out(tx: RucioTransaction, is_captured: bool, is_private: Callable[[Collection[Fact]], object]) -> set[Did]:
+    """Lists the facts of the runs among the catalogue's changes, unless all can be written as runs,
+    as far as that can be known before. Returns the collections that the runs concern then.
 
     `is_captured`: they were just read from the rows here. `is_private` tells whether facts lie in a
     private scope of this Rucio.
     """
-    changes = tx.catalogue.changes
-    if is_captured and not any(files.special(tx, run.topic, run.columns()[0]) for run in changes.runs):
-        changes.runs.clear()
-    elif not all(_fits(tx, run, is_private) for run in _of_columns(tx)):
-        tx.catalogue.list_runs()
+    runs, holders = tx.catalogue.changes.runs, set[Did]()
+    for run in runs:
+        names, values, *_ = run.columns()
+        if files.special(tx, run.topic, names) or not (is_captured or _fits(tx, run, names, values, is_private)):
+            tx.catalogue.list_runs()
+            return set()
+        holders |= set() if is_captured else files.holders(tx, run.topic, names)
+    if is_captured:
+        runs.clear()
+    return holders
 
 
-def write(tx: RucioTransaction, holders: set[Did]) -> bool:
-    """Writes all changed columns, and adds the collections of their files to `holders`. Returns
-    False if a row is missing or has another content. The caller must then undo what was written."""
-    return all(_write(tx, run, holders) for run in _of_columns(tx))
+def write_columns(tx: RucioTransaction) -> bool:
+    """Writes all changed columns. Returns False if a row is missing or has another content. The
+    caller must then undo what was written."""
+    return all(_write(tx, run) for run in tx.catalogue.changes.runs if run.topic.column is not None)
 
 
-def _of_columns(tx: RucioTransaction) -> Iterator[ChangedRun]:
-    return (run for run in tx.catalogue.changes.runs if run.topic.column is not None)
+def replicas(tx: RucioTransaction) -> Iterator[ChangedEntries]:
+    """Yields the replicas of each run, with their entries."""
+    return (_replicas_in(run) for run in tx.catalogue.changes.runs if run.topic.rse is not None)
 
 
-def _fits(tx: RucioTransaction, run: ChangedRun, is_private: Callable[[Collection[Fact]], object]) -> bool:
-    names, values, *_ = run.columns()
-    stated = [value for value in values if value is not None]
+@collector_paused()
+def _replicas_in(run: ChangedRun) -> ChangedEntries:
+    (names, paths), found = run.columns(), ChangedEntries()
+    found.update(zip(run.topic.facts(names), [path and ReplicaEntry(path) for path in paths]))
+    return found
+
+
+def _fits(
+    tx: RucioTransaction,
+    run: ChangedRun,
+    names: Sequence[str],
+    values: Sequence[Any],
+    is_private: Callable[[Collection[Fact]], object],
+) -> bool:
+    stated = [value for value in values if value is not None] if run.topic.column is not None else []
     meta = tuple((str(run.topic.column), value) for value in (extremes(stated) if stated else ()))
     return not (
-        run.origin == tx.me.name  # `changed_fields` knows which own values are not written back
+        run.origin == tx.me.name  # own values come back to a restored database, and not all are written
         or metadata.metadata_problem(DidEntry(fields.Identity(fields.FILE), "", None, None, None, meta=meta))
         or is_private([Did(run.topic.scope, names[0])])
-        or files.special(tx, run.topic, names)
     )
 
 
 @collector_paused()
-def _write(tx: RucioTransaction, run: ChangedRun, holders: set[Did]) -> bool:
+def _write(tx: RucioTransaction, run: ChangedRun) -> bool:
     (scope, column, _), (names, values, sizes, *checksums) = run.topic, run.columns()
     local, texts = internal(scope), [[value and value.hex() for value in one] for one in checksums]
     values = [value and value.hex() for value in values] if column == "guid" else values
@@ -69,7 +89,6 @@ def _write(tx: RucioTransaction, run: ChangedRun, holders: set[Did]) -> bool:
         _changing_attachments(column).run(tx.connection, list(zip(names, values)), scope=local)
     if column == "events":
         metadata.add_up_events(tx.session, [(local, name) for name in names])
-    holders |= files.holders(tx, scope, names)
     return True
 
 
