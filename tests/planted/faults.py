@@ -27,7 +27,7 @@ from nsync.rucio_bridge.drain import new_files, packed_audit, sheet_files
 from nsync.rucio_bridge.drain.new_files import NewFiles
 from nsync.rucio_bridge.drain.sharing import Sharing
 from nsync.rucio_bridge.drain.statements import StatementMaker
-from nsync.rucio_bridge.drift import compare, row_fields
+from nsync.rucio_bridge.drift import compare, packed_rows, row_fields
 from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.rucio_bridge.drift.repair import Repair
 from nsync.rucio_bridge.drift.unexpected_rows import UnexpectedRows, group_of
@@ -569,6 +569,11 @@ FAULTS = (
         "a missing row hides an unexpected one",
         wrapped(Comparison, "_mismatches", _counts_what_is_missing),
         f"{DRIFTS}::test_edits_of_foreign_rows_are_found_and_fixed",
+    ),
+    Fault(
+        "the replicas of packed files are not compared",
+        method(packed_rows._FileRows, "_doubtful_at", lambda *_: []),
+        "bridge.drift.test_packed_rows::test_random_drift_is_found_as_fact_by_fact",
     ),
     Fault(
         "private rows are reported",
