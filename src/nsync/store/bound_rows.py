@@ -5,7 +5,8 @@ The statement names these rows `s`. `KeyedSql` spells the parts that find other 
 is found by its key, whatever statistics the database has or lacks:
 
 - PostgreSQL runs a LATERAL subquery for each row; `OFFSET 0` keeps it from being merged with the
-  rest. UPDATE and DELETE then go to the address that it has found.
+  rest. UPDATE and DELETE then go to the address that it has found. So use them only in REPEATABLE
+  READ, or on tables that the write lock guards: otherwise they pass over a row that has just moved.
 - SQLite joins in the written order because of the CROSS JOIN.
 """
 # ruff: noqa: S608 - names and conditions are constants of the callers
@@ -37,13 +38,16 @@ class KeyedSql(NamedTuple):
         found = f"{kind} JOIN LATERAL (SELECT * FROM {table} {alias} WHERE {on} OFFSET 0) {alias}"
         return f"{found} ON TRUE" if is_outer else found
 
-    def update(self, table: str, assigned: str, on: str) -> str:
+    def update(self, table: str, assigned: str, on: str, key: Sequence[str] = ("rowid",)) -> str:
         """Returns an UPDATE of the rows that `on` finds. It calls them `t`. `assigned` and a
-        RETURNING call them by the name of the table."""
+        RETURNING call them by the name of the table. Give its `key` if SQLite has it WITHOUT
+        ROWID."""
         if self.is_postgresql:
             return f"UPDATE {table} SET {assigned} FROM {self._at_addresses(table, on)}"
-        found = f"SELECT s.*, t.rowid AS address FROM {self.rows} {self.join(table, 't', on)}"
-        return f"UPDATE {table} SET {assigned} FROM ({found}) s WHERE {table}.rowid = s.address"
+        address = ", ".join(f"t.{name} AS address_{name}" for name in key)
+        found = f"SELECT s.*, {address} FROM {self.rows} {self.join(table, 't', on)}"
+        at = " AND ".join(f"{table}.{name} = s.address_{name}" for name in key)
+        return f"UPDATE {table} SET {assigned} FROM ({found}) s WHERE {at}"
 
     def delete(self, table: str, on: str) -> str:
         """Returns a DELETE of the rows `t` that `on` finds."""

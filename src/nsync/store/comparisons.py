@@ -13,7 +13,7 @@ from sqlalchemy import ColumnElement, Connection, Row, bindparam, case, delete, 
 
 from nsync.core.namespace.keys import Did
 from nsync.store import schema
-from nsync.store.sql.bulk_insert import bulk_insert
+from nsync.store.bound_rows import BoundQuery, same
 from nsync.store.sql.long_keys import name_column
 from nsync.store.sql.queries import chunks
 
@@ -43,6 +43,15 @@ Version = tuple[int, int]
 
 _ROW = schema.comparison.c
 _AT = (_ROW.scope == bindparam("at_scope")) & (_ROW.name == bindparam("at_name"))
+_ADD = BoundQuery(
+    ("scope", "name", "state", "cause", "said", "fix", "files bigint"),
+    lambda sql: (
+        "INSERT INTO nsync_comparison (scope, name, state, cause, text, fix, files, due, compared_ms)"  # noqa: S608
+        f" SELECT s.*, 1, 0 FROM {sql.rows} WHERE TRUE ON CONFLICT DO NOTHING"
+    ),
+)
+_KEY = ("scope", "name")
+_MARK = BoundQuery(_KEY, lambda sql: sql.update(schema.comparison.name, "due = due + 1", same("t", *_KEY), _KEY))
 
 
 class Verdict(NamedTuple):
@@ -132,15 +141,13 @@ def next_due(connection: Connection, most: int) -> dict[Did, Version]:
 
 def add(connection: Connection, dids: Collection[Did]) -> None:
     """Adds those of these public collections that are new. They are due."""
-    columns = ("scope", "name", "due", "state", "cause", "text", "fix", "files", "compared_ms")
-    rows = [(did.scope, did.name, 1, *IS_DUE, 0) for did in dids if name_column(did.name) is not None]
-    bulk_insert(connection, schema.comparison.name, columns, rows, skip_known=True)
+    rows = [(did.scope, did.name, *IS_DUE) for did in dids if name_column(did.name) is not None]
+    _ADD.run(connection, rows)
 
 
 def mark_due(connection: Connection, dids: Collection[Did]) -> None:
     """Notes that something in these collections has changed."""
-    for named in _among(dids):
-        connection.execute(update(schema.comparison).where(named).values(due=_ROW.due + 1))
+    _MARK.run(connection, {did[1:] for did in dids})
 
 
 def mark_all_due(connection: Connection, complete_too: bool = True) -> None:

@@ -17,6 +17,7 @@ from nsync.core.namespace import checks, fields
 from nsync.core.namespace.checks import BadFile, SignedCheck
 from nsync.core.namespace.keys import Did
 from nsync.store import schema
+from nsync.store.bound_rows import BoundQuery, same
 from nsync.store.sql import named_values
 from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.long_keys import name_column
@@ -30,6 +31,16 @@ PAGE_ROWS = 1000
 _BASIS = "basis of the counts"
 _ROW, _IN = schema.dataset.c, schema.dataset_in.c
 _HAS_FILES = _ROW.type != fields.CONTAINER
+_ADD = BoundQuery(
+    ("scope", "name", "type", "digest", "home"),
+    lambda sql: (
+        "INSERT INTO nsync_dataset"  # noqa: S608 - constants
+        " (scope, name, type, digest, home, due, counted_ms, files, bytes, copies, holdings)"
+        f" SELECT s.*, 1, 0, 0, 0, 0, '[]' FROM {sql.rows} WHERE TRUE ON CONFLICT DO NOTHING"
+    ),
+)
+_KEY = ("scope", "name")
+_MARK = BoundQuery(_KEY, lambda sql: sql.update(schema.dataset.name, "due = due + 1", same("t", *_KEY), _KEY))
 
 
 class RseHolding(NamedTuple):
@@ -203,19 +214,17 @@ def has_any(connection: Connection) -> bool:
 
 def add(connection: Connection, charter: Charter, types: Mapping[Did, str]) -> None:
     """Adds those of these DIDs that are new. They are due."""
-    columns = ("scope", "name", "type", "digest", "home", "due", "counted_ms", "files", "bytes", "copies", "holdings")
     rows = [
-        (did.scope, did.name, kind, checks.digest_of(did), home.name, 1, 0, 0, 0, 0, "[]")
+        (did.scope, did.name, kind, checks.digest_of(did), home.name)
         for did, kind in types.items()
         if (home := charter.home(did.scope)) is not None and name_column(did.name) is not None
     ]
-    bulk_insert(connection, schema.dataset.name, columns, rows, skip_known=True)
+    _ADD.run(connection, rows)
 
 
 def mark_due(connection: Connection, dids: Collection[Did]) -> None:
     """Notes that something in these datasets or containers has changed."""
-    for named in _among(dids):
-        _mark(connection, named)
+    _MARK.run(connection, {did[1:] for did in dids})
 
 
 def mark_checked(connection: Connection, keys: Iterable[Any]) -> None:

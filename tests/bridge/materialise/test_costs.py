@@ -17,17 +17,33 @@ from tests.support.databases.bulk_rows import load_files
 from tests.support.databases.instances import Instance, settle
 from tests.support.databases.prepared import Prepared
 
-FILES = 200
+FILES = 120
 ATTACH = (
     "INSERT INTO contents (scope, name, child_scope, child_name, did_type, child_type, created_at, updated_at)"
     " SELECT scope, 'd', scope, name, 'D', 'F', created_at, updated_at FROM dids WHERE did_type = 'F'"
 )
+ONE_DATASET_EACH = (
+    "INSERT INTO dids (scope, name, account, did_type, is_open, availability, created_at, updated_at)"
+    " SELECT scope, 'of.' || name, account, 'D', TRUE, 'A', created_at, updated_at FROM dids WHERE did_type = 'F'; "
+) + ATTACH.replace("'d'", "'of.' || name")
+SMALL_SHEETS = (
+    (
+        "INSERT INTO dids (scope, name, account, did_type, bytes, adler32, availability, created_at, updated_at)"
+        " SELECT scope, kind || name, account, 'F', 10, adler32, 'A', created_at, updated_at"
+        " FROM dids, (VALUES ('a.'), ('b.')) kinds (kind) WHERE did_type = 'F'; "
+    )
+    + ATTACH.replace("'d'", "'of.' || substr(name, 3)")
+    + " AND name NOT LIKE 'bulk%'"
+)
 CHANGES = (
     ATTACH,
+    ONE_DATASET_EACH,
+    SMALL_SHEETS,
+    "UPDATE dids SET is_open = FALSE WHERE did_type = 'D'",
     "UPDATE dids SET events = 7, datatype = 'RAW' WHERE did_type = 'F'",
     "UPDATE replicas SET state = 'T'",
     "DELETE FROM replicas",
-    "DELETE FROM contents",
+    "UPDATE dids SET is_open = TRUE WHERE did_type = 'D'; DELETE FROM contents",
     "DELETE FROM dids WHERE did_type = 'F'",
 )
 
@@ -74,27 +90,35 @@ def rows_handled(node: dict[str, Any]) -> float:
 
 @pytest.mark.postgres
 @pytest.mark.parametrize(
-    "before", [pytest.param((), id="none"), pytest.param(("ANALYZE",), id="of empty tables", marks=pytest.mark.long)]
+    "analysed_after",
+    [
+        pytest.param(ATTACH, id="of one dataset"),
+        pytest.param(None, id="none", marks=pytest.mark.long),
+        pytest.param("", id="of empty tables", marks=pytest.mark.long),
+    ],
 )
-def test_no_plan_compares_each_row_with_each_without_statistics(
-    prepared_postgresql: Prepared, tmp_path: Path, before: tuple[str, ...]
+def test_no_plan_compares_each_row_with_each_whatever_the_statistics(
+    prepared_postgresql: Prepared, tmp_path: Path, analysed_after: str | None
 ) -> None:
     found: set[str] = set()
 
     def explain(cursor: Any, statement: str, values: Any, _: object) -> None:
-        if any(rows_handled(node) > 10 * FILES for node in plan_of(cursor, statement, values)):
+        if any(rows_handled(node) > 20 * FILES for node in plan_of(cursor, statement, values)):
             found.add(" ".join(statement.split()))
 
     with prepared_postgresql.copied(tmp_path) as (atlas, cms, _):
-        cms.edit(*before)
+        if analysed_after == "":
+            cms.edit("ANALYZE")
         load_files(atlas, "atlas", FILES)
         atlas.add_did("atlas", "d")
         settle([atlas, cms])
         for change in CHANGES:
-            atlas.edit(change)
+            atlas.edit(*change.split("; "))
             with while_materialising(cms, "do_execute", explain):
                 settle([atlas, cms])
-        assert cms.names("atlas") == {"d"} and not cms.parked()
+            if change == analysed_after:
+                cms.edit("ANALYZE")
+        assert len(cms.names("atlas")) == 1 + FILES and not cms.parked()
     assert not found, "\n\n".join(sorted(found))
 
 
@@ -106,8 +130,7 @@ def test_few_statements_write_one_public_dataset_and_as_few_write_several(
     sent: list[str] = []
 
     def note(_: object, __: object, statement: str, values: Any, ___: object, many: bool) -> None:
-        if "nsync_comparison (" not in statement and "nsync_dataset (" not in statement:  # see `bulk_insert`
-            sent.extend([statement] * (len(values) if many else 1))
+        sent.extend([statement] * (len(values) if many else 1))
 
     with prepared_postgresql.copied(tmp_path) as (atlas, cms, _):
         atlas.publish_dataset("atlas", "first")
@@ -120,7 +143,7 @@ def test_few_statements_write_one_public_dataset_and_as_few_write_several(
             with while_materialising(cms, "before_cursor_execute", note):
                 settle([atlas, cms])
             counts.append(len(sent) - sum(counts))
-        assert counts[1] <= counts[0] <= 30, sent
+        assert counts[1] <= counts[0] <= 32, sent
         assert not [one for one in sent if "TEMPORARY" in one]
 
 

@@ -18,9 +18,14 @@ from sqlalchemy import Row, bindparam, select
 from sqlalchemy.orm import Session
 
 from nsync.rucio_bridge.host.naming_rules import is_valid
+from nsync.store.sql.writers.watch import BY_KEY
 
 _ACCOUNTS, _HELD = models.Account, models.IdentityAccountAssociation
-_READ = select(_ACCOUNTS.account_type, _ACCOUNTS.status).where(_ACCOUNTS.account == bindparam("account"))
+_READ = (
+    select(_ACCOUNTS.account_type, _ACCOUNTS.status)
+    .where(_ACCOUNTS.account == bindparam("account"))
+    .suffix_with(BY_KEY)
+)
 
 
 def account_of(instance: str) -> str:

@@ -104,11 +104,12 @@ class Attempt:
     def run(self) -> None:
         """Writes everything except what waits alone, or nothing. Raises DoesNotFit, and what Rucio
         or the database raise."""
-        with self.session.begin_nested(), using_indexes(self.session.connection()):
+        with self.session.begin_nested():
             self._write()
             if self.parking.reasons:
                 raise DoesNotFit
-            self._announce()
+            with using_indexes(self.session.connection()):  # Rucio reads one option by its key
+                self._announce()
         for text in self.keeper.told:
             LOG.warning("%s", text)
 
@@ -162,7 +163,7 @@ class Attempt:
         different: RowTargets = part
         actual: Mapping[Fact, Entry] = {}
         if kind not in _COMPARED_IN_SQL or (self.is_captured and kind == fields.ATTACHMENT):
-            actual = self.rows.read(part.keys() - private.keys())
+            actual = self._read(part.keys() - private.keys())
             different = self.changed.targets(part, actual)
         if private:
             different = {fact: entry for fact, entry in different.items() if fact not in private}
@@ -221,7 +222,11 @@ class Attempt:
     def _rows_of(self, dids: Collection[Fact]) -> dict[Fact, Entry]:
         """Returns the rows of DIDs, as far as closing and open data need them."""
         added = {did: self._added[did] for did in dids if did in self._added}
-        return {**added, **self.rows.read([did for did in dids if did not in added])}
+        return {**added, **self._read([did for did in dids if did not in added])}
+
+    def _read(self, facts: Collection[Fact]) -> dict[Fact, Entry]:
+        with using_indexes(self.session.connection()):  # else a small table is read whole for each fact
+            return self.rows.read(facts)
 
     def _attachments(self, wanted: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]) -> None:
         leaving = _of(Attachment, self._leaving(gone))
@@ -262,7 +267,8 @@ class Attempt:
 
     def _has_rses(self, rses: set[Rse]) -> bool:
         """Tells whether these RSEs are here. Makes those that are missing."""
-        missing = {rse for rse in rses if self.rows.rse_of(rse) is None}
+        with using_indexes(self.session.connection()):  # as the statements before and after
+            missing = {rse for rse in rses if self.rows.rse_of(rse) is None}
         if not missing:
             return not self.parking.reasons
         entries = self.catalogue.entries(missing)

@@ -35,10 +35,11 @@ from nsync.rucio_bridge.tables.rows import SCOPES
 from nsync.rucio_bridge.tables.rse_names import rse_name
 from nsync.rucio_bridge.tables.scope_names import swapped
 from nsync.store import schema
+from nsync.store.sql.writers.watch import BY_KEY
 
 RSE_NAME_CHARS_MAX = 255
 
-_OWNER = select(SCOPES.c.account).where(SCOPES.c.scope == bindparam("scope"))
+_OWNER = select(SCOPES.c.account).where(SCOPES.c.scope == bindparam("scope")).suffix_with(BY_KEY)
 _NAME_RSE = (
     "add one with a name that is allowed here ('rucio rse add'), with the attributes nsync_origin = {} and nsync_rse ="
     " {}: it then stands for this RSE"
