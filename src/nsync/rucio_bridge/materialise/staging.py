@@ -18,6 +18,7 @@ from sqlalchemy import (
     Enum,
     Integer,
     MetaData,
+    PrimaryKeyConstraint,
     String,
     Table,
     Uuid,
@@ -63,7 +64,8 @@ FILES = staged_table(
 )
 """Holds the new files of some sheets, each with the number of its sheet."""
 DATASETS = staged_table("sheet_datasets", *_number("sheet"), *_text("scope", "name"))
-"""Holds the datasets that hold the files of these sheets."""
+"""Holds the datasets that hold the files of these sheets. Each file finds them by the key."""
+DATASETS.append_constraint(PrimaryKeyConstraint("sheet", "scope", "name"))
 
 
 class Stage:
