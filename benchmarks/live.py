@@ -41,7 +41,7 @@ WARM_TURNS = 2
 """Counts the first turns, which are left out: in them the nodes compile their SQL."""
 PAUSE_S = (0.3, 0.5)
 """Lies after each turn. It is random, so that no turn keeps step with a poll."""
-SETTLE_S, ARRIVAL_S_MAX = 15, 120
+SETTLE_S, ARRIVAL_S_MAX = 15, 240
 
 
 class Size(NamedTuple):
@@ -53,7 +53,7 @@ class Size(NamedTuple):
     writing_s: int
 
 
-FULL, QUICK = Size(20, 60, 40), Size(10, 30, 15)
+FULL, QUICK = Size(20, 60, 30), Size(10, 30, 15)
 
 
 class Member(NamedTuple):

@@ -44,8 +44,8 @@ LOOK_S = 5.0
 HOLDS_S_MAX = 300.0
 """Says after how long it makes a whole round, although nothing seems to have changed."""
 BUSY_S_MAX = 10.0
-"""Says how long it waits at most while users write steadily. Their inventories then share one
-changeset."""
+"""Says how long it waits at most while users write steadily, or changesets wait. Many inventories
+then share one changeset."""
 
 REASON_CHARS_MAX = 300
 """Says how much of the reason of a parked batch a peer is told."""

@@ -263,11 +263,11 @@ class Node:
     async def _keep_working(self) -> None:
         if self.gossip.status():
             await wait_for_event(self.gossip.all_met, MEET_S_MAX)  # their clocks show whether the local one is right
-        publish_only = is_behind = False
+        publish_only = False
         while True:
             self._wake.clear()
             try:
-                turn = Turn.PAUSED if self._pace.wait_s(time.monotonic()) and not is_behind else Turn.LONG
+                turn = Turn.PAUSED if self._pace.wait_s(time.monotonic()) else Turn.LONG
                 worked = await self._run_job(partial(self.bridge.work, wall_ms(), publish_only, turn))
                 if worked.found_captured and worked is not PAUSED:
                     self._pace.charge(worked.held_ms / 1000, time.monotonic())
@@ -290,7 +290,7 @@ class Node:
                 await asyncio.sleep(FAILED_PAUSE_S)
                 publish_only = not publish_only
                 continue
-            publish_only, is_behind = False, worked.is_behind
+            publish_only, self._pace.is_behind = False, worked.is_behind
             self._presence.note_failure("")
             self._outage.end()
             await self._leave_lock_free(worked)

@@ -11,7 +11,7 @@ from sqlalchemy import event
 from nsync.core.namespace.ops import Grant, encode_grant
 from nsync.rucio_bridge import worker
 from nsync.rucio_bridge.capture import audit
-from nsync.rucio_bridge.capture.outbox_watch import OutboxReader
+from nsync.rucio_bridge.capture.outbox_watch import WatchConnection
 from nsync.rucio_bridge.worker import CHANGESETS_PER_MEMBER, PAUSED, REST_MS_MAX, Turn
 from nsync.store.sql.transactions import writing
 from tests.support.databases.instances import Instance
@@ -93,7 +93,7 @@ def test_one_statement_shows_what_other_processes_have_left(either: list[Instanc
             audit.request(connection, "a test", "cms")
 
     changes = [(lambda: waiting(atlas, cms, 1), True), (cms.work, False), (request_audit, True), (cms.work, False)]
-    with statements_of(cms) as sent, closing(OutboxReader(cms.engine)) as reader:
+    with statements_of(cms) as sent, closing(WatchConnection(cms.engine)) as reader:
         before = reader.glance()
         assert reader.glance() == before and len(sent) == 2
         for change, has_waiting in [*changes, (lambda: learn_documents(cms.engine), False)]:

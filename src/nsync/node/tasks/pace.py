@@ -31,6 +31,8 @@ class Pace:
         self._until_s = -math.inf
         """Says when the credit is full again."""
         self._interval_s = INTERVAL_S_MIN
+        self.is_behind = False
+        """Tells whether the last step has left changesets of others waiting."""
 
     def charge(self, took_s: float, now_s: float) -> None:
         """Notes a step that has just ended.
@@ -42,9 +44,13 @@ class Pace:
         self._until_s = min(max(self._until_s, now_s) + self._interval_s, now_s + CREDIT_S + INTERVAL_S_MAX)
 
     def wait_s(self, now_s: float) -> float:
-        """Returns how long the changes of users must wait; 0 if they may be published now."""
-        return max(0.0, self._until_s - CREDIT_S - now_s)
+        """Returns how long the changes of users must wait; 0 if they may be published now.
+
+        A node that is behind does not wait. Its steps apply more changesets than they make.
+        """
+        return 0.0 if self.is_behind else max(0.0, self._until_s - CREDIT_S - now_s)
 
     def busy_s(self, now_s: float) -> float:
-        """Returns how long inventories must wait. Half of the credit is kept for users."""
-        return max(0.0, self._until_s - CREDIT_S / 2 - now_s)
+        """Returns how long comparisons and inventories must wait at least. Half of the credit is
+        kept for users, and changesets that wait come first."""
+        return max(INTERVAL_S_MIN * self.is_behind, self._until_s - CREDIT_S / 2 - now_s)

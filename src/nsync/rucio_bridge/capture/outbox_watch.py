@@ -118,7 +118,7 @@ class Watch:
             await asyncio.sleep(self._retry_s)
 
     async def _watch(self, wake: Wake, changed: Wake) -> None:
-        reader, glanced_s, woken_s, pause_s = OutboxReader(self._engine), -math.inf, -math.inf, 0.0
+        reader, glanced_s, woken_s, pause_s = WatchConnection(self._engine), -math.inf, -math.inf, 0.0
         try:
             while True:
                 if (now_s := time.monotonic()) + pause_s > glanced_s + self._glance_s:
@@ -134,7 +134,7 @@ class Watch:
         finally:
             await self._in_thread(reader.close)
 
-    async def _glance(self, reader: OutboxReader, changed: Wake) -> bool:
+    async def _glance(self, reader: WatchConnection, changed: Wake) -> bool:
         glance = await self._in_thread(reader.glance)
         self._calm_s = -math.inf if glance.has_captured or glance.has_waiting else time.monotonic()
         if glance.state != self._state:
@@ -156,7 +156,7 @@ def look_s(empty_s: float) -> float:
     return ALERT_LOOK_S if 0 < empty_s < ALERT_S else LOOK_S
 
 
-class OutboxReader:
+class WatchConnection:
     """Polls one database, on a connection outside the pool. All calls must come from the same
     thread."""
 

@@ -41,6 +41,14 @@ def test_inventories_wait_before_the_changes_of_users_do() -> None:
     assert pace.wait_s(now_s) == 0 < pace.busy_s(now_s)
 
 
+def test_a_node_that_is_behind_applies_without_a_pause_and_compares_later() -> None:
+    pace = Pace()
+    now_s = steady(pace, 0.01, 30)[-1]
+    assert pace.wait_s(now_s) > 0
+    pace.is_behind = True
+    assert pace.wait_s(now_s) == 0 < pace.busy_s(now_s + 60)
+
+
 def test_steps_that_could_not_wait_leave_no_lasting_debt() -> None:
     pace = Pace()
     for now_s in range(1000):
