@@ -22,7 +22,7 @@ from nsync.core.namespace.keys import Attribute
 from nsync.crdt import Slot
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.applier import Applier
-from nsync.rucio_bridge.capture.outbox_watch import WatchConnection
+from nsync.rucio_bridge.capture.outbox_watch import Watch
 from nsync.rucio_bridge.drain import new_files, packed_audit, sheet_files
 from nsync.rucio_bridge.drain.new_files import NewFiles
 from nsync.rucio_bridge.drain.sharing import Sharing
@@ -551,7 +551,7 @@ FAULTS = (
     ),
     Fault(
         "a commit of Rucio does not wake the node",
-        method(WatchConnection, "has_changes", lambda self: False),
+        wrapped(Watch, "run", lambda run: lambda self, _wake: run(self, lambda: None)),
         "bridge.capture.test_outbox_watch::test_a_commit_of_rucio_wakes",
     ),
     # ---- drift
