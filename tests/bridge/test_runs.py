@@ -51,6 +51,7 @@ def test_files_stay_packed_through_their_whole_life(sites: list[Instance]) -> No
         lambda: bulk.delete_replicas(atlas, "DISK", SCOPE),
         lambda: bulk.set_column(atlas, "datatype", "AOD", SCOPE),
         lambda: bulk.set_column(atlas, "datatype", None, SCOPE),
+        lambda: bulk.delete_replicas(cms, "DISK", SCOPE),
     ):
         listed = ops_in_runs(belle2)
         change()

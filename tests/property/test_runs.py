@@ -12,7 +12,7 @@ from sqlalchemy import Engine
 
 from nsync.core.namespace import fields, runs
 from nsync.core.namespace.keys import DATASET, FILE, Attachment, Attribute, Did, Identity, Replica, Rse
-from nsync.core.namespace.ops import VERBS, Assert, Retract, Statement, encode_op
+from nsync.core.namespace.ops import ACKNOWLEDGE, VERBS, Assert, Retract, Statement, encode_op
 from nsync.core.namespace.runs import RunTopic, common_topic, ops_of_run
 from nsync.core.namespace.sheets import Holder, Location, encode_sheet, make_sheet
 from nsync.store.catalogue import run_index
@@ -61,6 +61,7 @@ START = [
     says("cms", [Assert(MIRROR, True)]),
 ]
 GRANTED = [("grant", "atlas", 0, "cms", "atlas", "", VERBS), *SYNC]
+LET_GO = [*GRANTED, says("cms", run(MIRROR, "p")), says("cms", run(MIRROR, None))]
 
 STORIES: dict[str, tuple[Sequence[Step], Sequence[str]]] = {
     "a second replica": ([says("atlas", run(TAPE, "p"))], NAMES),
@@ -93,7 +94,12 @@ STORIES: dict[str, tuple[Sequence[Step], Sequence[str]]] = {
         [("grant", "atlas", 0, "cms", "atlas", "g", VERBS), *SYNC, says("cms", run(MIRROR, "p", NAMES[::-1]))],
         NAMES,
     ),
-    "the mirror lets them go": ([*GRANTED, says("cms", run(MIRROR, "p")), says("cms", run(MIRROR, None))], NAMES),
+    "the mirror lets them go": (LET_GO, NAMES),
+    "and the home has seen that": ([*LET_GO, *SYNC, says("atlas", ACKNOWLEDGE)], NAMES),
+    "one is back before the home has seen that": (
+        [*LET_GO, says("cms", [Assert(Replica(F1, MIRROR), "q")]), *SYNC, says("atlas", ACKNOWLEDGE)],
+        (),
+    ),
 }
 
 
@@ -186,8 +192,7 @@ def random_steps(rng: random.Random) -> Iterator[Step]:
     for _ in range(rng.randint(3, 12)):
         who, machine = rng.choice(("atlas", "atlas", "cms")), rng.randrange(2)
         others = [
-            ("sync", who, machine),
-            ("sync", who, machine),
+            *[("sync", who, machine), ("sync", "atlas", 0)] * 2,
             ("revoke", "atlas", machine, 0),
             ("clone", who),
             ("restore", who, machine, rng.random()),

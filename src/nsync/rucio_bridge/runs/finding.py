@@ -97,8 +97,11 @@ class RunFinder:
             if values:
                 self._found.append((topic, zstandard.compress(codec.pack([list(values), list(values.values())]), 1)))
 
-    def _not_plain(self, topic: RunTopic, names: Sequence[str]) -> set[str]:
-        return self._tx.catalogue.statements.runs.stated_singly(topic, names) | files.special(self._tx, topic, names)
+    def _not_plain(self, topic: RunTopic, names: Sequence[str], shown: PackedColumns) -> set[str]:
+        """Returns the files of which more is stated about `topic` than is shown, and those that
+        this Rucio treats specially."""
+        found = self._tx.catalogue.statements.runs.stated_singly(topic, names) | files.special(self._tx, topic, names)
+        return found.union(*(op.values for op in shown.waiting))
 
     # ---- columns
 
@@ -125,7 +128,7 @@ class RunFinder:
             elif different:
                 changed[RunTopic(scope, column=field)] = different
         names = {name for values in changed.values() for name in values}
-        others |= self._not_plain(RunTopic(scope), list(names))
+        others |= self._not_plain(RunTopic(scope), list(names), shown)
         self._add({topic: _without(values, others) for topic, values in changed.items()})
         self.restated |= files.holders(self._tx, RunTopic(scope), names := names - others)
         return names
@@ -147,7 +150,7 @@ class RunFinder:
         names, states = shown.names, part.columns["state"]
         paths = [None] * len(names) if rule is None else _paths(rule, topic.scope, names, part)
         different = _different(names, shown.shown(topic), paths)
-        others = self._not_plain(topic, names) | self._not_allowed(topic, different)
+        others = self._not_plain(topic, names, shown) | self._not_allowed(topic, different)
         others.update(name for name, state in zip(names, states) if state in _OTHER_STATES and name in different)
         if not self._tx.charter.is_home(self._tx.me, topic.scope):
             others.update(name for name in _other_identities(shown, part) if different.get(name))

@@ -34,7 +34,10 @@ class PackedColumns:
         self._sheets = list(_sheets_of(reader, sorted(files.values())))
         self.names = [name for sheet in self._sheets for name in sheet.names]
         """Holds the names in the order of their positions."""
-        self.runs = index.ops(files, scope, about)
+        listed = index.ops(files, scope, about)
+        self.runs = [op for op in listed if not op.waits]
+        self.waiting = [op for op in listed if op.waits]
+        """Holds the ops of runs that are not in effect."""
         self._later: dict[RunTopic, dict[str, Any]] = defaultdict(dict)
         for op in self.runs:
             self._later[op.topic].update(op.values)

@@ -74,14 +74,17 @@ class PackedFiles:
             found.update(stated_entries(stated, self.origin(position)))
         return found
 
-    def in_runs(self, files: Mapping[Did, LogPosition]) -> Iterator[tuple[LogPosition, Wire, Any]]:
+    def in_runs(
+        self, files: Mapping[Did, LogPosition], waiting_too: bool = False
+    ) -> Iterator[tuple[LogPosition, Wire, Any]]:
         """Yields what runs have stated about these packed files, of each file the oldest first."""
         by_scope: dict[str, dict[str, LogPosition]] = defaultdict(dict)
         for did, position in files.items():
             by_scope[did[1]][did[2]] = position
         for scope, its in by_scope.items():
             for op in self._statements.runs.ops(its, scope):
-                yield from zip(repeat(op.position), op.topic.keys(list(op.values)), op.values.values())
+                if waiting_too or not op.waits:
+                    yield from zip(repeat(op.position), op.topic.keys(list(op.values)), op.values.values())
 
     def columns(self, scope: str, files: Mapping[str, LogPosition], about: Optional[RunTopic] = None) -> PackedColumns:
         """Returns what is shown of packed files, column by column."""
@@ -117,7 +120,8 @@ class PackedFiles:
     def unpack(self, packed: PackedOps) -> None:
         """Writes the entries and the index rows of packed files, which are then like all others."""
         said = [(position, op.values) for position, op in packed.values()]
-        said += [(at, {key: value}) for at, key, value in self.in_runs({did: packed[did][0] for did in packed})]
+        in_runs = self.in_runs({did: packed[did][0] for did in packed}, waiting_too=True)
+        said += [(position, {key: value}) for position, key, value in in_runs]
         for branch in {position.branch for position, _ in said}:
             index_rows = IndexRows(self._statements.hashes, branch)
             for position, values in said:

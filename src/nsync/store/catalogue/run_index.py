@@ -5,7 +5,7 @@ files that it is about: those whose ops in sheets have neighbouring numbers. So 
 million files takes some 30 000 rows, and no entry.
 
 Each statement of a listed op has replaced all earlier ones about its key (`update.run_check`). So
-the last one says what is shown.
+the last one says what is shown. Only an op that waits for the home is listed without any effect.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple, Optional
 
-from sqlalchemy import Connection
+from sqlalchemy import Connection, text
 
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import fields
@@ -33,6 +33,9 @@ unpack the files."""
 BLOCKS_KEPT = 1 << 12
 """Says how many blocks are kept with their ops. The same files are asked for again and again."""
 
+_WAITS = 1
+"""Marks the key of an op without effect. No hash has this bit."""
+
 Block = tuple[int, int]
 """Stands for a branch, and the number of a block in it."""
 
@@ -44,6 +47,8 @@ class RunOp(NamedTuple):
     topic: RunTopic
     values: Mapping[str, Any]
     """Holds the value for each file, by its name; None for a Retract."""
+    waits: bool = False
+    """Tells whether it is listed without effect."""
 
 
 def run_in(position: LogPosition, op: DecodedOp) -> Optional[RunOp]:
@@ -71,33 +76,41 @@ class RunIndex:
             self._blocks[unread[node]][LogPosition(branch, seq)] = key
         return {block: self._blocks[block] for block in wanted}
 
-    def positions(self, files: Iterable[LogPosition], about: Optional[RunTopic] = None) -> set[LogPosition]:
-        """Returns the ops that may be about these packed files. `about` limits them to those about
-        its RSE, or to those about columns."""
+    def positions(self, files: Iterable[LogPosition], about: Optional[RunTopic] = None) -> dict[LogPosition, bool]:
+        """Returns the ops that may be about these packed files, each with whether it waits. `about`
+        limits them to those about its RSE, or to those about columns."""
         wanted = None if about is None else self._key(about)
-        return {at for listed in self.blocks(files).values() for at, key in listed.items() if wanted in (None, key)}
+        listed = (pair for ops in self.blocks(files).values() for pair in ops.items())
+        return {position: bool(key & _WAITS) for position, key in listed if wanted in (None, key & ~_WAITS)}
 
     def ops(self, files: Mapping[str, LogPosition], scope: str, about: Optional[RunTopic] = None) -> list[RunOp]:
         """Returns what runs have said about these packed files of one scope, the oldest op
         first."""
-        found = []
-        for position, op in self._reader.ops(self.positions(files.values(), about)):
+        found, waits = [], self.positions(files.values(), about)
+        for position, op in self._reader.ops(waits):
             topic = topic_of(next(iter(op.values)))
             assert topic is not None, "only ops of runs are listed"
             if topic.scope == scope:
                 values = {name: value for name, value in topic.by_name(op.values).items() if name in files}
-                found += [(op.stamp, RunOp(position, topic, values))] if values else []
+                found += [(op.stamp, RunOp(position, topic, values, waits[position]))] if values else []
         return [op for _, op in sorted(found, key=lambda one: (one[0], one[1].position))]
 
     def add(self, ops: Sequence[tuple[RunOp, Collection[Block]]]) -> None:
-        """Lists ops under their blocks, and under their RSEs."""
+        """Lists new ops under their blocks, and under their RSEs."""
         rows = []
         for op, blocks in ops:
-            rows += [(self._node(block), self._key(op.topic), *op.position) for block in blocks]
+            rows += [(self._node(block), self._key(op.topic) | op.waits, *op.position) for block in blocks]
             if op.topic.rse is not None:
                 rows.append((self.hashes.node(op.topic.rse, OTHER_END), 0, *op.position))
         bulk_insert(self._connection, schema.about.name, INDEX_COLUMNS, sorted(rows))
         self._blocks.clear()
+
+    def end_waiting(self, ops: Sequence[tuple[RunOp, Collection[Block]]]) -> None:
+        """Lets listed ops take effect."""
+        rows = [(self._node(one), self._key(op.topic), *op.position) for op, blocks in ops for one in blocks]
+        if rows:
+            self._connection.execute(_END_WAITING, [dict(zip(INDEX_COLUMNS, row)) for row in rows])
+            self._blocks.clear()
 
     def stated_singly(self, topic: RunTopic, names: Collection[str]) -> set[str]:
         """Returns the files of which a statement outside of sheets and runs is about the file
@@ -131,6 +144,10 @@ def blocks_of(files: Iterable[LogPosition]) -> set[Block]:
     return {(branch, seq // BLOCK_FILES) for branch, seq in files}
 
 
+_END_WAITING = text(
+    "UPDATE nsync_about SET key = :key"  # noqa: S608 - a constant
+    f" WHERE node = :node AND key = :key + {_WAITS} AND branch = :branch AND seq = :seq"
+)
 _ROWS = BoundQuery(
     ("x bigint",),
     lambda sql: (

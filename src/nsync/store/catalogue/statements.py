@@ -109,7 +109,7 @@ class Statements:
     def of_packed(self, anchors: Iterable[Any]) -> set[LogPosition]:
         """Returns the ops in sheets and runs that may be about the packed files among `anchors`."""
         files = self._names.packed(anchors).values()
-        return self.runs.positions(files).union(files)
+        return {*files, *self.runs.positions(files)}
 
     def packed_ops(self, anchors: Iterable[Any]) -> dict[Did, tuple[LogPosition, DecodedOp]]:
         """Returns the op in a sheet of each packed file among `anchors`."""

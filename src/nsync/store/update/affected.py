@@ -14,8 +14,10 @@ from nsync.core.log.branches import LogPosition
 from nsync.core.namespace.keys import scope_of
 from nsync.store import schema
 from nsync.store.catalogue.acknowledgements import only_revokes
+from nsync.store.catalogue.run_index import run_in
 from nsync.store.logs.branches import Branches, BranchRow
 from nsync.store.sql.queries import chunks
+from nsync.store.update import run_check
 from nsync.store.update.deriver import Deriver
 
 PART_OPS = 4096
@@ -47,12 +49,26 @@ class AffectedKeys:
             catalogue.branches,
             catalogue.statements,
         )
+        self._seen_runs: list[LogPosition] = []
 
     def add_seen(self, branch: BranchRow, grown: Mapping[int, tuple[int, int]]) -> None:
         """Adds the keys of statements that the author of `branch` decides about and sees only now.
-        They may become valid, or change their order."""
+        They may become valid, or change their order. Ops of runs wait for `add_seen_runs`."""
         for other, (before, now) in grown.items():
-            self._add_decided(other, before, now, [self._organisation(branch.author)])
+            for position, op in self._statements.ops(
+                self._decided(other, before, now, [self._organisation(branch.author)])
+            ):
+                if run_in(position, op) is None:
+                    self._deriver.changed_keys.update(op.values)
+                else:
+                    self._seen_runs.append(position)
+
+    def add_seen_runs(self) -> None:
+        """Lets the runs take effect that their home has seen, after all else is derived. Adds the
+        keys of those that need the rules."""
+        check, seen, self._seen_runs = run_check.RunCheck(self._deriver.catalogue), self._seen_runs, []
+        for some in chunks(seen, run_check.PART_OPS):
+            self._add_keys(check.show_seen([run for one in self._statements.ops(some) if (run := run_in(*one))]))
 
     def add_revoked(self, revocation: LogPosition) -> None:
         """Adds the keys of the statements that become void by a revocation: those of the grantee
@@ -91,16 +107,16 @@ class AffectedKeys:
             if moved:
                 home = self._organisation(author)
                 for branch in self.branches.by_id:
-                    self._add_decided(branch, 0, 1 << 62, [home, only_revokes(home)])
+                    self._add_keys(self._decided(branch, 0, 1 << 62, [home, only_revokes(home)]))
 
     def _organisation(self, author: bytes) -> str:
         return organisation_of(self.branches.charter.name_of(author))
 
-    def _add_decided(self, branch: int, after: int, until: int, homes: Collection[str]) -> None:
-        """Adds the keys of ops in a part of `branch` that are listed under one of `homes`."""
+    def _decided(self, branch: int, after: int, until: int, homes: Collection[str]) -> list[LogPosition]:
+        """Returns the ops in a part of `branch` that are listed under one of `homes`."""
         query = select(_DECIDER.seq).where(_DECIDER.branch == branch, _DECIDER.seq > after, _DECIDER.seq <= until)
         query = query.where(_DECIDER.home.in_(homes))
-        self._add_keys([LogPosition(branch, seq) for seq in self.connection.execute(query).scalars()])
+        return [LogPosition(branch, seq) for seq in self.connection.execute(query).scalars()]
 
     def _add_keys(self, positions: Collection[LogPosition], scope: Optional[str] = None) -> None:
         """Adds the keys of the ops at `positions`; only those in `scope`, if it is given."""

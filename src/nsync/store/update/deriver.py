@@ -12,6 +12,7 @@ from typing import Any, Optional
 from nsync.core.catalogue.derive import derive, key_batches
 from nsync.core.catalogue.readings import SlotReader
 from nsync.core.catalogue.state import Derived, Link, LinkEnd
+from nsync.core.charter.permissions import EFFECTIVE
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did, Fact, Replica, anchor_of, fact_of, key_of
@@ -85,7 +86,7 @@ class Deriver:
                 yield from self._derive_changed()
         check, runs, self._runs = RunCheck(self.catalogue), self._runs, []
         for position, op in self.catalogue.statements.ops(runs):
-            if not (run := run_in(position, op)) or not check.has_rse(run.topic) or not check.is_valid(run):
+            if not (run := run_in(position, op)) or not check.has_rse(run.topic) or check.standing(run) != EFFECTIVE:
                 self.single_runs.append(position)
                 self.changed_keys.update(op.values)
                 yield from self._derive_changed()
@@ -158,13 +159,13 @@ class Deriver:
             self.changed_keys.update(self._without_run(position, op))
 
     def _without_run(self, position: LogPosition, op: DecodedOp) -> Iterable[Any]:
-        """Returns the keys of an op. If it is listed as a run, it is noted, and the keys about its
-        packed files are left out."""
+        """Returns the keys of an op. If it is in effect as a run, it is noted, and the keys
+        about its packed files are left out."""
         if (run := run_in(position, op)) is None:
             return op.values
         index = self.catalogue.statements.runs
         packed = index.packed(run.topic.scope, run.values)
-        if position not in index.positions(packed.values()):
+        if index.positions(packed.values()).get(position, True):
             return op.values
         self._runs.append(position)
         return run.topic.keys([name for name in run.values if name not in packed])

@@ -104,16 +104,15 @@ class Indexer:
         if may_be_void:
             self._unjudged.append(position)
 
-    def index_runs(self) -> bool:
-        """Indexes the ops of runs, after all else is derived. Tells whether the deriver has got
-        keys by that."""
-        runs, self._runs, has_keys = self._runs, [], False
+    def index_runs(self) -> None:
+        """Indexes the ops of runs, after all else is derived. The deriver gets the keys of those
+        that need the rules."""
+        runs, self._runs = self._runs, []
         for others in RunCheck(self.catalogue).show(runs):
-            index_rows, has_keys = IndexRows(self.statements.hashes, others[0].branch), True
+            index_rows = IndexRows(self.statements.hashes, others[0].branch)
             for position, op in self.statements.ops(others):
                 self._add(position, op, index_rows, may_be_void=True)
             bulk_insert(self.connection, schema.about.name, INDEX_COLUMNS, sorted(index_rows.rows))
-        return has_keys
 
     def _pack(self, branch: int, sheets: Mapping[int, Sheet], instance: str) -> set[int]:
         """Packs the files of the sheets of one segment. Returns the numbers of the ops that are

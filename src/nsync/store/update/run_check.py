@@ -10,15 +10,20 @@ That is so if all of this holds for each statement of an op:
     it changes what is shown
     the RSE of a new replica is shown
 
-Any other op is indexed and derived like all single statements.
+An op whose statements all wait for the home changes nothing. It is listed without effect, and
+decided again when the home has seen it. Any other op is indexed and derived like all single
+statements.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from itertools import groupby
+from typing import Any, Optional
 
 from nsync.core.charter.charter import organisation_of
+from nsync.core.charter.permissions import EFFECTIVE, VOID, WAITING
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import key_of
@@ -42,58 +47,73 @@ class RunCheck:
         self._index = catalogue.statements.runs
 
     def show(self, ops: Sequence[RunOp]) -> Iterator[list[LogPosition]]:
-        """Lists the ops that need no rules, and adds them to the catalogue's `changes`. Yields the
-        others in parts, each of one branch. The caller must index a part before it asks for the
-        next."""
-        for _, alike in groupby(ops, lambda op: (op.position.branch, op.topic)):
-            for part in chunks(list(alike), PART_OPS):
-                if others := self._show(part):
-                    yield others
+        """Lists those of the new `ops` that need no rules, and adds them to the catalogue's
+        `changes`. Yields the others in parts, each of one branch. The caller must index a part
+        before it asks for the next."""
+        return filter(None, (self._decide(part, are_new=True) for part in _parts(ops)))
+
+    def show_seen(self, ops: Sequence[RunOp]) -> list[LogPosition]:
+        """Lets listed ops take effect that have waited for the home, which has seen `ops` now.
+        Returns the others: their keys must be derived."""
+        return [position for part in _parts(ops) for position in self._decide(part, are_new=False)]
 
     @collector_paused()
-    def _show(self, ops: Sequence[RunOp]) -> list[LogPosition]:
-        """Does that for ops of one branch about one topic."""
-        topic, catalogue = ops[0].topic, self._catalogue
+    def _decide(self, ops: Sequence[RunOp], are_new: bool) -> list[LogPosition]:
+        """Decides about ops of one branch and one topic. Returns those that need the rules."""
+        topic = ops[0].topic
         files = self._index.packed(topic.scope, {name: None for op in ops for name in op.values})
-        columns = catalogue.packed.columns(topic.scope, files, topic)
-        shown = dict(zip(columns.names, columns.shown(topic)))
-        for name in (*self._index.stated_singly(topic, files), *self._of_others(ops[0], files, columns)):
-            shown.pop(name, None)
-        sizes = {block: len(listed) for block, listed in self._index.blocks(files.values()).items()}
-        plain: list[tuple[RunOp, Collection[Block]]] = []
-        others, has_rse = [], self.has_rse(topic)
+        columns = self._catalogue.packed.columns(topic.scope, files, topic)
+        shown, waiting = self._replaceable(ops, files, columns), {op.position for op in columns.waiting}
+        sizes = Counter({block: len(listed) for block, listed in self._index.blocks(files.values()).items()})
+        listed: list[tuple[RunOp, Collection[Block]]] = []
+        others = []
         for op in ops:
-            is_plain = has_rse and all([shown.pop(name, value) != value for name, value in op.values.items()])
-            blocks = blocks_of(map(files.__getitem__, op.values)) if is_plain else set()
-            if is_plain and all(sizes[block] < BLOCK_OPS_MAX for block in blocks) and self.is_valid(op):
-                plain.append((op, blocks))
-                sizes.update({block: sizes[block] + 1 for block in blocks})
+            is_plain = all([shown.pop(name, value) != value for name, value in op.values.items()])
+            blocks = blocks_of(map(files.__getitem__, op.values)) if files.keys() >= op.values.keys() else set()
+            has_room = all(sizes[block] < BLOCK_OPS_MAX for block in blocks) if are_new else op.position in waiting
+            standing = self.standing(op) if blocks and has_room else None
+            if (standing == EFFECTIVE and is_plain) or (standing == WAITING and are_new):
+                listed.append((op._replace(waits=standing == WAITING), blocks))
+                sizes.update(blocks)
             else:
                 others.append(op.position)
-        if plain:
-            self._index.add(plain)
-            catalogue.changes.runs.append(self._changed([op for op, _ in plain], columns))
+        (self._index.add if are_new else self._index.end_waiting)(listed)
+        if in_effect := [op for op, _ in listed if not op.waits]:
+            self._catalogue.changes.runs.append(self._changed(in_effect, columns))
         return others
+
+    def _replaceable(
+        self, ops: Sequence[RunOp], files: Mapping[str, LogPosition], columns: PackedColumns
+    ) -> dict[str, Any]:
+        """Returns the value that is shown for each file, if a valid statement in `ops` would
+        replace it."""
+        topic, own = ops[0].topic, {op.position for op in ops}
+        shown = dict(zip(columns.names, columns.shown(topic))) if self.has_rse(topic) else {}
+        waiting = (name for op in columns.waiting if op.position not in own for name in op.values)
+        for name in (*self._index.stated_singly(topic, files), *self._of_others(ops[0], files, columns), *waiting):
+            shown.pop(name, None)
+        return shown
 
     def has_rse(self, topic: RunTopic) -> bool:
         """Tells whether the RSE of a topic is shown, if it has one."""
         return topic.rse is None or bool(self._catalogue.entries([topic.rse]))
 
-    def is_valid(self, op: RunOp) -> bool:
-        """Tells whether all statements of an op are valid. Rulings differ only between Asserts and
-        Retracts, and by the prefixes of grants."""
+    def standing(self, op: RunOp) -> Optional[str]:
+        """Returns the standing of all statements of an op; None if they differ. Rulings differ only
+        between Asserts and Retracts, and by the prefixes of grants."""
         if not self._branches.counts(op.position):
-            return False
+            return VOID
         statements, home = self._catalogue.statements, self._catalogue.charter.home(op.topic.scope)
         is_home = home is not None and home.name == organisation_of(self._catalogue.packed.origin(op.position))
         grants = () if is_home or home is None else self._branches.grants_of(home)
         prefixes = sorted({one.grant.prefix for one in grants if one.grant.scope == op.topic.scope} - {""})
         kinds = {(value is None, *map(name.startswith, prefixes)): name for name, value in op.values.items()}
         decoded = statements.reader.op(op.position)
-        return all(
-            self._catalogue.rulings.ruling(key_of(key), statements.slot_of(key, op.position, decoded)).effective
+        found = {
+            self._catalogue.rulings.ruling(key_of(key), statements.slot_of(key, op.position, decoded)).standing
             for key in op.topic.keys(list(kinds.values()))
-        )
+        }
+        return found.pop() if len(found) == 1 else None
 
     def _of_others(self, op: RunOp, files: Mapping[str, LogPosition], columns: PackedColumns) -> Iterator[str]:
         """Yields the files about which something was stated that `op` does not replace."""
@@ -118,3 +138,8 @@ class RunCheck:
             data += [[column[index[name]] for name in values] for column in map(columns.column, fields.FILE_IDENTITY)]
         origin = self._catalogue.packed.origin(ops[0].position)
         return ChangedRun.of(ops[0].topic, origin, [op.position for op in ops], data)
+
+
+def _parts(ops: Sequence[RunOp]) -> Iterator[Sequence[RunOp]]:
+    for _, alike in groupby(ops, lambda op: (op.position.branch, op.topic)):
+        yield from chunks(list(alike), PART_OPS)

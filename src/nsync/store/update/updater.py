@@ -54,7 +54,9 @@ class Updater:
                 failpoint("log-head-advanced")
                 if derives:
                     self.update(before, indexer.revocations)
-                    if indexer.index_runs():
+                    self._affected.add_seen_runs()
+                    indexer.index_runs()
+                    if self.deriver.changed_keys:
                         self.deriver.run()
                 else:
                     rules_version.mark_behind(self.connection)
