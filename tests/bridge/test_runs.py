@@ -131,6 +131,16 @@ def test_a_column_and_a_later_flag_of_one_changeset_are_both_written(
     assert packed(belle2) == len(NAMES) - 1
 
 
+def test_a_rebuild_writes_nothing_of_files_that_stay_packed(sites: list[Instance]) -> None:
+    atlas = sites[0]
+    bulk.delete_replicas(atlas, "DISK", SCOPE)
+    settle(sites)
+    bulk.set_column(atlas, "adler32", "00000002", SCOPE, NAMES[-1:])
+    settle(sites)
+    assert atlas.conflicts() and packed(atlas) == len(NAMES)
+    assert atlas.bridge.rebuild(atlas.now_ms) == 0 and not atlas.parked()
+
+
 def test_the_home_does_not_derive_the_replicas_of_a_mirror_again(
     sites: list[Instance], monkeypatch: pytest.MonkeyPatch
 ) -> None:

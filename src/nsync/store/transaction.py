@@ -29,7 +29,6 @@ from nsync.core.log.segment import (
     segment_name,
     split_into_changesets,
 )
-from nsync.core.namespace.keys import fact_of, key_of
 from nsync.crdt.clock import Stamp, next_stamp
 from nsync.errors import RejectedSegment
 from nsync.failpoints import failpoint
@@ -43,7 +42,7 @@ from nsync.store.logs.branches import Branches, BranchRow
 from nsync.store.logs.waiting import StoredChangeset, WaitingChangesets, has_seen
 from nsync.store.records import index as record_index
 from nsync.store.update.charter_change import adopt
-from nsync.store.update.rebuild import rebuild
+from nsync.store.update.rebuild import list_unpacked, rebuild
 from nsync.store.update.updater import Updater
 
 _OP = schema.op.c
@@ -203,9 +202,7 @@ class Transaction:
         failpoint("rebuild-derived")
         catalogue.changes.add_differences()
         catalogue.tables.drop_copy()
-        catalogue.list_facts(rebuilt.single_files)
-        for _, op in catalogue.statements.ops(rebuilt.single_runs):
-            catalogue.changes.add(fact_of(key_of(key)) for key in op.values)
+        list_unpacked(catalogue, rebuilt)
         return len(catalogue.changes)
 
     def upgrade(self) -> int:

@@ -8,11 +8,13 @@ them, and what is together in the log is written together.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import chain, islice
 from typing import NamedTuple
 
 from sqlalchemy import select
 
 from nsync.core.log.branches import LogPosition
+from nsync.core.namespace.keys import anchor_of, fact_of, key_of
 from nsync.store import schema
 from nsync.store.catalogue import rules_version
 from nsync.store.catalogue.catalogue import Catalogue
@@ -56,6 +58,16 @@ def rebuild(state: Catalogue) -> Rebuilt:
     state.changes.sheets.clear()  # their rows have not changed
     rules_version.mark_current(state.connection)
     return Rebuilt(count, deriver.single_files, deriver.single_runs)
+
+
+def list_unpacked(state: Catalogue, rebuilt: Rebuilt) -> None:
+    """Adds to `state.changes` what sheets and runs state about the files that a rebuild has
+    unpacked. What is no longer shown of them was in no table, so no comparison finds it."""
+    in_sheets = (op for files in rebuilt.single_files for op in state.packed.ops_of(files))
+    ops = chain(in_sheets, (op for _, op in state.statements.ops(rebuilt.single_runs)))
+    while facts := {fact_of(key_of(key)) for op in islice(ops, PART_OPS) for key in op.values}:
+        packed = state.names.packed(map(anchor_of, facts))
+        state.changes.add(fact for fact in facts if anchor_of(fact) not in packed)
 
 
 @collector_paused()
