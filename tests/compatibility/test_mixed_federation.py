@@ -195,6 +195,7 @@ def test_both_releases_federate_before_and_after_an_upgrade(sites: Pair) -> None
 def test_the_older_release_takes_the_sheets_of_many_small_datasets(sites: Pair) -> None:
     old, new = sites
     add_all_cases(new, "cms", FILES_MIN)
+    new.set_open("cms", "d006", False)  # else its late file is withheld
     old.serve(), new.serve()
     wait_for(lambda: f"d{FILES_MIN - 1:03}" in old.names("cms") and common_rows(*sites), *sites)
     ((packed,),) = old.query("SELECT count(*) FROM nsync_did WHERE branch IS NOT NULL")
