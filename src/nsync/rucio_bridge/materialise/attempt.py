@@ -145,7 +145,7 @@ class Attempt:
             dids = [did for did in part if isinstance(did, Did)]
             leaving = self.removal.removable(dids) - self.removal.retracted(dids if self.is_captured else ())
             metadata.delete_json(self.session, self.catalogue.about, leaving)
-            own = {} if self.is_captured else made_here(self.rows.read_dids(set(dids) - leaving))
+            own = {} if self.is_captured else made_here(self._read(set(dids) - leaving))
             self.parking.keep({**self.removal.dids(leaving), **own}, dids)
         failpoint("rows-removed")
 
@@ -245,7 +245,7 @@ class Attempt:
     def _constituents(self, wanted: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]) -> None:
         archives.remove(self.session, _of(Constituent, self._leaving(gone)))
         added = _of(Constituent, wanted)
-        here = self.rows.read_dids({end for one in added for end in (one.archive, one.child)})
+        here = self._read({end for one in added for end in (one.archive, one.child)})
         self.parking.refuse_missing(
             next((one for one in added if one.archive not in here or one.child not in here), None)
         )

@@ -31,6 +31,7 @@ from nsync.rucio_bridge.materialise.staging import Stage
 from nsync.rucio_bridge.tables.lookup import external, internal, look_up, names_of
 from nsync.rucio_bridge.tables.rows import CONTENTS, DIDS, OPEN, REPLICAS, RSE_ID
 from nsync.store.bound_rows import BoundQuery, as_letter, has_row, same
+from nsync.store.sql.queries import using_indexes
 
 HISTORY = models.DataIdentifierAssociationHistory.__table__
 
@@ -75,7 +76,8 @@ class Removal:
         found = look_up(
             self.session, f"c.scope, c.name, {RSE_ID}, c.lock_cnt", _IN_USE, _NAMED, {one[:2] for one in named}
         )
-        held = {(scope, name, at): locks for scope, name, at, locks in found if (scope, name, at) in named}
+        with using_indexes(self.session.connection()):  # `found` is read only now
+            held = {(scope, name, at): locks for scope, name, at, locks in found if (scope, name, at) in named}
         _STOP_OFFERING.run(self.session.connection(), [one for one, locks in held.items() if not locks])
         self.delete_replicas([one for one in named if one not in held])
         stays = "left the shared namespace and stays here, unshared, since"

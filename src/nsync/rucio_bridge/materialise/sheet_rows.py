@@ -32,7 +32,7 @@ from nsync.rucio_bridge.tables.metadata import COLUMNS, FLAGS
 from nsync.rucio_bridge.tables.rows import CONTENTS, DIDS, REPLICAS
 from nsync.store.catalogue.changes import SheetFiles
 from nsync.store.sql.gc_pause import collector_paused
-from nsync.store.sql.queries import avoiding_plans
+from nsync.store.sql.queries import avoiding_plans, using_indexes
 
 PART_FILES, PART_SHEETS = 1 << 14, 4096
 """Says how many files, or how many sheets, are enough to be written together."""
@@ -74,8 +74,9 @@ class SheetRows:
     def _add(self, sheets: Sequence[Sheet], origin: str) -> bool:
         """Adds sheets that `origin` published, with the same scope and the same RSEs."""
         samples = _samples(sheets, origin)
-        if not self._fits(sheets, samples):
-            return False
+        with using_indexes(self.session.connection()):
+            if not self._fits(sheets, samples):
+                return False
         self.prerequisites.create(samples, {})
         owner = self.prerequisites.owner(sheets[0].scope, origin)
         values = self._stage(sheets, 0)
