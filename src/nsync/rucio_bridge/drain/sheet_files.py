@@ -13,7 +13,7 @@ from contextlib import nullcontext
 from itertools import chain, islice
 from typing import Any, Optional
 
-from sqlalchemy import BigInteger, Column, Integer, MetaData, String, Table, delete, func, select, text
+from sqlalchemy import BigInteger, Column, Integer, MetaData, String, Table, func, select, text
 from sqlalchemy.orm import Session
 
 from nsync.core.log.branches import LogPosition
@@ -22,7 +22,7 @@ from nsync.rucio_bridge.capture.captured_tables import ATTACHMENT, DID, RANGE, R
 from nsync.rucio_bridge.tables.lookup import KEYS_MAX, external, internal, look_up, names_of
 from nsync.rucio_bridge.tables.metadata import CONTENTS, DIDS
 from nsync.rucio_bridge.tables.rows import Excluded
-from nsync.store.sql.queries import avoiding_plans, chunks, is_among, plain_rows, prepared, streamed, using_indexes
+from nsync.store.sql.queries import avoiding_plans, chunks, plain_rows, prepared, streamed, using_indexes
 from nsync.store.sql.writers.watch import BY_KEY
 
 PART_FILES = 1 << 14
@@ -185,9 +185,11 @@ class FilePart:
 
     def keep_only(self, done: Collection[str]) -> None:
         """Removes the files of this part from the table that are not in `done`."""
-        for others in chunks([name for name in self.positions if name not in done]):
-            named = is_among(self._connection, _TABLE.c.name, others)
-            self._connection.execute(delete(_TABLE).where(_TABLE.c.part == self._number, named))
+        if others := [name for name in self.positions if name not in done]:
+            statement = prepared(_REMOVE.format(_TEXTS[self._connection.dialect.name]))
+            self._connection.execute(
+                statement, {"part": self._number, "wanted": json.dumps(others, ensure_ascii=False)}
+            )
 
     def _all(self, query: str) -> Sequence[Any]:
         return plain_rows(self._connection.execute(text(query), self._values))
@@ -261,6 +263,7 @@ PostgreSQL would take quadratic time on tables without statistics."""
 # ---- the rows of one part
 
 _NAMES = "SELECT name, branch, seq FROM nsync_in_sheet WHERE part = :part"
+_REMOVE = "DELETE FROM nsync_in_sheet WHERE part = :part AND (name IN ({})) IS TRUE"
 _ENDS = "SELECT min(name), max(name) FROM nsync_in_sheet WHERE part = :part"
 _ONE_BY_ONE = "nsync_in_sheet n JOIN {table} c ON {file}scope = n.scope AND {file}name = n.name WHERE n.part = :part"
 _BETWEEN = "{table} c WHERE {file}scope = :scope AND {file}name BETWEEN :first AND :last"
