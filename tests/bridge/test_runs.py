@@ -168,14 +168,12 @@ def test_any_history_ends_the_same_with_runs_and_without(
     if seed % 3 == 0:
         monkeypatch.setattr(outbox, "PART_FILES", 5)
         monkeypatch.setattr(run_check, "PART_OPS", 1)
-    ends: list[list[dict[str, Any]]] = []
+    ends: list[set[tuple[str, str, str]]] = []
     for least in (1 + seed % 2, 1 << 30):
         monkeypatch.setattr(runs, "STATEMENTS_MIN", least)
         (tmp_path / str(least)).mkdir()
         with prepared.copied(tmp_path / str(least)) as made:
             BulkHistory(made, seed).run()
             assert least < 3 or not ops_in_runs(made[2])
-            ends.append([seen(one) for one in made])
-    for name, with_runs, without in zip(("atlas", "cms", "belle2"), *ends):
-        for what, found in without.items():
-            assert with_runs[what] == found, f"{what} at {name}"
+            ends.append({(one.name, *line) for one in made for line in seen(one)})
+    assert (sorted(ends[0] - ends[1]), sorted(ends[1] - ends[0])) == ([], []), "only with runs, and only without"

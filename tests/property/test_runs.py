@@ -121,7 +121,7 @@ def check_also_rebuilt(engine: Engine, steps: Sequence[Step], rng: random.Random
     with writing(engine) as connection:
         Transaction(connection, charter).rebuild_with_changes()
     assert contents(engine, charter) == before
-    assert set(packed_names(engine)) <= set(packed)
+    assert packed_names(engine) == packed
 
 
 @pytest.mark.parametrize(("steps", "packed"), STORIES.values(), ids=STORIES)

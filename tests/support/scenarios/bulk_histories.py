@@ -206,19 +206,17 @@ class BulkHistory:
             repair_all(at)
 
 
-def seen(at: Instance) -> dict[str, Any]:
-    """Returns what an operator or a user can see at an instance."""
+def seen(at: Instance) -> set[tuple[str, str]]:
+    """Returns what an operator or a user can see at an instance: each thing with its kind."""
     found: dict[str, Any] = {
-        source: sorted(at.query(f"SELECT {columns} FROM {source}"), key=repr) for source, columns in _SEEN.items()
-    }
-    return {
-        **found,
-        "catalogue": at.catalogue(),
-        "conflicts": {fact: [one[:4] for one in its] for fact, its in at.conflicts().items()},
-        "parked": set(at.parked()),
-        "withheld": set(withheld_at(at)),
+        **{source.split()[0]: at.query(f"SELECT {columns} FROM {source}") for source, columns in _SEEN.items()},
+        "catalogue": at.catalogue().items(),
+        "conflicts": [(fact, *one[:4]) for fact, its in at.conflicts().items() for one in its],
+        "parked": at.parked(),
+        "withheld": withheld_at(at),
         "drift": diff(at).drifts,
     }
+    return {(kind, repr(one)) for kind, its in found.items() for one in its}
 
 
 def ops_in_runs(at: Instance) -> int:

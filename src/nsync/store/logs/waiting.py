@@ -53,7 +53,7 @@ class WaitingChangesets:
 
     def complete(self) -> list[StoredChangeset]:
         """Returns the next changeset of each branch, if all its segments are here and none is
-        damaged or refused."""
+        damaged or refused. The oldest comes first, so no author waits longer than the others."""
         found = []
         for branch in self.branches.by_id.values():
             segments = self._waiting_before(branch) if branch.applied < branch.last and branch.refused is None else None
@@ -63,7 +63,7 @@ class WaitingChangesets:
                     if commits:
                         found.append(StoredChangeset(branch, segments))
                         break
-        return sorted(found, key=lambda changeset: (changeset.branch.author, changeset.branch.id))
+        return sorted(found, key=lambda one: (one.segments[-1][1].stamp, one.branch.author, one.branch.id))
 
     def _waiting_before(self, branch: BranchRow) -> Optional[list[tuple[BranchRow, Header]]]:
         """Returns the segments that `branch` continues and that are not applied yet: the beginning

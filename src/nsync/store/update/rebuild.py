@@ -8,13 +8,16 @@ them, and what is together in the log is written together.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from itertools import chain, islice
 from typing import NamedTuple
 
-from sqlalchemy import select
+from sqlalchemy import func, select
 
 from nsync.core.log.branches import LogPosition
-from nsync.core.namespace.keys import anchor_of, fact_of, key_of
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import Key, anchor_of, fact_of, from_key_bytes, key_of
+from nsync.errors import RejectedSegment
 from nsync.store import schema
 from nsync.store.catalogue import rules_version
 from nsync.store.catalogue.catalogue import Catalogue
@@ -27,7 +30,9 @@ PART_OPS = 1 << 11
 READ_SEGMENTS = 1024
 """Says how many segments are read from the database at once."""
 
-_SEGMENT = schema.segment.c
+_SEGMENT, _ENTRY = schema.segment.c, schema.entry.c
+_RSE_KEYS = bytes([0x93, fields.RSE]), bytes([0x93, fields.RSE + 1])
+"""Holds the bytes between which the keys of all RSEs lie."""
 
 
 class _SegmentOps(NamedTuple):
@@ -51,13 +56,25 @@ class Rebuilt(NamedTuple):
 
 def rebuild(state: Catalogue) -> Rebuilt:
     """Derives the whole catalogue."""
+    rses = list(_shown_rses(state))
     state.tables.clear()
     until = dict.fromkeys(state.branches.by_id, 0)
     deriver = Deriver(state, until)
+    deriver.changed_keys.update(rses)
+    _derive(deriver, until, ())
     count = sum(_derive(deriver, until, part) for part in _parts(state))
     state.changes.sheets.clear()  # their rows have not changed
     rules_version.mark_current(state.connection)
     return Rebuilt(count, deriver.single_files, deriver.single_runs)
+
+
+def _shown_rses(state: Catalogue) -> Iterator[Key]:
+    """Yields the RSEs that are shown so far. They are derived first. Otherwise a replica that a run
+    has added at a later RSE would be hidden for a while, which unpacks its file."""
+    query = select(func.coalesce(_ENTRY.whole, _ENTRY.key)).where(_ENTRY.key.between(*_RSE_KEYS))
+    for raw in state.connection.execute(query).scalars().all():
+        with suppress(RejectedSegment):  # the catalogue may be damaged
+            yield from_key_bytes(raw)
 
 
 def list_unpacked(state: Catalogue, rebuilt: Rebuilt) -> None:
