@@ -141,6 +141,12 @@ def test_a_rebuild_writes_nothing_of_files_that_stay_packed(sites: list[Instance
     assert atlas.bridge.rebuild(atlas.now_ms) == 0 and not atlas.parked()
 
 
+def test_a_rebuild_writes_only_what_changes_of_a_file_that_it_unpacks(sites: list[Instance]) -> None:
+    atlas = sites[0]
+    bulk.set_column(atlas, "datatype", "AOD", SCOPE, NAMES[:1])
+    assert atlas.bridge.rebuild(atlas.now_ms) == 1 and packed(atlas) == len(NAMES) - 1
+
+
 def test_the_home_does_not_derive_the_replicas_of_a_mirror_again(
     sites: list[Instance], monkeypatch: pytest.MonkeyPatch
 ) -> None:

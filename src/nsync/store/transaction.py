@@ -42,7 +42,7 @@ from nsync.store.logs.branches import Branches, BranchRow
 from nsync.store.logs.waiting import StoredChangeset, WaitingChangesets, has_seen
 from nsync.store.records import index as record_index
 from nsync.store.update.charter_change import adopt
-from nsync.store.update.rebuild import list_unpacked, rebuild
+from nsync.store.update.rebuild import rebuild
 from nsync.store.update.updater import Updater
 
 _OP = schema.op.c
@@ -191,18 +191,17 @@ class Transaction:
     def rebuild(self) -> int:
         """Derives the catalogue again from all valid statements, in bounded memory. Returns how
         many ops were read."""
-        return rebuild(self.catalogue).ops
+        return rebuild(self.catalogue)
 
     def rebuild_with_changes(self) -> int:
         """Rebuilds the catalogue, and returns how many entries change by it
         (`Catalogue.changes`)."""
         catalogue = self.catalogue
         catalogue.tables.save_copy()
-        rebuilt = rebuild(catalogue)
+        rebuild(catalogue)
         failpoint("rebuild-derived")
         catalogue.changes.add_differences()
         catalogue.tables.drop_copy()
-        list_unpacked(catalogue, rebuilt)
         return len(catalogue.changes)
 
     def upgrade(self) -> int:

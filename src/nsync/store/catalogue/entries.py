@@ -41,6 +41,7 @@ class CatalogueTables:
     def __init__(self, names: DidNames) -> None:
         self.connection = names.connection
         self.names = names
+        self._has_copy = False
 
     def entries(self, facts: Collection[Fact]) -> dict[Fact, Entry]:
         """Returns the entries of those `facts` that are shown."""
@@ -97,16 +98,19 @@ class CatalogueTables:
     # ---- writing
 
     def save_copy(self) -> None:
-        """Copies all entries to the temporary table `nsync_was`, until `drop_copy`."""
+        """Copies all entries to the temporary table `nsync_was`, until `drop_copy`. Those of files
+        that are unpacked meanwhile are added to it."""
         self.connection.exec_driver_sql("DROP TABLE IF EXISTS nsync_was")
         self.connection.exec_driver_sql(
             "CREATE TEMPORARY TABLE nsync_was AS SELECT kind, key, whole, entry FROM nsync_entry"
         )
         self.connection.exec_driver_sql("CREATE UNIQUE INDEX nsync_was_key ON nsync_was (key)")
+        self._has_copy = True
 
     def drop_copy(self) -> None:
         """Drops the copy."""
         self.connection.exec_driver_sql("DROP TABLE nsync_was")
+        self._has_copy = False
 
     def clear(self) -> None:
         """Deletes all entries and conflicts."""
@@ -149,8 +153,12 @@ class CatalogueTables:
         ]
 
     def add(self, entries: Mapping[Fact, Entry]) -> None:
-        """Adds the entries of facts that have none yet."""
-        self._insert(sorted(((*long_keys.key_columns(fact), fact, one) for fact, one in entries.items()), key=_first))
+        """Adds the entries of files that were packed so far."""
+        keyed = sorted(((*long_keys.key_columns(fact), fact, one) for fact, one in entries.items()), key=_first)
+        self._insert(keyed)
+        if self._has_copy:
+            rows = [(fact[0], key, whole, codec.pack(entry)) for key, whole, fact, entry in keyed]
+            bulk_insert(self.connection, "nsync_was", ("kind", "key", "whole", "entry"), rows, skip_known=True)
 
     def _insert(self, entries: Iterable[tuple[bytes, Optional[bytes], Fact, Entry]]) -> None:
         rows = [

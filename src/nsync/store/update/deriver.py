@@ -48,12 +48,10 @@ class Deriver:
         """Holds the keys whose entries must be derived again, in their wire form."""
         self.sheets: list[SheetFiles] = []
         """Holds the sheets that are not derived yet."""
-        self.single_files: list[SheetFiles] = []
+        self._single_files: list[SheetFiles] = []
         """New files in sheets about which the rules have decided one by one."""
         self._runs: list[LogPosition] = []
         """Holds the ops of runs that a rebuild has not checked yet."""
-        self.single_runs: list[LogPosition] = []
-        """Holds those of them about which the rules have decided one by one."""
 
     def links_to(self, nodes: Collection[LinkEnd]) -> Iterable[Link]:
         """Returns the links to `nodes`, without those in sheets and ops that come later."""
@@ -66,8 +64,8 @@ class Deriver:
         `changes`."""
         for changed in self.derive():
             self.catalogue.changes.put(changed)
-        self.catalogue.list_facts(self.single_files)
-        self.single_files.clear()
+        self.catalogue.list_facts(self._single_files)
+        self._single_files.clear()
 
     def derive(self) -> Iterator[list[ChangedFact]]:
         """Derives the entries of all changed keys. Returns the facts whose entries changed, in
@@ -78,7 +76,7 @@ class Deriver:
         not_shown = sheet_check.not_shown() if sheets else ()
         for sheet in sheets:
             if sheet[:2] in not_shown:
-                self.single_files.append(sheet)
+                self._single_files.append(sheet)
                 self.changed_keys.update(key for op in self.catalogue.packed.ops_of(sheet) for key in op.values)
             else:
                 self.catalogue.changes.sheets.append(sheet)
@@ -87,7 +85,6 @@ class Deriver:
         check, runs, self._runs = RunCheck(self.catalogue), self._runs, []
         for position, op in self.catalogue.statements.ops(runs):
             if not (run := run_in(position, op)) or not check.has_rse(run.topic) or check.standing(run) != EFFECTIVE:
-                self.single_runs.append(position)
                 self.changed_keys.update(op.values)
                 yield from self._derive_changed()
 

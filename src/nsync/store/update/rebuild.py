@@ -9,19 +9,16 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from itertools import chain, islice
 from typing import NamedTuple
 
 from sqlalchemy import func, select
 
-from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Key, anchor_of, fact_of, from_key_bytes, key_of
+from nsync.core.namespace.keys import Key, from_key_bytes
 from nsync.errors import RejectedSegment
 from nsync.store import schema
 from nsync.store.catalogue import rules_version
 from nsync.store.catalogue.catalogue import Catalogue
-from nsync.store.catalogue.changes import SheetFiles
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.update.deriver import Deriver
 
@@ -43,19 +40,8 @@ class _SegmentOps(NamedTuple):
     last: int
 
 
-class Rebuilt(NamedTuple):
-    """Says what a rebuild has done."""
-
-    ops: int
-    """Says how many ops were read."""
-    single_files: Sequence[SheetFiles]
-    """Holds the files in sheets about which the rules have decided one by one."""
-    single_runs: Sequence[LogPosition]
-    """Holds the ops of runs about which they have."""
-
-
-def rebuild(state: Catalogue) -> Rebuilt:
-    """Derives the whole catalogue."""
+def rebuild(state: Catalogue) -> int:
+    """Derives the whole catalogue. Returns how many ops were read."""
     rses = list(_shown_rses(state))
     state.tables.clear()
     until = dict.fromkeys(state.branches.by_id, 0)
@@ -65,7 +51,7 @@ def rebuild(state: Catalogue) -> Rebuilt:
     count = sum(_derive(deriver, until, part) for part in _parts(state))
     state.changes.sheets.clear()  # their rows have not changed
     rules_version.mark_current(state.connection)
-    return Rebuilt(count, deriver.single_files, deriver.single_runs)
+    return count
 
 
 def _shown_rses(state: Catalogue) -> Iterator[Key]:
@@ -75,16 +61,6 @@ def _shown_rses(state: Catalogue) -> Iterator[Key]:
     for raw in state.connection.execute(query).scalars().all():
         with suppress(RejectedSegment):  # the catalogue may be damaged
             yield from_key_bytes(raw)
-
-
-def list_unpacked(state: Catalogue, rebuilt: Rebuilt) -> None:
-    """Adds to `state.changes` what sheets and runs state about the files that a rebuild has
-    unpacked. What is no longer shown of them was in no table, so no comparison finds it."""
-    in_sheets = (op for files in rebuilt.single_files for op in state.packed.ops_of(files))
-    ops = chain(in_sheets, (op for _, op in state.statements.ops(rebuilt.single_runs)))
-    while facts := {fact_of(key_of(key)) for op in islice(ops, PART_OPS) for key in op.values}:
-        packed = state.names.packed(map(anchor_of, facts))
-        state.changes.add(fact for fact in facts if anchor_of(fact) not in packed)
 
 
 @collector_paused()
