@@ -17,7 +17,8 @@ from nsync.rucio_bridge.tables.metadata import COLUMNS, FLAGS
 from nsync.rucio_bridge.tables.rows import RSE_ID
 from nsync.store import schema
 from nsync.store.bound_rows import KeyedSql, has_row
-from nsync.store.sql.queries import CHUNK, is_among
+from nsync.store.sql.queries import CHUNK, FEW_ROWS, is_among, prepared
+from nsync.store.sql.writers.watch import BY_KEY
 
 PART_FILES = 1 << 14
 """Says how many rows of the outbox are read at once."""
@@ -61,7 +62,7 @@ class OutboxReader:
     def groups(self) -> list[OutboxGroup]:
         """Returns the groups that have enough rows for a run."""
         name = 'b COLLATE "C"' if self._is_postgresql else "b"
-        query = text(_GROUPS.format(name=name))
+        query = prepared(f"{_GROUPS.format(name=name)} {BY_KEY}")
         found = self._connection.execute(query, {"until": self._until, "least": runs.STATEMENTS_MIN})
         return [OutboxGroup(*row) for row in found]
 
@@ -73,8 +74,9 @@ class OutboxReader:
         """
         values = {**group._asdict(), "scope": external(group.local_scope), "until": self._until, "at": rse_id or ""}
         names, last = OF_FILES if group.rse_id is None else OF_REPLICAS, None
-        query = text(self._query(group)).execution_options(stream_results=True)
-        with self._connection.execute(query, values) as found:
+        is_small = group.size <= FEW_ROWS  # to plan it and to open a cursor takes longer than to run it
+        query = prepared(self._query(group) + f" {BY_KEY}" * is_small)
+        with self._connection.execute(query, values, execution_options={"stream_results": not is_small}) as found:
             for self._part in found.partitions(PART_FILES):
                 # A file can be named twice. If a part ends in between, the drain reads it again.
                 rows = list({row[1]: row for row in self._part if row[1] != last}.values())
