@@ -205,8 +205,8 @@ def test_a_transaction_that_commits_amid_a_drain_is_not_torn(
     now or later, and undoes no part of it."""
     captured = NewFiles.take_captured
 
-    def meanwhile(new_files: NewFiles, until: int) -> object:
-        found = captured(new_files, until)
+    def meanwhile(new_files: NewFiles, *given: object) -> object:
+        found = captured(new_files, *given)
         late.commit()
         return found
 

@@ -99,7 +99,7 @@ def test_every_column_that_nsync_names_is_looked_for(federation: list[Instance])
         if (
             action in (sqlite3.SQLITE_READ, sqlite3.SQLITE_UPDATE)
             and table in schema_version.COLUMNS
-            and column
+            and column not in ("", None, "ROWID")
             and _asked_by_nsync()
         ):
             named.add((table, column))

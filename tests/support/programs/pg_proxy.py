@@ -31,12 +31,15 @@ class Cut(NamedTuple):
 
 
 def at_commit(forwarded: bool, times: int = 1) -> Cut:
-    """Returns a cut at the `times`-th COMMIT."""
-    left = [times]
+    """Returns a cut at the `times`-th COMMIT of a transaction with the write lock."""
+    left, writes = times, False
 
     def here(number: int, kind: bytes, body: bytes) -> bool:
-        left[0] -= kind == QUERY and body == COMMIT
-        return left[0] == 0
+        nonlocal left, writes
+        writes = writes or b"pg_advisory_xact_lock" in body
+        if writes and kind == QUERY and body == COMMIT:
+            left, writes = left - 1, False
+        return left == 0
 
     return Cut(here, forwarded)
 

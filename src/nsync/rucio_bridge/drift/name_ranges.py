@@ -65,7 +65,7 @@ class NameRanges:
         found = list(plain_rows(self._execute(_query(DIDS, selected, "c.", where)))) if self._ranges else []
         missing = set(chain.from_iterable(self._groups)).difference(row[0] for row in found)
         self._keys = [(self._scope, name) for name in sorted(missing)]
-        source = f"(SELECT * FROM {DIDS.name} c WHERE {where}) c"
+        source = f"{DIDS.name} c JOIN (SELECT 1 AS one) o ON {where}"
         return found + list(look_up(self._session, selected, source, ("c.scope", "c.name"), self._keys))
 
     def rows(self, table: Table, *columns: str, file: str = "c.") -> Iterator[Sequence[Any]]:
