@@ -15,7 +15,7 @@ import math
 
 INTERVAL_S_MIN = 0.5
 """Holds the shortest mean time between two changesets. Slower members must apply them too."""
-INTERVAL_S_MAX = 5.0
+INTERVAL_S_MAX = 10.0
 """Holds the longest interval, and so limits how long a change waits."""
 STEP_TIMES = 4
 """Says how many times as long as a step its interval is: steps take a quarter of the time."""
@@ -34,12 +34,14 @@ class Pace:
         self.is_behind = False
         """Tells whether the last step has left changesets of others waiting."""
 
-    def charge(self, took_s: float, now_s: float) -> None:
-        """Notes a step that has just ended.
+    def charge(self, took_s: float, now_s: float, others_write: bool = False) -> None:
+        """Notes a step that has just ended. `others_write`: it has also applied changesets of others.
 
-        The interval begins small, and at most doubles. So one large step delays nothing.
+        The interval begins small, and at most doubles. So one large step delays nothing. But when
+        others write too, each early changeset costs them time that they need to keep up.
         """
-        longest_s = min(2 * self._interval_s, INTERVAL_S_MAX) if now_s - took_s < self._until_s else 0
+        is_steady = now_s - took_s < self._until_s
+        longest_s = min(math.inf if others_write else 2 * self._interval_s, INTERVAL_S_MAX) if is_steady else 0
         self._interval_s = max(INTERVAL_S_MIN, min(took_s * STEP_TIMES, longest_s))
         self._until_s = min(max(self._until_s, now_s) + self._interval_s, now_s + CREDIT_S + INTERVAL_S_MAX)
 

@@ -46,6 +46,15 @@ _LAST_SEEN = (
     .correlate(schema.branch)
 )
 _PAST = select(_BRANCH.id, _LAST_SEEN.scalar_subquery()).suffix_with(BY_KEY)
+_SEGMENTS = frozenset({schema.segment.name})
+_SEGMENT_WITH = (
+    select(_SEGMENT.last, _SEGMENT.hash, _SEGMENT.header, _SEGMENT.commits)
+    .where(_SEGMENT.branch == bindparam("branch"), _SEGMENT.first <= bindparam("seq"))
+    .order_by(_SEGMENT.first.desc())
+    .limit(1)
+    .suffix_with(BY_KEY)
+)
+_GRANTING = select(_GRANT.branch).union(select(_REVOCATION.branch))
 _STEPS = frozenset({schema.step.name})
 _ALL = select(schema.branch, _DAMAGED).suffix_with(BY_KEY)
 _CHANGE = update(schema.branch).where(_BRANCH.id == bindparam("at")).prefix_with(BY_KEY)
@@ -105,8 +114,8 @@ class Branches:
         self._counting.clear()
         self._seen.clear()
         self._given.clear()
-        self.__dict__.pop("by_id", None)
-        self.__dict__.pop("_by_author", None)
+        for name in ("by_id", "_by_author", "_granting"):
+            self.__dict__.pop(name, None)
 
     # ---- branches
 
@@ -151,13 +160,20 @@ class Branches:
             if branch.applied_hash == place.hash and branch.applied == place.seq:
                 return LogPosition(branch.id, branch.applied)
             if branch.first <= place.seq <= branch.applied:
-                query = select(_SEGMENT.last, _SEGMENT.hash).where(
-                    _SEGMENT.branch == branch.id, _SEGMENT.first <= place.seq
-                )
-                row = self._connection.execute(query.order_by(_SEGMENT.first.desc()).limit(1)).first()
+                row = self.segment_with(LogPosition(branch.id, place.seq))
                 if row is not None and (row.last, row.hash) == (place.seq, place.hash):
                     return LogPosition(branch.id, place.seq)
         return None
+
+    def segment_with(self, position: LogPosition) -> Any:
+        """Returns the row of the segment with the op at `position`; None if there is none. Many
+        changesets name the same ones as deps."""
+        return memory.once(
+            self._connection,
+            _SEGMENTS,
+            (_SEGMENT_WITH, position),
+            lambda: self._connection.execute(_SEGMENT_WITH, position._asdict()).first(),
+        )
 
     def dot(self, position: LogPosition) -> Dot:
         """Returns the dot of the op at `position`."""
@@ -170,8 +186,7 @@ class Branches:
         others = self.of(self.by_id[position.branch].author)
         if len(others) == 1 or sum(one.first <= position.seq <= one.last for one in others) == 1:
             return b""
-        query = select(_SEGMENT.hash).where(_SEGMENT.branch == position.branch, _SEGMENT.first <= position.seq)
-        return bytes(self._connection.execute(query.order_by(_SEGMENT.first.desc()).limit(1)).scalar_one())
+        return bytes(self.segment_with(position).hash)
 
     # ---- own branches
 
@@ -253,7 +268,9 @@ class Branches:
         before it is not listed."""
         found: dict[int, int] = {}
         for part in path_to(self.by_id, position):
-            for other, seq in memory.once(self._connection, _STEPS, (_PAST, part), partial(self._read_past, part)):
+            # Later steps change nothing about an op that is applied.
+            tables = _SEGMENTS if part.seq <= self.by_id[part.branch].applied else _STEPS
+            for other, seq in memory.once(self._connection, tables, (_PAST, part), partial(self._read_past, part)):
                 if seq is not None:
                     found[other] = max(seq, found.get(other, 0))
         return found
@@ -313,8 +330,15 @@ class Branches:
             self._given[by.name] = tuple(self._grants(by))
         return self._given[by.name]
 
+    @cached_property
+    def _granting(self) -> set[int]:
+        """Returns the branches that have a grant or a revocation."""
+        return set(self._connection.execute(_GRANTING).scalars())
+
     def _grants(self, by: Organisation) -> Iterator[RecordedGrant]:
-        own = [branch.id for branch in self.all_of(by)]
+        own = [branch.id for branch in self.all_of(by) if branch.id in self._granting]
+        if not own:
+            return
         revoked: dict[tuple[bytes, int], list[Dot]] = {}
         for row in self._connection.execute(select(schema.revocation).where(_REVOCATION.branch.in_(own))):
             if self.counts(LogPosition(row.branch, row.seq)):

@@ -139,10 +139,7 @@ class WaitingChangesets:
         ):
             # Only a branch that another one continues can end in the middle of a changeset.
             return branch.applied_stamp
-        query = select(_SEGMENT.header, _SEGMENT.commits).where(
-            _SEGMENT.branch == position.branch, _SEGMENT.first <= position.seq
-        )
-        row = self.connection.execute(query.order_by(_SEGMENT.first.desc()).limit(1)).one()
+        row = self.branches.segment_with(position)
         return decode_header(row.header).stamp if row.commits else None
 
     def refuse(self, branch: BranchRow, reason: str) -> None:

@@ -17,6 +17,7 @@ from nsync.store.catalogue.acknowledgements import only_revokes
 from nsync.store.catalogue.run_index import run_in
 from nsync.store.logs.branches import Branches, BranchRow
 from nsync.store.sql.queries import chunks
+from nsync.store.sql.writers import memory
 from nsync.store.update import run_check
 from nsync.store.update.deriver import Deriver
 
@@ -114,6 +115,8 @@ class AffectedKeys:
 
     def _decided(self, branch: int, after: int, until: int, homes: Collection[str]) -> list[LogPosition]:
         """Returns the ops in a part of `branch` that are listed under one of `homes`."""
+        if memory.is_known_empty(self.connection, schema.decider):
+            return []
         query = select(_DECIDER.seq).where(_DECIDER.branch == branch, _DECIDER.seq > after, _DECIDER.seq <= until)
         query = query.where(_DECIDER.home.in_(homes))
         return [LogPosition(branch, seq) for seq in self.connection.execute(query).scalars()]

@@ -22,11 +22,21 @@ def test_the_first_changes_do_not_wait() -> None:
 
 
 @pytest.mark.parametrize(
-    ("step_s", "interval_s"), [(0.01, INTERVAL_S_MIN), (0.4, 0.4 * STEP_TIMES), (2.0, INTERVAL_S_MAX)]
+    ("step_s", "interval_s"), [(0.01, INTERVAL_S_MIN), (0.4, 0.4 * STEP_TIMES), (3.0, INTERVAL_S_MAX)]
 )
 def test_steady_writes_get_an_interval_by_what_a_step_costs(step_s: float, interval_s: float) -> None:
     *_, before, last = steady(Pace(), step_s, 30)
     assert last - before == pytest.approx(interval_s)
+
+
+def test_the_interval_grows_at_once_when_others_write_too() -> None:
+    waits = []
+    for others_write in (False, True):
+        pace = Pace()
+        pace.charge(0.1, 100)
+        pace.charge(1.5, 101.6, others_write)
+        waits.append(pace.wait_s(101.6))
+    assert waits == pytest.approx([0, 1.5 * STEP_TIMES - CREDIT_S])
 
 
 def test_one_large_step_delays_nothing() -> None:
