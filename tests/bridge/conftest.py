@@ -35,6 +35,7 @@ def small_sheets() -> Iterator[None]:
     many tests have some."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(new_files, "FILES_MIN", 2)
+        patch.setattr(new_files, "COUNTED_FILES_MIN", 2)
         patch.setattr(runs, "STATEMENTS_MIN", 2)
         yield
 

@@ -35,10 +35,10 @@ class Pace:
         """Tells whether the last step has left changesets of others waiting."""
 
     def charge(self, took_s: float, now_s: float, others_write: bool = False) -> None:
-        """Notes a step that has just ended. `others_write`: it has also applied changesets of others.
+        """Notes a step that has just ended. `others_write`: it has applied their changesets too.
 
-        The interval begins small, and at most doubles. So one large step delays nothing. But when
-        others write too, each early changeset costs them time that they need to keep up.
+        The interval begins small, and at most doubles. So one large step delays nothing. But
+        when others write too, each early changeset costs them time that they need to keep up.
         """
         is_steady = now_s - took_s < self._until_s
         longest_s = min(math.inf if others_write else 2 * self._interval_s, INTERVAL_S_MAX) if is_steady else 0

@@ -16,8 +16,9 @@ publish.
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from typing import Any, NamedTuple, Optional
 
 from nsync.core.namespace import fields
@@ -30,7 +31,7 @@ from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drain.packed_audit import unchanged_files
 from nsync.rucio_bridge.drain.sheet_files import FilePart, SheetCandidates
 from nsync.rucio_bridge.tables.archives import ARCHIVES
-from nsync.rucio_bridge.tables.lookup import external
+from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
 from nsync.rucio_bridge.tables.metadata import COLUMNS, CONTENTS, DID_META, DIDS, FLAGS, shared_values
 from nsync.rucio_bridge.tables.opendata import OPEN
 from nsync.rucio_bridge.tables.rows import REPLICAS, RSE_ID
@@ -42,6 +43,9 @@ from nsync.store.sql.queries import chunks, using_indexes
 FILES_MIN = 32
 """Says how many new files of one scope a drain must have to make sheets. For fewer of them, single
 facts cost less."""
+COUNTED_FILES_MIN = 500
+"""Says from how many files on it is cheaper to count the content of a dataset than to look up each
+file of it."""
 
 
 class _SheetGroup(NamedTuple):
@@ -72,6 +76,8 @@ class NewFiles:
         """Says how many of them `take_captured` has made."""
         self.holders: set[Fact] = set()
         """Holds the collections and archives of the files in sheets."""
+        self._attached: Counter[Did] = Counter()
+        """Says how many files of each dataset are in sheets."""
         self._samples: dict[Wire, Statement] = {}
         self._paths: dict[str, dict[str, str]] = {}
         """Holds the paths that may not be those of `hash`, by RSE and file, of the last part."""
@@ -110,9 +116,17 @@ class NewFiles:
         with using_indexes(self.session.connection()):
             opening = self.rows.collections_below(dids, through)
             self._opening |= opening
-            for scope, collections in self.candidates.scopes_in(opening, FILES_MIN).items():
+            for scope, collections in self.candidates.scopes_in(opening - self.whole(opening), FILES_MIN).items():
                 if self._is_own(scope):
                     self._take(self.candidates.add_content(scope, collections))
+
+    def whole(self, dids: Collection[Did]) -> set[Did]:
+        """Returns large datasets among `dids` whose files are all in the sheets of this drain.
+        Nobody needs to look for others in them."""
+        large = [did for did in dids if self._attached[did] >= COUNTED_FILES_MIN]
+        count_of = partial(look_up, self.session, "count(*)", f"{CONTENTS.name} c", ("c.scope", "c.name"))
+        counts = (count_of([names_of(did)]) for did in large)
+        return {did for did, ((count,),) in zip(large, counts) if count == self._attached[did]}
 
     def without_taken(self, facts: Collection[Fact]) -> set[Fact]:
         """Leaves out the facts of the files that `take_below` has put into sheets. The outbox may
@@ -182,6 +196,8 @@ class NewFiles:
             return False  # `drain` finds out which file it is
         self._samples.update(samples)
         self.holders.update(Did(holder.scope, holder.name) for holder in sheet.holders)
+        datasets = (Did(holder.scope, holder.name) for holder in sheet.holders if holder.kind == fields.ATTACHMENT)
+        self._attached.update(dict.fromkeys(datasets, len(sheet.names)))
         return True
 
     # ---- the rows of one part

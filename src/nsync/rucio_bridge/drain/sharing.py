@@ -115,7 +115,11 @@ class Sharing:
 
     def _with_content(self, start: FactSet) -> FactSet:
         """Returns `start` with all that is in it, except for late attachments."""
-        found, done = self.rows.with_content(start, self._followed, self._in_sheets), set[Did]()
+
+        def through(dids: set[Did]) -> set[Did]:
+            return self._followed(dids) - (set() if self.new_files is None else self.new_files.whole(dids))
+
+        found, done = self.rows.with_content(start, through, self._in_sheets), set[Did]()
         while reopened := found.among(self._reopened - done):
             done |= reopened
             content = FactSet(link.child for link in self.rows.attached(reopened, since_closed=False))

@@ -137,5 +137,11 @@ _GROUPS = f"""
     SELECT a, c, min({{name}}), max({{name}}), count(*) FROM nsync_outbox
     WHERE kind IN ('{DID}', '{REPLICA}') AND id <= :until GROUP BY a, c HAVING count(*) >= :least ORDER BY a, c
     """
-_ANY_KNOWN = "(SELECT min(n.name) FROM nsync_did n WHERE n.scope = :scope AND n.name >= :first) <= :last"
-"""Holds a condition that is tested once. Most new files lie between no known names."""
+_ANY_KNOWN = """(
+    SELECT count(n.branch) > 0 OR count(*) = 1000 FROM (
+        SELECT n.branch FROM nsync_did n WHERE n.scope = :scope AND n.name BETWEEN :first AND :last
+        ORDER BY n.name LIMIT 1000
+    ) n
+    )"""
+"""Holds a condition that is tested once. Between the names of most new files lie only a few known
+DIDs, and no packed file."""

@@ -22,7 +22,7 @@ def test_the_first_changes_do_not_wait() -> None:
 
 
 @pytest.mark.parametrize(
-    ("step_s", "interval_s"), [(0.01, INTERVAL_S_MIN), (0.4, 0.4 * STEP_TIMES), (3.0, INTERVAL_S_MAX)]
+    ("step_s", "interval_s"), [(0.01, INTERVAL_S_MIN), (0.4, 0.4 * STEP_TIMES), (3.0, INTERVAL_S_MAX + 3.0 - CREDIT_S)]
 )
 def test_steady_writes_get_an_interval_by_what_a_step_costs(step_s: float, interval_s: float) -> None:
     *_, before, last = steady(Pace(), step_s, 30)
