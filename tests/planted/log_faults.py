@@ -272,7 +272,7 @@ LOG_FAULTS = (
     Fault(
         "changesets do not wait for their deps",
         wrapped(WaitingChangesets, "waits_for", _waiting_for_no_dep),
-        f"{STORIES}[cut links heal]",
+        "simulation.test_store::test_what_names_a_branch_that_is_not_here_yet_waits_for_it",
     ),
     Fault(
         "segments name no deps",

@@ -467,9 +467,9 @@ def schema_of(instance: KillableInstance) -> dict[str, Any]:
 def bare(ground: DatabaseCopier) -> KillableInstance:
     """Provides a Rucio database that has a scope, but no tables and triggers of nsync."""
     instance = ground.instance("belle2")
+    instance.add_scope("belle2")
     triggers.remove_live(instance.engine)
     migrations.drop(instance.engine)
-    instance.add_scope("belle2")
     assert schema_of(instance) == {"tables": {}, "triggers": {}}
     return instance
 

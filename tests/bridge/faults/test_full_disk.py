@@ -132,6 +132,7 @@ def test_a_large_changeset_without_room(
             instance.add_scope("atlas")
         instance.publish_dataset(instance.name, "large", files=FILES)
         instance.publish_dataset(instance.name, "smaller", files=FILES - 1)
+        instance.edit("UPDATE dids SET monotonic = true WHERE name LIKE 'smaller.%'")  # no sheet has a flag
     atlas.work()
     frames = atlas.frames()
     jobs: list[tuple[Job, list[list[bytes]]]] = [(work, []), (receive, [frames]), (work, [])]
