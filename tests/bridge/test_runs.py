@@ -146,6 +146,24 @@ def test_a_rebuild_writes_only_what_changes_of_a_file_that_it_unpacks(sites: lis
     assert atlas.bridge.rebuild(atlas.now_ms) == 1 and packed(atlas) == len(NAMES) - 1
 
 
+def test_no_column_of_a_run_is_written_if_one_file_does_not_fit(sites: list[Instance]) -> None:
+    atlas, _, belle2 = sites
+    bulk.set_column(belle2, "adler32", "00000003", SCOPE, NAMES[:1], True)
+    bulk.set_column(atlas, "datatype", "AOD", SCOPE)
+    settle(sites)
+    assert len(belle2.parked()) == len(NAMES) and not belle2.query("SELECT name FROM dids WHERE datatype = 'AOD'")
+
+
+def test_an_audit_finds_that_a_single_replica_of_a_packed_file_is_no_longer_available(sites: list[Instance]) -> None:
+    atlas, _, belle2 = sites
+    bulk.add_replicas(atlas, TAPE, SCOPE, NAMES[:1])
+    settle(sites)
+    atlas.edit("UPDATE replicas SET state = 'C' WHERE path IS NOT NULL", unheard=True)
+    bulk.request_audit(atlas)
+    settle(sites)
+    assert Replica(FIRST, Rse("atlas", TAPE)) not in belle2.catalogue()
+
+
 def test_the_home_does_not_derive_the_replicas_of_a_mirror_again(
     sites: list[Instance], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -81,6 +81,9 @@ class NewFiles:
         self._samples: dict[Wire, Statement] = {}
         self._paths: dict[str, dict[str, str]] = {}
         """Holds the paths that may not be those of `hash`, by RSE and file, of the last part."""
+        self._unoffered: set[str] = set()
+        """Holds its files with a replica at a shared RSE that no sheet would name. Beside the sheet
+        of a packed one, that replica may still be shown."""
         self.candidates = SheetCandidates(tx.session)
 
     @property
@@ -166,7 +169,7 @@ class NewFiles:
                     self.compared_in.update(Did(holder.scope, holder.name) for holder in group.holders)
                 elif self._add(sheet):
                     done.update(its_names)
-        part.keep_only(done.union(unchanged_files(packed, part.positions, self.tx)))
+        part.keep_only(done | set(unchanged_files(packed, part.positions, self.tx)) - self._unoffered)
 
     def _groups(
         self, part: FilePart, names: Sequence[str], columns: Mapping[str, Sequence[Any]]
@@ -268,13 +271,17 @@ class NewFiles:
         shared = self.rows.shared_rse_ids()
         rules = {id: self.rows.path_rule(rse) for id, rse in self.rows.rses(shared).items() if id in shared}
         only_at, hashed = {id: (id,) for id in rules}, {id for id, rule in rules.items() if rule.is_hashed}
-        self._paths = {id: {} for id in rules}
+        self._paths, self._unoffered = {id: {} for id in rules}, set()
         # The state is compared here, so that PostgreSQL does not choose the index on it.
         for name, id, path, size, state in part.read(REPLICAS, RSE_ID, "c.path", "c.bytes", "c.state"):
-            if state != "A" or id not in rules or size != sizes.get(name):
+            if id not in rules:
+                continue
+            if state != "A" or size != sizes.get(name):
+                self._unoffered.add(name)
                 continue
             if path or id not in hashed:
                 if not (path := rules[id].path(part.scope, name, path)):
+                    self._unoffered.add(name)
                     continue
                 self._paths[id][name] = path
             found[name] = tuple(sorted(found[name] + only_at[id])) if name in found else only_at[id]

@@ -105,6 +105,7 @@ class Attempt:
         """Writes everything except what waits alone, or nothing. Raises DoesNotFit, and what Rucio
         or the database raise."""
         with self.session.begin_nested():
+            self.session.connection()  # only this sends the SAVEPOINT, and not all writers use the session
             self._write()
             if self.parking.reasons:
                 raise DoesNotFit
