@@ -9,9 +9,10 @@ URLs.
 from __future__ import annotations
 
 import json
+import random
 import socket
 from collections.abc import Mapping
-from contextlib import ExitStack
+from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any, Optional
@@ -271,11 +272,18 @@ def _run(entry: Optional[Mapping[str, Any]]) -> Optional[Run]:
     return Run(ProcessId(**entry["supervisor"]), entry["ready"], children)
 
 
+_PORTS = range(10_000, 30_000)
+"""Holds ports below those that the system gives to other programs. It could give one away before
+the testbed listens on it."""
+
+
 def free_ports(count: int) -> list[int]:
-    """Returns ports on which nobody listens. All are held until the last one is found, so that they
-    differ."""
-    with ExitStack() as held:
-        sockets = [held.enter_context(socket.socket()) for _ in range(count)]
-        for each in sockets:
-            each.bind((LOOPBACK, 0))
-        return [each.getsockname()[1] for each in sockets]
+    """Returns different ports on which nobody listens."""
+    found: list[int] = []
+    for port in random.SystemRandom().sample(_PORTS, len(_PORTS)):
+        if len(found) == count:
+            break
+        with socket.socket() as probe, suppress(OSError):
+            probe.bind((LOOPBACK, port))
+            found.append(port)
+    return found
