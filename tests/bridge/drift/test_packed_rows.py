@@ -29,7 +29,7 @@ from tests.support.plugins.repetitions import times
 NAMES = [f"{'fF'[number % 2]}{number:02}" for number in range(36)]
 """Many databases order these otherwise than Python."""
 SCOPES = {"atlas": ("atlas", "atlas.private"), "cms": ("atlas", "far")}
-"""What the two scopes with files are called at each instance."""
+"""Holds the names of the two scopes with files at each instance."""
 
 FILE, CHILD = "scope = :scope AND name = :name", "child_scope = :scope AND child_name = :name"
 REPLICA = f"{FILE} AND rse_id = :rse"
