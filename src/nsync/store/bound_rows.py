@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 
 from sqlalchemy import Column, Connection, DateTime, TextClause, bindparam, text
 
-from nsync.store.sql.queries import plain_rows, using_indexes
+from nsync.store.sql.queries import FEW_ROWS, array_sql, plain_rows, using_indexes
 
 
 class KeyedSql(NamedTuple):
@@ -74,7 +74,7 @@ class BoundQuery:
         unless it is text. `spell` returns the statement. There, `:now` is the time in UTC."""
         self._columns = [(name, kind or "text") for name, _, kind in (one.partition(" ") for one in columns)]
         self._spell = spell
-        self._statements: dict[bool, TextClause] = {}
+        self._statements: dict[tuple[bool, bool], TextClause] = {}
 
     def rows(self, connection: Connection, rows: Collection[Sequence[Any]], **values: Any) -> Sequence[Any]:
         """Runs the statement, unless `rows` is empty. Returns its rows as the driver makes them."""
@@ -86,19 +86,21 @@ class BoundQuery:
 
     def _execute(self, connection: Connection, rows: Collection[Sequence[Any]], values: dict[str, Any]) -> Any:
         is_postgresql = connection.dialect.name == "postgresql"
-        if is_postgresql not in self._statements:
-            self._statements[is_postgresql] = self._statement(is_postgresql)
+        form = (is_postgresql, len(rows) <= FEW_ROWS)
+        if form not in self._statements:
+            self._statements[form] = self._statement(*form)
         if is_postgresql:
             values.update((f"s{index}", _array(column)) for index, column in enumerate(zip(*rows)))
         else:
             values["s"] = json.dumps(list(rows), ensure_ascii=False)
         values["now"] = datetime.now(timezone.utc).replace(tzinfo=None)
         with using_indexes(connection):
-            return connection.execute(self._statements[is_postgresql], values)
+            return connection.execute(self._statements[form], values)
 
-    def _statement(self, is_postgresql: bool) -> TextClause:
+    def _statement(self, is_postgresql: bool, is_few: bool) -> TextClause:
         if is_postgresql:
-            arrays = ", ".join(f"CAST(:s{index} AS {kind}[])" for index, (_, kind) in enumerate(self._columns))
+            cast = (f"CAST(:s{index} AS {kind}[])" for index, (_, kind) in enumerate(self._columns))
+            arrays = ", ".join(array_sql(one, is_few) for one in cast)
             names = ", ".join(name for name, _ in self._columns)
             rows = f"unnest({arrays}) s ({names})"
         else:

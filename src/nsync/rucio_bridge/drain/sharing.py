@@ -23,6 +23,8 @@ from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.queries import using_indexes
 
+_SHARED_SCOPES = select(schema.shared_scope.c.scope)
+
 
 class Sharing:
     """Decides within one transaction."""
@@ -30,7 +32,7 @@ class Sharing:
     def __init__(self, tx: RucioTransaction) -> None:
         self.session, self.catalogue, self.rows = tx.session, tx.catalogue, tx.rows
         self.charter, self.me = tx.charter, tx.me
-        self.scopes = set(tx.session.execute(select(schema.shared_scope.c.scope)).scalars())
+        self.scopes = set(tx.connection.execute(_SHARED_SCOPES).scalars())
         self.new_files: Optional[NewFiles] = None
         """Holds the new files that are published together, while the outbox is drained."""
         self.opened_unseen: set[Did] = set()

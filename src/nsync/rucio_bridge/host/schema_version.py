@@ -81,16 +81,20 @@ _NO_SUCH = ("42", "no such")
 SQLite."""
 
 
-def unknown_schema(connection: Connection) -> Optional[str]:
-    """Says why nsync must not write rows into this database; None if it has all the columns."""
-    is_postgresql = connection.dialect.name == "postgresql"
+def unknown_schema(connection: Connection, goes_on: bool = True) -> Optional[str]:
+    """Says why nsync must not write rows into this database; None if it has all the columns.
+
+    Without `goes_on`, the caller must end its transaction if there is a reason. The query is then
+    sent alone, so PostgreSQL prepares it, and parses it again only when a table has changed.
+    """
+    needs_savepoint = goes_on and connection.dialect.name == "postgresql"
     try:
-        connection.exec_driver_sql(_IN_SAVEPOINT if is_postgresql else _ASK)
+        connection.exec_driver_sql(_IN_SAVEPOINT if needs_savepoint else _ASK)
     except DBAPIError as error:
         problem = str(error.orig).partition("\n")[0]
         if not str(getattr(error.orig, "sqlstate", problem)).startswith(_NO_SUCH):
             raise
-        if is_postgresql:
+        if needs_savepoint:
             connection.exec_driver_sql("ROLLBACK TO nsync_columns; RELEASE nsync_columns")
         if getattr(error.orig, "sqlstate", None) == "42501":
             return (

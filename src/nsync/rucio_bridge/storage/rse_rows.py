@@ -7,7 +7,7 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import Any, NamedTuple, Optional
 
 from rucio.db.sqla import models
-from sqlalchemy import Row, inspect, literal_column, select
+from sqlalchemy import Row, bindparam, inspect, literal_column, select
 from sqlalchemy.orm import Session
 
 from nsync.core.catalogue.entries import RseEntry
@@ -16,6 +16,7 @@ from nsync.core.namespace.keys import Rse
 from nsync.core.namespace.storage import Attributes, StorageProtocol
 from nsync.rucio_bridge.host import release
 from nsync.store.sql.queries import chunks
+from nsync.store.sql.writers.watch import BY_KEY
 
 SHARED_ATTRIBUTES = (
     *("OpenData", "istape", "staging_required", "restricted_read"),
@@ -41,6 +42,7 @@ _MEANT = [
     literal_column(release.priority_sql(column.name)).label(column.name) if column.name in PRIORITIES else column
     for column in PROTOCOLS.c
 ]
+_PROTOCOLS_OF = select(*_MEANT).where(PROTOCOLS.c.rse_id.in_(bindparam("ids", expanding=True))).suffix_with(BY_KEY)
 
 
 class LocalRse(NamedTuple):
@@ -75,7 +77,7 @@ def protocol_rows(session: Session, rse_ids: Collection[str]) -> dict[str, list[
     and None is off, whatever the release of Rucio."""
     found: dict[str, list[Row[Any]]] = {rse_id: [] for rse_id in rse_ids}
     for some in chunks(sorted(found)):
-        for row in session.execute(select(*_MEANT).where(PROTOCOLS.c.rse_id.in_(some))):
+        for row in session.execute(_PROTOCOLS_OF, {"ids": some}):
             found[row.rse_id].append(row)
     return found
 

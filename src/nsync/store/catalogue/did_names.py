@@ -19,9 +19,10 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did, Fact, anchor_of
 from nsync.core.namespace.sheets import Sheet
 from nsync.store import schema
+from nsync.store.bound_rows import BoundQuery, same
 from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.long_keys import name_column
-from nsync.store.sql.queries import chunks, plain_rows
+from nsync.store.sql.queries import chunks
 from nsync.store.sql.writers.watch import BY_KEY
 
 _DID = schema.did.c
@@ -59,13 +60,12 @@ class DidNames:
             self._forget()
             unread = dids
         self._positions.update(dict.fromkeys(unread))
-        self._new.update(did for did in unread if name_column(did[2]) is not None)
-        for scope, condition in self._among(unread):
-            query = select(_DID.name, _DID.branch, _DID.seq).where(condition)
-            for name, branch, seq in plain_rows(self.connection.execute(query)):
-                did = Did(scope, name)
-                self._new.discard(did)
-                self._positions[did] = None if branch is None else LogPosition(branch, seq)
+        named = [did[1:] for did in unread if name_column(did[2]) is not None]
+        self._new.update(Did(*names) for names in named)
+        for scope, name, branch, seq in _POSITIONS.rows(self.connection, named):
+            did = Did(scope, name)
+            self._new.discard(did)
+            self._positions[did] = None if branch is None else LogPosition(branch, seq)
 
     def _forget(self) -> None:
         self._positions.clear()
@@ -154,6 +154,13 @@ class DidNames:
                     yield scope, (_DID.scope == scope) & _DID.name.in_(some)
 
 
+_POSITIONS = BoundQuery(
+    ("scope", "name"),
+    lambda sql: (
+        "SELECT s.scope, s.name, k.branch, k.seq"  # noqa: S608 - constants
+        f" FROM {sql.rows} {sql.join(schema.did.name, 'k', same('k', 'scope', 'name'))}"
+    ),
+)
 _AMONG = text(
     f"""
     {BY_KEY} ctid = ANY(ARRAY(

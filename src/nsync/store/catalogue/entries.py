@@ -18,7 +18,7 @@ from nsync.store.catalogue.did_names import DidNames
 from nsync.store.records import index as record_index
 from nsync.store.sql import long_keys
 from nsync.store.sql.bulk_insert import bulk_insert
-from nsync.store.sql.queries import chunks, is_among, plain_rows
+from nsync.store.sql.queries import FEW_ROWS, array_sql, chunks, is_among, plain_rows
 from nsync.store.sql.writers import memory
 from nsync.store.sql.writers.watch import BY_KEY
 
@@ -199,16 +199,21 @@ def _stored(connection: Connection, keys: Collection[bytes]) -> Iterator[tuple[b
     """Yields those of `keys` that have an entry, each with its bytes."""
     if connection.dialect.name == "postgresql":
         for some in chunks(sorted(keys), READ_KEYS):
-            yield from plain_rows(connection.execute(_BY_KEYS, {"keys": ",".join(map(bytes.hex, some))}))
+            yield from plain_rows(
+                connection.execute(_BY_KEYS[len(some) <= FEW_ROWS], {"keys": ",".join(map(bytes.hex, some))})
+            )
     else:
         for some in chunks(sorted(keys)):
             yield from plain_rows(connection.execute(_AMONG_KEYS, {"keys": some}))
 
 
-_BY_KEYS = text(
-    "SELECT e.* FROM unnest(string_to_array(:keys, ',')) k CROSS JOIN LATERAL"  # noqa: S608 - constants
-    f" (SELECT key, entry FROM nsync_entry WHERE key = decode(k, 'hex') OFFSET 0) e {BY_KEY}"
-)
+_BY_KEYS = {
+    is_few: text(
+        f"SELECT e.* FROM unnest(string_to_array({array_sql(':keys', is_few)}, ',')) k CROSS JOIN LATERAL"  # noqa: S608
+        f" (SELECT key, entry FROM nsync_entry WHERE key = decode(k, 'hex') OFFSET 0) e {BY_KEY}"
+    )
+    for is_few in (False, True)
+}
 _AMONG_KEYS = select(_ENTRY.key, _ENTRY.entry).where(_ENTRY.key.in_(bindparam("keys", expanding=True)))
 
 _NAMES = {fields.SCOPE: 1, fields.DID: 2, fields.ATTACHMENT: 4, fields.CONSTITUENT: 4, fields.REPLICA: 4}

@@ -62,6 +62,17 @@ _TEXTS = text("(string_to_array(:values, chr(10)))")
 _NUMBERS = text("(CAST(string_to_array(:values, ',') AS bigint[]))")
 
 
+def array_sql(value: str, is_few: bool) -> str:
+    """Returns the SQL `value`, from which PostgreSQL makes an array of keys. `is_few`: they are at
+    most FEW_ROWS.
+
+    If the planner sees that there are few keys, it plans each call anew, which takes five times as
+    long as to run it. In a subquery it cannot count them, and so keeps the plan. Many keys stay in
+    sight, and in another statement: a kept plan may be from a time when the tables were small.
+    """
+    return f"(SELECT {value})" if is_few else value
+
+
 def plain_rows(result: CursorResult[Any]) -> Sequence[Any]:
     """Returns all rows as the driver makes them. Those of SQLAlchemy are slower to take apart."""
     with result:
@@ -104,7 +115,8 @@ def rows_of_pairs(
         found = f"LATERAL (SELECT a.* FROM {found} OFFSET 0) a"  # noqa: S608 - constants
     for chunk in chunks(sorted(set(pairs))):
         if is_postgresql:
-            table = "SELECT * FROM unnest(CAST(%s AS bigint[]), CAST(%s AS bigint[]))"
+            array = array_sql("CAST(%s AS bigint[])", len(chunk) <= FEW_ROWS)
+            table = f"SELECT * FROM unnest({array}, {array})"  # noqa: S608 - constants
             values: Any = ("{" + ",".join(map(str, column)) + "}" for column in zip(*chunk))
         else:
             table, values = "VALUES " + ", ".join(["(?, ?)"] * len(chunk)), chain.from_iterable(chunk)
