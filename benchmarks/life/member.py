@@ -100,10 +100,12 @@ class Member:
         build(url, Path(directory))
 
     def start(self, url: str, name: str, shared: Sequence[str]) -> None:
-        """Opens the database, and sets the garbage collector as `nsync serve` does."""
+        """Opens the database, and sets up its connection and the garbage collector as `nsync serve` does."""
         self._instance = _opened(url, name)
         self._bridge = self._instance.bridge
         self._bridge.share(shared)
+        if hasattr(self._bridge, "database") and hasattr(self._bridge.database, "writers"):  # not in release 0.2.0
+            self._bridge.database.writers.claim()
         gc.set_threshold(getattr(command, "OBJECTS_BEFORE_GC", gc.get_threshold()[0]))
         gc.freeze()
 

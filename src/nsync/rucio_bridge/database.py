@@ -24,7 +24,8 @@ from nsync.rucio_bridge.tables import private_values, scope_names
 from nsync.rucio_bridge.tables.private_values import PrivateKeys
 from nsync.rucio_bridge.tables.rows import Rows
 from nsync.store.peer_log import require_charter
-from nsync.store.sql.transactions import begin_writing, reading, repeatable_read
+from nsync.store.sql.transactions import begin_writing, reading
+from nsync.store.sql.writers.own_connection import OwnConnection
 from nsync.store.transaction import Transaction
 
 LOG = logging.getLogger(__name__)
@@ -74,6 +75,8 @@ class RucioDatabase:
         self.engine = engine
         self.charter = charter
         self.me = me
+        self.writers = OwnConnection(engine)
+        """Hands out the connections that write Rucio's rows."""
         self._sessions = sessionmaker(bind=engine)
         self.unknown_schema: Optional[str] = None
         """Says why nsync writes no rows into this Rucio, as last logged; None while it does."""
@@ -82,7 +85,7 @@ class RucioDatabase:
     def quick_read(self) -> Iterator[RucioTransaction]:
         """Begins a short transaction that only reads, without a lock and without the scope map.
         It ends with COMMIT, because after a ROLLBACK psycopg drops all prepared statements."""
-        with self._sessions.begin() as session:
+        with self._in_one_moment() as session:
             yield self._transaction(session)
 
     @contextmanager
@@ -101,12 +104,7 @@ class RucioDatabase:
         `changes_charter`: it may put another charter in effect, so it does not check that this
         process knows the present one.
         """
-        with (
-            self.engine.connect() as connection,
-            repeatable_read(connection),
-            self._sessions(bind=connection) as session,
-            session.begin(),
-        ):
+        with self._in_one_moment() as session:
             begin_writing(session.connection())  # the session's transaction, which it then commits
             if not changes_charter:
                 require_charter(session.connection(), self.charter)
@@ -129,12 +127,7 @@ class RucioDatabase:
 
         `stops_the_node`: it takes nsync's write lock too, so nothing is published meanwhile.
         """
-        with (
-            self.engine.connect() as connection,
-            repeatable_read(connection),
-            self._sessions(bind=connection) as session,
-            session.begin(),
-        ):
+        with self._in_one_moment() as session:
             session.connection().exec_driver_sql(_WAIT_FOR_IMPORTS)
             if stops_the_node:
                 begin_writing(session.connection())
@@ -153,13 +146,19 @@ class RucioDatabase:
         ):
             yield self._transaction(session)
 
-    def is_known(self, tx: Transaction) -> bool:
-        """Tells whether this Rucio has the schema that nsync is made for."""
-        reason = unknown_schema(tx.connection)
+    def is_known(self, tx: Transaction, goes_on: bool = True) -> bool:
+        """Tells whether this Rucio has the schema that nsync is made for. `goes_on`: the caller
+        still uses `tx` if it has not."""
+        reason = unknown_schema(tx.connection, goes_on)
         if reason is not None and reason != self.unknown_schema:
             LOG.error("%s", reason)
         self.unknown_schema = reason
         return reason is None
+
+    @contextmanager
+    def _in_one_moment(self) -> Iterator[Session]:
+        with self.writers.connect() as connection, self._sessions(bind=connection) as session, session.begin():
+            yield session
 
     def _transaction(self, session: Session) -> RucioTransaction:
         return RucioTransaction(session, self.charter, self.me)

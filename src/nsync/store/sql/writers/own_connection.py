@@ -1,0 +1,77 @@
+"""Keeps one connection to PostgreSQL for the thread that writes Rucio's rows.
+
+A session prepares a statement after it has run it five times, and loses them all at a ROLLBACK. The
+connections of a pool take turns, and readers end with a ROLLBACK. So there a writer would have each
+of its statements parsed and planned anew.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from typing import Any, NamedTuple, Optional
+
+from sqlalchemy import Connection, Engine
+
+from nsync.store.sql.transactions import repeatable_read
+
+PREPARED_MAX = 400
+"""Says how many statements the session keeps prepared. A node that publishes and applies all kinds
+of changes sends more than the driver's 100."""
+UNUSED_S_MAX = 20.0
+"""Says after how many seconds without use the connection is not used again. The pool knows whether
+the database has restarted since, and applies the operator's `pool_recycle`."""
+
+
+class _Unused(NamedTuple):
+    """Holds the connection between two transactions."""
+
+    connection: Connection
+    closing: ExitStack
+    since_s: float
+
+
+class OwnConnection:
+    """Hands out connections whose transactions see one moment (`repeatable_read`). Until a thread
+    has called `claim`, each comes from the pool."""
+
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine
+        self._owner: Optional[threading.Thread] = None
+        self._unused: Optional[_Unused] = None
+
+    def claim(self) -> None:
+        """Keeps a connection for the calling thread from now on."""
+        if self._engine.dialect.name == "postgresql":
+            self._owner = threading.current_thread()
+
+    @contextmanager
+    def connect(self) -> Iterator[Connection]:
+        """Yields a connection without a transaction. After an error it returns to the pool."""
+        if threading.current_thread() is not self._owner:
+            with self._engine.connect() as connection, repeatable_read(connection):
+                yield connection
+            return
+        if self._unused is not None and time.monotonic() - self._unused.since_s > UNUSED_S_MAX:
+            self.close()
+        (connection, closing, _), self._unused = self._unused or self._open(), None
+        with closing:
+            yield connection
+            if self._unused is None and not connection.invalidated:
+                self._unused = _Unused(connection, closing.pop_all(), time.monotonic())
+
+    def _open(self) -> _Unused:
+        with ExitStack() as closing:
+            connection = closing.enter_context(self._engine.connect())
+            closing.enter_context(repeatable_read(connection))
+            driver: Any = connection.connection.driver_connection
+            driver.prepared_max = PREPARED_MAX
+            return _Unused(connection, closing.pop_all(), time.monotonic())
+
+    def close(self) -> None:
+        """Returns the kept connection to the pool. Its thread must not be in a transaction."""
+        unused, self._unused = self._unused, None
+        if unused is not None:
+            unused.closing.close()
