@@ -6,7 +6,7 @@ interrupted at any moment: each batch is durable before the next one is read, an
 compares the heads again.
 
 If the peer had all of the own log at the end of the last exchange, a little that is new in it is
-pushed before the heads are compared. So it arrives one round trip sooner.
+pushed before the heads are compared (`deliver`). So it arrives one round trip sooner.
 
 If one side refuses a segment, the other segments are still exchanged. At its end the exchange fails
 with the reason, so it is tried again later and not in a loop. Two refusals are no failure. After a
@@ -21,7 +21,6 @@ cannot reach this instance, everything is pushed to it.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Collection, Sequence
-from contextlib import suppress
 from typing import Callable, Optional, Protocol
 
 from nsync.clocks import monotonic_ms
@@ -110,7 +109,7 @@ class Exchange:
         self.peer_heads: Optional[Sequence[Head]] = None
         """Holds the heads that the peer reported in this exchange."""
         self.delivered: Optional[Sequence[Head]] = None
-        """Holds the heads here, if the peer has them all at the end of a whole exchange."""
+        """Holds the heads of the own log, if the peer has them at the end."""
         self.pulled = 0
         """Says how many segments from the peer were new here."""
         self.pushed = 0
@@ -119,16 +118,13 @@ class Exchange:
         """Heads of the peer that were not pulled from it, because other peers are asked for them,
         or because too many segments wait here."""
 
-    async def run(self, own: Optional[bytes] = None, delivered: Optional[Sequence[Head]] = None) -> None:
-        """Runs the whole exchange. `own` is the author that has just published here, and
-        `delivered` is that of the last exchange.
+    async def run(self, own: Optional[bytes] = None) -> None:
+        """Runs the whole exchange. `own` is the author that publishes here.
 
         Raises TransportError, ProtocolError, NotAuthorised, or RejectedSegment when either side
         refused a segment.
         """
-        mine = await self._log.heads()
-        if delivered is not None:
-            await self._push_ahead([head for head in mine if head.author == own], delivered)
+        mine, self.delivered = await self._log.heads(), None
         try:
             is_same = await self._hello(mine)
         except NotAuthorised:  # our key may be newer than the documents of the peer
@@ -137,7 +133,7 @@ class Exchange:
         if self._client.documents not in (None, (await self._log.documents_digest()).hex().encode()):
             await self._exchange_documents()
         if is_same:
-            self.delivered = mine
+            self.delivered = _of(own, mine)
             return
         theirs = self.peer_heads or ()
         unknown = await self._unknown(theirs)
@@ -146,12 +142,13 @@ class Exchange:
             mine, unknown = await self._log.heads(), await self._log.unknown(unknown)
         is_whole = await self._send_missing(mine, sync_plan.logs_to_push(mine, theirs, unknown), theirs)
         self._raise_failure()
-        self.delivered = mine if is_whole and not unknown else None
+        has_own = (is_whole and not unknown) or set(_of(own, mine)) <= set(theirs)
+        self.delivered = _of(own, mine) if has_own else None
 
     async def fetch(self, heads: Sequence[Head]) -> None:
         """Pulls only what leads to `heads`, which the peer has announced. Raises the same errors as
         `run`."""
-        await self._pull(await self._unknown(heads))
+        await self._pull(await self._unknown(heads) if heads else ())
         self._raise_failure()
 
     async def _exchange_documents(self) -> None:
@@ -263,13 +260,23 @@ class Exchange:
 
     # ---- push
 
-    async def _push_ahead(self, own: Sequence[Head], theirs: Sequence[Head]) -> None:
-        """Pushes what leads from `theirs` to `own`, if it is little. What the peer refuses is left
-        to the rest of the exchange."""
-        lacking = set(own).difference(theirs)
-        if lacking and (batch := await self._if_little(sync_plan.logs_to_push(own, theirs, ()), lacking, theirs)):
-            with suppress(NotAuthorised):
-                self.pushed += (await self._client.push([segment.frame for segment in batch])).stored
+    async def deliver(self, own: bytes, theirs: Sequence[Head]) -> bool:
+        """Pushes what is new in the log of `own`, if it is little. `theirs` is `delivered` of the
+        last exchange. Tells whether the peer has it now. What it refuses is left to `run`."""
+        mine = _of(own, await self._log.heads())
+        if lacking := set(mine).difference(theirs):
+            batch = await self._if_little(sync_plan.logs_to_push(mine, theirs, ()), lacking, theirs)
+            if not batch:
+                return False
+            try:
+                receipt = await self._client.push([segment.frame for segment in batch])
+            except NotAuthorised:
+                return False
+            self.pushed += receipt.stored
+            if receipt.refusals:
+                return False
+        self.delivered = mine
+        return True
 
     async def _send_missing(self, mine: Sequence[Head], have: sync_plan.Have, theirs: Sequence[Head]) -> bool:
         """Pushes what the peer lacks, if it is little. Otherwise notifies the peer of it, which
@@ -332,3 +339,7 @@ class Exchange:
     def _raise_failure(self) -> None:
         if self._failure is not None:
             raise self._failure
+
+
+def _of(author: Optional[bytes], heads: Sequence[Head]) -> list[Head]:
+    return [head for head in heads if head.author == author]

@@ -5,8 +5,8 @@ The task of a healthy peer begins an exchange when an event wakes it. The task o
 begins one when its back-off ends. These are the events:
 
                          up to FEW_PEERS peers                      more peers
-    own new segments     wake(): an exchange with all, at once      some peers are notified, and
-                                                                    notify others (transport.flood)
+    own new segments     wake(): an exchange with all, at once;     some peers are notified, and
+                         only a push while others write steadily    notify others (transport.flood)
     others' segments     received(): soon an exchange with          the same
                          RELAY_PEERS_MAX random peers
     a peer notifies      told(): pulls what is missing from this peer, unless another one is already
@@ -60,8 +60,11 @@ RELAY_PEERS_MAX = 4
 RELAY_S_MAX = 0.5
 """Holds the longest delay before segments of others are passed on. Usually their author was faster,
 and the exchange costs one small round trip."""
-RELAY_PAUSE_S = 1.0
-"""Holds the shortest time between two rounds of passing on, for members that write all the time."""
+RELAY_PAUSE_S_MIN = 1.0
+"""Holds the shortest time between two rounds of passing on."""
+RELAY_PAUSE_S_MAX = INTERVAL_S
+"""Says up to which time that pause doubles while segments keep coming. Their authors push them to
+all whom they reach."""
 START_S_PER_PEER = 0.02
 """Holds the average pause between two first exchanges in a large federation. When the process
 starts, perhaps all others have just started, too."""
@@ -118,6 +121,7 @@ class Gossip:
         """Says how often claims were released."""
         self._relay_timer: Optional[asyncio.TimerHandle] = None
         self._relayed_s = -math.inf
+        self._relay_pause_s = RELAY_PAUSE_S_MIN
         self._postponed_timer: Optional[asyncio.TimerHandle] = None
         self._applied = asyncio.Event()
         self.all_met = asyncio.Event()
@@ -164,7 +168,8 @@ class Gossip:
         else:
             for link in self._links.values():
                 link.has_published = True
-                link.want_exchange()
+                link.is_whole_due |= not self._others_write_steadily()
+                link.woken.set()
 
     def received(self) -> None:
         """Notifies some peers soon that segments of others were stored here."""
@@ -172,7 +177,9 @@ class Gossip:
             self._flood.wake()
         elif self._relay_timer is None:
             loop = asyncio.get_running_loop()
-            delay_s = max(self._rng.uniform(0, RELAY_S_MAX), self._relayed_s + RELAY_PAUSE_S - loop.time())
+            wait_s = self._relayed_s + self._relay_pause_s - loop.time()
+            self._relay_pause_s = min(2 * self._relay_pause_s, RELAY_PAUSE_S_MAX) if wait_s > 0 else RELAY_PAUSE_S_MIN
+            delay_s = max(self._rng.uniform(0, RELAY_S_MAX), wait_s)
             self._relay_timer = loop.call_later(delay_s, self._relay)
 
     def applied(self) -> None:
@@ -250,6 +257,11 @@ class Gossip:
 
     # ---- when to exchange
 
+    def _others_write_steadily(self) -> bool:
+        """Tells whether segments keep coming. The rounds of passing on then compare the heads often
+        enough."""
+        return self._relay_timer is not None and self._relay_pause_s > RELAY_PAUSE_S_MIN
+
     def _relay(self) -> None:
         self._relay_timer, self._relayed_s = None, asyncio.get_running_loop().time()
         for name in self._rng.sample(sorted(self._links), min(RELAY_PEERS_MAX, len(self._links))):
@@ -294,28 +306,30 @@ class Gossip:
     # ---- one exchange
 
     async def _exchange(self, link: PeerLink, client: Peer) -> SyncReport:
-        """Runs the exchange that is due: a whole one, or only a pull of the heads that the peer has
-        announced."""
+        """Runs the exchange that is due: a whole one, or only a push of what was published and a
+        pull of the heads that the peer has announced."""
         async with link.busy:
             link.woken.clear()
             link.reset.clear()
             heads, link.told, link.postponed = [*link.told, *link.postponed], (), ()
             is_whole, link.is_whole_due = link.is_whole_due, False
-            delivered, link.has_published = link.delivered if link.has_published else None, False
+            has_published, link.has_published = link.has_published, False
             releases = self._releases
             exchange = link.exchange = Exchange(
                 client, self.log, self._authors, self._claims, self._wait_for_room, link.meter.heads
             )
-            error = ""
+            error, own = "", self.me.author
             try:
-                await (exchange.run(self.me.author, delivered) if is_whole else exchange.fetch(heads))
+                if has_published and (link.delivered is None or not await exchange.deliver(own, link.delivered)):
+                    is_whole = True
+                await (exchange.run(own) if is_whole else exchange.fetch(heads))
             except NsyncError as failure:
                 error = str(failure)
             except Exception as failure:  # whatever the store raises must not end the gossip
                 logger.exception("exchange with %s failed here", client.name)
                 error = f"{type(failure).__name__}: {failure}".partition("\n")[0]
             link.exchange = None
-            link.delivered = exchange.delivered if is_whole or error else link.delivered
+            link.delivered = exchange.delivered if is_whole or has_published or error else link.delivered
             link.note(exchange, error, self._rng)
             if exchange.postponed:
                 self._postpone(link, exchange.postponed, is_released=self._releases != releases)

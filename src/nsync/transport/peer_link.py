@@ -37,12 +37,12 @@ class PeerLink:
         self.reset = asyncio.Event()
         """Ends the back-off."""
         self.is_whole_due = False
-        """Tells whether the next exchange is a whole one. Otherwise only `told` and `postponed` are
-        pulled."""
+        """Tells whether the next exchange is a whole one. Otherwise only what was published is
+        pushed, and `told` and `postponed` are pulled."""
         self.has_published = False
         """Tells whether this instance has published since the last exchange began."""
         self.delivered: Optional[Sequence[Head]] = None
-        """Holds the heads here that the peer had at the end of the last whole exchange."""
+        """Holds the heads of the own log that the peer is known to have."""
         self.told: Sequence[Head] = ()
         """Holds the heads that the peer has announced since the last exchange."""
         self.postponed: Sequence[Head] = ()

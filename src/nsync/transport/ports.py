@@ -24,8 +24,8 @@ T = TypeVar("T")
 
 
 class SegmentLog(Protocol):
-    """Stores segments and documents for the transport. Its methods are called from the threads of
-    one executor."""
+    """Stores segments and documents for the transport. Its methods are called from several
+    threads."""
 
     def heads(self) -> list[Head]:
         """Returns the end of each branch of each log, in any order."""
@@ -80,11 +80,15 @@ class AsyncLog:
     it was cancelled meanwhile: what is durable must be applied.
     """
 
-    def __init__(self, log: SegmentLog, executor: Optional[Executor], *listeners: OnReceived) -> None:
+    def __init__(
+        self, log: SegmentLog, executor: Optional[Executor], *listeners: OnReceived, storing: Optional[Executor] = None
+    ) -> None:
         """Wraps `log`. `executor` runs the calls; None means the default executor of the event
-        loop."""
+        loop. `storing` runs `receive` in its place, so that no question of a peer waits for the
+        write lock."""
         self._log = log
         self._executor = MeteredExecutor(executor) if executor is not None else None
+        self._storing = MeteredExecutor(storing) if storing is not None else self._executor
         self._listeners = list(listeners)
 
     def add_listener(self, listener: OnReceived) -> None:
@@ -126,7 +130,7 @@ class AsyncLog:
                 loop.call_soon_threadsafe(self._notify)
             return receipt
 
-        return await self._run(receive)
+        return await loop.run_in_executor(self._storing, receive)
 
     async def _run(self, call: Callable[..., T], *args: Any) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._executor, partial(call, *args))
