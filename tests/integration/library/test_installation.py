@@ -79,7 +79,8 @@ def documented() -> list[str]:
 
 @pytest.mark.parametrize("release", ["37.7.1", "38.6.1", "40.4.2"])
 def test_the_manual_leaves_an_installed_rucio_as_it_is(release: str, tmp_path: Path) -> None:
-    python = fresh(sys.executable, tmp_path / "venv", f"rucio[postgresql]=={release}")
+    # Rucio 37 sets no upper limit, but all these releases are older than SQLAlchemy 2.1.
+    python = fresh(sys.executable, tmp_path / "venv", f"rucio[postgresql]=={release}", "sqlalchemy<2.1")
     before = set(run(python, "-m", "pip", "freeze").split())
     for wanted in documented():
         run("env", f"PATH={python.parent}:{os.environ['PATH']}", "sh", "-c", f"{wanted} --quiet --no-compile")
