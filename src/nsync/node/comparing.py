@@ -43,9 +43,6 @@ LOOK_S = 5.0
 """Says how often it looks without a reason: another process may have marked a collection."""
 HOLDS_S_MAX = 300.0
 """Says after how long it makes a whole round, although nothing seems to have changed."""
-BUSY_S_MAX = 10.0
-"""Says how long it waits at most while users write steadily, or changesets wait. Many inventories
-then share one changeset."""
 
 REASON_CHARS_MAX = 300
 """Says how much of the reason of a parked batch a peer is told."""
@@ -104,9 +101,12 @@ class Comparing:
             compared_before = compared
 
     async def _wait_while_busy(self) -> None:
-        until_s = time.monotonic() + (0 if self._is_behind else BUSY_S_MAX)
-        while (wait_s := min(until_s - time.monotonic(), self._pace.busy_s(time.monotonic()))) > 0:  # noqa: ASYNC110
+        """Waits while users write steadily, or changesets wait. Many inventories then share one
+        changeset."""
+        began = now = time.monotonic()
+        while not self._is_behind and (wait_s := min(began + self._pace.patience_s - now, self._pace.busy_s(now))) > 0:
             await asyncio.sleep(wait_s)
+            now = time.monotonic()
 
     async def _still_holds(self) -> bool:
         """Tells by two statements whether a round would find nothing new."""

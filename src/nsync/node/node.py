@@ -78,8 +78,9 @@ class Node:
     def __init__(self, settings: Settings) -> None:
         self.settings = settings
         self.bridge = bridge_of(settings)
-        self._writer = ThreadPoolExecutor(1, "nsync-write")
+        self._writer = ThreadPoolExecutor(1, "nsync-write", self.bridge.database.writers.claim)
         self._reader = ThreadPoolExecutor(2, "nsync-peers")
+        self._receiver = ThreadPoolExecutor(2, "nsync-receive")
         self._status_reader = ThreadPoolExecutor(1, "nsync-look")
         self._watcher = ThreadPoolExecutor(1, "nsync-watch")
         self._comparer = ThreadPoolExecutor(1, "nsync-compare")
@@ -98,7 +99,7 @@ class Node:
         self.gossip = Gossip(
             settings.charter,
             settings.me,
-            AsyncLog(self.bridge.peer_log, self._reader, self._wake.set),
+            AsyncLog(self.bridge.peer_log, self._reader, self._wake.set, storing=self._receiver),
             over_http(settings.charter, settings.me, settings.key, settings.source_address, settings.egress),
             random.Random(),  # noqa: S311 - jitter, not a secret
             settings.gossip_interval_s,
@@ -255,9 +256,10 @@ class Node:
             yield
         finally:
             readers = (self._watcher, self._status_reader, self._reader, self._comparer, self._planner)
-            for executor in (*readers, self._writer):
+            for executor in (*readers, self._receiver, self._writer):
                 executor.shutdown(cancel_futures=True)
             self._presence.close()
+            self.bridge.database.writers.close()
             self.bridge.engine.dispose()
 
     async def _keep_working(self) -> None:
@@ -268,7 +270,8 @@ class Node:
             self._wake.clear()
             try:
                 turn = Turn.PAUSED if self._pace.wait_s(time.monotonic()) else Turn.LONG
-                worked = await self._run_job(partial(self.bridge.work, wall_ms(), publish_only, turn))
+                with self._pace.stepping(time.monotonic()):
+                    worked = await self._run_job(partial(self.bridge.work, wall_ms(), publish_only, turn))
                 if worked.found_captured and worked is not PAUSED:
                     others_write = any(one.author != self.bridge.me.author for one in worked.applied)
                     self._pace.charge(worked.held_ms / 1000, time.monotonic(), others_write)

@@ -49,8 +49,9 @@ POSTGRESQL_HOLD_MS_MAX = 500
 keeps only nsync waiting."""
 CHANGESETS_PER_MEMBER = 2
 """Says how many changesets for each member a node applies in a step that has published."""
-PUBLISHED_HOLD_MS_MAX = 5000
-"""Limits how long it holds the write lock for these."""
+PUBLISHED_HOLD_MS_MAX = {"sqlite": 5000, "postgresql": 15_000}
+"""Limits how long it holds the write lock for these. Others give up waiting after 30 s. If
+the steps of all members end here before each has applied one of every other, they fall behind."""
 
 _IS_BEHIND = exists().where(schema.branch.c.applied < schema.branch.c.last, schema.branch.c.refused.is_(None))
 _WAITING = select(
@@ -165,7 +166,7 @@ class Worker:
     def _work(self, now_ms: int, publish_only: bool, newest: int, turn: Turn) -> WorkReport:
         poll = self.publisher.poll
         with self.database.writing_rucio() as tx:
-            if not self.database.is_known(tx):
+            if not self.database.is_known(tx, goes_on=False):
                 return IDLE
             began = time.monotonic()
             failpoint("work-locked")
@@ -200,13 +201,14 @@ class Worker:
         """Applies changesets. Returns them, and whether a long turn has ended before the last."""
         if turn is Turn.SHORT:
             return self._applier.apply(tx, now_ms, began, mine), False
-        hold_ms_max = POSTGRESQL_HOLD_MS_MAX if tx.connection.dialect.name == "postgresql" else HOLD_MS_MAX
+        dialect = tx.connection.dialect.name
+        hold_ms_max = POSTGRESQL_HOLD_MS_MAX if dialect == "postgresql" else HOLD_MS_MAX
         count_min = CHANGESETS_PER_MEMBER * len(tx.charter.instances)
         theirs: list[Applied] = []
         while (found := self._applier.apply_one(tx, now_ms, mine)) is not None:
             theirs.append(found)
             is_owed = bool(mine) and len(theirs) < count_min
-            if (time.monotonic() - began) * 1000 >= (PUBLISHED_HOLD_MS_MAX if is_owed else hold_ms_max):
+            if (time.monotonic() - began) * 1000 >= (PUBLISHED_HOLD_MS_MAX[dialect] if is_owed else hold_ms_max):
                 return theirs, any(one.applied < one.last and not one.refused for one in tx.branches.by_id.values())
         return theirs, False
 

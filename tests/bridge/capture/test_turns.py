@@ -44,7 +44,7 @@ def test_a_step_that_publishes_applies_more_than_all_members_make(
     federation: list[Instance], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(worker, "HOLD_MS_MAX", 0)
-    monkeypatch.setattr(worker, "PUBLISHED_HOLD_MS_MAX", 600_000)
+    monkeypatch.setattr(worker, "PUBLISHED_HOLD_MS_MAX", dict.fromkeys(worker.PUBLISHED_HOLD_MS_MAX, 600_000))
     atlas, cms, _ = federation
     owed = CHANGESETS_PER_MEMBER * len(federation)
     waiting(atlas, cms, owed + 2)

@@ -12,6 +12,8 @@ interval grows with it. Pure: the time is passed in, in seconds of a monotonic c
 from __future__ import annotations
 
 import math
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 INTERVAL_S_MIN = 0.5
 """Holds the shortest mean time between two changesets. Slower members must apply them too."""
@@ -22,6 +24,11 @@ STEP_TIMES = 4
 CREDIT_S = 2.0
 """Says how far the intervals may run ahead of the clock: enough for a user who adds, fills, closes
 and publishes a dataset."""
+PATIENCE_S_MIN = 10.0
+"""Says how long comparisons and inventories wait at least for a calm moment."""
+PATIENCE_INTERVALS = 10
+"""Says for how many intervals they wait. Inventories make a changeset of their own, and force one
+out before it."""
 
 
 class Pace:
@@ -33,6 +40,17 @@ class Pace:
         self._interval_s = INTERVAL_S_MIN
         self.is_behind = False
         """Tells whether the last step has left changesets of others waiting."""
+        self._is_in_steady_step = False
+
+    @contextmanager
+    def stepping(self, now_s: float) -> Iterator[None]:
+        """Notes that a step runs. Under steady writes it is no calm moment, however long it
+        takes."""
+        self._is_in_steady_step = now_s < self._until_s
+        try:
+            yield
+        finally:
+            self._is_in_steady_step = False
 
     def charge(self, took_s: float, now_s: float, others_write: bool = False) -> None:
         """Notes a step that has just ended. `others_write`: it has applied their changesets too.
@@ -52,7 +70,13 @@ class Pace:
         """
         return 0.0 if self.is_behind else max(0.0, self._until_s - CREDIT_S - now_s)
 
+    @property
+    def patience_s(self) -> float:
+        """Says after how long comparisons and inventories are made although the node is busy."""
+        return max(PATIENCE_S_MIN, PATIENCE_INTERVALS * self._interval_s)
+
     def busy_s(self, now_s: float) -> float:
         """Returns how long comparisons and inventories must wait at least. Half of the credit is
         kept for users, and changesets that wait come first."""
-        return max(INTERVAL_S_MIN * self.is_behind, self._until_s - CREDIT_S / 2 - now_s)
+        is_at_work = self.is_behind or self._is_in_steady_step
+        return max(INTERVAL_S_MIN * is_at_work, self._until_s - CREDIT_S / 2 - now_s)

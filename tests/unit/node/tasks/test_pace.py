@@ -4,7 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from nsync.node.tasks.pace import CREDIT_S, INTERVAL_S_MAX, INTERVAL_S_MIN, STEP_TIMES, Pace
+from nsync.node.tasks.pace import (
+    CREDIT_S,
+    INTERVAL_S_MAX,
+    INTERVAL_S_MIN,
+    PATIENCE_INTERVALS,
+    PATIENCE_S_MIN,
+    STEP_TIMES,
+    Pace,
+)
 
 
 def steady(pace: Pace, step_s: float, count: int) -> list[float]:
@@ -57,6 +65,24 @@ def test_a_node_that_is_behind_applies_without_a_pause_and_compares_later() -> N
     assert pace.wait_s(now_s) > 0
     pace.is_behind = True
     assert pace.wait_s(now_s) == 0 < pace.busy_s(now_s + 60)
+
+
+def test_a_long_step_under_steady_writes_is_no_moment_to_compare() -> None:
+    pace = Pace()
+    with pace.stepping(0):
+        assert pace.busy_s(0) == 0
+    now_s = steady(pace, 1.0, 10)[-1]
+    now_s += pace.wait_s(now_s)
+    with pace.stepping(now_s):
+        assert pace.busy_s(now_s + 5) > 0
+    assert pace.busy_s(now_s + 5) == 0
+
+
+def test_inventories_are_as_seldom_among_long_steps_as_among_short_ones() -> None:
+    pace = Pace()
+    assert pace.patience_s == PATIENCE_S_MIN
+    steady(pace, 1.0, 10)
+    assert pace.patience_s == PATIENCE_INTERVALS * STEP_TIMES
 
 
 def test_steps_that_could_not_wait_leave_no_lasting_debt() -> None:
