@@ -100,7 +100,7 @@ class Member:
         build(url, Path(directory))
 
     def start(self, url: str, name: str, shared: Sequence[str]) -> None:
-        """Opens the database, and sets up its connection and the garbage collector as `nsync serve` does."""
+        """Opens the database. Its connection and the garbage collector are as in `nsync serve`."""
         self._instance = _opened(url, name)
         self._bridge = self._instance.bridge
         self._bridge.share(shared)

@@ -47,8 +47,9 @@ REST_MS_MAX = 60_000
 POSTGRESQL_HOLD_MS_MAX = 500
 """Says how long a node applies changesets in one transaction on PostgreSQL. There the write lock
 keeps only nsync waiting."""
-CHANGESETS_PER_MEMBER = 2
-"""Says how many changesets for each member a node applies in a step that has published."""
+CHANGESETS_PER_MEMBER = 5
+"""Says how many changesets for each member a node applies in a step that has published: as many as
+one publishes at once before it begins to gather changes."""
 PUBLISHED_HOLD_MS_MAX = {"sqlite": 5000, "postgresql": 15_000}
 """Limits how long it holds the write lock for these. Others give up waiting after 30 s. If
 the steps of all members end here before each has applied one of every other, they fall behind."""

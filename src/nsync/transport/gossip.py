@@ -177,9 +177,9 @@ class Gossip:
             self._flood.wake()
         elif self._relay_timer is None:
             loop = asyncio.get_running_loop()
-            wait_s = self._relayed_s + self._relay_pause_s - loop.time()
-            self._relay_pause_s = min(2 * self._relay_pause_s, RELAY_PAUSE_S_MAX) if wait_s > 0 else RELAY_PAUSE_S_MIN
-            delay_s = max(self._rng.uniform(0, RELAY_S_MAX), wait_s)
+            delay_s = max(self._rng.uniform(0, RELAY_S_MAX), self._relayed_s + self._relay_pause_s - loop.time())
+            longer_s = min(2 * self._relay_pause_s, RELAY_PAUSE_S_MAX)
+            self._relay_pause_s = longer_s if self._has_just_relayed() else RELAY_PAUSE_S_MIN
             self._relay_timer = loop.call_later(delay_s, self._relay)
 
     def applied(self) -> None:
@@ -260,7 +260,10 @@ class Gossip:
     def _others_write_steadily(self) -> bool:
         """Tells whether segments keep coming. The rounds of passing on then compare the heads often
         enough."""
-        return self._relay_timer is not None and self._relay_pause_s > RELAY_PAUSE_S_MIN
+        return self._relay_pause_s == RELAY_PAUSE_S_MAX and self._has_just_relayed()
+
+    def _has_just_relayed(self) -> bool:
+        return asyncio.get_running_loop().time() - self._relayed_s < 2 * self._relay_pause_s
 
     def _relay(self) -> None:
         self._relay_timer, self._relayed_s = None, asyncio.get_running_loop().time()
