@@ -273,8 +273,8 @@ class Node:
                 with self._pace.stepping(time.monotonic()):
                     worked = await self._run_job(partial(self.bridge.work, wall_ms(), publish_only, turn))
                 if worked.found_captured and worked is not PAUSED:
-                    others_write = any(one.author != self.bridge.me.author for one in worked.applied)
-                    self._pace.charge(worked.held_ms / 1000, time.monotonic(), others_write)
+                    others = {one.author for one in worked.applied} - {self.bridge.me.author}
+                    self._pace.charge(worked.held_ms / 1000, time.monotonic(), len(others))
                 await asyncio.sleep(SEND_S if worked.published else 0)
                 await self._run_job(lambda: self.bridge.update_grants(self.settings.shared_scopes, wall_ms()))
                 if time.monotonic() >= self._upkeep_s:

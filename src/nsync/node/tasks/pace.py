@@ -16,7 +16,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 INTERVAL_S_MIN = 0.5
-"""Holds the shortest mean time between two changesets. Slower members must apply them too."""
+"""Holds the shortest mean time between two changesets of all members together. Without it, a fast
+node would make so many that slower ones have no time left for anything else."""
 INTERVAL_S_MAX = 10.0
 """Holds the longest interval, and so limits how long a change waits."""
 STEP_TIMES = 4
@@ -52,15 +53,16 @@ class Pace:
         finally:
             self._is_in_steady_step = False
 
-    def charge(self, took_s: float, now_s: float, others_write: bool = False) -> None:
-        """Notes a step that has just ended. `others_write`: it has applied their changesets too.
+    def charge(self, took_s: float, now_s: float, others: int = 0) -> None:
+        """Notes a step that has just ended. It has also applied changesets of so many `others`.
 
         The interval begins small, and at most doubles. So one large step delays nothing. But
         when others write too, each early changeset costs them time that they need to keep up.
         """
         is_steady = now_s - took_s < self._until_s
-        longest_s = min(math.inf if others_write else 2 * self._interval_s, INTERVAL_S_MAX) if is_steady else 0
-        self._interval_s = max(INTERVAL_S_MIN, min(took_s * STEP_TIMES, longest_s))
+        longest_s = min(math.inf if others else 2 * self._interval_s, INTERVAL_S_MAX) if is_steady else 0
+        wanted_s = max(took_s * STEP_TIMES, INTERVAL_S_MIN * (1 + others))
+        self._interval_s = max(INTERVAL_S_MIN, min(wanted_s, longest_s))
         self._until_s = min(max(self._until_s, now_s) + self._interval_s, now_s + CREDIT_S + INTERVAL_S_MAX)
 
     def wait_s(self, now_s: float) -> float:

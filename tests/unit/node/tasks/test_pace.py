@@ -39,12 +39,20 @@ def test_steady_writes_get_an_interval_by_what_a_step_costs(step_s: float, inter
 
 def test_the_interval_grows_at_once_when_others_write_too() -> None:
     waits = []
-    for others_write in (False, True):
+    for others in (0, 1):
         pace = Pace()
         pace.charge(0.1, 100)
-        pace.charge(1.5, 101.6, others_write)
+        pace.charge(1.5, 101.6, others)
         waits.append(pace.wait_s(101.6))
     assert waits == pytest.approx([0, 1.5 * STEP_TIMES - CREDIT_S])
+
+
+def test_a_fast_node_takes_only_its_share_of_the_changesets_of_all() -> None:
+    pace = Pace()
+    pace.charge(0.01, 100, others=7)
+    assert pace.wait_s(100) == 0, "the first changes do not wait"
+    pace.charge(0.01, 100.1, others=7)
+    assert pace.wait_s(100.5) == pytest.approx(8 * INTERVAL_S_MIN - CREDIT_S)
 
 
 def test_one_large_step_delays_nothing() -> None:
