@@ -249,7 +249,7 @@ def test_a_stamp_a_year_ahead_waits_for_its_time(atlas: Instance) -> None:
     assert ("cms", "d1") not in names(atlas)
     with atlas.engine.connect() as connection:
         waits = Transaction(connection, CHARTER).waiting_reasons(NOW_MS)
-    assert waits[AUTHOR["cms"]].startswith(f"segment {CMS} 1-1 is stamped {YEAR_MS} ms ahead of the clock here")
+    assert waits[AUTHOR["cms"]].startswith(f"changeset cms 1-1 is stamped {YEAR_MS} ms ahead of the clock here")
     assert ahead.frame in atlas.frames(), "atlas passes the segment on"
     atlas.add_scope("atlas")
     atlas.add_did("atlas", "mine")
@@ -289,9 +289,8 @@ def test_a_dep_that_never_comes_is_waited_for(dep: Dep, atlas: Instance) -> None
         log = next(log for log in status(connection).logs if log.author == AUTHOR["cms"])
         waits = Transaction(connection, CHARTER).waiting_reasons(atlas.now_ms)
     assert (log.stored, log.applied, log.refused) == (1, 0, None)
-    assert waits == {
-        AUTHOR["cms"]: f"segment {CMS} 1-1 waits for {dep.author.hex()[:12]} {dep.seq}, which is not applied here yet"
-    }
+    name = next((name for name, author in AUTHOR.items() if author == dep.author), dep.author.hex()[:12])
+    assert waits == {AUTHOR["cms"]: f"changeset cms 1-1 waits for {name} {dep.seq}, which is not applied here yet"}
 
 
 def honest_hash() -> bytes:

@@ -17,6 +17,7 @@ from nsync.clocks import wall_ms
 if TYPE_CHECKING:
     from nsync.admin.status import CheckedInstance
     from nsync.node.status_report import StatusReport
+from nsync.wording import counted
 
 
 @click.command(epilog=examples("nsync status", "nsync status --json"))
@@ -47,7 +48,8 @@ def _print(found: CheckedInstance) -> None:
         if problem.code != "node-down":  # the headline has all of it
             click.echo(f"\n{problem.code}: {problem.text}\n  {problem.command}")
     if report.progress.behind:
-        click.echo(f"\ncatching up: {report.progress}")
+        own = f"; {counted(report.found.outbox, 'local change')} not published yet" if report.found.outbox else ""
+        click.echo(f"\ncatching up: {report.progress}{own}")
     for note in report.summary.notes:
         click.echo(f"\nnote, {note.code}: {note.text}\n  {note.command}".rstrip())
     for audit in report.audits:
@@ -77,3 +79,5 @@ def _print_peers(report: StatusReport) -> None:
     names = sorted({peer for home in uneven.values() for peer, found in home.peers.items() if found.state != "same"})
     if names:
         texts.progress_table(uneven, names).print("replication progress, as the peers last reported it")
+        if any(name in home.peers and home.peers[name].state == "behind" for name, home in uneven.items()):
+            click.echo("a peer also counts as behind with what it has published itself since that report")

@@ -26,7 +26,6 @@ from nsync.core.log.segment import (
     Sign,
     Tip,
     build_changeset,
-    segment_name,
     split_into_changesets,
 )
 from nsync.crdt.clock import Stamp, next_stamp
@@ -164,7 +163,7 @@ class Transaction:
                     changeset.segments[0][1].first,
                     changeset.segments[-1][1].last,
                 )
-                found[author] = f"{segment_name(author, first, last)} {reason}"
+                found[author] = f"changeset {self.charter.name_of(author)} {first}-{last} {reason}"
         return found
 
     def unknown_authors(self) -> set[bytes]:

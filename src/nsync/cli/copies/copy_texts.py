@@ -18,12 +18,14 @@ if TYPE_CHECKING:
 
 NAMED_MAX = 3
 """Limits the bad files that are named for one RSE. `--json` has more."""
+PART_CHARS_MIN = 16
+"""Holds the width of the column that says how much a holder has. It is wider for large datasets."""
 BAR_CHARS = 24
 """Says how long the bar of all datasets is."""
 
 
 class CopyLines:
-    """Words datasets and containers. The columns have fixed widths, so that a list can stream."""
+    """Words datasets and containers. No width depends on other lines, so that a list can stream."""
 
     def __init__(self, settings: PublicSettings, now_ms: int, of_all: Optional[Doubt]) -> None:
         self._me, self._now_ms, self._of_all = settings.me.name, now_ms, of_all
@@ -39,7 +41,7 @@ class CopyLines:
             holder = holders.holder_of(holding, one.files)
             part = "all files" if holder.is_whole else f"{holder.files} of {counted(one.files, 'file')}"
             rses = ", ".join(_name(at, holder.organisation) for at in holding.rses)
-            lines.append(f"{self._holder(holder, part)}  {rses}")
+            lines.append(f"{self._holder(holder, part, one.files, 'file')}  {rses}")
             lines += [
                 f"    {_name(at, holder.organisation)}: {text}"
                 for at in holding.rses
@@ -61,7 +63,7 @@ class CopyLines:
             part = "all datasets" if holder.is_whole else f"{holder.datasets} of {counted(held.datasets, 'dataset')}"
             notes = [f"{counted(holder.bad_files, 'bad file')}"] * bool(holder.bad_files)
             notes += [f"{counted(holder.ungranted, 'replica')} without a grant"] * bool(holder.ungranted)
-            lines.append(f"{self._holder(holder, part)}  {', '.join(notes)}".rstrip())
+            lines.append(f"{self._holder(holder, part, held.datasets, 'dataset')}  {', '.join(notes)}".rstrip())
         return [*lines, ""]
 
     def _head(self, name: str, copies: Optional[int], amount: str, doubt: Optional[Doubt]) -> list[str]:
@@ -70,12 +72,14 @@ class CopyLines:
             return [f"{name}  {said}"]
         return [f"{name}  not settled, last count: {said}", *[f"  {doubt.text}"] * (doubt != self._of_all)]
 
-    def _holder(self, one: CopyHolder, part: str) -> str:
+    def _holder(self, one: CopyHolder, part: str, count: int, unit: str) -> str:
+        """Returns the columns of a holder that has a `part` of `count` files or datasets."""
+        width = max(PART_CHARS_MIN, len(f"{count} of {counted(count, unit)}"))
         medium = "-" if not one.files else "disk+tape" if one.medium == MIXED else one.medium
         checked = "-" if not one.files else "never checked"
         if one.checked_ms is not None:
             checked = f"checked {age((self._now_ms - one.checked_ms) // 1000)} ago"
-        return f"  {one.organisation:{self._width}}  {part:16}  {medium:9}  {checked:21}"
+        return f"  {one.organisation:{self._width}}  {part:{width}}  {medium:9}  {checked:21}"
 
     def _at(self, at: RseHolding, files: int) -> Iterator[str]:
         """Yields what is wrong at one RSE."""

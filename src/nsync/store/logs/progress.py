@@ -93,11 +93,15 @@ class Progress(NamedTuple):
         return min(self.stored, self.applied) < self.known
 
     def __str__(self) -> str:
-        share = 100 / max(self.known, 1)
+        stored, applied = (self._percent(ops) for ops in (self.stored, self.applied))
         return (
-            f"{self.segments} segments, {self.stored} of {self.known} ops stored ({self.stored * share:.1f} %), "
-            f"{self.applied} applied ({self.applied * share:.1f} %)"
+            f"{self.segments} segments, {self.stored} of {self.known} ops stored ({stored} %), "
+            f"{self.applied} applied ({applied} %)"
         )
+
+    def _percent(self, ops: int) -> str:
+        """Rounds, but says 100 only of all."""
+        return f"{min(100 * ops / max(self.known, 1), 100 if ops >= self.known else 99.9):.1f}"
 
 
 def believed_heads(records: Iterable[PeerRecord], charter: Charter) -> list[Head]:

@@ -106,7 +106,7 @@ class WaitingChangesets:
             return f"is stamped {ahead_ms} ms ahead of the clock here, and is applied once time has caught up"
         for dep in (dep for _, header in changeset.segments for dep in header.deps):
             if self._find(dep) is None:
-                return f"waits for {dep.author.hex()[:12]} {dep.seq}, which is not applied here yet"
+                return f"waits for {self.branches.charter.name_of(dep.author)} {dep.seq}, which is not applied here yet"
         return None
 
     def check(self, changeset: StoredChangeset) -> list[list[LogPosition]]:
