@@ -146,7 +146,11 @@ def _growth(small: Any, large: Any, many: int) -> Iterator[Row]:
         peaks.setdefault(command[0], []).extend((one.mib, its.mib) for one, its in turns)
     for command, pairs in peaks.items():
         few_mib, many_mib = map(max, zip(*pairs))
-        yield Row(f"{command}_rss_mib", many_mib, f"MiB at most with {many:,} files; {few_mib:.0f} with {many // 10:,}")
+        yield Row(
+            f"{command}_rss_mib",
+            many_mib,
+            f"MiB at most for `nsync {command}` with {many:,} files; {few_mib:.0f} with {many // 10:,}",
+        )
 
 
 def _verify(atlas: Any, reader: Mapping[str, str], many: int) -> Iterator[Row]:

@@ -53,7 +53,7 @@ class Size(NamedTuple):
     writing_s: int
 
 
-FULL, QUICK = Size(20, 60, 30), Size(10, 30, 15)
+FULL, QUICK = Size(20, 60, 120), Size(10, 30, 15)
 
 
 class Member(NamedTuple):
@@ -237,11 +237,12 @@ def _lag(server: Any, members: Sequence[Member], seconds: int) -> Iterator[Row]:
         assert time.monotonic() - ended < ARRIVAL_S_MAX, "a node does not catch up"
         time.sleep(0.2)
     after_s, made = time.monotonic() - ended, _changesets(members[0]) - changesets
-    share = (_cpu_s(server, members) - cpu_s) / len(members) / seconds
+    share = (_cpu_s(server, members) - cpu_s) / len(members) / (seconds + after_s)
     say(f"lag in each second: {' '.join(f'{one:.1f}' for one in lags)}")
-    first, second = (statistics.median(half) for half in (lags[: len(lags) // 2], lags[len(lags) // 2 :]))
+    quarters = [statistics.median(lags[len(lags) * at // 4 : len(lags) * (at + 1) // 4]) for at in range(4)]
     what = f"s, the longest lag of a node while {len(members)} members each commit {rate:.0f} small changes a second"
-    yield Row(NAMES[3], max(lags), f"{what} for {seconds} s; median of each half {first:.1f} and {second:.1f} s")
+    medians = ", ".join(f"{one:.1f}" for one in quarters)
+    yield Row(NAMES[3], max(lags), f"{what} for {seconds} s; the median of each quarter: {medians} s")
     what = (
         f"s after the last commit until all show all; {sum(map(len, commits.values()))} commits made {made} changesets"
     )

@@ -64,6 +64,11 @@ def _headlines(rows: Mapping[str, Row]) -> Iterator[str]:
     yield from _life(rows) if "life_release" in rows else [f"The speed from Rucio to Rucio is {NOT_MEASURED}."]
     if "commit_to_visible_ms" in rows:
         yield f"A small public dataset is visible at a peer {about('commit_to_visible_ms')} ms after its COMMIT."
+    if "eight_members_lag_s" in rows:
+        yield (
+            "While eight members on that one machine each commit 20 small changes a second, a change takes up to"
+            f" {about('eight_members_lag_s')} s to show at all of them."
+        )
     if "release_vs_client" in rows:
         yield f"New files arrive {about('release_vs_client')} times as fast as by a copy script with the stock client."
     if "capture_trigger_share_pg" in rows:
@@ -87,6 +92,10 @@ def _life(rows: Mapping[str, Row]) -> Iterator[str]:
     def times(*workloads: str) -> str:
         return _about(*(times_logical(rows[f"life_{name}"]) for name in workloads))
 
+    def checks(*workloads: str) -> str:
+        figures = (rows[f"life_{name}"].figures for name in workloads)
+        return _about(*(us["checks"] / (us["sender"] + us["receiver"]) for us in figures))
+
     release = rows["life_release"]
     rate = 1e6 / (release.figures["sender"] + release.figures["receiver"])
     yield (
@@ -97,6 +106,8 @@ def _life(rows: Mapping[str, Row]) -> Iterator[str]:
         f"PostgreSQL's logical replication signs, checks and merges nothing. nsync takes {times('release')} times its CPU for new"
         f" files, {times(*CHANGES)} times for a change of each file, {times('datasets_public', 'datasets_shared')} times for many"
         f" small datasets, and {times('one_file', 'one_dataset')} times for a single small change."
+        f" Afterwards the nodes compare and count public data, which takes {checks('release')} times as much again for a release,"
+        f" and {checks('datasets_public', 'datasets_shared')} times for small datasets."
     )
     yield (
         f"nsync's tables take {_about(rows['life_disk_bytes'].value)} bytes for a new file. After four changes of each file"

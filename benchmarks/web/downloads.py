@@ -17,6 +17,7 @@ from benchmarks.results import Goal, Row, say
 from benchmarks.testbeds import publish, ratio, run, testbed
 
 USERS = ("reader", "account")
+_HOW = dict(zip(USERS, ("without an account", "with an account")))
 NAMES_SPEED = tuple(f"download_vs_{rival}_{who}" for rival in ("rucio", "curl") for who in USERS)
 NAMES_MEMORY = tuple(f"download_growth_mib_{who}" for who in USERS)
 GOALS = {
@@ -49,14 +50,14 @@ def measure_speed(directory: Path, entries: int) -> Iterator[Row]:
         did, _ = publish(atlas, users["reader"], "small", count, FILE_BYTES)
         spent = compare(did, (stock.RUCIO, "download", did), ROUNDS)
         for who in USERS:
-            what = f"times the rate of Rucio's command, {count} files of 1 MB"
+            what = f"times the rate of Rucio's command, {count} files of 1 MB, {_HOW[who]}"
             yield ratio(f"download_vs_rucio_{who}", spent[who], spent["rival"], what, count, "files")
 
         did, _ = publish(atlas, users["reader"], "large", 1, large_bytes)
         url = run((sys.executable, "-m", "nsync", "files", did), users["reader"]).strip()
         spent = compare(did, ("curl", "--silent", "--fail", "--insecure", "--output", "file", url), 2 * ROUNDS)
         for who in USERS:
-            what = f"of the rate of curl for a file of {large_bytes / 1e9:g} GB, with start and checksum"
+            what = f"of the rate of curl for a file of {large_bytes / 1e9:g} GB, with start and checksum, {_HOW[who]}"
             yield ratio(f"download_vs_curl_{who}", spent[who], spent["rival"], what, large_bytes / 1e6, "MB")
 
 
@@ -66,7 +67,7 @@ def measure_memory(directory: Path, entries: int) -> Iterator[Row]:
         datasets = [publish(atlas, users["reader"], name, n, 10) for name, n in (("few", FILES_MIN), ("many", many))]
         for who in USERS:
             few_mib, many_mib = (_peak_mib(did, stored, users[who], target) for did, stored in datasets)
-            what = f"MiB more for {many:,} files than for {FILES_MIN}, which take {few_mib:.0f} MiB; 9 of 10 are here already"
+            what = f"MiB more {_HOW[who]} for {many:,} files than for {FILES_MIN}, which take {few_mib:.0f} MiB; 9 of 10 are here already"
             yield Row(f"download_growth_mib_{who}", many_mib - few_mib, what)
 
 
