@@ -36,14 +36,14 @@ MEMORY_BYTES = 8 << 20
 """Says how much of the compressed parts stays in memory: some hundred thousand facts."""
 
 _DIFFERENCES = text(
-    f"""
-    SELECT o.kind, o.key, o.whole, CASE o.kind WHEN {fields.DID} THEN o.entry END
+    """
+    SELECT o.kind, o.key, o.whole, o.entry, e.entry
     FROM nsync_was o LEFT JOIN nsync_entry e ON e.key = o.key WHERE e.key IS NULL OR e.entry <> o.entry
     UNION ALL
-    SELECT e.kind, e.key, e.whole, NULL
+    SELECT e.kind, e.key, e.whole, NULL, NULL
     FROM nsync_entry e LEFT JOIN nsync_was o ON o.key = e.key WHERE o.key IS NULL
     ORDER BY 2
-    """  # noqa: S608 - a constant
+    """
 ).execution_options(stream_results=True)
 
 _Listed = tuple[bytes, Optional[bytes], Optional[bytes]]
@@ -127,7 +127,11 @@ class Changes:
         """Adds the facts whose entries differ from the saved copy (`CatalogueTables.save_copy`)."""
         self._known = {}
         with self.connection.execute(_DIFFERENCES) as rows:
-            self._append(rows)
+            self._append(
+                (kind, key, whole, was if kind == fields.DID else None)
+                for kind, key, whole, was, now in rows
+                if was is None or now is None or not _is_older_form(whole or key, was, now)
+            )
 
     def parts(self, list_: int) -> Iterator[ChangedEntries]:
         """Reads a list in parts, each fact with its entry or None. Facts that are added meanwhile
@@ -195,3 +199,11 @@ class Changes:
     def _load(self, start: int, length: int) -> list[_Listed]:
         self._file.seek(start)
         return list(marshal.loads(zstandard.decompress(self._file.read(length))))  # noqa: S302 - `_store` wrote it
+
+
+def _is_older_form(key: bytes, was: bytes, now: bytes) -> bool:
+    """Tells whether `was` is the entry `now` as an earlier release stored it, with fewer fields."""
+    try:
+        return codec.pack(entry_from_wire(key_of(codec.load(key)), codec.load(was))) == now  # type: ignore[arg-type]
+    except (ValueError, TypeError):  # it was damaged
+        return False
