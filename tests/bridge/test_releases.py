@@ -21,11 +21,13 @@ import nsync
 from nsync.rucio_bridge.capture import triggers
 from nsync.store import migrations
 from nsync.testbed.programs import postgresql
+from tests.support.bridge.curating import settle_and_compare
 from tests.support.databases import rucio_postgres
 from tests.support.databases.filled import GROWN
 from tests.support.databases.instances import Instance, common_rows, engine_of, settle
 from tests.support.databases.rucio_postgres import PostgresInstance
 from tests.support.programs.postgres import Server
+from tests.support.scenarios import bulk_histories as bulk
 from tests.support.stores.database import differences_to_schema
 
 STORED = Path(__file__).with_name("releases")
@@ -43,11 +45,23 @@ def dumped(instance: Instance) -> bytes:
     return b"".join(line for line in sql.splitlines(keepends=True) if not line.startswith(b"\\"))  # psql's commands
 
 
+def add_bulk_forms(cms: Instance) -> None:
+    """Adds packed files, changes of them in runs, and the results of comparisons."""
+    cms.publish_dataset("cms", "bulk", 40)
+    cms.work()
+    for value in ("RAW", "AOD"):
+        bulk.set_column(cms, "datatype", value, "cms", [f"bulk.f{number}" for number in range(20)])
+        cms.work()
+    settle_and_compare([cms])
+    assert bulk.packed(cms) >= 40 and bulk.ops_in_runs(cms) > 0
+
+
 @pytest.mark.long
 @pytest.mark.skipif(".dev" in nsync.__version__, reason="a version in development is no release")
 def test_this_release_is_stored(cms: Instance, tmp_path: Path) -> None:
     path = STORED / f"{nsync.__version__}{SUFFIXES[cms.engine.name]}"
     if not path.exists():
+        add_bulk_forms(cms)
         made = tmp_path / path.name
         made.write_bytes(gzip.compress(dumped(cms), mtime=0))
         pytest.fail(f"this release is not stored: run 'cp {made} {path}', and commit the file")
@@ -93,4 +107,5 @@ def test_an_upgraded_database_goes_on(old: Instance, template_database: Path, tm
     assert "after-the-upgrade" in belle2.names("cms")
     assert common_rows(old, belle2)
     assert old.parked() == belle2.parked() == {}
+    assert old.bridge.rebuild(old.now_ms) == 0, "the stored catalogue is the one that the logs give"
     belle2.close()
