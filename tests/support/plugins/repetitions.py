@@ -16,6 +16,8 @@ from hypothesis import settings
 
 LONG = "NSYNC_LONG" in os.environ
 PASSED = Path(__file__).parents[3] / ".test-long"
+LONG_TEST_S_MAX = 1800
+"""Limits a test of the long run that has no limit of its own. The usual one is for a sample."""
 
 
 def times(sample: int, full: int) -> int:
@@ -53,6 +55,9 @@ def pytest_report_header() -> str:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    for item in items if LONG else ():
+        if not item.get_closest_marker("timeout"):
+            item.add_marker(pytest.mark.timeout(LONG_TEST_S_MAX))
     done = passed()
     left_out = [item for item in items if item.nodeid in done or (item.get_closest_marker("long") and not LONG)]
     if left_out:
