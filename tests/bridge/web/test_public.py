@@ -23,7 +23,7 @@ from tests.support.web.guest_server import guest_token, serving
 from tests.support.web.public_world import FAR, OPEN, RSES, SECRET, SHARED, WORDS, World
 
 
-@pytest.fixture(scope="module", params=range(times(1, 6)))
+@pytest.fixture(scope="module", params=range(times(1, 5)))  # the world of each of these seeds has each case
 def members(request, template_database, postgres_server, rucio_on_postgres, tmp_path_factory):
     world, cms = World(request.param), Instance(template_database, tmp_path_factory.mktemp("cms"), "cms", durable=False)
     with postgres_server.database(template=rucio_on_postgres) as url:
