@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
-from itertools import product
+from itertools import permutations, product
 from typing import Any, Union
 
 import pytest
@@ -22,7 +22,7 @@ from nsync.store.transaction import Transaction
 from nsync.store.update import deriver
 from tests.property.stories import UNOWNED, play
 from tests.support.plugins.repetitions import times
-from tests.support.stores.against_reference import check, check_rebuilt, deliver
+from tests.support.stores.against_reference import check, check_rebuilt, deliver, expected
 from tests.support.stores.database import disposed, memory_engine
 
 D1, F1, F3 = (Did("atlas", name) for name in ("d1", "f1", "f3"))
@@ -149,6 +149,21 @@ def test_new_files_of_a_sheet_are_shown_by_the_rules(steps: Sequence[Step]) -> N
         for way, story in product((check, check_rebuilt), (steps, [says("atlas", [Assert(RSE, True)]), *steps])):
             with disposed(memory_engine()) as engine:
                 way(engine, story, random.Random(seed))
+
+
+def test_the_batches_of_a_large_changeset_may_come_in_any_order(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The mark concerns the attachments of new files, whose dataset may come in a later batch."""
+    steps = STORIES["of many sheets, one comes after the close of its dataset and one after a mark"]
+    story = play([says("atlas", [Assert(RSE, True)]), *steps])
+    wanted = expected(story, random.Random(0))["catalogue"]
+    for order in permutations(range(4)):
+
+        def batches(keys, order=order):
+            return [[sorted(keys, key=repr)[at]] for at in order] if len(keys) == len(order) else [keys]
+
+        monkeypatch.setattr(deriver, "key_batches", batches)
+        with disposed(memory_engine()) as engine:
+            assert deliver(engine, story, random.Random(0))["catalogue"] == wanted, order
 
 
 def test_files_are_packed_until_something_else_is_shown_of_them() -> None:

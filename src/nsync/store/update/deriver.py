@@ -29,6 +29,7 @@ from nsync.store.update.sheet_check import SheetCheck
 
 PART_LINKS = 4096
 """Says how many links of changed DIDs and RSEs are derived at once."""
+_LINKS = (fields.ATTACHMENT, fields.CONSTITUENT, fields.REPLICA)
 
 
 class Deriver:
@@ -50,6 +51,8 @@ class Deriver:
         """Holds the sheets that are not derived yet."""
         self._single_files: list[SheetFiles] = []
         """New files in sheets about which the rules have decided one by one."""
+        self._hidden: set[Fact] = set()
+        """Holds the links of files in `sheets` that were hidden before the turn of their sheet."""
         self._runs: list[LogPosition] = []
         """Holds the ops of runs that a rebuild has not checked yet."""
 
@@ -73,6 +76,9 @@ class Deriver:
         sheet_check = SheetCheck(self.catalogue, self, self.sheets, self._shows_all)
         yield from self._derive_changed(sheet_check)
         sheets, self.sheets = self.sheets, []
+        if self._hidden:
+            self.changed_keys, self._hidden = self._hidden, set()
+            yield from self._derive_changed()
         not_shown = sheet_check.not_shown() if sheets else ()
         for sheet in sheets:
             if sheet[:2] in not_shown:
@@ -108,8 +114,18 @@ class Deriver:
         known = self.catalogue.names.without_new(derived.entries)
         before = self.entries([fact for fact in known if fact not in derived.before])
         before.update((fact, entry) for fact, entry in derived.before.items() if entry is not None)
-        self._unpack([fact for fact in known if derived.entries[fact] != before.get(fact)], before)
+        changed = [fact for fact in known if derived.entries[fact] != before.get(fact)]
+        self._note_hidden([fact for fact in changed if derived.entries[fact] is None and fact[0] in _LINKS])
+        self._unpack(changed, before)
         return self.catalogue.tables.update(derived, before, self.catalogue.conflicts(known))
+
+    def _note_hidden(self, links: Sequence[Fact]) -> None:
+        """Notes those of `links` that a waiting sheet may state. Their dataset or RSE may come in a
+        later batch, and `links_to` will not return them then."""
+        if links and self.sheets:
+            sheets = (self.catalogue.packed.read_sheet(one)[0] for one in self.sheets)
+            files = {(sheet.scope, name) for sheet in sheets for name in sheet.names}
+            self._hidden.update(link for link in links if anchor_of(link)[1:] in files)
 
     def _unpack(self, changed: Sequence[Fact], before: Collection[Fact]) -> None:
         """Unpacks the files of which something changes that was shown, or that a run has taken
