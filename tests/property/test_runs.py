@@ -115,13 +115,14 @@ def has_runs(engine: Engine) -> bool:
 
 
 def check_also_rebuilt(engine: Engine, steps: Sequence[Step], rng: random.Random) -> None:
-    """Compares with the reference, and checks that a rebuild changes nothing."""
+    """Compares with the reference, and checks that a rebuild changes nothing. It may unpack a file
+    about which somebody has spoken before its dataset came."""
     charter, packed = check(engine, steps, rng).charters[-1], packed_names(engine)
     before = contents(engine, charter)
     with writing(engine) as connection:
         Transaction(connection, charter).rebuild_with_changes()
     assert contents(engine, charter) == before
-    assert packed_names(engine) == packed
+    assert set(packed_names(engine)) <= set(packed)
 
 
 @pytest.mark.parametrize(("steps", "packed"), STORIES.values(), ids=STORIES)
