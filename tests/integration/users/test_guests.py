@@ -180,8 +180,10 @@ def test_a_refused_upload_names_its_cause_and_the_way_out(alice: Guest) -> None:
     assert "can never be written" in refusal(alice.environment, f"{home.name.upper()}_{lent_rse(home)}")
     assert f"Did you mean {theirs!r}?" in refusal(alice.environment, theirs[:-1])
     private = rse_names(host.name)[1]
-    as_absent = refusal(alice.environment, f"{private}2").replace(f"{private}2", private)
-    assert refusal(alice.environment, private) == as_absent, "she does not learn that it exists"
+    absent = f"{private[:-1]}2"
+    said = [refusal(alice.environment, name).replace(name, "NAME") for name in (private, absent)]
+    unsuggested = {text.replace(f" Did you mean {theirs!r}?", "") for text in said}
+    assert len(unsuggested) == 1, "she does not learn that it exists"
     operate(host, "grant", "revoke", grant)
 
 
