@@ -69,6 +69,12 @@ STORIES: dict[str, Sequence[Step]] = {
             *(sheet("f4", of="d2"), sheet("f5", kinds=())),
         ),
     ],
+    "two clones put a file into something that is no archive": [
+        says("atlas", [IS_DATASET]),
+        ("clone", "atlas"),
+        says("atlas", sheet("f1", kinds=(fields.CONSTITUENT,)), machine=0),
+        says("atlas", [Assert(Constituent(D1, F1), True)], machine=1),
+    ],
     "many datasets are closed together, one of them by a clone that has not seen its files": [
         says("atlas", *([Assert(Did("atlas", name), Identity(DATASET))] for name in ("d1", "d2", "d3"))),
         ("clone", "atlas"),

@@ -221,10 +221,9 @@ class _Derivation:
             fits = _is_file(archive) and _is_file(child) and one.archive != one.child
             resolve = f"its author takes it out of {one.archive}"
             winner, loser = f"{one.archive} is a {archive.identity}", f"{one.child} is a {child.identity}"
+            first = min(standing_slots, key=lambda slot: slot.order)
             conflicts = (
-                []
-                if fits
-                else [Conflict(collections.TYPES_RULE, winner, loser, resolve, stamps_of(None, standing_slots[0]))]
+                [] if fits else [Conflict(collections.TYPES_RULE, winner, loser, resolve, stamps_of(None, first))]
             )
             update.put(one, ConstituentEntry() if fits else None, conflicts)
 
