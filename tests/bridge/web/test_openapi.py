@@ -14,7 +14,7 @@ pytest.importorskip("schemathesis", reason="it needs Python 3.10")
 
 import schemathesis
 from hypothesis import settings
-from schemathesis.specs.openapi.checks import positive_data_acceptance
+from schemathesis.specs.openapi.checks import negative_data_rejection, positive_data_acceptance
 
 from nsync.web import server
 from tests.support.databases.instances import Instance
@@ -63,8 +63,11 @@ def checking(operation: str) -> Any:
     @schema.include(name=operation).parametrize()
     @settings(max_examples=times(20, 300), deadline=None)
     def test(case: Any, url: str) -> None:
+        excluded = [positive_data_acceptance]  # no schema describes a filter
+        if "X-Rucio-Auth-Token" not in (case.headers or {}):  # the case is not valid for that, but it gets one here
+            excluded.append(negative_data_rejection)
         answer = case.call(base_url=url, headers={"X-Rucio-Auth-Token": guest_token("cms", "atlas")})
-        case.validate_response(answer, excluded_checks=[positive_data_acceptance])  # no schema describes a filter
+        case.validate_response(answer, excluded_checks=excluded)
         if answer.status_code == 200 and "Nsync-Instances" in answer.headers:
             assert all(isinstance(one, dict) for one in json.loads(answer.headers["Nsync-Instances"]).values())
 

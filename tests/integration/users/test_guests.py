@@ -343,10 +343,11 @@ def test_two_busy_instances_answer_each_other(alice: Guest) -> None:
 
 @pytest.mark.long
 def test_her_stock_client_moves_many_files_within_the_limits(alice: Guest, tmp_path: Path) -> None:
-    """The upload needs some 400 requests, which is far above her burst."""
+    """The upload needs some 400 requests, which is far above her burst. The download has as many
+    threads as guests may use at once: with more, Rucio's client can give up a file."""
     files, dataset = [alice.file(f"many.{number}") for number in range(60)], f"{alice.scope}:many"
     alice.says("upload", "--rse", lent_rse(alice.host), "--scope", alice.scope, dataset, *files)
-    alice.says("download", dataset, "--dir", str(tmp_path), "--ndownloader", "5")
+    alice.says("download", dataset, "--dir", str(tmp_path), "--ndownloader", "2")
     assert len(list(tmp_path.rglob("many.*"))) == len(files)
 
 

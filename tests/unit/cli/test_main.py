@@ -116,7 +116,7 @@ def instance(tmp_path: Path, database: str) -> Path:
         KEYS["cms"].save(tmp_path / "nsync.key")
     config = tmp_path / "rucio.cfg"
     options = f"instance = cms\nkey = {tmp_path}/nsync.key\nlisten = 127.0.0.1:1\n"
-    config.write_text(f"{database.format(path)}\n[nsync]\n{options}")
+    config.write_text(f"{database.format(path)}\n[policy]\npermission = generic\nschema = generic\n[nsync]\n{options}")
     return config
 
 
