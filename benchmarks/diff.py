@@ -24,8 +24,14 @@ from benchmarks.clocks import server_cpu_s
 from benchmarks.life import rows
 from benchmarks.results import Goal, Row
 
-NAMES = ("diff_vs_released_home", "diff_vs_released_receiver", "diff_growth", "diff_after_changes", "diff_files_per_s")
-GOALS = {NAMES[0]: Goal(least=3), NAMES[1]: Goal(least=3), NAMES[2]: Goal(most=1)}
+NAMES = (
+    "diff_vs_released_home",
+    "diff_vs_released_receiver",
+    "diff_files_per_s",
+    "diff_growth",
+    "diff_after_changes",
+)
+GOALS = {NAMES[0]: Goal(least=3), NAMES[1]: Goal(least=3), NAMES[3]: Goal(most=1)}
 
 FILES_MAX, DATASET_FILES = 100_000, 1000
 SCOPE = "atlas"
@@ -54,16 +60,16 @@ def measure(directory: Path, entries: int) -> Iterator[Row]:
             what = f"times as fast as release 0.2.0 on {n:,} files {where}, with the start of the command"
             yield Row(name, old_s / new_s, f"{what}: {new_s / n * 1e6:.0f} CPU µs a file, and {old_s / n * 1e6:.0f}")
         large = _cost(sites, n)
-        yield Row(NAMES[4], 1e6 / large.us_per_file, "files a CPU second are compared, without the start")
+        yield Row(NAMES[2], 1e6 / large.us_per_file, "files a CPU second are compared, without the start")
     with _federation(directory / "small", n // 10, None) as sites:
         small = _cost(sites, n // 10)
         what = f"times the CPU for a file among {n:,} as among {n // 10:,}, without the start"
         said = f"{large.us_per_file:.0f} and {small.us_per_file:.0f} µs, in {large.mib:.0f} and {small.mib:.0f} MiB"
-        yield Row(NAMES[2], large.us_per_file / small.us_per_file, f"{what}: {said}")
+        yield Row(NAMES[3], large.us_per_file / small.us_per_file, f"{what}: {said}")
         _change(sites, n // 10)
         changed = _cost(sites, n // 10)
         what = "times that CPU after each file got a second replica, lost its first one, and got another value"
-        yield Row(NAMES[3], changed.us_per_file / small.us_per_file, f"{what}: {changed.us_per_file:.0f} µs")
+        yield Row(NAMES[4], changed.us_per_file / small.us_per_file, f"{what}: {changed.us_per_file:.0f} µs")
 
 
 # ---- the data
