@@ -51,9 +51,10 @@ class Size(NamedTuple):
     idle_s: int
     """Is 60 in a whole run, in which each job of an idle node comes once or more."""
     writing_s: int
+    """Is long enough to show whether the lag levels off."""
 
 
-FULL, QUICK = Size(20, 60, 120), Size(10, 30, 15)
+FULL, QUICK = Size(20, 60, 400), Size(10, 30, 15)
 
 
 class Member(NamedTuple):
@@ -213,7 +214,10 @@ def _log_statements(connection: Connection, which: str) -> None:
 
 # ---- eight members that write
 
-_SHOWN = "SELECT scope, count(*) FROM contents WHERE name LIKE 'steady%' GROUP BY scope"
+_NEWEST = "SELECT s, (SELECT max(child_name) FROM contents WHERE child_scope = s) FROM unnest(%s::text[]) s"
+"""Asks for the newest file of each scope by an index, so that looking costs the same all the
+time."""
+_SHOWN = "SELECT count(*) FROM contents WHERE name LIKE 'steady%'"
 
 
 def _lag(server: Any, members: Sequence[Member], seconds: int) -> Iterator[Row]:
@@ -238,6 +242,8 @@ def _lag(server: Any, members: Sequence[Member], seconds: int) -> Iterator[Row]:
         time.sleep(0.2)
     after_s, made = time.monotonic() - ended, _changesets(members[0]) - changesets
     share = (_cpu_s(server, members) - cpu_s) / len(members) / (seconds + after_s)
+    for one in members:
+        assert one.connection.execute(_SHOWN).fetchall() == [(sum(map(len, commits.values())),)], "a file is missing"
     say(f"lag in each second: {' '.join(f'{one:.1f}' for one in lags)}")
     quarters = [statistics.median(lags[len(lags) * at // 4 : len(lags) * (at + 1) // 4]) for at in range(4)]
     what = f"s, the longest lag of a node while {len(members)} members each commit {rate:.0f} small changes a second"
@@ -270,9 +276,10 @@ def _lag_s(members: Sequence[Member], commits: dict[str, list[float]]) -> float:
     """Returns the age of the oldest commit that some node does not show, or 0."""
     lag_s = 0.0
     for one in members:
-        now_s, shown = time.monotonic(), dict(one.connection.execute(_SHOWN).fetchall())
-        for scope, times in commits.items():
-            lag_s = max([lag_s, *(now_s - at for at in times[shown.get(scope, 0) :][:1])])
+        now_s = time.monotonic()
+        for scope, newest in one.connection.execute(_NEWEST, [list(commits)]).fetchall():
+            shown = rows.file_number(newest) + 1 - FILES
+            lag_s = max([lag_s, *(now_s - at for at in commits[scope][shown : shown + 1])])
     return lag_s
 
 

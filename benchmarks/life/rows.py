@@ -80,6 +80,10 @@ def file_name(number: int) -> str:
     return f"DAOD_PHYSLITE.37110937._{number:07d}.pool.root.1"
 
 
+def file_number(name: str) -> int:
+    return int(name.split(".")[2].lstrip("_"))
+
+
 def dataset(scope: str, name: str, rse: str, numbers: range, closed: bool = True, public: bool = True) -> str:
     """Returns the statement that makes a dataset of new files, with replicas at the RSE `rse`."""
     return f"SELECT bench_dataset('{scope}', '{name}', '{rse}', {numbers.start}, {numbers.stop}, {closed}, {public})"
