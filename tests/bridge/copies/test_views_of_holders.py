@@ -100,6 +100,16 @@ def test_each_holder_is_listed_with_what_it_lacks(three):
     assert any(line.startswith("DISK: others do not see 3 files") for line in listed(three[2], DOI)[0])
 
 
+def test_the_columns_of_a_large_dataset_are_aligned(three):
+    with three[1].bridge.database.reading() as tx:
+        found = CopyList(tx, settings_of(three[1]), CopyFilter([f"{SCOPE}:part"]), wall_ms())
+        ((one, doubt),) = found.datasets()
+    large = one._replace(files=2_000_000, holdings=[one.holdings[0]._replace(files=1_999_999, is_whole=False), *one.holdings[1:]])
+    lines = CopyLines(found.settings, DAY_LATER_MS, None).of_dataset(copy_list.ListedCopies(large, doubt))
+    most, few = (line for line in lines if " disk " in line)
+    assert "1999999 of" in most and most.index(" disk ") == few.index(" disk ")
+
+
 def test_a_container_is_held_by_who_holds_each_dataset_whatever_is_listed(three):
     assert listed(three[0], f"{SCOPE}:release", fewer_than=1)[0] == [
         "all of the container atlas.open:release 1 copy 2 datasets, 60 B",
