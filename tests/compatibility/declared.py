@@ -17,13 +17,9 @@ import click
 
 import nsync
 
-NAMED = (
-    *("nsync.client.NsyncClient", "nsync.client.client.Found"),
-    *("nsync.daemon.run", "nsync.daemon.settings", "nsync.daemon.stop"),
-    *("nsync.rucio_bridge.plugin.NsyncDidMeta",),
-    *("nsync.cli.main.main", "nsync.cli.main.daemon", "nsync.store.peer_log.PeerLog"),
-)
-"""What is public beside `nsync.__all__`, the errors, and what the documents import."""
+MODULES = ("nsync", "nsync.client", "nsync.daemon")
+NAMED = ("nsync.rucio_bridge.plugin.NsyncDidMeta", "nsync.cli.main.main", "nsync.cli.main.daemon")
+"""What is public beside the `__all__` of MODULES, the errors, and what the documents import."""
 
 _IMPORT = re.compile(r"^\s*from (nsync[\w.]*) import ([\w, ]+)$", re.MULTILINE)
 
@@ -35,7 +31,8 @@ def python_lines(root: Path) -> Iterator[str]:
     """Yields the public names with their signatures, and the types that they hand out. `root` has
     the documents and examples."""
     errors = [f"nsync.errors.{name}" for name, module in _types().items() if module == "nsync.errors"]
-    due = [*(f"nsync.{name}" for name in nsync.__all__), *NAMED, *errors, *_imported(root)]
+    exported = [f"{module}.{name}" for module in MODULES for name in pkgutil.resolve_name(module).__all__]
+    due = [*exported, *NAMED, *errors, *_imported(root)]
     first: dict[Any, str] = {}
     for path in due:  # it grows
         value = pkgutil.resolve_name(path)

@@ -15,6 +15,7 @@ import subprocess
 import sys
 from collections.abc import Iterable
 from pathlib import Path
+from typing import Any
 
 import nsync
 
@@ -34,12 +35,15 @@ def section(name: str, lines: Iterable[str]) -> str:
     return "\n".join([f"\n## {name}", *sorted(found - typed), ""])
 
 
-def test_write(template_database: Path, tmp_path: Path) -> None:
-    from tests.compatibility import declared, observed  # they import Rucio, which `main` has not configured yet
+def test_write(template_database: Path, postgres_server: Any, rucio_on_postgres: str, tmp_path: Path) -> None:
+    from tests.compatibility import curating, declared, observed  # they import Rucio, which `main` has not configured
 
     root = HERE.parents[1]
     assert Path(nsync.__file__).is_relative_to(root), "the nsync of the commit is imported"
     commands = [line for one in declared.commands() for line in declared.command_lines(*one)]
+    (directory := tmp_path / "curators").mkdir()
+    with postgres_server.database(template=rucio_on_postgres) as url:
+        curators = curating.curators(template_database, url, directory)
     parts = (
         f"# What nsync {nsync.__version__} offers (docs/compatibility.md). Do not edit it.\n",
         f"# Written by: python -m tests.compatibility.make {os.environ['NSYNC_COMMIT']}\n",
@@ -47,6 +51,7 @@ def test_write(template_database: Path, tmp_path: Path) -> None:
         section("commands", [*commands, *entry_points(root)]),
         section("operators", observed.operators(template_database, tmp_path)),
         section("users", observed.users(tmp_path)),
+        section("curators", curators),
         section("demo", observed.demo(tmp_path, os.environ)),
     )
     Path(os.environ["NSYNC_SURFACES"], f"{nsync.__version__}.txt").write_text("".join(parts), encoding="utf-8")

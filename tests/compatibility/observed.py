@@ -1,7 +1,8 @@
 """Runs real commands, nodes and servers, and lists what they show: keys of JSON, options of
 rucio.cfg, routes and metrics.
 
-It also runs within the released commit (make.py). So it may use only what that has, too.
+It also runs within the commit that is released (make.py). What a command shows only at times must
+be waited for, or not noted: each line has to come in each run.
 """
 
 from __future__ import annotations
@@ -140,8 +141,8 @@ def operators(template: Path, directory: Path) -> set[str]:
     """Plays the life of a federation of two, with conflicts, drift and damage."""
     notes = Notes()
     with ExitStack() as opened:
-        ska, dune = (opened.enter_context(closing(_Operator(directory, name, template, notes))) for name in _MEMBERS)
-        for step in (_found, _clash, _look, _serve, _mend, _restore, _part):
+        ska, dune = (opened.enter_context(closing(Operator(directory, name, notes, template))) for name in _MEMBERS)
+        for step in (found, _clash, _look, _serve, _mend, _restore, _part):
             step(ska, dune)
     return notes.lines
 
@@ -149,11 +150,11 @@ def operators(template: Path, directory: Path) -> set[str]:
 _MEMBERS = ("ska", "dune")
 
 
-class _Operator(NewMember):
+class Operator(NewMember):
     """Holds a member whose commands are noted."""
 
-    def __init__(self, directory: Path, name: str, template: Path, notes: Notes) -> None:
-        super().__init__(directory, name, template)
+    def __init__(self, directory: Path, name: str, notes: Notes, template: Path | None = None, url: str = "") -> None:
+        super().__init__(directory, name, template, url)
         self.notes, self.url = notes, f"http://{LOOPBACK}:{self.port}"
         self.config.write_text(self.config.read_text().replace("gossip_interval = 2", "gossip_interval = 0.5"))
         self.configure(f"shared_scopes = ska.shared, {name}.common")
@@ -179,7 +180,8 @@ class _Operator(NewMember):
         super().close()
 
 
-def _found(ska: _Operator, dune: _Operator) -> None:
+def found(ska: Operator, dune: Operator) -> None:
+    """Makes the federation, with a grant for dune. The node of ska keeps running."""
     for scope in ("ska.open", "ska.shared"):
         ska.add_scope(scope)
     ska.json("init", *ska.described, "--doi", "10.5072/SKA", "--rucio", "https://127.0.0.1:1")
@@ -194,7 +196,7 @@ def _found(ska: _Operator, dune: _Operator) -> None:
     dune.sync_until("SELECT 1 FROM nsync_grant, scopes WHERE scope = 'ska.shared'")
 
 
-def _clash(ska: _Operator, dune: _Operator) -> None:
+def _clash(ska: Operator, dune: Operator) -> None:
     """Makes a conflict, a parked changeset and drift at dune."""
     ska.publish_dataset("ska.open", "d1", doi="10.5072/SKA.1")
     dune.sync_until("SELECT 1 FROM dids WHERE name = 'd1'")
@@ -208,8 +210,9 @@ def _clash(ska: _Operator, dune: _Operator) -> None:
     dune.edit("UPDATE dids SET campaign = 'drift' WHERE name = 'd1'", unheard=True)
 
 
-def _look(ska: _Operator, dune: _Operator) -> None:
-    for command in ("status", "doctor", "peer list", "conflict list", "did list", "diff", "grant list"):
+def _look(ska: Operator, dune: Operator) -> None:
+    wait_until(lambda: dune.json("serve", "--run-once") and dune.json("status")["compared_at"]["ska"], ska.said)
+    for command in ("doctor", "peer list", "conflict list", "did list", "diff", "grant list"):
         dune.json(command)
     for command in ("peer show", "peer ping"):
         dune.json(command, "ska")
@@ -220,7 +223,7 @@ def _look(ska: _Operator, dune: _Operator) -> None:
     dune.notes.lines.update(testbeds.succeed(dune.environment(), sys.executable, "-c", READ_OPTIONS).splitlines())
 
 
-def _serve(ska: _Operator, dune: _Operator) -> None:
+def _serve(ska: Operator, dune: Operator) -> None:
     """Asks a node, its metrics and a dashboard."""
     metrics, dashboard = (f"{LOOPBACK}:{port}" for port in free_ports(2))
     dune.configure(f"metrics = {metrics}")
@@ -233,13 +236,20 @@ def _serve(ska: _Operator, dune: _Operator) -> None:
     notes.lines.update(_routes("dashboard", f"http://{dashboard}", DASHBOARD_ROUTES))
     for path in NODE_ROUTES[:3]:
         notes.note(f"GET {path}", _ask(dune.url + path)[2])
-    for counted in ("nsync_changed_entries_total{", "nsync_peer_failures{"):
-        wait_until(lambda: counted in _ask(f"http://{metrics}/metrics")[2], dune.said)  # noqa: B023
+    for name in (
+        "changed_entries_total",
+        "peer_failures",
+        "problems",
+        "notes",
+        "public_collections",
+        "public_datasets",
+    ):
+        wait_until(lambda: f"nsync_{name}{{" in _ask(f"http://{metrics}/metrics")[2], dune.said)  # noqa: B023
     notes.lines.update(_metrics(_ask(f"http://{metrics}/metrics")[2]))
     dune.stop()
 
 
-def _mend(ska: _Operator, dune: _Operator) -> None:
+def _mend(ska: Operator, dune: Operator) -> None:
     parked = dune.json("conflict list")["parked"]
     (taken,) = {one["batch"] for one in parked if one["fact"] == "ska.open:taken.f0"}
     dune.json("conflict show", taken)
@@ -254,7 +264,7 @@ def _mend(ska: _Operator, dune: _Operator) -> None:
     dune.json("bridge install", "--dry-run")
 
 
-def _restore(ska: _Operator, dune: _Operator) -> None:
+def _restore(ska: Operator, dune: Operator) -> None:
     """Restores a backup, which makes a branch, brings files back, and lets others leave the
     namespace. Then damages a segment."""
     backup = dune.home / "backup.db"
@@ -278,6 +288,9 @@ def _restore(ska: _Operator, dune: _Operator) -> None:
     dune.json("status")
     (left,) = {one["batch"] for one in dune.json("conflict list")["parked"] if one["fact"] == "dune.common:left"}
     dune.json("conflict publish", left, "--yes")
+    dune.serve()
+    wait_until(lambda: Notes().run(ska.environment(), "peer show", "dune")["heads"], ska.said)
+    dune.stop()
     ska.stop()
     ska.edit("UPDATE nsync_segment SET signature = zeroblob(64) WHERE arrival = 1")
     ska.json("doctor", "--segments")
@@ -285,7 +298,7 @@ def _restore(ska: _Operator, dune: _Operator) -> None:
     ska.serve()
 
 
-def _part(ska: _Operator, dune: _Operator) -> None:
+def _part(ska: Operator, dune: Operator) -> None:
     dune.serve()
     wait_until(lambda: not ska.query("SELECT 1 FROM nsync_damaged"), ska.said)
     ska.json("grant revoke", ska.json("grant list")[0]["grant"])

@@ -15,7 +15,7 @@ import pytest
 
 import nsync
 from nsync import daemon
-from tests.compatibility import declared, make, observed
+from tests.compatibility import curating, declared, make, observed
 from tests.support import json_page
 
 ROOT = Path(__file__).parents[2]
@@ -25,7 +25,7 @@ def pinned(section: str) -> list[str]:
     """Returns the lines of one section, of all releases."""
     texts = [path.read_text(encoding="utf-8") for path in sorted(make.HERE.glob("surfaces/*.txt"))]
     parts = [text.partition(f"\n## {section}\n")[2].partition("\n## ")[0] for text in texts]
-    assert parts and all(parts), f"each release has the section {section}"
+    assert parts[-1], f"the newest release has the section {section}"
     return sorted({line for part in parts for line in part.splitlines()})
 
 
@@ -62,13 +62,25 @@ def test_what_users_and_their_programs_read_holds(tmp_path: Path) -> None:
 
 @pytest.mark.long
 @pytest.mark.servers
+@pytest.mark.postgres
+def test_what_curators_and_their_programs_read_holds(
+    template_database: Path, postgres_server: Any, rucio_on_postgres: str, tmp_path: Path
+) -> None:
+    with postgres_server.database(template=rucio_on_postgres) as url:
+        lines = curating.curators(template_database, url, tmp_path)
+    assert missing("curators", lines) == []
+    assert json_page.undocumented(lines) == []
+
+
+@pytest.mark.long
+@pytest.mark.servers
 def test_the_report_of_the_demonstration_holds(tmp_path: Path) -> None:
     assert missing("demo", observed.demo(tmp_path, os.environ)) == []
 
 
 def test_each_released_output_of_json_is_pinned() -> None:
     commands = {line[8:].partition(" --json")[0] for line in pinned("commands") if " --json " in line}
-    lines = [line for section in ("operators", "users", "demo") for line in pinned(section)]
+    lines = [line for section in ("operators", "users", "curators", "demo") for line in pinned(section)]
     assert len(commands) > 30 and commands - {line[5:].partition(": ")[0] for line in lines} == set()
 
 

@@ -1,0 +1,101 @@
+"""Runs the commands that read, keep and import open data, and lists the keys of their JSON.
+
+Like `observed`, it also runs within the released commit.
+"""
+
+from __future__ import annotations
+
+import json
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+from nsync.testbed import layout
+from nsync.testbed.instance import client_environment, server_environment
+from nsync.testbed.layout import RucioInstance
+from tests.compatibility.observed import Notes, Operator, found
+from tests.support import testbeds
+from tests.support.nodes import wait_until
+
+RECORD = {
+    "recid": "1",
+    "title": "Dimuon events",
+    "files": [{"uri": "root://eos.example.org//open/a.root", "size": 7, "checksum": "sha1:" + "0f" * 20}],
+}
+
+
+def curators(template: Path, empty_rucio_url: str, directory: Path) -> set[str]:
+    """Returns the lines. `empty_rucio_url` names a Rucio on PostgreSQL, for the imports."""
+    notes = Notes()
+    with ExitStack() as opened:
+        ska, dune = (
+            opened.enter_context(closing(Operator(directory, one, notes, template))) for one in ("ska", "dune")
+        )
+        for step in (found, _copy, _mirror, _keep, _take_back):
+            step(ska, dune)
+    with (
+        testbeds.running(layout.plan(directory / "testbed", 1, "sqlite", "https")) as bed,
+        closing(Operator(directory, "lhcb", notes, url=empty_rucio_url)) as lhcb,
+    ):
+        (atlas,) = bed.instances
+        notes.run(client_environment(atlas), "produce", "--testbed", bed.directory, "--count=1", "--files=2")
+        _read_and_verify(atlas, notes)
+        _import(lhcb, atlas)
+    return notes.lines
+
+
+def _copy(ska: Operator, dune: Operator) -> None:
+    for name in ("mirrored", "d1"):
+        ska.publish_dataset("ska.open", name, files=2)
+        dune.sync_until(f"SELECT 1 FROM dids_opendata WHERE name = '{name}'")
+        dune.add_files("ska.open", [f"{name}.f0", f"{name}.f1"])
+
+
+def _mirror(ska: Operator, dune: Operator) -> None:
+    dune.json("mirror add", "ska.open:mirrored", "--name", "m", "--rse", "DISK", "--budget", "1kB", "--yes")
+    dune.json("mirror add", "--name", "m", "--budget", "1B", "--yes")
+    dune.json("mirror list")
+    dune.json("mirror remove", "m", "--yes", "--last-copies")
+
+
+def _keep(ska: Operator, dune: Operator) -> None:
+    dune.add_rule("ska.open", "d1")
+    ska.delete_did("ska.open", "d1")
+    wait_until(lambda: dune.json("serve", "--run-once") and dune.json("did kept")["kept"], ska.said)
+    dune.json("did release", "ska.open:d1", "--last-copies")
+
+
+def _take_back(ska: Operator, dune: Operator) -> None:
+    ska.publish_dataset("ska.open", "d2")
+    ska.edit("UPDATE dids SET events = -1 WHERE name = 'd2.f0'")
+    wait_until(lambda: ska.json("did withheld")["withheld"], ska.said)
+    ska.json("did withdraw", "ska.open:d2")
+    ska.json("did withdrawn")
+    ska.json("charter expel", "dune", "--yes")
+
+
+def _read_and_verify(atlas: RucioInstance, notes: Notes) -> None:
+    reader, operator = client_environment(atlas), server_environment(atlas)
+
+    def records() -> list[dict[str, str]]:
+        return list(notes.run(reader, "query", "--from", atlas.server_url)["dids"])
+
+    wait_until(records, lambda: "a record")
+    did = "{scope}:{name}".format(**records()[0])
+    for command in ("cite", "files"):
+        notes.run(reader, command, did, "--from", atlas.server_url)
+    notes.run(operator, "verify")
+    min(one for one in atlas.storage.rglob("*") if one.is_file()).write_bytes(b"damaged")
+    notes.run(operator, "verify", "--max-bad", "100%")
+    wait_until(lambda: Notes().run(operator, "copies")["summary"]["settled"], lambda: "a settled count")
+    notes.run(operator, "copies")
+    notes.run(operator, "copies", did)
+
+
+def _import(lhcb: Operator, source: RucioInstance) -> None:
+    lhcb.json("init", *lhcb.described)
+    (records := lhcb.home / "records.json").write_text(json.dumps([RECORD]), encoding="utf-8")
+    lhcb.json("import records", records, "--scope", "lhcb.open")
+    config = client_environment(source)["RUCIO_CONFIG"]
+    lhcb.json("import rucio", source.server_url, "--client-config", config, "--prefix", "lhcb.")
+    lhcb.json("import source list")
+    lhcb.json("status")
