@@ -50,9 +50,11 @@ def test_a_wrong_count_and_a_lost_file_are_noticed(world: World) -> None:
     file = min(data.files)
 
     world.revoke(world.atlas, data.scope, mirror)
-    world.wait(lambda: len(history.miscounted()) == 2, history.miscounted)  # all but the mirror itself
+    others = [one for one in world.instances if one != mirror]
+    world.wait_for_copies(data, world.atlas, at=others)
+    assert {one.name for one in others} <= {line.split()[0] for line in history.miscounted()}
     history.revoked.add((data.scope, mirror))
-    assert history.miscounted() == []
+    world.wait(lambda: not history.miscounted(), history.miscounted)
 
     data.damage(mirror, file)
     assert [line.split()[0] for line in history.miscounted()] == [mirror.name]
@@ -61,6 +63,8 @@ def test_a_wrong_count_and_a_lost_file_are_noticed(world: World) -> None:
         history.check_nothing_is_lost()
 
     alone = world.publish(world.atlas, 2)
+    # A lock that the judge makes later would turn the BAD replica into one that is being copied.
+    world.wait(lambda: all(locks for _, _, _, locks, *_ in world.rows(world.atlas, alone)))
     history = History(world, 0)
     history.datasets.append(alone)
     address = (
