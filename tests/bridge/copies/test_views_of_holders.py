@@ -213,8 +213,10 @@ def test_no_count_is_settled_that_may_be_wrong(three):
     assert doubts(atlas) == {}
 
     revoke_by_hand(atlas, "cms", SCOPE)
+    assert doubts(atlas)["whole"] == "old", "before the node has seen the revocation"
     run_nodes(three)
     settle_and_compare(three)
+    assert doubts(atlas) == {}
     lines = listed(atlas, DOI)[0]
     assert lines[0].startswith("atlas.open:whole 1 copy") and lines[3].startswith(
         "TAPE: this list does not count 3 files"

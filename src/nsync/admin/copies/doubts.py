@@ -15,6 +15,7 @@ from nsync.node.config import PublicSettings
 from nsync.rucio_bridge.capture.captured_tables import RANGE, RSE
 from nsync.rucio_bridge.completeness.due import DueCollections
 from nsync.rucio_bridge.completeness.verdicts import OUTBOX_MAX
+from nsync.rucio_bridge.copies import counter
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drain.drain import facts_in
 from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
@@ -77,6 +78,8 @@ class Doubts:
             return Doubt(OLD, "the node does not notice changes in this Rucio; 'nsync status' says why")
         if self._captured is None or self._subject.report.audits:
             return Doubt(OLD, "the node has yet to read changes that can concern any dataset")
+        if counter.has_old_basis(self._tx):
+            return Doubt(OLD, "RSEs, grants or members have changed since the node counted")
         return None
 
     @property

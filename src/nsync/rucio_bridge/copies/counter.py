@@ -91,6 +91,14 @@ def count_all(database: RucioDatabase, now_ms: int) -> None:
         record(database, found, now_ms)
 
 
+def has_old_basis(tx: RucioTransaction) -> bool:
+    """Tells whether the RSEs, grants or members are others than those by which was counted."""
+    before = copies.basis(tx.connection)
+    if not before or not copies.has_any(tx.connection):
+        return False
+    return before != _basis(tx, Counting(tx.session, tx.catalogue, tx.me))
+
+
 def _read(tx: RucioTransaction, counting: Counting, rows: list[DueRow], found: Recount) -> None:
     dids = [row.did for row in rows]
     states, linked = counting.states(dids), copies.in_containers(tx.connection, dids)
