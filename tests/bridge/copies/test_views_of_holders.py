@@ -104,7 +104,9 @@ def test_the_columns_of_a_large_dataset_are_aligned(three):
     with three[1].bridge.database.reading() as tx:
         found = CopyList(tx, settings_of(three[1]), CopyFilter([f"{SCOPE}:part"]), wall_ms())
         ((one, doubt),) = found.datasets()
-    large = one._replace(files=2_000_000, holdings=[one.holdings[0]._replace(files=1_999_999, is_whole=False), *one.holdings[1:]])
+    large = one._replace(
+        files=2_000_000, holdings=[one.holdings[0]._replace(files=1_999_999, is_whole=False), *one.holdings[1:]]
+    )
     lines = CopyLines(found.settings, DAY_LATER_MS, None).of_dataset(copy_list.ListedCopies(large, doubt))
     most, few = (line for line in lines if " disk " in line)
     assert "1999999 of" in most and most.index(" disk ") == few.index(" disk ")
