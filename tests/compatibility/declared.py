@@ -19,7 +19,7 @@ import nsync
 
 MODULES = ("nsync", "nsync.client", "nsync.daemon")
 NAMED = ("nsync.rucio_bridge.plugin.NsyncDidMeta", "nsync.cli.main.main", "nsync.cli.main.daemon")
-"""What is public beside the `__all__` of MODULES, the errors, and what the documents import."""
+"""Names what is public beside the `__all__` of MODULES, the errors, and the documents' imports."""
 
 _IMPORT = re.compile(r"^\s*from (nsync[\w.]*) import ([\w, ]+)$", re.MULTILINE)
 
