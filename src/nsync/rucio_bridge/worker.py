@@ -28,7 +28,7 @@ from nsync.rucio_bridge.operations import release_change
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.rucio_bridge.storage import dataset_replicas, released_rows
-from nsync.store import comparisons, documents, schema
+from nsync.store import comparisons, direct, documents, schema
 from nsync.store.catalogue import rules_version
 from nsync.store.peer_log import PeerLog, require_charter
 from nsync.store.records import index as record_index
@@ -142,7 +142,7 @@ class Worker:
         with self.database.quick_read() as tx:
             memory.allow(tx.connection)
             require_charter(tx.connection, self.database.charter)
-            newest, has_captured = tx.connection.execute(_WAITING).one()
+            ((newest, has_captured),) = direct.rows(tx.connection, _WAITING)
             stuck = newest == 0 or (newest == self._stuck.newest and now_ms < self._stuck.until_ms)
             self._may_be_outdated = self._may_be_outdated and _is_outdated(tx)
             has_newer = documents.has_newer(tx.connection)

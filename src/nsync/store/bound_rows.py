@@ -16,11 +16,14 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Collection, Sequence
 from datetime import datetime, timezone
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 from sqlalchemy import Column, Connection, DateTime, TextClause, bindparam, text
 
-from nsync.store.sql.queries import FEW_ROWS, array_sql, plain_rows, using_indexes
+from nsync.store import direct
+from nsync.store.sql.queries import FEW_ROWS, array_sql, using_indexes
+
+T = TypeVar("T")
 
 
 class KeyedSql(NamedTuple):
@@ -78,13 +81,15 @@ class BoundQuery:
 
     def rows(self, connection: Connection, rows: Collection[Sequence[Any]], **values: Any) -> Sequence[Any]:
         """Runs the statement, unless `rows` is empty. Returns its rows as the driver makes them."""
-        return plain_rows(self._execute(connection, rows, values)) if rows else ()
+        return self._execute(direct.tuples, connection, rows, values) if rows else ()
 
     def run(self, connection: Connection, rows: Collection[Sequence[Any]], **values: Any) -> int:
         """Runs a statement that returns nothing. Returns how many rows it has written."""
-        return int(self._execute(connection, rows, values).rowcount) if rows else 0
+        return self._execute(direct.run, connection, rows, values) if rows else 0
 
-    def _execute(self, connection: Connection, rows: Collection[Sequence[Any]], values: dict[str, Any]) -> Any:
+    def _execute(
+        self, send: Callable[..., T], connection: Connection, rows: Collection[Sequence[Any]], values: dict[str, Any]
+    ) -> T:
         is_postgresql = connection.dialect.name == "postgresql"
         form = (is_postgresql, len(rows) <= FEW_ROWS)
         if form not in self._statements:
@@ -95,7 +100,7 @@ class BoundQuery:
             values["s"] = json.dumps(list(rows), ensure_ascii=False)
         values["now"] = datetime.now(timezone.utc).replace(tzinfo=None)
         with using_indexes(connection):
-            return connection.execute(self._statements[form], values)
+            return send(connection, self._statements[form], values)
 
     def _statement(self, is_postgresql: bool, is_few: bool) -> TextClause:
         if is_postgresql:

@@ -33,7 +33,7 @@ from nsync.rucio_bridge.storage import offers
 from nsync.rucio_bridge.storage.offers import Offer
 from nsync.rucio_bridge.tables.rows import RSES, Rows
 from nsync.rucio_bridge.tables.rse_names import FORMER, ORIGIN
-from nsync.store import schema
+from nsync.store import direct, schema
 from nsync.store.sql.writers.watch import BY_KEY
 
 LOG = logging.getLogger(__name__)
@@ -62,7 +62,7 @@ def request_renewal(connection: Connection) -> None:
 
 def is_renewal_requested(connection: Connection) -> bool:
     """Tells whether RSEs have changed since the last drain."""
-    return connection.execute(_RSE_CHANGED).first() is not None
+    return direct.first(connection, _RSE_CHANGED) is not None
 
 
 def renew(rows: Rows, expression: str) -> Optional[str]:

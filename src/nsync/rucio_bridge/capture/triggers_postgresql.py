@@ -20,6 +20,7 @@ from typing import NamedTuple
 from sqlalchemy import Connection, text
 
 from nsync.rucio_bridge.capture.captured_tables import CapturedTable
+from nsync.store import direct
 
 _ORIGIN = "current_setting('nsync.origin', true) IS NOT DISTINCT FROM 'bridge'"
 _UUIDS = ("id", "rse_id")
@@ -140,6 +141,6 @@ def removal(connection: Connection, name: str) -> str:
 def not_captured(connection: Connection) -> Iterator[None]:
     """Lets the triggers ignore what this connection writes. An error ends the transaction and this
     setting with it."""
-    connection.exec_driver_sql("SET LOCAL nsync.origin = 'bridge'")
+    direct.run(connection, "SET LOCAL nsync.origin = 'bridge'")
     yield
-    connection.exec_driver_sql("SET LOCAL nsync.origin = ''")
+    direct.run(connection, "SET LOCAL nsync.origin = ''")

@@ -36,7 +36,7 @@ from nsync.rucio_bridge.drain.statements import StatementMaker
 from nsync.rucio_bridge.drain.withholding import WithheldList
 from nsync.rucio_bridge.runs.finding import RunFinder
 from nsync.rucio_bridge.tables.lookup import external
-from nsync.store import schema, withheld
+from nsync.store import direct, schema, withheld
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.writers import memory
@@ -103,7 +103,7 @@ class Capture:
     def forget(self, until: int) -> None:
         """Deletes the rows of the outbox up to `until`: they are published. Rows that others have
         committed since this transaction began stay, whatever their ids are."""
-        self.tx.connection.execute(_PUBLISHED, {"until": until})
+        direct.run(self.tx.connection, _PUBLISHED, {"until": until})
 
     def _waiting_for_a_close(self, captured: FactSet) -> set[Fact]:
         """Returns the late attachments of the captured collections, which may be closed now."""
@@ -186,4 +186,5 @@ def outbox_is_empty(session: Session) -> bool:
 
 def _newest_id(session: Session) -> Optional[int]:
     connection = session.connection()  # by the triggers, a write of any table may add rows
-    return memory.once(connection, None, _NEWEST, lambda: connection.execute(_NEWEST).scalar())
+    newest: list[Optional[int]] = memory.once(connection, None, _NEWEST, lambda: direct.scalars(connection, _NEWEST))
+    return newest[0]

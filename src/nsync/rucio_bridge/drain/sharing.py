@@ -18,7 +18,7 @@ from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drain.new_files import NewFiles
 from nsync.rucio_bridge.tables.rows import Excluded
 from nsync.rucio_bridge.tables.scope_names import swapped
-from nsync.store import schema, withdrawn
+from nsync.store import direct, schema, withdrawn
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.queries import using_indexes
@@ -32,7 +32,7 @@ class Sharing:
     def __init__(self, tx: RucioTransaction) -> None:
         self.session, self.catalogue, self.rows = tx.session, tx.catalogue, tx.rows
         self.charter, self.me = tx.charter, tx.me
-        self.scopes = set(tx.connection.execute(_SHARED_SCOPES).scalars())
+        self.scopes = set(direct.scalars(tx.connection, _SHARED_SCOPES))
         self.new_files: Optional[NewFiles] = None
         """Holds the new files that are published together, while the outbox is drained."""
         self.opened_unseen: set[Did] = set()

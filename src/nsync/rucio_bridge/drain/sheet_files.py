@@ -22,7 +22,8 @@ from nsync.rucio_bridge.capture.captured_tables import ATTACHMENT, DID, RANGE, R
 from nsync.rucio_bridge.tables.lookup import KEYS_MAX, external, internal, look_up, names_of
 from nsync.rucio_bridge.tables.metadata import CONTENTS, DIDS
 from nsync.rucio_bridge.tables.rows import Excluded
-from nsync.store.sql.queries import avoiding_plans, chunks, plain_rows, prepared, streamed, using_indexes
+from nsync.store import direct
+from nsync.store.sql.queries import avoiding_plans, chunks, plain_rows, streamed, using_indexes
 from nsync.store.sql.writers.watch import BY_KEY
 
 PART_FILES = 1 << 14
@@ -61,7 +62,7 @@ class SheetCandidates:
         """Returns the scopes of which the outbox names a range, `least` DIDs, or `least` attached
         DIDs up to `until`, by Rucio's names. Each comes with whether they are attached ones, and
         with the two ends of its range, or None."""
-        return self._session.execute(prepared(_CAPTURED_SCOPES), {"until": until, "least": least}).all()
+        return direct.rows(self._session.connection(), _CAPTURED_SCOPES, {"until": until, "least": least})
 
     def add_captured(self, scope: str, until: int, between: tuple[str, str], takes_new: bool) -> Iterator[FilePart]:
         """Adds the packed files of `scope` that the outbox names, and with `takes_new` the new
@@ -112,9 +113,11 @@ class SheetCandidates:
         """Returns the scopes of which `collections` together hold at least `least` files that are
         not listed yet, each with the collections that hold these."""
         counts, found = Counter[str](), defaultdict[str, list[Did]](list)
-        query = prepared(_SCOPES_IN.format(self._files_in, _CHILD_IS_NOT_LISTED if self._parts else "1 = 1"))
+        query = _SCOPES_IN.format(self._files_in, _CHILD_IS_NOT_LISTED if self._parts else "1 = 1")
         for some in chunks(sorted(collections), KEYS_MAX):
-            for in_scope, in_name, scope, count in self._session.execute(query, {"wanted": _as_json(some)}):
+            for in_scope, in_name, scope, count in direct.tuples(
+                self._session.connection(), query, {"wanted": _as_json(some)}
+            ):
                 counts[external(scope)] += count
                 found[external(scope)].append(Did(external(in_scope), in_name))
         return {scope: found[scope] for scope in sorted(found) if counts[scope] >= least}
@@ -186,7 +189,7 @@ class FilePart:
     def keep_only(self, done: Collection[str]) -> None:
         """Removes the files of this part from the table that are not in `done`."""
         if others := [name for name in self.positions if name not in done]:
-            statement = prepared(_REMOVE.format(_TEXTS[self._connection.dialect.name]))
+            statement = direct.prepared(_REMOVE.format(_TEXTS[self._connection.dialect.name]))
             self._connection.execute(
                 statement, {"part": self._number, "wanted": json.dumps(others, ensure_ascii=False)}
             )

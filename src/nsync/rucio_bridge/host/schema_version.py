@@ -13,6 +13,7 @@ from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
 from nsync.rucio_bridge.host import release
+from nsync.store import direct
 from nsync.store.sql.writers.watch import BY_KEY
 
 COLUMNS = {
@@ -89,7 +90,7 @@ def unknown_schema(connection: Connection, goes_on: bool = True) -> Optional[str
     """
     needs_savepoint = goes_on and connection.dialect.name == "postgresql"
     try:
-        connection.exec_driver_sql(_IN_SAVEPOINT if needs_savepoint else _ASK)
+        direct.run(connection, _IN_SAVEPOINT if needs_savepoint else _ASK)
     except DBAPIError as error:
         problem = str(error.orig).partition("\n")[0]
         if not str(getattr(error.orig, "sqlstate", problem)).startswith(_NO_SUCH):

@@ -15,9 +15,9 @@ from nsync.rucio_bridge.capture.captured_tables import DID, REPLICA
 from nsync.rucio_bridge.tables.lookup import external
 from nsync.rucio_bridge.tables.metadata import COLUMNS, FLAGS
 from nsync.rucio_bridge.tables.rows import RSE_ID
-from nsync.store import schema
+from nsync.store import direct, schema
 from nsync.store.bound_rows import KeyedSql, has_row
-from nsync.store.sql.queries import CHUNK, FEW_ROWS, is_among, prepared
+from nsync.store.sql.queries import CHUNK, FEW_ROWS, is_among
 from nsync.store.sql.writers.watch import BY_KEY
 
 PART_FILES = 1 << 14
@@ -62,8 +62,8 @@ class OutboxReader:
     def groups(self) -> list[OutboxGroup]:
         """Returns the groups that have enough rows for a run."""
         name = 'b COLLATE "C"' if self._is_postgresql else "b"
-        query = prepared(f"{_GROUPS.format(name=name)} {BY_KEY}")
-        found = self._connection.execute(query, {"until": self._until, "least": runs.STATEMENTS_MIN})
+        query = f"{_GROUPS.format(name=name)} {BY_KEY}"
+        found = direct.tuples(self._connection, query, {"until": self._until, "least": runs.STATEMENTS_MIN})
         return [OutboxGroup(*row) for row in found]
 
     def files(self, group: OutboxGroup, rse_id: Optional[str] = None) -> Iterator[CapturedFiles]:
@@ -75,7 +75,7 @@ class OutboxReader:
         values = {**group._asdict(), "scope": external(group.local_scope), "until": self._until, "at": rse_id or ""}
         names, last = OF_FILES if group.rse_id is None else OF_REPLICAS, None
         is_small = group.size <= FEW_ROWS  # to plan it and to open a cursor takes longer than to run it
-        query = prepared(self._query(group) + f" {BY_KEY}" * is_small)
+        query = direct.prepared(self._query(group) + f" {BY_KEY}" * is_small)
         with self._connection.execute(query, values, execution_options={"stream_results": not is_small}) as found:
             for self._part in found.partitions(PART_FILES):
                 # A file can be named twice. If a part ends in between, the drain reads it again.

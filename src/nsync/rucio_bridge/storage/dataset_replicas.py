@@ -22,7 +22,7 @@ from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables.lookup import KEYS_MAX, Names, external, look_up, names_of
 from nsync.rucio_bridge.tables.rse_names import ORIGIN
-from nsync.store import schema
+from nsync.store import direct, schema
 from nsync.store.bound_rows import BoundQuery, as_letter, has_row, same
 from nsync.store.sql import named_values
 from nsync.store.sql.fact_set import FactSet
@@ -45,7 +45,7 @@ _LARGE = "large datasets"
 def update(tx: RucioTransaction, filled: Collection[Did]) -> None:
     """Follows the changes of the catalogue. `filled`: the datasets whose files came in sheets, or
     got other replicas by runs."""
-    if tx.session.execute(_ANY_FOREIGN).first() is None:
+    if direct.first(tx.connection, _ANY_FOREIGN) is None:
         return
     datasets = set(filled)
     for some in _changed(tx):

@@ -24,7 +24,8 @@ from sqlalchemy.orm import Session
 
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.tables.scope_names import swapped
-from nsync.store.sql.queries import FEW_ROWS, chunks, prepared, streamed, using_indexes
+from nsync.store import direct
+from nsync.store.sql.queries import FEW_ROWS, chunks, streamed, using_indexes
 from nsync.store.sql.writers import memory
 from nsync.store.sql.writers.watch import BY_KEY
 
@@ -73,8 +74,10 @@ def look_up_all(
         bound = {"wanted": json.dumps(chunk, ensure_ascii=False), **values}
         if many:
             yield from chain.from_iterable(streamed(connection, query, bound, ROWS))
+        elif len(wanted) <= FEW_ROWS:
+            yield from direct.rows(connection, query, bound)
         else:
-            with connection.execute(prepared(query), bound) as found:
+            with connection.execute(direct.prepared(query), bound) as found:
                 yield from chain.from_iterable(found.partitions(ROWS))  # row by row takes twice as long
 
 

@@ -49,7 +49,7 @@ from nsync.rucio_bridge.tables.metadata import CONTENTS as CONTENTS
 from nsync.rucio_bridge.tables.metadata import DIDS as DIDS
 from nsync.rucio_bridge.tables.opendata import OPEN as OPEN
 from nsync.rucio_bridge.tables.rse_names import FORMER, ORIGIN, SHARED_NAME, rse_name, shared_rse
-from nsync.store import schema
+from nsync.store import direct, schema
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.writers.watch import BY_KEY
 
@@ -175,7 +175,7 @@ class Rows:
     def shared_rse_ids(self) -> set[str]:
         """Returns the ids of the own RSEs whose replicas are shared (R7.2, `shared_rses`)."""
         if self._shared_rse_ids is None:
-            self._shared_rse_ids = set(self.session.execute(_LENT).scalars())
+            self._shared_rse_ids = set(direct.scalars(self.session.connection(), _LENT))
         return self._shared_rse_ids
 
     # ---- reading

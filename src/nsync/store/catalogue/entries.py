@@ -13,7 +13,7 @@ from nsync.core.catalogue.entries import Conflict, DidEntry, Entry, entry_from_w
 from nsync.core.catalogue.state import Derived
 from nsync.core.namespace import codec, fields
 from nsync.core.namespace.keys import Attachment, Did, Fact, ends_of, key_bytes, key_of
-from nsync.store import schema
+from nsync.store import direct, schema
 from nsync.store.catalogue.did_names import DidNames
 from nsync.store.records import index as record_index
 from nsync.store.sql import long_keys
@@ -199,8 +199,8 @@ def _stored(connection: Connection, keys: Collection[bytes]) -> Iterator[tuple[b
     """Yields those of `keys` that have an entry, each with its bytes."""
     if connection.dialect.name == "postgresql":
         for some in chunks(sorted(keys), READ_KEYS):
-            yield from plain_rows(
-                connection.execute(_BY_KEYS[len(some) <= FEW_ROWS], {"keys": ",".join(map(bytes.hex, some))})
+            yield from direct.tuples(
+                connection, _BY_KEYS[len(some) <= FEW_ROWS], {"keys": ",".join(map(bytes.hex, some))}
             )
     else:
         for some in chunks(sorted(keys)):

@@ -26,7 +26,7 @@ from nsync.core.log.segment import Dep
 from nsync.core.namespace.ops import Grant, decode_op
 from nsync.crdt import Dot
 from nsync.crdt.clock import Stamp
-from nsync.store import schema
+from nsync.store import direct, schema
 from nsync.store.sql import named_values
 from nsync.store.sql.writers import memory
 from nsync.store.sql.writers.watch import BY_KEY
@@ -122,12 +122,12 @@ class Branches:
     @cached_property
     def by_id(self) -> dict[int, BranchRow]:
         """Returns every branch of every log."""
-        return {row.id: BranchRow(*row) for row in sorted(self._connection.execute(_ALL))}
+        return {row[0]: BranchRow(*row) for row in sorted(direct.tuples(self._connection, _ALL))}
 
     def change(self, branch: int, **columns: Any) -> None:
         """Writes columns of a stored branch, and forgets what followed from them."""
         rows = self.by_id
-        self._connection.execute(_CHANGE, {"at": branch, **columns})
+        direct.run(self._connection, _CHANGE, {"at": branch, **columns})
         self.forget()
         self.by_id = {**rows, branch: rows[branch]._replace(**columns)}
 
@@ -172,7 +172,7 @@ class Branches:
             self._connection,
             _SEGMENTS,
             (_SEGMENT_WITH, position),
-            lambda: self._connection.execute(_SEGMENT_WITH, position._asdict()).first(),
+            lambda: direct.first(self._connection, _SEGMENT_WITH, position._asdict()),
         )
 
     def dot(self, position: LogPosition) -> Dot:
@@ -259,7 +259,7 @@ class Branches:
         at = bisect_left(steps, (position.seq,))
         if at == len(steps) or steps[at][1] >= position.seq:
             asked = {"branch": branch, "other": position.branch, "seq": position.seq}
-            last, before, seen_at = self._connection.execute(_STEP_OF, asked).one()
+            ((last, before, seen_at),) = direct.tuples(self._connection, _STEP_OF, asked)
             steps.insert(at, (last or OPEN, before or 0, seen_at))
         return steps[at][2]
 
@@ -276,7 +276,7 @@ class Branches:
         return found
 
     def _read_past(self, part: LogPosition) -> Sequence[Any]:
-        return self._connection.execute(_PAST, part._asdict()).all()
+        return direct.tuples(self._connection, _PAST, part._asdict())
 
     def closure(self, positions: Iterable[LogPosition]) -> dict[int, int]:
         """Returns what a segment sees that names these positions: the positions, what they

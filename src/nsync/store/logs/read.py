@@ -24,7 +24,7 @@ from nsync.core.log.heads import BEGINNING, Head, StoredSegment
 from nsync.core.log.segment import Header, body_hash, decode_header, header_hash
 from nsync.core.namespace import codec
 from nsync.errors import DamagedSegment
-from nsync.store import schema
+from nsync.store import direct, schema
 from nsync.store.logs.branches import Branches, BranchRow
 from nsync.store.sql.writers.watch import BY_KEY
 
@@ -96,8 +96,8 @@ def locator(connection: Connection, branches: Branches, author: bytes) -> list[P
         end = _end(connection, branches, branch) or BEGINNING
         found |= {BEGINNING, end}
         if end.seq > branch.first:
-            for seq, hash in connection.execute(
-                _DOUBLING, {"branch": branch.id, "first": branch.first, "last": end.seq}
+            for seq, hash in direct.tuples(
+                connection, _DOUBLING, {"branch": branch.id, "first": branch.first, "last": end.seq}
             ):
                 assert seq is not None, "a branch has no holes"
                 found.add(Place(seq, hash))
@@ -144,7 +144,7 @@ def _end(connection: Connection, branches: Branches, branch: BranchRow) -> Optio
 
 def ops_of(connection: Connection, branch: int, first: int, last: int) -> tuple[bytes, ...]:
     """Returns the stored ops of a part of a branch."""
-    return tuple(connection.execute(_OPS, {"branch": branch, "first": first, "last": last}).scalars().all())
+    return tuple(direct.scalars(connection, _OPS, {"branch": branch, "first": first, "last": last}))
 
 
 def signed_ops(connection: Connection, branch: int, header: Header) -> tuple[bytes, ...]:
@@ -206,7 +206,7 @@ def _path_after(connection: Connection, path: BranchPath, known_until: int, rows
     for part in path:
         if known_until < part.seq and rows_max:
             values = {"branch": part.branch, "seq": known_until, "last": part.seq, "most": rows_max}
-            rows = connection.execute(_AFTER, values).all()
+            rows = direct.rows(connection, _AFTER, values)
             rows_max -= len(rows)
             yield from rows
 
@@ -228,5 +228,5 @@ def _find(connection: Connection, branches: Sequence[BranchRow], place: Place) -
 
 def segment_before(connection: Connection, branch: int, seq: int) -> Optional[Place]:
     """Returns the end of the last segment of `branch` that begins at or before `seq`."""
-    row = connection.execute(_BEFORE, {"branch": branch, "seq": seq}).first()
+    row = direct.first(connection, _BEFORE, {"branch": branch, "seq": seq})
     return Place(*row) if row is not None else None

@@ -19,7 +19,7 @@ from nsync.core.log.segment import (
     decode_header,
 )
 from nsync.crdt.clock import AHEAD_MS_MAX, Stamp
-from nsync.store import schema
+from nsync.store import direct, schema
 from nsync.store.logs import read
 from nsync.store.logs.branches import Branches, BranchRow
 from nsync.store.sql.writers import memory
@@ -97,7 +97,7 @@ class WaitingChangesets:
             rows = self._next(branch.id, rows[-1].first, CHANGESET_SEGMENTS_MAX)
 
     def _next(self, branch: int, after: int, most: int) -> Sequence[Row[Any]]:
-        return self.connection.execute(_NEXT, {"branch": branch, "after": after, "most": most}).all()
+        return direct.rows(self.connection, _NEXT, {"branch": branch, "after": after, "most": most})
 
     def waits_for(self, changeset: StoredChangeset, now_ms: int) -> Optional[str]:
         """Returns what a complete changeset waits for; None if it can be applied."""

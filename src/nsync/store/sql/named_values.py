@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Optional
 
-from sqlalchemy import Connection, bindparam, case, delete, func, insert, select
+from sqlalchemy import Connection, bindparam, case, delete, func, insert, literal_column, select
 
-from nsync.store import schema
+from nsync.store import direct, schema
 from nsync.store.sql.writers import memory
 from nsync.store.sql.writers.watch import BY_KEY
 
@@ -16,19 +16,20 @@ documents of the federation, are seldom needed."""
 
 _KEPT = schema.kept.c
 _ONE = select(_KEPT.value).where(_KEPT.name == bindparam("name")).suffix_with(BY_KEY)
-_SHORT = select(_KEPT.name, case((func.length(_KEPT.value) <= SHORT_BYTES_MAX, _KEPT.value))).suffix_with(BY_KEY)
+_IS_SHORT = func.length(_KEPT.value) <= literal_column(str(SHORT_BYTES_MAX))  # else it is planned each time
+_SHORT = select(_KEPT.name, case((_IS_SHORT, _KEPT.value))).suffix_with(BY_KEY)
 
 
 def read(connection: Connection, name: str) -> Optional[bytes]:
     """Returns the value of `name`; None if there is none."""
     if memory.remembers(connection, memory.LOCKED):
-        short = memory.once(connection, memory.LOCKED, _SHORT, lambda: dict(connection.execute(_SHORT).tuples().all()))
+        short = memory.once(connection, memory.LOCKED, _SHORT, lambda: dict(direct.tuples(connection, _SHORT)))
         if name not in short:
             return None
         if short[name] is not None:
             return bytes(short[name])
-    value = connection.execute(_ONE, {"name": name}).scalar()
-    return None if value is None else bytes(value)
+    row = direct.first(connection, _ONE, {"name": name})
+    return None if row is None else bytes(row.value)
 
 
 def write(connection: Connection, name: str, value: bytes) -> None:

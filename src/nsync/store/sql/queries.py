@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
-from functools import lru_cache
 from itertools import chain
 from typing import Any, TypeVar
 
@@ -15,12 +14,12 @@ from sqlalchemy import (
     LargeBinary,
     Row,
     String,
-    TextClause,
     any_,
     bindparam,
     text,
 )
 
+from nsync.store import direct
 from nsync.store.sql.writers import watch
 from nsync.store.sql.writers.watch import BY_KEY, NOT_BY_INDEX, USUAL, PlannerSettings
 
@@ -86,18 +85,12 @@ def streamed(connection: Connection, query: str, values: Mapping[str, Any], rows
     and the query is repeated if there are more. It must not have a LIMIT.
     """
     if connection.dialect.name == "postgresql":
-        first = connection.execute(prepared(f"{query} LIMIT {FEW_ROWS + 1}"), values).all()
+        first = direct.rows(connection, f"{query} LIMIT {FEW_ROWS + 1}", values)
         if len(first) <= FEW_ROWS:
             yield from chunks(first, rows)
             return
-    with connection.execute(prepared(query), values, execution_options={"stream_results": True}) as found:
+    with connection.execute(direct.prepared(query), values, execution_options={"stream_results": True}) as found:
         yield from found.partitions(rows)
-
-
-@lru_cache(maxsize=512)
-def prepared(query: str) -> TextClause:
-    """Returns the statement with this text. To build it anew takes as long as to run it."""
-    return text(query)
 
 
 def rows_of_pairs(
@@ -113,15 +106,15 @@ def rows_of_pairs(
     is_postgresql = connection.dialect.name == "postgresql"
     if is_postgresql:
         found = f"LATERAL (SELECT a.* FROM {found} OFFSET 0) a"  # noqa: S608 - constants
+    query = f"SELECT {columns} FROM t CROSS JOIN {found} {end} {BY_KEY}"  # noqa: S608
     for chunk in chunks(sorted(set(pairs))):
         if is_postgresql:
-            array = array_sql("CAST(%s AS bigint[])", len(chunk) <= FEW_ROWS)
-            table = f"SELECT * FROM unnest({array}, {array})"  # noqa: S608 - constants
-            values: Any = ("{" + ",".join(map(str, column)) + "}" for column in zip(*chunk))
+            x, y = (array_sql(f"CAST(:{name} AS bigint[])", len(chunk) <= FEW_ROWS) for name in "xy")
+            values = dict(zip("xy", ("{" + ",".join(map(str, column)) + "}" for column in zip(*chunk))))
+            yield from direct.tuples(connection, f"WITH t(x, y) AS (SELECT * FROM unnest({x}, {y})) {query}", values)  # noqa: S608
         else:
-            table, values = "VALUES " + ", ".join(["(?, ?)"] * len(chunk)), chain.from_iterable(chunk)
-        query = f"WITH t(x, y) AS ({table}) SELECT {columns} FROM t CROSS JOIN {found} {end} {BY_KEY}"  # noqa: S608
-        yield from plain_rows(connection.exec_driver_sql(query, tuple(values)))
+            named = f"WITH t(x, y) AS (VALUES {', '.join(['(?, ?)'] * len(chunk))}) {query}"
+            yield from plain_rows(connection.exec_driver_sql(named, tuple(chain.from_iterable(chunk))))
 
 
 def using_indexes(connection: Connection) -> AbstractContextManager[None]:

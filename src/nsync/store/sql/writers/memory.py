@@ -13,7 +13,7 @@ from typing import Any, Optional, TypeVar
 
 from sqlalchemy import Connection, Table, exists, literal_column, select
 
-from nsync.store import schema
+from nsync.store import direct, schema
 from nsync.store.sql.writers import watch
 from nsync.store.sql.writers.watch import BY_KEY, Tables
 
@@ -96,6 +96,6 @@ def is_known_empty(connection: Connection, table: Table) -> bool:
     if found is None or not found.sees_one_moment:
         return False
     if _HAVE_ROWS not in found.answers.get(frozenset({table.name}), ()):
-        for one, has_rows in zip(_OFTEN_EMPTY, connection.execute(_HAVE_ROWS).one()):
+        for one, has_rows in zip(_OFTEN_EMPTY, direct.rows(connection, _HAVE_ROWS)[0]):
             found.answers.setdefault(frozenset({one.name}), {})[_HAVE_ROWS] = has_rows
     return not found.answers[frozenset({table.name})][_HAVE_ROWS]

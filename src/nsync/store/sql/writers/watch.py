@@ -121,7 +121,7 @@ _WATCHES: WeakKeyDictionary[Connection, Optional[WriterWatch]] = WeakKeyDictiona
 def begin(connection: Connection, sees_one_moment: bool, planner: PlannerSettings = USUAL) -> WriterWatch:
     """Follows the present transaction of `connection` until its end. `planner` is in effect."""
     if connection not in _WATCHES:
-        event.listen(connection, "before_cursor_execute", _before, retval=True)
+        event.listen(connection, "before_cursor_execute", before_statement, retval=True)
         event.listen(connection, "commit", _end)
         event.listen(connection, "rollback", _end)
     _end(connection)
@@ -134,7 +134,10 @@ def of(connection: Connection) -> Optional[WriterWatch]:
     return _WATCHES.get(connection)
 
 
-def _before(connection: Connection, _: object, statement: str, values: object, *__: object) -> tuple[str, object]:
+def before_statement(
+    connection: Connection, _: object, statement: str, values: object, *__: object
+) -> tuple[str, object]:
+    """Listens to the statements that SQLAlchemy sends."""
     if (watch := of(connection)) is not None:
         watch.before(connection, statement)
     return statement, values
