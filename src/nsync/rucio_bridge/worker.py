@@ -186,7 +186,7 @@ class Worker:
             is_last = not theirs or (bool(mine) and not is_behind)  # under steady writes, each step applies some
             mine += self.publisher.acknowledge(tx, now_ms)
             if is_last:
-                self._large_datasets.count(tx, now_ms)
+                self._large_datasets.count(tx, now_ms, is_busy=bool(mine))
             failpoint("work-before-commit")
         failpoint("work-after-commit")
         if poll is not None and sweeps:

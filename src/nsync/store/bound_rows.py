@@ -52,11 +52,12 @@ class KeyedSql(NamedTuple):
         at = " AND ".join(f"{table}.{name} = s.address_{name}" for name in key)
         return f"UPDATE {table} SET {assigned} FROM ({found}) s WHERE {at}"
 
-    def delete(self, table: str, on: str) -> str:
-        """Returns a DELETE of the rows `t` that `on` finds."""
+    def delete(self, table: str, on: str, key: Sequence[str] = ("rowid",)) -> str:
+        """Returns a DELETE of the rows `t` that `on` finds. `key` is that of `update`."""
         if self.is_postgresql:
             return f"DELETE FROM {table} USING {self._at_addresses(table, on)}"
-        return f"DELETE FROM {table} WHERE rowid IN (SELECT t.rowid FROM {self.rows} {self.join(table, 't', on)})"
+        found = f"SELECT {', '.join(f't.{name}' for name in key)} FROM {self.rows} {self.join(table, 't', on)}"
+        return f"DELETE FROM {table} WHERE ({', '.join(key)}) IN ({found})"
 
     def uuid(self, value: str) -> str:
         """Returns 32 hexadecimal digits as the value of a column for UUIDs."""

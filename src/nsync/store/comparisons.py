@@ -6,10 +6,10 @@ as with none. A result is valid only until something in the collection changes: 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from typing import Any, NamedTuple, Optional
 
-from sqlalchemy import ColumnElement, Connection, Row, bindparam, case, delete, func, select, tuple_, update
+from sqlalchemy import ColumnElement, Connection, Row, case, func, select, tuple_, update
 
 from nsync.core.namespace.keys import Did
 from nsync.store import schema
@@ -42,7 +42,6 @@ Version = tuple[int, int]
 """Says how often a collection had changed since its last comparison, and when that was."""
 
 _ROW = schema.comparison.c
-_AT = (_ROW.scope == bindparam("at_scope")) & (_ROW.name == bindparam("at_name"))
 _ADD = BoundQuery(
     ("scope", "name", "state", "cause", "said", "fix", "files bigint"),
     lambda sql: (
@@ -52,6 +51,18 @@ _ADD = BoundQuery(
 )
 _KEY = ("scope", "name")
 _MARK = BoundQuery(_KEY, lambda sql: sql.update(schema.comparison.name, "due = due + 1", same("t", *_KEY), _KEY))
+_POSTPONE = BoundQuery(
+    _KEY, lambda sql: sql.update(schema.comparison.name, "compared_ms = :ms", same("t", *_KEY), _KEY)
+)
+_AT_VERSION = (*_KEY, "due bigint", "compared_ms bigint")
+_IS_UNCHANGED = same("t", *_KEY, "due", "compared_ms")
+_RETURNING = " RETURNING nsync_comparison.scope, nsync_comparison.name"
+_RESULT = "state = s.state, cause = s.cause, text = s.said, fix = s.fix, files = s.files, due = 0, compared_ms = :ms"
+_SAVE = BoundQuery(
+    (*_AT_VERSION, "state", "cause", "said", "fix", "files bigint"),
+    lambda sql: sql.update(schema.comparison.name, _RESULT, _IS_UNCHANGED, _KEY) + _RETURNING,
+)
+_REMOVE = BoundQuery(_AT_VERSION, lambda sql: sql.delete(schema.comparison.name, _IS_UNCHANGED, _KEY) + _RETURNING)
 
 
 class Verdict(NamedTuple):
@@ -156,21 +167,15 @@ def mark_all_due(connection: Connection, complete_too: bool = True) -> None:
     connection.execute(update(schema.comparison).where(*concerned).values(due=_ROW.due + 1))
 
 
-def save(connection: Connection, did: Did, version: Version, verdict: Optional[Verdict], now_ms: int) -> bool:
-    """Stores the result of a comparison that began at `version`; None if the collection is
-    not public any more. Returns False if it has changed since: it stays due, behind the others."""
-    at, unchanged = (
-        {"at_scope": did.scope, "at_name": did.name},
-        (_ROW.due == version[0]) & (_ROW.compared_ms == version[1]),
-    )
-    change = update(schema.comparison).where(_AT).values(compared_ms=now_ms)
-    if verdict is None:
-        done = connection.execute(delete(schema.comparison).where(_AT, unchanged), at)
-    else:
-        done = connection.execute(change.where(unchanged).values(due=0, **verdict._asdict()), at)
-    if not done.rowcount:
-        connection.execute(change, at)
-    return bool(done.rowcount)
+def save(connection: Connection, results: Mapping[Did, tuple[Version, Optional[Verdict]]], now_ms: int) -> set[Did]:
+    """Stores the results of comparisons, each with the version at which it began. None stands for a
+    collection that is not public any more. Returns those that are stored. The others have changed
+    since: they stay due, behind the rest."""
+    judged = [(*did[1:], *version, *verdict) for did, (version, verdict) in results.items() if verdict is not None]
+    gone = [(*did[1:], *version) for did, (version, verdict) in results.items() if verdict is None]
+    saved = {Did(*row) for row in (*_SAVE.rows(connection, judged, ms=now_ms), *_REMOVE.rows(connection, gone))}
+    _POSTPONE.run(connection, [did[1:] for did in results.keys() - saved], ms=now_ms)
+    return saved
 
 
 def _among(dids: Collection[Did]) -> Iterator[ColumnElement[bool]]:

@@ -10,7 +10,7 @@ import json
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any, NamedTuple, Optional
 
-from sqlalchemy import ColumnElement, Connection, Row, bindparam, case, delete, func, select, tuple_, update
+from sqlalchemy import ColumnElement, Connection, Row, delete, func, select, tuple_, update
 
 from nsync.core.charter.charter import Charter
 from nsync.core.namespace import checks, fields
@@ -41,6 +41,15 @@ _ADD = BoundQuery(
 )
 _KEY = ("scope", "name")
 _MARK = BoundQuery(_KEY, lambda sql: sql.update(schema.dataset.name, "due = due + 1", same("t", *_KEY), _KEY))
+_COUNT = ("type", "home", "files bigint", "bytes bigint", "copies bigint", "holdings", "reports")
+_COUNTED = (
+    "due = CASE WHEN due = s.was_due AND counted_ms = s.was_ms THEN 0 ELSE 1 END, counted_ms = :ms, "
+    + ", ".join(f"{name} = s.{name}" for name in (one.split()[0] for one in _COUNT))
+)
+_SAVE = BoundQuery(
+    (*_KEY, "was_due bigint", "was_ms bigint", *_COUNT),
+    lambda sql: sql.update(schema.dataset.name, _COUNTED, same("t", *_KEY), _KEY),
+)
 
 
 class RseHolding(NamedTuple):
@@ -241,12 +250,7 @@ def begin_again(connection: Connection, basis: bytes = b"") -> None:
 
 def save(connection: Connection, counts: Mapping[DueRow, PublicDataset], now_ms: int) -> None:
     """Stores counts. A dataset that has changed since it was read stays due, behind the others."""
-    if not counts:
-        return
-    is_unchanged = (_ROW.due == bindparam("was_due")) & (_ROW.counted_ms == bindparam("was_ms"))
-    at = (_ROW.scope == bindparam("at_scope")) & (_ROW.name == bindparam("at_name"))
-    change = update(schema.dataset).where(at).values(due=case((is_unchanged, 0), else_=1), counted_ms=now_ms)
-    connection.execute(change, [_values(row, one) for row, one in counts.items()])
+    _SAVE.run(connection, [_values(row, one) for row, one in counts.items()], ms=now_ms)
 
 
 def remove(connection: Connection, row: DueRow, now_ms: int) -> None:
@@ -296,17 +300,9 @@ def _paged(connection: Connection, where: list[ColumnElement[bool]], rare_first:
         rows = connection.execute(query.where(is_later)).all() if len(rows) == PAGE_ROWS else []
 
 
-def _values(row: DueRow, one: PublicDataset) -> dict[str, Any]:
-    return {
-        "at_scope": row.did.scope,
-        "at_name": row.did.name,
-        "was_due": row.due,
-        "was_ms": row.counted_ms,
-        "type": one.did_type,
-        **{column: getattr(one, column) for column in ("home", "files", "bytes", "copies")},
-        "holdings": json.dumps(one.holdings),
-        "reports": json.dumps(one.reports) if one.reports else None,
-    }
+def _values(row: DueRow, one: PublicDataset) -> tuple[Any, ...]:
+    count = (one.did_type, one.home, one.files, one.bytes, one.copies, json.dumps(one.holdings))
+    return (*row.did[1:], row.due, row.counted_ms, *count, json.dumps(one.reports) if one.reports else None)
 
 
 def _dataset(row: Row[Any]) -> PublicDataset:

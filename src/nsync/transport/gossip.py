@@ -258,15 +258,18 @@ class Gossip:
     # ---- when to exchange
 
     def _others_write_steadily(self) -> bool:
-        """Tells whether segments keep coming. The rounds of passing on then compare the heads often
-        enough."""
+        """Tells whether segments keep coming. Anti-entropy, or else the rounds of passing on, then
+        compare the heads often enough."""
         return self._relay_pause_s == RELAY_PAUSE_S_MAX and self._has_just_relayed()
 
     def _has_just_relayed(self) -> bool:
         return asyncio.get_running_loop().time() - self._relayed_s < 2 * self._relay_pause_s
 
     def _relay(self) -> None:
+        is_left_out = self._others_write_steadily() and self._interval_s <= RELAY_PAUSE_S_MAX
         self._relay_timer, self._relayed_s = None, asyncio.get_running_loop().time()
+        if is_left_out:  # anti-entropy comes as often
+            return
         for name in self._rng.sample(sorted(self._links), min(RELAY_PEERS_MAX, len(self._links))):
             self._links[name].want_exchange()
 

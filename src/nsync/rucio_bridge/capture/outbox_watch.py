@@ -23,7 +23,7 @@ from typing import Any, Callable, NamedTuple, Optional, TypeVar
 from sqlalchemy import Connection, Engine, case, func, literal_column, null, select, union_all
 from sqlalchemy.exc import DBAPIError
 
-from nsync.store import schema
+from nsync.store import direct, schema
 from nsync.store.sql import single_statements
 
 LOG = logging.getLogger(__name__)
@@ -173,13 +173,15 @@ class WatchConnection:
             version = connection.exec_driver_sql("PRAGMA data_version").scalar_one()
             if version == self._version:
                 return False
-        is_full = connection.execute(_CAPTURED).scalar() is not None
+        is_full = direct.scalars(connection, _CAPTURED) != [None]
         self._version = version  # only now: a failed check is repeated
         return is_full
 
     def glance(self) -> Glance:
         """Reads the outbox and all else that can give the node work."""
-        found: dict[str, Any] = {name: (number, value) for name, number, value in self._connected().execute(_GLANCE)}
+        found: dict[str, Any] = {
+            name: (number, value) for name, number, value in direct.tuples(self._connected(), _GLANCE)
+        }
         has_waiting = any(found[name][0] is not None for name in ("#waiting", "#audits"))
         return Glance(found.pop("#captured")[0] is not None, has_waiting, found)
 

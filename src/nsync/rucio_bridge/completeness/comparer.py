@@ -19,6 +19,7 @@ from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.store import comparisons
 from nsync.store.comparisons import COMPLETE, INCOMPLETE, Verdict
+from nsync.store.sql.writers import memory
 from nsync.store.transaction import Applied
 
 LOG = logging.getLogger(__name__)
@@ -44,9 +45,9 @@ def read_due(database: RucioDatabase) -> list[Compared]:
         due = comparisons.next_due(tx.connection, COLLECTIONS_MAX)
         if not due or not database.is_known(tx):
             return []
-        inspector = Inspector(tx)
-        for did, version in due.items():
-            found.append(Compared(did, version, inspector.inspect(did)))
+        memory.allow(tx.connection)
+        for did, result in Inspector(tx).inspect(due):
+            found.append(Compared(did, due[did], result))
             if time.monotonic() - began > READ_S_MAX:
                 break
     return found
@@ -57,8 +58,9 @@ def record(tx: RucioTransaction, publisher: Publisher, results: Sequence[Compare
     published first, which marks its collections."""
     published, ops = publisher.publish(tx, now_ms), []
     before = comparisons.last_causes(tx.connection, [one.did for one in results])
-    for did, version, (verdict, inventory) in results:
-        if comparisons.save(tx.connection, did, version, verdict, now_ms):
+    saved = comparisons.save(tx.connection, {one.did: (one.version, one.result.verdict) for one in results}, now_ms)
+    for did, _, (verdict, inventory) in results:
+        if did in saved:
             _tell(did, before.get(did, ""), verdict)
             ops += [] if inventory is None else [encode_op([Assert(Attribute(did, fields.INVENTORY), inventory)])]
     return [*published, *([publisher.publish_ops(tx, ops, now_ms)] if ops else [])]

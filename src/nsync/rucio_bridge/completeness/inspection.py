@@ -8,7 +8,7 @@ added to foreign DIDs. The usual case, where all is equal, takes one pass over t
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from functools import cached_property
 from hashlib import blake2b
 from itertools import chain, islice
@@ -16,7 +16,7 @@ from typing import Any, NamedTuple, Optional
 
 from sqlalchemy import select
 
-from nsync.core.catalogue.entries import DidEntry
+from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.charter.charter import organisation_of
 from nsync.core.namespace import codec, fields
 from nsync.core.namespace.fields import INVENTORY_DIGEST_BYTES, Identity, Inventory
@@ -32,6 +32,7 @@ from nsync.store import comparisons as codes
 from nsync.store import schema, withheld
 from nsync.store.comparisons import COMPLETE, NOT_COMPARED, UNSTATED, Verdict
 from nsync.store.sql.gc_pause import collector_paused
+from nsync.store.sql.queries import FEW_ROWS, chunks
 
 PART_MEMBERS = 1000
 """Says how many DIDs are in memory at once."""
@@ -68,10 +69,14 @@ class Inspector:
             found.update(anchor_of(key_of(codec.load(row.whole or row.key))) for row in rows)
         return found
 
-    def inspect(self, root: Did) -> Inspected:
-        """Compares one collection."""
+    def inspect(self, roots: Collection[Did]) -> Iterator[tuple[Did, Inspected]]:
+        """Compares one collection after the other, as long as the caller takes the results."""
+        for some in chunks(roots, FEW_ROWS):
+            entries, rows = self.tx.catalogue.entries(some), self.tx.rows.read_dids(some)
+            yield from ((root, self._inspect(root, entries.get(root), rows.get(root))) for root in some)
+
+    def _inspect(self, root: Did, entry: Optional[Entry], row: Optional[DidEntry]) -> Inspected:
         tx = self.tx
-        entry, row = tx.catalogue.entries([root]).get(root), tx.rows.read_dids([root]).get(root)
         if not is_compared(entry) and not is_compared(row):
             return Inspected(None)
         keeper = keeper_of(tx.charter, root, entry) if isinstance(entry, DidEntry) else None
@@ -104,7 +109,8 @@ class _Inspection:
         self.is_keeper = keeper == self.tx.me.name
         # What only the home itself can read is not open.
         self.rse_ids = [rse_id for rse_id, is_shared in inspector.rses.items() if is_shared or not self.is_keeper]
-        self.collections = self.tx.rows.collections_below([root.did], set)
+        is_dataset = root.row.identity.type == fields.DATASET
+        self.collections = {root.did} if is_dataset else self.tx.rows.collections_below([root.did], set)
         self.causes = Causes(root.did, self.home)
         self.counts: Counter[tuple[str, ...]] = Counter()
         """Says how many DIDs each collection holds, by its scope and name."""

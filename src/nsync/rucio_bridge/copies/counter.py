@@ -22,6 +22,7 @@ from nsync.store import copies
 from nsync.store.copies import DueRow, PublicDataset
 from nsync.store.sql.queries import chunks
 from nsync.store.sql.transactions import retried
+from nsync.store.sql.writers import memory
 
 DATASETS_MAX = 500
 """Says how many datasets are read in one snapshot."""
@@ -60,6 +61,7 @@ def read_due(database: RucioDatabase) -> Optional[Recount]:
         counting = Counting(tx.session, tx.catalogue, tx.me)
         if (basis := _basis(tx, counting)) != before:
             return found._replace(basis=basis)
+        memory.allow(tx.connection)
         for part in chunks(copies.next_due(tx.connection, DATASETS_MAX), PART_DATASETS):
             _read(tx, counting, list(part), found)
             if time.monotonic() - began > READ_S_MAX:

@@ -35,6 +35,9 @@ long as the rest of a small changeset."""
 PAUSE_TIMES = 10
 """Says how many times as long as it has counted large datasets a node waits before it does so
 again."""
+BUSY_PAUSE_TIMES = 100
+"""Says the same while its users write all the time. Then a count delays their changes and those of
+all peers, and is outdated at once."""
 COUNT_S_MIN = 0.1
 """Says how long a count is taken to have lasted at least. So a dataset that grows file by file is
 counted once a second at most."""
@@ -95,19 +98,20 @@ class LargeDatasets:
     """Counts the large datasets that have changed, within a small share of a node's time."""
 
     def __init__(self) -> None:
-        self._pause_until_ms = 0
+        self._counted_ms, self._took_ms = 0, 0.0
 
-    def are_due(self, connection: Connection, now_ms: int) -> bool:
+    def are_due(self, connection: Connection, now_ms: int, is_busy: bool = False) -> bool:
         """Tells whether `count` has something to do now."""
-        return now_ms >= self._pause_until_ms and bool(_noted(connection))
+        pause_ms = self._took_ms * (BUSY_PAUSE_TIMES if is_busy else PAUSE_TIMES)
+        return now_ms >= self._counted_ms + pause_ms and bool(_noted(connection))
 
-    def count(self, tx: RucioTransaction, now_ms: int) -> None:
-        """Writes their dataset replicas, if they are due."""
-        if self.are_due(tx.connection, now_ms):
+    def count(self, tx: RucioTransaction, now_ms: int, is_busy: bool) -> None:
+        """Writes their dataset replicas, if they are due. `is_busy`: this step has published."""
+        if self.are_due(tx.connection, now_ms, is_busy):
             began, noted = time.monotonic(), _noted(tx.connection)
             _write(tx, noted, _shown(tx, noted))
             _note_large(tx.connection, ())
-            self._pause_until_ms = now_ms + int(max(time.monotonic() - began, COUNT_S_MIN) * 1000 * PAUSE_TIMES)
+            self._counted_ms, self._took_ms = now_ms, max(time.monotonic() - began, COUNT_S_MIN) * 1000
 
 
 def _noted(connection: Connection) -> set[Did]:

@@ -31,6 +31,13 @@ POSITIONS_KEPT = 1 << 14
 """Says how many answers about packed files are kept. The same DIDs are asked for again and
 again."""
 
+_ADD = BoundQuery(
+    ("scope", "name", "type"),
+    lambda sql: (
+        f"INSERT INTO nsync_did (scope, name, type) SELECT s.* FROM {sql.rows} WHERE TRUE ON CONFLICT DO NOTHING"  # noqa: S608
+    ),
+)
+
 
 class DidNames:
     """Reads and writes `nsync_did` within one transaction."""
@@ -130,7 +137,7 @@ class DidNames:
         dids = {*types, *named}
         self._new -= dids
         rows = [(did[1], did[2], types.get(did)) for did in dids if name_column(did[2]) is not None]
-        if bulk_insert(self.connection, schema.did.name, _COLUMNS[:3], rows, skip_known=True) == len(rows):
+        if _ADD.run(self.connection, rows) == len(rows):
             return
         for type_ in set(types.values()):
             for _, condition in self._among([did for did, its in types.items() if its == type_]):
