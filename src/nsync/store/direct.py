@@ -22,33 +22,33 @@ from sqlalchemy.exc import DBAPIError
 
 from nsync.store.sql.writers import watch
 
-Statement = Union[str, Executable]
+SqlStatement = Union[str, Executable]
 """Stands for a statement of SQLAlchemy, or for a text with `:name` for each value."""
-Values = Mapping[str, Any]
+SqlValues = Mapping[str, Any]
 
-_NONE: Values = MappingProxyType({})
+_NONE: SqlValues = MappingProxyType({})
 
 T = TypeVar("T")
 
 
-def rows(connection: Connection, statement: Statement, values: Values = _NONE) -> Sequence[Any]:
+def rows(connection: Connection, statement: SqlStatement, values: SqlValues = _NONE) -> Sequence[Any]:
     """Returns all rows of a query. They have an attribute for each column."""
     if _is_direct(connection):
         return _send(connection, statement, values, _named_rows)
     return connection.execute(_clause(statement), values).all()
 
 
-def first(connection: Connection, statement: Statement, values: Values = _NONE) -> Optional[Any]:
+def first(connection: Connection, statement: SqlStatement, values: SqlValues = _NONE) -> Optional[Any]:
     """Returns the only row of a query; None if it has none."""
     return next(iter(rows(connection, statement, values)), None)
 
 
-def scalars(connection: Connection, statement: Statement, values: Values = _NONE) -> list[Any]:
+def scalars(connection: Connection, statement: SqlStatement, values: SqlValues = _NONE) -> list[Any]:
     """Returns the values of a query with one column."""
     return [value for (value,) in tuples(connection, statement, values)]
 
 
-def tuples(connection: Connection, statement: Statement, values: Values = _NONE) -> Sequence[Any]:
+def tuples(connection: Connection, statement: SqlStatement, values: SqlValues = _NONE) -> Sequence[Any]:
     """Returns all rows as the driver makes them, which is faster for many."""
     if _is_direct(connection):
         return _send(connection, statement, values, _plain_rows)
@@ -56,7 +56,7 @@ def tuples(connection: Connection, statement: Statement, values: Values = _NONE)
         return result.cursor.fetchall()
 
 
-def run(connection: Connection, statement: Statement, values: Values = _NONE) -> int:
+def run(connection: Connection, statement: SqlStatement, values: SqlValues = _NONE) -> int:
     """Runs a statement whose rows nobody needs. Returns how many it has written."""
     if _is_direct(connection):
         return _send(connection, statement, values, lambda cursor: int(cursor.rowcount))
@@ -70,7 +70,7 @@ def prepared(query: str) -> TextClause:
     return text(query)
 
 
-def _clause(statement: Statement) -> Any:
+def _clause(statement: SqlStatement) -> Any:
     return prepared(statement) if isinstance(statement, str) else statement
 
 
@@ -85,11 +85,11 @@ class _Compiled(NamedTuple):
     """Holds a statement in the form of the driver."""
 
     sql: str
-    constants: Values
+    constants: SqlValues
 
 
 @lru_cache(maxsize=1024)
-def _compile(statement: Statement, dialect: Dialect, names: tuple[str, ...], schemas: tuple[Any, ...]) -> _Compiled:
+def _compile(statement: SqlStatement, dialect: Dialect, names: tuple[str, ...], schemas: tuple[Any, ...]) -> _Compiled:
     clause = _clause(statement)
     options = {"schema_translate_map": dict(schemas), "render_schema_translate": True} if schemas else {}
     compiled = clause.compile(dialect=dialect, column_keys=list(names), **options)
@@ -99,7 +99,7 @@ def _compile(statement: Statement, dialect: Dialect, names: tuple[str, ...], sch
     return _Compiled(compiled.string, constants)
 
 
-def _send(connection: Connection, statement: Statement, values: Values, read: Callable[[Any], T]) -> T:
+def _send(connection: Connection, statement: SqlStatement, values: SqlValues, read: Callable[[Any], T]) -> T:
     schemas = connection.get_execution_options().get("schema_translate_map") or {}
     sql, constants = _compile(statement, connection.dialect, tuple(values), tuple(schemas.items()))
     if not connection.in_transaction():

@@ -8,7 +8,8 @@ begins one when its back-off ends. These are the events:
     own new segments     wake(): an exchange with all, at once;     some peers are notified, and
                          only a push while others write steadily    notify others (transport.flood)
     others' segments     received(): soon an exchange with          the same
-                         RELAY_PEERS_MAX random peers
+                         RELAY_PEERS_MAX random peers; left to
+                         anti-entropy while they keep coming
     a peer notifies      told(): pulls what is missing from this peer, unless another one is already
                          asked for it (transport.pull_claims)
     anti-entropy         about every `interval_s`: an exchange with the next ASKED_PEERS_MAX peers

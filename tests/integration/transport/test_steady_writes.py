@@ -45,9 +45,10 @@ async def test_changesets_are_only_pushed_while_others_write_too(monkeypatch) ->
         assert len(whole) - before < 90, "there were 180 changesets to push"
 
 
+@pytest.mark.parametrize("interval_s", [pytest.param(3600, id="relay"), pytest.param(0.4, id="anti-entropy")])
 @on_a_loop
-async def test_steady_writes_reach_a_peer_that_their_author_cannot_reach() -> None:
-    async with federation("abc", interval_s=3600, start=False) as (a, b, c):
+async def test_steady_writes_reach_a_peer_that_their_author_cannot_reach(interval_s) -> None:
+    async with federation("abc", interval_s=interval_s, start=False) as (a, b, c):
         a.charter = bare([a.me, b.me])
         for node in (b, c, a):
             await node.start()
