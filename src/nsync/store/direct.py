@@ -106,7 +106,7 @@ def _send(connection: Connection, statement: SqlStatement, values: SqlValues, re
         connection.begin()
     if (following := watch.of(connection)) is not None:
         following.before(connection, sql)
-    driver: Any = connection.connection.driver_connection
+    driver: Any = connection.connection.dbapi_connection
     try:
         with driver.cursor() as cursor:
             return read(cursor.execute(sql, {**constants, **values}))

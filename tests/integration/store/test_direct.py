@@ -52,6 +52,12 @@ def test_the_first_statement_begins_a_transaction(engine):
         assert direct.tuples(connection, SINCE, {"ms": 0}) == [("kept", 1)]
 
 
+def test_a_connection_outside_the_pool_works_too(engine):
+    with engine.connect() as connection:
+        connection.detach()
+        assert direct.scalars(connection, COUNT) == [0]
+
+
 def test_an_error_is_that_of_sqlalchemy_and_keeps_the_connection(engine):
     with engine.begin() as connection:
         add(connection, "twice")
