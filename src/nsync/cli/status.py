@@ -52,7 +52,7 @@ def _print(found: CheckedInstance) -> None:
         click.echo(f"\ncatching up: {report.progress}{own}")
     for note in report.summary.notes:
         click.echo(f"\nnote, {note.code}: {note.text}\n  {note.command}".rstrip())
-    for audit in report.audits:
+    for audit in dict.fromkeys(report.audits):
         click.echo(f"\nwaiting audit: {audit}")
     for source in report.sources:
         click.echo(f"\nsource {source.name}: {source.said(wall_ms())}")

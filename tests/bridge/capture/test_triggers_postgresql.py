@@ -103,6 +103,24 @@ def test_what_changed_while_data_became_public_is_published_too(atlas: PostgresI
     assert atlas.query("SELECT reason FROM nsync_audit") == []
 
 
+def test_what_becomes_public_while_an_audit_waits_is_audited_together(atlas: PostgresInstance) -> None:
+    """With one audit a step, they would pile up at a site that publishes all the time."""
+    atlas.add_scope("atlas.open")
+    dids = [Did("atlas.open", f"d{number}") for number in range(5)]
+    with atlas.engine.begin() as slow:
+        slow.execute(text("UPDATE accounts SET email = 'x' WHERE account = 'root'"))
+        for did in dids:
+            atlas.publish_dataset(*did[1:])
+            atlas.work()
+        with atlas.engine.connect() as connection:
+            assert audit.waiting_roots(connection) == set(dids)
+        slow.execute(text("UPDATE dids SET project = 'late' WHERE name = 'd4.f0'"))
+    for step in (1, 2):
+        atlas.bridge.work(atlas.now_ms + step * 1000)
+    assert atlas.query("SELECT * FROM nsync_audit") == []
+    assert atlas.catalogue()[Did("atlas.open", "d4.f0")].meta == (("project", "late"),)
+
+
 def test_nothing_is_written_over_what_an_audit_waits_to_see(atlas: PostgresInstance, cms: Instance) -> None:
     """An audit waits for an open transaction of Rucio. Until it begins, no changeset is applied,
     because that could overwrite the changes of this transaction."""

@@ -13,12 +13,15 @@ from nsync.admin.copies import copy_list, selection
 from nsync.admin.copies.copy_list import CopyFilter, CopyList
 from nsync.cli.copies.copy_texts import CopyLines, CopyTotals
 from nsync.clocks import wall_ms
+from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.node.checks.outputs import set_gauges
 from nsync.node.checks.preservation import copies as check
 from nsync.node.checks.sentence import sentence
 from nsync.node.checks.subject import Subject
+from nsync.rucio_bridge.capture import audit
 from nsync.store.comparisons import Tally
+from nsync.store.sql.transactions import writing
 from tests.support.bridge.curating import settle_and_compare
 from tests.support.bridge.held_copies import CHECKED, DOI, SCOPE, hold, play_node, settings_of, spread
 from tests.support.bridge.mirroring import revoke_by_hand, run_nodes
@@ -208,6 +211,13 @@ def test_no_count_is_settled_that_may_be_wrong(three):
     assert sentence(here._replace(tally=Tally())).endswith("still counting the copies of 1")
     settle_and_compare(three)
     assert doubts(atlas) == doubts(cms) == {}
+
+    with writing(atlas.engine) as connection:
+        audit.request_for_dids(connection, [Did(SCOPE, "release")])
+    assert doubts(atlas) == {"part": "changed", "whole": "changed"}, "only what the audit can concern"
+    with writing(atlas.engine) as connection:
+        audit.request(connection, "asked for by a test")
+    assert set(doubts(atlas).values()) == {"old"}
 
     cms.edit("DELETE FROM contents WHERE child_name = 'part.f0'")
     settle_and_compare(three)

@@ -12,6 +12,7 @@ from nsync.errors import some_of
 from nsync.node.checks import installation
 from nsync.node.checks.subject import Subject
 from nsync.node.config import PublicSettings
+from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.capture.captured_tables import RANGE, RSE
 from nsync.rucio_bridge.completeness.due import DueCollections
 from nsync.rucio_bridge.completeness.verdicts import OUTBOX_MAX
@@ -76,7 +77,7 @@ class Doubts:
             return Doubt(OLD, f"the node does not run{seen}; start it with 'nsync serve'")
         if self._subject.schema_problem or any(installation.missing_triggers(self._subject)):
             return Doubt(OLD, "the node does not notice changes in this Rucio; 'nsync status' says why")
-        if self._captured is None or self._subject.report.audits:
+        if self._captured is None:
             return Doubt(OLD, "the node has yet to read changes that can concern any dataset")
         if counter.has_old_basis(self._tx):
             return Doubt(OLD, "RSEs, grants or members have changed since the node counted")
@@ -111,11 +112,14 @@ class Doubts:
 
     @cached_property
     def _captured(self) -> Optional[set[Did]]:
-        """Returns the DIDs in the outbox, and the datasets that it concerns; None for any."""
+        """Returns the DIDs in the outbox, the datasets that it concerns, and the collections that
+        wait for an audit; None for any."""
         box = schema.outbox.c
         rows = self._tx.session.execute(select(box.kind, box.a, box.b, box.c, box.d).limit(OUTBOX_MAX)).all()
-        if len(rows) == OUTBOX_MAX or any(row.kind in (RSE, RANGE) for row in rows):
+        roots = audit.waiting_roots(self._tx.connection)
+        if roots is None or len(rows) == OUTBOX_MAX or any(row.kind in (RSE, RANGE) for row in rows):
             return None
         due, facts = DueCollections(self._tx), facts_in(self._tx, rows)
         due.add(facts)
-        return due.datasets.union(fact for fact in facts if isinstance(fact, Did))
+        dids = (fact for fact in facts if isinstance(fact, Did))
+        return due.datasets.union(dids, self._tx.rows.collections_below(roots, set))

@@ -71,6 +71,8 @@ stay."""
 
 ROOTS_MAX = 1000
 """Says how many DIDs one mark may name."""
+GATHERED_MAX = 100
+"""Says how many such marks become one."""
 
 _AUDITED = "audited"
 """Holds the name of the stored value that says when the last full audit ended (ms)."""
@@ -143,6 +145,12 @@ def pending(connection: Connection) -> list[str]:
             waits = f": within {PAUSE_MS // 60_000} min after the last one; 'nsync bridge audit' begins it now"
         found.append(f"{_text_of(mark)}{scope}{begun}{waits}")
     return found
+
+
+def waiting_roots(connection: Connection) -> Optional[set[Did]]:
+    """Returns the DIDs in which the requested audits can find changes; None for any."""
+    marks = connection.execute(select(schema.audit.c.roots)).scalars().all()
+    return None if None in marks else {Did(swapped(scope), name) for one in marks for scope, name in json.loads(one)}
 
 
 def held_up(connection: Connection) -> Optional[str]:
@@ -230,19 +238,36 @@ def fill_outbox(
     if mark is None:
         return False
     progress = _progress_of(mark)
+    roots = None if mark.roots is None else _gather_roots(connection, mark)
     if progress.unit is None and not _begin(connection, mark, progress):
         return False
-    if mark.roots is None:
+    if roots is None:
         part = AuditPart(catalogue, instance, may_write_in, mark, once_shared)
         if (stop := part.fill(progress.unit, progress.after, rows_max)) is None:
             _end(connection, mark, now_ms)
         else:
             _save_progress(connection, mark, _Progress(*stop))
         return True
-    rows = [{"kind": CLOSURE, "a": scope, "b": name} for scope, name in json.loads(mark.roots)]
+    rows = [{"kind": CLOSURE, "a": scope, "b": name} for scope, name in roots]
     connection.execute(insert(schema.outbox), rows)
     connection.execute(delete(schema.audit).where(schema.audit.c.id == mark.id))
     return True
+
+
+def _gather_roots(connection: Connection, mark: Row[Any]) -> list[list[str]]:
+    """Returns the DIDs of a mark. When it is first seen, it takes over those of later marks that
+    fit. Else they would pile up where each step makes data public."""
+    roots, taken, marks = json.loads(mark.roots), list[int](), schema.audit.c
+    later = select(marks.id, marks.roots).where(marks.id > mark.id, marks.roots.is_not(None), marks.place.is_(None))
+    if mark.place is None and len(roots) < ROOTS_MAX:
+        for id_, its in connection.execute(later.order_by(marks.id).limit(GATHERED_MAX)).all():
+            if len(more := roots + json.loads(its)) > ROOTS_MAX:
+                break
+            roots, taken = more, [*taken, id_]
+    if taken:
+        connection.execute(delete(schema.audit).where(marks.id.in_(taken)))
+        connection.execute(update(schema.audit).where(marks.id == mark.id).values(roots=json.dumps(roots)))
+    return list(roots)
 
 
 def _progress_of(mark: Row[Any]) -> _Progress:
