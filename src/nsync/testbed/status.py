@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 
 from nsync.testbed.layout import Layout, RucioInstance
 from nsync.testbed.process import ProcessId
+from nsync.testbed.programs import postgresql
 from nsync.testbed.programs.proxy import read_cut
 
 PING_TIMEOUT_S = 2
@@ -85,6 +86,11 @@ def _service(process: Optional[ProcessId], url: str) -> Service:
     if not process.alive():
         return Service("died", url, process.pid)
     return Service("up" if answers(url) else "silent", url, process.pid)
+
+
+def lacks_database(layout: Layout) -> bool:
+    """Tells whether the testbed runs, and its PostgreSQL does not answer."""
+    return layout.running and layout.db != "sqlite" and not postgresql.answers(layout.postgresql)
 
 
 def healthy(status: InstanceStatus) -> bool:

@@ -138,6 +138,12 @@ def test_data_outlive_a_stop_and_processes_do_not(directory: Path) -> None:
     first = layout.load(directory)
     rucio(first.instances[0], "scope", "add", "atlas.kept", "--account", "root")
     processes = family(first)
+    assert nsync("testbed", "status", "--dir", directory).returncode == 0
+    server = psutil.Process(int((first.postgresql / "data" / "postmaster.pid").read_text().split()[0]))
+    server.send_signal(signal.SIGINT)
+    server.wait(60)
+    looked = nsync("testbed", "status", "--dir", directory)
+    assert looked.returncode == 1 and "PostgreSQL does not answer" in looked.stderr
     assert nsync("testbed", "down", "--dir", directory).returncode == 0
     assert not any(process.is_running() for process in processes)
     assert up(directory).returncode == 0

@@ -156,7 +156,9 @@ def show_status(directory: Path, json_: bool) -> None:
         if asked := next((one for one in statuses if one.services["server"].state == "up"), None):
             click.echo(f"the page for readers: {asked.page}")
             click.echo(f"read without an account: export {READER_VARIABLE}={asked.services['server'].url}")
-    if not (found.running and all(status.healthy(s) for s in statuses)):
+    if lacks_database := status.lacks_database(found):
+        click.echo("PostgreSQL does not answer; run 'nsync testbed down', and then 'nsync testbed up'", err=True)
+    if lacks_database or not (found.running and all(status.healthy(s) for s in statuses)):
         sys.exit(exit_codes.FAILED)
 
 
