@@ -129,6 +129,13 @@ def disk(results: Results) -> Iterator[str]:
         )
         lines.append((f"{'then' if at else 'after'} {BULK[name].title}", *sizes))
     yield from table(("ten million files, with indexes", "nsync's tables", "Rucio's tables"), lines)
+    before, small = rows[f"life_{CHANGES[-1]}"].figures, rows["life_datasets_public"].figures
+    files = rows["life_release"].figures["units"]
+    ours, theirs = (
+        _about((small[name] - before[name]) * files / small["units"] / 1000) for name in ("nsync_bytes", "rucio_bytes")
+    )
+    yield ""
+    yield f"A PUBLIC dataset of 1 to 10 files takes {ours} kB in nsync's tables, and {theirs} kB in Rucio's."
 
 
 def memory(results: Results) -> Iterator[str]:

@@ -334,7 +334,7 @@ class Gossip:
                 error = str(failure)
             except Exception as failure:  # whatever the store raises must not end the gossip
                 logger.exception("exchange with %s failed here", client.name)
-                error = f"{type(failure).__name__}: {failure}".partition("\n")[0]
+                error = f"a failure here, not at the peer: {type(failure).__name__}: {failure}".partition("\n")[0]
             link.exchange = None
             link.delivered = exchange.delivered if is_whole or has_published or error else link.delivered
             link.note(exchange, error, self._rng)

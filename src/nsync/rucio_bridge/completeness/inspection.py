@@ -125,7 +125,7 @@ class _Inspection:
             held = self._explained(held, stated)
         if stated is not None and stated.lacks and (held[:3] != stated[:3] or stated.lacks == codes.LOST):
             self.causes.add_of_home(stated.lacks)
-        text = f"{self.home} has not stated what it holds in it; nsync 0.2.0 never does"
+        text = f"{self.home} has not stated yet what it holds in it; with nsync 0.2.0 it never does"
         unstated = Verdict(NOT_COMPARED, UNSTATED, text, "", held.files)
         return Inspected(
             self.causes.verdict(held.files) or (Verdict(COMPLETE, files=held.files) if stated else unstated)
