@@ -15,7 +15,7 @@ from nsync.failpoints import failpoint
 from nsync.rucio_bridge.capture import audit, polling, shared_rses
 from nsync.rucio_bridge.capture.polling import Poller, PollingSettings
 from nsync.rucio_bridge.capture.withdraw import next_withdrawal
-from nsync.rucio_bridge.completeness import due
+from nsync.rucio_bridge.completeness import due, losses
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.drain.drain import Capture, outbox_is_empty
 from nsync.rucio_bridge.row_writer import RowWriter
@@ -139,6 +139,7 @@ class Publisher:
         has_misfits = offers.note_misfits(tx.rows)
         published = self._publish(tx, drained.ops, now_ms, is_captured=True, catalogue=catalogue)
         capture.forget(drained.until)
+        losses.note_erased(tx.connection, capture.erased, now_ms)
         if has_misfits:
             shared_rses.request_renewal(tx.connection)
         if published and self.poll is None and tx.connection.dialect.name == "postgresql":

@@ -37,6 +37,7 @@ pytestmark = pytest.mark.postgres
 
 D = Did("atlas", "d")
 FILE = Did("atlas", "d.f0")
+DAY_MS = 86_400_000
 
 
 @pytest.fixture
@@ -71,6 +72,15 @@ def lose(at):
 def expire(at, did=D):
     set_meta(at, did, {"lifetime": -86_400})
     undertaker(at)
+
+
+def public_container(at, name, *children):
+    at.add_did("atlas", name, DIDType.CONTAINER)
+    at.attach("atlas", name, [("atlas", child) for child in children])
+    at.set_open("atlas", name, False)
+    at.add_open_data("atlas", name)
+    set_open_data(at, Did("atlas", name), state=PUBLIC)
+    return Did("atlas", name)
 
 
 def change_rse(at, name, change):
@@ -163,12 +173,7 @@ def test_the_advice_makes_it_complete_again(whole):
 @pytest.mark.parametrize("expired", [FILE, D], ids=str)
 def test_a_loss_to_the_undertaker_stays_until_the_home_accepts_it(whole, expired):
     atlas, _ = whole
-    top, holder = Did("atlas", "top"), "top" if expired == D else "d"
-    atlas.add_did("atlas", "top", DIDType.CONTAINER)
-    atlas.attach("atlas", "top", [D[1:]])
-    atlas.set_open("atlas", "top", False)
-    atlas.add_open_data("atlas", "top")
-    set_open_data(atlas, top, state=PUBLIC)
+    top, holder = public_container(atlas, "top", "d"), "top" if expired == D else "d"
     assert causes(whole, top) == ["", ""]
     expire(atlas, expired)
     assert causes(whole, top) == ["lost", "lost"]
@@ -178,6 +183,46 @@ def test_a_loss_to_the_undertaker_stays_until_the_home_accepts_it(whole, expired
     atlas.set_open("atlas", holder, True)
     atlas.set_open("atlas", holder, False)
     assert causes(whole, top) == ["", ""]
+
+
+def test_the_reaper_of_one_file_takes_its_whole_dataset_out_of_the_containers(whole):
+    atlas, _ = whole
+    for name in ("second", "third"):
+        atlas.publish_dataset("atlas", name)
+    inner = public_container(atlas, "inner", "d", "second", "third")
+    public_container(atlas, "beside", "second")
+    outer = public_container(atlas, "outer", "inner", "beside")
+    atlas.detach("atlas", "inner", [("atlas", "third")])  # a curator's decision is no loss
+    assert causes(whole, inner) == causes(whole, outer) == ["", ""]
+
+    atlas.delete_replicas("atlas", [FILE.name])
+
+    assert (atlas.children("atlas", "inner"), atlas.children("atlas", "outer")) == ({"second"}, {"beside"})
+    assert causes(whole, inner) == causes(whole, outer) == ["lost", "lost"]
+    atlas.set_open("atlas", "inner", True)
+    atlas.attach("atlas", "inner", [D[1:]])
+    for name, is_open in (("inner", False), ("d", True), ("d", False)):
+        atlas.set_open("atlas", name, is_open)
+    assert causes(whole, inner) == ["", ""] and causes(whole, outer) == ["lost", "lost"]
+
+
+def test_a_public_container_that_the_reaper_has_erased_is_noted_for_a_week(whole):
+    atlas, _ = whole
+
+    def noted():
+        causes(whole, D)
+        return [one.text for one in status(atlas, whole).notes if one.code == "erased"]
+
+    public_container(atlas, "top", "d")
+    assert noted() == []
+    atlas.delete_replicas("atlas", [FILE.name])
+    assert "top" not in atlas.names("atlas")
+    (text,) = noted()
+    assert text.startswith("atlas:top was PUBLIC, and was erased from this Rucio")
+    atlas.now_ms += 6 * DAY_MS
+    assert noted()
+    atlas.now_ms += DAY_MS
+    assert noted() == []
 
 
 def test_a_file_in_an_archive_can_be_read_only_if_the_archive_is_shared(whole):

@@ -10,8 +10,10 @@ from itertools import islice
 from shlex import quote
 
 from nsync.node.checks.subject import Fault, Subject
+from nsync.rucio_bridge.completeness import losses
 from nsync.store import comparisons, withheld
 from nsync.store.catalogue import rules_version
+from nsync.wording import age
 
 NAMED_MAX = 5
 """Limits the cases that a check names one by one."""
@@ -40,6 +42,19 @@ def incomplete_at_peers(subject: Subject) -> Iterator[Fault]:
                 f"{peer.name} reports these as incomplete there: {named}{more}. 'nsync status' there shows why",
                 who=peer.name,
             )
+
+
+def erased(subject: Subject) -> Iterator[Fault]:
+    """Finds the PUBLIC collections that a user or a daemon has erased here lately."""
+    found = losses.erased(subject.connection, subject.now_ms)
+    for did, ms in islice(found.items(), NAMED_MAX):
+        yield Fault(
+            f"{did} was PUBLIC, and was erased from this Rucio {age((subject.now_ms - ms) // 1000)} ago. If nobody"
+            " wanted that, a daemon did it: put what is left of it into a new collection, and protect that with a rule"
+        )
+    if (more := len(found) - NAMED_MAX) > 0:
+        text = f"{'at least ' * (len(found) == losses.ERASED_MAX)}{more} more were erased; the node's log names them"
+        yield Fault(text, things=more, is_rest=True)
 
 
 def outside_prefixes(subject: Subject) -> Iterator[Fault]:

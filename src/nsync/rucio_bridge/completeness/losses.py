@@ -1,22 +1,34 @@
 """Finds what daemons have taken out of closed collections. A curator's detach is no loss (R7.9).
 
-Each daemon leaves another trace. The reaper leaves the length of the dataset as it was. The
+Each daemon leaves another trace. The reaper leaves the length of the dataset as it was. With a file
+it also takes the whole dataset out of its containers, and these out of theirs. In the history it
+dates the collection by the link, where a user's detach has the collection's own date. The
 necromancer marks the file as lost. The undertaker detaches as a user does, and its next round
 removes the lifetime or the row of the DID. So the drain notes these links in `nsync_expired`.
+
+A collection that is erased leaves no row to judge by. So the last public ones are kept by name.
 """
 
 from __future__ import annotations
 
+import json
 from collections.abc import Collection, Mapping
 
-from sqlalchemy import text
+from sqlalchemy import Connection, text
 from sqlalchemy.orm import Session
 
 from nsync.core.namespace.keys import Attachment, Did
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
+from nsync.store import comparisons
+from nsync.store.sql import named_values
 from nsync.store.sql.queries import using_indexes
 
+ERASED_MAX = 100
+ERASED_MS_MAX = 7 * 86_400_000
+"""Says for how long an erased collection is reported."""
+
+_ERASED = "erased public collections"
 _COLUMNS = ("scope", "name", "child_scope", "child_name")
 _SINCE_CLOSED = """
     dids d JOIN contents_history c ON c.scope = d.scope AND c.name = d.name AND c.deleted_at >= d.closed_at
@@ -24,7 +36,7 @@ _SINCE_CLOSED = """
     """
 _HAD_EXPIRED = "f.name IS NULL OR f.expired_at <= c.deleted_at"
 _IS_LOST = f"""
-    f.availability = 'L'
+    f.availability = 'L' OR (c.did_created_at = c.created_at AND c.did_created_at <> d.created_at)
     OR EXISTS (SELECT 1 FROM nsync_expired e WHERE {" AND ".join(f"e.{one} = c.{one}" for one in _COLUMNS)})
     """
 _FORGET = text(f"DELETE FROM nsync_expired WHERE {' AND '.join(f'{one} = :{one}' for one in _COLUMNS)}")
@@ -59,3 +71,22 @@ def lost(session: Session, counts: Mapping[Did, int]) -> dict[Did, int]:
             marked[did] = marked.get(did, 0) + bool(is_lost)
     found = {did: max(shorter.get(did, 0), marked.get(did, 0)) for did in counts}
     return {did: count for did, count in found.items() if count > 0}
+
+
+def note_erased(connection: Connection, dids: Collection[Did], now_ms: int) -> None:
+    """Notes that the rows of these PUBLIC collections are gone."""
+    if dids:
+        newest = {**_stored(connection), **dict.fromkeys(dids, now_ms)}
+        kept = sorted((ms, *did[1:]) for did, ms in newest.items())[-ERASED_MAX:]
+        named_values.write(connection, _ERASED, json.dumps(kept).encode())
+
+
+def erased(connection: Connection, now_ms: int) -> dict[Did, int]:
+    """Returns when PUBLIC collections were erased lately, the last first, unless they are back."""
+    recent = {did: ms for did, ms in reversed(_stored(connection).items()) if now_ms - ms < ERASED_MS_MAX}
+    back = comparisons.verdicts(connection, recent)
+    return {did: ms for did, ms in recent.items() if did not in back}
+
+
+def _stored(connection: Connection) -> dict[Did, int]:
+    return {Did(*names): ms for ms, *names in json.loads(named_values.read(connection, _ERASED) or b"[]")}

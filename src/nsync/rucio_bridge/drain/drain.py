@@ -26,7 +26,7 @@ from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, F
 from nsync.core.namespace.ops import Retract, Statement
 from nsync.rucio_bridge.capture.captured_tables import ATTACHMENT, CLOSURE, CONSTITUENT, DID, REPLICA, RSE, SCOPE
 from nsync.rucio_bridge.completeness import losses
-from nsync.rucio_bridge.completeness.due import DueCollections
+from nsync.rucio_bridge.completeness.due import DueCollections, is_compared
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drain.leaving import Leaving
 from nsync.rucio_bridge.drain.new_files import NewFiles
@@ -67,6 +67,8 @@ class Capture:
         self._due = DueCollections(tx)
         self._restated = DueCollections(tx, datasets_too=False)
         """Holds the public collections whose inventory is outdated by this changeset."""
+        self.erased: set[Did] = set()
+        """Holds the PUBLIC collections whose rows are gone."""
 
     def drain(self) -> Optional[Drained]:
         """Returns ops for all that has changed; None if the outbox is empty. Call `forget` once
@@ -137,6 +139,7 @@ class Capture:
         for did in (key for key in gone if isinstance(key, Did)):
             if is_public(shown.get(did)) and did not in staying:
                 LOG.warning("%s was PUBLIC and is gone from this Rucio, so it leaves the shared namespace", did)
+                self.erased.update([did] if is_compared(shown[did]) else ())
         entries = {**shown, **rows}.items()
         files = {(Phase.DIDS, did) for did, entry in entries if isinstance(entry, DidEntry) and entry.closed is None}
         of_files, others = list[Statement](), list[Statement]()
