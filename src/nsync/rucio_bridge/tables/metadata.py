@@ -186,7 +186,7 @@ def metadata_problem(entry: DidEntry) -> Optional[str]:
         kind = DIDS.c[field].type if field in fields.METADATA else None
         if isinstance(kind, String) and isinstance(value, str) and len(value) > (kind.length or len(value)):
             return f"{field} {value[:60]!r} has {len(value)} characters; this Rucio's column holds {kind.length}"
-        if type(kind) is Integer and abs(value) > _INTEGER_MAX:
+        if type(kind) is Integer and not -_INTEGER_MAX - 1 <= value <= _INTEGER_MAX:
             return f"{field} {value} is beyond this Rucio's column, which holds {_INTEGER_MAX}"
     return None
 
