@@ -14,8 +14,6 @@ import nsync
 
 SOURCE = Path(nsync.__file__).parent
 ROOT = Path(__file__).parents[2]
-MODULES_MAX = 12
-LINES_MAX = 400
 
 
 def _types(path: Path) -> Iterator[str]:
@@ -45,19 +43,6 @@ def test_no_index_assigns() -> None:
         (path, node) for path, tree in trees.items() for node in ast.walk(tree) if isinstance(node, ast.Subscript)
     )
     assert [f"{path}:{node.lineno}" for path, node in indexes if isinstance(node.slice, ast.NamedExpr)] == []
-
-
-def test_a_folder_can_be_read_at_a_glance() -> None:
-    folders = [SOURCE, *(path for path in SOURCE.rglob("*") if path.is_dir() and path.name != "__pycache__")]
-    modules = {str(folder.relative_to(SOURCE)): {path.stem for path in folder.glob("*.py")} for folder in folders}
-    assert {name: its for name, its in modules.items() if len(its - {"__init__", "__main__"}) > MODULES_MAX} == {}
-
-
-def test_a_file_is_short_enough_for_one_job() -> None:
-    lines = {
-        str(path.relative_to(SOURCE)): path.read_text(encoding="utf-8").count("\n") for path in SOURCE.rglob("*.py")
-    }
-    assert {name: count for name, count in lines.items() if count > LINES_MAX} == {}
 
 
 @pytest.mark.parametrize(

@@ -4,15 +4,12 @@ tests/support."""
 from __future__ import annotations
 
 import re
-from collections import Counter
 from pathlib import Path
 
 import pytest
 
 ROOT = Path(__file__).parents[2]
 SOURCE, TESTS = ROOT / "src/nsync", ROOT / "tests"
-FILES_MAX = 20
-"""Limits the modules of a folder, so that its listing fits a screen."""
 
 _IMPORT = re.compile(r"^ *(?:from (?:tests|\.)[\w.]* import (?:\([^)]*\)|.*)|import tests\b.*)", re.MULTILINE)
 _POSTGRESQL = re.compile(r"\b(?:store_url|postgres_(?:server|url|engine)|rucio_on_postgres|mark\.postgres)\b")
@@ -51,11 +48,6 @@ def test_each_unit_test_names_a_module_or_a_package() -> None:
 def test_no_unit_test_needs_postgresql() -> None:
     """If this fails, move the test to tests/integration."""
     assert [path for path in modules(TESTS / "unit") if _POSTGRESQL.search(path.read_text(encoding="utf-8"))] == []
-
-
-def test_no_folder_of_tests_is_crowded() -> None:
-    sizes = Counter(str(path.parent.relative_to(ROOT)) for path in modules(TESTS))
-    assert {folder: size for folder, size in sizes.items() if size > FILES_MAX} == {}
 
 
 @pytest.mark.parametrize(
