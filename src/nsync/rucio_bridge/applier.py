@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import logging
-import time
+from collections import Counter
 from typing import Optional
 
 from nsync.failpoints import failpoint
 from nsync.rucio_bridge import failures
-from nsync.rucio_bridge.capture import polling
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.row_writer import RowWriter
+from nsync.store.logs import retries
 from nsync.store.transaction import Applied
 
 LOG = logging.getLogger(__name__)
@@ -24,66 +24,70 @@ SKIP_MS = 60_000
 """Says how long an author is skipped after its changeset failed for an unknown reason. An error
 while rows are written is none: it parks the changeset."""
 
+IN_USE_SKIP_MS = 15_000
+"""How long an author is skipped while users are at work on the rows of its changeset."""
+FAILURES_MIN = 3
+"""After how many failures in a row a changeset is a problem in `nsync status`."""
+
 
 class Applier:
-    """Applies one changeset after the other.
+    """Applies one changeset after the other, and counts the failures of each.
 
     Every method works within a transaction that the bridge has begun.
     """
 
     def __init__(self, publisher: Publisher, writer: RowWriter) -> None:
-        self._publisher = publisher
         self._writer = writer
         self._skipped_until: dict[bytes, int] = {}
         """Holds the authors whose next changeset failed, and until when (ms) they are skipped."""
+        self._failures: Counter[bytes] = Counter()
+        self._last_failed: Optional[bytes] = None
+        self.unreported: dict[bytes, str] = {}
+        """The authors whose next changeset fails again and again, each with the last reason."""
 
-    def apply(self, tx: RucioTransaction, now_ms: int, began: float, mine: list[Applied]) -> list[Applied]:
-        """Applies changesets until there are no more, or the lock was held for HOLD_MS_MAX. It
-        applies at least one if there is one.
-
-        It adds to `mine` what is published in between.
-        """
-        applied: list[Applied] = []
-        while (found := self.apply_one(tx, now_ms, mine)) is not None:
-            applied.append(found)
-            if (time.monotonic() - began) * 1000 >= HOLD_MS_MAX:
-                break
+    def apply_one(self, tx: RucioTransaction, now_ms: int) -> Optional[Applied]:
+        """Applies the next changeset that can be applied. Returns None if there is none."""
+        tx.applying = self._last_failed = None
+        try:
+            applied = self._apply_next(tx, now_ms)
+        except Exception as error:
+            if tx.applying is not None:
+                self._count_failure(tx.applying, error, now_ms)
+            raise
+        if applied is not None:
+            del self._failures[applied.author]
+            self.unreported.pop(applied.author, None)
+            retries.forget(tx.connection, applied.author)
         return applied
 
-    def apply_one(self, tx: RucioTransaction, now_ms: int, mine: list[Applied]) -> Optional[Applied]:
-        """Applies the next changeset that can be applied. Returns None if there is none."""
-        try:
-            if self._publisher.poll is not None:
-                mine += self._publish_unseen(tx, now_ms)
-            return self._apply_next(tx, now_ms)
-        except Exception as error:
-            if tx.applying is not None and not failures.is_passing(error):  # it stops nobody else's
-                self._skipped_until[tx.applying] = now_ms + SKIP_MS
-            raise
+    def postpone(self, error: Exception, now_ms: int) -> None:
+        """Lets the changesets of others go first, after all tries of the last one have failed."""
+        if self._last_failed is not None:
+            self._skipped_until[self._last_failed] = now_ms + IN_USE_SKIP_MS
+            self.unreported[self._last_failed] = failures.first_line(error)
 
-    def _publish_unseen(self, tx: RucioTransaction, now_ms: int) -> list[Applied]:
-        """Publishes what users did to the rows that the next changeset will change. Without
-        triggers nobody has reported it yet (R7.1).
+    def report_failures(self, tx: RucioTransaction) -> None:
+        """Stores `unreported`. Call it in a transaction of its own."""
+        for author, reason in self.unreported.items():
+            retries.note(tx.connection, author, reason)
+        self.unreported = {}
 
-        To find these rows, it applies the changeset and undoes that.
-        """
-        if not self._publisher.may_sign():
-            return []
-        with tx.connection.begin_nested() as attempt:
-            tx.apply_next(now_ms, self._skipped(now_ms))
-            tx.catalogue.list_facts(tx.catalogue.changes.sheets)
-            tx.catalogue.list_runs()
-            rows = polling.outbox_rows_of(tx.connection, tx.catalogue.changes, tx.me.name)
-            attempt.rollback()
-        tx.forget()
-        polling.put_in_outbox(tx.connection, rows)
-        return self._publisher.publish(tx, now_ms)
-
-    def _skipped(self, now_ms: int) -> list[bytes]:
-        return [author for author, until in self._skipped_until.items() if now_ms < until]
+    def _count_failure(self, author: bytes, error: Exception, now_ms: int) -> None:
+        self._failures[author] += 1
+        self._last_failed = author
+        if not failures.is_passing(error):  # it stops nobody else's
+            self._skipped_until[author] = now_ms + SKIP_MS
+        if self._failures[author] >= FAILURES_MIN:
+            self.unreported[author] = failures.first_line(error)
 
     def _apply_next(self, tx: RucioTransaction, now_ms: int) -> Optional[Applied]:
-        applied = tx.apply_next(now_ms, self._skipped(now_ms))
+        skipped = [author for author, until in self._skipped_until.items() if now_ms < until]
+        applied = None
+        # What has failed comes first: only for the first changeset is a transaction repeated.
+        if failed := self._failures.keys() - skipped:
+            applied = tx.apply_next(now_ms, {branch.author for branch in tx.branches.by_id.values()} - failed)
+        if applied is None:
+            applied = tx.apply_next(now_ms, skipped)
         if applied is None:
             return None
         failpoint("apply-state-moved")

@@ -7,16 +7,16 @@ kept in memory between two transactions, so the process may end at any moment.
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
-from typing import Optional
+from typing import NamedTuple, Optional
 
 from sqlalchemy import Engine
 from sqlalchemy.orm import Session, sessionmaker
 
-from nsync.core.catalogue.entries import DidEntry
+from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.charter.charter import Charter, Instance
-from nsync.core.namespace.keys import Did
+from nsync.core.namespace.keys import Did, Fact
 from nsync.errors import ConfigError
 from nsync.rucio_bridge.host import release, rows_release
 from nsync.rucio_bridge.host.schema_version import unknown_schema
@@ -36,6 +36,14 @@ _WAIT_FOR_IMPORTS = (
 )
 
 
+class Merging(NamedTuple):
+    """What a transaction needs in order to overwrite no unpublished change (`Publisher.merge`)."""
+
+    has_triggers: bool
+    examined: Mapping[Fact, Optional[Entry]]
+    """Rows as a drain has just read them. All that can be published of them is published."""
+
+
 class RucioTransaction(Transaction):
     """Reads and writes the logs, the catalogue and Rucio's rows, within one transaction."""
 
@@ -46,6 +54,15 @@ class RucioTransaction(Transaction):
         self.rows = Rows(session, me.name, self.shared_records)
         """Reads Rucio's rows as catalogue entries."""
         self._private: Optional[PrivateKeys] = None
+        self.has_snapshot = True
+        """Whether Rucio's rows stay as they were when the transaction began."""
+        self.merging: Optional[Merging] = None
+
+    def may_write_in(self, scope: Optional[str]) -> bool:
+        """Tells whether this instance may state more than its replicas in a scope."""
+        if scope is None:
+            return False
+        return self.charter.is_home(self.me, scope) or scope in self.catalogue.rulings.granted_scopes(self.me)
 
     def shared_records(self, dids: Collection[Did]) -> dict[Did, int]:
         """Returns the shared record ids of `dids` while this Rucio cannot tell its own (R7.11)."""
@@ -97,25 +114,30 @@ class RucioDatabase:
             yield self._transaction(session)
 
     @contextmanager
-    def writing_rucio(self, changes_charter: bool = False) -> Iterator[RucioTransaction]:
+    def writing_rucio(self, changes_charter: bool = False, snapshot: bool = True) -> Iterator[RucioTransaction]:
         """Begins a transaction that reads and writes Rucio's rows. An error rolls it back.
 
-        It sees each transaction of Rucio whole or not at all, and overwrites none.
+        With `snapshot` it sees each transaction of Rucio whole or not at all, as a drain must. But
+        it cannot write a row that Rucio has touched since, even only its access time. So whatever
+        writes many existing rows runs without one, and locks them.
+
         `changes_charter`: it may put another charter in effect, so it does not check that this
         process knows the present one.
         """
         with self._in_one_moment() as session:
-            begin_writing(session.connection())  # the session's transaction, which it then commits
+            begin_writing(session.connection(), snapshot)  # the session's transaction, which it then commits
             if not changes_charter:
                 require_charter(session.connection(), self.charter)
             with scope_names.in_effect(session.connection()):
-                yield self._transaction(session)
+                tx = self._transaction(session)
+                tx.has_snapshot = snapshot or self.engine.dialect.name == "sqlite"
+                yield tx
 
     @contextmanager
-    def writing_known_rucio(self, otherwise: str) -> Iterator[RucioTransaction]:
+    def writing_known_rucio(self, otherwise: str, snapshot: bool = True) -> Iterator[RucioTransaction]:
         """Begins the same transaction for an operator's command. Raises ConfigError if Rucio's
         schema is unknown; its text begins with `otherwise`."""
-        with self.writing_rucio() as tx:
+        with self.writing_rucio(snapshot=snapshot) as tx:
             if not self.is_known(tx):
                 raise ConfigError(f"{otherwise}: {self.unknown_schema}")
             yield tx

@@ -6,14 +6,15 @@ that its log goes on.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from typing import Optional
 
 from rucio.common.exception import RucioException
 from sqlalchemy import exc
 
-from nsync.errors import CharterChanged, DamagedSegment
-from nsync.store.sql.transactions import StaleSnapshot
+from nsync.core.namespace.keys import Fact
+from nsync.errors import CharterChanged, DamagedSegment, NsyncError
+from nsync.store.sql.transactions import StaleSnapshot, is_conflict, is_lock_timeout
 
 REASON_CHARS_MAX = 500
 """Says how much of the text of an error goes into a reason."""
@@ -21,7 +22,29 @@ REASON_CHARS_MAX = 500
 REFUSED, UNEXPECTED = "Rucio refused the rows", "an unexpected error ended the writing of the rows"
 """Says how the reasons for errors begin."""
 
-_PASSING = (StaleSnapshot, DamagedSegment, CharterChanged, InterruptedError, exc.TimeoutError, exc.DisconnectionError)
+
+class RowsInUse(NsyncError):
+    """Reports that users of this Rucio are at work on the rows of a batch. Try again later."""
+
+
+class UnpublishedChanges(RowsInUse):
+    """Reports rows that a drain must read before a batch may overwrite them."""
+
+    def __init__(self, facts: Collection[Fact]) -> None:
+        others = f" and {len(facts) - 1} more" if len(facts) > 1 else ""
+        super().__init__(f"it would overwrite changes of users here that are not published yet: {min(facts)}{others}")
+        self.facts = facts
+
+
+_PASSING = (
+    RowsInUse,
+    StaleSnapshot,
+    DamagedSegment,
+    CharterChanged,
+    InterruptedError,
+    exc.TimeoutError,
+    exc.DisconnectionError,
+)
 _PASSING_STATES = ("08", "25006", "25P03", "40", "53", "55", "57", "58", "XX")
 """Holds the SQLSTATEs of PostgreSQL for: no connection, a standby, a session that was idle for too
 long, a conflict, no room, a lock, a shutdown or timeout, a failed disk, and a damaged database."""
@@ -35,12 +58,21 @@ def is_passing(error: BaseException) -> bool:
     return any(isinstance(one, _PASSING) or _is_unavailable(one) for one in _causes(error))
 
 
-def reason_for(error: BaseException) -> str:
-    """Returns the reason with which an error parks. It has only the first line of the text: the
-    others hold values, such as the time."""
+def is_in_use(error: Exception) -> bool:
+    """Tells whether Rucio's own work on the same rows was the cause."""
+    return isinstance(error, RowsInUse) or is_conflict(error) or is_lock_timeout(error)
+
+
+def first_line(error: BaseException) -> str:
+    """Returns the first line of the text of an error. The others hold values, such as the time."""
     cause = error.orig if isinstance(error, exc.DBAPIError) else error
     text = str(cause).partition("\n")[0][:REASON_CHARS_MAX]
-    text = text if text.isprintable() else ascii(text)
+    return text if text.isprintable() else ascii(text)
+
+
+def reason_for(error: BaseException) -> str:
+    """Returns the reason with which an error parks."""
+    text = first_line(error)
     if isinstance(error, (exc.DBAPIError, OverflowError, RucioException)):
         return f"{REFUSED}: {text}"
     return f"{UNEXPECTED}: {type(error).__name__}: {text}; please report it, with the log of the node"

@@ -4,11 +4,14 @@ is applied here."""
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
+from functools import cache
 from itertools import islice
-from typing import Optional
+from typing import Optional, TypeVar
 
+from nsync.core.catalogue.entries import Entry
 from nsync.core.log.segment import Sign
+from nsync.core.namespace.keys import Fact
 from nsync.core.namespace.ops import ACKNOWLEDGE
 from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
@@ -16,8 +19,9 @@ from nsync.rucio_bridge.capture import audit, polling, shared_rses
 from nsync.rucio_bridge.capture.polling import Poller, PollingSettings
 from nsync.rucio_bridge.capture.withdraw import next_withdrawal
 from nsync.rucio_bridge.completeness import due, losses
-from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
+from nsync.rucio_bridge.database import Merging, RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.drain.drain import Capture, outbox_is_empty
+from nsync.rucio_bridge.failures import UnpublishedChanges
 from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.rucio_bridge.storage import dataset_replicas, offers, own_storage, settings, transfers
 from nsync.rucio_bridge.storage.own_storage import OwnStorage
@@ -25,15 +29,21 @@ from nsync.rucio_bridge.storage.settings import StorageSettings
 from nsync.rucio_bridge.tables import private_values
 from nsync.store import withheld
 from nsync.store.catalogue.acknowledgements import owes_acknowledgement
+from nsync.store.sql.transactions import retried
 from nsync.store.transaction import Applied
 
 LOG = logging.getLogger(__name__)
+
+MERGE_TRIES = 3
+"""How often `merge` tries at once. Each try repeats all its work, and all else waits meanwhile."""
+
+T = TypeVar("T")
 
 
 class Publisher:
     """Signs changesets for one instance.
 
-    Every method works within a transaction that the bridge has begun.
+    Every method but `merge` works within a transaction that the bridge has begun.
     """
 
     def __init__(
@@ -146,6 +156,38 @@ class Publisher:
             audit.request_for_dids(tx.connection, capture.sharing.opened_unseen)
         return published
 
+    def merge(
+        self, write: Callable[[RucioTransaction], T], now_ms: int, mine: list[Applied], changes_charter: bool = False
+    ) -> T:
+        """Lets `write` change the catalogue and Rucio's rows, in a transaction without a snapshot.
+
+        If that would overwrite what users have changed, it is undone and repeated after their
+        changes are published (R7.1). These changesets are added to `mine`. Raises RowsInUse.
+        """
+        examined: dict[Fact, Optional[Entry]] = {}
+        for tries_left in reversed(range(MERGE_TRIES)):
+            try:
+                with self._database.writing_rucio(changes_charter, snapshot=False) as tx:
+                    tx.merging = Merging(self.poll is None, examined)
+                    return write(tx)
+            except UnpublishedChanges as found:
+                if not tries_left or self.held_back is not None:
+                    raise
+                facts = {*found.facts, *examined}
+            published, examined = self._examine(facts, now_ms)
+            mine += published
+        raise AssertionError("it returns or raises")
+
+    @retried
+    def _examine(self, facts: Collection[Fact], now_ms: int) -> tuple[list[Applied], dict[Fact, Optional[Entry]]]:
+        """Publishes what was captured, and what the rows of `facts` say. Returns the changesets,
+        and these rows."""
+        with self._database.writing_rucio() as tx:
+            polling.capture_again(tx.connection, facts, tx.me.name)
+            published = self.publish(tx, now_ms)
+            rows = tx.rows.read(facts)
+        return published, {fact: rows.get(fact) for fact in facts}
+
     def renew_shared_rses(self, tx: RucioTransaction) -> None:
         """Evaluates the operator's expression for RSEs again, and connects foreign RSEs to the
         local ones."""
@@ -172,21 +214,17 @@ class Publisher:
         if self._private_metadata is not None and private_values.store(tx.connection, self._private_metadata):
             audit.request(tx.connection, "[nsync] private_metadata has changed")
 
-    def audit(self, tx: RucioTransaction, now_ms: int, mine: list[Applied]) -> tuple[bool, bool]:
+    def audit(self, tx: RucioTransaction, now_ms: int, mine: list[Applied]) -> bool:
         """Publishes the next part of an audit if one is due, and adds its changesets to `mine`.
-
-        Returns whether a part was done, and whether users may have changed something that no
-        trigger reported. Such changes must be published before others' changesets overwrite them.
-        """
+        Tells whether a part was done."""
         audit.request_if_old(tx.connection, now_ms, self.audit_interval_ms)
-        reason = audit.reason_to_run(tx.connection, now_ms)
-        if reason is None or not self.may_sign():
-            return False, False
-        granted, ended = tx.catalogue.rulings.granted_scopes(tx.me), audit.ended_ms(tx.connection)
+        if audit.reason_to_run(tx.connection, now_ms) is None or not self.may_sign():
+            return False
+        ended = audit.ended_ms(tx.connection)
         done = audit.fill_outbox(
             tx.catalogue,
             tx.me.name,
-            lambda scope: scope in granted or tx.charter.is_home(tx.me, scope),
+            cache(tx.may_write_in),
             now_ms,
             self._audit_rows,
             offers.stored(tx.connection).keys() - tx.rows.shared_rse_ids(),
@@ -194,7 +232,7 @@ class Publisher:
         if audit.ended_ms(tx.connection) != ended:
             self._after_full_audit(tx)
         mine += self.publish(tx, now_ms) if done else []
-        return done, reason not in audit.ROUTINE_REASONS
+        return done
 
     def _after_full_audit(self, tx: RucioTransaction) -> None:
         """Captures again what an audit does not name: what is withheld, and foreign rows."""

@@ -1,7 +1,8 @@
 """Does one step of the node's work, in the order that loses no change of a local user (R7.1).
 
-New versions of the charter and the manifests come first. Then it publishes what users did, goes on
-with an audit, applies the changesets of others, and acknowledges those of grantees.
+New versions of the charter and the manifests come first. Then one transaction publishes what users
+did, and goes on with an audit. It reads a snapshot. A second one applies the changesets of others,
+and acknowledges those of grantees. It has no snapshot, so Rucio's own work does not disturb it.
 
 While users write all the time, each step must publish before it applies. So a step that has
 published applies many changesets. Otherwise members would make them faster than they apply them.
@@ -11,28 +12,34 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from enum import Enum, auto
-from typing import NamedTuple
+from functools import partial
+from typing import NamedTuple, Optional, TypeVar
 
 from sqlalchemy import exists, func, select
+from sqlalchemy.exc import DBAPIError
 
 from nsync.core.charter.charter import Charter, Instance
 from nsync.errors import DamagedSegment
 from nsync.failpoints import failpoint
+from nsync.rucio_bridge import failures
 from nsync.rucio_bridge.applier import HOLD_MS_MAX, Applier
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
-from nsync.rucio_bridge.host import rows_release
+from nsync.rucio_bridge.failures import RowsInUse
+from nsync.rucio_bridge.host import release, rows_release
 from nsync.rucio_bridge.operations import release_change
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.rucio_bridge.storage import dataset_replicas, released_rows
 from nsync.store import comparisons, direct, documents, schema
 from nsync.store.catalogue import rules_version
+from nsync.store.catalogue.acknowledgements import owes_acknowledgement
 from nsync.store.peer_log import PeerLog, require_charter
 from nsync.store.records import index as record_index
-from nsync.store.sql.transactions import retried
+from nsync.store.sql.transactions import retried, retry_conflicts
 from nsync.store.sql.writers import memory
 from nsync.store.transaction import Applied, Transaction
 
@@ -61,6 +68,8 @@ _WAITING = select(
 )
 """Asks for the arrival number of the newest segment if any segment is not applied yet, else 0, and
 whether the outbox has rows."""
+
+T = TypeVar("T")
 
 
 class Turn(Enum):
@@ -112,6 +121,19 @@ class _Stuck(NamedTuple):
     """Until when the segments are left alone, unless a newer one arrives."""
 
 
+class _Due(NamedTuple):
+    """What a step has found before it takes the write lock."""
+
+    newest: int
+    """The arrival number of the newest segment if any segment waits, else 0."""
+    has_captured: bool
+    has_newer_documents: bool
+    publishes: bool
+    applies: bool
+    can_rest: bool
+    """Whether nothing becomes due by itself within REST_MS_MAX."""
+
+
 class Worker:
     """Remembers between two steps what need not be tried again at once."""
 
@@ -124,6 +146,8 @@ class Worker:
         self._may_be_outdated = True
         """Notes that an earlier nsync may have derived the catalogue, or rows may be written by
         it or beside another release of Rucio."""
+        self._may_owe = True
+        """Whether statements of grantees may be applied and not acknowledged."""
         self._stuck = _Stuck(0, 0)
         self._retry_documents_at = 0
         """Says when (ms) to try again to apply new documents."""
@@ -136,35 +160,66 @@ class Worker:
         return now_ms in self._resting_ms and not (poll is not None and poll.is_due(now_ms))
 
     def step(self, now_ms: int, publish_only: bool, turn: Turn) -> WorkReport:
-        """Does what is due, in one transaction (`Bridge.work`). It takes the write lock only if
-        there is something to do."""
-        self._resting_ms, poll = range(0), self.publisher.poll
-        with self.database.quick_read() as tx:
-            memory.allow(tx.connection)
-            require_charter(tx.connection, self.database.charter)
-            ((newest, has_captured),) = direct.rows(tx.connection, _WAITING)
-            stuck = newest == 0 or (newest == self._stuck.newest and now_ms < self._stuck.until_ms)
-            self._may_be_outdated = self._may_be_outdated and _is_outdated(tx)
-            has_newer = documents.has_newer(tx.connection)
-            idle = stuck and not (self._may_be_outdated or has_captured or (poll is not None and poll.is_due(now_ms)))
-            rests = idle and not self._is_due(tx, now_ms + REST_MS_MAX)
-            idle = rests or (idle and not self._is_due(tx, now_ms))
-        has_documents = has_newer and now_ms >= self._retry_documents_at
-        if has_documents and not self.apply_documents(now_ms):
-            self._retry_documents_at = now_ms + STUCK_MS
-        elif idle and not has_documents:
-            self._resting_ms = range(now_ms, now_ms + REST_MS_MAX * (rests and not newest and not has_newer))
-            return IDLE
-        if has_captured and turn is Turn.PAUSED and not has_documents:
+        """Does what is due (`Bridge.work`). It takes the write lock only if there is something to
+        do."""
+        self._resting_ms = range(0)
+        due = self._read_due(now_ms)
+        has_documents = due.has_newer_documents and now_ms >= self._retry_documents_at
+        if has_documents:
+            if not self.apply_documents(now_ms):
+                self._retry_documents_at = now_ms + STUCK_MS
+            due = due._replace(publishes=True, applies=True)
+        elif due.has_captured and turn is Turn.PAUSED:
             return PAUSED
+        elif not due.publishes and not due.applies:
+            if due.can_rest:
+                self._resting_ms = range(now_ms, now_ms + REST_MS_MAX)
+            return IDLE
         try:
-            return self._work(now_ms, publish_only, newest, turn)._replace(found_captured=has_captured)
+            report = self._publish(now_ms) if due.publishes else IDLE
+            if due.applies and not publish_only:
+                report = self._apply(report, now_ms, due.newest, turn)
+            return report._replace(found_captured=due.has_captured)
         except DamagedSegment as error:
             self.peer_log.record_damage(error)  # it is applied once a peer has brought it again
             return IDLE
 
+    def _read_due(self, now_ms: int) -> _Due:
+        poll, later_ms = self.publisher.poll, now_ms + REST_MS_MAX
+        with self.database.quick_read() as tx:
+            memory.allow(tx.connection)
+            require_charter(tx.connection, self.database.charter)
+            ((newest, has_captured),) = direct.rows(tx.connection, _WAITING)
+            has_newer = documents.has_newer(tx.connection)
+            self._may_be_outdated = self._may_be_outdated and _is_outdated(tx)
+            # A node beside Rucio 38 may write on this database at any time.
+            is_outdated = self._may_be_outdated or (
+                release.keeps_record_ids() and rows_release.is_another(tx.connection)
+            )
+            publishes = has_captured or is_outdated or (poll is not None and poll.is_due(now_ms))
+            audits_soon = not publishes and self._is_audit_due(tx, later_ms)
+            is_stuck = newest == 0 or (newest == self._stuck.newest and now_ms < self._stuck.until_ms)
+            self._may_owe = self._may_owe and owes_acknowledgement(tx.catalogue, tx.me)
+            acknowledges = self._may_owe and self.publisher.may_sign()
+            counts = self._large_datasets.are_due(tx.connection, now_ms, is_busy=has_captured)
+            counts_soon = self._large_datasets.are_due(tx.connection, later_ms)
+            return _Due(
+                newest,
+                has_captured,
+                has_newer,
+                publishes=publishes or (audits_soon and self._is_audit_due(tx, now_ms)),
+                applies=not is_stuck or acknowledges or counts,
+                can_rest=not (newest or has_newer or audits_soon or counts_soon),
+            )
+
+    def _is_audit_due(self, tx: RucioTransaction, now_ms: int) -> bool:
+        is_requested = audit.reason_to_run(tx.connection, now_ms) is not None
+        return is_requested or audit.is_old(tx.connection, now_ms, self.publisher.audit_interval_ms)
+
+    # ---- what users did
+
     @retried
-    def _work(self, now_ms: int, publish_only: bool, newest: int, turn: Turn) -> WorkReport:
+    def _publish(self, now_ms: int) -> WorkReport:
         poll = self.publisher.poll
         with self.database.writing_rucio() as tx:
             if not self.database.is_known(tx, goes_on=False):
@@ -180,69 +235,135 @@ class Worker:
                 self._writer.write(tx, "newer rules", now_ms)
             if self._may_be_outdated and released_rows.list_again(tx):
                 self._writer.write(tx, released_rows.BATCH, now_ms)
-            audited, unseen = self.publisher.audit(tx, now_ms, mine)
-            only_mine = publish_only or unseen
-            theirs, is_behind = ([], False) if only_mine else self._apply(tx, now_ms, began, mine, turn)
-            is_last = not theirs or (bool(mine) and not is_behind)  # under steady writes, each step applies some
-            mine += self.publisher.acknowledge(tx, now_ms)
-            if is_last:
-                self._large_datasets.count(tx, now_ms, is_busy=bool(mine))
+            audited = self.publisher.audit(tx, now_ms, mine)
             failpoint("work-before-commit")
         failpoint("work-after-commit")
         if poll is not None and sweeps:
             poll.finish_part(now_ms, goes_on)
-        if not theirs and not only_mine:
+        return WorkReport(count_ops(mine), tuple(mine), _ms_since(began), audited=goes_on or audited)
+
+    # ---- what others published
+
+    def _apply(self, published: WorkReport, now_ms: int, newest: int, turn: Turn) -> WorkReport:
+        """Applies changesets, and returns the report of the whole step."""
+        mine, began = list(published.applied), time.monotonic()
+        write = partial(self._apply_some, now_ms=now_ms, turn=turn, has_published=bool(mine))
+        try:
+            done = retry_conflicts(lambda: self.publisher.merge(write, now_ms, mine))
+        except (RowsInUse, DBAPIError) as error:
+            if failures.is_in_use(error):
+                self._applier.postpone(error, now_ms + int(published.held_ms + _ms_since(began)))
+            raise
+        finally:
+            if self._applier.unreported:
+                with suppress(DBAPIError), self.database.writing() as tx:  # else after the next try
+                    self._applier.report_failures(tx)
+        failpoint("work-after-commit")
+        if not done.applied:
             self._stuck = _Stuck(newest, now_ms + STUCK_MS)
-        held_ms = (time.monotonic() - began) * 1000
-        return WorkReport(count_ops(mine), (*mine, *theirs), held_ms, audited=goes_on or audited, is_behind=is_behind)
-
-    def _apply(
-        self, tx: RucioTransaction, now_ms: int, began: float, mine: list[Applied], turn: Turn
-    ) -> tuple[list[Applied], bool]:
-        """Applies changesets. Returns them, and whether a long turn has ended before the last."""
-        if turn is Turn.SHORT:
-            return self._applier.apply(tx, now_ms, began, mine), False
-        dialect = tx.connection.dialect.name
-        hold_ms_max = POSTGRESQL_HOLD_MS_MAX if dialect == "postgresql" else HOLD_MS_MAX
-        count_min = CHANGESETS_PER_MEMBER * len(tx.charter.instances)
-        theirs: list[Applied] = []
-        while (found := self._applier.apply_one(tx, now_ms, mine)) is not None:
-            theirs.append(found)
-            is_owed = bool(mine) and len(theirs) < count_min
-            if (time.monotonic() - began) * 1000 >= (PUBLISHED_HOLD_MS_MAX[dialect] if is_owed else hold_ms_max):
-                return theirs, any(one.applied < one.last and not one.refused for one in tx.branches.by_id.values())
-        return theirs, False
-
-    def _is_due(self, tx: RucioTransaction, now_ms: int) -> bool:
-        """Tells whether an audit or a count is due: work that no trigger has reported."""
-        return (
-            self._large_datasets.are_due(tx.connection, now_ms)
-            or audit.reason_to_run(tx.connection, now_ms) is not None
-            or audit.is_old(tx.connection, now_ms, self.publisher.audit_interval_ms)
+        return done._replace(
+            published=count_ops(mine) + done.published,
+            applied=(*mine, *done.applied),
+            held_ms=published.held_ms + done.held_ms,
+            audited=published.audited,
         )
+
+    def _apply_some(self, tx: RucioTransaction, now_ms: int, turn: Turn, has_published: bool) -> WorkReport:
+        """Applies changesets until there are no more, or the turn is over. It applies at least one
+        if there is one."""
+        if not self.database.is_known(tx, goes_on=False):
+            return IDLE
+        began = time.monotonic()
+        failpoint("work-locked")
+        theirs: list[Applied] = []
+        is_behind = False
+        applied = self._applier.apply_one(tx, now_ms)
+        while applied is not None:
+            theirs.append(applied)
+            if not any(branch.applied < branch.last and not branch.refused for branch in tx.branches.by_id.values()):
+                break
+            if _ms_since(began) >= _hold_ms_max(tx, turn, has_published, len(theirs)):
+                is_behind = True
+                break
+            applied = _unless_in_use(tx, lambda: self._applier.apply_one(tx, now_ms))
+        mine = self._acknowledge(tx, now_ms, has_applied=bool(theirs))
+        if not theirs or (has_published and not is_behind):  # under steady writes, each step applies some
+            self._large_datasets.count(tx, now_ms, is_busy=has_published)
+        failpoint("work-before-commit")
+        is_behind = is_behind and turn is not Turn.SHORT
+        return WorkReport(count_ops(mine), (*mine, *theirs), _ms_since(began), is_behind=is_behind)
+
+    def _acknowledge(self, tx: RucioTransaction, now_ms: int, has_applied: bool) -> list[Applied]:
+        if not owes_acknowledgement(tx.catalogue, tx.me):
+            return []
+        self._may_owe = True  # until a later step finds that this one has done it
+        if has_applied:
+            return _unless_in_use(tx, lambda: self.publisher.acknowledge(tx, now_ms)) or []
+        return self.publisher.acknowledge(tx, now_ms)
+
+    # ---- the charter and the manifests
 
     @retried
     def apply_documents(self, now_ms: int) -> bool:
         """Lets all known documents take effect. Returns False while Rucio's schema is
         unknown."""
-        with self.database.writing_rucio(changes_charter=True) as tx:
-            held = documents.in_effect(tx.connection)
-            if held is not None and not self.database.is_known(tx):
-                return False
-            charter = documents.put_in_effect(tx.connection, self.database.me.organisation)
-            if held is not None and held.hash != charter.hash:
-                tx.branches.use_charter(held)  # as the rows were written
-                tx.adopt(charter)
-                self._writer.write(tx, f"charter version {charter.version}", now_ms)
-                if _prefixes(held, self.database.me) != _prefixes(charter, self.database.me):
-                    audit.request(tx.connection, "the prefixes of scopes have changed")
-                if held.instances != charter.instances:  # another one may state an inventory
-                    comparisons.mark_all_due(tx.connection, complete_too=False)
-                LOG.info(
-                    "version %d of the charter is in effect, with the newest manifest of each organisation",
-                    charter.version,
-                )
+        return self.publisher.merge(partial(self._adopt, now_ms=now_ms), now_ms, [], changes_charter=True)
+
+    def _adopt(self, tx: RucioTransaction, now_ms: int) -> bool:
+        held = documents.in_effect(tx.connection)
+        if held is not None and not self.database.is_known(tx):
+            return False
+        charter = documents.put_in_effect(tx.connection, self.database.me.organisation)
+        if held is None or held.hash == charter.hash:
+            return True
+        if not self._can_publish_before(held, charter):
+            tx.merging = None  # a revocation must not wait
+        tx.branches.use_charter(held)  # as the rows were written
+        tx.adopt(charter)
+        self._writer.write(tx, f"charter version {charter.version}", now_ms)
+        if _prefixes(held, self.database.me) != _prefixes(charter, self.database.me):
+            audit.request(tx.connection, "the prefixes of scopes have changed")
+        if held.instances != charter.instances:  # another one may state an inventory
+            comparisons.mark_all_due(tx.connection, complete_too=False)
+        LOG.info(
+            "version %d of the charter is in effect, with the newest manifest of each organisation", charter.version
+        )
         return True
+
+    def _can_publish_before(self, held: Charter, charter: Charter) -> bool:
+        """Tells whether this process can sign under `held` what stays valid under `charter`."""
+        me = charter.by_name(self.database.me.name)
+        signer = None if me is None else me.with_key(self.database.me.key)
+        stays_valid = signer is not None and not signer.is_closed
+        return stays_valid and held.hash == self.database.charter.hash and self.publisher.may_sign()
+
+
+def _unless_in_use(tx: RucioTransaction, write: Callable[[], T]) -> Optional[T]:
+    """Calls `write`, unless users are at work on its rows. Then what the transaction has done
+    before stays, and the next step begins with this."""
+    try:
+        with tx.session.begin_nested():
+            tx.session.connection()  # only this sends the SAVEPOINT
+            return write()
+    except (RowsInUse, DBAPIError) as error:
+        if not failures.is_in_use(error):
+            raise
+    tx.forget()
+    return None
+
+
+def _hold_ms_max(tx: RucioTransaction, turn: Turn, has_published: bool, applied: int) -> int:
+    """Returns until when a transaction may begin another changeset."""
+    dialect = tx.connection.dialect.name
+    if turn is Turn.SHORT:
+        return HOLD_MS_MAX
+    if has_published and applied < CHANGESETS_PER_MEMBER * len(tx.charter.instances):
+        return PUBLISHED_HOLD_MS_MAX[dialect]
+    return POSTGRESQL_HOLD_MS_MAX if dialect == "postgresql" else HOLD_MS_MAX
+
+
+def _ms_since(began: float) -> float:
+    return (time.monotonic() - began) * 1000
 
 
 def _is_outdated(tx: Transaction) -> bool:

@@ -5,8 +5,8 @@ The statement names these rows `s`. `KeyedSql` spells the parts that find other 
 is found by its key, whatever statistics the database has or lacks:
 
 - PostgreSQL runs a LATERAL subquery for each row; `OFFSET 0` keeps it from being merged with the
-  rest. UPDATE and DELETE then go to the address that it has found. So use them only in REPEATABLE
-  READ, or on tables that the write lock guards: otherwise they pass over a row that has just moved.
+  rest. UPDATE and DELETE then go to the address that it has found. In READ COMMITTED they would
+  pass over a row that Rucio has just updated, so there a writer locks Rucio's rows first.
 - SQLite joins in the written order because of the CROSS JOIN.
 """
 # ruff: noqa: S608 - names and conditions are constants of the callers
@@ -22,6 +22,7 @@ from sqlalchemy import Column, Connection, DateTime, TextClause, bindparam, text
 
 from nsync.store import direct
 from nsync.store.sql.queries import FEW_ROWS, array_sql, using_indexes
+from nsync.store.sql.writers import watch
 
 T = TypeVar("T")
 
@@ -32,6 +33,8 @@ class KeyedSql(NamedTuple):
     is_postgresql: bool
     rows: str
     """Holds the source `s` of the bound rows, for a FROM."""
+    locks: list[str]
+    """Collects the statements that lock the rows of Rucio which this one changes."""
 
     def join(self, table: str, alias: str, on: str, is_outer: bool = False) -> str:
         """Returns a join that looks up the rows of `table` for each row before it."""
@@ -46,7 +49,7 @@ class KeyedSql(NamedTuple):
         RETURNING call them by the name of the table. Give its `key` if SQLite has it WITHOUT
         ROWID."""
         if self.is_postgresql:
-            return f"UPDATE {table} SET {assigned} FROM {self._at_addresses(table, on)}"
+            return f"UPDATE {table} SET {assigned} FROM {self._at_addresses(table, on, 'NO KEY UPDATE')}"
         address = ", ".join(f"t.{name} AS address_{name}" for name in key)
         found = f"SELECT s.*, {address} FROM {self.rows} {self.join(table, 't', on)}"
         at = " AND ".join(f"{table}.{name} = s.address_{name}" for name in key)
@@ -55,15 +58,23 @@ class KeyedSql(NamedTuple):
     def delete(self, table: str, on: str, key: Sequence[str] = ("rowid",)) -> str:
         """Returns a DELETE of the rows `t` that `on` finds. `key` is that of `update`."""
         if self.is_postgresql:
-            return f"DELETE FROM {table} USING {self._at_addresses(table, on)}"
+            return f"DELETE FROM {table} USING {self._at_addresses(table, on, 'UPDATE')}"
         found = f"SELECT {', '.join(f't.{name}' for name in key)} FROM {self.rows} {self.join(table, 't', on)}"
         return f"DELETE FROM {table} WHERE ({', '.join(key)}) IN ({found})"
+
+    def lock(self, table: str, on: str, strength: str) -> str:
+        """Returns a query for PostgreSQL that locks and counts the rows `t` which `on` finds."""
+        return (
+            f"SELECT count(*) FROM {self.rows} CROSS JOIN LATERAL (SELECT FROM {table} t WHERE {on} FOR {strength}) f"
+        )
 
     def uuid(self, value: str) -> str:
         """Returns 32 hexadecimal digits as the value of a column for UUIDs."""
         return f"CAST({value} AS uuid)" if self.is_postgresql else value
 
-    def _at_addresses(self, table: str, on: str) -> str:
+    def _at_addresses(self, table: str, on: str, strength: str) -> str:
+        if not table.startswith("nsync_"):  # the write lock guards those
+            self.locks.append(self.lock(table, on, strength))
         return (
             f"{self.rows} CROSS JOIN LATERAL (SELECT t.tableoid AS part, t.ctid AS address FROM {table} t"
             f" WHERE {on} OFFSET 0) f WHERE {table}.ctid = f.address AND {table}.tableoid = f.part"
@@ -78,7 +89,7 @@ class BoundQuery:
         unless it is text. `spell` returns the statement. There, `:now` is the time in UTC."""
         self._columns = [(name, kind or "text") for name, _, kind in (one.partition(" ") for one in columns)]
         self._spell = spell
-        self._statements: dict[tuple[bool, bool], TextClause] = {}
+        self._statements: dict[tuple[bool, bool], list[TextClause]] = {}
 
     def rows(self, connection: Connection, rows: Collection[Sequence[Any]], **values: Any) -> Sequence[Any]:
         """Runs the statement, unless `rows` is empty. Returns its rows as the driver makes them."""
@@ -94,16 +105,21 @@ class BoundQuery:
         is_postgresql = connection.dialect.name == "postgresql"
         form = (is_postgresql, len(rows) <= FEW_ROWS)
         if form not in self._statements:
-            self._statements[form] = self._statement(*form)
+            self._statements[form] = self._with_locks(*form)
         if is_postgresql:
             values.update((f"s{index}", _array(column)) for index, column in enumerate(zip(*rows)))
         else:
             values["s"] = json.dumps(list(rows), ensure_ascii=False)
         values["now"] = datetime.now(timezone.utc).replace(tzinfo=None)
+        *locks, statement = self._statements[form]
+        writer = watch.of(connection)
         with using_indexes(connection):
-            return send(connection, self._statements[form], values)
+            if writer is not None and writer.is_read_committed:
+                for lock in locks:
+                    direct.tuples(connection, lock, values)
+            return send(connection, statement, values)
 
-    def _statement(self, is_postgresql: bool, is_few: bool) -> TextClause:
+    def _with_locks(self, is_postgresql: bool, is_few: bool) -> list[TextClause]:
         if is_postgresql:
             cast = (f"CAST(:s{index} AS {kind}[])" for index, (_, kind) in enumerate(self._columns))
             arrays = ", ".join(array_sql(one, is_few) for one in cast)
@@ -112,8 +128,10 @@ class BoundQuery:
         else:
             found = (f"json_extract(value, '$[{index}]') AS {name}" for index, (name, _) in enumerate(self._columns))
             rows = f"(SELECT {', '.join(found)} FROM json_each(:s)) s"
-        sql = self._spell(KeyedSql(is_postgresql, rows))
-        return text(sql).bindparams(bindparam("now", type_=DateTime)) if ":now" in sql else text(sql)
+        locks: list[str] = []
+        sql = self._spell(KeyedSql(is_postgresql, rows, locks))
+        statement = text(sql).bindparams(bindparam("now", type_=DateTime)) if ":now" in sql else text(sql)
+        return [*map(text, locks), statement]
 
 
 def same(alias: str, *columns: str, of: str = "s") -> str:

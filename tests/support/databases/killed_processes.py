@@ -357,8 +357,8 @@ def _followed_by(transaction: Callable[..., Any], then: Callable[[], None]) -> C
     """Returns a function that does the same as `transaction`, and then calls `then`."""
 
     @contextmanager
-    def followed(**options: Any) -> Iterator[Any]:
-        with transaction(**options) as session:
+    def followed(*arguments: Any, **options: Any) -> Iterator[Any]:
+        with transaction(*arguments, **options) as session:
             yield session
         then()
 

@@ -144,11 +144,15 @@ class GrantUpkeep:
         """Decides again under the write lock, and signs. Returns None if nothing may be signed."""
         if not self._publisher.may_sign():
             return None
-        with self._database.writing_rucio() as tx:
-            if not self._database.is_known(tx):
-                return None
-            (made, revoked), ops = self._changes(tx, scopes), self._ops(tx, scopes, now_ms)
-            published = (self._publisher.publish_ops(tx, ops, now_ms),) if ops else ()
+        mine: list[Applied] = []
+        published = self._publisher.merge(lambda tx: self._sign(tx, scopes, now_ms), now_ms, mine)
+        return None if published is None else (*mine, *published)
+
+    def _sign(self, tx: RucioTransaction, scopes: Collection[str], now_ms: int) -> Optional[tuple[Applied, ...]]:
+        if not self._database.is_known(tx):
+            return None
+        (made, revoked), ops = self._changes(tx, scopes), self._ops(tx, scopes, now_ms)
+        published = (self._publisher.publish_ops(tx, ops, now_ms),) if ops else ()
         if made:
             LOG.info("[nsync] mirrors grants replica to %s", _pairs(made))
         if revoked:

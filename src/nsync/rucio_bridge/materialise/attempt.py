@@ -31,6 +31,7 @@ from nsync.rucio_bridge.materialise.changed_fields import RowTargets
 from nsync.rucio_bridge.materialise.checks import is_home
 from nsync.rucio_bridge.materialise.collections import CollectionWriter
 from nsync.rucio_bridge.materialise.inserts import Inserts
+from nsync.rucio_bridge.materialise.local_changes import LocalChanges
 from nsync.rucio_bridge.materialise.parking import FACTS, Parking
 from nsync.rucio_bridge.materialise.prerequisites import Prerequisites
 from nsync.rucio_bridge.materialise.removals import Removal, made_here
@@ -169,10 +170,10 @@ class Attempt:
         if private:
             different = {fact: entry for fact, entry in different.items() if fact not in private}
         wanted = {fact: entry for fact, entry in different.items() if entry is not None}
+        if kind == fields.DID:
+            LocalChanges(self.tx).require_not_new((wanted.keys() & actual.keys()) - part.before.keys())
         gone = self.parking.were_here([fact for fact, entry in different.items() if entry is None])
         self.parking.refuse(self.checks.reasons(kind, wanted, actual))
-        if kind == fields.ATTACHMENT:
-            self.collections.changed({fact.parent for fact in _of(Attachment, different)})
         if self.parking.reasons:
             return
         self.parking.release(part.keys() - set(gone))
@@ -231,6 +232,7 @@ class Attempt:
 
     def _attachments(self, wanted: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]) -> None:
         leaving = _of(Attachment, self._leaving(gone))
+        self.collections.changed({link.parent for link in (*leaving, *_of(Attachment, wanted))})
         self.keeper.note_detaching(leaving)
         self.removal.attachments(leaving)
         failpoint("rows-detached")

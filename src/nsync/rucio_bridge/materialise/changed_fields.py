@@ -59,7 +59,7 @@ class ChangedFields:
         else:
             waiting = parked.among(self._tx.session, part.before) if self.has_parked else ()
             for did, was in part.before.items():
-                if did not in waiting and _is_same(was, part[did]):
+                if did not in waiting and has_same_row(was, part[did]):
                     del found[did]  # such as a new inventory: a row that is gone stays gone
             for did, names in self._to_write(part, rows).items():
                 if names & _LATER:
@@ -82,7 +82,7 @@ class ChangedFields:
             if isinstance(entry, DidEntry) and isinstance(row := rows.get(did), DidEntry)
         }
         changed = self._changed(part, both)
-        found = {did: changed[did] & _different(entry, row) for did, (entry, row) in both.items()}
+        found = {did: changed[did] & different_fields(entry, row) for did, (entry, row) in both.items()}
         stated = {did: both[did][0].stated() for did, names in found.items() if names}
         doubtful = [
             Attribute(did, field)
@@ -104,8 +104,8 @@ class ChangedFields:
         for did, (entry, row) in both.items():
             was = part.before.get(did)
             if isinstance(was, DidEntry):
-                found[did] |= _different(entry, was)
-            if did not in unwritten and (was is None or did in waiting) and _different(entry, row):
+                found[did] |= different_fields(entry, was)
+            if did not in unwritten and (was is None or did in waiting) and different_fields(entry, row):
                 unknown.append(Did(*did[1:]))
         for did, about in self._tx.catalogue.about(unknown).items() if unknown else ():
             entry, row = both[did]
@@ -184,13 +184,15 @@ def _has_value(reader: SlotReader, key: Attribute, slots: list[Slot]) -> bool:
     return chosen is not None and chosen.value is not False
 
 
-def _different(one: DidEntry, other: DidEntry) -> set[str]:
+def different_fields(one: DidEntry, other: DidEntry) -> set[str]:
+    """Returns the fields of a row in which two entries differ."""
     if one[2:11] == other[2:11]:
         return set()
     return {field for field, _ in one.stated().items() ^ other.stated().items()}
 
 
-def _is_same(was: Entry, entry: Optional[Entry]) -> bool:
+def has_same_row(was: Optional[Entry], entry: Optional[Entry]) -> bool:
+    """Tells whether a DID has changed only in what no row holds, such as its inventory."""
     return isinstance(was, DidEntry) and isinstance(entry, DidEntry) and was[:11] == entry[:11]
 
 

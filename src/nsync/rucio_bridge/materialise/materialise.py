@@ -21,15 +21,19 @@ from nsync.core.namespace.keys import Did, Fact
 from nsync.rucio_bridge import failures
 from nsync.rucio_bridge.completeness.due import DueCollections, note_rses
 from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.materialise import row_locks
 from nsync.rucio_bridge.materialise.attempt import Attempt, DoesNotFit
 from nsync.rucio_bridge.materialise.changed_fields import ChangedFields, RowTarget
 from nsync.rucio_bridge.materialise.checks import EntryChecks
+from nsync.rucio_bridge.materialise.local_changes import LocalChanges
 from nsync.rucio_bridge.materialise.parking import FACTS, Parking
 from nsync.rucio_bridge.materialise.prerequisites import Prerequisites
 from nsync.rucio_bridge.parked import Batch
 from nsync.rucio_bridge.runs import writing
 from nsync.store import comparisons, copies, withdrawn, withheld
-from nsync.store.sql.transactions import StaleSnapshot, is_key_violation
+from nsync.store.sql.transactions import StaleSnapshot, is_conflict, is_key_violation
+
+IN_USE = "Rucio was using the rows; the node writes them within a minute"
 
 
 class Materialise:
@@ -64,12 +68,15 @@ class Materialise:
 
     def run(self, batch: str, now_ms: int) -> bool:
         """Writes what changed (`Catalogue.changes`), or parks it. Tells whether all of it is
-        written. Raises StaleSnapshot."""
+        written. Raises StaleSnapshot and RowsInUse."""
         self.parking = Parking(self.tx, self.checks, self.changed, Batch.named(batch), now_ms)
         of_runs = writing.sort_out(self.tx, self.is_captured, self.checks.in_private_scopes)
         self.parking.join_batches()
         is_settled, drafts = False, set[Fact]()
         while not is_settled:
+            # Before each try, since one that fails may list more facts.
+            row_locks.lock_changed(self.tx)
+            LocalChanges(self.tx).require_published()
             attempt = Attempt(self.tx, self.parking, self.prerequisites, self.is_new, self.is_captured, of_runs)
             is_settled = self._try(attempt)
             drafts |= attempt.published_drafts
@@ -117,12 +124,14 @@ class Materialise:
                 return False
             self.parking.park_all()
         except Exception as error:
-            if failures.is_passing(error):
+            # A snapshot may never get to write such rows. Parked ones are written without one.
+            is_in_use = self.tx.has_snapshot and is_conflict(error)
+            if failures.is_passing(error) and not is_in_use:
                 raise
             if self._take_sheets_apart():
                 return False
-            why = failures.reason_for(error)
-            if not self.sees_all and is_key_violation(error):
+            why = IN_USE if is_in_use else failures.reason_for(error)
+            if not self.sees_all and (is_in_use or is_key_violation(error)):
                 raise StaleSnapshot(
                     f"changeset {self.parking.batch.name} met rows that were committed since it was begun: {why}"
                 ) from error

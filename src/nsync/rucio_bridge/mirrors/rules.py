@@ -80,7 +80,7 @@ def make_some(database: RucioDatabase, mirror: Mirror, dids: deque[Did]) -> int:
 @retried
 def _make_some(database: RucioDatabase, mirror: Mirror, dids: deque[Did]) -> tuple[int, int]:
     done = made = 0
-    with database.writing_known_rucio("no rule is made") as tx:
+    with database.writing_known_rucio("no rule is made", snapshot=False) as tx:
         if not stored.is_at_work(tx.connection, mirror.name):
             return len(dids), 0
         end = time.monotonic() + HOLD_MS_MAX / 1000
@@ -172,7 +172,7 @@ def end(database: RucioDatabase, name: str) -> EndedRules:
 
 @retried
 def _end_some(database: RucioDatabase, name: str) -> Optional[EndedRules]:
-    with database.writing_known_rucio("no rule is ended") as tx:
+    with database.writing_known_rucio("no rule is ended", snapshot=False) as tx:
         mirror = stored.mirrors(tx.connection).get(name)
         rows = stored.datasets(tx.connection, name, MIRRORED.state == RULED, most=PAGE_ROWS)
         if mirror is None or not rows:

@@ -80,9 +80,9 @@ class Commands:
                 before = len(done)
                 sweeps = sweeps and poll is not None and poll.sweep(tx.connection, now_ms)
                 done += self.publisher.publish(tx, now_ms)
-                audited, _ = self.publisher.audit(tx, now_ms, done)
+                audited = self.publisher.audit(tx, now_ms, done)
                 done += self.publisher.acknowledge(tx, now_ms)
-                applied = self._applier.apply_one(tx, now_ms, done)
+                applied = self._applier.apply_one(tx, now_ms)
                 done += [applied] if applied is not None else []
                 if not sweeps and not audited and len(done) == before:
                     is_all = audit.reason_to_run(tx.connection, now_ms) is None

@@ -83,8 +83,10 @@ def count_all(tx: RucioTransaction) -> None:
 
 
 def count(tx: RucioTransaction, dids: Collection[Did]) -> None:
-    """Writes the dataset replicas of `dids`, or notes them if they are large."""
-    large = _write(tx, dids, _shown(tx, dids), FILES_MAX)
+    """Writes the dataset replicas of `dids`, or notes them for `LargeDatasets`."""
+    # Rucio touches these rows when users read, and a snapshot could not write them after that.
+    only_adds = tx.has_snapshot and tx.connection.dialect.name == "postgresql"
+    large = _write(tx, dids, _shown(tx, dids), FILES_MAX, only_adds)
     if large and not large <= (noted := _noted(tx.connection)):
         _note_large(tx.connection, large | noted)
 
@@ -131,9 +133,12 @@ def _dids(rows: Iterable[Iterable[str]]) -> set[Did]:
     return {Did(external(scope), name) for scope, name in set(map(tuple, rows))}
 
 
-def _write(tx: RucioTransaction, dids: Collection[Did], shown: Collection[Did], most: int = 1 << 62) -> set[Did]:
+def _write(
+    tx: RucioTransaction, dids: Collection[Did], shown: Collection[Did], most: int = 1 << 62, only_adds: bool = False
+) -> set[Did]:
     """Counts those of `dids` that are `shown`. The others have no foreign dataset replicas. Leaves
-    out those with more than `most` files, and returns them."""
+    out those with more than `most` files, or with `only_adds` those whose rows must change, and
+    returns them."""
     connection, large = tx.session.connection(), set[Did]()
     there: dict[Names, tuple[tuple[int, ...], bool]] = {}
     counted: dict[Names, tuple[int, ...]] = {}
@@ -149,7 +154,10 @@ def _write(tx: RucioTransaction, dids: Collection[Did], shown: Collection[Did], 
             there[scope, name, rse_id] = numbers, what == "locked"
     rows = {at: (*at, *numbers, "A" if numbers[2] >= numbers[0] else "U") for at, numbers in counted.items()}
     _INSERT.run(connection, [row for at, row in rows.items() if at not in there])
-    _UPDATE.run(connection, [row for at, row in rows.items() if at in there and there[at][0] != counted[at]])
+    outdated = [at for at, (numbers, _) in there.items() if numbers != counted.get(at)]
+    if only_adds:
+        return large | {Did(external(scope), name) for scope, name, _ in outdated}
+    _UPDATE.run(connection, [rows[at] for at in outdated if at in rows])
     empty = [(at, is_locked) for at, (_, is_locked) in there.items() if at not in counted]
     _DELETE.run(connection, [at for at, is_locked in empty if not is_locked])
     _EMPTY.run(connection, [at for at, is_locked in empty if is_locked])

@@ -337,6 +337,5 @@ _PUT_JSON = BoundQuery(
     """
     ),
 )
-"""Changes some keys. If another transaction changes others meanwhile, this one is repeated
-(`store.sql.transactions.repeatable_read`)."""
+"""Changes some keys. Without a snapshot, the rows must be locked (`materialise.row_locks`)."""
 _DELETE_JSON = BoundQuery(_DID, lambda sql: sql.delete(DID_META.name, _AT_DID))

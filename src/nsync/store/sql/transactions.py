@@ -14,10 +14,10 @@ On PostgreSQL the isolation level must be READ COMMITTED. This is enough, becaus
 after the other: each statement sees all that the previous writer committed, since PostgreSQL makes
 a commit visible before it releases the locks.
 
-Some transactions must see one snapshot of what Rucio writes at the same time, and must fail if
-Rucio changes the rows that they write. They run as REPEATABLE READ (`repeatable_read`). PostgreSQL
-takes the snapshot at the first query. LOCK TABLE is not a query, so the snapshot is taken after the
-wait for the lock.
+A transaction that publishes must see each transaction of Rucio whole or not at all. It runs as
+REPEATABLE READ (`repeatable_read`), and so fails if it writes a row that Rucio has updated since,
+in whatever column. Any statement but SET, SHOW and LOCK TABLE takes the snapshot. So only these may
+come before the lock.
 
 What is committed must be durable, so on PostgreSQL `synchronous_commit` must not be off.
 """
@@ -73,7 +73,7 @@ LOCK_KEY = "hashtextextended('nsync writes in ' || current_schema(), 0)"
 """Holds the key of the advisory lock, one for each schema. PostgreSQL keeps the locks of different
 databases apart."""
 _TAKE = "SHOW transaction_isolation; SHOW synchronous_commit; {settings}; {lock}; SELECT pg_advisory_xact_lock({key})"
-"""Begins a writing transaction in one round trip. Only the SELECT at its end takes a snapshot."""
+"""Begins a writing transaction in one round trip."""
 _REPEATABLE_READ = "nsync repeatable read"
 """Marks a connection whose transactions run as REPEATABLE READ."""
 
@@ -81,6 +81,7 @@ CONFLICTS_MAX = 8
 """Says how many times a transaction is repeated after a conflict."""
 _CONFLICTS = ("40001", "40P01")
 """Holds the codes of serialization_failure and deadlock_detected."""
+_LOCK_TIMEOUT = "55P03"
 _KEY_VIOLATIONS = ("23503", "23505")
 """Holds the codes of foreign_key_violation and unique_violation."""
 
@@ -96,29 +97,39 @@ def writing(engine: Engine) -> Iterator[Connection]:
         yield connection
 
 
-def begin_writing(connection: Connection) -> None:
+def begin_writing(connection: Connection, snapshot: bool = True) -> None:
     """Waits for the write lock. Raises OperationalError after the time-out, and ConfigError if
-    writes would not be safe."""
+    writes would not be safe.
+
+    Without `snapshot`, this transaction of a `repeatable_read` connection runs as READ COMMITTED.
+    It still remembers answers (`writers.memory`), so it must lock the rows that it relies on.
+    """
     if connection.dialect.name == "sqlite":
         connection.exec_driver_sql("BEGIN IMMEDIATE")
         watch.begin(connection, sees_one_moment=True)
     elif connection.dialect.name == "postgresql":
-        _take_write_lock(connection)
-        writer = watch.begin(connection, connection.info.get(_REPEATABLE_READ, False), BY_INDEX)
+        _take_write_lock(connection, snapshot)
+        repeatable_read = connection.info.get(_REPEATABLE_READ, False)
+        writer = watch.begin(connection, repeatable_read, BY_INDEX)
+        writer.is_read_committed = not (repeatable_read and snapshot)
         keep_alive.begin(connection, writer, IDLE_TRANSACTION_S_MAX)
 
 
-def _take_write_lock(connection: Connection) -> None:
+def _take_write_lock(connection: Connection, snapshot: bool) -> None:
     repeatable_read = connection.info.get(_REPEATABLE_READ, False)
     lock = _LOCK.format(table=_lock_table())
+    if not repeatable_read:
+        lock = _IF_THERE.format(table=_lock_table(), lock=lock)
     settings = _SETTINGS.format(
         wait_ms=f"{WRITE_LOCK_WAIT_S_MAX * 1000:.0f}", idle_s=IDLE_TRANSACTION_S_MAX, planner=BY_INDEX.sql(frozenset())
     )
+    if not snapshot:
+        settings += "; SET TRANSACTION ISOLATION LEVEL READ COMMITTED"
+    statements = _TAKE.format(settings=settings, lock=lock, key=LOCK_KEY)
     if time.monotonic() - connection.info.setdefault(_PLANNED_AT, time.monotonic()) > PLANS_KEPT_S_MAX:
         connection.info[_PLANNED_AT] = time.monotonic()
-        settings += "; DISCARD PLANS"
-    lock = lock if repeatable_read else _IF_THERE.format(table=_lock_table(), lock=lock)
-    with connection.exec_driver_sql(_TAKE.format(settings=settings, lock=lock, key=LOCK_KEY)) as result:
+        statements += "; DISCARD PLANS"  # after the lock, since it takes the snapshot
+    with connection.exec_driver_sql(statements) as result:
         ((level,),) = result.cursor.fetchall()
         result.cursor.nextset()
         ((syncs,),) = result.cursor.fetchall()
@@ -133,6 +144,22 @@ def _take_write_lock(connection: Connection) -> None:
             "synchronous_commit of this database is off, so a crash would lose data that peers believe is stored; "
             "set it to on (or local) for the role or the database"
         )
+
+
+@contextmanager
+def waiting_at_most(connection: Connection, wait_ms: int) -> Iterator[None]:
+    """Limits each wait for a lock, within a writing transaction on PostgreSQL. After a time-out the
+    transaction goes on without the locks that were taken here. Raises OperationalError."""
+    connection.exec_driver_sql(f"SAVEPOINT nsync_locks; SET LOCAL lock_timeout = {wait_ms}")
+    try:
+        yield
+    except OperationalError as error:
+        if is_lock_timeout(error):
+            connection.exec_driver_sql("ROLLBACK TO SAVEPOINT nsync_locks; RELEASE SAVEPOINT nsync_locks")
+        raise
+    connection.exec_driver_sql(
+        f"RELEASE SAVEPOINT nsync_locks; SET LOCAL lock_timeout = {WRITE_LOCK_WAIT_S_MAX * 1000:.0f}"
+    )
 
 
 @contextmanager
@@ -181,7 +208,7 @@ def retry_conflicts(transaction: Callable[[], T]) -> T:
             if not retries_left:
                 raise
         except OperationalError as error:
-            if _sqlstate(error) not in _CONFLICTS:
+            if not is_conflict(error):
                 raise
             if not retries_left:
                 raise TooManyConflicts(error.statement, error.params, error.orig or error) from error
@@ -204,9 +231,19 @@ class StaleSnapshot(Exception):
 
 
 def is_key_violation(error: Exception) -> bool:
-    """Tells whether a write failed on a unique or foreign key. In a REPEATABLE READ transaction,
-    the cause may be a row that it cannot see."""
+    """Tells whether a write failed on a unique or foreign key. The cause may be a row that
+    another transaction has committed meanwhile."""
     return _sqlstate(error) in _KEY_VIOLATIONS
+
+
+def is_conflict(error: Exception) -> bool:
+    """Tells whether a statement failed because another transaction wrote the same rows."""
+    return _sqlstate(error) in _CONFLICTS
+
+
+def is_lock_timeout(error: Exception) -> bool:
+    """Tells whether a statement gave up waiting for a lock."""
+    return _sqlstate(error) == _LOCK_TIMEOUT
 
 
 def _sqlstate(error: Exception) -> Optional[str]:

@@ -1,9 +1,9 @@
 """Answers a question of a writing transaction from memory if it was asked before.
 
 An answer is kept only where nobody else can change it: in a transaction that sees one moment of the
-database, or in the table that the write lock is on. It is forgotten when a statement of the
-transaction may write a table that it depends on (`watch`). Elsewhere each question is a query.
-Callers must not change what they get.
+database or locks the rows that it relies on, or in the table that the write lock is on. It is
+forgotten when a statement of the transaction may write or lock a table that it depends on
+(`watch`). Elsewhere each question is a query. Callers must not change what they get.
 """
 
 from __future__ import annotations

@@ -81,7 +81,9 @@ class WriterWatch:
 
     def __init__(self, sees_one_moment: bool, planner: PlannerSettings) -> None:
         self.sees_one_moment = sees_one_moment
-        """Tells whether only its own statements change what the transaction reads."""
+        """Tells whether an answer holds until the transaction itself writes or locks its table."""
+        self.is_read_committed = False
+        """Whether each statement sees what others have committed since the one before."""
         self.statements = 0
         """Says how many statements it has sent."""
         self.ended = threading.Event()

@@ -1,0 +1,108 @@
+"""Locks the rows of Rucio that a batch will change, before any of them is read (R7.3).
+
+A transaction without a snapshot sees what Rucio commits meanwhile. With these locks, a row stays as
+it was read until it is written, and nothing new can refer to a row that is about to go.
+
+Rucio's transactions lock several rows too, in any order. In a deadlock, PostgreSQL would end either
+theirs or the whole changeset. So all locks are taken in one step. If it has to wait, it releases
+them and begins again, which repeats no other work.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain
+
+from sqlalchemy.exc import OperationalError
+
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import Attachment, Did, Fact, Replica
+from nsync.rucio_bridge.capture.captured_tables import CAPTURED, DID
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.failures import RowsInUse
+from nsync.rucio_bridge.materialise.changed_fields import has_same_row
+from nsync.rucio_bridge.materialise.inserts import AT_REPLICA, EDGE, edge_rows
+from nsync.rucio_bridge.tables.lookup import Names, internal, names_of
+from nsync.store.bound_rows import BoundQuery, same
+from nsync.store.sql.transactions import is_lock_timeout, waiting_at_most
+
+WAITS_MS = (50,) * 20 + (200,) * 20 + (500,) * 20
+"""How long each try waits for one row. All are below PostgreSQL's usual `deadlock_timeout` of 1 s.
+Together they are 15 s, half of the time that others wait for nsync's write lock."""
+
+_Locks = tuple[BoundQuery, Sequence[Names]]
+
+
+def lock_changed(tx: RucioTransaction) -> None:
+    """Locks the rows of the catalogue's changes until the transaction ends. Raises RowsInUse."""
+    if tx.has_snapshot:
+        return
+    for wait_ms in WAITS_MS:
+        try:
+            _try(tx, wait_ms)
+            return
+        except OperationalError as error:
+            if not is_lock_timeout(error):
+                raise
+    raise RowsInUse(
+        f"other transactions have kept its rows locked for {sum(WAITS_MS) / 1000:g} s; pg_stat_activity shows them"
+    )
+
+
+def _try(tx: RucioTransaction, wait_ms: int) -> None:
+    wanted = ((statement, rows) for statement, rows in _wanted(tx) if rows)
+    first = next(wanted, None)
+    if first is None:
+        return
+    with waiting_at_most(tx.connection, wait_ms):
+        for statement, rows in chain([first], wanted):
+            ((locked,),) = statement.rows(tx.connection, rows)
+            if locked and statement is _DIDS:
+                _OF_DIDS.rows(tx.connection, rows)
+
+
+def _wanted(tx: RucioTransaction) -> Iterator[_Locks]:
+    """Yields the locks in the order of Rucio's daemons: collections, replicas, and then files."""
+    changes = tx.catalogue.changes
+    for part in changes.parts(fields.ATTACHMENT):
+        detached = [link for link, entry in part.items() if isinstance(link, Attachment) and entry is None]
+        yield _PARENTS, sorted({names_of(link.parent) for link in detached})
+        yield _CONTENTS, edge_rows(detached)
+    for part in changes.parts(fields.REPLICA):
+        yield _REPLICAS, _foreign_replicas(tx, part)
+    for run in changes.runs:
+        if run.topic.rse is not None:
+            gone = [name for name, path in zip(*run.columns()) if path is None]
+            yield _REPLICAS, _foreign_replicas(tx, run.topic.facts(gone))
+    for part in changes.parts(fields.DID):
+        changed = (did for did, entry in part.items() if not has_same_row(part.before.get(did), entry))
+        yield _DIDS, [names_of(did) for did in changed if isinstance(did, Did)]
+    for run in changes.runs:
+        if run.topic.column is not None:
+            scope = internal(run.topic.scope)
+            yield _COLUMNS, [(scope, name) for name in run.columns()[0]]
+
+
+def _foreign_replicas(tx: RucioTransaction, facts: Iterable[Fact]) -> list[Names]:
+    """Returns the keys of their rows. No changeset changes or deletes an own replica."""
+    rows: list[Names] = []
+    for replica in facts:
+        assert isinstance(replica, Replica)
+        rse = replica.rse
+        if rse.instance != tx.me.name and (local := tx.rows.rse_of(rse)) is not None:
+            rows.append((*names_of(replica.did), local.id))
+    return rows
+
+
+_DID = ("scope", "name")
+_AT_DID = same("t", *_DID)
+_PARENTS = BoundQuery(_DID, lambda sql: sql.lock("dids", _AT_DID, "UPDATE"))
+_DIDS = BoundQuery(_DID, lambda sql: sql.lock("dids", _AT_DID, "UPDATE"))
+_COLUMNS = BoundQuery(_DID, lambda sql: sql.lock("dids", _AT_DID, "NO KEY UPDATE"))
+_CONTENTS = BoundQuery(EDGE, lambda sql: sql.lock("contents", same("t", *EDGE), "UPDATE"))
+_REPLICAS = BoundQuery((*_DID, "rse_id"), lambda sql: sql.lock("replicas", AT_REPLICA, "UPDATE"))
+_BESIDE_DIDS = [captured.table for captured in CAPTURED if captured.kind == DID and captured.table != "dids"]
+_OF_DIDS = BoundQuery(
+    _DID, lambda sql: " UNION ALL ".join(sql.lock(table, _AT_DID, "UPDATE") for table in _BESIDE_DIDS)
+)
+"""Locks the JSON and the open data of DIDs. Once the DIDs are locked, nobody can add such rows."""
