@@ -20,7 +20,7 @@ from nsync.rucio_bridge.capture.polling import Poller, PollingSettings
 from nsync.rucio_bridge.capture.withdraw import next_withdrawal
 from nsync.rucio_bridge.completeness import due, losses
 from nsync.rucio_bridge.database import Merging, RucioDatabase, RucioTransaction
-from nsync.rucio_bridge.drain.drain import Capture, outbox_is_empty
+from nsync.rucio_bridge.drain.drain import Capture, NamedBy, outbox_is_empty
 from nsync.rucio_bridge.failures import UnpublishedChanges
 from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.rucio_bridge.storage import dataset_replicas, offers, own_storage, settings, transfers
@@ -130,7 +130,9 @@ class Publisher:
 
     # ---- what users did
 
-    def publish(self, tx: RucioTransaction, now_ms: int, catalogue: bool = True) -> list[Applied]:
+    def publish(
+        self, tx: RucioTransaction, now_ms: int, catalogue: bool = True, named_by: NamedBy = NamedBy.CAPTURE
+    ) -> list[Applied]:
         """Publishes what was captured, as one changeset unless it is very large (R7.1).
 
         Without `catalogue` the catalogue does not change; a rebuild must follow.
@@ -142,7 +144,7 @@ class Publisher:
             self.renew_shared_rses(tx)
             self._close_foreign_rses(tx, now_ms)
         capture = Capture(tx)
-        drained = capture.drain()
+        drained = capture.drain(named_by)
         failpoint("publish-drained")
         if drained is None:
             return []
@@ -220,6 +222,7 @@ class Publisher:
         audit.request_if_old(tx.connection, now_ms, self.audit_interval_ms)
         if audit.reason_to_run(tx.connection, now_ms) is None or not self.may_sign():
             return False
+        named_by = NamedBy.FULL_AUDIT if audit.is_next_full(tx.connection, now_ms) else NamedBy.AUDIT
         ended = audit.ended_ms(tx.connection)
         done = audit.fill_outbox(
             tx.catalogue,
@@ -231,7 +234,7 @@ class Publisher:
         )
         if audit.ended_ms(tx.connection) != ended:
             self._after_full_audit(tx)
-        mine += self.publish(tx, now_ms) if done else []
+        mine += self.publish(tx, now_ms, named_by=named_by) if done else []
         return done
 
     def _after_full_audit(self, tx: RucioTransaction) -> None:

@@ -11,12 +11,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from sqlalchemy import Connection, func, select
+from sqlalchemy import Connection, select, text
 from sqlalchemy.orm import Session
 
-from nsync.rucio_bridge.materialise.staging import same_key
-from nsync.rucio_bridge.tables.rows import CONTENTS, REPLICAS, RSES
+from nsync.rucio_bridge.tables.rows import RSE_ID
 from nsync.store import schema
+from nsync.store.bound_rows import KeyedSql, same
 from nsync.store.sql.bulk_insert import bulk_insert
 
 _RETURNED = schema.returned
@@ -47,12 +47,13 @@ def listing(connection: Connection) -> list[Returned]:
     """Returns the replicas that came back and that no rule locks, by dataset."""
     if connection.execute(select(_RETURNED.c.name).limit(1)).first() is None:
         return []
-    at = select(_RETURNED.c.scope, _RETURNED.c.name, RSES.c.rse).join(
-        REPLICAS, same_key(REPLICAS, _RETURNED, "scope", "name", "rse_id")
-    )
-    free = at.join(RSES, RSES.c.id == REPLICAS.c.rse_id).where(REPLICAS.c.lock_cnt == 0).subquery()
-    within = (CONTENTS.c.child_scope == free.c.scope) & (CONTENTS.c.child_name == free.c.name)
-    scope, name = func.coalesce(CONTENTS.c.scope, free.c.scope), func.coalesce(CONTENTS.c.name, free.c.name)
-    query = select(scope, name, free.c.rse, func.count()).select_from(free).join(CONTENTS, within, isouter=True)
-    found = connection.execute(query.group_by(scope, name, free.c.rse).order_by(scope, name, free.c.rse))
+    sql = KeyedSql.of(connection)
+    query = f"""
+        SELECT coalesce(p.scope, s.scope), coalesce(p.name, s.name),
+            (SELECT rse FROM rses WHERE id = c.rse_id), count(*)
+        FROM {_RETURNED.name} s {sql.join("replicas", "c", f"{same('c', 'scope', 'name')} AND {RSE_ID} = s.rse_id")}
+        {sql.join("contents", "p", "p.child_scope = s.scope AND p.child_name = s.name", is_outer=True)}
+        WHERE c.lock_cnt = 0 GROUP BY 1, 2, c.rse_id ORDER BY 1, 2, 3
+        """
+    found = connection.execute(text(query))
     return [Returned(f"{scope}:{name}", rse, files) for scope, name, rse, files in found]

@@ -229,7 +229,7 @@ class Worker:
             if release_change.list_again(tx, self._may_be_outdated, poll is not None):
                 self._writer.write(tx, release_change.BATCH, now_ms)
             sweeps = poll is not None and poll.is_due(now_ms) and self.publisher.may_sign()
-            goes_on = poll is not None and sweeps and poll.sweep(tx.connection, now_ms)
+            goes_on = poll is not None and sweeps and poll.sweep(tx, now_ms)
             mine = self.publisher.publish(tx, now_ms)
             if self._may_be_outdated and tx.upgrade():
                 self._writer.write(tx, "newer rules", now_ms)

@@ -36,6 +36,11 @@ class KeyedSql(NamedTuple):
     locks: list[str]
     """Collects the statements that lock the rows of Rucio which this one changes."""
 
+    @classmethod
+    def of(cls, connection: Connection) -> KeyedSql:
+        """Returns the spelling for a query without bound rows."""
+        return cls(connection.dialect.name == "postgresql", "", [])
+
     def join(self, table: str, alias: str, on: str, is_outer: bool = False) -> str:
         """Returns a join that looks up the rows of `table` for each row before it."""
         kind = "LEFT" if is_outer else "CROSS"

@@ -190,7 +190,7 @@ def test_what_is_rolled_back_is_swept_again(atlas: Instance, monkeypatch: pytest
         raise RuntimeError("planted")
 
     with monkeypatch.context() as planted:
-        planted.setattr(atlas.bridge.publisher, "acknowledge", fails)
+        planted.setattr(atlas.bridge.publisher, "audit", fails)
         with pytest.raises(RuntimeError, match="planted"):
             atlas.bridge.work(wall_ms())
     assert published(work(atlas)) == 1

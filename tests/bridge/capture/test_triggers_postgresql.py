@@ -121,9 +121,7 @@ def test_what_becomes_public_while_an_audit_waits_is_audited_together(atlas: Pos
     assert atlas.catalogue()[Did("atlas.open", "d4.f0")].meta == (("project", "late"),)
 
 
-def test_nothing_is_written_over_what_an_audit_waits_to_see(atlas: PostgresInstance, cms: Instance) -> None:
-    """An audit waits for an open transaction of Rucio. Until it begins, no changeset is applied,
-    because that could overwrite the changes of this transaction."""
+def test_changesets_are_applied_while_an_audit_waits(atlas: PostgresInstance, cms: Instance) -> None:
     cms.add_did("cms", "d1")
     cms.work()
     atlas.fetch(cms)
@@ -132,13 +130,13 @@ def test_nothing_is_written_over_what_an_audit_waits_to_see(atlas: PostgresInsta
     with atlas.engine.begin() as slow:
         slow.execute(text("UPDATE accounts SET email = 'x' WHERE account = 'root'"))
         atlas.work()
-        assert atlas.query("SELECT 1 FROM dids WHERE scope = 'cms'") == []
+        assert atlas.query("SELECT name FROM dids WHERE scope = 'cms'") == [("d1",)]
         assert not dry_run(atlas.bridge, ["atlas"], {}, atlas.now_ms).is_all
         with atlas.engine.connect() as connection:
             (waits,) = audit.pending(connection)
         assert waits.startswith("asked for by a test: it waits for a transaction that is open in this database")
     atlas.work()
-    assert atlas.query("SELECT name FROM dids WHERE scope = 'cms'") == [("d1",)]
+    assert atlas.query("SELECT * FROM nsync_audit") == []
 
 
 def test_names_may_be_wider_in_one_table_than_in_another(atlas: PostgresInstance, cms: Instance) -> None:

@@ -31,3 +31,48 @@ def load_files(instance: Instance, scope: str, count: int) -> None:
             ),
             values,
         )
+
+
+def load_datasets(instance: Instance, scope: str, label: str, files: int, with_all_tables: bool = False) -> list[str]:
+    """Inserts files N.LABEL.f with replicas on PostgreSQL, twenty in each dataset N.LABEL. Returns
+    the names of these. `with_all_tables` adds JSON, archives, rules and locks."""
+    count = files // 20
+    file, dataset = f"'{scope}', i || '.{label}.f'", f"'{scope}', mod(i, {count}) || '.{label}'"
+    disk, rule = "(SELECT id FROM rses WHERE rse = 'DISK')", f"CAST(md5(concat({dataset})) AS uuid)"
+    rows = [
+        ("dids", "account, did_type, availability, is_open", f"{dataset}, 'root', 'D', 'A', TRUE", count),
+        ("dids", "account, did_type, availability, bytes, adler32", f"{file}, 'root', 'F', 'A', 10, '00000001'", files),
+        (
+            "contents",
+            "child_scope, child_name, did_type, child_type, bytes, adler32",
+            f"{dataset}, {file}, 'D', 'F', 10, '00000001'",
+            files,
+        ),
+        ("replicas", "rse_id, state, lock_cnt, bytes, adler32", f"{file}, {disk}, 'A', 0, 10, '00000001'", files),
+    ]
+    if with_all_tables:
+        rows += [
+            ("did_meta", "meta", f"{file}, '{{}}'", files),
+            ("archive_contents", "child_scope, child_name", f"{file}, '{scope}', '0.{label}.f'", files),
+            (
+                "collection_replicas",
+                "rse_id, did_type, state, bytes, length",
+                f"{dataset}, {disk}, 'D', 'A', 0, 0",
+                count,
+            ),
+            (
+                "rules",
+                'id, account, did_type, state, "grouping", locked, purge_replicas, rse_expression, notification,'
+                " ignore_availability, ignore_account_limit, priority, split_container, activity",
+                f"{dataset}, {rule}, 'root', 'D', 'O', 'D', FALSE, FALSE, 'DISK', 'N', FALSE, FALSE, 3, FALSE, ''",
+                count,
+            ),
+            ("locks", "rule_id, rse_id, account, state", f"{file}, {rule}, {disk}, 'root', 'O'", files),
+        ]
+    inserts = (
+        f"INSERT INTO {table} (scope, name, {columns}, created_at, updated_at)"
+        f" SELECT {values}, {_NOW['postgresql']}, {_NOW['postgresql']} FROM generate_series(0, {number - 1}) i"
+        for table, columns, values, number in rows
+    )
+    instance.edit("SET LOCAL enable_seqscan = off", "DISCARD PLANS", *inserts)  # for the foreign keys
+    return [f"{number}.{label}" for number in range(count)]

@@ -11,6 +11,7 @@ from nsync.node.checks.subject import Fault, Needs, Subject
 from nsync.rucio_bridge.capture import shared_rses
 from nsync.rucio_bridge.capture.outgoing import outgoing
 from nsync.store import documents
+from nsync.store.logs import retries
 from nsync.store.logs.damage import list_damage
 
 # ---- the logs
@@ -30,6 +31,13 @@ def refused_logs(subject: Subject) -> Iterator[Fault]:
             author = subject.settings.charter.by_author(log.author)
             who = "" if author is None or author.name == subject.settings.me.name else author.name
             yield Fault(f"nothing more of {name} is applied: {log.refused}", who=who)
+
+
+def retried_changesets(subject: Subject) -> Iterator[Fault]:
+    """Finds the logs whose next changeset fails again and again (R7.1)."""
+    for name, log in subject.report.logs.items():
+        if not log.refused and (reason := retries.reason(subject.connection, log.author)) is not None:
+            yield Fault(f"the next changeset of {name} is tried again and again, and its later ones wait: {reason}")
 
 
 def damaged_segments(subject: Subject) -> Iterator[Fault]:

@@ -18,8 +18,10 @@ from nsync.node.checks.subject import Fault, Subject
 from nsync.rucio_bridge.capture import shared_rses
 from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.storage import anonymous_read, offers, rse_rows
-from nsync.rucio_bridge.tables.lookup import external
-from nsync.rucio_bridge.tables.rows import RSES, LocalRse, Rows
+from nsync.rucio_bridge.tables.rows import RSE_ID, RSES, LocalRse, Rows
+from nsync.rucio_bridge.tables.scope_rows import all_scopes
+from nsync.store.sql.queries import using_indexes
+from nsync.store.transaction import Transaction
 
 READS_MAX = 8
 """Limits the RSEs that are called at the same time."""
@@ -104,9 +106,10 @@ def closed_rses(subject: Subject) -> Iterator[Fault]:
     rows = _rows(subject)
     shared = [rse for rse_id, rse in rows.rses(rows.shared_rse_ids()).items() if rse_id in rows.shared_rse_ids()]
     protocols, asked = rse_rows.protocol_rows(rows.session, rows.shared_rse_ids()), {}
+    paths = _shared_paths(subject, rows, shared)
     for rse in sorted(shared, key=lambda rse: rse.name):
         entry = rse_rows.own_entry(rse, protocols[rse.id])
-        if storage.is_readable_disk(entry.attributes) and (path := _a_shared_path(rows, rse)):
+        if storage.is_readable_disk(entry.attributes) and (path := paths.get(rse.id)):
             asked[rse.name] = (entry.protocols, path)
     with ThreadPoolExecutor(READS_MAX) as readers:
         problems = list(readers.map(lambda one: anonymous_read.read_problem(*one), asked.values()))
@@ -115,9 +118,21 @@ def closed_rses(subject: Subject) -> Iterator[Fault]:
             yield Fault(f"users of other instances may be unable to read at {name}: {problem}")
 
 
-def _a_shared_path(rows: Rows, rse: LocalRse) -> str:
-    row = rows.session.execute(_A_SHARED_FILE, {"rse": rse.id}).first()
-    return "" if row is None else rows.path_rule(rse).path(external(row.scope), row.name, row.path)
+def _shared_paths(subject: Subject, rows: Rows, rses: Collection[LocalRse]) -> dict[str, str]:
+    """Returns the path of one shared file at each of `rses` that has any, by the id of the RSE."""
+    connection, settings = subject.connection, subject.settings
+    lacking, paths = {rse.id: rse for rse in rses}, {}
+    for scope in all_scopes(Transaction(connection, settings.charter).catalogue, settings.me):
+        replicas = scope._replace(is_whole=False).source("replicas", "c")  # only of DIDs that are shown
+        query = text(
+            f"SELECT {RSE_ID}, c.name, c.path FROM {replicas}"  # noqa: S608 - constants
+            f" AND c.state = 'A' AND c.bytes > 0 AND {RSE_ID} IN :rses LIMIT 1"
+        ).bindparams(bindparam("rses", expanding=True))
+        with using_indexes(connection):
+            while lacking and (row := connection.execute(query, {**scope.values, "rses": list(lacking)}).first()):
+                rse_id, name, path = row
+                paths[rse_id] = rows.path_rule(lacking.pop(rse_id)).path(scope.scope, name, path)
+    return paths
 
 
 def _rows(subject: Subject) -> Rows:
@@ -134,11 +149,3 @@ def _foreign(rows: Rows) -> tuple[list[LocalRse], _Protocols]:
 _DISTANCES = text("SELECT src_rse_id, dest_rse_id FROM distances WHERE distance IS NOT NULL").columns(
     src_rse_id=RSES.c.id.type, dest_rse_id=RSES.c.id.type
 )
-_A_SHARED_FILE = text(
-    """
-    SELECT r.scope, r.name, r.path FROM replicas r
-    WHERE r.rse_id = :rse AND r.state = 'A' AND r.bytes > 0
-        AND EXISTS (SELECT 1 FROM nsync_did e WHERE e.scope = r.scope AND e.name = r.name AND e.type IS NOT NULL)
-    LIMIT 1
-    """
-).bindparams(bindparam("rse", type_=RSES.c.id.type))

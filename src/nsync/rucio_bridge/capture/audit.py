@@ -18,9 +18,9 @@ names the own replicas in its scope. When a shared RSE gets another name or othe
 audit follows, which also finds the replicas under the former name.
 
 An audit only names rows. What agrees with the catalogue makes no op, so a needless audit only costs
-reading. Each part passes at most ROWS_MAX rows of a table (or `--bulk`), shared or not, in the
-order of an index. The column `place` of the mark says where the next part begins, so an audit
-survives a restart.
+reading. Each part passes at most ROWS_MAX rows of a table (or `--bulk`), and no private one
+(R7.14). The column `place` of the mark says where the next part begins, so an audit survives a
+restart. The node applies the changesets of others between the parts.
 
 On PostgreSQL, a transaction may have changed rows before its triggers knew the reason for the mark.
 Others see these changes only after its commit. So an audit begins when all transactions of this
@@ -132,6 +132,12 @@ def reason_to_run(connection: Connection, now_ms: int) -> Optional[str]:
     """Returns the reason of the audit that is due now, or None."""
     mark = _next(connection, now_ms)
     return None if mark is None else str(mark.reason)
+
+
+def is_next_full(connection: Connection, now_ms: int) -> bool:
+    """Tells whether the audit that is due now is a full one."""
+    mark = _next(connection, now_ms)
+    return mark is not None and _is_full(mark)
 
 
 def pending(connection: Connection) -> list[str]:

@@ -17,10 +17,12 @@ from nsync.rucio_bridge.capture.captured_tables import (
     CAPTURED,
     RANGE,
     ROW_IS_THERE,
+    CapturedTable,
     outbox_row,
     rse_ids,
 )
 from nsync.rucio_bridge.tables.scope_names import swapped
+from nsync.rucio_bridge.tables.scope_rows import ScopeRows, shown_with_rows_in
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.sql.long_keys import key_in, replicas_prefix
@@ -31,8 +33,11 @@ _IN_A_SCOPE = ("scopes", "dids", "contents", "archive_contents")
 """The replicas of a DID are read together with it (`Sharing.shared`)."""
 _ORDER = {"scopes": "scope", "rses": "rse", "dids_opendata": "scope, name", "contents": "name, child_scope, child_name"}
 _ORDER["archive_contents"] = _ORDER["contents"]
+_LINKS = ("contents", "archive_contents")
 _SHOWN, _PACKED, _IN_RUNS = "nsync_entry", "nsync_did", "nsync_about"
 """Holds the tables that name what the catalogue shows."""
+_BY_NAMES = "shown "
+"""Stands before a table that is read in the order of the catalogue's names."""
 
 Unit = tuple[str, Optional[str]]
 """Stands for a table to read, and the scope to which it is limited."""
@@ -63,11 +68,13 @@ class AuditPart:
     def fill(self, begun: Optional[Unit], after: Sequence[str], rows_max: int) -> Optional[tuple[Unit, Sequence[str]]]:
         """Puts `rows_max` rows into the outbox, from the row `after` of the unit `begun` on.
         Returns the unit and the row where it stopped; None at the end of the audit."""
-        units = list(self._units())
+        units = [self._without_private_rows(unit) for unit in self._units()]
         start = units.index(begun) if begun in units else 0
         after, room = after if begun in units else (), rows_max
         for unit in units[start:]:
             find = {_SHOWN: self._shown, _PACKED: self._packed, _IN_RUNS: self._in_runs}.get(unit[0], self._rows)
+            if unit[0].startswith(_BY_NAMES):
+                find = self._rows_of_shown
             with using_indexes(self.connection):
                 found, last = find(unit, after, room)
             if last is not None:
@@ -94,6 +101,12 @@ class AuditPart:
         yield (_SHOWN, None)
         yield from ((_PACKED, scope) for scope in self._scopes())
         yield from ((_IN_RUNS, scope) for scope in self._mirrored)
+
+    def _without_private_rows(self, unit: Unit) -> Unit:
+        table, scope = unit
+        if table in _BY_TABLE and _BY_TABLE[table].has_private_dids and scope not in self._shared:
+            return _BY_NAMES + table, scope
+        return unit
 
     def _scopes(self) -> Sequence[str]:
         """Returns the shared scopes, and those of which the catalogue shows something and in which
@@ -128,18 +141,16 @@ class AuditPart:
             **{f"after{i}": value for i, value in enumerate(after)},
         }
         if self.mark.rses is not None or table == "replicas":
-            # As text, so that PostgreSQL does not read all replicas of these RSEs for each part.
-            ids = ", ".join(map(repr, self._rses_in(scope))).replace("-", "")
-            wanted += f" AND replace(CAST(r.{one.names[-1]} AS VARCHAR(36)), '-', '') IN ({ids})"
+            wanted += f" AND {self._is_at_rses(one.names[-1], scope)}"
         if after:
             where += f" AND ({order}) > ({', '.join(f':after{i}' for i in range(len(after)))})"
         rows = f"FROM {table} r WHERE {where} ORDER BY {order}"
         last = self.connection.execute(text(f"SELECT {order} {rows} LIMIT 1 OFFSET {room - 1}"), values).first()
-        if table == "dids" and last is not None and scope in self._shared:
+        if table == "dids" and last is not None:
             between = {"b": after[0] if after else "", "c": last.name}
             self.connection.execute(insert(schema.outbox).values(kind=RANGE, a=scope, **between))
             return room, [last.name]
-        if table in ("contents", "archive_contents"):
+        if table in _LINKS:
             # With `last` as a condition, PostgreSQL would read a dataset to its end for each part.
             statement = one.insert_names(
                 f"{wanted} AND {_IS_ALONE}", f"(SELECT {', '.join(one.names)} {rows} LIMIT {room})"
@@ -151,6 +162,61 @@ class AuditPart:
             statement = one.insert_names(f"{where} AND {wanted}")
         done = self.connection.execute(text(statement), values)
         return done.rowcount, None if last is None else list(map(str, last))
+
+    def _is_at_rses(self, column: str, scope: Optional[str]) -> str:
+        # As text, so that PostgreSQL does not read all replicas of these RSEs for each part.
+        ids = ", ".join(map(repr, self._rses_in(scope))).replace("-", "")
+        return f"replace(CAST(r.{column} AS VARCHAR(36)), '-', '') IN ({ids})"
+
+    # ---- scopes that are not shared
+
+    def _rows_of_shown(self, unit: Unit, after: Sequence[str], room: int) -> tuple[int, Optional[Sequence[str]]]:
+        """Does the same for the rows of the next DIDs that the catalogue shows. `after` has the
+        name of the last one, and its last child if the part ended within it."""
+        captured = _BY_TABLE[unit[0].removeprefix(_BY_NAMES)]
+        scope = ScopeRows(str(unit[1]), False, self.connection.dialect.name == "postgresql")
+        if len(after) > 1:
+            return self._links_in(captured, scope, after, room)
+        values = {**scope.values, "after": after[0] if after else ""}
+        shown = f"FROM nsync_did k WHERE {shown_with_rows_in(captured.table)} AND k.name > :after"
+        size = "1"
+        if captured.table in _LINKS:
+            size = (
+                f"(SELECT count(*) FROM (SELECT 1 FROM {captured.table} r WHERE {scope.at_name('r')} LIMIT {room}) n)"
+            )
+        # The database counts no further than the result is read.
+        query = text(f"SELECT k.name, {size} {shown} ORDER BY k.name LIMIT {room}")
+        passed, last, is_full = 0, None, False
+        with self.connection.execute(query.execution_options(stream_results=True), values) as sizes:
+            for name, count in sizes:
+                if last is None and count == room and captured.table in _LINKS:
+                    return self._links_in(captured, scope, [name, "", ""], room)
+                if is_full := passed + max(count, 1) > room:
+                    break
+                passed, last = passed + max(count, 1), name
+        if last is None:
+            return 0, None
+        wanted = _IS_ALONE if captured.table in _LINKS else "TRUE"
+        if captured.table == "replicas":
+            wanted = self._is_at_rses("rse_id", scope.scope)
+        rows = f"(SELECT r.* FROM {scope.source(captured.table, 'r')} AND k.name > :after AND k.name <= :last)"
+        self.connection.execute(text(captured.insert_names(wanted, rows)), {**values, "last": last})
+        return passed, [last] if is_full or passed == room else None
+
+    def _links_in(
+        self, captured: CapturedTable, scope: ScopeRows, after: Sequence[str], room: int
+    ) -> tuple[int, Sequence[str]]:
+        """Goes on within a collection or an archive that is too large for one part."""
+        name, child_scope, child_name = after
+        values = {**scope.values, "name": name, "child_scope": child_scope, "child_name": child_name}
+        rows = f"""
+            SELECT scope, name, child_scope, child_name FROM {captured.table}
+            WHERE scope = :scope AND name = :name AND (child_scope, child_name) > (:child_scope, :child_name)
+            ORDER BY scope, name, child_scope, child_name
+            """
+        self.connection.execute(text(captured.insert_names(_IS_ALONE, f"({rows} LIMIT {room})")), values)
+        last = self.connection.execute(text(f"{rows} LIMIT 1 OFFSET {room - 1}"), values).first()
+        return room, [name] if last is None else [name, last.child_scope, last.child_name]
 
     # ---- what the catalogue shows
 
@@ -212,5 +278,5 @@ _GONE_FILES = """
     INSERT INTO nsync_outbox (kind, a, b)
     SELECT 'did', k.scope, k.name FROM nsync_did k
     WHERE k.scope = :scope AND k.name > :after AND k.name <= :last AND k.branch IS NOT NULL
-    AND NOT EXISTS (SELECT 1 FROM dids r WHERE r.scope = :scope AND r.name = k.name {collation})
+    AND (SELECT 1 FROM dids r WHERE r.scope = :scope AND r.name = k.name {collation} LIMIT 1) IS NULL
     """

@@ -21,6 +21,7 @@ from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replic
 from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.tables.rse_names import FORMER
 from nsync.rucio_bridge.tables.scope_names import swapped
+from nsync.store.bound_rows import has_row
 
 DID, ATTACHMENT, REPLICA, RSE, SCOPE, CONSTITUENT = "did", "attachment", "replica", "rse", "scope", "constituent"
 CLOSURE, RANGE = "closure", "range"
@@ -56,6 +57,11 @@ class CapturedTable(NamedTuple):
     @property
     def events(self) -> tuple[str, ...]:
         return ("INSERT", "DELETE", "UPDATE") if self.columns else ("INSERT", "DELETE")
+
+    @property
+    def has_private_dids(self) -> bool:
+        """Whether the table grows with private data, so that it must be read by `ScopeRows`."""
+        return self.shared in (_SHARED, _MIRRORED)
 
     def insert_names(self, where: str, rows: str = "") -> str:
         """Returns the INSERT that puts the names of all rows `r` for which `where` holds into the
@@ -123,15 +129,16 @@ _PROTOCOL = (
     *("read_lan", "read_wan", "third_party_copy_read"),
 )
 
-_IN_SHARED_SCOPE = "EXISTS (SELECT 1 FROM {schema}nsync_shared_scope s WHERE s.scope = {row}.scope)"
-_SHOWN = (
-    "EXISTS (SELECT 1 FROM {schema}nsync_did e"
-    " WHERE e.scope = {row}.scope AND e.name = {row}.name AND e.type IS NOT NULL)"
-)
+# None of these is an EXISTS. For that, PostgreSQL may read the whole table into a hash, and a
+# trigger keeps the plan of its first call for all later statements of the session.
+_IN_SHARED_SCOPE = has_row("{schema}nsync_shared_scope", "s", "s.scope = {row}.scope")
+_SHOWN = has_row("{schema}nsync_did", "e", "e.scope = {row}.scope AND e.name = {row}.name AND e.type IS NOT NULL")
 _SHARED = f"({_IN_SHARED_SCOPE} OR {_SHOWN})"
-_SHOWN_AS_MAPPED = (
-    "EXISTS (SELECT 1 FROM {schema}nsync_scope_name m JOIN {schema}nsync_did e ON e.scope = m.scope"
-    " WHERE m.local = {row}.scope AND e.name = {row}.name AND e.type IS NOT NULL)"
+_SHOWN_AS_MAPPED = has_row(
+    "{schema}nsync_did",
+    "e",
+    "e.scope = (SELECT m.scope FROM {schema}nsync_scope_name m WHERE m.local = {row}.scope)"
+    " AND e.name = {row}.name AND e.type IS NOT NULL",
 )
 _MIRRORED = f"({_IN_SHARED_SCOPE} OR {_SHOWN} OR {_SHOWN_AS_MAPPED})"
 """Holds the condition for replicas, which are shared also where their scope has another name."""

@@ -3,17 +3,20 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from rucio.db.sqla.constants import DIDType, OpenDataDIDState, ReplicaState
-from sqlalchemy import Column, Label, Text, and_, cast, func, select
+from rucio.db.sqla.constants import DIDType
+from sqlalchemy import text
 from sqlalchemy.orm import Session
 
 from nsync.rucio_bridge.capture import shared_rses
+from nsync.rucio_bridge.capture.captured_tables import rse_ids
 from nsync.rucio_bridge.tables.lookup import external
-from nsync.rucio_bridge.tables.opendata import OPEN
-from nsync.rucio_bridge.tables.rows import CONTENTS, DIDS, REPLICAS, RSES
+from nsync.rucio_bridge.tables.rows import RSE_ID
+from nsync.store.bound_rows import KeyedSql, same
+from nsync.store.sql.queries import using_indexes
 
 
 class NotShared(NamedTuple):
@@ -42,53 +45,50 @@ class Outgoing(NamedTuple):
         return f"{what}{where}; replicas at {', '.join(self.shared_at) or 'no RSE, because none is shared'}"
 
 
-def _any_width(column: Column[Any]) -> Label[str]:
-    """Returns a column as text. A recursive query fails if its parts have columns of different
-    widths, and sites widen the columns of names."""
-    return cast(column, Text).label(column.name)
-
-
 def outgoing(session: Session, prefixes: Sequence[str], expression: str) -> Outgoing:
     """Returns what is public in the scopes that begin with one of `prefixes`, with everything in
     it. `expression` selects the RSEs that are shared."""
-    top = select(_any_width(OPEN.c.scope), _any_width(OPEN.c.name)).where(OPEN.c.state == OpenDataDIDState.PUBLIC)
-    public = top.cte("public", recursive=True)
-    held = select(CONTENTS.c.child_scope, CONTENTS.c.child_name)
-    public = public.union(held.join(public, and_(CONTENTS.c.scope == public.c.scope, CONTENTS.c.name == public.c.name)))
-    at = and_(DIDS.c.scope == public.c.scope, DIDS.c.name == public.c.name)
-    kinds = (DIDS.c.scope, DIDS.c.did_type)
-    counted = select(*kinds, func.count()).join(public, at).group_by(*kinds)
-    rows = [row for row in session.execute(counted) if external(str(row[0])).startswith(tuple(prefixes))]
-    shared_at = list(shared_rses.selected(session, expression))
-    stored = and_(
-        REPLICAS.c.scope == public.c.scope,
-        REPLICAS.c.name == public.c.name,
-        REPLICAS.c.state == ReplicaState.AVAILABLE,
-    )
-    elsewhere = REPLICAS.alias()
-    readable = select(elsewhere.c.name).where(
-        elsewhere.c.scope == public.c.scope,
-        elsewhere.c.name == public.c.name,
-        elsewhere.c.state == ReplicaState.AVAILABLE,
-        elsewhere.c.rse_id.in_(shared_at),
-    )
-    hidden = (
-        select(REPLICAS.c.scope, RSES.c.rse, func.count())
-        .join(public, stored)
-        .join(RSES, RSES.c.id == REPLICAS.c.rse_id)
-        .where(~readable.exists())
-        .group_by(REPLICAS.c.scope, RSES.c.rse)
-    )
-    files: dict[str, int] = {}
-    for scope, rse, count in session.execute(hidden):
-        if external(str(scope)).startswith(tuple(prefixes)):
-            files[rse] = files.get(rse, 0) + count
+    connection, shared_at = session.connection(), list(shared_rses.selected(session, expression))
+    names = {rse_id: name for name, rse_id in rse_ids(connection).items()}
+    collections, files, scopes, not_shared = 0, 0, set[str](), Counter[str]()
+    with using_indexes(connection):
+        counted = connection.execute(text(_public(KeyedSql.of(connection)))).all()
+    for local, kind, stored_at, count in counted:
+        if not (scope := external(local)).startswith(tuple(prefixes)):
+            continue
+        scopes.add(scope)
+        if kind != DIDType.FILE.value:
+            collections += count
+            continue
+        files += count
+        rses = set(stored_at.split() if stored_at else ())
+        if rses.isdisjoint(shared_at):
+            not_shared.update({names[rse_id]: count for rse_id in rses})
     return Outgoing(
-        collections=sum(count for _, kind, count in rows if kind != DIDType.FILE),
-        files=sum(count for _, kind, count in rows if kind == DIDType.FILE),
-        scopes=tuple(sorted({external(str(scope)) for scope, _, _ in rows})),
-        shared_at=tuple(
-            session.execute(select(RSES.c.rse).where(RSES.c.id.in_(shared_at)).order_by(RSES.c.rse)).scalars()
-        ),
-        not_shared=tuple(NotShared(rse, count) for rse, count in sorted(files.items())),
+        collections,
+        files,
+        scopes=tuple(sorted(scopes)),
+        shared_at=tuple(sorted(names[rse_id] for rse_id in shared_at)),
+        not_shared=tuple(NotShared(rse, count) for rse, count in sorted(not_shared.items())),
     )
+
+
+def _public(sql: KeyedSql) -> str:
+    """Spells the query that counts what is PUBLIC, with all that is in it: by scope, by
+    type, and by the RSEs at which they are available. Names are cast, since sites widen columns."""
+    at_did = same("c", "scope", "name", of="p")
+    return f"""
+        WITH RECURSIVE p (scope, name, kind) AS (
+            SELECT CAST(d.scope AS text), CAST(d.name AS text), CAST(d.did_type AS text)
+            FROM dids_opendata o {sql.join("dids", "d", same("d", "scope", "name", of="o"))}
+            WHERE o.state = 'P'
+            UNION
+            SELECT CAST(c.child_scope AS text), CAST(c.child_name AS text), CAST(c.child_type AS text)
+            FROM p {sql.join("contents", "c", at_did)} WHERE p.kind <> 'F'
+        )
+        SELECT p.scope, p.kind, (
+            SELECT {"string_agg" if sql.is_postgresql else "group_concat"}({RSE_ID}, ' ')
+            FROM replicas c WHERE {at_did} AND CAST(c.state AS text) = 'A'
+        ), count(*)
+        FROM p GROUP BY 1, 2, 3
+        """

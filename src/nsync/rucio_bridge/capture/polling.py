@@ -14,35 +14,38 @@ Polling promises less than triggers do:
 - A change between two sweeps counts as made at the second one, so after all changesets that were
   applied in between.
 
-Others' changesets still never overwrite a change that is not noticed yet. Each changeset is applied
-twice. The first time only tells which rows it will change (`outbox_rows_of`), and is undone. These
-rows are read and published. Then the changeset is applied for good.
+Others' changesets still never overwrite a change that is not noticed yet
+(`materialise.local_changes`).
 
 A sweep also finds the rows that the bridge wrote, once for each sweep within the overlap. They
 agree with the catalogue, so nothing is published.
 
 A sweep puts at most ROWS_MAX rows into one changeset, and goes on in the next transaction. Its
 mark, which says how far it has come, is stored in the transaction that fills the outbox. Rucio has
-no index on `updated_at`, except for open data, so a sweep reads whole tables.
+no index on `updated_at`, except for open data, so a sweep reads all shared rows (`ScopeRows`).
 """
 
 from __future__ import annotations
 
+import heapq
 import json
 import math
 from collections.abc import Collection, Sequence
 from datetime import datetime, timedelta, timezone
 from typing import NamedTuple, Optional
 
-from sqlalchemy import Connection, DateTime, bindparam, column, insert, text
+from sqlalchemy import Connection, DateTime, TextClause, bindparam, column, insert, text
 
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Fact
 from nsync.rucio_bridge.capture import audit, shared_rses
 from nsync.rucio_bridge.capture.captured_tables import CAPTURED, CapturedTable, OutboxRow, outbox_row, rse_ids
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.tables.scope_rows import ScopeRows, all_scopes
 from nsync.store import schema
 from nsync.store.catalogue.changes import Changes
 from nsync.store.sql import named_values
+from nsync.store.sql.queries import using_indexes
 
 ROWS_MAX = 20_000
 """Says how many rows go into the outbox at once. A larger transaction of Rucio is published in
@@ -89,9 +92,10 @@ class Poller:
         """Notes that a part of a sweep is committed."""
         self._due_ms = -math.inf if goes_on else now_ms + self._interval_ms
 
-    def sweep(self, connection: Connection, now_ms: int) -> bool:
+    def sweep(self, tx: RucioTransaction, now_ms: int) -> bool:
         """Puts the names of a sweep's next part into the outbox. Returns whether the sweep goes on
         after it."""
+        connection, scopes = tx.connection, all_scopes(tx.catalogue, tx.me)
         mark = _read_mark(connection)
         if mark is None:
             audit.request(connection, "polls begin")
@@ -99,7 +103,8 @@ class Poller:
         began_ms = mark.began_ms or now_ms
         since, after, room = _stamp(min(mark.since_ms, began_ms) - self._overlap_ms), mark.after, ROWS_MAX
         for table in range(mark.table, len(CAPTURED)):
-            found, last = _put_names(connection, CAPTURED[table], since, after, room)
+            with using_indexes(connection):
+                found, last = _put_names(connection, CAPTURED[table], scopes, since, after, room)
             if last is not None:
                 _save_mark(connection, _Mark(mark.since_ms, began_ms, table, last))
                 return True
@@ -110,27 +115,37 @@ class Poller:
 
 
 def _put_names(
-    connection: Connection, one: CapturedTable, since: datetime, after: Optional[str], room: int
+    connection: Connection,
+    captured: CapturedTable,
+    scopes: Sequence[ScopeRows],
+    since: datetime,
+    after: Optional[str],
+    room: int,
 ) -> tuple[int, Optional[str]]:
     """Puts the names of a table's rows into the outbox, the oldest first. Returns how many, and the
-    last stamp if there may be more."""
-    compared, values = ("r.updated_at >= :since", {"since": since})
+    last stamp if there may be more. Rows with the same stamp stay together."""
+    is_new = "r.updated_at >= :since"
     if after is not None:
-        compared, values = ("r.updated_at > :since", {"since": datetime.fromisoformat(after)})
-    where = f"{one.shared.format(row='r', schema='')} AND {compared}"
-    found = _insert(connection, f"{one.insert_names(where)} ORDER BY r.updated_at LIMIT {room}", values)
-    if found < room:
-        return found, None
-    query = text(f"SELECT updated_at FROM {one.table} r WHERE {where} ORDER BY updated_at LIMIT 1 OFFSET {room - 1}")
-    dated = query.bindparams(bindparam("since", type_=DateTime)).columns(column("updated_at", DateTime))
-    last: datetime = connection.execute(dated, values).scalar_one()
-    # Rows with the same stamp stay together.
-    _insert(connection, one.insert_names(where.replace(compared, "r.updated_at = :since")), {"since": last})
-    return found, last.isoformat()
+        is_new, since = "r.updated_at > :since", datetime.fromisoformat(after)
+    sources: list[tuple[str, dict[str, str]]] = [(f"{captured.table} r WHERE TRUE", {})]
+    if captured.has_private_dids:
+        sources = [(scope.source(captured.table, "r"), scope.values) for scope in scopes]
+    oldest: list[datetime] = []
+    changed = []
+    for source, values in sources:
+        rows = f"(SELECT r.* FROM {source} AND {is_new} AND {captured.shared.format(row='r', schema='')})"
+        query = _dated(f"SELECT r.updated_at FROM {rows} r ORDER BY r.updated_at LIMIT {room}", since=since)
+        if stamps := connection.execute(query.columns(column("updated_at", DateTime)), values).scalars().all():
+            oldest = heapq.nsmallest(room, [*oldest, *stamps])
+            changed.append((rows, values))
+    for rows, values in changed:
+        statement = captured.insert_names("r.updated_at <= :last", rows)
+        connection.execute(_dated(statement, since=since, last=oldest[-1]), values)
+    return len(oldest), oldest[-1].isoformat() if len(oldest) == room else None
 
 
-def _insert(connection: Connection, sql: str, values: dict[str, datetime]) -> int:
-    return connection.execute(text(sql).bindparams(bindparam("since", type_=DateTime)), values).rowcount
+def _dated(sql: str, **times: datetime) -> TextClause:
+    return text(sql).bindparams(*(bindparam(name, time, DateTime) for name, time in times.items()))
 
 
 def _stamp(at_ms: int) -> datetime:

@@ -33,6 +33,14 @@ _TABLES = {
     "UPDATE": "OLD TABLE AS was NEW TABLE AS changed",
 }
 
+_SETTINGS = (
+    "SET search_path = pg_catalog, pg_temp"
+    " SET enable_seqscan = off SET enable_indexscan = on SET enable_hashagg = off SET jit = off"
+)
+"""The settings of each function. A session keeps the plan of its first call, so that plan must suit
+one row and a million: no scan of a table that was small then, and no hash table or compilation for
+as many rows as there were then."""
+
 _BODY = """
 BEGIN
   IF {origin} THEN RETURN NULL; END IF;
@@ -88,11 +96,11 @@ def _trigger(schema: str, prefix: str, one: CapturedTable, event: str, referenci
         f"FOR EACH STATEMENT EXECUTE FUNCTION {schema}.{name}()"
     )
     body = _BODY.format(schema=schema, origin=_ORIGIN, into=into)
-    # PostgreSQL keeps only the text of the function, so that holds a hash of both texts.
-    body += f"\n-- {blake2b((make + body).encode(), digest_size=8).hexdigest()}\n"
+    # PostgreSQL keeps only the text of the function, so that holds a hash of all the rest.
+    body += f"\n-- {blake2b((make + _SETTINGS + body).encode(), digest_size=8).hexdigest()}\n"
     function = (
         f"CREATE FUNCTION {schema}.{name}() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER "
-        f"SET search_path = pg_catalog, pg_temp AS $nsync${body}$nsync$"
+        f"{_SETTINGS} AS $nsync${body}$nsync$"
     )
     return Trigger(name, one.table, (function, make), body)
 

@@ -14,8 +14,8 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Constituent, Did, Fact, Replica, Rse, Scope
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.host import release
-from nsync.rucio_bridge.tables import scope_names
-from nsync.rucio_bridge.tables.lookup import KEYS_MAX, Names, external, internal
+from nsync.rucio_bridge.tables import opendata, scope_names
+from nsync.rucio_bridge.tables.lookup import KEYS_MAX, Names, internal
 from nsync.rucio_bridge.tables.rows import Rows
 from nsync.rucio_bridge.tables.rse_names import ORIGIN
 from nsync.store import comparisons, copies, schema
@@ -121,7 +121,9 @@ def mark_all(tx: RucioTransaction) -> None:
     """Marks all collections that are PUBLIC in this Rucio or in the catalogue."""
     comparisons.mark_all_due(tx.connection)
     copies.begin_again(tx.connection)
-    comparisons.add(tx.connection, [Did(external(scope), name) for scope, name in tx.session.execute(_PUBLIC)])
+    comparisons.add(
+        tx.connection, [did for did, kind in opendata.public_dids(tx.connection).items() if kind != fields.FILE]
+    )
     named = select(schema.did.c.scope, schema.did.c.name).where(text("type IN ('C', 'D')"))
     for some in chunks([Did(*row) for row in tx.session.execute(named)]):
         entries = tx.catalogue.entries(some)
@@ -187,12 +189,6 @@ def _above(sql: KeyedSql) -> str:
 
 
 _ABOVE = BoundQuery(("scope", "name", "is_replica boolean"), _above)
-_PUBLIC = text(
-    """
-    SELECT d.scope, d.name FROM dids_opendata o JOIN dids d ON d.scope = o.scope AND d.name = o.name
-    WHERE o.state = 'P' AND d.did_type <> 'F'
-    """
-)
 _WAN, _LAN = release.priority_sql("p.read_wan"), release.priority_sql("p.read_lan")
 _READABLE_RSES = text(
     f"""

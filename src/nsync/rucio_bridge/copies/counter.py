@@ -11,13 +11,11 @@ import time
 from hashlib import blake2b
 from typing import NamedTuple, Optional
 
-from sqlalchemy import text
-
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.copies.counting import Counting
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
-from nsync.rucio_bridge.tables.lookup import external
+from nsync.rucio_bridge.tables import opendata
 from nsync.store import copies
 from nsync.store.copies import DueRow, PublicDataset
 from nsync.store.sql.queries import chunks
@@ -30,13 +28,6 @@ PART_DATASETS = 50
 """Says how many datasets one statement reads."""
 READ_S_MAX = 2.0
 """Says after how long no further part is begun in one snapshot."""
-
-_PUBLIC = text(
-    """
-    SELECT d.scope, d.name, CAST(d.did_type AS TEXT) FROM dids_opendata o
-    JOIN dids d ON d.scope = o.scope AND d.name = o.name WHERE o.state = 'P'
-    """
-)
 
 
 class Recount(NamedTuple):
@@ -75,8 +66,7 @@ def record(database: RucioDatabase, found: Recount, now_ms: int) -> None:
     with database.writing_rucio() as tx:
         if found.basis is not None:
             copies.begin_again(tx.connection, found.basis)
-            public = {Did(external(scope), name): kind for scope, name, kind in tx.session.execute(_PUBLIC)}
-            copies.add(tx.connection, tx.charter, public)
+            copies.add(tx.connection, tx.charter, opendata.public_dids(tx.connection))
         for row in found.gone:
             if row.did_type == fields.CONTAINER:
                 copies.link(tx.connection, tx.charter, row.did, ())

@@ -13,7 +13,8 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable, Sequence
-from itertools import chain
+from enum import Enum, auto
+from itertools import chain, islice
 from typing import NamedTuple, Optional
 
 import zstandard
@@ -48,6 +49,14 @@ _NEWEST = select(func.max(schema.outbox.c.id)).suffix_with(BY_KEY)
 _PUBLISHED = delete(schema.outbox).where(schema.outbox.c.id <= bindparam("until")).prefix_with(BY_KEY)
 
 
+class NamedBy(Enum):
+    """What has put the names into the outbox."""
+
+    CAPTURE = auto()
+    AUDIT = auto()
+    FULL_AUDIT = auto()
+
+
 class Drained(NamedTuple):
     """Holds the ops that a drain made, and the last row of the outbox that they cover."""
 
@@ -70,14 +79,15 @@ class Capture:
         self.erased: set[Did] = set()
         """Holds the PUBLIC collections whose rows are gone."""
 
-    def drain(self) -> Optional[Drained]:
+    def drain(self, named_by: NamedBy = NamedBy.CAPTURE) -> Optional[Drained]:
         """Returns ops for all that has changed; None if the outbox is empty. Call `forget` once
         they are in the log."""
         until = _newest_id(self.session)
         if until is None:
             return None
         runs = RunFinder(self.tx)
-        runs.take_captured(until)
+        # An audit names a file for its links and replicas too; a run compares only columns.
+        runs.take_captured(until, with_columns=named_by is NamedBy.CAPTURE)
         new_files = self.sharing.new_files = NewFiles(self.tx, self.sharing.scopes, bool(self._withheld.codes))
         captured, again = FactSet(), set[Fact]()
         for rows in new_files.take_captured(until, self.sharing.in_public):
@@ -98,9 +108,14 @@ class Capture:
         samples = [*new_files.samples, *runs.samples.values()]
         others.update((s.key, s) for s in (*self._maker.context(samples), *self._outdated_inventories()))
         self._due.add(new_files.holders | new_files.compared_in | runs.holders | runs.restated)
-        self._due.mark()
         single = (op for part in compressed for op in codec.load(zstandard.decompress(part)))
-        return Drained(ops_of(others.values(), chain(single, new_files.ops, runs.ops()), self.sharing.late), until)
+        ops = iter(ops_of(others.values(), chain(single, new_files.ops, runs.ops()), self.sharing.late))
+        first = list(islice(ops, 1))
+        # Everything is due at the end of a full audit. If each part marked what it has found equal,
+        # a container would be compared once for each part of its files.
+        if first or named_by is not NamedBy.FULL_AUDIT:
+            self._due.mark()
+        return Drained(chain(first, ops), until)
 
     def forget(self, until: int) -> None:
         """Deletes the rows of the outbox up to `until`: they are published. Rows that others have

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from typing import Any, Callable, NamedTuple, Optional
+from typing import Any, Callable, Optional
 
 from rucio.db.sqla.constants import ReplicaState
 from sqlalchemy import Row, select, text
@@ -24,11 +24,13 @@ from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drift.packed_rows import LINKS, sheets_of
 from nsync.rucio_bridge.tables.lookup import external, internal
 from nsync.rucio_bridge.tables.opendata import OPEN
-from nsync.rucio_bridge.tables.rows import DIDS, REPLICAS
+from nsync.rucio_bridge.tables.rows import DIDS, REPLICAS, RSE_ID
 from nsync.rucio_bridge.tables.rse_names import ORIGIN
 from nsync.rucio_bridge.tables.scope_names import swapped_sql
+from nsync.rucio_bridge.tables.scope_rows import ScopeRows, all_scopes
 from nsync.store import schema
 from nsync.store.sql.gc_pause import collector_paused
+from nsync.store.sql.queries import using_indexes
 
 ROWS_MAX = 10_000
 """Says how many rows are in memory together."""
@@ -47,6 +49,10 @@ def _shown_anywhere() -> str:
     return _SHOWN.replace(":shown", swapped_sql("c.scope"))
 
 
+def _of_shown(rows: str) -> str:
+    return f"{rows} AND {_SHOWN} IS NOT NULL"
+
+
 def group_of(fact: Fact, rse_ids: Mapping[Rse, str]) -> RowGroup:
     """Returns the group in which the row of `fact` is counted."""
     return fact[0], rse_ids.get(fact.rse, "") if isinstance(fact, Replica) else str(fact[1])
@@ -59,22 +65,11 @@ def groups_of(sheet: Sheet, rse_ids: Mapping[Rse, str]) -> list[RowGroup]:
     return [(fields.DID, sheet.scope), *links, *replicas]
 
 
-class _Source(NamedTuple):
-    """Says how to read the rows of one group."""
-
-    group: RowGroup
-    rows: str
-    """Holds their table `c` with a WHERE clause."""
-    shown: str
-    """Holds the end of that clause that leaves out the rows of private DIDs, if any is needed."""
-    values: Mapping[str, Any]
-
-
 class UnexpectedRows:
     """Finds such rows within one transaction, everywhere or in `scope`."""
 
     def __init__(self, tx: RucioTransaction, is_own: Callable[[str], bool], scope: Optional[str]) -> None:
-        self.tx, self.session, self.rows, self.names = tx, tx.session, tx.rows, tx.catalogue.names
+        self.tx, self.session, self.rows = tx, tx.session, tx.rows
         self.is_own = is_own
         self.scope = scope
         self.shared = set(tx.session.execute(select(schema.shared_scope.c.scope)).scalars())
@@ -82,24 +77,17 @@ class UnexpectedRows:
     def parts(self, counts: Mapping[RowGroup, int]) -> Iterator[Collection[Fact]]:
         """Yields facts that have a row, in parts. Among them are all that the catalogue does not
         show. `counts`: how many rows of each group belong to entries of the catalogue."""
-        scopes = self._scopes()
+        scopes = [one for one in all_scopes(self.tx.catalogue, self.tx.me) if self.scope in (None, one.scope)]
         for scope in scopes:
-            if scope in self.shared or not self.is_own(scope):
-                yield from self._unshown_dids(scope, counts.get((fields.DID, scope), 0))
+            if scope.is_whole:
+                yield from self._unshown_dids(scope.scope, counts.get((fields.DID, scope.scope), 0))
         yield from self._public()
-        for source in self._sources(scopes):
-            if self._has_others(source, counts.get(source.group, 0)):
-                yield from self._facts(source)
+        for scope in scopes:
+            yield from self._links(scope, counts)
+        yield from self._own_replicas(scopes, counts)
+        yield from self._foreign_replicas(counts)
         if self.scope is None:
             yield {rse.fact for rse in self.rows.all_rses() if ORIGIN in rse.attributes and not rse.deleted}
-
-    def _scopes(self) -> Sequence[str]:
-        """Returns the shared scopes, and those that the catalogue shows or of which it shows a DID.
-        It reads one index entry for each."""
-        if self.scope is not None:
-            return [self.scope]
-        shown = self.session.execute(select(schema.entry.c.scope).where(schema.entry.c.scope.is_not(None)))
-        return sorted(self.shared.union(shown.scalars(), self.names.scopes(schema.did.c.type.is_not(None))))
 
     # ---- DIDs
 
@@ -124,44 +112,53 @@ class UnexpectedRows:
 
     # ---- attachments, constituents, replicas
 
-    def _sources(self, scopes: Collection[str]) -> Iterator[_Source]:
-        for scope in scopes:
-            shown = "" if scope in self.shared else f" AND {_SHOWN} IS NOT NULL"
-            values = {"scope": internal(scope), "shown": scope}
-            for kind, table in LINKS.items():
-                yield _Source((kind, scope), f"{table.name} c WHERE c.scope = :scope", shown, values)
-        for rse in self.rows.all_rses():
-            is_mine = rse.fact.instance == self.rows.instance
-            if rse.deleted or (is_mine and rse.id not in self.rows.shared_rse_ids()):
+    def _links(self, scope: ScopeRows, counts: Mapping[RowGroup, int]) -> Iterator[Collection[Fact]]:
+        for kind, table in LINKS.items():
+            group, rows = (kind, scope.scope), scope.source(table.name, "c")
+            if self._count(rows, scope.values) != counts.get(group, 0):
+                yield from self._facts(group, rows if scope.scope in self.shared else _of_shown(rows), scope.values)
+
+    def _own_replicas(self, scopes: Sequence[ScopeRows], counts: Mapping[RowGroup, int]) -> Iterator[Collection[Fact]]:
+        """Reads them scope by scope, since a shared RSE holds private files too."""
+        sources = {scope: f"{scope.source(REPLICAS.name, 'c')} AND c.state IN ({_SHARED_STATES})" for scope in scopes}
+        found: dict[str, dict[ScopeRows, int]] = defaultdict(dict)
+        for scope, rows in sources.items():
+            for part in self._parts(f"SELECT {RSE_ID}, count(*) FROM {rows} GROUP BY c.rse_id", scope.values):
+                for rse_id, count in part:
+                    found[rse_id][scope] = count
+        for rse_id in sorted(found.keys() & self.rows.shared_rse_ids()):
+            group = (fields.REPLICA, rse_id)
+            if sum(found[rse_id].values()) != counts.get(group, 0):
+                for scope in found[rse_id]:
+                    rows = _of_shown(f"{sources[scope]} AND {RSE_ID} = :rse")
+                    yield from self._facts(group, rows, {**scope.values, "rse": rse_id})
+
+    def _foreign_replicas(self, counts: Mapping[RowGroup, int]) -> Iterator[Collection[Fact]]:
+        """Reads them RSE by RSE. No private replica belongs there, and each one is a finding."""
+        rows, values = f"{REPLICAS.name} c WHERE c.rse_id = :rse", {}
+        if self.scope is not None:  # with ||, the database does not start from the scope
+            rows, values = f"{rows} AND c.scope || '' = :scope", {"scope": internal(self.scope)}
+        for rse in list(self.rows.all_rses()):
+            if rse.deleted or rse.fact.instance == self.rows.instance:
                 continue
-            rows = f"{REPLICAS.name} c WHERE c.rse_id = :rse"
-            rows += f" AND c.state IN ({_SHARED_STATES})" if is_mine else ""
-            rows += "" if self.scope is None else " AND c.scope = :scope"
-            shown = f" AND {_shown_anywhere()} IS NOT NULL" if is_mine else ""
-            values = {"rse": rse.id, **({} if self.scope is None else {"scope": internal(self.scope)})}
-            yield _Source((fields.REPLICA, rse.id), rows, shown, values)
+            group, at_rse = (fields.REPLICA, rse.id), {**values, "rse": rse.id}
+            if self._count(rows, at_rse) != counts.get(group, 0):
+                yield from self._facts(group, rows, at_rse)
 
-    def _has_others(self, source: _Source, count: int) -> bool:
-        """Tells whether a group may have other rows than the `count` that belong to entries. The
-        first count looks nothing up, and takes a tenth of the time."""
-        if self._count(source.rows, source.values) == count:
-            return False
-        return not source.shown or self._count(source.rows + source.shown, source.values) != count
-
-    def _facts(self, source: _Source) -> Iterator[Collection[Fact]]:
+    def _facts(self, group: RowGroup, source: str, values: Mapping[str, Any]) -> Iterator[Collection[Fact]]:
         """Yields the facts of a group's rows, without those that sheets show. They come in the
         order of the logs, as in `packed_rows`."""
-        columns = "c.scope, c.name" + ("" if source.group[0] == fields.REPLICA else ", c.child_scope, c.child_name")
+        columns = "c.scope, c.name" + ("" if group[0] == fields.REPLICA else ", c.child_scope, c.child_name")
         *_, scope, name = columns.split(", ")
         its_did = f"k.scope = {swapped_sql(scope)} AND k.name = {name}"
         if self.session.connection().dialect.name == "postgresql":
             joined = f"LATERAL (SELECT k.branch, k.seq FROM nsync_did k WHERE {its_did} OFFSET 0) k ON true"
         else:
             joined = f"nsync_did k ON {its_did}"
-        rows = f"(SELECT {columns} FROM {source.rows}{source.shown}) c LEFT JOIN {joined}"
+        rows = f"(SELECT {columns} FROM {source}) c LEFT JOIN {joined}"
         query = f"SELECT {columns}, k.branch, k.seq FROM {rows} ORDER BY k.branch, k.seq, {columns}"
-        for part in self._parts(query, source.values):
-            yield self._beside_sheets(source.group, part)
+        for part in self._parts(query, values):
+            yield self._beside_sheets(group, part)
 
     @collector_paused()
     def _beside_sheets(self, group: RowGroup, part: Sequence[Row[Any]]) -> list[Fact]:
@@ -200,10 +197,13 @@ class UnexpectedRows:
     # ---- SQL
 
     def _count(self, rows: str, values: Mapping[str, Any]) -> int:
-        return int(self.session.execute(text(f"SELECT count(*) FROM {rows}"), values).scalar_one())
+        with using_indexes(self.tx.connection):
+            return int(self.session.execute(text(f"SELECT count(*) FROM {rows}"), values).scalar_one())
 
     def _parts(self, query: str, values: Mapping[str, Any]) -> Iterator[Sequence[Row[Any]]]:
         """Yields the rows of one query in parts. With a query for each part, PostgreSQL would read
         and sort all the rest each time, if a table has no statistics."""
-        with self.tx.connection.execute(text(query).execution_options(stream_results=True), values) as found:
+        with using_indexes(self.tx.connection):
+            found = self.tx.connection.execute(text(query).execution_options(stream_results=True), values)
+        with found:
             yield from found.partitions(ROWS_MAX)

@@ -13,29 +13,15 @@ from sqlalchemy import bindparam, exists, select, text
 from nsync.core.namespace import fields
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.store import schema
+from nsync.store.bound_rows import KeyedSql, has_row
+from nsync.store.sql.queries import using_indexes
 
 _ENTRY, _RECORD = schema.entry.c, schema.record.c
 
-_NOT_SUSPENDED = (
-    "NOT EXISTS (SELECT 1 FROM dids_opendata o WHERE o.scope = c.child_scope AND o.name = c.child_name"
-    " AND CAST(o.state AS TEXT) = 'S')"
+_IS_SUSPENDED = has_row(
+    "dids_opendata", "o", "o.scope = c.child_scope AND o.name = c.child_name AND CAST(o.state AS TEXT) = 'S'"
 )
-_WITH_CONTENT = f"""
-    WITH RECURSIVE below (scope, name, did_type) AS (
-        SELECT d.scope, d.name, CAST(d.did_type AS TEXT)
-        FROM nsync_record r LEFT JOIN nsync_scope_name m ON m.scope = r.scope {{collation}}
-        JOIN dids d ON d.scope = coalesce(m.local, r.scope {{collation}}) AND d.name = r.name {{collation}}
-        WHERE r.state = '{fields.PUBLIC}'
-        UNION
-        SELECT c.child_scope, c.child_name, CAST(c.child_type AS TEXT)
-        FROM below b JOIN contents c ON c.scope = b.scope AND c.name = b.name
-        WHERE b.did_type = 'C' AND {_NOT_SUSPENDED}
-    )
-    SELECT DISTINCT c.child_scope FROM below b JOIN contents c ON c.scope = b.scope AND c.name = b.name
-    WHERE c.child_scope IN :scopes AND {_NOT_SUSPENDED} AND EXISTS (
-        SELECT 1 FROM nsync_did e WHERE e.scope = c.child_scope AND e.name = c.child_name AND e.type IS NOT NULL
-    )
-    """
+_IS_SHOWN = has_row("nsync_did", "e", "e.scope = c.child_scope AND e.name = c.child_name AND e.type IS NOT NULL")
 
 
 def own(tx: RucioTransaction) -> set[str]:
@@ -53,7 +39,25 @@ def with_records(tx: RucioTransaction, scopes: Collection[str]) -> set[str]:
 def with_content(tx: RucioTransaction, scopes: Collection[str]) -> set[str]:
     """Returns those of `scopes` in which a DID lies in something PUBLIC. It may read the content of
     all public collections."""
+    query = text(_with_content(KeyedSql.of(tx.connection))).bindparams(bindparam("scopes", expanding=True))
+    with using_indexes(tx.connection):
+        return set(tx.connection.execute(query, {"scopes": sorted(scopes)}).scalars())
+
+
+def _with_content(sql: KeyedSql) -> str:
     # With another collation, PostgreSQL does not use Rucio's index.
-    collation = 'COLLATE "default"' if tx.connection.dialect.name == "postgresql" else ""
-    query = text(_WITH_CONTENT.format(collation=collation)).bindparams(bindparam("scopes", expanding=True))
-    return set(tx.connection.execute(query, {"scopes": sorted(scopes)}).scalars())
+    collation = 'COLLATE "default"' if sql.is_postgresql else ""
+    did = sql.join("dids", "d", f"d.scope = coalesce(m.local, r.scope {collation}) AND d.name = r.name {collation}")
+    content = sql.join("contents", "c", "c.scope = b.scope AND c.name = b.name")
+    return f"""
+        WITH RECURSIVE below (scope, name, did_type) AS (
+            SELECT CAST(d.scope AS TEXT), CAST(d.name AS TEXT), CAST(d.did_type AS TEXT)
+            FROM nsync_record r LEFT JOIN nsync_scope_name m ON m.scope = r.scope {collation} {did}
+            WHERE r.state = '{fields.PUBLIC}'
+            UNION
+            SELECT CAST(c.child_scope AS TEXT), CAST(c.child_name AS TEXT), CAST(c.child_type AS TEXT)
+            FROM below b {content} WHERE b.did_type = 'C' AND NOT {_IS_SUSPENDED}
+        )
+        SELECT DISTINCT c.child_scope FROM below b {content}
+        WHERE c.child_scope || '' IN :scopes AND NOT {_IS_SUSPENDED} AND {_IS_SHOWN}
+        """

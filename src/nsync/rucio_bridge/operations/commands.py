@@ -78,7 +78,7 @@ class Commands:
         with scope_names.in_effect(tx.connection):
             while (time.monotonic() - began) * 1000 < ms_max:
                 before = len(done)
-                sweeps = sweeps and poll is not None and poll.sweep(tx.connection, now_ms)
+                sweeps = sweeps and poll is not None and poll.sweep(tx, now_ms)
                 done += self.publisher.publish(tx, now_ms)
                 audited = self.publisher.audit(tx, now_ms, done)
                 done += self.publisher.acknowledge(tx, now_ms)
@@ -94,7 +94,7 @@ class Commands:
         Returns how many those are."""
         if self.publisher.held_back is not None:  # what users have changed would be overwritten
             raise ConfigError(f"nothing is rebuilt: {self.publisher.held_back}")
-        while self.publisher.poll is not None and self.publisher.poll.sweep(tx.connection, now_ms):
+        while self.publisher.poll is not None and self.publisher.poll.sweep(tx, now_ms):
             self.publisher.publish(tx, now_ms, catalogue=False)
         self.publisher.publish(tx, now_ms, catalogue=False)  # publishes local changes before rows are written
         moved = tx.rebuild_with_changes()

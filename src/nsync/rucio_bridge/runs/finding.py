@@ -51,12 +51,13 @@ class RunFinder:
         self.restated: set[Fact] = set()
         """Holds those of the files of which a column changes."""
 
-    def take_captured(self, until: int) -> None:
+    def take_captured(self, until: int, with_columns: bool) -> None:
         """Takes the rows up to `until` out of the outbox for which a run says all."""
         outbox = OutboxReader(self._tx.connection, until)
         for group in outbox.groups():
             if group.rse_id is None:
-                self._take_dids(outbox, group)
+                if with_columns:
+                    self._take_dids(outbox, group)
             elif (rse := self._tx.rows.rses([group.rse_id]).get(group.rse_id)) is not None:
                 self._take_replicas(outbox, group, rse.fact)
 
@@ -113,8 +114,8 @@ class RunFinder:
 
     @collector_paused()
     def _compare_dids(self, scope: str, part: CapturedFiles) -> set[str]:
-        """Adds the runs of one part. Returns their files: one without a difference is named by an
-        audit, and its links must be read too."""
+        """Adds the runs of one part. Returns their files. The drain reads those without a
+        difference, with their links."""
         shown = self._tx.catalogue.packed.columns(scope, part.positions, RunTopic(scope))
         others, changed = _other_identities(shown, part), {}
         for field in COLUMNS:

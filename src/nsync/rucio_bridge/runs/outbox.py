@@ -101,7 +101,7 @@ class OutboxReader:
             self._connection.execute(delete(schema.outbox).where(named))
 
     def _query(self, group: OutboxGroup) -> str:
-        join = KeyedSql(self._is_postgresql, "nsync_outbox o", []).join
+        join = KeyedSql.of(self._connection).join
         source = ["nsync_outbox o", join("nsync_did", "k", "k.scope = :scope AND k.name = o.b")]
         conditions = [_in(group), _ANY_KNOWN, "k.branch IS NOT NULL"]
         if group.rse_id is None:

@@ -12,8 +12,8 @@ from functools import cache
 from typing import Any, Callable, NamedTuple, Optional
 
 from rucio.db.sqla import models
-from rucio.db.sqla.constants import DIDType, OpenDataDIDState
-from sqlalchemy import Connection, bindparam, func, select, text
+from rucio.db.sqla.constants import OpenDataDIDState
+from sqlalchemy import Connection, bindparam, text
 from sqlalchemy.orm import Session
 
 from nsync.core.catalogue.entries import DidEntry, Entry
@@ -22,7 +22,7 @@ from nsync.core.namespace import fields, keys
 from nsync.core.namespace.keys import Did, Fact
 from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.tables.lookup import external, names_of
-from nsync.rucio_bridge.tables.metadata import DIDS, differences, holds_json
+from nsync.rucio_bridge.tables.metadata import differences, holds_json
 from nsync.store.bound_rows import BoundQuery, as_letter, same
 from nsync.store.sql.queries import chunks
 
@@ -38,12 +38,22 @@ STATES = {OpenDataDIDState.PUBLIC.value: keys.PUBLIC, OpenDataDIDState.SUSPENDED
 _LETTERS = {state: letter for letter, state in STATES.items()}
 
 
+_PUBLIC = """
+    SELECT o.scope, o.name,
+        (SELECT CAST(d.did_type AS TEXT) FROM dids d WHERE d.scope = o.scope AND d.name = o.name) AS kind
+    FROM dids_opendata o WHERE o.state = 'P'
+    """
+"""Looks up the type of each PUBLIC DID. For a join, PostgreSQL may read all private DIDs."""
+
+
+def public_dids(connection: Connection) -> dict[Did, str]:
+    """Returns the DIDs that are PUBLIC in this Rucio, each with its type."""
+    return {Did(external(scope), name): kind for scope, name, kind in connection.execute(text(_PUBLIC))}
+
+
 def count_public_datasets(connection: Connection) -> int:
     """Returns how many public datasets this Rucio has."""
-    is_same = (DIDS.c.scope == OPEN.c.scope) & (DIDS.c.name == OPEN.c.name)
-    query = select(func.count()).select_from(OPEN.join(DIDS, is_same))
-    is_public = (OPEN.c.state == OpenDataDIDState.PUBLIC) & (DIDS.c.did_type == DIDType.DATASET)
-    return connection.execute(query.where(is_public)).scalar_one()
+    return int(connection.execute(text(f"SELECT count(*) FROM ({_PUBLIC}) p WHERE kind = 'D'")).scalar_one())
 
 
 class UniqueColumn(NamedTuple):

@@ -146,6 +146,7 @@ def avoiding_plans(connection: Connection, *methods: str, plans: str = USUAL.pla
         finally:
             found.wishes.remove(wish)
     else:
-        connection.exec_driver_sql(wish.sql(USUAL.avoided))
+        # An avoided method that is needed counts as so dear that the query would be compiled.
+        connection.exec_driver_sql(f"SET LOCAL jit = off; {wish.sql(USUAL.avoided)}")
         yield
         connection.exec_driver_sql(USUAL.sql(wish.avoided))

@@ -1,0 +1,209 @@
+"""Tests that private data cost nothing (R7.14). PostgreSQL counts the rows that it reads.
+
+The private rows lie in the scope of the public ones, at the same RSE, and between their names.
+"""
+
+from collections import Counter
+from contextlib import contextmanager
+from unittest.mock import patch
+
+import pytest
+from rucio.db.sqla.constants import DIDType, OpenDataDIDState
+from sqlalchemy import event, text
+
+from nsync.clocks import wall_ms
+from nsync.node.checks.subject import Subject
+from nsync.node.checks.table import CHECKS
+from nsync.rucio_bridge.capture import audit
+from nsync.rucio_bridge.capture.polling import Poller, PollingSettings
+from nsync.rucio_bridge.copies import counter
+from nsync.rucio_bridge.drift.compare import Comparison
+from nsync.rucio_bridge.grants import public_scopes
+from nsync.rucio_bridge.storage import anonymous_read
+from nsync.store.sql.transactions import writing
+from tests.support.bridge.curating import settle_and_compare, status
+from tests.support.bridge.held_copies import settings_of
+from tests.support.databases.bulk_rows import load_datasets, load_files
+from tests.support.databases.instances import settle
+from tests.support.databases.polled import ask_for_audit
+
+pytestmark = pytest.mark.postgres
+
+SCOPE = "atlas.private"
+PRIVATE = 1500
+READ = "SELECT sum(pg_stat_get_xact_tuples_returned(one)) FROM unnest(CAST(%s AS oid[])) one"
+RELATIONS = """
+    SELECT DISTINCT unnest(ARRAY[indrelid, indexrelid]) FROM pg_index WHERE indrelid::regclass::text = ANY(:tables)
+    """
+OF_RUCIO = ["dids", "did_meta", "contents", "archive_contents", "replicas", "collection_replicas", "rules", "locks"]
+
+
+@contextmanager
+def counting(instance, tables=OF_RUCIO):
+    """Yields how many rows of `tables` and their indexes each statement has read."""
+    relations, found, last = [oid for (oid,) in instance.query(RELATIONS, tables=tables)], Counter(), {}
+
+    def note(connection, _cursor=None, statement=None, *_):
+        # A streamed result is read after its statement. So each is counted when the next begins.
+        if connection not in last and "FROM" not in (statement or ""):
+            return  # a query would take the snapshot too early
+        driver = connection.connection.dbapi_connection
+        (read,) = driver.execute(READ, [relations]).fetchone()
+        if connection in last:
+            earlier, before = last.pop(connection)
+            found[" ".join(earlier.split())] += int(read - before)
+        if statement is not None and not driver.autocommit:
+            last[connection] = statement, read
+
+    for name in ("before_cursor_execute", "commit", "rollback"):
+        event.listen(instance.engine, name, note)
+    yield found
+    for name in ("before_cursor_execute", "commit", "rollback"):
+        event.remove(instance.engine, name, note)
+
+
+def full_audit(at):
+    ask_for_audit(at)
+    settle_and_compare([at])
+    counter.count_all(at.bridge.database, at.now_ms)
+
+
+def audit_of_rses(at):
+    with writing(at.engine) as connection:
+        audit.request_for_rses(connection, [rse_id for (rse_id,) in at.query("SELECT rse_id FROM nsync_lent")])
+    at.work()
+
+
+def doctor(at):
+    """Runs all checks, but calls no server."""
+    with at.engine.connect() as connection, patch.object(anonymous_read, "read_problem", return_value=None):
+        subject = Subject(connection, wall_ms(), settings_of(at))
+        for code in CHECKS.keys() - {"address", "no-guests", "no-readers", "public-differs"}:
+            CHECKS[code].run(subject)
+
+
+def diff(at, scope=None):
+    with at.bridge.database.reading() as tx:
+        list(Comparison(tx).differences(scope))
+
+
+def diff_of_a_scope(at):
+    diff(at, SCOPE)
+
+
+def diff_with_findings(at):
+    with at.bridge.database.reading() as tx:
+        tx.connection.execute(
+            text(f"UPDATE contents SET name = '0.public' WHERE child_scope = '{SCOPE}' AND child_name = '7.public.f'")
+        )
+        tx.connection.execute(text(f"UPDATE replicas SET bytes = 5 WHERE scope = '{SCOPE}' AND name = '7.public.f'"))
+        assert list(Comparison(tx).differences())
+
+
+def sweep(at):
+    with at.bridge.database.writing_rucio() as tx:
+        Poller(PollingSettings(0, 0)).sweep(tx, wall_ms())
+        tx.session.rollback()
+
+
+def grants(at):
+    with at.bridge.database.reading() as tx:
+        assert public_scopes.with_content(tx, [SCOPE]) == {SCOPE}
+
+
+def reads(at):
+    found = {}
+    for work in (full_audit, audit_of_rses, doctor, diff, diff_of_a_scope, diff_with_findings, sweep, grants):
+        with counting(at) as found[work.__name__]:
+            work(at)
+    return found
+
+
+@pytest.mark.parametrize("has_statistics", [False, True])
+def test_ten_times_the_private_rows_are_not_read(prepared_postgresql, tmp_path, has_statistics):
+    with prepared_postgresql.copied(tmp_path) as (atlas, cms, _):
+        for table in OF_RUCIO:
+            atlas.edit(f"ALTER TABLE {table} SET (autovacuum_enabled = off)")
+        datasets = load_datasets(atlas, SCOPE, "public", 400)
+        atlas.add_did(SCOPE, "all", DIDType.CONTAINER)
+        atlas.attach(SCOPE, "all", [(SCOPE, name) for name in datasets])
+        for name in (*datasets, "all"):
+            atlas.set_open(SCOPE, name, False)
+            atlas.add_open_data(SCOPE, name)
+            atlas.set_open_data(SCOPE, name, OpenDataDIDState.PUBLIC)
+        load_datasets(atlas, "atlas", "shared", 200)
+        load_datasets(cms, "cms", "foreign", 200)
+        settle_and_compare([atlas, cms])
+        atlas.add_scope("cms.private")  # cms publishes in a scope that is a private one here
+        cms.publish_dataset("cms.private", "parked")
+        settle_and_compare([atlas, cms])
+        status(atlas, [atlas])  # it stores the charter
+        found = []
+        for label, files in (("few", PRIVATE), ("many", 9 * PRIVATE)):
+            load_datasets(atlas, SCOPE, label, files, with_all_tables=True)
+            load_datasets(atlas, "cms.private", label, files // 3)
+            if has_statistics:
+                atlas.edit("ANALYZE")
+            found.append(reads(atlas))
+    few, many = found
+    assert all(sum(counts.values()) for counts in few.values())
+    grown = [
+        f"{work}: {few[work][statement]} rows, and then {rows}: {statement}"
+        for work, counts in many.items()
+        for statement, rows in counts.items()
+        if rows > 1.5 * few[work][statement] + 100 or rows >= 3 * PRIVATE
+    ]
+    assert not grown, "\n\n".join(grown)
+    assert [work for work in few if sum(many[work].values()) > 1.5 * sum(few[work].values())] == []
+
+
+WRITES = (
+    "UPDATE replicas SET state = 'U' WHERE scope = :scope AND name = ANY(:names)",
+    "UPDATE dids SET project = 'x' WHERE scope = :scope AND name = ANY(:names)",
+    "INSERT INTO did_meta (scope, name, created_at, updated_at)"
+    " SELECT :scope, name, now(), now() FROM unnest(CAST(:names AS text[])) name",
+    "DELETE FROM replicas WHERE scope = :scope AND name = ANY(:names)",
+    "DELETE FROM contents WHERE child_scope = :scope AND child_name = ANY(:names)",
+)
+
+
+def test_a_trigger_reads_no_catalogue_whatever_its_session_did_before(prepared_postgresql, tmp_path):
+    with prepared_postgresql.copied(tmp_path) as (atlas, _, _):
+        atlas.edit("ALTER TABLE nsync_did SET (autovacuum_enabled = off)", "ANALYZE nsync_did")
+        load_files(atlas, "atlas", 2000)
+        load_datasets(atlas, SCOPE, "private", 1001)
+        settle([atlas])
+        first, *bulk = (f"{number}.private.f" for number in range(1001))
+        for prepare in ("SET work_mem = '64MB'", "ANALYZE", "SET enable_indexscan = off"):
+            atlas.engine.dispose()
+            with counting(atlas, ["nsync_did"]) as found, atlas.engine.connect() as session:
+                session.exec_driver_sql(prepare)
+                session.exec_driver_sql("SELECT FROM scopes")
+                for write in WRITES:
+                    for names in (bulk, [first]):
+                        assert session.execute(text(write), {"scope": SCOPE, "names": names}).rowcount
+                session.rollback()
+            assert [found[statement] for statement in found] == [0] * (len(WRITES) + 1), prepare
+
+
+@pytest.mark.parametrize("rows_at_once", [1, 3, 100])
+def test_an_audit_finds_each_change_in_a_scope_that_is_not_shared(either, rows_at_once):
+    atlas, cms, _ = either
+    for name in ("B", "a", "c"):
+        atlas.publish_dataset(SCOPE, name, files=4)
+    atlas.add_files(SCOPE, ["0", "a.f1x", "z", "secret"])
+    settle([atlas, cms])
+    atlas.edit(
+        "INSERT INTO contents (scope, name, child_scope, child_name, did_type, child_type, created_at, updated_at)"
+        " SELECT d.scope, d.name, f.scope, f.name, 'D', 'F', f.created_at, f.updated_at FROM dids d, dids f"
+        " WHERE d.name || f.name IN ('Bz', 'aa.f1x', 'c0')",
+        "UPDATE dids SET project = 'found'",
+        "DELETE FROM replicas WHERE name = 'c.f3'",
+        unheard=True,
+    )
+    atlas.bridge.publisher._audit_rows = rows_at_once
+    ask_for_audit(atlas)
+    settle([atlas, cms])
+    found = {name for (name,) in cms.query("SELECT name FROM dids WHERE project = 'found'")}
+    assert found == atlas.names(SCOPE) - {"secret"}
+    assert cms.query("SELECT 1 FROM replicas WHERE name = 'c.f3'") == []

@@ -1,0 +1,406 @@
+"""Tests that changesets arrive while Rucio works on the same rows, and overwrite no change of a
+local user (R7.1, R7.3). Rucio's own functions do that work."""
+
+import random
+import threading
+import time
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from itertools import count
+
+import pytest
+from rucio.core import did as core_did
+from rucio.core import replica as core_replica
+from rucio.core import rule as core_rule
+from rucio.db.sqla.constants import DIDType, OpenDataDIDState
+from sqlalchemy import text
+from sqlalchemy.exc import OperationalError
+
+from nsync.core.namespace.keys import Did
+from nsync.failpoints import watched
+from nsync.rucio_bridge import applier
+from nsync.rucio_bridge.failures import RowsInUse
+from nsync.rucio_bridge.materialise import row_locks
+from nsync.rucio_bridge.materialise.local_changes import LocalChanges
+from nsync.rucio_bridge.operations import withdrawing
+from nsync.store.bound_rows import BoundQuery, same
+from nsync.testbed.programs.rounds import ROUNDS
+from tests.support.bridge.curating import key, set_meta
+from tests.support.bridge.drift import diff
+from tests.support.bridge.kept_copies import found, mirror
+from tests.support.databases.instances import REFUSALS, ROOT, settle
+from tests.support.databases.killed_processes import at, failpoint
+from tests.support.databases.polled import ask_for_audit, poll
+from tests.support.plugins.repetitions import times
+from tests.support.scenarios import daemons
+
+pytestmark = pytest.mark.postgres
+
+SCOPE = "atlas.shared"
+"""cms may write here too."""
+DATASET = Did(SCOPE, "d")
+FILES = [Did(SCOPE, f"d.f{number}") for number in range(8)]
+
+
+@pytest.fixture(params=["triggers", "poll"])
+def members(request, prepared_postgresql, tmp_path):
+    with prepared_postgresql.copied(tmp_path) as made:
+        made[0].publish_dataset(SCOPE, "d", len(FILES))
+        if request.param == "poll":
+            poll(made[1])
+        settle(made[:2])
+        yield made
+
+
+with_triggers = pytest.mark.parametrize("members", ["triggers"], indirect=True)
+
+
+def send(sender, receiver):
+    sender.work()
+    receiver.fetch(sender)
+
+
+def value(instance, did, name):
+    with instance.session() as session:
+        return core_did.get_metadata(**key(did), plugin="ALL", session=session).get(name)
+
+
+def read_all(instance):
+    """Does what kronos does after downloads of everything. It leaves out rows that are locked."""
+    for scope, name, rse_id in instance.query("SELECT scope, name, rse_id FROM replicas"):
+        with instance.session() as session:
+            core_replica.touch_replica({**key(Did(scope, name)), "rse_id": rse_id.hex}, session=session)
+    with instance.engine.begin() as connection:
+        for table in ("dids", "collection_replicas"):
+            free = f"SELECT ctid FROM {table} FOR NO KEY UPDATE SKIP LOCKED"
+            connection.execute(text(f"UPDATE {table} SET accessed_at = now() WHERE ctid IN ({free})"))
+
+
+@contextmanager
+def being_read(instance):
+    """Reads everything at several points of each transaction. None of these may be repeated."""
+    passed = Counter()
+
+    def read(point):
+        passed[point] += 1
+        if point in ("publish-drained", "log-catalogue-shown", "rows-replicas"):
+            read_all(instance)
+
+    with watched(read):
+        yield
+    assert passed["rows-replicas"] and passed["work-locked"] == passed["work-before-commit"]
+
+
+@contextmanager
+def waited_for(instance, first, *then):
+    """Runs a transaction of Rucio that goes on only when another one waits for it."""
+
+    def finish():
+        deadline = time.monotonic() + 30
+        while not instance.query("SELECT 1 FROM pg_stat_activity WHERE :pid = ANY(pg_blocking_pids(pid))", pid=pid):
+            assert time.monotonic() < deadline, "nobody has waited"
+        for statement in then:
+            connection.execute(text(statement))
+        connection.commit()
+
+    with instance.engine.connect() as connection, ThreadPoolExecutor(1) as thread:
+        pid = connection.execute(text("SELECT pg_backend_pid()")).scalar()
+        assert connection.execute(text(first)).rowcount
+        finishing = thread.submit(finish)
+        yield
+        finishing.result()
+
+
+# ---- what is no conflict
+
+
+def test_reading_never_makes_a_node_start_again(members):
+    atlas, cms, _ = members
+    changes = (
+        lambda: atlas.edit("UPDATE dids SET events = 5 WHERE did_type = 'F'"),
+        lambda: set_meta(atlas, FILES[0], {"project": "p", "colour": "red"}),
+        lambda: atlas.edit("UPDATE replicas SET state = 'T' WHERE name = 'd.f1'"),
+        lambda: atlas.edit("DELETE FROM replicas WHERE name IN ('d.f2', 'd.f3')"),
+        lambda: atlas.delete_replicas(SCOPE, ["d.f4"]),
+        lambda: withdrawing.withdraw(atlas.bridge.database, atlas.bridge.publisher, DATASET, atlas.now_ms),
+    )
+    for change in changes:
+        with being_read(atlas):
+            change()
+            send(atlas, cms)
+        with being_read(cms):
+            assert cms.work()
+        assert diff(cms).differences == [] and cms.parked() == atlas.parked() == {}
+    assert cms.query("SELECT name FROM dids_opendata") == []
+
+
+@with_triggers
+def test_a_dataset_of_foreign_files_is_published_while_it_is_read(members):
+    _, cms, _ = members
+    cms.add_did("cms", "selection")
+    for file in FILES[:2]:
+        cms.attach("cms", "selection", [(file.scope, file.name)])
+        with being_read(cms):
+            assert cms.work() == 1
+    cms.work()
+    assert cms.query("SELECT length FROM collection_replicas WHERE name = 'selection'") == [(2,)]
+
+
+def test_a_change_of_another_field_is_no_conflict(members):
+    atlas, cms, _ = members
+    set_meta(atlas, FILES[0], {"project": "theirs", "colour": "red"})
+    send(atlas, cms)
+    tries = []
+
+    def meanwhile(point):
+        if point == "apply-state-moved":
+            tries.append(set_meta(cms, FILES[0], {"campaign": "ours", "size": "large"}))
+
+    with watched(meanwhile):
+        cms.work()
+    settle([atlas, cms])
+    assert len(tries) == 1
+    for member in (atlas, cms):
+        shown = [value(member, FILES[0], name) for name in ("project", "colour", "campaign", "size")]
+        assert shown == ["theirs", "red", "ours", "large"]
+
+
+@with_triggers
+def test_locks_in_the_opposite_order_end_neither_transaction(members):
+    atlas, cms, _ = members
+    atlas.edit("UPDATE dids SET project = 'p' WHERE did_type = 'F'")
+    send(atlas, cms)
+    touch, passed = "UPDATE dids SET access_cnt = 7", []
+    with waited_for(cms, f"{touch} WHERE name = 'd.f7'", touch), watched(passed.append):
+        cms.work()
+    assert passed.count("apply-state-moved") == 1
+    assert cms.query("SELECT project, access_cnt FROM dids WHERE did_type = 'F'") == [("p", 7)] * len(FILES)
+
+
+@with_triggers
+def test_no_write_passes_over_a_row_that_rucio_is_updating(members):
+    _, cms, _ = members
+    write = BoundQuery(("scope", "name"), lambda sql: sql.update("dids", "events = 3", same("t", "scope", "name")))
+    with waited_for(cms, "UPDATE dids SET access_cnt = 7"), cms.bridge.database.writing_rucio(snapshot=False) as tx:
+        assert write.run(tx.connection, [(SCOPE, "d")]) == 1
+    assert cms.query("SELECT events, access_cnt FROM dids WHERE name = 'd'") == [(3, 7)]
+
+
+@with_triggers
+def test_a_replica_that_a_rule_locks_meanwhile_stays(members):
+    atlas, cms, _ = members
+    atlas.edit("DELETE FROM replicas")
+    send(atlas, cms)
+    with waited_for(cms, "UPDATE replicas SET lock_cnt = 1 WHERE name = 'd.f3'"):
+        cms.work()
+    assert cms.query("SELECT name FROM replicas") == [("d.f3",)]
+
+
+# ---- what is one
+
+
+@pytest.mark.parametrize("which", ["name = 'd.f0'", "did_type = 'F'"], ids=["one file", "a run"])
+def test_a_change_amid_a_changeset_is_published_before_it(members, which):
+    atlas, cms, _ = members
+    atlas.edit(f"UPDATE dids SET project = 'theirs' WHERE {which}")
+    send(atlas, cms)
+    cms.now_ms = atlas.now_ms + 1000
+    with waited_for(cms, "UPDATE dids SET project = 'ours' WHERE name = 'd.f0'"):
+        cms.work()
+    settle([atlas, cms])
+    assert value(atlas, FILES[0], "project") == value(cms, FILES[0], "project") == "ours"
+    assert len(atlas.conflicts()) == 1 and diff(cms).differences == []
+
+
+def test_a_did_that_is_added_after_the_check_is_not_overwritten(members, monkeypatch):
+    atlas, cms, _ = members
+    new, check = Did(SCOPE, "new"), LocalChanges.require_published
+
+    def add(instance):
+        instance.add_did(SCOPE, "new")
+        set_meta(instance, new, {"project": instance.name})
+
+    def check_and_add(self):
+        check(self)
+        if "new" not in cms.names(SCOPE):
+            add(cms)
+
+    add(atlas)
+    send(atlas, cms)
+    cms.now_ms = atlas.now_ms + 1000
+    monkeypatch.setattr(LocalChanges, "require_published", check_and_add)
+    settle([cms, atlas])
+    assert value(atlas, new, "project") == value(cms, new, "project") == "cms"
+
+
+@with_triggers
+def test_a_changeset_passes_an_audit_and_overwrites_nothing_that_it_would_find(members):
+    atlas, cms, _ = members
+    atlas.set_open_data(SCOPE, "d", OpenDataDIDState.SUSPENDED)
+    set_meta(atlas, FILES[7], {"project": "theirs"})
+    send(atlas, cms)
+    cms.edit("UPDATE dids SET project = 'ours' WHERE name = 'd.f7'", unheard=True)
+    cms.bridge.publisher._audit_rows = 1
+    ask_for_audit(cms)
+    cms.bridge.work(atlas.now_ms + 1000)
+    assert cms.query("SELECT state FROM dids_opendata") == [("S",)] and cms.query("SELECT * FROM nsync_audit")
+    assert cms.catalogue()[FILES[7]].meta == (("project", "ours"),)
+
+
+@with_triggers
+def test_a_change_that_cannot_be_signed_yet_is_not_overwritten(members):
+    atlas, cms, _ = members
+    for member in (atlas, cms):
+        set_meta(member, FILES[0], {"project": member.name})
+    send(atlas, cms)
+    cms.bridge.publisher.held_back = "the clock is wrong"
+    with pytest.raises(RowsInUse, match=r"d\.f0"):
+        cms.work()
+    assert value(cms, FILES[0], "project") == "cms"
+
+
+@with_triggers
+@pytest.mark.parametrize("cause", ["not published yet", "kept its rows locked"])
+def test_a_changeset_that_is_retried_is_a_problem_and_others_go_on(members, monkeypatch, cause):
+    atlas, cms, belle2 = members
+    monkeypatch.setattr(row_locks, "WAITS_MS", (1, 1))
+    atlas.edit("UPDATE dids SET project = 'theirs' WHERE did_type = 'F'")
+    send(atlas, cms)
+    belle2.add_did("belle2", "other")
+    files = iter(FILES)
+    with cms.engine.connect() as user:
+
+        def write(point):
+            if point == "apply-state-moved":
+                user.execute(text("UPDATE dids SET project = 'ours' WHERE name = :name"), {"name": next(files).name})
+                if cause == "not published yet":
+                    user.commit()
+
+        with watched(write), pytest.raises(RowsInUse):
+            cms.work()
+        send(belle2, cms)
+        cms.work()
+        assert cms.names("belle2") == {"other"}
+        assert cause in found(cms, members)["retried-changeset"]
+    cms.now_ms += 10 * applier.IN_USE_SKIP_MS
+    cms.work()
+    assert value(cms, FILES[-1], "project") == "theirs" and "retried-changeset" not in found(cms, members)
+
+
+@with_triggers
+def test_a_conflict_does_not_undo_the_changesets_before_it(members, monkeypatch):
+    atlas, cms, _ = members
+    monkeypatch.setattr("nsync.rucio_bridge.worker.HOLD_MS_MAX", 60_000)
+    for file in FILES[:2]:
+        set_meta(atlas, file, {"project": "theirs"})
+        send(atlas, cms)
+    cms.now_ms = atlas.now_ms + 1000
+    with at(cms.engine, failpoint("apply-state-moved", 2), lambda: set_meta(cms, FILES[1], {"project": "ours"})):
+        assert len(cms.bridge.work(cms.now_ms).applied) == 1
+    settle([cms, atlas])
+    assert [value(member, file, "project") for member in (atlas, cms) for file in FILES[:2]] == ["theirs", "ours"] * 2
+
+
+# ---- random histories
+
+
+class Users:
+    """Does the steps of the users and daemons at cms. Each runs again and again in a thread."""
+
+    def __init__(self, cms, seed):
+        self.cms, self.rng, self.numbers = cms, random.Random(seed), count()
+        self.written, self.attached, self.done = {}, set(), Counter()
+
+    def download(self):
+        scope, name, rse_id = self.rng.choice(self.cms.query("SELECT scope, name, rse_id FROM replicas"))
+        with self.cms.session() as session:
+            core_replica.touch_replica({**key(Did(scope, name)), "rse_id": rse_id.hex}, session=session)
+        with self.cms.session() as session:
+            core_did.touch_dids([{**key(DATASET), "type": DIDType.DATASET}], session=session)
+
+    def judge(self):
+        for name in ("judge-evaluator", "judge-cleaner", "abacus-collection-replica"):
+            ROUNDS[name]()
+        with self.cms.session() as session:  # a rule that has expired already
+            did = self.rng.choice([DATASET, Did(SCOPE, "open")])
+            core_rule.add_rule([key(did)], ROOT, 1, "(DISK)", "NONE", None, -1, False, None, session=session)
+
+    def curate(self):
+        file, name, new = self.rng.choice(FILES), self.rng.choice(["project", "campaign"]), f"cms{next(self.numbers)}"
+        set_meta(self.cms, file, {name: new})
+        self.written[file, name] = new
+        if self.rng.random() < 0.2:
+            self.cms.add_files(SCOPE, [new])
+            self.cms.attach(SCOPE, "open", [(SCOPE, new)])
+            self.attached.add(new)
+
+    @contextmanager
+    def at_work(self):
+        stop = threading.Event()
+
+        def repeat(step, pause_s):
+            while not stop.wait(pause_s):
+                with suppress(*REFUSALS, OperationalError):  # such as NOWAIT; Rucio tries again
+                    step()
+                    self.done[step.__name__] += 1
+
+        with daemons.as_rucio(self.cms), ThreadPoolExecutor(3) as threads:
+            steps = ((self.download, 0.01), (self.judge, 0.1), (self.curate, 0.1))
+            running = [threads.submit(repeat, *step) for step in steps]
+            try:
+                yield
+            finally:
+                stop.set()
+        for thread in running:
+            thread.result()
+
+
+def change_at_random(atlas, rng, number):
+    for kind in rng.sample(["column", "same column", "json", "attach", "detach", "replica"], 3):
+        file, held = rng.choice(FILES), sorted(atlas.children(SCOPE, "open"))
+        if kind == "column":
+            atlas.edit(f"UPDATE dids SET events = {number} WHERE name LIKE 'd.f%'")
+        elif kind == "same column":
+            atlas.edit(f"UPDATE dids SET project = 'atlas{number}' WHERE name LIKE 'd.f%'")
+        elif kind == "json":
+            set_meta(atlas, file, {"round": number})
+        elif kind == "attach" and file.name not in held:
+            atlas.attach(SCOPE, "open", [(SCOPE, file.name)])
+        elif kind == "detach" and held:
+            atlas.detach(SCOPE, "open", [(SCOPE, rng.choice(held))])
+        elif kind == "replica":
+            disk = "rse_id = (SELECT id FROM rses WHERE rse = 'DISK')"
+            atlas.edit(f"UPDATE replicas SET state = '{rng.choice('AT')}' WHERE name = '{file.name}' AND {disk}")
+
+
+@pytest.mark.parametrize("seed", range(times(1, 10)))
+def test_any_history_arrives_while_users_and_daemons_go_on(members, seed):
+    """atlas hears nothing before the end, and its clock is behind. So each last value of a user at
+    cms must win."""
+    atlas, cms, _ = members
+    atlas.add_did(SCOPE, "open")
+    settle([atlas, cms])
+    mirror(cms, DATASET)
+    settle([atlas, cms])
+    rng, users = random.Random(seed), Users(cms, seed)
+    cms.now_ms += 1_000_000
+    with users.at_work():
+        for number in range(times(8, 15)):
+            change_at_random(atlas, rng, number)
+            send(atlas, cms)
+            for _ in range(20):
+                cms.now_ms += applier.IN_USE_SKIP_MS
+                with suppress(RowsInUse):
+                    cms.bridge.work(cms.now_ms)
+                if not cms.query("SELECT 1 FROM nsync_branch WHERE applied < last"):
+                    break
+            else:
+                pytest.fail(f"changeset {number} has not arrived")
+    atlas.now_ms = cms.now_ms
+    settle([cms, atlas])
+    assert users.done.keys() == {"download", "judge", "curate"}
+    for member in (atlas, cms):
+        assert {(file, name): value(member, file, name) for file, name in users.written} == users.written
+        assert member.children(SCOPE, "open") >= users.attached
+        assert diff(member).differences == [] and member.parked() == {}
