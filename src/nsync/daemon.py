@@ -20,8 +20,9 @@ import logging
 import signal
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import AbstractAsyncContextManager, contextmanager
+from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from dataclasses import replace
+from functools import cache
 from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Optional
@@ -44,14 +45,15 @@ KEY_CHECK_S = 2.0
 
 
 def run(once: bool = False, sleep_time: Optional[float] = None, bulk: Optional[int] = None) -> list[SyncReport]:
-    """Runs the node until it is stopped.
+    """Runs the node until it is stopped. It can be called in any thread, and again after its end.
 
     With `once`, the node ends when it has applied all that its peers have reported, or when they
-    send nothing new. Then this returns how the exchange with each peer went.
+    send nothing new. Then this returns how the exchange with each peer went. A node that was
+    stopped returns an empty list.
 
     `sleep_time` (s) and `bulk` (rows) replace the options of rucio.cfg. Raises ConfigError.
     """
-    with _listed(_Daemon({"sleep_time_s": sleep_time, "bulk": bulk})) as daemon:
+    with _listed(_Daemon({"sleep_time_s": sleep_time, "bulk": bulk})) as daemon, _restoring_signal_handlers():
         return asyncio.run(daemon.run_once() if once else daemon.run())
 
 
@@ -93,6 +95,19 @@ def _listed(daemon: _Daemon) -> Iterator[_Daemon]:
         _RUNNING.discard(daemon)
 
 
+@contextmanager
+def _restoring_signal_handlers() -> Iterator[None]:
+    """Gives the caller its signal handlers back. An event loop leaves Python's default ones."""
+    before = {number: signal.getsignal(number) for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)}
+    try:
+        yield
+    finally:
+        if threading.current_thread() is threading.main_thread():
+            for number, handler in before.items():
+                if handler is not None:  # None stands for one that Python has not set
+                    signal.signal(number, handler)
+
+
 class _Daemon:
     """Runs a node, and starts a new one whenever the configuration or the charter has changed."""
 
@@ -100,16 +115,35 @@ class _Daemon:
         self.given = given
         self.settings: Settings
         self._loop: Optional[asyncio.AbstractEventLoop] = None
-        self._stop_node, self._is_over = asyncio.Event(), False
+        self._stop_node: asyncio.Event
+        self._is_over = False
         self._reloads: set[asyncio.Task[None]] = set()
 
     def stop(self) -> None:
         """Stops the node. Can be called from any thread."""
         self._is_over = True
         if self._loop is not None:
-            self._loop.call_soon_threadsafe(self._stop_node.set)
+            with suppress(RuntimeError):  # the loop is closed, so the node has ended
+                self._loop.call_soon_threadsafe(self._stop_node.set)
+
+    def _bind_to_loop(self) -> None:
+        """Lets `stop` reach the running loop. On Python 3.9, an event must be made in its loop."""
+        self._stop_node = asyncio.Event()
+        self._loop = asyncio.get_running_loop()  # last, because `stop` then uses the event
 
     async def run_once(self) -> list[SyncReport]:
+        self._bind_to_loop()
+        if self._is_over:
+            return []
+        working = asyncio.ensure_future(self._work_once())
+        stopping = asyncio.ensure_future(self._stop_node.wait())
+        await asyncio.wait([working, stopping], return_when=asyncio.FIRST_COMPLETED)
+        stopping.cancel()
+        working.cancel()
+        await asyncio.wait([working])
+        return [] if working.cancelled() else working.result()
+
+    async def _work_once(self) -> list[SyncReport]:
         while True:
             try:
                 node = _node(self.settings)
@@ -119,7 +153,7 @@ class _Daemon:
                 await self._use_new_charter(error)
 
     async def run(self) -> list[SyncReport]:
-        self._loop, self._stop_node = asyncio.get_running_loop(), asyncio.Event()
+        self._bind_to_loop()
         self._on((signal.SIGTERM, signal.SIGINT), self.stop)
         self._on((signal.SIGHUP,), self._begin_reload)
         watching = asyncio.ensure_future(self._watch_key())
@@ -205,12 +239,7 @@ def _beside_node(settings: Settings, once: bool) -> AbstractAsyncContextManager[
 
 
 def _node(settings: Settings) -> Node:
-    """Returns a new node, and excludes everything that is in memory now from garbage collection.
-
-    Rucio's modules have some 200 000 objects that live as long as the process. Without this, Python
-    searches them again and again: for a quarter of the time of each transaction, and for most of a
-    second when the process ends.
-    """
+    """Returns a new node. Call it in the running loop, since the node makes events and locks."""
     try:
         from nsync.node.node import Node
     except OSError as error:  # Rucio opens its port for metrics when it is first imported
@@ -219,5 +248,17 @@ def _node(settings: Settings) -> Node:
             " choose another, or set enable_metrics to false"
         ) from error
     node = Node(settings)
-    gc.freeze()
+    _freeze_modules()
     return node
+
+
+@cache
+def _freeze_modules() -> None:
+    """Excludes everything that is in memory now from garbage collection. It does so only once, or
+    no node that has ended would ever be freed.
+
+    Rucio's modules have some 200 000 objects that live as long as the process. Without this, Python
+    searches them again and again: for a quarter of the time of each transaction, and for most of a
+    second when the process ends.
+    """
+    gc.freeze()

@@ -1,5 +1,9 @@
 """Tests that other programs can use nsync: they run its node in a thread, and read its namespace
-beside a Rucio."""
+beside a Rucio.
+
+Only Python 3.9 binds the objects of asyncio to a loop when they are made. So `make test-oldest`
+runs these tests there.
+"""
 
 from __future__ import annotations
 
@@ -11,18 +15,78 @@ import pytest
 
 from tests.support.nodes import Federation, Site, ask, run
 
-THREAD = """
-import sqlite3, threading, time
+PRELUDE = """
+import asyncio, gc, os, signal, socket, sqlite3, sys, threading, time
+from concurrent.futures import ThreadPoolExecutor
 from nsync import daemon
-node = threading.Thread(target=daemon.run, kwargs={"sleep_time": 1})
-node.start()
-for _ in range(300):
-    if sqlite3.connect("%s").execute("SELECT count(*) FROM nsync_outbox").fetchone() == (0,):
-        break
-    time.sleep(0.1)
-daemon.stop()
-node.join(30)
-print("ended" if not node.is_alive() else "goes on")
+
+database, port, port_of_peer = sys.argv[1], int(sys.argv[2]), int(sys.argv[3])
+thread = ThreadPoolExecutor(1)
+signal.alarm(120)  # ends a node that does not stop
+
+def when_published(end):
+    while True:
+        with socket.socket() as client:
+            listens = client.connect_ex(("127.0.0.1", port)) == 0
+        if listens and not sqlite3.connect(database).execute("SELECT 1 FROM nsync_outbox").fetchall():
+            return end()
+        time.sleep(0.05)
+
+def end_later(end):
+    threading.Thread(target=when_published, args=[end], daemon=True).start()
+"""
+"""The beginning of each program."""
+RUNS = {
+    "once, twice in a thread": """
+for _ in range(2):
+    assert len(thread.submit(daemon.run, once=True).result()) == 2
+""",
+    "once, twice in the main thread": """
+for _ in range(2):
+    daemon.stop()  # it does not concern a later run
+    assert len(daemon.run(once=True)) == 2
+""",
+    "until stop, twice in a thread": """
+for _ in range(2):
+    end_later(daemon.stop)
+    thread.submit(daemon.run, sleep_time=1).result()
+""",
+    "until SIGTERM, then until stop, in the main thread": """
+signal.signal(signal.SIGTERM, daemon.stop)
+for end in (lambda: os.kill(os.getpid(), signal.SIGTERM), daemon.stop):
+    end_later(end)
+    daemon.run(sleep_time=1)
+    assert signal.getsignal(signal.SIGTERM) is daemon.stop, "the program has its own handler again"
+""",
+}
+STOP_ONCE = """
+with socket.create_server(("127.0.0.1", port_of_peer)) as silent_peer:
+    silent_peer.settimeout(30)
+    running = thread.submit(daemon.run, once=True)
+    with silent_peer.accept()[0]:
+        daemon.stop()
+        assert running.result(30) == []
+assert len(daemon.run(once=True)) == 2
+"""
+STOP_LATE = """
+class Loop(asyncio.SelectorEventLoop):
+    def close(self):
+        super().close()
+        daemon.stop()
+
+asyncio.get_event_loop_policy().new_event_loop = Loop
+end_later(daemon.stop)
+daemon.run(sleep_time=1)
+"""
+COUNT_NODES = """
+from nsync.node.node import Node
+
+for _ in range(3):
+    daemon.run(once=True)
+gc.collect()
+gc.disable()
+gc.unfreeze()
+print(sum(type(kept) is Node for kept in gc.get_objects()))
 """
 ASK = """
 from nsync import Namespace
@@ -44,14 +108,28 @@ def atlas(template_database: Path, tmp_path: Path) -> Iterator[Site]:
 
 
 def said(site: Site, code: str) -> str:
-    done = run([sys.executable, "-c", code], site.environment())
+    ports = [str(site.federation.ports[name]) for name in (site.name, "cms")]
+    done = run([sys.executable, "-c", PRELUDE + code, str(site.path), *ports], site.environment())
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
 
 
-def test_a_node_in_a_thread_works_until_it_is_stopped(atlas: Site) -> None:
-    assert said(atlas, THREAD % atlas.path).splitlines()[-1] == "ended"
+@pytest.mark.parametrize("how", RUNS)
+def test_a_program_runs_the_node(atlas: Site, how: str) -> None:
+    said(atlas, RUNS[how])
     assert ask(atlas.path, "SELECT count(*) FROM nsync_outbox") == [(0,)], "the node has published everything"
+
+
+def test_stop_ends_a_node_that_runs_once(atlas: Site) -> None:
+    said(atlas, STOP_ONCE)
+
+
+def test_stop_can_be_called_while_the_node_ends(atlas: Site) -> None:
+    said(atlas, STOP_LATE)
+
+
+def test_nodes_that_have_ended_do_not_pile_up_in_memory(atlas: Site) -> None:
+    assert int(said(atlas, COUNT_NODES).splitlines()[-1]) <= 1
 
 
 def test_a_program_asks_the_namespace_beside_a_rucio(atlas: Site) -> None:
