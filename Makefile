@@ -1,17 +1,23 @@
 # Needs python3 >= 3.9 with venv, and a pip index. Everything else is installed into .venv.
 PYTHON ?= python3
+OLDEST_PYTHON ?= python3.9
 BIN := .venv/bin
+OLDEST := .venv/oldest
 
 # The tests start hundreds of processes. Each would compile every module again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: demo test test-long check bench bench-quick constraints clean
+.PHONY: demo test test-oldest test-long check bench bench-quick constraints clean
 
 demo: .venv/testbed.stamp  ## three Rucio instances that share open data, start to end
 	$(BIN)/nsync demo
 
-test: .venv/dev.stamp  ## the whole suite, real Rucio servers included; its last line names the programs that are missing
+test: .venv/dev.stamp  ## a fixed sample of all tests, real Rucio servers included; its last line names the programs that are missing
 	$(BIN)/python -m pytest --numprocesses 2 --dist loadfile --no-loadscope-reorder -rfE
+
+test-oldest: $(OLDEST)/stamp  ## the library and the daemon on Python 3.9, which Rucio's images have
+	$(OLDEST)/bin/python -m pytest -rfE tests/conformance tests/integration/library \
+		tests/integration/documentation/test_examples.py tests/integration/node/test_daemon.py
 
 test-long: .venv/dev.stamp  ## full numbers, random kills, mutation tests; started again it goes on after what passed at this commit
 	NSYNC_LONG=1 $(BIN)/python -m pytest --numprocesses 2 --dist loadfile --no-loadscope-reorder -rfE
@@ -44,3 +50,10 @@ clean:  ## what the other targets made; testbeds stay
 
 .venv/testbed.stamp: EXTRAS = testbed
 .venv/dev.stamp: EXTRAS = testbed,dev
+
+$(OLDEST)/stamp: pyproject.toml constraints.txt
+	$(OLDEST_PYTHON) -c 'import sys; assert sys.version_info[:2] == (3, 9), "OLDEST_PYTHON must be Python 3.9"'
+	$(OLDEST_PYTHON) -m venv --clear $(OLDEST)
+	$(OLDEST)/bin/python -m pip install --quiet --upgrade pip
+	$(OLDEST)/bin/python -m pip install --quiet --constraint constraints.txt --editable '.[testbed]' pytest pytest-timeout hypothesis
+	touch $@
