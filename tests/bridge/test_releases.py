@@ -3,7 +3,7 @@
 tests/bridge/releases has a database of cms from each release, with data of every kind. The first
 run of a new release fails, and says where it has put its own: copy the file there and commit it.
 
-Two commits call themselves 0.2.0. The files with 8686c51 in their name are from the released one.
+Where several commits have one version, the files of the released one have its hash in their name.
 """
 
 from __future__ import annotations
@@ -18,7 +18,9 @@ import pytest
 from sqlalchemy import Engine
 
 import nsync
+from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.capture import triggers
+from nsync.rucio_bridge.completeness import losses
 from nsync.store import migrations
 from nsync.testbed.programs import postgresql
 from tests.support.bridge.curating import settle_and_compare
@@ -56,12 +58,20 @@ def add_bulk_forms(cms: Instance) -> None:
     assert bulk.packed(cms) >= 40 and bulk.ops_in_runs(cms) > 0
 
 
+def erase_public_dataset(cms: Instance) -> None:
+    cms.publish_dataset("cms", "erased", 1)
+    settle_and_compare([cms])
+    cms.delete_did("cms", "erased")
+    settle_and_compare([cms])
+
+
 @pytest.mark.long
 @pytest.mark.skipif(".dev" in nsync.__version__, reason="a version in development is no release")
 def test_this_release_is_stored(cms: Instance, tmp_path: Path) -> None:
     path = STORED / f"{nsync.__version__}{SUFFIXES[cms.engine.name]}"
     if not path.exists():
         add_bulk_forms(cms)
+        erase_public_dataset(cms)
         made = tmp_path / path.name
         made.write_bytes(gzip.compress(dumped(cms), mtime=0))
         pytest.fail(f"this release is not stored: run 'cp {made} {path}', and commit the file")
@@ -96,6 +106,12 @@ def old(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Instance]:
             made = PostgresInstance(url, "cms", GROWN["cms"])
         opened.callback(made.close)
         yield made
+
+
+@pytest.mark.parametrize("old", sorted(STORED.glob("*-7a2bc27c.*")), ids=lambda path: path.name, indirect=True)
+def test_an_upgraded_database_remembers_what_was_erased(old: Instance) -> None:
+    with old.engine.connect() as connection:
+        assert list(losses.erased(connection, old.now_ms)) == [Did("cms", "erased")]
 
 
 def test_an_upgraded_database_goes_on(old: Instance, template_database: Path, tmp_path: Path) -> None:

@@ -52,7 +52,7 @@ def _copy(ska: Operator, dune: Operator) -> None:
 
 def _mirror(ska: Operator, dune: Operator) -> None:
     dune.json("mirror add", "ska.open:mirrored", "--name", "m", "--rse", "DISK", "--budget", "1kB", "--yes")
-    dune.json("mirror add", "--name", "m", "--budget", "1B", "--yes")
+    dune.json("mirror add", "--name", "m", "--budget", "1B", "--yes", when="the budget is too small")
     dune.json("mirror list")
     dune.json("mirror remove", "m", "--yes", "--last-copies")
 
@@ -68,6 +68,7 @@ def _take_back(ska: Operator, dune: Operator) -> None:
     ska.publish_dataset("ska.open", "d2")
     ska.edit("UPDATE dids SET events = -1 WHERE name = 'd2.f0'")
     wait_until(lambda: ska.json("did withheld")["withheld"], ska.said)
+    ska.call("did withheld", when="something is withheld")
     ska.json("did withdraw", "ska.open:d2")
     ska.json("did withdrawn")
     ska.json("charter expel", "dune", "--yes")
@@ -83,9 +84,9 @@ def _read_and_verify(atlas: RucioInstance, notes: Notes) -> None:
     did = "{scope}:{name}".format(**records()[0])
     for command in ("cite", "files"):
         notes.run(reader, command, did, "--from", atlas.server_url)
-    notes.run(operator, "verify")
+    notes.run(operator, "verify", when="all files are right")
     min(one for one in atlas.storage.rglob("*") if one.is_file()).write_bytes(b"damaged")
-    notes.run(operator, "verify", "--max-bad", "100%")
+    notes.run(operator, "verify", "--max-bad", "100%", when="a file is damaged")
     wait_until(lambda: Notes().run(operator, "copies")["summary"]["settled"], lambda: "a settled count")
     notes.run(operator, "copies")
     notes.run(operator, "copies", did)
@@ -94,7 +95,7 @@ def _read_and_verify(atlas: RucioInstance, notes: Notes) -> None:
 def _import(lhcb: Operator, source: RucioInstance) -> None:
     lhcb.json("init", *lhcb.described)
     (records := lhcb.home / "records.json").write_text(json.dumps([RECORD]), encoding="utf-8")
-    lhcb.json("import records", records, "--scope", "lhcb.open")
+    lhcb.json("import records", records, "--scope", "lhcb.open", when="all records are imported")
     config = client_environment(source)["RUCIO_CONFIG"]
     lhcb.json("import rucio", source.server_url, "--client-config", config, "--prefix", "lhcb.")
     lhcb.json("import source list")

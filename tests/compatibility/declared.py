@@ -200,7 +200,9 @@ def commands() -> Iterator[tuple[str, click.Command]]:
 
 
 def command_lines(name: str, command: click.Command) -> Iterator[str]:
-    """Yields the lines about one command: what it needs, and each argument, option and choice."""
+    """Yields the lines about one command: what it needs, each argument, option and choice, and its
+    exit codes."""
+    yield from (f"command {name} may end with {code}" for code in exit_codes(command))
     arguments = [one for one in command.params if isinstance(one, click.Argument)]
     labels = {one: [f"#{number}"] for number, one in enumerate(arguments, 1)}
     labels.update({one: [*one.opts, *one.secondary_opts] for one in command.params if one not in labels})
@@ -213,6 +215,12 @@ def command_lines(name: str, command: click.Command) -> Iterator[str]:
         for label in its:
             yield f"command {name} {label} is a {kind}{shown}".replace("is a values", "has values")
             yield from (f"command {name} {label} may be {choice}" for choice in getattr(one.type, "choices", ()))
+
+
+def exit_codes(command: click.Command) -> list[int]:
+    """Returns the exit codes that the help of a command names."""
+    text = (command.help or "").partition("Exit codes")[2]
+    return [int(code) for code in re.findall(r"[:,;]\s+(\d+)\s", text)]
 
 
 def command_holds(line: str, present: set[str]) -> bool:

@@ -3,7 +3,8 @@
     python -m tests.compatibility.make COMMIT
 
 It copies this folder into the files of that commit, and runs `test_write` there. So each line comes
-from the released code. The file is named for the version of the commit.
+from the released code. The file is named for the version of the commit, and has only the lines that
+the files of the other releases lack.
 """
 
 from __future__ import annotations
@@ -28,11 +29,19 @@ def entry_points(root: Path) -> list[str]:
     return [f"entry point {name}" for name in re.findall(r'(?m)^"?([\w.-]+)"? = "nsync\.[\w.]+:\w+"', text)]
 
 
+def pinned(name: str) -> list[str]:
+    """Returns the lines of one section, of all releases."""
+    texts = [path.read_text(encoding="utf-8") for path in HERE.glob("surfaces/*.txt")]
+    parts = [text.partition(f"\n## {name}\n")[2].partition("\n## ")[0] for text in texts]
+    return sorted({line for part in parts for line in part.splitlines()})
+
+
 def section(name: str, lines: Iterable[str]) -> str:
-    """Returns a part of the file. A key that has a line about its type needs no other."""
+    """Returns a part of the file, without what is pinned already. A key that has a line about its
+    type needs no other."""
     found = set(lines)
     typed = {line.rpartition(" is ")[0] for line in found if line.startswith("json ")}
-    return "\n".join([f"\n## {name}", *sorted(found - typed), ""])
+    return "\n".join([f"\n## {name}", *sorted(found - typed - set(pinned(name))), ""])
 
 
 def test_write(template_database: Path, postgres_server: Any, rucio_on_postgres: str, tmp_path: Path) -> None:
@@ -40,13 +49,16 @@ def test_write(template_database: Path, postgres_server: Any, rucio_on_postgres:
 
     root = HERE.parents[1]
     assert Path(nsync.__file__).is_relative_to(root), "the nsync of the commit is imported"
+    commit = os.environ["NSYNC_COMMIT"]
+    release = f"{nsync.__version__}-{commit}" if ".dev" in nsync.__version__ else nsync.__version__
+    (HERE / "surfaces" / f"{release}.txt").unlink(missing_ok=True)  # the copy of an earlier attempt
     commands = [line for one in declared.commands() for line in declared.command_lines(*one)]
     (directory := tmp_path / "curators").mkdir()
     with postgres_server.database(template=rucio_on_postgres) as url:
         curators = curating.curators(template_database, url, directory)
     parts = (
-        f"# What nsync {nsync.__version__} offers (docs/compatibility.md). Do not edit it.\n",
-        f"# Written by: python -m tests.compatibility.make {os.environ['NSYNC_COMMIT']}\n",
+        f"# What nsync {release} offers beyond the other lists (docs/compatibility.md). Do not edit it.\n",
+        f"# Written by: python -m tests.compatibility.make {commit}\n",
         section("python", declared.python_lines(root)),
         section("commands", [*commands, *entry_points(root)]),
         section("operators", observed.operators(template_database, tmp_path)),
@@ -54,7 +66,7 @@ def test_write(template_database: Path, postgres_server: Any, rucio_on_postgres:
         section("curators", curators),
         section("demo", observed.demo(tmp_path, os.environ)),
     )
-    Path(os.environ["NSYNC_SURFACES"], f"{nsync.__version__}.txt").write_text("".join(parts), encoding="utf-8")
+    Path(os.environ["NSYNC_SURFACES"], f"{release}.txt").write_text("".join(parts), encoding="utf-8")
 
 
 def main(commit: str) -> int:

@@ -1,5 +1,5 @@
 """Runs real commands, nodes and servers, and lists what they show: keys of JSON, options of
-rucio.cfg, routes and metrics.
+rucio.cfg, routes, metrics, exit codes and messages.
 
 It also runs within the commit that is released (make.py). What a command shows only at times must
 be waited for, or not noted: each line has to come in each run.
@@ -14,6 +14,7 @@ import sys
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
+from subprocess import CompletedProcess
 from typing import Any
 from urllib.error import HTTPError, URLError
 from urllib.request import ProxyHandler, Request, build_opener
@@ -89,11 +90,20 @@ class Notes:
     def __init__(self) -> None:
         self.lines: set[str] = set()
 
-    def run(self, environment: Mapping[str, str], command: str, *arguments: object) -> Any:
+    def run(self, environment: Mapping[str, str], command: str, *arguments: object, when: str = "") -> Any:
         """Returns what `nsync COMMAND ARGUMENTS --json` prints. It may find something wrong."""
-        done = testbeds.run(environment, *testbeds.NSYNC, *command.split(), *map(str, arguments), "--json")
+        done = self.call(environment, command, *arguments, "--json", when=when)
         assert done.returncode in (0, 3, 4, 5), f"{command} {arguments}: {done.returncode}\n{done.stdout}{done.stderr}"
         return self.note(f"nsync {command}", done.stdout)
+
+    def call(
+        self, environment: Mapping[str, str], command: str, *arguments: object, when: str
+    ) -> CompletedProcess[str]:
+        """Runs a command. Notes its exit code, if `when` names the situation that decides it."""
+        done = testbeds.run(environment, *testbeds.NSYNC, *command.split(), *map(str, arguments))
+        if when:
+            self.lines.add(f"exit code of nsync {command}, when {when}: {done.returncode}")
+        return done
 
     def note(self, what: str, text: str) -> Any:
         """Notes the JSON values in `text`, and returns the last one."""
@@ -142,7 +152,7 @@ def operators(template: Path, directory: Path) -> set[str]:
     notes = Notes()
     with ExitStack() as opened:
         ska, dune = (opened.enter_context(closing(Operator(directory, name, notes, template))) for name in _MEMBERS)
-        for step in (found, _clash, _look, _serve, _mend, _restore, _part):
+        for step in (found, _announce, _clash, _look, _serve, _mend, _restore, _part):
             step(ska, dune)
     return notes.lines
 
@@ -162,8 +172,11 @@ class Operator(NewMember):
     def configure(self, option: str) -> None:
         self.config.write_text(self.config.read_text().replace("[nsync]\n", f"[nsync]\n{option}\n"))
 
-    def json(self, command: str, *arguments: object) -> Any:
-        return self.notes.run(self.environment(), command, *arguments)
+    def json(self, command: str, *arguments: object, when: str = "") -> Any:
+        return self.notes.run(self.environment(), command, *arguments, when=when)
+
+    def call(self, command: str, *arguments: object, when: str) -> None:
+        self.notes.call(self.environment(), command, *arguments, when=when)
 
     def serve(self) -> None:
         self.start().wait_for_ping()
@@ -196,6 +209,21 @@ def found(ska: Operator, dune: Operator) -> None:
     dune.sync_until("SELECT 1 FROM nsync_grant, scopes WHERE scope = 'ska.shared'")
 
 
+def _announce(ska: Operator, dune: Operator) -> None:
+    """Adds and removes rows of each kind, and reads the messages for hermes."""
+    ska.add_did("ska.shared", "brief")
+    ska.add_files("ska.shared", ["brief.f0"])
+    ska.attach("ska.shared", "brief", [("ska.shared", "brief.f0")])
+    dune.sync_until("SELECT 1 FROM contents WHERE name = 'brief'")
+    for command in ("conflict list", "diff", "did withheld", "did kept"):
+        dune.call(command, when="it finds nothing")
+    ska.delete_replicas("ska.shared", ["brief.f0"])
+    dune.sync_until("SELECT 1 WHERE NOT EXISTS (SELECT 1 FROM dids WHERE name = 'brief.f0')")
+    for event, payload in dune.query("SELECT event_type, payload FROM messages WHERE event_type LIKE 'NSYNC%'"):
+        lines = json_lines(event, json.loads(payload))
+        dune.notes.lines.update(line.replace("json", "message", 1) for line in lines if " is " in line)
+
+
 def _clash(ska: Operator, dune: Operator) -> None:
     """Makes a conflict, a parked changeset and drift at dune."""
     ska.publish_dataset("ska.open", "d1", doi="10.5072/SKA.1")
@@ -212,14 +240,19 @@ def _clash(ska: Operator, dune: Operator) -> None:
 
 def _look(ska: Operator, dune: Operator) -> None:
     wait_until(lambda: dune.json("serve", "--run-once") and dune.json("status")["compared_at"]["ska"], ska.said)
-    for command in ("doctor", "peer list", "conflict list", "did list", "diff", "grant list"):
+    for command in ("doctor", "peer list", "did list", "grant list"):
         dune.json(command)
+    for command in ("status", "conflict list", "diff"):
+        dune.json(command, when="there are conflicts, parked changes and drift")
     for command in ("peer show", "peer ping"):
-        dune.json(command, "ska")
+        dune.json(command, "ska", when="the peer answers")
     for command in ("log", "explain", "conflict show"):
-        dune.json(command, "ska.shared:both")
+        dune.json(command, "ska.shared:both", when="the DID has a conflict")
     dune.json("did status", "ska.open:d1")
-    dune.json("grant test", "dune", "ska.shared:x", "create")
+    dune.json("grant test", "dune", "ska.shared:x", "create", when="the answer is yes")
+    dune.call("grant test", "dune", "ska.open:x", "create", when="the answer is no")
+    dune.call("log", "ska.open:x", when="the DID is unknown")
+    dune.call("status", "--unknown", when="an option is unknown")
     dune.notes.lines.update(testbeds.succeed(dune.environment(), sys.executable, "-c", READ_OPTIONS).splitlines())
 
 
@@ -282,7 +315,9 @@ def _restore(ska: Operator, dune: Operator) -> None:
     dune.engine.dispose()
     shutil.copyfile(backup, dune.path)
     dune.add_did("ska.shared", "branch")
-    dune.json("serve", "--run-once")
+    dune.json("serve", "--run-once", when="the peer is down")
+    for command in ("peer show", "peer ping"):
+        dune.call(command, "ska", when="the peer is down")
     ska.serve()
     dune.sync_until("SELECT 1 FROM dids WHERE name = 'lost'")
     dune.json("status")
@@ -293,7 +328,7 @@ def _restore(ska: Operator, dune: Operator) -> None:
     dune.stop()
     ska.stop()
     ska.edit("UPDATE nsync_segment SET signature = zeroblob(64) WHERE arrival = 1")
-    ska.json("doctor", "--segments")
+    ska.json("doctor", "--segments", when="a segment is damaged")
     ska.json("status")
     ska.serve()
 
@@ -332,7 +367,8 @@ def users(directory: Path) -> set[str]:
         for part in ("did", "content", "files", "metadata", "replicas"):
             notes.run(alice, f"query --show {part}", "atlas.common:d1")
         notes.run(alice, "download", "atlas.common:d1", "--dry-run")
-        notes.run(alice, "download", "atlas.common:d1", "--dir", directory / "got")
+        notes.run(alice, "download", "atlas.common:d1", "--dir", directory / "got", when="all files arrive")
+        notes.call(alice, "download", "atlas.common:x", "--dir", directory / "got", when="the DID is unknown")
         notes.run(alice, "login", "atlas")
         notes.lines.update(testbeds.succeed(server_environment(cms), sys.executable, "-c", READ_REST).splitlines())
     return notes.lines

@@ -1,8 +1,9 @@
-"""Tests that a node of release 0.2.0 and one of the present code federate, and that the older one
+"""Tests that a node of each release and one of the present code federate, and that the older one
 goes on after its upgrade."""
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Optional
@@ -23,7 +24,7 @@ from tests.support.bridge.curating import authors, columns_of, delete_meta, keys
 from tests.support.bridge.small_datasets import add_all_cases
 from tests.support.databases.instances import common_rows
 from tests.support.programs.postgres import Server
-from tests.support.released import ReleaseSite, mixed, wait_for
+from tests.support.released import RELEASES, ReleaseSite, mixed, wait_for
 from tests.support.scenarios import bulk_histories as bulk
 from tests.support.scenarios.steps import add_tape
 from tests.support.scenarios.user_actions import TAPE
@@ -34,6 +35,7 @@ Pair = tuple[ReleaseSite, ReleaseSite]
 
 FILES = FILES_MIN + 10
 """So many files are published in a sheet."""
+_, *BETWEEN, NEWEST = RELEASES
 
 
 @pytest.fixture
@@ -87,6 +89,10 @@ def log_of(site: ReleaseSite) -> set[Any]:
 
 def public(site: ReleaseSite) -> list[dict[str, Any]]:
     return site.json("did", "list", "--state", "public")["dids"]
+
+
+def is_complete(site: ReleaseSite) -> bool:
+    return {did["here"] for did in public(site)} == {"complete"}
 
 
 def check_what_the_older_one_cannot_show(old: ReleaseSite, new: ReleaseSite) -> dict[str, Any]:
@@ -178,7 +184,7 @@ def test_both_releases_federate_before_and_after_an_upgrade(sites: Pair) -> None
     wait_for(lambda: record_of(old, Did("cms", "big"))["meta"] == large, *sites)  # without a rebuild
     wait_for(lambda: record_of(new, Did("atlas", "big"))["meta"] == large, *sites)  # which 0.2.0 had left out
     for site in sites:
-        wait_for(lambda site=site: {one["here"] for one in public(site)} == {"complete"}, *sites)
+        wait_for(lambda site=site: is_complete(site), *sites)
         wait_for(
             lambda site=site: {"incomplete": 0, "uncompared": 0} in site.json("status")["compared_at"].values(), *sites
         )
@@ -189,6 +195,35 @@ def test_both_releases_federate_before_and_after_an_upgrade(sites: Pair) -> None
     for site in sites:
         assert site.json("conflict", "list") == {"parked": [], "conflicts": []}
         assert site.json("diff")["differences"] == []
+
+
+@pytest.mark.parametrize("commit", [*(pytest.param(commit, marks=pytest.mark.long) for commit in BETWEEN), NEWEST])
+def test_a_later_release_federates_and_is_upgraded(
+    commit: str, postgres_server: Server, rucio_on_postgres: str, tmp_path: Path
+) -> None:
+    with mixed(postgres_server, rucio_on_postgres, tmp_path, (commit, None)) as sites:
+        old, new = sites
+        where = [sys.executable, "-c", "import nsync; print(nsync.__file__)"]
+        assert commit in nodes.run(where, old.environment(), old.starts_warm).stdout, "the released code runs"
+        old_node, _ = old.serve(), new.serve()
+        publish_both(sites, "d1", FILES)
+        wait_for(lambda: (version(new, old), version(old, new)) == (RELEASES[commit], nsync.__version__), *sites)
+        wait_for(lambda: is_complete(new) and is_complete(old), *sites)
+
+        old_node.stop()
+        for site in sites:
+            site.publish_dataset(site.name, "meanwhile")
+        before = log_of(old)
+        old.upgrade()
+        old.serve()
+        wait_for(lambda: "meanwhile" in old.names("cms") & new.names("atlas"), *sites)
+        describe_both(sites, "d1", "after the upgrade")
+        wait_for(lambda: is_complete(new) and is_complete(old), *sites)
+        assert before < log_of(old)
+        for site in sites:
+            assert site.json("conflict", "list") == {"parked": [], "conflicts": []}
+            assert site.json("diff")["differences"] == []
+            assert {problem["code"] for problem in site.json("status")["problems"]} <= {"peer-silent"}
 
 
 @pytest.mark.long

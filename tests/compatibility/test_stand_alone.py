@@ -1,4 +1,4 @@
-"""Tests that `Namespace.open` upgrades the databases of release 0.2.0, and refuses those that it
+"""Tests that `Namespace.open` upgrades the databases of each release, and refuses those that it
 cannot read."""
 
 from __future__ import annotations
@@ -32,9 +32,11 @@ def shown(namespace):
 WRITE = f"""{SHOWN}
 import json, sys
 from nsync import *
-from tests.support.federation import CHARTER, KEYS
+if __version__ == "0.2.0":
+    from tests.support.federation import CHARTER, KEYS
+else:
+    from tests.support.fixed_keys import CHARTER, KEYS
 
-assert __version__ == "0.2.0"
 with Namespace.open(sys.argv[1], CHARTER, KEYS["atlas"]) as atlas:
     with Namespace.open("sqlite://", CHARTER, KEYS["cms"]) as cms:
         atlas.publish(grant("cms", "atlas", "write"), dataset("atlas:d1"), container("atlas:c1"))
@@ -71,9 +73,11 @@ def run(url: str, sql: str) -> None:
         connection.execute(text(sql))
 
 
-def test_a_released_database_opens_whole_and_goes_on(store_url: str) -> None:
-    before = json.loads(released.python(released.RELEASED, WRITE, store_url))
-    assert len(before["dids"]) == 5 and before["conflicts"] and state(store_url)[0] is None
+@pytest.mark.parametrize("commit", released.RELEASES)
+def test_a_released_database_opens_whole_and_goes_on(store_url: str, commit: str) -> None:
+    before = json.loads(released.python(commit, WRITE, store_url))
+    assert len(before["dids"]) == 5 and before["conflicts"]
+    assert (state(store_url)[0] is None) == (commit == released.RELEASED), "only 0.2.0 stored no revision"
 
     def opened(_: int) -> Any:
         with Namespace.open(store_url, CHARTER) as namespace:

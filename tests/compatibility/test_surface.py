@@ -6,6 +6,7 @@ If a line fails, change the code: programs of other people rely on it. make.py w
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -14,7 +15,7 @@ import click
 import pytest
 
 import nsync
-from nsync import daemon
+from nsync import daemon, exit_codes
 from tests.compatibility import curating, declared, make, observed
 from tests.support import json_page
 
@@ -22,11 +23,9 @@ ROOT = Path(__file__).parents[2]
 
 
 def pinned(section: str) -> list[str]:
-    """Returns the lines of one section, of all releases."""
-    texts = [path.read_text(encoding="utf-8") for path in sorted(make.HERE.glob("surfaces/*.txt"))]
-    parts = [text.partition(f"\n## {section}\n")[2].partition("\n## ")[0] for text in texts]
-    assert parts[-1], f"the newest release has the section {section}"
-    return sorted({line for part in parts for line in part.splitlines()})
+    lines = make.pinned(section)
+    assert lines, f"a release has the section {section}"
+    return lines
 
 
 def broken_names() -> dict[str, str]:
@@ -45,6 +44,22 @@ def test_commands_and_their_options_hold() -> None:
     present = {line for one in declared.commands() for line in declared.command_lines(*one)}
     present.update(make.entry_points(ROOT))
     assert [line for line in pinned("commands") if not declared.command_holds(line, present)] == []
+
+
+def test_the_exit_codes_keep_their_numbers() -> None:
+    names = ("OK", "FAILED", "USAGE", "UNFINISHED", "ATTENTION", "UNREACHABLE", "INTERRUPTED")
+    assert [getattr(exit_codes, name) for name in names] == [0, 1, 2, 3, 4, 5, 130]
+
+
+def test_the_manual_names_the_commands_of_each_exit_code() -> None:
+    page = (ROOT / "docs/operator/reference.md").read_text(encoding="utf-8")
+    documented = {
+        (f"nsync {name}", int(code))
+        for code, cell in re.findall(r"(?m)^\| (\d+) \| (.*?) \|", page)
+        for name in re.findall(r"`([a-z ]+)(?: --[a-z-]+)?`", cell)
+    }
+    in_help = {(name, code) for name, command in declared.commands() for code in declared.exit_codes(command)}
+    assert {(name, code) for name, code in in_help - documented if code > exit_codes.USAGE} == set()
 
 
 def test_what_operators_and_their_programs_read_holds(template_database: Path, tmp_path: Path) -> None:
