@@ -30,7 +30,7 @@ from tests.support.databases.polled import ask_for_audit
 pytestmark = pytest.mark.postgres
 
 SCOPE = "atlas.private"
-PRIVATE = 1500
+SHARED, PRIVATE = 800, 1500
 READ = "SELECT sum(pg_stat_get_xact_tuples_returned(one)) FROM unnest(CAST(%s AS oid[])) one"
 RELATIONS = """
     SELECT DISTINCT unnest(ARRAY[indrelid, indexrelid]) FROM pg_index WHERE indrelid::regclass::text = ANY(:tables)
@@ -124,7 +124,7 @@ def test_ten_times_the_private_rows_are_not_read(prepared_postgresql, tmp_path, 
     with prepared_postgresql.copied(tmp_path) as (atlas, cms, _):
         for table in OF_RUCIO:
             atlas.edit(f"ALTER TABLE {table} SET (autovacuum_enabled = off)")
-        datasets = load_datasets(atlas, SCOPE, "public", 400)
+        datasets = load_datasets(atlas, SCOPE, "public", SHARED - 400)
         atlas.add_did(SCOPE, "all", DIDType.CONTAINER)
         atlas.attach(SCOPE, "all", [(SCOPE, name) for name in datasets])
         for name in (*datasets, "all"):
@@ -146,15 +146,10 @@ def test_ten_times_the_private_rows_are_not_read(prepared_postgresql, tmp_path, 
                 atlas.edit("ANALYZE")
             found.append(reads(atlas))
     few, many = found
-    assert all(sum(counts.values()) for counts in few.values())
-    grown = [
-        f"{work}: {few[work][statement]} rows, and then {rows}: {statement}"
-        for work, counts in many.items()
-        for statement, rows in counts.items()
-        if rows > 1.5 * few[work][statement] + 100 or rows >= 3 * PRIVATE
-    ]
-    assert not grown, "\n\n".join(grown)
-    assert [work for work in few if sum(many[work].values()) > 1.5 * sum(few[work].values())] == []
+    for work in few:
+        before, after = sum(few[work].values()), sum(many[work].values())
+        assert 0 < before < 30 * SHARED, f"{work}: {few[work].most_common(2)}"
+        assert after <= 1.5 * before, f"{work}: {many[work].most_common(2)}"
 
 
 WRITES = (

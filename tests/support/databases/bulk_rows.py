@@ -53,7 +53,12 @@ def load_datasets(instance: Instance, scope: str, label: str, files: int, with_a
     if with_all_tables:
         rows += [
             ("did_meta", "meta", f"{file}, '{{}}'", files),
-            ("archive_contents", "child_scope, child_name", f"{file}, '{scope}', '0.{label}.f'", files),
+            (
+                "archive_contents",
+                "child_scope, child_name",
+                f"{file}, '{scope}', mod(i + 1, {files}) || '.{label}.f'",
+                files,
+            ),
             (
                 "collection_replicas",
                 "rse_id, did_type, state, bytes, length",

@@ -15,7 +15,7 @@ from nsync.store.sql.queries import using_indexes
 
 _PARENT = ("c.scope", "c.name")
 _READABLE = """
-    (SELECT 1 FROM replicas p WHERE p.scope = {file}.scope AND p.name = {file}.name AND p.state = 'A'
+    (SELECT 1 FROM replicas p WHERE p.scope = {file}.scope AND p.name = {file}.name AND CAST(p.state AS text) = 'A'
      AND p.bytes = {file}.bytes AND replace(CAST(p.rse_id AS VARCHAR(36)), '-', '') IN ({rses}) LIMIT 1)
     """
 _IN_ARCHIVE = """

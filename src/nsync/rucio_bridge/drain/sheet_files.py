@@ -23,6 +23,7 @@ from nsync.rucio_bridge.tables.lookup import KEYS_MAX, external, internal, look_
 from nsync.rucio_bridge.tables.metadata import CONTENTS, DIDS
 from nsync.rucio_bridge.tables.rows import Excluded
 from nsync.store import direct
+from nsync.store.bound_rows import KeyedSql
 from nsync.store.sql.queries import avoiding_plans, chunks, plain_rows, streamed, using_indexes
 from nsync.store.sql.writers.watch import BY_KEY
 
@@ -176,7 +177,10 @@ class FilePart:
         """Holds the position of the op of each packed file, and None for each new one."""
         ((first, last),) = self._all(_ENDS)
         self._values.update(first=first, last=last, most=2 * len(self.positions))
-        self._source = _ONE_BY_ONE if self._all(_TOO_MANY) else _BETWEEN
+        self._source = _BETWEEN
+        if self._all(_TOO_MANY):
+            rows = KeyedSql.of(self._connection).join("{table}", "c", "{file}scope = n.scope AND {file}name = n.name")
+            self._source = f"nsync_in_sheet n {rows} WHERE n.part = :part"
 
     def read(self, table: Table, *columns: str, where: str = "1 = 1", file: str = "c.") -> Sequence[Any]:
         """Returns the name of the file and `columns` for each row `c` that the files have in
@@ -268,7 +272,6 @@ PostgreSQL would take quadratic time on tables without statistics."""
 _NAMES = "SELECT name, branch, seq FROM nsync_in_sheet WHERE part = :part"
 _REMOVE = "DELETE FROM nsync_in_sheet WHERE part = :part AND (name IN ({})) IS TRUE"
 _ENDS = "SELECT min(name), max(name) FROM nsync_in_sheet WHERE part = :part"
-_ONE_BY_ONE = "nsync_in_sheet n JOIN {table} c ON {file}scope = n.scope AND {file}name = n.name WHERE n.part = :part"
 _BETWEEN = "{table} c WHERE {file}scope = :scope AND {file}name BETWEEN :first AND :last"
 _TOO_MANY = f"SELECT 1 FROM {_BETWEEN.format(table=DIDS.name, file='c.')} LIMIT 1 OFFSET :most"
 
