@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import io
 import json
 import subprocess
@@ -233,3 +234,13 @@ def test_named_authorities_are_not_bypassed_by_rucios_protocol(site: Site, monke
     before = len(site.dav.requests)
     done = download("account", f"{SCOPE}:a.root")
     assert done.returncode == 1 and "cannot be verified" in done.stdout and len(site.dav.requests) == before
+
+
+def test_an_account_compares_the_md5_also_of_a_file_without_a_replica(site: Site) -> None:
+    site.store("DAV", "forged", b"cbc")  # it has the adler32 of b"bdb"
+    assert download("account", f"{SCOPE}:forged").returncode == 0
+    site.atlas.edit(f"UPDATE dids SET md5 = '{hashlib.md5(b'bdb').hexdigest()}' WHERE name = 'forged'")
+    fetched = download("account", f"{SCOPE}:forged")
+    site.atlas.edit("UPDATE replicas SET state = 'U' WHERE name = 'forged'")
+    for done in (fetched, download("account", f"{SCOPE}:forged", "--verify")):
+        assert done.returncode == 1 and "its md5 is" in done.stdout

@@ -136,7 +136,7 @@ def test_a_damaged_file_gets_into_no_cache(bed: MadeUpFederation, tmp_path: Path
     bed.ska.files[A][0].update(sums)
     options = {"simplecache": {"cache_storage": str(tmp_path)}}
     bed.atlas.stored["/data/a.root"] = bed.cms.stored["/data/a.root"] = DATA[::-1]
-    with pytest.raises(OSError, match=r"ATLAS_DISK: it is damaged: its checksum .*; CMS_DISK: it is damaged"):
+    with pytest.raises(OSError, match=r"ATLAS_DISK: it is damaged: its (adler32|md5) .*; CMS_DISK: it is damaged"):
         read(f"simplecache::nsync://{A}", **options)
     assert list(tmp_path.iterdir()) == []
     bed.cms.stored["/data/a.root"] = DATA

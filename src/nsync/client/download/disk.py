@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import errno
 import fcntl
-import hashlib
 import os
 import shutil
-import zlib
 from collections import deque
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -19,6 +17,7 @@ from typing import BinaryIO, Optional
 from nsync.client.download.results import NotFetched
 from nsync.client.local_names import FILE_BYTES_MAX
 from nsync.client.reader.shapes import Json
+from nsync.client.storage.checksums import ExpectedFile, RunningChecksum
 
 READ_BYTES = 1 << 20
 """Limits one read of a local file."""
@@ -34,33 +33,9 @@ OnBytes = Callable[[int], None]
 """Stands for a function that is told how many bytes of a file are here. It may raise to stop."""
 
 
-class RunningChecksum:
-    """Sums up bytes, and compares them with what Rucio knows of a file."""
-
-    def __init__(self, listed: Json) -> None:
-        self.size, self._listed, self._adler32 = 0, listed, 1
-        self._md5 = hashlib.md5(usedforsecurity=False) if listed["md5"] and not listed["adler32"] else None
-
-    def add(self, chunk: bytes) -> None:
-        """Takes the next bytes."""
-        self.size += len(chunk)
-        if self._md5:
-            self._md5.update(chunk)
-        else:
-            self._adler32 = zlib.adler32(chunk, self._adler32)
-
-    def difference(self) -> Optional[str]:
-        """Returns how the bytes differ from those of the file; None if they do not."""
-        if self.size != (size := self._listed["bytes"]):
-            return f"it has more than {size} bytes" if self.size > size else f"it has {self.size} of {size} bytes"
-        kind, found = ("md5", self._md5.hexdigest()) if self._md5 else ("adler32", f"{self._adler32:08x}")
-        right = (self._listed[kind] or found).strip().lower().zfill(len(found))
-        return None if found == right else f"its {kind} is {found}, and should be {right}"
-
-
 def has_checksum(listed: Json) -> bool:
     """Tells whether more than the size of a file can be checked."""
-    return bool(listed["adler32"] or listed["md5"])
+    return bool(_checksum(listed).expected.checksums)
 
 
 def chunks_of(path: Path) -> Iterator[bytes]:
@@ -71,7 +46,7 @@ def chunks_of(path: Path) -> Iterator[bytes]:
 
 def difference(path: Path, listed: Json, on_bytes: OnBytes) -> Optional[str]:
     """Returns how a local file differs from the listed one; None if it does not."""
-    checksum = RunningChecksum(listed)
+    checksum = _checksum(listed)
     if (size := path.stat().st_size) != listed["bytes"]:
         checksum.size = size
     else:
@@ -108,7 +83,7 @@ class PartFile:
 
     def __init__(self, path: Path, listed: Json, on_bytes: OnBytes) -> None:
         self.path, self._listed, self._on_bytes = path, listed, on_bytes
-        self.checksum = RunningChecksum(listed)
+        self.checksum = _checksum(listed)
 
     def __enter__(self) -> PartFile:
         self._file = _locked(self.path)
@@ -163,7 +138,7 @@ class PartFile:
         """Drops all bytes."""
         self._file.seek(0)
         self._file.truncate()
-        self.checksum = RunningChecksum(self._listed)
+        self.checksum = _checksum(self._listed)
 
     def flush(self) -> None:
         """Raises the errors that a network file system keeps back until a file is closed."""
@@ -172,6 +147,10 @@ class PartFile:
     def _count(self, chunk: bytes) -> None:
         self.checksum.add(chunk)
         self._on_bytes(self.checksum.size)
+
+
+def _checksum(listed: Json) -> RunningChecksum:
+    return RunningChecksum(ExpectedFile.of(listed["bytes"], listed["adler32"], listed["md5"]))
 
 
 def _until_beyond(chunks: Iterator[bytes], count: int) -> Iterator[bytes]:

@@ -24,6 +24,7 @@ from typing import NamedTuple, Optional, TypeVar, Union
 
 from nsync.client.reader import DataNotFound, Reader, WrongRequest, check_suspension, did_of, why_unreadable
 from nsync.client.reader.shapes import Json, printable
+from nsync.client.storage.checksums import ExpectedFile, RunningChecksum
 from nsync.errors import TransportError
 
 FRESH_S = 600
@@ -55,6 +56,10 @@ class KnownFile(NamedTuple):
     def info(self) -> Json:
         """Returns fsspec's details. None of them changes, since caches compare them."""
         return {"name": self.did, "type": "file", "size": self.size, "adler32": self.adler32, "md5": self.md5}
+
+    def checksum(self) -> RunningChecksum:
+        """Returns a new sum, to compare bytes with this file."""
+        return RunningChecksum(ExpectedFile.of(self.size, self.adler32, self.md5))
 
 
 class KnownDirectory:

@@ -1,15 +1,13 @@
 """Reads a file from its replicas. When one fails, the next one goes on at the same byte.
 
 No checksum covers a part of a file. So a replica must have the right size before a part of it is
-read. What is read whole is compared with its checksum.
+read. What is read whole is compared with its checksums.
 """
 
 from __future__ import annotations
 
 import errno
-import hashlib
 import logging
-import zlib
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from typing import IO
@@ -65,6 +63,15 @@ class RangeReader:
                 target.truncate()
         raise _unreadable(file, failures)
 
+    def damaged(self, file: KnownFile, difference: str) -> OSError:
+        """Returns the error for parts that do not add up to their file. The replica that is in use
+        comes last from now on."""
+        used = next((place for place in file.replicas if self._works.get(place)), None)
+        if used is not None:
+            self._note(used, False)
+        advice = "discard it, also from a cache, and use get() or simplecache, which try each replica"
+        return OSError(errno.EIO, printable(f"what was read of {file.did} is damaged: {difference}; {advice}"))
+
     def _places(self, file: KnownFile, failures: dict[RsePfn, str]) -> Iterator[RsePfn]:
         """Yields the replicas until none is left, then those that the file has got meanwhile. One
         that has failed before comes last."""
@@ -84,23 +91,19 @@ class RangeReader:
     def _check_size(self, file: KnownFile, place: RsePfn) -> None:
         if not self._works.get(place):
             if (last := sum(map(len, self._chunks(place, file.size - 1, file.size + 1)))) != 1:
-                raise _wrong_size(file, place, is_longer=last > 1)
+                raise ReplicaFailed(
+                    f"{place[0]}: it is damaged: it has {'more' if last else 'fewer'} than {file.size} bytes"
+                )
             self._note(place, True)
 
     def _copy(self, file: KnownFile, place: RsePfn, target: IO[bytes], report: Callable[[int], object]) -> None:
-        count, adler32, md5 = 0, zlib.adler32(b""), hashlib.md5(usedforsecurity=False)
+        checksum = file.checksum()
         for chunk in self._chunks(place, 0, file.size + 1):
             target.write(chunk)
-            report(count := count + len(chunk))
-            if file.adler32:
-                adler32 = zlib.adler32(chunk, adler32)
-            else:
-                md5.update(chunk)
-        if count != file.size:
-            raise _wrong_size(file, place, is_longer=count > file.size)
-        found, right = (f"{adler32:08x}", file.adler32.zfill(8)) if file.adler32 else (md5.hexdigest(), file.md5)
-        if right and found != right.lower():
-            raise ReplicaFailed(f"{place[0]}: it is damaged: its checksum is {found}, and should be {right}")
+            checksum.add(chunk)
+            report(checksum.size)
+        if difference := checksum.difference():
+            raise ReplicaFailed(f"{place[0]}: it is damaged: {difference}")
 
     def _chunks(self, place: RsePfn, start: int, end: int) -> Iterator[bytes]:
         with closing(self._storage.read({"rse": place[0], "pfn": place[1]}, start, end)) as chunks:
@@ -110,10 +113,6 @@ class RangeReader:
         if len(self._works) >= NOTES_MAX:
             self._works = {}
         self._works[place] = works
-
-
-def _wrong_size(file: KnownFile, place: RsePfn, is_longer: bool) -> ReplicaFailed:
-    return ReplicaFailed(f"{place[0]}: it is damaged: it has {'more' if is_longer else 'fewer'} than {file.size} bytes")
 
 
 def _unreadable(file: KnownFile, failures: dict[RsePfn, str]) -> OSError:

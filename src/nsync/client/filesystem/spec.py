@@ -197,7 +197,7 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
         file = self._file(path)
         if file.problem is not None:
             raise OSError(errno.EIO, printable(f"{file.did} cannot be read: {file.problem}"))
-        return AbstractBufferedFile(self, path, mode, **{**options, "size": file.size})
+        return _CheckedFile(self, path, file, options)
 
     def _refuse(self, *args: Any, **options: Any) -> NoReturn:
         raise PermissionError(errno.EROFS, "nsync:// is read-only; add files with 'nsync upload'")
@@ -229,6 +229,30 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
             return str(self.info(path)["type"])
         except FileNotFoundError:
             return None
+
+
+class _CheckedFile(AbstractBufferedFile):  # type: ignore[misc]  # fsspec has no types
+    """Compares a file with its checksums when it is read from its beginning to its end, in pieces
+    of any size. The read that reaches the end raises the error."""
+
+    def __init__(self, fs: NsyncFileSystem, path: str, file: KnownFile, options: Json) -> None:
+        self._known, self._checksum, self._is_checked = file, file.checksum(), False
+        super().__init__(fs, path, "rb", **{**options, "size": file.size})
+
+    def read(self, length: Optional[int] = -1) -> bytes:
+        """Returns the next bytes. fsspec's other ways to read call this one."""
+        start, checksum = self.loc, self._checksum
+        data: bytes = super().read(length)
+        if not self._is_checked and start <= checksum.size:
+            checksum.add(data[checksum.size - start :])
+            if checksum.size == self.size and (difference := checksum.difference()):
+                raise self.fs._shared.ranges.damaged(self._known, difference)
+        return data
+
+    def _fetch_range(self, start: int, end: int) -> bytes:
+        data: bytes = self.fs.cat_file(self.path, start, end)
+        self._is_checked = len(data) == self.size and not self._checksum.size  # `cat_file` has compared them
+        return data
 
 
 def _connect(url: Optional[str], allow_suspended: bool) -> _PerProcess:

@@ -46,7 +46,8 @@ class ReplicaLister:
             for file in part:
                 said, its = readable.get(did_of(file), {}), replicas.get(did_of(file), [])
                 problem = None if its else self._problem(said, known.get(did_of(file), {}))
-                yield {**file, "md5": said.get("md5"), "replicas": its, "problem": problem}
+                md5 = said.get("md5") or known.get(did_of(file), {}).get("md5")
+                yield {**file, "md5": md5, "replicas": its, "problem": problem}
 
     def _ask(self, files: Sequence[Json], **options: bool) -> dict[str, Json]:
         if not files:

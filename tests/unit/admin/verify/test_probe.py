@@ -348,3 +348,12 @@ def test_a_missing_mount_is_no_missing_file(tmp_path: Path) -> None:
     (fstab := tmp_path / "fstab").write_text(f"# none\n/dev/a / ext4 defaults 0 1\nse:/x {tmp_path}/empty nfs ro 0 0\n")
     assert "is not mounted" in why_unmounted(tmp_path / "empty/f", fstab)
     assert why_unmounted(tmp_path / "f", fstab) is None
+
+
+def test_bytes_that_are_read_must_have_the_md5_too(server: Any) -> None:
+    right, forged, adler32 = b"bdb", b"cbc", f"{zlib.adler32(b'bdb'):08x}"
+    known = {"size": 3, "adler32": adler32, "md5": hashlib.md5(right).hexdigest(), "by_reading": True}
+    assert play(server, digest(f"adler32={adler32}", right), **known).outcome == RIGHT
+    found = play(server, digest(f"adler32={adler32}", forged), **known)
+    assert found.outcome == DAMAGED and "its md5 is" in found.text
+    assert gets(server) == 2, "the storage's right adler32 does not confirm the damage"

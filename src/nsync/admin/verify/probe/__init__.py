@@ -14,9 +14,10 @@ from typing import Callable, Optional
 
 from nsync.admin.verify.probe.access import StorageAccess
 from nsync.admin.verify.probe.doors import FileDoor, NetworkDoor, StorageDoor
-from nsync.admin.verify.probe.judging import AGAIN_S, Examination, ExpectedFile
+from nsync.admin.verify.probe.judging import AGAIN_S, Examination
 from nsync.admin.verify.probe.results import BY_CHECKSUM, DAMAGED, DOWN, MISSING, REFUSED, RIGHT, UNCHECKABLE, Probed
 from nsync.client.storage import StorageClient, https, why_unreadable, xrootd
+from nsync.client.storage.checksums import ExpectedFile
 from nsync.records.pfn import WEB_SCHEMES, scheme_of
 
 __all__ = ["DAMAGED", "DOWN", "MISSING", "REFUSED", "RIGHT", "UNCHECKABLE", "Probed", "Prober", "StorageAccess"]
@@ -74,7 +75,7 @@ class Prober:
         if not doors:
             why = "; ".join(dict.fromkeys(filter(None, whys.values()))) or "it has no protocol for reading"
             return Probed(UNCHECKABLE, BY_CHECKSUM, f"{rse}: {why}")
-        wanted = ExpectedFile.of(size, adler32, md5)
+        wanted = ExpectedFile.of(size, adler32, md5) if size else ExpectedFile(0, {})  # then the size says all
         return Examination(rse, wanted, prefixes, may_read, on_bytes, self._again_s).run(doors, self._by_reading)
 
     def _door(self, rse: str, pfn: str, is_own: bool) -> StorageDoor:

@@ -17,10 +17,8 @@
 
 from __future__ import annotations
 
-import hashlib
 import re
 import time
-import zlib
 from collections.abc import Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
@@ -39,7 +37,7 @@ from nsync.admin.verify.probe.results import (
     Probed,
 )
 from nsync.client.storage import AccessRefused, FileAbsent, FileFacts, ReplicaFailed, StorageDown
-from nsync.client.storage.facts import as_hex
+from nsync.client.storage.checksums import ExpectedFile, RunningChecksum
 
 AGAIN_S = 0.5
 """Says how long to wait before a missing file is asked for again. A rename is over by then."""
@@ -54,25 +52,12 @@ _HTML = re.compile(rb"<(!doctype html|html|head|body|title)[\s>]", re.IGNORECASE
 _TEXT = re.compile(r"text/.*|.*[/+](json|xml)")
 
 
-class ExpectedFile(NamedTuple):
-    """Holds what Rucio knows of a file."""
-
-    size: int
-    checksums: dict[str, str]
-    """Gives its checksums by name. Bytes are compared with the first."""
-
-    @classmethod
-    def of(cls, size: int, adler32: Optional[str], md5: Optional[str]) -> ExpectedFile:
-        """Takes Rucio's columns. A value that is no checksum counts as none."""
-        both = {"adler32": as_hex("adler32", adler32), "md5": as_hex("md5", md5)}
-        return cls(size, {name: value for name, value in both.items() if value and size})
-
-
 class _Reading(NamedTuple):
     """Describes the bytes that came. Reading ends one byte after the wanted size."""
 
     size: int
-    checksums: dict[str, str]
+    wrong: dict[str, str]
+    """Gives those of their checksums that are not the wanted ones, by name."""
     head: bytes
 
 
@@ -144,7 +129,7 @@ class Examination:
             if facts.size == wanted.size:
                 return self._found(UNCHECKABLE, "its size is right, and Rucio has no checksum of it")
         reading = self._read(door, pfn)
-        if (reading.size, reading.checksums) != (wanted.size, dict(list(wanted.checksums.items())[:1])):
+        if reading.size != wanted.size or reading.wrong:
             return self._confirm(door, pfn, reading)
         if not wanted.checksums:
             self._check_honest(door, pfn)
@@ -159,7 +144,7 @@ class Examination:
         self._check_honest(door, pfn)
         if facts.is_encoded:
             return self._found(UNCHECKABLE, "the file comes compressed; switch that off at the storage")
-        is_repeated = any(facts.checksums.get(name) == value for name, value in reading.checksums.items())
+        is_repeated = any(facts.checksums.get(name) == value for name, value in reading.wrong.items())
         if not is_repeated and reading.size != size and _is_page(reading, facts):
             return self._found(UNCHECKABLE, f"a web page comes in place of the file; look at {pfn}")
         if facts.size is None and reading.size != size:
@@ -170,7 +155,7 @@ class Examination:
             return self._found(DOWN, "the storage sends other bytes each time")
         if reading.size != size:
             return self._found(DAMAGED, f"it has {facts.size} bytes, and should have {size}")
-        ((name, value),) = reading.checksums.items()
+        name, value = next(iter(reading.wrong.items()))
         return self._found(DAMAGED, f"its {name} is {value}, and should be {self._wanted.checksums[name]}")
 
     # ---- what the storage says
@@ -219,24 +204,19 @@ class Examination:
                     )
 
     def _read(self, door: StorageDoor, pfn: str) -> _Reading:
-        algorithm, most = next(iter(self._wanted.checksums), None), self._wanted.size + 1
-        size, adler32, md5, head = 0, 1, hashlib.md5(usedforsecurity=False), b""
+        checksum, most, head = RunningChecksum(self._wanted), self._wanted.size + 1, b""
         with closing(door.read(pfn)) as chunks:
             for whole in chunks:
-                chunk = whole[: most - size]
-                size, head = size + len(chunk), head + chunk[: HEAD_BYTES - len(head)]
+                chunk = whole[: most - checksum.size]
+                checksum.add(chunk)
+                head += chunk[: HEAD_BYTES - len(head)]
                 self._bytes_read += len(chunk)
-                if algorithm == "md5":
-                    md5.update(chunk)
-                else:
-                    adler32 = zlib.adler32(chunk, adler32)
                 if self._on_bytes:
                     self._on_bytes(len(chunk))
-                if size == most:
+                if checksum.size == most:
                     break
         self._method = BY_READING
-        value = md5.hexdigest() if algorithm == "md5" else f"{adler32:08x}"
-        return _Reading(size, {algorithm: value} if algorithm else {}, head)
+        return _Reading(checksum.size, checksum.wrong(), head)
 
     def _found(self, outcome: str, text: str) -> Probed:
         return Probed(outcome, self._method, text and f"{self._rse}: {text}")
