@@ -12,7 +12,8 @@ info:
     The paths below `/nsync/public` need no login, and answer 403 unless the operator has turned
     them on (docs/operator/readers.md). They show PUBLIC data only, and name scopes by their common
     names. A private, a SUSPENDED and an absent DID get the same 404. Above the limit of readers
-    the answer is 429, and 503 if this member cannot answer. Each member takes the `next` of another.
+    the answer is 429, and 503 if this member cannot answer, also if its database is too slow. A search
+    with `text` or `filters` then gets 408. Each member takes the `next` of another.
     An answer has an `ETag`, and may be cached for 60 seconds.
 security:
   - token: []
@@ -194,7 +195,15 @@ paths:
                     items:
                       type: object
                       required: [name, rucio, me]
-                      properties: {name: {type: string}, rucio: {type: string, nullable: true}, me: {type: boolean}}
+                      properties:
+                        name: {type: string}
+                        rucio: {type: string, nullable: true}
+                        me: {type: boolean}
+                        changes_pending:
+                          type: boolean
+                          description: >
+                            The answering member may lack changes of this instance: its node has not applied
+                            all that it knows of, or does not run. Release 0.3.0 lacks this key.
         default: {$ref: '#/components/responses/error'}
   /nsync/public/:
     get:

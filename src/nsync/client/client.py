@@ -20,7 +20,7 @@ from nsync.client.upload import OnStored, OnUploadStep, UploadTarget, run
 from nsync.client.upload_files import OnSkipped, find
 from nsync.client.upload_requests import UploadRequests
 from nsync.core.charter.charter import organisation_of
-from nsync.errors import ConfigError
+from nsync.errors import ConfigError, ProtocolError
 from nsync.rucio_bridge.host import release
 
 INSTANCES = "Nsync-Instances"
@@ -33,6 +33,10 @@ class _TooLong(WrongRequest, RucioException):  # type: ignore[misc]  # Rucio has
 
     def __str__(self) -> str:
         return str(self.args[0])
+
+
+class NoSuchPath(ConfigError):
+    """Reports a server that answers and has nsync, but lacks one path, as release 0.2.0 does."""
 
 
 class NsyncClient(Patient, BaseClient):  # type: ignore[misc]  # Rucio has no types
@@ -58,7 +62,7 @@ class NsyncClient(Patient, BaseClient):  # type: ignore[misc]  # Rucio has no ty
 
     def list_instances(self) -> list[dict[str, Any]]:
         """Lists the instances of the federation. `me` is set for the user's own one."""
-        return list(self._read(f"{self.host}/nsync/instances").json())
+        return list(self._checked(self._get(f"{self.host}/nsync/instances")).json())
 
     def get_did(self, scope: str, name: str, instance: Optional[str] = None) -> Found:
         """Returns the type and size of a DID, as each instance knows it."""
@@ -121,12 +125,21 @@ class NsyncClient(Patient, BaseClient):  # type: ignore[misc]  # Rucio has no ty
     def _about(self, scope: str, name: str, instance: Optional[str], part: str = "") -> Found:
         try:
             return Found(self, "did", {"scope": scope, "name": name, "part": part or None, "instance": instance})
-        except ConfigError:  # a server of release 0.2.0 wants the name in the path
+        except NoSuchPath:  # a server of release 0.2.0 wants the name in the path
             kind, after = ("replicas", "") if part == "replicas" else ("dids", f"/{part}" if part else "")
             return Found(self, f"{kind}/{quote(scope)}/{quote(name, safe='')}{after}", {"instance": instance})
 
     def _read(self, url: str, params: Optional[dict[str, Optional[str]]] = None) -> Any:
-        return self._checked(self._send_request(url, params=params, **release.http_method("GET")))
+        """Returns the answer to a GET. A proxy that has lost its server answers 404 too, so a path
+        is missing only if it is both before and after the server has answered another one."""
+        if _is_unrouted(answer := self._get(url, params)):
+            self.list_instances()
+            if _is_unrouted(answer := self._get(url, params)):
+                raise NoSuchPath(f"the server has no path {url.partition('?')[0]}; try again, or tell its operator")
+        return self._checked(answer)
+
+    def _get(self, url: str, params: Optional[dict[str, Optional[str]]] = None) -> Any:
+        return self._send_request(url, params=params, **release.http_method("GET"))
 
     def _checked(self, answer: Any) -> Any:
         """Returns an answer that is no error."""
@@ -135,7 +148,7 @@ class NsyncClient(Patient, BaseClient):  # type: ignore[misc]  # Rucio has no ty
         is_too_long = answer.status_code in (414, 431) or (answer.status_code == 400 and "is too large" in answer.text)
         if is_too_long and "ExceptionClass" not in answer.headers:
             raise _TooLong("the request is too long for the server; use a shorter pattern or filter")
-        if answer.status_code == 404 and "ExceptionClass" not in answer.headers:
+        if _is_unrouted(answer):
             raise ConfigError(
                 f"{self.host} has no nsync; its operator adds it with '[api] endpoints_add = nsync' in rucio.cfg"
             )
@@ -152,7 +165,7 @@ class Found(Iterator[dict[str, Any]]):
         answer (`problem`)."""
         first = client._read(f"{client.host}/nsync/{path}", params)
         self._note(first)
-        self._lines = chain(_lines(first), self._rest(client, first))
+        self._lines = chain(lines_of(first), self._rest(client, first))
 
     def __next__(self) -> dict[str, Any]:
         return next(self._lines)
@@ -167,11 +180,28 @@ class Found(Iterator[dict[str, Any]]):
         while "next" in answer.links:
             answer = client._read(urljoin(answer.url, answer.links["next"]["url"]))
             self._note(answer)
-            yield from _lines(answer)
+            yield from lines_of(answer)
 
     def _note(self, answer: Any) -> None:
+        if INSTANCES not in answer.headers:
+            raise _not_of_rucio(answer)
         self.instances.update(json.loads(answer.headers[INSTANCES]))
 
 
-def _lines(answer: Any) -> Iterator[dict[str, Any]]:
+def lines_of(answer: Any) -> Iterator[Any]:
+    """Yields the values of a list. Raises ProtocolError for any other answer, such as an empty one
+    of a proxy."""
+    if not answer.headers.get("Content-Type", "").startswith("application/x-json-stream"):
+        raise _not_of_rucio(answer)
     return map(json.loads, filter(None, answer.iter_lines()))
+
+
+def _is_unrouted(answer: Any) -> bool:
+    return answer.status_code == 404 and "ExceptionClass" not in answer.headers
+
+
+def _not_of_rucio(answer: Any) -> ProtocolError:
+    answer.close()
+    return ProtocolError(
+        f"{answer.url.partition('?')[0]} does not answer as Rucio does; try again, or tell its operator"
+    )

@@ -42,6 +42,11 @@ class _PatientAdapter(HTTPAdapter):  # type: ignore[misc]  # requests has no typ
         """Tells the server that this is not the stock client, for which it would hold a thread."""
         request.headers["User-Agent"] = f"{request.headers.get('User-Agent', '')} nsync/{__version__}"
 
+    def build_response(self, request: PreparedRequest, raw: Any) -> Any:
+        """Makes an answer that is cut an error. urllib3 does that only since release 2."""
+        raw.enforce_content_length = True
+        return super().build_response(request, raw)
+
 
 class Patient:
     """Makes a client of Rucio honour `Retry-After`. Name it before Rucio's class."""

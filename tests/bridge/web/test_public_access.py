@@ -7,15 +7,19 @@ from contextlib import closing
 
 import pytest
 from rucio.common.config import config_remove_option, config_set
+from rucio.common.exception import RSENotFound
 from rucio.core.replica import declare_bad_file_replicas
 from rucio.core.rse import get_rse_id
 from rucio.core.rule import update_rules_for_lost_replica
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 from sqlalchemy import text
 
+from nsync.core.log.heads import Head
 from nsync.core.namespace.keys import Did
+from nsync.peer_record import PeerRecord
 from nsync.store import migrations, schema
 from nsync.store.migrations.unreleased import COLUMNS_OF_0001
+from nsync.store.peers import peer_table, running_nodes
 from nsync.store.schema.records import WORDS
 from nsync.web.limits import shares, turns
 from nsync.web.limits.options import ServerLimits
@@ -24,6 +28,7 @@ from nsync.web.public import records
 from tests.support.bridge.curating import key, set_open_data, settle_and_compare
 from tests.support.bridge.storage import restart
 from tests.support.databases.instances import ROOT, Instance, settle
+from tests.support.fixed_keys import AUTHOR
 from tests.support.web.guest_server import application, ask, guest_token, serving
 
 SCOPE = "atlas.open"
@@ -162,6 +167,30 @@ def test_a_record_that_has_lost_a_file_is_incomplete_at_each_moment(atlas, cms, 
     assert listed(atlas) == (2, True) and listed(cms) == (2, is_compared), "only an inventory tells others"
     settle_and_compare([atlas, cms])
     assert listed(atlas) == listed(cms) == (2, True)
+
+
+def test_a_member_says_whose_changes_it_may_lack(atlas, cms):
+    def pending():
+        listed = client.get("/nsync/public/instances").json["instances"]
+        return {one["name"] for one in listed if one["changes_pending"]}
+
+    settle([atlas, cms])
+    with serving(cms) as client:
+        assert "atlas" in pending() and "cms" not in pending(), "no node runs"
+        running_nodes.write(cms.engine, running_nodes.NodeRecord(running_nodes.this_process(), int(time.time() * 1000)))
+        for seq, behind in [(1, set()), (10**6, {"atlas"})]:
+            peer_table.PeerTable(cms.engine).save([PeerRecord("atlas", heads=(Head(AUTHOR["atlas"], seq, bytes(16)),))])
+            assert pending() == behind
+
+
+def test_an_error_within_rucio_is_not_called_a_wrong_request(atlas, monkeypatch):
+    def fail(*args):
+        raise RSENotFound("SECRET")
+
+    monkeypatch.setattr(records, "record", fail)
+    with serving(atlas) as client:
+        answer = client.get(RECORD)
+    assert answer.status_code == 503 and "SECRET" not in answer.text
 
 
 TABLES_OF_0003 = {

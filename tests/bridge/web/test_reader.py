@@ -3,18 +3,27 @@ oracle knows a random world without nsync."""
 
 from __future__ import annotations
 
+import io
+import json
 from datetime import datetime, timedelta
+from itertools import count
 
 import pytest
 from rucio.common.config import get_config
+from rucio.common.exception import DataIdentifierNotFound, RucioException
 from rucio.db.sqla import models
+from rucio.db.sqla.session import get_engine
 from sqlalchemy import update
+from werkzeug import Request, Response
 
 from nsync.client import DataNotFound, NsyncClient, Reader, WrongRequest
+from nsync.client.filesystem import NsyncFileSystem
 from nsync.client.reader import did_of, replicas, suspension
+from nsync.errors import NsyncError
 from tests.support.databases.instances import ROOT, Instance
 from tests.support.databases.rucio_postgres import PostgresInstance
-from tests.support.web.guest_server import guest_token, listening, serving
+from tests.support.web.guest_server import application, guest_token, listening, serving
+from tests.support.web.made_up_members import FAILURES
 from tests.support.web.public_world import OPEN, World
 
 TOKEN = "root-ddmlab-unknown-0123456789abcdef"
@@ -115,3 +124,83 @@ def test_more_files_are_listed_than_fit_into_one_answer(reader, monkeypatch):
     did = next(one for one in WORLD.records if WORLD.files(one) and not WORLD.is_cut(one))
     monkeypatch.setattr("nsync.web.inner.ANSWER_BYTES_MAX", 10)
     assert sorted(map(did_of, reader.files(text(did)))) == sorted(map(text, WORLD.files(did)))
+
+
+# ---- failures
+
+
+WHOLE = next(did for did in WORLD.records if len(WORLD.files(did)) > 1 and not WORLD.is_cut(did))
+
+
+@pytest.fixture
+def fs(reader):
+    yield NsyncFileSystem(reader.url)
+    NsyncFileSystem.clear_instance_cache()
+
+
+@pytest.mark.parametrize("reader", ["anonymous", "guest", "user"], indirect=True)
+def test_no_file_is_absent_while_the_database_stalls(fs, monkeypatch):
+    file = text(WORLD.files(WHOLE)[0])
+    with get_engine().begin() as connection, monkeypatch.context() as patch:
+        patch.setattr("nsync.web.public.access.QUERY_S_MAX", 0.1)
+        connection.exec_driver_sql(f"LOCK TABLE {models.RSEFileAssociation.__table__.fullname}")
+        # A reader of release 0.3.0 asks another member only after 503.
+        with pytest.raises((ConnectionError, RucioException), match="fails with 503" if fs.url else "too long"):
+            fs.exists(file)
+    assert fs.exists(file)
+    for absent in (f"{OPEN}:no/.zarray", "no such:n!ame", f"{OPEN}:{'x' * 600}", "no such:n!*"):
+        assert not fs.exists(absent) and fs.glob(absent) == []
+
+
+class FailingProxy:
+    """Spoils one answer of the server. It repeats the others from memory, which is faster."""
+
+    def __init__(self, server):
+        self.server, self.answers = server, {}
+        self.fail(None, None)
+
+    def fail(self, kind, at):
+        self.kind, self.at, self.numbers = kind, at, count()
+
+    def __call__(self, environ, start_response):
+        request = Request(environ)
+        if (key := (request.url, request.get_data())) not in self.answers:
+            passed = {**environ, "wsgi.input": io.BytesIO(request.get_data())}
+            self.answers[key] = Response.from_app(self.server, passed, buffered=True)
+        answer = self.answers[key]
+        return (self.spoilt(answer) if next(self.numbers) == self.at else answer)(environ, start_response)
+
+    def spoilt(self, answer):
+        if self.kind == "cut":  # before its last line, so that the rest is well-formed
+            lines = answer.data.splitlines(keepends=True)
+            return Response(lines[:-1], answer.status, {**answer.headers, "Content-Length": len(answer.data)})
+        said = FAILURES[self.kind]
+        return Response(said.body if isinstance(said.body, bytes) else json.dumps(said.body), said.status)
+
+
+@pytest.mark.parametrize("use", ["files", "content", "pattern", "draft"])
+def test_each_failure_at_each_request_of_an_account_gives_the_right_result_or_an_error(reader, fs, use, monkeypatch):
+    draft = next(did for did, one in WORLD.dids.items() if one.state == "DRAFT" and "/" not in did.name)
+    run = {
+        "files": lambda: fs.ls(WORLD.dids[WHOLE].doi),
+        "content": lambda: list(reader.content(text(WHOLE))),
+        "pattern": lambda: reader.resolve(f"{OPEN}:*"),
+        "draft": lambda: list(reader.records(text(draft))),
+    }[use]
+    monkeypatch.setattr(replicas, "FILES_AT_ONCE", 1000)
+    monkeypatch.setattr(application(), "wsgi_app", proxy := FailingProxy(application().wsgi_app))
+    assert (right := run())
+    for at in range(next(proxy.numbers)):
+        for kind in (*FAILURES, "cut"):
+            NsyncFileSystem.clear_instance_cache()
+            proxy.fail(kind, at)
+            try:
+                assert run() == right, (kind, at)
+            except (OSError, NsyncError, RucioException) as error:
+                assert not isinstance(error, (FileNotFoundError, DataNotFound, DataIdentifierNotFound)), (kind, at)
+
+
+def test_an_account_notices_a_list_that_is_shorter_than_its_record(reader):
+    record = reader.record(text(WHOLE))
+    with pytest.raises(NsyncError, match="the list was cut"):
+        list(reader.files({**record, "length": record["length"] + 1}))

@@ -35,6 +35,17 @@ def refusal(status: int, kind: str, text: str) -> Said:
 
 
 NOT_FOUND = refusal(404, "DataIdentifierNotFound", "no such data")
+FAILURES = {
+    "stalled": refusal(408, "RucioException", "this takes too long"),
+    "slow": refusal(400, "InvalidObject", "there is too much to answer in one piece"),
+    "broken": refusal(400, "DatabaseException", "the connection is closed"),
+    "refused": Said(403, b"<html>Forbidden</html>"),
+    "failed": Said(500),
+    "unrouted": Said(404, b"404 page not found"),
+    "page": Said(body=b"<html>Please log in</html>", headers={"Content-Type": "text/html"}),
+    "empty": Said(),
+}
+"""Holds what a server of any release, or a proxy in front of it, answers when it fails."""
 
 
 class _Handler(BaseHTTPRequestHandler):
@@ -80,6 +91,8 @@ class MadeUpServer(ThreadingHTTPServer):
         self.stored: dict[str, bytes] = {}
         self.requests: list[tuple[str, Json]] = []
         self.headers: list[dict[str, str]] = []
+        self.behind: set[str] = set()
+        """Holds the members whose changes it says that it lacks."""
         self.sent_bytes, self.page = 0, 2
         self.fault: Callable[[str, Json], Optional[Said]] = lambda route, asked: None
         self._thread = threading.Thread(target=self.serve_forever, args=(0.005,))
@@ -98,13 +111,19 @@ class MadeUpServer(ThreadingHTTPServer):
     def answer(self, route: str, asked: Json, wanted: Optional[str] = None) -> Said:
         did = f"{asked.get('scope')}:{asked.get('name')}"
         if route == "instances":
-            return Said(body={route: [{"name": m.name, "rucio": m.url, "me": m is self} for m in self.members]})
+            listed = [{"name": m.name, "rucio": m.url, "me": m is self} for m in self.members]
+            return Said(body={route: [{**one, "changes_pending": one["name"] in self.behind} for one in listed]})
         if route == "records":
             return self._page(route, [one for one in self.records.values() if _matches(one, asked)], asked)
         if route == "record":
             return Said(body=self.records[did]) if did in self.records else NOT_FOUND
-        if route == "files":
-            return self._page(route, self.files[did], asked) if did in self.files else NOT_FOUND
+        if route in ("files", "content"):
+            kind = {"did_type": "FILE"} if route == "content" else {}
+            return (
+                self._page(route, [{**file, **kind} for file in self.files[did]], asked)
+                if did in self.files
+                else NOT_FOUND
+            )
         if (data := self.stored.get(route)) is None:
             return Said(404)
         if wanted is None:

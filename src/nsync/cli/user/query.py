@@ -28,6 +28,7 @@ from nsync.cli.user.selection import SelectingCommand
 from nsync.client.reader import DataNotFound, Reader, WrongRequest, printable
 from nsync.client.reader.wanted import RECORD_ID_MAX
 from nsync.core.namespace.fields import NAME_CHARS_MAX
+from nsync.errors import TransportError
 from nsync.records import doi as dois
 from nsync.wording import age
 
@@ -226,8 +227,11 @@ class _Asker:
     def search(self, terms: QueryTerms) -> _Lines:
         """Yields what matches all terms."""
         if self._reader.is_anonymous and (terms.doi or terms.record_id is not None):
-            with suppress(DataNotFound, WrongRequest):  # it turns to the home, if only that has the record
+            try:  # it turns to the home, if only that has the record
                 self._reader.resolve(terms.doi or str(terms.record_id), as_doi=bool(terms.doi))
+            except (DataNotFound, WrongRequest) as error:
+                if isinstance(error, TransportError):
+                    raise
         if self.finds_records(terms):
             return self._reader.search(**terms._asdict())
         doi = terms.doi and (dois.parse(terms.doi) or terms.doi.strip())  # release 0.2.0 reads no other form

@@ -32,7 +32,7 @@ from rucio.common.config import config_get
 from rucio.common.exception import RucioException, SourceNotFound
 from rucio.rse import rsemanager
 
-from nsync.client.client import NsyncClient
+from nsync.client.client import NsyncClient, lines_of
 from nsync.client.credentials import allow_anonymous, token_hidden
 from nsync.client.download import disk
 from nsync.client.download.results import FileResult
@@ -82,7 +82,7 @@ class AccountSources(ReplicaSources):
         with self._lock:
             url, post = f"{self._client.host}/replicas/list", release.http_method("POST")
             answer = self._client._checked(self._client._send_request(url, data=asked, **post))
-            pfns = {pfn: its for line in answer.content.splitlines() for pfn, its in json.loads(line)["pfns"].items()}
+            pfns = {pfn: its for line in lines_of(answer) for pfn, its in line["pfns"].items()}
         return [
             {"rse": its["rse"], "pfn": pfn, "member": listed if its["client_extract"] else None}
             for pfn, its in sorted(pfns.items(), key=lambda one: one[1]["priority"])

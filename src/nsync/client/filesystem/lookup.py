@@ -17,12 +17,13 @@ import threading
 import time
 import warnings
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from fnmatch import translate
 from itertools import islice
 from typing import NamedTuple, Optional, TypeVar, Union
 
 from nsync.client.reader import DataNotFound, Reader, WrongRequest, check_suspension, did_of, why_unreadable
+from nsync.client.reader.errors import InvalidName, MembersBehind
 from nsync.client.reader.shapes import Json, printable
 from nsync.client.storage.checksums import ExpectedFile, RunningChecksum
 from nsync.errors import TransportError
@@ -35,6 +36,9 @@ DIRECTORIES_MAX = 64
 """Limits the remembered directories, each of which may hold the list of its files."""
 SPLITS_MAX = 16
 """Limits the slashes at which a directory may end. Each costs a request."""
+
+ABSENT = (DataNotFound, InvalidName)
+"""Holds the only errors which say that a path names nothing."""
 
 _MAGIC = re.compile(r"[*?\[]")
 _Kept = TypeVar("_Kept")
@@ -93,18 +97,20 @@ class PathLookup:
             self._files, self._directories = {}, {}
 
     def find(self, path: str) -> Known:
-        """Returns what a path names. Raises DataNotFound or WrongRequest with the cause."""
+        """Returns what a path names. Raises one of ABSENT with the cause."""
         try:
             return self._named(path)
-        except (DataNotFound, WrongRequest) as error:
-            for directory, name in self._directories_in(path):
-                if not name.strip("/"):
-                    return directory
-                if len(found := [one for one in self.files(directory) if _name(one) == name.lstrip("/")]) == 1:
-                    return found[0]
-                has = f"{len(found)} files" if found else "no file"
-                raise DataNotFound(printable(f"{directory.path} has {has} named {name}, and {error}")) from None
-            raise
+        except (DataNotFound, InvalidName, MembersBehind) as error:
+            if (split := self._directory_in(path)) is None:
+                raise
+            directory, name = split
+            if not name.strip("/"):
+                return directory
+            if file := self._file_in(directory, name):
+                return file
+            if isinstance(error, MembersBehind):
+                raise
+            raise DataNotFound(printable(f"{directory.path} has no file named {name}, and {error}")) from None
 
     def files(self, known: Known) -> list[KnownFile]:
         """Returns all files of a directory, or the file itself. Warns if some cannot be listed."""
@@ -120,17 +126,18 @@ class PathLookup:
 
     def glob(self, pattern: str) -> list[Known]:
         """Returns what matches. Raises DataNotFound if not even the directory exists."""
-        if "*" not in pattern:  # a name can have ? and [ in it
-            with suppress(DataNotFound, WrongRequest):
-                return [self._named(pattern)]
         if not _MAGIC.search(pattern):
             return [self.find(pattern)]
-        for directory, rest in self._directories_in(pattern):
-            return [*self._matching(directory, rest)]
+        if "*" not in pattern:  # a name can have ? and [ in it
+            with suppress(*ABSENT):
+                return [self._named(pattern)]
+        if split := self._directory_in(pattern):
+            return [*self._matching(*split)]
         for head, rest in [(pattern, ""), *_splits(pattern)]:
             if _MAGIC.search(head) and (dids := self._dids_like(head)):
-                found = map(self._named, dids)
-                return [file for one in found for file in self._matching(one, rest)] if rest else list(found)
+                with _known_to_exist():
+                    found = list(map(self._named, dids))
+                return [file for one in found for file in self._matching(one, rest)] if rest else found
         raise DataNotFound(
             printable(f"no data match {pattern}, and it does not begin with a dataset, DOI or record id")
         )
@@ -144,7 +151,7 @@ class PathLookup:
         if kept := self._fresh(path):
             return kept
         if "*" in path:
-            raise WrongRequest(printable(f"{path} is a pattern; use glob() or fsspec.open_files() for it"))
+            raise InvalidName(printable(f"{path} is a pattern; use glob() or fsspec.open_files() for it"))
         with self._lock:
             try:
                 return self._fresh(path) or self._ask(path)
@@ -167,8 +174,8 @@ class PathLookup:
                 return directory
             files = self._list(record, [])
             if not files:
-                raise DataNotFound(
-                    printable(f"{path} cannot be listed: {record['incomplete'] or 'it has just changed'}")
+                raise TransportError(
+                    printable(f"{path} cannot be listed: {record['incomplete'] or 'it has just changed'}; try again")
                 )
             _keep(self._files, {path: files[0]}, FILES_MAX)
             return files[0]
@@ -178,15 +185,33 @@ class PathLookup:
         _keep(self._files, {file.did: file for file in files}, max(FILES_MAX, len(files)))
         return files
 
-    def _directories_in(self, path: str) -> Iterator[tuple[KnownDirectory, str]]:
-        """Yields each directory with which a path begins, the longest first, and the rest."""
+    def _directory_in(self, path: str) -> Optional[tuple[KnownDirectory, str]]:
+        """Returns the longest directory with which a path begins, and the rest."""
+        doubt = None
         for head, rest in _splits(path):
             try:
                 found = self._named(head)
-            except (DataNotFound, WrongRequest):
+            except ABSENT:
                 continue
-            if isinstance(found, KnownDirectory):
-                yield found, rest
+            except MembersBehind as error:
+                doubt = error
+                continue
+            if isinstance(found, KnownDirectory) and (doubt is None or self._matching(found, rest)):
+                return found, rest
+        if doubt is not None:
+            raise doubt
+        return None
+
+    def _file_in(self, directory: KnownDirectory, name: str) -> Optional[KnownFile]:
+        """Returns the file of this name; None only if the directory surely has none."""
+        found = [file for file in self.files(directory) if _name(file) == name.lstrip("/")]
+        if len(found) > 1:
+            raise WrongRequest(printable(f"{directory.path} has {len(found)} files named {name}; name one by its DID"))
+        if not found and directory.incomplete:
+            raise TransportError(
+                printable(f"{name} is not listed, but {directory.incomplete[0]}; try again later, or ask its home")
+            )
+        return found[0] if found else None
 
     def _matching(self, known: Known, pattern: str) -> list[KnownFile]:
         plain = f"/{pattern}".replace("/**/*", "/*").replace("/**/", "/*").lstrip("/")
@@ -194,10 +219,19 @@ class PathLookup:
         return [file for file in self.files(known) if matches(_name(file))]
 
     def _dids_like(self, pattern: str) -> list[str]:
-        with suppress(DataNotFound, WrongRequest):
+        with suppress(*ABSENT):
             dids = self._reader.resolve(re.sub(r"(\[[^]]*\]?|[*?])+", "*", pattern))
             return sorted(filter(re.compile(translate(pattern)).match, dids))
         return []
+
+
+@contextmanager
+def _known_to_exist() -> Iterator[None]:
+    """Keeps one match that has gone from making all matches absent."""
+    try:
+        yield
+    except ABSENT as error:
+        raise TransportError(f"the matches have just changed; try again: {error}") from error
 
 
 def _splits(path: str) -> list[tuple[str, str]]:

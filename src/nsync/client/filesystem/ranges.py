@@ -10,10 +10,10 @@ import errno
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
-from typing import IO
+from typing import IO, Optional
 
 from nsync.client.filesystem.lookup import KnownFile
-from nsync.client.reader import printable
+from nsync.client.reader import DataNotFound, printable
 from nsync.client.storage import ReplicaFailed, StorageClient
 from nsync.errors import TransportError
 
@@ -40,7 +40,7 @@ class RangeReader:
         for place in self._places(file, failures):
             try:
                 self._check_size(file, place)
-                for chunk in self._chunks(place, start, end):
+                for chunk in self._chunks(place, start, end, file.size):
                     chunks.append(chunk)
                     start += len(chunk)
                 if start < end:
@@ -85,7 +85,7 @@ class RangeReader:
 
     def _candidates(self, file: KnownFile) -> Iterator[RsePfn]:
         yield from sorted(file.replicas, key=lambda place: not self._works.get(place, True))
-        with suppress(TransportError):
+        with suppress(TransportError, DataNotFound):  # the file was listed, so the replicas are the cause
             yield from self._again(file).replicas
 
     def _check_size(self, file: KnownFile, place: RsePfn) -> None:
@@ -105,8 +105,8 @@ class RangeReader:
         if difference := checksum.difference():
             raise ReplicaFailed(f"{place[0]}: it is damaged: {difference}")
 
-    def _chunks(self, place: RsePfn, start: int, end: int) -> Iterator[bytes]:
-        with closing(self._storage.read({"rse": place[0], "pfn": place[1]}, start, end)) as chunks:
+    def _chunks(self, place: RsePfn, start: int, end: int, size: Optional[int] = None) -> Iterator[bytes]:
+        with closing(self._storage.read({"rse": place[0], "pfn": place[1]}, start, end, size)) as chunks:
             yield from chunks
 
     def _note(self, place: RsePfn, works: bool) -> None:

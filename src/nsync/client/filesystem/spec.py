@@ -7,6 +7,7 @@ import io
 import logging
 import os
 import shutil
+import sys
 import time
 import uuid
 from collections.abc import Iterator, Sequence
@@ -18,12 +19,13 @@ from tempfile import TemporaryFile
 from typing import Any, Callable, NamedTuple, NoReturn, Optional, Union
 
 from fsspec.callbacks import DEFAULT_CALLBACK
+from fsspec.mapping import FSMap
 from fsspec.spec import AbstractBufferedFile, AbstractFileSystem, make_instance
 from fsspec.utils import isfilelike, stringify_path
 
-from nsync.client.filesystem.lookup import Known, KnownDirectory, KnownFile, PathLookup
+from nsync.client.filesystem.lookup import ABSENT, Known, KnownDirectory, KnownFile, PathLookup
 from nsync.client.filesystem.ranges import RangeReader
-from nsync.client.reader import DataNotFound, DataSuspended, Reader, WrongRequest, printable
+from nsync.client.reader import DataSuspended, Reader, WrongRequest, printable
 from nsync.client.reader.shapes import Json
 from nsync.client.storage import StorageClient
 from nsync.errors import ProtocolError, TransportError
@@ -96,7 +98,7 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
         return self._find(path).info()
 
     def exists(self, path: str, **options: Any) -> bool:
-        """Tells whether there are such data. If no server answers, it raises an error."""
+        """Tells whether there are such data. If that cannot be told, it raises an error."""
         return self._type(path) is not None
 
     def isfile(self, path: str) -> bool:
@@ -133,6 +135,21 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
             return _shown([], detail)
 
     # ---- reading
+
+    def cat(self, path: Any, recursive: bool = False, on_error: str = "raise", **options: Any) -> Any:
+        """Returns the bytes of a file, or of several by their paths. Only absent ones are omitted.
+
+        A mapper asks for errors to be returned. Then it drops them, or Zarr 2 fills in NaN.
+        `fsspec.get_mapper` takes no other class of mapper, so it is recognised as the caller.
+        """
+        is_for_mapper = sys._getframe(1).f_code is FSMap.getitems.__code__
+        found = super().cat(path, recursive, "raise" if on_error == "raise" else "return", **options)
+        if not isinstance(found, dict) or (on_error == "return" and not is_for_mapper):
+            return found
+        for value in found.values():
+            if not isinstance(value, (bytes, FileNotFoundError, IsADirectoryError)):
+                raise value
+        return {key: value for key, value in found.items() if is_for_mapper or isinstance(value, bytes)}
 
     def cat_file(self, path: str, start: Optional[int] = None, end: Optional[int] = None, **options: Any) -> bytes:
         """Returns a range of a file, counted as in a slice."""
@@ -236,7 +253,7 @@ class _CheckedFile(AbstractBufferedFile):  # type: ignore[misc]  # fsspec has no
     of any size. The read that reaches the end raises the error."""
 
     def __init__(self, fs: NsyncFileSystem, path: str, file: KnownFile, options: Json) -> None:
-        self._known, self._checksum, self._is_checked = file, file.checksum(), False
+        self._known, self._checksum, self._is_checked = file, file.checksum(), file.size == 0
         super().__init__(fs, path, "rb", **{**options, "size": file.size})
 
     def read(self, length: Optional[int] = -1) -> bytes:
@@ -286,12 +303,15 @@ def _as_os_errors() -> Iterator[None]:
     """Raises the errors that users of a file system expect."""
     try:
         yield
-    except (DataNotFound, WrongRequest) as error:
+    except ABSENT as error:
         raise FileNotFoundError(errno.ENOENT, str(error)) from None
     except DataSuspended as error:
         raise PermissionError(errno.EACCES, str(error)) from None
     except (TransportError, ProtocolError) as error:
+        log.warning("%s", error)  # `exists` of fsspec's caches turns any error into False
         raise ConnectionError(str(error)) from None
+    except WrongRequest as error:
+        raise OSError(errno.EINVAL, str(error)) from None
 
 
 @contextmanager

@@ -21,7 +21,7 @@ from rucio.common.exception import (
     UnsupportedOperation,
 )
 
-from nsync.client.client import NsyncClient
+from nsync.client.client import NoSuchPath, NsyncClient, lines_of
 from nsync.client.reader import pages, shapes
 from nsync.client.reader.errors import DataNotFound, WrongRequest
 from nsync.client.reader.public import named, query_of, search_for
@@ -29,7 +29,7 @@ from nsync.client.reader.replicas import ReplicaLister
 from nsync.client.reader.requesting import sentence_of
 from nsync.client.reader.shapes import Json, did_of
 from nsync.client.reader.wanted import WantedData, WantedKind
-from nsync.errors import ConfigError, ProtocolError
+from nsync.errors import ProtocolError
 from nsync.rucio_bridge.host import release
 
 
@@ -46,9 +46,8 @@ class AccountSource:
         query_of(asked)
         try:
             first = self._ask("records", asked)
-        except ConfigError:
-            self._client.list_instances()  # raises the error for a server without nsync
-            raise ConfigError(
+        except NoSuchPath:
+            raise NoSuchPath(
                 f"{self._client.host} has nsync 0.2.0, which cannot search records; ask a newer member with --from URL"
             ) from None
         return pages.items(first, "records", lambda after: self._ask("records", {**asked, "after": after}))
@@ -60,17 +59,17 @@ class AccountSource:
             path = f"{self._client.host}/dids/{quote(scope, safe='')}/dids/search"
             with _as_wrong_request():
                 answer = self._client._read(path, {"type": "all", "filters": repr([{"name": name}])})
-            return sorted(f"{scope}:{one}" for one in self._client._load_json_data(answer))
+            return sorted(f"{scope}:{one}" for one in lines_of(answer))
         if wanted.kind is WantedKind.RECORD_ID:
             return list(map(did_of, self.search(search_for(wanted))))
-        with suppress(ConfigError):
+        with suppress(NoSuchPath):
             if found := list(map(did_of, self.search(search_for(wanted)))):
                 return found
         return list(map(did_of, self._client.list_dids(doi=wanted.text)))  # also a draft
 
     def record(self, did: str) -> Json:
         """Returns the record of any DID that the user may see."""
-        with suppress(ConfigError, DataIdentifierNotFound):
+        with suppress(NoSuchPath, DataIdentifierNotFound):
             return self._ask("record", named(did))
         try:
             with _as_wrong_request():
@@ -106,12 +105,14 @@ class AccountSource:
         except InvalidObject:  # nsync's path takes any name, and Rucio's own one any number of files
             url = f"{self._client.host}/dids/{'/'.join(map(quote_plus, did.split(':', 1)))}/files"
             answer = self._client._send_request(url, stream=True, **release.http_method("GET"))
-            listed = self._client._load_json_data(self._client._checked(answer))
+            listed = lines_of(self._client._checked(answer))
         each = {did_of(one): (one["scope"], one["name"], one["bytes"] or 0, one["adler32"]) for one in listed}
         return sorted(each.values())
 
     def _from_rucio(self, did: str) -> Json:
-        columns: Json = next(self._client.get_metadata(**named(did)))
+        if not (described := list(self._client.get_metadata(**named(did)))):
+            raise ProtocolError(f"{self._client.host} breaks off its answer about {did}; try again")
+        columns = described[0]
         files, opened, suspended = self._listed_files(did), self._as_open_data(did), self._all_suspended()
         inside = {f"{scope}:{name}" for scope, name, _, _ in files} if suspended else set()
         if suspended and columns["did_type"] == "CONTAINER":
@@ -145,7 +146,7 @@ class AccountSource:
     def _all_suspended(self) -> set[str]:
         """Returns the SUSPENDED DIDs of this Rucio. A server may lack this path, and refuses it to
         guests."""
-        with suppress(ConfigError, AccessDenied):
+        with suppress(NoSuchPath, AccessDenied):
             answer = self._client._read(f"{self._client.host}/opendata/dids", {"state": "SUSPENDED"})
             return set(map(did_of, answer.json()["dids"]))
         return set()
@@ -154,9 +155,15 @@ class AccountSource:
         """Returns the document, DOI and record id of a DID, if it has them and Rucio tells them. It
         does not for a name with slashes."""
         path = "/".join(quote(part, safe="") for part in did.split(":", 1))
-        with suppress(ConfigError, RucioException):
+        try:
             return dict(self._client._read(f"{self._client.host}/opendata/dids/{path}", {"meta": "1"}).json())
-        return {}
+        except (NoSuchPath, AccessDenied):
+            return {}
+        except RucioException as error:
+            # The client names in the text what it has no class for. ValueError refuses the name.
+            if any(kind in f"{type(error)} {error}" for kind in ("DataIdentifierNotFound", "ValueError: ")):
+                return {}
+            raise
 
 
 @contextmanager

@@ -7,7 +7,7 @@ from typing import Any
 from urllib.parse import urlencode
 
 from nsync.client.reader import pages
-from nsync.client.reader.errors import DataNotFound, WrongRequest
+from nsync.client.reader.errors import DataNotFound, InvalidName
 from nsync.client.reader.members import Members
 from nsync.client.reader.shapes import Json, did_of
 from nsync.client.reader.wanted import WantedData, WantedKind
@@ -20,7 +20,7 @@ def query_of(asked: Mapping[str, Any]) -> str:
     """Returns the query of a URL, without the parameters that are None."""
     query = urlencode({key: value for key, value in asked.items() if value is not None})
     if len(query) > QUERY_BYTES_MAX:
-        raise WrongRequest(f"the request has {len(query)} bytes, and can have {QUERY_BYTES_MAX}; make it shorter")
+        raise InvalidName(f"the request has {len(query)} bytes, and can have {QUERY_BYTES_MAX}; make it shorter")
     return query
 
 
@@ -44,7 +44,8 @@ class PublicSource:
 
     def search(self, asked: Json) -> Iterator[Json]:
         """Yields the records that match."""
-        return self._listed("records", query_of(asked))
+        names_one = asked.get("doi") or asked.get("record_id") is not None
+        return self._listed("records", query_of(asked), must_be_whole=not names_one)
 
     def find(self, wanted: WantedData) -> list[str]:
         """Returns the records that a pattern, a DOI or a record id names."""
@@ -70,14 +71,14 @@ class PublicSource:
 
     def content(self, did: str) -> Iterator[Json]:
         """Yields what is directly in a collection that exists."""
-        return self._listed("content", query_of(named(did)), is_known=True)
+        return self._listed("content", query_of(named(did)), is_known=True, must_be_whole=True)
 
     def close(self) -> None:
         """Closes the connections."""
         self._members.close()
 
-    def _listed(self, route: str, query: str, is_known: bool = False) -> Iterator[Json]:
+    def _listed(self, route: str, query: str, is_known: bool = False, must_be_whole: bool = False) -> Iterator[Json]:
         def following(after: str) -> Json:
-            return self._members.ask(route, f"{query}&{urlencode({'after': after})}", is_known)
+            return self._members.ask(route, f"{query}&{urlencode({'after': after})}", is_known, must_be_whole)
 
-        return pages.items(self._members.ask(route, query, is_known), route, following)
+        return pages.items(self._members.ask(route, query, is_known, must_be_whole), route, following)

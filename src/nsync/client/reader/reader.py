@@ -150,19 +150,14 @@ class Reader:
         return dids
 
     def _counted(self, record: Json) -> Iterator[Json]:
-        """Yields the files of a record. With an account, the user's rights decide how many."""
-        count, length = 0, record["length"] if self.is_anonymous else None
+        """Yields the files of a record. An account may see more than the record counts."""
+        count, length = 0, record["length"]
         for count, file in enumerate(self._source.files(did_of(record)), 1):
-            if length is not None and count > length:
-                break
+            if self.is_anonymous and length is not None and count > length:
+                raise _miscounted(record, "more")
             yield file
-        if length is not None and count != length:
-            raise TransportError(
-                printable(
-                    f"{did_of(record)} has {length} files, but {count if count < length else 'more'} were listed: it"
-                    " has just changed, or a member is late; try again"
-                )
-            )
+        if length is not None and count < length:
+            raise _miscounted(record, str(count))
 
     def _each_once(self, records: Sequence[Json]) -> Iterator[Json]:
         seen: set[str] = set()
@@ -196,6 +191,15 @@ def check_suspension(record: Json, is_allowed: bool, how: str = "--allow-suspend
 def why_unreadable(file: Json) -> str:
     """Returns a sentence for a file without replicas."""
     return PROBLEMS.get(file["problem"]) or printable(f"it has no replica ({file['problem']})")
+
+
+def _miscounted(record: Json, listed: str) -> TransportError:
+    return TransportError(
+        printable(
+            f"{did_of(record)} has {record['length']} files, but {listed} were listed: it has just changed, a member is"
+            " late, or the list was cut; try again"
+        )
+    )
 
 
 def _with_account() -> AccountSource:

@@ -15,7 +15,7 @@ from typing import Optional
 
 from rucio.common.exception import InvalidRSEExpression
 
-from nsync.client.client import ORIGIN, NsyncClient
+from nsync.client.client import ORIGIN, NsyncClient, lines_of
 from nsync.client.reader.shapes import Json, did_of
 from nsync.rucio_bridge.host import release
 
@@ -58,7 +58,7 @@ class ReplicaLister:
             asked["client_location"] = {"site": site}
         url, post = f"{self._client.host}/replicas/list", release.http_method("POST")
         answer = self._client._checked(self._client._send_request(url, data=json.dumps(asked), **post))
-        return {did_of(one): one for one in map(json.loads, filter(None, answer.content.splitlines()))}
+        return {did_of(one): one for one in lines_of(answer)}
 
     def _best_first(self, file: Json) -> list[Json]:
         me, origins = self._origins
@@ -96,5 +96,5 @@ class ReplicaLister:
     def _rses(self, expression: str) -> list[str]:
         with suppress(InvalidRSEExpression):  # there are none
             answer = self._client._read(f"{self._client.host}/rses/", {"expression": expression})
-            return [one["rse"] for one in self._client._load_json_data(answer)]
+            return [one["rse"] for one in lines_of(answer)]
         return []

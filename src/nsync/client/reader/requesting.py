@@ -44,6 +44,10 @@ class MemberFailed(Exception):
         """Holds after how many seconds a busy member wants to be asked again."""
 
 
+class MemberTimedOut(MemberFailed):
+    """Reports that a member has ended a query: its database stalls, or the query is too large."""
+
+
 class Requester:
     """Sends requests without any credential, from any thread, over connections that it keeps."""
 
@@ -148,7 +152,7 @@ def _understood(answer: Any, body: bytearray, route: str) -> Json:
     except (ValueError, RecursionError):
         value = None
     if answer.status_code != 200:
-        raise _refusal(answer, value if isinstance(value, dict) else {})
+        raise _refusal(answer, value if isinstance(value, dict) else {}, route)
     if value is None:
         is_page = body.lstrip().startswith(b"<")
         raise MemberFailed("answers with a web page, such as that of a login" if is_page else "answers with no JSON")
@@ -159,14 +163,17 @@ def _understood(answer: Any, body: bytearray, route: str) -> Json:
     return dict(value)
 
 
-def _refusal(answer: Any, said: Json) -> Exception:
+def _refusal(answer: Any, said: Json, route: str) -> Exception:
+    """Returns what a status means. Release 0.3.0 also answers 400 for failures of its own."""
     status = answer.status_code
     kind, text = (said.get(key) or answer.headers.get(key) for key in ("ExceptionClass", "ExceptionMessage"))
     sentence = sentence_of(str(text or answer.reason))
-    if status == 404 and kind == "DataIdentifierNotFound":
+    if status == 404 and kind == "DataIdentifierNotFound" and route in ("record", "files", "content"):
         return DataNotFound(sentence)
-    if status in (400, 408) and kind:
+    if status == 400 and kind in ("InvalidObject", "DIDFilterSyntaxError", "UnsupportedOperation"):
         return WrongRequest(sentence)
+    if status == 408 and kind:
+        return MemberTimedOut(f"gives up: {sentence}" if route == "records" else "gives up: its database is too slow")
     if status == 404:
         return MemberFailed("has no public routes: it is no Rucio server with nsync 0.3 or later")
     if status == 429 or (status == 503 and "Retry-After" in answer.headers):

@@ -8,7 +8,7 @@ from enum import Enum
 from typing import NamedTuple
 from urllib.parse import parse_qsl
 
-from nsync.client.reader.errors import WrongRequest
+from nsync.client.reader.errors import InvalidName
 from nsync.records import doi
 
 CHARS_MAX = 1000
@@ -39,12 +39,12 @@ def parse(what: str, as_doi: bool = False) -> WantedData:
     """Returns what `what` names. With `as_doi` any text is a DOI, as it is for Rucio."""
     text = checked(what).strip()
     if not text:
-        raise WrongRequest(f"nothing is named; {_FORMS}")
+        raise InvalidName(f"nothing is named; {_FORMS}")
     if (bare := doi.parse(text)) or as_doi:
         return WantedData(WantedKind.DOI, bare or text)
     if re.fullmatch("[0-9]+", text):
         if int(text) > RECORD_ID_MAX:
-            raise WrongRequest(f"{text} is too great for a record id; {_FORMS}")
+            raise InvalidName(f"{text} is too great for a record id; {_FORMS}")
         return WantedData(WantedKind.RECORD_ID, str(int(text)))
     if re.match("(?i)https?://", text):
         return _linked(text)
@@ -54,20 +54,20 @@ def parse(what: str, as_doi: bool = False) -> WantedData:
 def checked(text: str) -> str:
     """Returns a text that can be sent to a server."""
     if len(text) > CHARS_MAX:
-        raise WrongRequest(f"{text[:30]!r}… has {len(text)} characters, and can have {CHARS_MAX}")
+        raise InvalidName(f"{text[:30]!r}… has {len(text)} characters, and can have {CHARS_MAX}")
     if re.search("[\0\ud800-\udfff]", text):
-        raise WrongRequest(f"{text!a} has bytes that are no text in UTF-8; type it again")
+        raise InvalidName(f"{text!a} has bytes that are no text in UTF-8; type it again")
     return text
 
 
 def _named(text: str) -> WantedData:
     scope, colon, name = text.partition(":")
     if not colon:
-        raise WrongRequest(f"{text!r} has no scope; {_FORMS}, or search for it with 'nsync query --text'")
+        raise InvalidName(f"{text!r} has no scope; {_FORMS}, or search for it with 'nsync query --text'")
     if not scope or not name:
-        raise WrongRequest(f"{text!r} has no {'name' if scope else 'scope'}; {_FORMS}")
+        raise InvalidName(f"{text!r} has no {'name' if scope else 'scope'}; {_FORMS}")
     if "*" in scope:
-        raise WrongRequest(f"{text!r} has * in its scope; it can stand only in the name")
+        raise InvalidName(f"{text!r} has * in its scope; it can stand only in the name")
     return WantedData(WantedKind.PATTERN if "*" in name else WantedKind.DID, text)
 
 
@@ -78,4 +78,4 @@ def _linked(link: str) -> WantedData:
         return parse(given["doi"], as_doi=True)
     if "scope" in given and "name" in given:
         return _named(checked(f"{given['scope']}:{given['name']}"))
-    raise WrongRequest(f"{link!r} is a link, but neither to a DOI nor to nsync's page of a record; {_FORMS}")
+    raise InvalidName(f"{link!r} is a link, but neither to a DOI nor to nsync's page of a record; {_FORMS}")

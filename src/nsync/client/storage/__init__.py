@@ -84,16 +84,19 @@ class StorageClient:
         self._https.close()
 
     def read(
-        self, replica: Mapping[str, Any], start: int = 0, end: Optional[int] = None
+        self, replica: Mapping[str, Any], start: int = 0, end: Optional[int] = None, size: Optional[int] = None
     ) -> Generator[bytes, None, None]:
         """Yields the bytes of a replica from `start` up to, but without, `end`. They are fewer only
-        if the file ends before. Raises ReplicaFailed, or StorageDown for all files of a storage."""
+        if the file ends before. Raises ReplicaFailed, or StorageDown for all files of a storage.
+
+        With the `size` of the file, any other answer is refused, such as an error page.
+        """
         rse, pfn = replica["rse"], replica["pfn"]
         try:
             if why := why_unreadable(pfn):
                 raise ReplicaFailed(why)
             if end is None or start < end:
-                yield from self._watched(origin(address(pfn)), self._read(rse, pfn, start, end))
+                yield from self._watched(origin(address(pfn)), self._read(rse, pfn, start, end, size))
         except ReplicaFailed as error:
             raise type(error)(f"{rse}: {error}") from error
 
@@ -113,9 +116,11 @@ class StorageClient:
         except ReplicaFailed as error:
             raise type(error)(f"{rse}: {error}") from error
 
-    def _read(self, rse: str, pfn: str, start: int, end: Optional[int]) -> Generator[bytes, None, None]:
+    def _read(
+        self, rse: str, pfn: str, start: int, end: Optional[int], size: Optional[int]
+    ) -> Generator[bytes, None, None]:
         if scheme_of(pfn) in https.SCHEMES:
-            return self._https.read(address(pfn), self._token(rse), start, end)
+            return self._https.read(address(pfn), self._token(rse), start, end, size)
         return xrootd.read(pfn, self._login(rse, pfn), start, end)
 
     def _token(self, rse: str) -> Optional[str]:

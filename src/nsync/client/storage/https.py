@@ -85,12 +85,14 @@ class Connections:
             for key in manager.pools.keys():  # noqa: SIM118 - it cannot be iterated
                 manager.pools[key].close()
 
-    def read(self, url: str, token: Optional[str], start: int, end: Optional[int]) -> Generator[bytes, None, None]:
+    def read(
+        self, url: str, token: Optional[str], start: int, end: Optional[int], size: Optional[int]
+    ) -> Generator[bytes, None, None]:
         """Yields a range of a file. After a broken connection it goes on where it was."""
         tries = 0
         while end is None or start < end:
             try:
-                with closing(self._read_once(url, token, start, end)) as chunks:
+                with closing(self._read_once(url, token, start, end, size)) as chunks:
                     for chunk in chunks:
                         start, tries = start + len(chunk), 0
                         yield chunk
@@ -128,7 +130,7 @@ class Connections:
         )
 
     def _read_once(
-        self, url: str, token: Optional[str], start: int, end: Optional[int]
+        self, url: str, token: Optional[str], start: int, end: Optional[int], file_size: Optional[int]
     ) -> Generator[bytes, None, None]:
         part = {"Range": f"bytes={start}-{'' if end is None else end - 1}"} if start or end is not None else {}
         answer = self._follow("GET", url, token, part, SILENCE_S)
@@ -136,6 +138,8 @@ class Connections:
             if answer.status == 416:  # the file ends before `start`
                 return
             at, size = _position(answer, start, origin(url))
+            if file_size is not None and _is_other(answer, size, file_size):
+                raise ReplicaFailed(f"{origin(url)} sends something else than the file, such as an error page")
             while (end is None or at < end) and (chunk := answer.read(CHUNK_BYTES)):
                 wanted = chunk[max(start - at, 0) : None if end is None else end - at]
                 at += len(chunk)
@@ -262,6 +266,13 @@ def _position(answer: Any, start: int, host: str) -> tuple[int, Optional[int]]:
             raise ReplicaFailed(f"{host} sends another part of the file than was asked for")
         return int(found[1]), int(found[2]) + 1 if found[3] == "*" else int(found[3])
     raise _refusal(answer, host)
+
+
+def _is_other(answer: Any, told_size: Optional[int], file_size: int) -> bool:
+    """Tells whether an answer is not about a file of this size."""
+    if told_size is None:
+        return bool(answer.headers.get("Content-Type", "").lower().startswith("text/html"))
+    return told_size != file_size and not answer.headers.get("Content-Range", "").endswith("/*")
 
 
 def _refusal(answer: Any, host: str) -> ReplicaFailed:

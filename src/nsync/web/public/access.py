@@ -12,9 +12,11 @@ import flask
 from rucio.common.exception import (
     AccessDenied,
     DataIdentifierNotFound,
+    DIDFilterSyntaxError,
     InvalidObject,
     RucioException,
     ServiceUnavailable,
+    UnsupportedOperation,
 )
 from sqlalchemy.exc import DBAPIError, TimeoutError
 
@@ -41,7 +43,12 @@ some seconds. A search has the shorter time of guests."""
 View = Callable[..., flask.Response]
 OnError = Callable[[int, str], flask.Response]
 
-_STATUS = {AccessDenied: 403, DataIdentifierNotFound: 404}
+_STATUS = {
+    AccessDenied: 403,
+    DataIdentifierNotFound: 404,
+    **dict.fromkeys((InvalidObject, DIDFilterSyntaxError, UnsupportedOperation), 400),
+}
+"""Holds the errors that answer a request. Any other one is a failure of this member."""
 _OFF = "this server shows nothing without a login; its operator can set '[nsync] public = true', or ask another member"
 _TOO_LONG = "this takes too long; name a scope, or add a word to the search"
 
@@ -84,15 +91,18 @@ def _admitted(view: Callable[[], flask.Response]) -> flask.Response:
     except OverLimit as error:
         raise _Refused(429, ServiceUnavailable(str(error))) from error
     except RucioException as error:
-        if type(error).__name__.startswith("Database"):
+        if type(error) not in _STATUS:
             raise _not_ready(error) from error
-        raise _Refused(_STATUS.get(type(error), 400), error) from error
+        raise _Refused(_STATUS[type(error)], error) from error
     except (ConfigError, DBAPIError, TimeoutError) as error:
         raise _not_ready(error) from error
 
 
 def _not_ready(error: Exception) -> _Refused:
-    if guests.took_too_long(error) or guests.took_too_long(error.__context__ or error):
+    """Returns 408 only for a search that its user can narrow. When `nsync://` of release 0.3.0 gets
+    408 for a name, it says that there are no such data. After 503 it asks another member."""
+    is_search = any(map(flask.request.args.get, ("text", "filters")))
+    if is_search and (guests.took_too_long(error) or guests.took_too_long(error.__context__ or error)):
         return _Refused(408, RucioException(_TOO_LONG))
     LOG.warning("a reader got no answer: %s", error)
     return _Refused(503, ServiceUnavailable("this server cannot answer now; try again later, or ask another member"))

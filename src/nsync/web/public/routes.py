@@ -7,6 +7,7 @@ users with an account, who see SUSPENDED data too.
 from __future__ import annotations
 
 import json
+import time
 from collections.abc import Mapping
 from functools import partial
 from typing import Any, Callable
@@ -15,7 +16,7 @@ import flask
 from rucio.common.exception import InvalidObject
 
 from nsync.web import guests
-from nsync.web.public import access, files, pages, records
+from nsync.web.public import access, files, instances, pages, records
 from nsync.web.public.view import Audience, PublicView
 from nsync.web.query import views
 
@@ -62,9 +63,7 @@ def _audience() -> Audience:
 def _instances() -> flask.Response:
     _arguments()
     with access.viewing() as view:
-        members = sorted(view.charter.instances, key=lambda one: one.name)
-    listed = [{"name": one.name, "rucio": one.rucio, "me": one.name == view.me} for one in members if not one.is_closed]
-    return _json({"instances": listed})
+        return _json({"instances": instances.listed(view, time.time_ns() // 1_000_000)})
 
 
 def _records(audience: Audience) -> flask.Response:

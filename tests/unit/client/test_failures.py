@@ -1,0 +1,171 @@
+"""Tests that no failure of a member or a storage looks like absent data: a result is right, or an
+error. tests/bridge/web/test_reader.py does the same with an account."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import closing, suppress
+from itertools import count
+from pathlib import Path
+from typing import Any, Optional
+
+import fsspec
+import pytest
+
+from nsync.client import DataNotFound, Reader, WrongRequest, cite, download_files
+from nsync.client.filesystem import NsyncFileSystem
+from nsync.client.reader.members import Members
+from nsync.errors import NsyncError, TransportError
+from tests.support import cli
+from tests.support.web.made_up_members import FAILURES, MadeUpFederation, Said, members  # noqa: F401 - a fixture
+
+DOI, CONTENTS = "10.5072/d", {"a": b"0123456789", "b": b"b", "c": b"c"}
+DIDS = ["s:a", "s:b", "s:c"]
+KINDS = {**FAILURES, "cut": Said(body=b"0123456789", cut_at=0), "busy": Said(429, headers={"Retry-After": "999"})}
+
+
+@pytest.fixture
+def bed(members: MadeUpFederation, tmp_path: Path, monkeypatch: Any) -> Iterator[MadeUpFederation]:  # noqa: F811
+    members.publish("s:d", CONTENTS, doi=DOI)
+    members.publish("s:d2", {"e": b"e"})
+    monkeypatch.setenv("NSYNC_FROM", ",".join(member.url for member in members))
+    monkeypatch.setattr("nsync.client.storage.https.RETRY_AFTER_S_MAX", 0)
+    monkeypatch.setattr("ssl.SSLContext.load_verify_locations", lambda *_, **__: None)  # slow, and not used
+    monkeypatch.chdir(tmp_path)
+    yield members
+    end_program()
+
+
+def end_program() -> None:
+    for thread in threading.enumerate():
+        if thread.name == "nsync-request":
+            thread.join()
+    NsyncFileSystem.clear_instance_cache()
+    shutil.rmtree("out", ignore_errors=True)
+
+
+def names(method: str, *what: str) -> list[str]:
+    with Reader() as reader:
+        return [one["name"] for one in getattr(reader, method)(*what)]
+
+
+def printed(key: str, *words: str) -> list[str]:
+    if (done := cli.run(*words, "--json")).returncode:
+        raise NsyncError(done.stderr)
+    return [one["name"] for one in json.loads(done.stdout)[key]]
+
+
+USES: dict[str, tuple[Callable[[Any], Any], Any]] = {
+    "exists": (lambda fs: fs.exists("s:a") and fs.isdir(DOI), True),
+    "walk": (lambda fs: [files for _, _, files in fs.walk("s:d")], [DIDS]),
+    "glob": (lambda fs: fs.glob("s:d*/*"), [*DIDS, "s:e"]),
+    "open_files": (lambda fs: [file.path for file in fsspec.open_files(f"nsync://{DOI}/*")], DIDS),
+    "range": (lambda fs: fs.cat_ranges(["s:a"], 2, 5), [b"234"]),
+    "omit": (lambda fs: fs.cat(["s:b"], on_error="omit"), {"s:b": b"b"}),
+    "mapper": (lambda fs: fsspec.get_mapper("nsync://s:d").getitems(["b"], on_error="omit"), {"b": b"b"}),
+    "search": (lambda fs: names("search"), ["d", "d2"]),
+    "content": (lambda fs: names("content", "s:d"), [*CONTENTS]),
+    "cite": (lambda fs: [one.did for one in cite("s:a")], ["s:d"]),
+    "download": (lambda fs: [path.read_bytes() for path in download_files("s:b", directory="out")], [b"b"]),
+    "files": (lambda fs: printed("files", "files", "s:d"), [*CONTENTS]),
+    "query": (lambda fs: printed("dids", "query", DOI), ["d"]),
+}
+"""Holds what readers do, with the right result."""
+
+
+def succeeds(use: str) -> bool:
+    """Runs a new program. Returns False if it ends with an error that does not mean absence."""
+    run, right = USES[use]
+    try:
+        assert run(NsyncFileSystem()) == right
+    except (FileNotFoundError, DataNotFound):
+        raise
+    except (OSError, NsyncError):
+        return False
+    finally:
+        end_program()
+    return True
+
+
+def fail_requests(bed: MadeUpFederation, said: Optional[Said], failing: range) -> Iterator[int]:
+    numbers = count()
+    for member in bed:
+        member.fault = lambda route, asked: said if next(numbers) in failing else None
+    return numbers
+
+
+@pytest.mark.parametrize("use", USES)
+def test_each_failure_at_each_request_gives_the_right_result_or_an_error(bed: MadeUpFederation, use: str) -> None:
+    numbers = fail_requests(bed, None, range(0))
+    assert succeeds(use)
+    for at in range(next(numbers)):
+        for kind, said in KINDS.items():
+            fail_requests(bed, said, range(at, at + 1))
+            assert succeeds(use) or kind == "slow", f"nobody else was asked after {kind} at request {at}"
+            fail_requests(bed, said, range(at, 1000))
+            assert not succeeds(use), (kind, at)
+
+
+@pytest.mark.parametrize("use", USES)
+def test_a_member_that_is_behind_does_not_answer_for_a_home_that_fails(bed: MadeUpFederation, use: str) -> None:
+    bed.atlas.fault = lambda route, asked: Said(500)
+    for member in (bed.cms, bed.ska):
+        member.behind, member.records = {"atlas"}, {did: member.records[did] for did in ("s:d2", "s:e")}
+        is_right = succeeds(use)
+    assert not is_right
+
+
+def test_absence_is_told_while_the_failed_member_cannot_have_the_data(bed: MadeUpFederation) -> None:
+    fs = NsyncFileSystem()
+    bed.ska.fault, bed.atlas.behind, bed.cms.behind = lambda route, asked: Said(500), {"ska"}, {"ska"}
+    assert not fs.exists("s:none"), "ska is not the home"
+    assert fs.cat(f"{DOI}/b") == b"b", "though ska could have a record with this DOI"
+    bed.atlas.stop()
+    assert not fs.exists("s:none"), "cms has all changes of the home"
+    assert fs.get_mapper("s:d").getitems(["b", "none"], on_error="omit") == {"b": b"b"}
+
+
+def test_the_home_is_asked_after_another_thread_has_turned_to_it(bed: MadeUpFederation) -> None:
+    del bed.cms.records["s:d"]
+    asked = ("record", "scope=s&name=d")
+    with closing(Members([bed.cms.url])) as asking:
+        with suppress(DataNotFound):
+            asking.ask(*asked)
+        (other := threading.Thread(target=asking.ask_home, args=(*asked, lambda record: [record]))).start()
+        other.join()
+        assert asking.ask_home(*asked, lambda record: [record])
+        end_program()
+
+
+def test_what_was_listed_does_not_become_absent(bed: MadeUpFederation) -> None:
+    fs = NsyncFileSystem()
+    fs.ls("s:d")
+    for member in bed:
+        member.stored.clear()
+        del member.records["s:a"]
+        member.records["hidden"] = member.records.pop("s:d2")  # a search still finds it
+    with pytest.raises(OSError, match=r"Errno 5.*HTTP 404"):
+        fs.cat("s:a")
+    with pytest.raises(ConnectionError, match="just changed"):
+        fs.glob("s:d*/*")
+
+
+@pytest.mark.filterwarnings("ignore:s.d is incomplete")
+def test_a_name_is_not_absent_from_an_incomplete_record_nor_if_it_has_two_meanings(bed: MadeUpFederation) -> None:
+    bed.atlas.records["s:d"].update(incomplete="1 file is lost", record_id=7)
+    bed.atlas.records["s:d2"].update(record_id=7)
+    for path, said in [("s:d/x", "1 file is lost"), ("7", "name one")]:
+        with pytest.raises(OSError, match=said):
+            NsyncFileSystem().exists(path)
+
+
+def test_programs_still_get_the_errors_that_they_ask_for(bed: MadeUpFederation, caplog: Any) -> None:
+    fail_requests(bed, FAILURES["stalled"], range(1000))
+    assert isinstance(NsyncFileSystem().cat(["s:a"], on_error="return")["s:a"], ConnectionError)
+    assert "no member answers" in caplog.text
+    for error in (WrongRequest, TransportError):
+        with pytest.raises(error):
+            names("search", "muon")
