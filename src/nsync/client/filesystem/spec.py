@@ -97,6 +97,19 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
         summary of its record."""
         return self._find(path).info()
 
+    def ukey(self, path: str) -> str:
+        """Returns a text that stays the same while a file does, and a new one if nobody can tell.
+
+        After an error here, a cache would leave the file out of `cat`. With a new text it fetches
+        the file, and passes on the error of that.
+        """
+        try:
+            return str(super().ukey(path))
+        except (FileNotFoundError, PermissionError):
+            raise
+        except OSError:
+            return uuid.uuid4().hex
+
     def exists(self, path: str, **options: Any) -> bool:
         """Tells whether there are such data. If that cannot be told, it raises an error."""
         return self._type(path) is not None

@@ -136,3 +136,9 @@ def test_a_busy_instance_is_asked_again_when_it_says(url: str, monkeypatch: pyte
     assert replies["1"].lines and times["1"][1] - times["1"][0] >= 1
     assert "HTTP 429" in str(replies["3600"].problem) and "HTTP 429" in str(ask(asked)["3600"].problem)
     assert len(times["3600"]) == 1
+
+
+@pytest.mark.parametrize(("kind", "is_list"), [("application/x-json-stream", True), ("text/html", False)])
+def test_the_empty_answer_of_a_proxy_is_no_empty_list(kind: str, is_list: bool) -> None:
+    reply = other_instances.reply_in(other_instances.Received(200, None, {"Content-Type": kind}))
+    assert (reply.problem is None) == is_list

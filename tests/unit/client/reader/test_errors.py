@@ -52,6 +52,10 @@ def names(method: str, *what: str) -> list[str]:
         return [one["name"] for one in getattr(reader, method)(*what)]
 
 
+def cached(fs: Any) -> Any:
+    return fsspec.filesystem("simplecache", fs=fs, cache_storage="out", skip_instance_cache=True)
+
+
 def printed(key: str, *words: str) -> list[str]:
     if (done := cli.run(*words, "--json")).returncode:
         raise NsyncError(done.stderr)
@@ -66,6 +70,7 @@ USES: dict[str, tuple[Callable[[Any], Any], Any]] = {
     "range": (lambda fs: fs.cat_ranges(["s:a"], 2, 5), [b"234"]),
     "omit": (lambda fs: fs.cat(["s:b"], on_error="omit"), {"s:b": b"b"}),
     "mapper": (lambda fs: fsspec.get_mapper("nsync://s:d").getitems(["b"], on_error="omit"), {"b": b"b"}),
+    "cache": (lambda fs: cached(fs).get_mapper("s:d").getitems(["b"], on_error="omit"), {"b": b"b"}),
     "search": (lambda fs: names("search"), ["d", "d2"]),
     "content": (lambda fs: names("content", "s:d"), [*CONTENTS]),
     "cite": (lambda fs: [one.did for one in cite("s:a")], ["s:d"]),
@@ -97,16 +102,25 @@ def fail_requests(bed: MadeUpFederation, said: Optional[Said], failing: range) -
     return numbers
 
 
-@pytest.mark.parametrize("use", USES)
-def test_each_failure_at_each_request_gives_the_right_result_or_an_error(bed: MadeUpFederation, use: str) -> None:
+CASES = [
+    pytest.param(use, kind, marks=() if kind == "stalled" or use in ("range", "content", "query") else pytest.mark.long)
+    for use in USES
+    for kind in KINDS
+]
+"""Holds each use with each failure. Three uses reach all routes and the storage."""
+
+
+@pytest.mark.parametrize(("use", "kind"), CASES)
+def test_each_failure_at_each_request_gives_the_right_result_or_an_error(
+    bed: MadeUpFederation, use: str, kind: str
+) -> None:
     numbers = fail_requests(bed, None, range(0))
     assert succeeds(use)
     for at in range(next(numbers)):
-        for kind, said in KINDS.items():
-            fail_requests(bed, said, range(at, at + 1))
-            assert succeeds(use) or kind == "slow", f"nobody else was asked after {kind} at request {at}"
-            fail_requests(bed, said, range(at, 1000))
-            assert not succeeds(use), (kind, at)
+        fail_requests(bed, KINDS[kind], range(at, at + 1))
+        assert succeeds(use) or kind == "slow", f"nobody else was asked after request {at}"
+        fail_requests(bed, KINDS[kind], range(at, 1000))
+        assert not succeeds(use), at
 
 
 @pytest.mark.parametrize("use", USES)
