@@ -116,6 +116,9 @@ class Namespace:
                 "nothing can be published here: open the database with the key of an instance of the charter. Beside a"
                 " Rucio, only its node publishes"
             )
+        me = me.with_key(self._key.public)
+        if me is None or me.is_closed:
+            raise ConfigError("nothing can be published with a revoked key: open the database with the newest one")
         ops = [encode_grant(one) if isinstance(one, Grant) else encode_op([one]) for one in said]
         with writing(self.log.engine) as connection:
             tx = Transaction(connection, self.log.charter)

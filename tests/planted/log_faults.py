@@ -9,6 +9,7 @@ from typing import Any
 
 from nsync.core.catalogue.state import CatalogueUpdate
 from nsync.core.charter.known_documents import KnownDocuments
+from nsync.core.charter.lines import CharterLines
 from nsync.core.charter.permissions import Rulings
 from nsync.core.log import admission, branches, segment
 from nsync.core.log.heads import Head, Receipt
@@ -119,7 +120,7 @@ def _only_foreign(original: Original) -> Original:
 
 
 def _only_the_newest(original: Original) -> Original:
-    return lambda self, organisation, line: original(self, organisation, line)[-1:]
+    return lambda self, organisation: original(self, organisation)[-1:]
 
 
 def _with_any_ops(frame: bytes) -> segment.Segment:
@@ -334,7 +335,7 @@ LOG_FAULTS = (
     ),
     Fault(
         "the longest chain of charters wins, even without the version by which an organisation joined",
-        method(KnownDocuments, "_confirms_membership", lambda *_: True),
+        method(CharterLines, "keeps_member", lambda *_: True),
         "unit.core.charter.test_documents::test_nobody_goes_back_behind_the_version_by_which_he_joined",
     ),
     Fault(

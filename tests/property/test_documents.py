@@ -12,7 +12,8 @@ from hypothesis import strategies as st
 
 from nsync.core.charter.charter import Charter, FederationId
 from nsync.core.charter.documents import CHARTER, Document, key_entry, new_charter, new_manifest
-from nsync.core.charter.known_documents import KnownDocuments, Membership
+from nsync.core.charter.known_documents import KnownDocuments
+from nsync.core.charter.lines import Anchor
 from nsync.signing import SigningKey, verify
 
 NAMES = ("atlas", "cms", "belle2", "dune", "ska")
@@ -35,15 +36,15 @@ class Organisation:
     def __init__(self, name: str) -> None:
         self.name = name
         self.known = KnownDocuments()
-        self.joined: Optional[Membership] = None
 
     def learn(self, known: KnownDocuments) -> None:
         self.known = with_(self.known, *known)
-        self.joined = self.joined or (self.known.membership_of(self.name) if len(self.known) else None)
+        if self.known.anchor is None and self.known.member(self.name):
+            self.known = self.known.anchored(Anchor(self.known.charter_chain()[-1], self.name))
 
     @property
     def charter(self) -> Charter:
-        return self.known.charter(self.joined)
+        return self.known.charter()
 
 
 class Federation:
@@ -69,7 +70,7 @@ class Federation:
     def admit(self) -> None:
         """Lets a member propose an organisation that its own charter does not list yet."""
         by = self.rng.choice(self.members())
-        line = by.known.charter_chain(by.joined)
+        line = by.known.charter_chain()
         previous = by.known.document(line[-1])
         missing = sorted(set(NAMES) - {one["name"] for one in previous.body["organisations"]})
         if missing:
@@ -94,7 +95,7 @@ class Federation:
         by = self.rng.choice(self.members())
         self._count += 1
         key = SigningKey((1000 + self._count).to_bytes(32, "big"))
-        before = by.known.manifest(by.name, by.joined)
+        before = by.known.manifest(by.name)
         number, listed = (0, []) if before is None else (before.body["number"], before.body["instances"][0]["keys"])
         instance = {
             "name": by.name,

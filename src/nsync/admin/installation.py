@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import NamedTuple, Optional
 
 from sqlalchemy import Connection, Engine
@@ -17,7 +18,7 @@ from nsync.rucio_bridge.host.engine import any_engine, get_engine
 from nsync.rucio_bridge.host.schema_version import unknown_schema
 from nsync.rucio_bridge.operations.dry_run import DryRun, dry_run
 from nsync.rucio_bridge.operations.foreign_data import BroughtData, Removed
-from nsync.store import migrations
+from nsync.store import charter_upgrade, migrations
 from nsync.store.migrations import rights
 from nsync.store.peers import running_nodes
 from nsync.store.sql.transactions import writing
@@ -46,13 +47,17 @@ class Uninstalled(NamedTuple):
     data: Optional[Removed]
 
 
-def install() -> Installed:
-    """Creates or updates the tables and triggers. Raises ConfigError."""
+def install(drop: Collection[str] = ()) -> Installed:
+    """Creates or updates the tables and triggers. `drop` has the keys and versions of the charter
+    that an upgrade may void. Raises ConfigError."""
     engine = _known_rucio()
     migrations.upgrade(engine)
     with engine.connect() as connection:
         migrations.require_current(connection)  # tables that somebody else has made may lack their GRANTs
-    return Installed(engine.url.render_as_string(), triggers.install_live(engine, not config.is_polled()))
+    installed = Installed(engine.url.render_as_string(), triggers.install_live(engine, not config.is_polled()))
+    with writing(engine) as connection:  # last: the commands that keep a key need the new tables
+        charter_upgrade.upgrade(connection, drop)
+    return installed
 
 
 def install_sql() -> list[str]:

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 import click
 
 from nsync.cli import library
+from nsync.cli.inputs import forms
 from nsync.cli.options import examples, json_option, yes_option
 from nsync.cli.output import Terminal, as_json
 
@@ -18,8 +19,15 @@ def bridge() -> None:
 
 @bridge.command(epilog=examples("nsync bridge install", "nsync bridge install --dry-run > for-the-dba.sql"))
 @click.option("--dry-run", is_flag=True, help="Print the SQL for this database, and change nothing.")
+@click.option(
+    "--drop",
+    type=forms.NAME,
+    multiple=True,
+    metavar="ID",
+    help="Let an upgrade void this key or version of the charter, at which it has stopped; may be repeated.",
+)
 @json_option()
-def install(dry_run: bool, json_: bool) -> None:
+def install(dry_run: bool, drop: tuple[str, ...], json_: bool) -> None:
     """Create or update the nsync tables and triggers.
 
     The tables are called nsync_*, and have a version table of their own. With [nsync] capture =
@@ -29,10 +37,12 @@ def install(dry_run: bool, json_: bool) -> None:
 
     Exit codes: 0 done, 1 failed.
     """
+    if dry_run and drop:
+        raise click.UsageError("--drop needs no SQL of the tables' owner; leave out --dry-run")
     if dry_run:
         _print_sql(library.installation.install_sql(), json_)
         return
-    done = library.installation.install()
+    done = library.installation.install([one.lower() for one in drop])
     if json_:
         as_json({"database": done.database, "tables_with_new_triggers": done.tables_with_new_triggers})
     else:

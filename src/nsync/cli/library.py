@@ -42,6 +42,7 @@ __all__ = [
     "readers_setup",
     "record_import",
     "remotes",
+    "revocations",
     "status",
     "stored",
     "unresolved",
@@ -58,6 +59,7 @@ if TYPE_CHECKING:
         leaving,
         membership,
         readers_setup,
+        revocations,
         stored,
     )
     from nsync.admin.importing.records import record_import

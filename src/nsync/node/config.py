@@ -6,7 +6,6 @@ Every mistake is a ConfigError that names the option, its value, and what it sho
 
 from __future__ import annotations
 
-import logging
 import re
 import ssl
 from collections.abc import Mapping
@@ -20,22 +19,18 @@ from rucio.common.config import config_get, get_config
 from sqlalchemy import Connection
 
 from nsync.core.charter.charter import Charter, Instance
-from nsync.core.charter.known_documents import KnownDocuments
 from nsync.errors import ConfigError
-from nsync.node import mirrors_option, options
+from nsync.node import mirrors_option, options, saved_charter
 from nsync.node.options import PORT_MAX, SECTION
 from nsync.node.sidecar import readers_option
 from nsync.rucio_bridge.capture.polling import PollingSettings
 from nsync.rucio_bridge.host import config_table
 from nsync.rucio_bridge.storage.settings import DISTANCE, StorageSettings
-from nsync.signing import SigningKey, verify
+from nsync.signing import SigningKey
 from nsync.store import documents, migrations
-from nsync.store.sql.transactions import writing
 from nsync.transport.http import tls
 from nsync.transport.http.egress import DIRECT, EgressProxy, read_proxy
 from nsync.web.limits import options as server_limits
-
-LOG = logging.getLogger(__name__)
 
 BULK = 8192
 """Limits the rows that an audit reads in one transaction by default. More rows make it no
@@ -97,7 +92,7 @@ class Settings:
     def documents_copy(self) -> Path:
         """Returns the copy of the federation's documents beside the key. It is used when a restored
         database is older than the key."""
-        return _copy_beside(self.key_file)
+        return saved_charter.documents_file(self.key_file)
 
     @property
     def root_key(self) -> Path:
@@ -129,11 +124,11 @@ def read(charter: Optional[Charter] = None) -> Settings:
     """Reads the settings with the private keys, for the node and for commands that sign. `charter`
     is used in place of the one in effect in Rucio's database. Raises ConfigError.
 
-    If a restored database does not know the key yet, the documents beside the key are added to it.
+    A restored database first gets the documents and the anchor that lie beside the key.
     """
     name, key_path = options.text("instance"), Path(options.text("key"))
     key = SigningKey.load(key_path)
-    charter, newest = (charter, charter) if charter is not None else _charters(name, key, _copy_beside(key_path))
+    charter, newest = (charter, charter) if charter is not None else _charters(key_path)
     me = _myself(charter, name, key.public) or _signer(newest, name, key)
     found = {**_options(charter, me), "tls": tls_context(me), "readers": readers_option.read()}
     return Settings(me=me, charter=charter, key=key, key_file=key_path, **found)
@@ -159,11 +154,8 @@ def read_public() -> PublicSettings:
 def require_key(connection: Connection) -> None:
     """Raises ConfigError unless the node could start with its key file. Writes nothing."""
     name, path = options.text("instance"), Path(options.text("key"))
-    key, newest = SigningKey.load(path), documents.newest(connection)
-    if _myself(newest, name, key.public) is None and _copy_beside(path).exists():
-        copied = KnownDocuments.read(_copy_beside(path).read_text(encoding="utf-8"), verify)
-        newest = documents.known(connection).with_documents(copied, verify)[0].charter()
-    _signer(newest, name, key)
+    key = SigningKey.load(path)
+    _signer(saved_charter.merged(documents.known(connection), path).charter(), name, key)
 
 
 def tls_context(me: Instance) -> Optional[ssl.SSLContext]:
@@ -330,10 +322,6 @@ def _signer(charter: Charter, name: str, key: SigningKey) -> Instance:
     return me
 
 
-def _copy_beside(key_file: Path) -> Path:
-    return key_file.with_name(f"{key_file.name}.documents")
-
-
 def _stored_charters() -> tuple[Charter, Charter]:
     """Returns the charter in effect in Rucio's database, and the one that all documents in
     it make. The node changes to the second one as soon as it runs. Raises ConfigError."""
@@ -345,21 +333,14 @@ def _stored_charters() -> tuple[Charter, Charter]:
         return documents.in_effect(connection) or newest, newest
 
 
-def _charters(name: str, key: SigningKey, copy: Path) -> tuple[Charter, Charter]:
-    """Returns the `_stored_charters`. If a restored database does not know `key` yet, the documents
-    in `copy` are added first. Raises ConfigError."""
+def _charters(key_file: Path) -> tuple[Charter, Charter]:
+    """Returns the `_stored_charters`, with what is saved beside the key. Raises ConfigError."""
     from nsync.rucio_bridge.host.engine import get_engine
 
     engine = get_engine()
     with engine.connect() as connection:
         migrations.require_current(connection)
-        is_known = (
-            len(documents.known(connection)) and _myself(documents.newest(connection), name, key.public) is not None
-        )
-    if not is_known and copy.exists():
-        with writing(engine) as connection:
-            documents.learn(connection, KnownDocuments.read(copy.read_text(encoding="utf-8"), verify))
-        LOG.warning("the charter and manifests in %s were added to this database, which did not know the key", copy)
+    saved_charter.restore(engine, key_file)
     return _stored_charters()
 
 

@@ -27,7 +27,7 @@ from nsync.node.comparing import Comparing
 from nsync.node.config import Settings
 from nsync.node.outage import OutageLog
 from nsync.node.presence import Presence
-from nsync.node.start import bridge_of, check_installed, copy_documents
+from nsync.node.start import bridge_of, check_installed, prepare_documents
 from nsync.node.tasks import upkeep
 from nsync.node.tasks.mirroring import Mirroring
 from nsync.node.tasks.observing import Observing
@@ -242,7 +242,7 @@ class Node:
 
     async def _prepare(self) -> None:
         await self._write(lambda: check_installed(self.bridge, triggered=self.settings.polling is None))
-        await self._write(lambda: copy_documents(self.bridge, self.settings.documents_copy))
+        await self._write(lambda: prepare_documents(self.bridge, self.settings.key_file))
         await self._write(lambda: self.bridge.map_scopes(self.settings.scope_map))
         await self._write(lambda: self.bridge.share(self.settings.shared_scopes))
         await self._write(partial(upkeep.run, self.bridge.database, self.settings))

@@ -6,16 +6,17 @@ from __future__ import annotations
 import logging
 from pathlib import Path
 
-from nsync import files
 from nsync.clocks import wall_ms
-from nsync.errors import ConfigError, some_of
+from nsync.errors import some_of
+from nsync.node import saved_charter
 from nsync.node.config import Settings
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.capture import triggers
 from nsync.rucio_bridge.host.engine import get_engine
 from nsync.signing import verify
-from nsync.store import documents, migrations
+from nsync.store import charter_upgrade, documents, migrations
 from nsync.store.peers import peer_table
+from nsync.store.sql.transactions import writing
 from nsync.transport.peer_state import clock_problem_from
 
 LOG = logging.getLogger(__name__)
@@ -34,16 +35,13 @@ def check_installed(bridge: Bridge, triggered: bool) -> None:
         )
 
 
-def copy_documents(bridge: Bridge, path: Path) -> None:
-    """Copies the federation's documents to a file beside the key. A restored database may be older
-    than the key and the documents."""
-    with bridge.engine.connect() as connection:
-        text = documents.known(connection).text()
-    try:
-        if not path.exists() or path.read_bytes() != text.encode():
-            files.replace(path, text.encode())
-    except (OSError, ConfigError) as error:
-        LOG.info("no copy of the charter and manifests is kept beside the key: %s", error)
+def prepare_documents(bridge: Bridge, key_file: Path) -> None:
+    """Upgrades the documents of an earlier release, and copies them beside the key. Raises
+    ConfigError if the upgrade needs a decision: 'nsync bridge install' may not have run."""
+    with writing(bridge.engine) as connection:
+        charter_upgrade.upgrade(connection)
+        known = documents.known(connection)
+    saved_charter.save(known, key_file)
 
 
 def bridge_of(settings: Settings) -> Bridge:

@@ -1,8 +1,9 @@
 """Keeps the documents of the federation in this database, and the charter by which the logs are
 judged (R5.1).
 
-New documents are stored at once. They take effect later, when the database is brought in line with
-them (`Bridge.work`). That step writes rows, so it waits while Rucio's schema is unknown.
+New documents are stored at once, and the anchor moves with them. They take effect later, when the
+database is brought in line with them (`Bridge.work`). That step writes rows, so it waits while
+Rucio's schema is unknown.
 """
 
 from __future__ import annotations
@@ -15,23 +16,33 @@ from sqlalchemy import Connection
 
 from nsync.core.charter.charter import ID_BYTES, Charter
 from nsync.core.charter.documents import Document
-from nsync.core.charter.known_documents import KnownDocuments, Membership, NeededAuthors
+from nsync.core.charter.known_documents import KnownDocuments, NeededAuthors
+from nsync.core.charter.lines import Anchor
+from nsync.core.charter.unanchored import UnanchoredDocuments, first_anchor
 from nsync.signing import verify
 from nsync.store.sql import named_values
 
-_KNOWN, _DIGEST = "documents", "documents digest"
-_READ_BY, _HASHES, _JOINED = "charter", "charter hashes", "joined by"
+_KNOWN, _DIGEST, _ANCHOR = "documents", "documents digest", "documents anchor"
+_READ_BY, _HASHES, _READ_AT = "charter", "charter hashes", "charter anchor"
 """Holds the names of the stored values: the documents in effect, the hash of the charter that they
-make with their digest, and the version of the charter by which this organisation joined."""
+make with their digest, and their anchor."""
+_JOINED = "joined by"
+"""Names what releases without an anchor stored: the version that admitted this organisation."""
 
 NONE = bytes(16)
 """Holds the digest of an empty set of documents."""
 
 
 def known(connection: Connection) -> KnownDocuments:
-    """Returns all documents that are known here."""
+    """Returns all documents that are known here, with the anchor of this instance."""
+    anchor = named_values.read(connection, _ANCHOR)  # first, so that the documents have what it names
     text = named_values.read(connection, _KNOWN)
-    return KnownDocuments() if text is None else _kept(text)
+    if text is None:
+        return KnownDocuments()
+    if anchor is not None:
+        return _anchored(text, anchor)
+    held = _kept(named_values.read(connection, _READ_BY) or text)
+    return _kept(text).anchored(first_anchor(held, _joined(connection)))
 
 
 def digest(connection: Connection) -> bytes:
@@ -53,20 +64,29 @@ def learn(
     found, refused = before.with_documents(documents, verify, needed)
     if found.digest == before.digest:
         return False, refused
+    store(connection, found)
+    return True, refused
+
+
+def store(connection: Connection, found: KnownDocuments) -> None:
+    """Stores documents with their anchor. They must include all that are `known`."""
     named_values.write(connection, _KNOWN, found.text().encode())
     named_values.write(connection, _DIGEST, found.digest)
-    return True, refused
+    if (anchor := found.anchor or first_anchor(found, None)) is not None:
+        named_values.write(connection, _ANCHOR, anchor.text().encode())
 
 
 def in_effect(connection: Connection) -> Optional[Charter]:
     """Returns the charter by which the logs are judged; None before there is one."""
-    text = named_values.read(connection, _READ_BY)
-    return None if text is None else _charter(text, _joined(connection))
+    anchor, text = named_values.read(connection, _READ_AT), named_values.read(connection, _READ_BY)
+    if text is None:
+        return None
+    return _charter(_unanchored(text, _joined(connection)) if anchor is None else _anchored(text, anchor))
 
 
 def newest(connection: Connection) -> Charter:
     """Returns the charter that all known documents make. Raises ConfigError if none is valid."""
-    return known(connection).charter(_joined(connection))
+    return _charter(known(connection))
 
 
 def hash_in_effect(connection: Connection) -> Optional[bytes]:
@@ -76,27 +96,59 @@ def hash_in_effect(connection: Connection) -> Optional[bytes]:
 
 
 def has_newer(connection: Connection) -> bool:
-    """Tells whether documents are known here that are not in effect yet."""
+    """Tells whether documents, or an anchor, are stored here that are not in effect yet."""
     all_known = named_values.read(connection, _DIGEST)
-    return all_known is not None and (named_values.read(connection, _HASHES) or b"")[ID_BYTES:] != all_known
+    if all_known is None:
+        return False
+    if (named_values.read(connection, _HASHES) or b"")[ID_BYTES:] != all_known:
+        return True
+    return named_values.read(connection, _ANCHOR) != named_values.read(connection, _READ_AT)
 
 
 def put_in_effect(connection: Connection, organisation: str) -> Charter:
     """Lets all known documents take effect for the organisation that owns this database. Returns
     their charter. Raises ConfigError if none is valid."""
-    found, before = known(connection), _joined(connection)
-    joined = before or found.membership_of(organisation)
-    charter = found.charter(joined)
+    found = known(connection)
+    charter = found.charter()
+    assert found.anchor is not None
+    anchor = found.anchor._replace(organisation=organisation).text().encode()
     named_values.write(connection, _READ_BY, found.text().encode())
     named_values.write(connection, _HASHES, charter.hash + found.digest)
-    if joined is not None and before is None:
-        named_values.write(connection, _JOINED, joined.version + joined.organisation.encode())
+    named_values.write(connection, _ANCHOR, anchor)
+    named_values.write(connection, _READ_AT, anchor)
     return charter
 
 
-def _joined(connection: Connection) -> Optional[Membership]:
+# ---- databases of releases without an anchor (`charter_upgrade`)
+
+
+def held_without_anchor(connection: Connection) -> Optional[KnownDocuments]:
+    """Returns the documents in effect, if such a release has put them in effect."""
+    text = None if named_values.read(connection, _READ_AT) else named_values.read(connection, _READ_BY)
+    return None if text is None else _unanchored(text, _joined(connection))
+
+
+def without_anchor(connection: Connection, found: KnownDocuments) -> KnownDocuments:
+    """Returns documents as such a release would read them in this database."""
+    return UnanchoredDocuments(found, _joined(connection))
+
+
+def store_first_anchor(connection: Connection) -> None:
+    """Stores the anchor of such a database. If that changes the charter, the node has to put it in
+    effect, like a new document."""
+    found = known(connection)
+    if held_without_anchor(connection) is not None and found.anchor is not None:
+        store(connection, found)
+        if found.charter().hash == hash_in_effect(connection):
+            put_in_effect(connection, found.anchor.organisation)
+
+
+def _joined(connection: Connection) -> Optional[Anchor]:
     value = named_values.read(connection, _JOINED)
-    return None if value is None else Membership(value[ID_BYTES:].decode(), value[:ID_BYTES])
+    return None if value is None else Anchor(value[:ID_BYTES], value[ID_BYTES:].decode())
+
+
+# ---- caches
 
 
 @lru_cache(maxsize=4)
@@ -106,5 +158,15 @@ def _kept(text: bytes) -> KnownDocuments:
 
 
 @lru_cache(maxsize=4)
-def _charter(text: bytes, joined: Optional[Membership]) -> Charter:
-    return _kept(text).charter(joined)
+def _anchored(text: bytes, anchor: bytes) -> KnownDocuments:
+    return _kept(text).anchored(Anchor.read(anchor.decode()))
+
+
+@lru_cache(maxsize=4)
+def _unanchored(text: bytes, joined: Optional[Anchor]) -> KnownDocuments:
+    return UnanchoredDocuments(_kept(text), joined)
+
+
+@lru_cache(maxsize=4)
+def _charter(found: KnownDocuments) -> Charter:
+    return found.charter()

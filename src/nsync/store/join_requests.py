@@ -63,7 +63,7 @@ def ask(connection: Connection, data: bytes, now_ms: int) -> str:
     if invitation is None:
         raise NotAuthorised("the invitation is unknown here, or older than seven days")
     known = documents.known(connection)
-    if known.charter().organisation(name) is not None:
+    if known.member(name) is not None:
         raise ConfigError(f"{name} is in the charter already; another organisation needs another name")
     charter_body(charter_with(known, [request.organisation]))  # raises for a prefix that belongs to somebody
     invitation["requests"][name] = [*request]
@@ -75,12 +75,12 @@ def ask(connection: Connection, data: bytes, now_ms: int) -> str:
 
 def waiting(connection: Connection, now_ms: int) -> dict[str, JoinRequest]:
     """Returns the requests of those who are no members yet, by the name of the organisation."""
-    charter = documents.newest(connection)
+    known = documents.known(connection)
     return {
         name: JoinRequest(*request)
         for invitation in _read(connection, now_ms).values()
         for name, request in invitation["requests"].items()
-        if charter.organisation(name) is None
+        if known.member(name) is None
     }
 
 

@@ -10,13 +10,13 @@ from typing import NamedTuple, Optional
 
 from nsync.admin import names
 from nsync.admin.dialogue import Dialogue
-from nsync.admin.federation import stored
+from nsync.admin.federation import revocations, stored
 from nsync.admin.federation.signing import Signing, sign
 from nsync.admin.federation.stored import DocumentState
-from nsync.admin.reports.branch_ends import applied_ends
 from nsync.clocks import wall_ms
 from nsync.core.charter import amendments, prefixes
-from nsync.core.charter.documents import CHARTER, Document
+from nsync.core.charter.charter import author_id, organisation_of
+from nsync.core.charter.documents import CHARTER, Document, charter_body
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.core.charter.prefixes import ListedEntry
 from nsync.errors import ConfigError
@@ -24,6 +24,7 @@ from nsync.node import config
 from nsync.rucio_bridge.host.engine import get_engine
 from nsync.store import join_requests
 from nsync.store.join_requests import JoinRequest
+from nsync.store.logs.branches import Branches
 from nsync.wording import choices
 
 ID_DIGITS = 8
@@ -63,34 +64,56 @@ def approve(
 ) -> list[DocumentState]:
     """Signs what `organisations` have asked for. `proposal` chooses among several changes of one
     organisation. Raises ConfigError."""
-    root_key = config.read().root_key
+    settings = config.read()
     known, waiting = pending()
     chosen = [_chosen(waiting, name, proposal) for name in organisations]
     for one in chosen:
         dialogue.note(str(one) if one.url is None else f"{one.entry['name']} will answer at {one.url}")
     made = [_signed_by_others(known, chosen) or amendments.charter_with(known, [one.entry for one in chosen])]
-    return stored.states(stored.save(get_engine(), sign(known, made, signing, root_key, dialogue)), made)
+    _review(known, made[0], dialogue)
+    signed = sign(known, made, signing, settings.root_key, dialogue)
+    return stored.states(stored.save(get_engine(), signed, settings.key_file), made)
+
+
+def _review(known: KnownDocuments, charter: Document, dialogue: Dialogue) -> None:
+    """Warns if a charter also replaces root keys. Raises ConfigError if it ends a log at an unknown
+    position: the key would stay valid, and no later charter can take a position back."""
+    with get_engine().connect() as connection:
+        branches, body = Branches(connection, known.charter()), charter_body(charter)
+        before = known.lines.versions[known.charter_chain()[-1]].closed
+        for key, ends in body.closed.items():
+            if missing := branches.missing(author_id(key), sorted(set(ends) - set(before.get(key, ())))):
+                name = branches.charter.name_of(author_id(key))
+                raise ConfigError(
+                    f"this proposal ends the log of {name} at {missing[0].text()}, which is not applied here. Let the"
+                    f" node catch up. If it never comes, run 'nsync charter expel {organisation_of(name)}' instead"
+                )
+    for listed in body.organisations:
+        member = known.member(listed.name)
+        if member is not None and (member.roots, member.threshold) != (listed.roots, listed.threshold):
+            dialogue.warn(f"this also CHANGES THE ROOT KEYS of {member.name}; whoever has the new ones acts as it")
 
 
 def expel(organisation: str, signing: Signing, dialogue: Dialogue) -> list[DocumentState]:
     """Proposes that `organisation` leaves. What is applied of its logs here stays valid. Raises
     ConfigError."""
     settings, engine = config.read(), get_engine()
-    with engine.connect() as connection:
-        ends = applied_ends(connection, settings.charter)
     known = stored.known(engine)
     if (unknown := names.no_member(known.charter(), organisation)) is not None:
         raise ConfigError(unknown)
+    with engine.connect() as connection:
+        ends = revocations.final_ends(connection, known, organisation, dialogue)
     made = [amendments.charter_with(known, [amendments.leaving(known, organisation, ends)])]
     dialogue.note(f"Once it is expelled, {organisation} can never come back with this name or its scope prefixes.")
-    return stored.states(stored.save(engine, sign(known, made, signing, settings.root_key, dialogue)), made)
+    signed = sign(known, made, signing, settings.root_key, dialogue)
+    return stored.states(stored.save(engine, signed, settings.key_file), made)
 
 
 def _waiting(known: KnownDocuments, requests: Mapping[str, JoinRequest]) -> list[Asked]:
     """Returns the requests to join, and what proposals change in the charter, also if they follow
     an older version. Each change is listed once."""
     found: dict[tuple[str, str], Asked] = {}
-    for document in (one.document for one in known.proposals if one.document.kind == CHARTER):
+    for document in (one.document for one in amendments.open_proposals(known) if one.document.kind == CHARTER):
         changed, words = amendments.changed_in(document, known), prefixes.proposed_changes(document, known)
         signers = [one.name for one in known.charter().organisations if not one.roots.isdisjoint(document.signatures)]
         for entry in document.body["organisations"]:

@@ -4,7 +4,7 @@ both do it."""
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple, Optional
 from urllib.parse import urlsplit
@@ -19,12 +19,13 @@ from nsync.admin.federation import readers_setup
 from nsync.admin.federation.readers_setup import ReadersWish
 from nsync.admin.federation.signing import Signing, is_public_key
 from nsync.admin.instance_files import InstanceFiles, files_of
-from nsync.core.charter import documents
+from nsync.core.charter import amendments, documents
 from nsync.core.charter.charter import FederationId, Instance, organisation_of
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
-from nsync.node import config, mirrors_option, options
+from nsync.files import behind_links, take_place
+from nsync.node import config, mirrors_option, options, saved_charter
 from nsync.node import service as services
 from nsync.node.checks.release import warnings
 from nsync.node.sidecar import readers_option
@@ -110,7 +111,8 @@ def wishes(known: KnownDocuments, given: SiteOptions) -> Wishes:
             f"--name {name}: this Rucio is the instance {configured_name!r} already, by [nsync] instance, and keeps"
             " its name; leave out --name. If rucio.cfg is the copy of another Rucio's, remove its section [nsync]"
         )
-    member = charter.by_name(name) if charter is not None else None
+    is_listed = charter is not None and name in amendments.instance_entries(known, organisation_of(name))
+    member = charter.by_name(name) if charter is not None and is_listed else None  # another line may name any URL
     organisation = charter.organisation(organisation_of(name)) if charter is not None else None
     url = url or (member.url if member is not None else None)
     scopes = scopes or (organisation.scopes if organisation is not None else ())
@@ -166,11 +168,16 @@ class InstanceSetup:
         self.files: InstanceFiles = files_of(Path(Config().configfile), Path(key) if key else None)
 
     def known(self) -> KnownDocuments:
-        """Returns the documents in the database; none before there are nsync tables."""
+        """Returns the documents in the database; none before there are nsync tables. A restored
+        database first gets what lies beside the key."""
         with self.engine.connect() as connection:
             if migrations.current(connection) is None:
                 return KnownDocuments()
             migrations.require_current(connection)  # older tables have documents, too
+            if not len(stored.known(connection)):
+                return KnownDocuments()
+        saved_charter.restore(self.engine, self.files.key)
+        with self.engine.connect() as connection:
             return stored.known(connection)
 
     def preview(self, known: KnownDocuments, changes_prefixes: bool) -> None:
@@ -284,7 +291,7 @@ class InstanceSetup:
 
     def instance(self, federation: FederationId, before: Optional[Mapping[str, Any]] = None) -> dict[str, Any]:
         """Returns the entry of the instance for the manifest. Keys that it had before stay."""
-        key = documents.key_entry(federation, self.wanted.name, self.files.make_key())
+        key = documents.key_entry(federation, self.wanted.name, self._valid_key(before["keys"] if before else ()))
         old = [one for one in (before["keys"] if before else ()) if one["key"] != key["key"]]
         entry: dict[str, Any] = {"name": self.wanted.name, "url": self.wanted.url, "keys": [*old, key]}
         pins = [*(before or {}).get("tls", ())]
@@ -297,6 +304,25 @@ class InstanceSetup:
         if self.wanted.rucio or (before and "rucio" in before):
             entry["rucio"] = (self.wanted.rucio or before["rucio"]).rstrip("/")  # type: ignore[index]
         return entry
+
+    def _valid_key(self, listed: Sequence[Mapping[str, Any]]) -> SigningKey:
+        """Returns the key of the node, and never a revoked one: listing it would undo that. An
+        instance that has left gets a new key. Raises ConfigError if this host has an old one."""
+        key = self.files.make_key()
+        revoked = [bytes.fromhex(one["key"]) for one in listed if "ends" in one]
+        if key.public not in revoked:
+            return key
+        if len(revoked) < len(listed):
+            raise ConfigError(
+                f"the key in {self.files.key} is revoked; copy the newest key of {self.wanted.name} there, or make"
+                " another one with 'nsync key rotate --stolen'"
+            )
+        self.dialogue.confirm(f"The key in {self.files.key} is revoked. Replace it with a new one?")
+        target = behind_links(self.files.key)
+        fresh = InstanceFiles(self.files.config, target.with_name(f"{target.name}.new"))
+        key = fresh.make_key()
+        take_place(fresh.key, target)
+        return key
 
     @property
     def does_tls(self) -> bool:

@@ -17,11 +17,9 @@ from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, NamedTuple, Optional
 
-from sqlalchemy import select
-
 from nsync import files
 from nsync.admin.dialogue import Dialogue
-from nsync.admin.federation import stored
+from nsync.admin.federation import revocations, stored
 from nsync.admin.federation.signing import Signing, sign
 from nsync.admin.federation.stored import DocumentState
 from nsync.admin.reports.branch_ends import applied_ends, branch_ends
@@ -29,6 +27,7 @@ from nsync.core.charter import amendments, documents
 from nsync.core.charter.amendments import Ends
 from nsync.core.charter.charter import Place, author_id
 from nsync.core.charter.known_documents import KnownDocuments
+from nsync.core.charter.listed_keys import lapsed_revocations
 from nsync.daemon import KEY_CHECK_S
 from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
@@ -36,7 +35,6 @@ from nsync.node import config
 from nsync.node.config import Settings
 from nsync.rucio_bridge.host.engine import get_engine
 from nsync.signing import SigningKey
-from nsync.store import schema
 from nsync.store.peers import peer_table
 from nsync.store.peers.peer_progress import peer_progress
 from nsync.store.transaction import Transaction
@@ -54,21 +52,24 @@ class Rotation(NamedTuple):
     """Says why the old key is not revoked yet, and what to do; None if it is."""
 
 
-def rotate(signing: Signing, dialogue: Dialogue, stolen: bool = False, keep: Sequence[Place] = ()) -> Rotation:
+def rotate(
+    signing: Signing, dialogue: Dialogue, stolen: bool = False, keep: Sequence[Place] = (), drop: Sequence[Place] = ()
+) -> Rotation:
     """Does the steps of the table above that remain. Raises ConfigError.
 
     Of a `stolen` key, only what this database has signed stays valid, and what leads to the
-    positions in `keep`. Without `stolen`, `keep` only adds these positions to revoked keys.
+    positions in `keep`. Without `stolen`, `keep` and `drop` only correct earlier revocations.
     """
+    if stolen and drop:
+        raise ConfigError("--drop corrects an earlier revocation; run it by itself, after --stolen")
     keys = _Keys(config.read(), signing, dialogue)
     stored.require_present(stored.known(get_engine()), keys.settings.me.organisation)
-    keys.warn_of_unknown(keep)
-    if keep and not stolen:
-        keys.keep(keep)
-        return Rotation(keys.signed)
+    if (keep or drop) and not stolen:
+        return Rotation(revocations.correct(keys.settings, keep, drop, signing, dialogue))
+    kept = revocations.by_author(keys.settings.charter, keys.settings.me.keys, keep)
     old = keys.valid_beside(keys.settings.key)
     if stolen or keys.fresh_file.exists() or not old:
-        old = keys.replace(stolen, keep)
+        old = keys.replace(stolen, kept)
         if stolen:
             return Rotation(keys.signed)
         if signing.imported is not None:
@@ -112,12 +113,14 @@ class _Keys:
         self._key_file = files.behind_links(settings.key_file)
         self.fresh_file = self._key_file.with_name(f"{self._key_file.name}.new")
         self.signed: list[DocumentState] = []
+        self._lapsed = lapsed_revocations(stored.known(self._engine), settings.me.organisation)
 
     def valid_beside(self, key: SigningKey) -> list[bytes]:
         """Returns the other public keys of this instance that are not revoked."""
-        return [one.key for one in self.settings.me.keys if one.ends is None and one.key != key.public]
+        me = stored.known(self._engine).charter().by_name(self.settings.me.name)  # the node may be behind
+        return [one.key for one in (me or self.settings.me).keys if one.ends is None and one.key != key.public]
 
-    def replace(self, stolen: bool, keep: Sequence[Place]) -> list[bytes]:
+    def replace(self, stolen: bool, kept: Ends) -> list[bytes]:
         """Lists a new key in the manifest, and then puts it in the place of the key file. Returns
         the old public keys."""
         if not self.fresh_file.exists():
@@ -126,10 +129,13 @@ class _Keys:
         old = self.valid_beside(fresh)
         with self._changing() as (known, entry):
             new = documents.key_entry(known.federation, self.settings.me.name, fresh)
+            if any(one["key"] == new["key"] and "ends" in one for one in entry["keys"]):
+                raise ConfigError(f"{self.fresh_file} is left from an earlier run, and is revoked; remove it")
             entry["keys"] = [*(one for one in entry["keys"] if one["key"] != new["key"]), new]
             if stolen:
                 self._show_branches(old)
-                amendments.close_keys(entry, old, self._last_positions(old, signed_here=True), keep)
+                amendments.close_keys(entry, self._last_positions(old, signed_here=True))
+                amendments.close_keys(entry, kept)
         files.take_place(self.fresh_file, self._key_file)
         failpoint("key-replaced")
         self._dialogue.note(f"{self.settings.key_file} is the new key; nodes on other machines need this file too")
@@ -141,27 +147,9 @@ class _Keys:
         revoked_at: Optional[Ends] = None
         while (ends := self._last_positions(old)) != revoked_at:
             with self._changing() as (_, entry):
-                amendments.close_keys(entry, old, ends)
+                amendments.close_keys(entry, ends)
             revoked_at = ends
             time.sleep(POLL_S)
-
-    def keep(self, positions: Sequence[Place]) -> None:
-        """Adds last valid positions to the revoked keys."""
-        with self._changing() as (_, entry):
-            revoked = [bytes.fromhex(one["key"]) for one in entry["keys"] if "ends" in one]
-            if not revoked:
-                raise ConfigError(f"--keep needs a revoked key, and {self.settings.me.name} has none")
-            amendments.close_keys(entry, revoked, {}, positions)
-
-    def warn_of_unknown(self, positions: Sequence[Place]) -> None:
-        """Warns of each position where no stored segment ends. One may still arrive from a peer."""
-        segment = schema.segment.c
-        with self._engine.connect() as connection:
-            for seq, hash_ in positions:
-                if not connection.execute(select(1).where(segment.last == seq, segment.hash == hash_)).first():
-                    self._dialogue.warn(
-                        f"no segment here ends at {seq}:{hash_.hex()}; if that is mistyped, --keep keeps nothing"
-                    )
 
     @contextmanager
     def _changing(self) -> Iterator[tuple[KnownDocuments, dict[str, Any]]]:
@@ -171,7 +159,7 @@ class _Keys:
         yield known, entry
         made = [amendments.manifest_with(known, me.organisation, entry)]
         signed = sign(known, made, self._signing, self.settings.root_key, self._dialogue)
-        self.signed += stored.states(stored.save(self._engine, signed), made)
+        self.signed += stored.states(stored.save(self._engine, signed, self.settings.key_file), made)
 
     def _show_branches(self, keys: Sequence[bytes]) -> None:
         """Reports the branches of the logs that `keys` signed, and who signed each."""
@@ -182,7 +170,10 @@ class _Keys:
 
     def _last_positions(self, keys: Sequence[bytes], signed_here: bool = False) -> Ends:
         """Returns the ends of the logs that `keys` signed; with `signed_here`, only those that this
-        database has signed."""
+        database has signed. A key that was revoked before gets no branch of a thief."""
         with self._engine.connect() as connection:
             ends = applied_ends(connection, self.settings.charter, signed_here)
+            own = applied_ends(connection, self.settings.charter, signed_here=True)
+        for key in self._lapsed:
+            ends[key.author] = [*(key.ends or ()), *own.get(key.author, ())]
         return {author: ends.get(author, []) for author in map(author_id, keys)}

@@ -6,14 +6,12 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from nsync.admin.dialogue import Dialogue
-from nsync.admin.federation import stored
+from nsync.admin.federation import revocations, stored
 from nsync.admin.federation.key_rotation import await_peers
 from nsync.admin.federation.signing import Signing, sign
 from nsync.admin.federation.stored import DocumentState
-from nsync.admin.reports.branch_ends import applied_ends
 from nsync.clocks import wall_ms
 from nsync.core.charter import amendments
-from nsync.core.charter.amendments import Ends
 from nsync.core.charter.documents import Document
 from nsync.errors import ConfigError
 from nsync.node import config
@@ -44,6 +42,8 @@ def leave(signing: Signing, dialogue: Dialogue, forget: bool = False) -> Departu
     entry = amendments.instance_entry(known, me.name, me.organisation)
     made: list[Document] = []
     if not all("ends" in one for one in entry["keys"]):
+        with bridge.engine.connect() as connection:
+            revocations.require_in_effect(connection, known, me.organisation)
         if forget:
             _require_retraction(bridge)
         if signing.export is None and signing.imported is None:
@@ -57,12 +57,14 @@ def leave(signing: Signing, dialogue: Dialogue, forget: bool = False) -> Departu
         if is_last := _is_last_instance(settings):
             dialogue.note(f"{me.organisation} can never come back with this name or its scope prefixes.")
         dialogue.confirm(f"Leave the federation {settings.charter.name!r}?")
-        ends = _end_log(settings, bridge, dialogue, forget)
-        amendments.close_keys(entry, [one.key for one in me.keys], ends)
+        _end_log(settings, bridge, dialogue, forget)
+        with bridge.engine.connect() as connection:
+            ends = revocations.final_ends(connection, known, me.organisation, dialogue)
+        amendments.close_keys(entry, ends)
         made.append(amendments.manifest_with(known, me.organisation, entry))
         if is_last:
             made.append(amendments.charter_with(known, [amendments.leaving(known, me.organisation, ends)]))
-        known = stored.save(bridge.engine, sign(known, made, signing, settings.root_key, dialogue))
+        known = stored.save(bridge.engine, sign(known, made, signing, settings.root_key, dialogue), settings.key_file)
     stored.send(known, [one for one in settings.charter.instances if one.name != me.name and not one.is_closed])
     return Departure(me.name, stored.states(known, made))
 
@@ -73,16 +75,13 @@ def _is_last_instance(settings: Settings) -> bool:
     return organisation is not None and all(one.is_closed or one.name == me.name for one in organisation.instances)
 
 
-def _end_log(settings: Settings, bridge: Bridge, dialogue: Dialogue, forget: bool) -> Ends:
-    """Stops publishing, and returns where the logs end once every peer has those of this
-    instance."""
+def _end_log(settings: Settings, bridge: Bridge, dialogue: Dialogue, forget: bool) -> None:
+    """Stops publishing, and waits until every peer has the logs of this instance."""
     triggers.remove_live(bridge.engine)
     if forget:
         dialogue.note(f"retracted with {bridge.withdraw(wall_ms())} ops")
     if (lacking := await_peers(settings, {one.author for one in settings.me.keys})) is not None:
         raise ConfigError(f"not left yet: {lacking}. Let the node run, and run this again")
-    with bridge.engine.connect() as connection:
-        return applied_ends(connection, settings.charter)
 
 
 def _require_retraction(bridge: Bridge) -> None:

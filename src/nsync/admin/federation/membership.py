@@ -24,8 +24,9 @@ from nsync.core.charter.charter import Organisation
 from nsync.core.charter.documents import CHARTER, Document
 from nsync.core.charter.invitation import SECRET_BYTES, Invitation
 from nsync.core.charter.known_documents import KnownDocuments
+from nsync.core.charter.lines import Anchor
 from nsync.errors import ConfigError, TransportError
-from nsync.node import config
+from nsync.node import config, saved_charter
 from nsync.node.config import egress_proxy
 from nsync.rucio_bridge.capture import triggers
 from nsync.rucio_bridge.host.engine import get_engine
@@ -74,7 +75,7 @@ def found(
         if removed_dois:
             raise ConfigError("there is no charter here yet, so no prefix can be removed; leave out --remove-doi")
         made.append(documents.new_charter(federation or FEDERATION, [site.organisation(signing)]))
-    elif known.charter().organisation(organisation) is None:
+    elif known.member(organisation) is None:
         raise ConfigError(f"this Rucio belongs to the federation {known.charter().name!r}, without {organisation}")
     elif federation not in (None, known.charter().name):
         dialogue.warn(f"the federation stays {known.charter().name!r}: --federation only names a new one")
@@ -85,7 +86,7 @@ def found(
     site.decide_public(known)
     site.decide_mirrors(known)
     site.install()
-    return _outcome(site, stored.save(site.engine, signed), made)
+    return _outcome(site, stored.save(site.engine, signed, site.files.key), made)
 
 
 def invite() -> Invitation:
@@ -99,15 +100,22 @@ def invite() -> Invitation:
 
 
 def join(invited: Invitation, given: SiteOptions, signing: Signing, dialogue: Dialogue) -> Joined:
-    """Joins the federation of an invitation, and waits until enough members have approved. Raises
-    ConfigError, and TransportError if the inviting node does not answer."""
+    """Joins the federation of an invitation, and waits until enough members have approved. A member
+    changes to the invitation's line of charters. Raises ConfigError, and TransportError if the
+    inviting node does not answer."""
     site = InstanceSetup(given.directory, dialogue)
-    theirs = _fetch(invited)
-    site.wanted = wishes(theirs, given)
+    mine, theirs = site.known(), _fetch(invited, site)
+    is_again = bool(len(mine)) and mine.federation == theirs.federation
+    # An organisation that only its own line has admitted asks for the same again.
+    is_left_out = is_again and mine.anchor is not None and theirs.member(mine.anchor.organisation) is None
+    own = mine if is_left_out else theirs
+    site.wanted = wishes(own, given)
     stored.require_present(theirs, site.wanted.organisation)
-    entry = site.organisation(signing)
+    if is_again:
+        _confirm_line(mine, theirs, dialogue)
+    entry = _entry(own, site, signing) if is_again else site.organisation(signing)
     amended = _other_prefixes(theirs, site.wanted) if _member(theirs, entry) else []
-    made = [*amended, *_manifest(theirs, site, [])]
+    made = [*amended, *_manifest(own, site, [])]
     site.preview(theirs, bool(amended))
     signed = sign(theirs, made, signing, site.files.root, dialogue)
     site.decide_public(theirs)
@@ -115,10 +123,14 @@ def join(invited: Invitation, given: SiteOptions, signing: Signing, dialogue: Di
     _ask_to_join(invited, theirs, entry, site)  # nothing has changed here if this is refused
     _leave_own_federation(site, theirs)
     site.install()
-    theirs = _await_admission(invited, theirs, entry)
-    known = stored.save(site.engine, [*theirs, *signed])
+    theirs = _await_admission(invited, theirs, entry, site)
+    assert theirs.anchor is not None
+    anchor = theirs.anchor._replace(organisation=site.wanted.organisation)
+    known = stored.save(site.engine, [*theirs, *signed], site.files.key, anchor)
+    if known.rivals():
+        dialogue.warn("this invitation is too old to decide between the lines of the charter; ask for a new one")
     with suppress(TransportError):  # the node sends them too
-        stored.send(known, [one for one in known.charter().instances if one.url == invited.url])
+        stored.send(known, [one for one in known.charter().instances if one.url == invited.url and not one.is_closed])
     if not amended and _other_prefixes(known, site.wanted):
         raise ConfigError(
             f"the members have approved an earlier request of {site.wanted.organisation}, with other prefixes; run this"
@@ -128,6 +140,35 @@ def join(invited: Invitation, given: SiteOptions, signing: Signing, dialogue: Di
 
 
 # ---- the steps
+
+
+def _confirm_line(mine: KnownDocuments, theirs: KnownDocuments, dialogue: Dialogue) -> None:
+    """Asks before this instance leaves its line of charters, and names who is concerned."""
+    if mine.charter_chain()[-1] in theirs.charter_chain():
+        return
+    for member in mine.lines.versions[mine.charter_chain()[-1]].present:
+        there = theirs.member(member.name)
+        if there is None or there.has_left:
+            dialogue.warn(f"{member.name} is no member on the line of this invitation")
+        elif there.roots != member.roots:
+            roots = ", ".join(sorted(root.hex() for root in there.roots))
+            dialogue.warn(f"{member.name} has OTHER ROOT KEYS on the line of this invitation: {roots}")
+    dialogue.confirm(
+        f"Leave version {mine.charter().version} of the charter for version {theirs.charter().version} of another"
+        " line? You then trust the inviting member about who the members are."
+    )
+
+
+def _entry(known: KnownDocuments, site: InstanceSetup, signing: Signing) -> dict[str, Any]:
+    """Returns the charter's entry for an organisation that joins its federation again. It need not
+    name root keys that are offline, if they have listed the key of this instance."""
+    member, listed = known.member(site.wanted.organisation), known.charter().by_name(site.wanted.name)
+    me = None if listed is None else listed.with_key(site.files.make_key().public)
+    if member is None or me is None or me.is_closed or signing.roots or site.files.root.exists():
+        entry = site.organisation(signing)
+    else:
+        entry = site.organisation(Signing(tuple(sorted(root.hex() for root in member.roots))))
+    return entry if member is None or entry["dois"] else {**entry, "dois": [*member.dois]}
 
 
 def _other_prefixes(known: KnownDocuments, wanted: Wishes, removed_dois: Sequence[str] = ()) -> list[Document]:
@@ -147,13 +188,11 @@ def _other_prefixes(known: KnownDocuments, wanted: Wishes, removed_dois: Sequenc
 def _manifest(known: KnownDocuments, site: InstanceSetup, charter: Sequence[Document]) -> list[Document]:
     """Returns the next manifest of the organisation, without signatures; none if nothing changes.
     `charter` is the first one, if there is none yet."""
-    wanted, before = site.wanted, None
+    wanted = site.wanted
     if charter:
         federation = documents.charter_body(charter[0]).federation
         return [_checked(documents.new_manifest(federation, wanted.organisation, 1, [site.instance(federation)]))]
-    manifest = known.manifest(wanted.organisation)
-    if manifest is not None:
-        before = next((one for one in manifest.body["instances"] if one["name"] == wanted.name), None)
+    before = amendments.instance_entries(known, wanted.organisation).get(wanted.name)
     entry = site.instance(known.federation, before)
     return [] if entry == before else [_checked(amendments.manifest_with(known, wanted.organisation, entry))]
 
@@ -185,14 +224,17 @@ async def ask(request: Callable[[], Awaitable[T]]) -> T:
     return await request()
 
 
-def _fetch(invited: Invitation) -> KnownDocuments:
-    """Returns the documents that the inviting member has. Raises ConfigError if they are of another
-    federation than the invitation."""
+def _fetch(invited: Invitation, site: InstanceSetup) -> KnownDocuments:
+    """Returns the documents of the inviting member, and those of this instance if it is in the same
+    federation, on the line of the invitation. Raises ConfigError if the member lacks that line."""
     texts = asyncio.run(ask(lambda: fetch_documents(invited.url, invited.pins, egress_proxy())))
     found, _ = KnownDocuments().with_documents(map(documents.decode, texts), verify)
-    if not len(found) or invited.charter not in found.charter_chain():
+    if invited.charter not in found.lines.versions:
         raise ConfigError(f"{invited.url} is not in the federation of this invitation; ask for a new one")
-    return found
+    mine, anchor = site.known(), Anchor(invited.charter)
+    if mine.anchor is not None and mine.federation == found.federation:
+        found, anchor = found.with_documents(mine, verify)[0], mine.anchor
+    return found.anchored(found.lines.invited(anchor, invited.charter, wall_ms()))
 
 
 def _leave_own_federation(site: InstanceSetup, theirs: KnownDocuments) -> None:
@@ -211,6 +253,7 @@ def _leave_own_federation(site: InstanceSetup, theirs: KnownDocuments) -> None:
     site.dialogue.note(f"the federation {charter.name!r}, in which {site.wanted.name} was alone, ends")
     triggers.remove_live(site.engine)
     migrations.drop(site.engine)
+    saved_charter.anchor_file(site.files.key).unlink(missing_ok=True)
 
 
 def _ask_to_join(invited: Invitation, theirs: KnownDocuments, entry: dict[str, Any], site: InstanceSetup) -> None:
@@ -224,20 +267,22 @@ def _ask_to_join(invited: Invitation, theirs: KnownDocuments, entry: dict[str, A
         )
 
 
-def _await_admission(invited: Invitation, theirs: KnownDocuments, entry: dict[str, Any]) -> KnownDocuments:
+def _await_admission(
+    invited: Invitation, theirs: KnownDocuments, entry: dict[str, Any], site: InstanceSetup
+) -> KnownDocuments:
     """Waits until enough members have approved. Returns the documents by which the organisation is
     a member."""
     while _member(theirs, entry) is None:
         time.sleep(POLL_S)
         with suppress(TransportError):
-            theirs = _fetch(invited)
+            theirs = _fetch(invited, site)
     return theirs
 
 
 def _member(known: KnownDocuments, entry: dict[str, Any]) -> Optional[Organisation]:
     """Returns the organisation as a member; None if it is none yet. Raises ConfigError if somebody
     else has its name."""
-    member = known.charter().organisation(entry["name"])
+    member = known.member(entry["name"])
     if member is not None and member.roots.isdisjoint(map(bytes.fromhex, entry["roots"])):
         raise ConfigError(
             f"the federation has a member {entry['name']!r} with other root keys. If it is yours, give its root key"

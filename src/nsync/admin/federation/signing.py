@@ -68,14 +68,29 @@ def sign(
                     f"{signing.imported} has no signed {amendments.title(one)} as this command makes it now; export it"
                     " again, and let 'nsync charter sign' sign it"
                 )
-        return [there[one.hash] for one in made]
+        return _by_present_roots(known, [there[one.hash] for one in made])
     if signing.export is not None:
-        write_export(signing.export, known, made)
+        # The other machine has no anchor, and must not compare with a manifest of another line.
+        write_export(signing.export, filter(known.is_of_own_line, known), made)
         raise Exported(
             f"{signing.export} is written. Where the root key is, run 'nsync charter sign {signing.export.name}"
             " --root ROOT_KEY', and then this command with --import in place of --export"
         )
-    return _sign_here(known, made, signing.keys(default), dialogue)
+    return _by_present_roots(known, _sign_here(known, made, signing.keys(default), dialogue))
+
+
+def _by_present_roots(known: KnownDocuments, signed: list[Document]) -> list[Document]:
+    """Raises ConfigError if a manifest is signed by no root key that its organisation has now. With
+    a replaced one it would be stored, and neither list nor revoke anything."""
+    for document in signed:
+        member = None if document.kind == CHARTER else known.member(document.body["organisation"])
+        if member is not None and member.roots.isdisjoint(document.signatures):
+            roots = ", ".join(sorted(root.hex() for root in member.roots))
+            raise ConfigError(
+                f"{amendments.title(document)}: nobody who decides about it has signed it. The root keys of"
+                f" {member.name} are {roots}; name the file of one with --root"
+            )
+    return signed
 
 
 def sign_file(path: Path, roots: Iterable[Path], dialogue: Dialogue) -> None:
@@ -140,7 +155,7 @@ def _exported(path: Path) -> dict[str, list[Any]]:
     return found
 
 
-def write_export(path: Path, known: KnownDocuments, to_sign: Iterable[Document]) -> None:
+def write_export(path: Path, known: Iterable[Document], to_sign: Iterable[Document]) -> None:
     """Writes such a file. Raises ConfigError, also if it would replace a key or any other file."""
     if path.is_file() and path.stat().st_size:
         try:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable, Sequence
-from typing import NamedTuple
+from pathlib import Path
+from typing import NamedTuple, Optional
 
 from sqlalchemy import Engine
 
@@ -12,8 +13,10 @@ from nsync.core.charter import amendments
 from nsync.core.charter.charter import Charter, Instance
 from nsync.core.charter.documents import Document
 from nsync.core.charter.known_documents import KnownDocuments
+from nsync.core.charter.lines import Anchor
 from nsync.errors import ConfigError, NsyncError, TransportError
 from nsync.failpoints import failpoint
+from nsync.node import saved_charter
 from nsync.node.config import egress_proxy
 from nsync.rucio_bridge.host.engine import get_engine
 from nsync.store import documents, migrations
@@ -39,16 +42,20 @@ def known(engine: Engine) -> KnownDocuments:
         return documents.known(connection)
 
 
-def save(engine: Engine, new: Iterable[Document]) -> KnownDocuments:
-    """Adds documents to the database, and returns all. The node puts them into effect and sends
-    them to its peers. Raises ConfigError for a refused one."""
+def save(engine: Engine, new: Iterable[Document], key_file: Path, anchor: Optional[Anchor] = None) -> KnownDocuments:
+    """Adds documents to the database and to the copy beside the key, and returns all. The node puts
+    them into effect and sends them to its peers. `anchor` replaces the stored one. Raises
+    ConfigError for a refused document."""
     with writing(engine) as connection:
         _, refused = documents.learn(connection, new)
         if refused:
             raise ConfigError("; ".join(refused))
+        if anchor is not None:
+            documents.store(connection, documents.known(connection).anchored(anchor))
         found = documents.known(connection)
         failpoint("documents-before-commit")
     failpoint("documents-after-commit")
+    saved_charter.save(found, key_file)
     return found
 
 
@@ -71,7 +78,7 @@ def send(known: KnownDocuments, peers: Iterable[Instance]) -> None:
 
 def require_present(known: KnownDocuments, organisation: str) -> None:
     """Raises ConfigError if `organisation` has left the federation, or was expelled."""
-    member = known.charter().organisation(organisation) if len(known) else None
+    member = known.member(organisation)
     if member is not None and member.has_left:
         raise ConfigError(
             f"{organisation} has left the federation {known.charter().name!r}, or was expelled, and that is final. To"

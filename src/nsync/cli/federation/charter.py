@@ -79,9 +79,10 @@ charter.add_command(put_out)
 def show_charter(json_: bool) -> None:
     """Show the members, their instances and keys, and what waits for signatures."""
     current, known = library.stored.in_effect()
+    waiting = [one for one in known.proposals if known.is_of_own_line(one.document)]
     if json_:
-        proposals = [{"document": one.document.plain(), "missing": list(one.missing)} for one in known.proposals]
-        as_json({**_content(current), "proposals": proposals})
+        proposals = [{"document": one.document.plain(), "missing": list(one.missing)} for one in waiting]
+        as_json({**_content(current), "anchor": known.charter_chain()[-1].hex(), "proposals": proposals})
         return
     click.echo(f"federation {current.name!r}, version {current.version}, id {current.federation.hex()}")
     for one in current.organisations:
@@ -91,12 +92,12 @@ def show_charter(json_: bool) -> None:
             click.echo(f"  {member.name} at {member.url}{f', Rucio at {member.rucio}' if member.rucio else ''}")
             for key in member.keys:
                 click.echo(f"    {key.key.hex()} {'signs' if key.ends is None else _revoked(key.ends)}")
-    for proposal in known.proposals:
+    for proposal in waiting:
         click.echo(f"{amendments.title(proposal.document)} waits for signatures: {'; '.join(proposal.missing)}")
 
 
 def _revoked(ends: Sequence[Place]) -> str:
-    positions = ", ".join(f"{end.seq}:{end.hash.hex()}" for end in ends)
+    positions = ", ".join(end.text() for end in ends)
     return f"revoked, valid up to {positions}" if ends else "revoked, and nothing that it signed is valid"
 
 

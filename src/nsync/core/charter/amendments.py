@@ -36,47 +36,75 @@ def charter_with(known: KnownDocuments, entries: Iterable[ListedEntry]) -> Docum
 
 def leaving(known: KnownDocuments, organisation: str, ends: Ends) -> ListedEntry:
     """Returns the entry of an organisation that leaves. `ends` are the last valid positions of its
-    keys. Raises ConfigError if it is no member."""
+    keys; a revoked key that is not among them keeps its own. Raises ConfigError if it is no member.
+    """
     member = known.charter().organisation(organisation)
     if member is None or member.has_left:
         raise ConfigError(f"the charter has no member {organisation!r}; 'nsync charter show' lists them")
     (entry,) = (
         one for one in known.document(known.charter_chain()[-1]).body["organisations"] if one["name"] == organisation
     )
-    left = [
-        {"key": key.key.hex(), "ends": ends_json({*ends.get(key.author, ()), *(key.ends or ())})} for key in member.keys
-    ]
+    left = [{"key": key.key.hex(), "ends": ends_json(ends.get(key.author, key.ends or ()))} for key in member.keys]
     return {**entry, "left": left}
 
 
-def manifest_with(known: KnownDocuments, organisation: str, entry: ListedEntry) -> Document:
-    """Returns the next manifest of `organisation`, without signatures. `entry` replaces that of the
-    same instance, or is added."""
+def manifest_with(known: KnownDocuments, organisation: str, *entries: ListedEntry) -> Document:
+    """Returns the next manifest of `organisation`, without signatures. `entries` replace those of
+    the same instances, or are added."""
     before = known.manifest(organisation)
-    instances = {one["name"]: one for one in (before.body["instances"] if before is not None else ())}
-    instances[entry["name"]] = entry
+    instances = {**instance_entries(known, organisation), **{entry["name"]: entry for entry in entries}}
     number = 1 + (before.body["number"] if before is not None else 0)
     return new_manifest(known.federation, organisation, number, instances.values())
 
 
+def instance_entries(known: KnownDocuments, organisation: str) -> dict[str, dict[str, Any]]:
+    """Returns what is in effect about each instance of `organisation`, by name.
+
+    That includes the keys that the manifest in effect leaves out. They are valid, so they must be
+    there to be revoked, and to outlive a change of the root keys.
+    """
+    manifests = known.counted_manifests(organisation)
+    instances: dict[str, dict[str, Any]] = {}
+    seen: set[bytes] = set()
+    for manifest in reversed(manifests):
+        for instance in manifest.body["instances"]:
+            keys = [dict(key) for key in instance["keys"] if bytes.fromhex(key["key"]) not in seen]
+            for key in keys:
+                seen.add(bytes.fromhex(key["key"]))
+                if manifest is not manifests[-1]:
+                    key.pop("ends", None)
+            instances.setdefault(instance["name"], {**instance, "keys": []})["keys"][:0] = keys
+    return {name: entry for name, entry in instances.items() if entry["keys"]}
+
+
 def instance_entry(known: KnownDocuments, name: str, organisation: str) -> dict[str, Any]:
-    """Returns a copy of what the manifest in effect says about the instance `name`. Raises
-    ConfigError if it does not list it."""
-    manifest = known.manifest(organisation)
-    for one in manifest.body["instances"] if manifest is not None else ():
-        if one["name"] == name:
-            return {**one, "keys": [*one["keys"]]}
-    raise ConfigError(f"no manifest lists the instance {name!r}; 'nsync charter show' has those that are listed")
+    """Returns one of the `instance_entries`. Raises ConfigError if there is none for `name`."""
+    entry = instance_entries(known, organisation).get(name)
+    if entry is None:
+        raise ConfigError(f"no manifest lists the instance {name!r}; 'nsync charter show' has those that are listed")
+    return entry
 
 
-def close_keys(entry: dict[str, Any], keys: Collection[bytes], ends: Ends, more: Iterable[Place] = ()) -> None:
-    """Revokes `keys` in the entry of an instance, with `ends` and `more` as their last valid
-    positions. Positions that it has stay."""
+def entry_with_key(known: KnownDocuments, organisation: str, public: bytes) -> dict[str, Any]:
+    """Returns the entry of the instance for which the key `public` was last named, with that key.
+    Raises ConfigError if no manifest of `organisation` names it."""
+    for manifest in reversed(known.manifests(organisation)):
+        for instance in manifest.body["instances"]:
+            if named := [key for key in instance["keys"] if bytes.fromhex(key["key"]) == public]:
+                entry = instance_entries(known, organisation).get(instance["name"], {**instance, "keys": []})
+                others = [key for key in entry["keys"] if bytes.fromhex(key["key"]) != public]
+                return {**entry, "keys": [*named, *others]}
+    raise ConfigError(f"no manifest of {organisation} names the key {public.hex()}; see 'nsync charter show'")
+
+
+def close_keys(entry: dict[str, Any], ends: Ends, dropped: Collection[Place] = ()) -> None:
+    """Revokes the keys of the authors in `ends` in the entry of an instance, at these positions.
+    Positions that a key has stay, unless they are `dropped`."""
     for number, one in enumerate(entry["keys"]):
-        public = bytes.fromhex(one["key"])
-        if public in keys:
+        author = author_id(bytes.fromhex(one["key"]))
+        if author in ends:
             before = {Place(seq, bytes.fromhex(hash_)) for seq, hash_ in one.get("ends", ())}
-            entry["keys"][number] = {**one, "ends": ends_json(before.union(ends.get(author_id(public), ()), more))}
+            entry["keys"][number] = {**one, "ends": ends_json(before.union(ends[author]).difference(dropped))}
 
 
 def ends_json(ends: Iterable[Place]) -> list[list[Any]]:
@@ -95,8 +123,7 @@ def title(document: Document) -> str:
 def changed_in(document: Document, known: KnownDocuments) -> set[str]:
     """Returns the organisations that a charter admits, lets leave, or gives other prefixes, beyond
     the one in effect; none for a manifest."""
-    current = known.charter()
-    members = {one["name"]: current.organisation(one["name"]) for one in document.body.get("organisations", ())}
+    members = {one["name"]: known.member(one["name"]) for one in document.body.get("organisations", ())}
     leaving_ = {one["name"] for one in document.body.get("organisations", ()) if "left" in one}
     moving = {name for name, one in members.items() if one is None or (name in leaving_ and not one.has_left)}
     return moving.union(proposed_changes(document, known))
@@ -104,9 +131,11 @@ def changed_in(document: Document, known: KnownDocuments) -> set[str]:
 
 def open_proposals(known: KnownDocuments) -> list[Proposal]:
     """Returns the proposals that would still change something. Others have been overtaken by later
-    documents."""
+    documents, or are for another line."""
     found = []
     for one in known.proposals:
+        if not known.is_of_own_line(one.document):
+            continue
         body = one.document.body
         in_effect = known.manifest(body["organisation"]) if one.document.kind == MANIFEST else None
         newest = 0 if in_effect is None else in_effect.body["number"]

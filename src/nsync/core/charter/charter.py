@@ -48,6 +48,10 @@ class Place(NamedTuple):
     seq: int
     hash: bytes
 
+    def text(self) -> str:
+        """Returns the position as commands print and take it."""
+        return f"{self.seq}:{self.hash.hex()}"
+
 
 class InstanceKey(NamedTuple):
     """Holds a key that an instance signs with, or signed with before."""

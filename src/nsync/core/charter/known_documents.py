@@ -1,20 +1,18 @@
 """Holds all documents that are known of a federation, and decides what they say together (R4.6,
 R5.1).
 
-    known documents          a set that only grows: nodes that have received the same documents, in
-                             any order, read the same
+    known documents          a set that only grows, in any order
     a document is valid      the first charter: when all its organisations have signed it
                              a later charter: when it is signed by more than half of the
                              organisations that are present in the version before
                              a manifest: when its own organisation has signed it, with root keys
                              from a valid charter
-    the charter in effect    the longest chain of versions, then the one with the smaller hash. It
-                             always includes the version by which this organisation joined, or
-                             another one that this organisation has signed: so it is admitted again
-    the manifest in effect   signed by the newest root keys, then with the greatest number, then the
-                             smaller hash
-    a key is valid           from the first manifest that names it, until the one in effect
-                             revokes it
+    the charter in effect    the longest line of versions that the node's anchor allows (`lines`)
+    a manifest counts        when the organisation's newest root keys have signed it: the newest,
+                             in the line in effect, that have signed any
+    the manifest in effect   of these, the one with the greatest number, then the smaller hash
+    a key is valid           when a manifest that counts names it, until the one in effect revokes
+                             it. Other keys are known, and revoked from their start
 
 A document that lacks signatures is a *proposal*. It is kept and forwarded like any other, and its
 signatures are collected.
@@ -23,10 +21,11 @@ signatures are collected.
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from copy import copy
 from dataclasses import replace
 from functools import cached_property, reduce
-from typing import Callable, NamedTuple, Optional, Union
+from typing import Callable, Optional, Union
 
 from nsync.core.charter.charter import Charter, FederationId, Instance, InstanceKey, Organisation, Verify
 from nsync.core.charter.documents import (
@@ -45,6 +44,7 @@ from nsync.core.charter.documents import (
     new_manifest,
     plain_document,
 )
+from nsync.core.charter.lines import Anchor, CharterLines
 from nsync.core.charter.quorum import Proposal, Quorum, has_signed, roots_of
 from nsync.core.charter.succession import check_succession
 from nsync.errors import ConfigError
@@ -54,23 +54,14 @@ NO_CHARTER = "this database belongs to no federation yet; found one with 'nsync 
 PROPOSALS_MAX = 16
 """Says how many documents without enough signatures are kept for one root key."""
 MANIFESTS_BYTES_MAX = 4 << 20
-"""Says how many bytes the manifests of one organisation may have together: enough for a new address
-each week for twenty years."""
+"""Says how many bytes the manifests that one root key has signed may have together: enough for a
+new address each week for twenty years."""
 
 DocumentBody = Union[CharterBody, ManifestBody]
 
 NeededAuthors = Callable[[], Collection[bytes]]
 """Returns the authors that segments of other organisations name and no document here does. There is
 always room for their manifests, so that nobody can hold up another's log (R4.6)."""
-
-
-class Membership(NamedTuple):
-    """Tells for which organisation documents are read, and since which version of the charter it is
-    a member."""
-
-    organisation: str
-    version: bytes
-    """Holds the hash of the first version that listed the organisation."""
 
 
 class KnownDocuments:
@@ -83,6 +74,16 @@ class KnownDocuments:
         self._documents: dict[bytes, Document] = {}
         """Holds the documents by hash, with valid signatures only."""
         self._bodies: dict[bytes, DocumentBody] = {}
+        self.anchor: Optional[Anchor] = None
+        """Names the line in effect, and moves on with new documents. Without it the longest line is
+        in effect, which is safe only for documents from a trusted source."""
+
+    def anchored(self, anchor: Optional[Anchor]) -> KnownDocuments:
+        """Returns the same documents as a node reads them that had reached `anchor`, which must
+        name a valid version."""
+        found = copy(self)
+        found.anchor = None if anchor is None else self.lines.advanced(anchor)
+        return found
 
     @classmethod
     def read(cls, text: str, verify: Verify) -> KnownDocuments:
@@ -131,7 +132,7 @@ class KnownDocuments:
     ) -> tuple[KnownDocuments, list[str]]:
         """Returns this set with `documents` added, and a text for each one that is refused.
 
-        With `needed`, each organisation has a limit on what its documents take. Use it for
+        With `needed`, each root key has a limit on what its documents take. Use it for
         everything that a peer sends.
         """
         found, waiting, reasons = KnownDocuments(), list(documents), list[str]()
@@ -147,7 +148,7 @@ class KnownDocuments:
             if len(left) == len(waiting):  # none of them was waiting for another
                 break
             waiting = left
-        return found, reasons
+        return found.anchored(self.anchor), reasons
 
     def _add(self, document: Document, verify: Verify, needed: Optional[NeededAuthors]) -> None:
         """Adds a document, or its new signatures. Raises ConfigError if nobody who decides about it
@@ -221,13 +222,14 @@ class KnownDocuments:
                     " signatures"
                 )
         if isinstance(body, ManifestBody):
-            size = sum(
-                len(one.signed) for one in self._documents.values() if one.body.get("organisation") == body.organisation
+            manifests = [one for one in self._documents.values() if one.kind != CHARTER]
+            size = min(
+                sum(len(one.signed) for one in manifests if root in one.signatures) for root in document.signatures
             )
             if size + len(document.signed) > MANIFESTS_BYTES_MAX and body.authors.isdisjoint(needed()):
                 raise ConfigError(
                     f"manifest of {body.organisation}: its other manifests already take {size} bytes here;"
-                    f" {MANIFESTS_BYTES_MAX} are allowed"
+                    f" {MANIFESTS_BYTES_MAX} are allowed for one root key"
                 )
 
     # ---- what is valid
@@ -285,50 +287,49 @@ class KnownDocuments:
 
     # ---- what is in effect
 
-    def charter_chain(self, membership: Optional[Membership] = None) -> list[bytes]:
-        """Returns the hashes of the charter in effect for `membership` and of the versions before
-        it, oldest first. Raises ConfigError if no charter is valid."""
+    @property
+    def lines(self) -> CharterLines:
+        """Returns all valid versions of the charter."""
+        return CharterLines(self._charters, self._documents)
+
+    def charter_chain(self) -> list[bytes]:
+        """Returns the hashes of the charter in effect and of the versions before it, oldest first.
+        Raises ConfigError if no charter is valid."""
         if not self._charters:
             raise ConfigError(NO_CHARTER)
-        chains = [self._chain_to(tip) for tip in self._charters]
-        mine = [
-            chain
-            for chain in chains
-            if membership is None or any(self._confirms_membership(membership, version) for version in chain)
-        ]
-        return min(mine or chains, key=lambda chain: (-len(chain), chain[-1]))
+        return self.lines.line_to(self.lines.ends()[0] if self.anchor is None else self.anchor.version)
 
-    def _confirms_membership(self, membership: Membership, version: bytes) -> bool:
-        """Tells whether the organisation joined by this version of the charter, or is listed in it
-        and has signed it."""
-        listed = self._charters[version].organisation(membership.organisation)
-        return version == membership.version or (listed is not None and has_signed(self._documents[version], listed))
+    def rivals(self) -> list[bytes]:
+        """Returns the ends of the lines that would win without the anchor, unless an invitation has
+        decided against them."""
+        if self.anchor is None:
+            return []
+        return [end for end in self.lines.ahead_of(self.anchor.version) if end not in self.anchor.declined]
 
-    def _chain_to(self, tip: bytes) -> list[bytes]:
-        found = [tip]
-        while (previous := self._charters[found[-1]].previous) is not None:
-            found.append(previous)
-        return found[::-1]
+    def member(self, name: str) -> Optional[Organisation]:
+        """Returns an organisation, without instances, if the charter in effect lists it. Unlike
+        `Charter.organisation`, it knows none that only another line lists."""
+        return self._charters[self.charter_chain()[-1]].organisation(name) if self._charters else None
 
-    def membership_of(self, organisation: str) -> Optional[Membership]:
-        """Returns since which version `organisation` is listed in the charter in effect; None if it
-        is not."""
-        found = next(
-            (one for one in self.charter_chain() if self._charters[one].organisation(organisation) is not None), None
-        )
-        return None if found is None else Membership(organisation, found)
+    def is_of_own_line(self, document: Document) -> bool:
+        """Tells whether a known document belongs to the line in effect, or is proposed for it."""
+        body, chain = self._bodies[document.hash], self.charter_chain() if self._charters else []
+        if isinstance(body, CharterBody):
+            return document.hash in chain if document.hash in self._charters else body.previous in (None, *chain)
+        listed = (self._charters[version].organisation(body.organisation) for version in chain)
+        return not roots_of(filter(None, listed)).isdisjoint(document.signatures)
 
     def document(self, hash_: bytes) -> Document:
         """Returns the document with this hash, which must be known."""
         return self._documents[hash_]
 
-    def charter(self, membership: Optional[Membership] = None) -> Charter:
-        """Returns what all documents say together for `membership`. Raises ConfigError if no
-        charter is valid."""
-        chain = self.charter_chain(membership)
-        body = self._charters[chain[-1]]
+    def charter(self) -> Charter:
+        """Returns what all documents say together. Raises ConfigError if no charter is valid."""
+        body = self._charters[self.charter_chain()[-1]]
         listed = (*body.organisations, *self._outsiders(body))
-        organisations = tuple(replace(one, instances=self._instances(one, chain, body)) for one in listed)
+        counted = {manifest.hash for one in listed for manifest in self.counted_manifests(one.name)}
+        authors = {author for hash_ in counted for author in self._manifests[hash_].authors}
+        organisations = tuple(replace(one, instances=self._instances(one, body, counted, authors)) for one in listed)
         content = repr([(body.version, replace(one, roots=frozenset()), sorted(one.roots)) for one in organisations])
         return Charter(body.name, body.version, body.federation, organisations, hash=digest(content.encode()))
 
@@ -339,25 +340,41 @@ class KnownDocuments:
         outside = {one.name: one for one in versions if charter.organisation(one.name) is None}
         return [replace(one, scopes=(), dois=(), has_left=True) for _, one in sorted(outside.items())]
 
-    def manifest(self, organisation: str, membership: Optional[Membership] = None) -> Optional[Document]:
+    def manifest(self, organisation: str) -> Optional[Document]:
         """Returns the manifest of `organisation` that is in effect, or None."""
-        ranked = self._ranked(organisation, self.charter_chain(membership))
-        return self._documents[ranked[-1]] if ranked else None
+        counted = self.counted_manifests(organisation)
+        return counted[-1] if counted else None
+
+    def manifests(self, organisation: str) -> list[Document]:
+        """Returns the valid manifests of an organisation, of all lines. Later ones win."""
+        return [document for _, document in self._ranked(organisation)]
+
+    def counted_manifests(self, organisation: str) -> list[Document]:
+        """Returns those of the `manifests` that the organisation's newest roots have signed."""
+        ranked = self._ranked(organisation)
+        return [document for version, document in ranked if version and version == ranked[-1][0]]
 
     def _instances(
-        self, organisation: Organisation, chain: Sequence[bytes], charter: CharterBody
+        self, organisation: Organisation, charter: CharterBody, counted: Collection[bytes], authors: Collection[bytes]
     ) -> tuple[Instance, ...]:
         """Returns the instances that any manifest lists, each as the newest of these describes it.
-        The manifest in effect decides which keys are revoked."""
+        `counted` has the manifests of all organisations that count, and `authors` their keys."""
         instances: dict[str, Instance] = {}
         keys: dict[bytes, tuple[str, InstanceKey]] = {}
-        for manifest in (self._manifests[hash_] for hash_ in self._ranked(organisation.name, chain)):
-            keys = {key: (name, its._replace(ends=None)) for key, (name, its) in keys.items()}
-            for instance in manifest.instances:
-                instances[instance.name] = instance
+        manifests = self.manifests(organisation.name)
+        for manifest in manifests:
+            for instance in self._manifests[manifest.hash].instances:
+                # Users' queries go to the Rucio of an instance, even if its keys are revoked.
+                instances[instance.name] = instance if manifest.hash in counted else replace(instance, rucio=None)
                 for key in instance.keys:
+                    if manifest.hash in counted:
+                        ends = key.ends if manifest is manifests[-1] else None
+                    elif key.author in authors:
+                        continue  # a manifest that does not count takes no key from anybody
+                    else:
+                        ends = ()
                     keys.pop(key.key, None)  # so that its position is that in the newest manifest
-                    keys[key.key] = (instance.name, key)
+                    keys[key.key] = (instance.name, key._replace(ends=ends))
         if organisation.has_left:
             keys = {key: (name, its._replace(ends=charter.closed.get(key, ()))) for key, (name, its) in keys.items()}
         found = []
@@ -366,18 +383,18 @@ class KnownDocuments:
             found += [replace(instance, keys=tuple(its))] if its else []
         return tuple(found)
 
-    def _ranked(self, organisation: str, chain: Sequence[bytes]) -> list[bytes]:
-        """Returns the hashes of an organisation's manifests. The last one is in effect."""
-
-        def rank(hash_: bytes) -> tuple[int, int, bytes]:
-            document = self._documents[hash_]
-            listed = [self._charters[one].organisation(organisation) for one in chain]
-            signed = max(
-                (n for n, one in enumerate(listed, 1) if one is not None and has_signed(document, one)), default=0
-            )
-            return signed, self._manifests[hash_].number, bytes(255 - byte for byte in hash_)
-
-        return sorted((hash_ for hash_, body in self._manifests.items() if body.organisation == organisation), key=rank)
+    def _ranked(self, organisation: str) -> list[tuple[int, Document]]:
+        """Returns an organisation's manifests, the winning one last. With each comes the last
+        version of the line in effect whose roots have signed it, or 0."""
+        listed = [self._charters[one].organisation(organisation) for one in self.charter_chain()]
+        last_versions = {member: version for version, member in enumerate(listed, 1) if member is not None}
+        ranked = []
+        for hash_, body in sorted(self._manifests.items(), reverse=True):
+            if body.organisation == organisation:
+                document = self._documents[hash_]
+                signed = (version for member, version in last_versions.items() if has_signed(document, member))
+                ranked.append((max(signed, default=0), document))
+        return sorted(ranked, key=lambda pair: (pair[0], pair[1].body["number"]))
 
 
 def trial_charter(keys: Mapping[str, KeyHolder]) -> Charter:

@@ -5,9 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from nsync.core.charter.amendments import changed_in, open_proposals, title
+from nsync.core.charter.listed_keys import unlisted_keys
+from nsync.errors import some_of
 from nsync.node.checks.subject import Fault, Subject
 from nsync.node.summary import PeerSummary
 from nsync.store import documents, join_requests
+from nsync.store.logs.revoked_keys import not_in_effect
 from nsync.wording import age
 
 # ---- the node
@@ -73,8 +76,12 @@ def _peers(subject: Subject) -> tuple[PeerSummary, ...]:
 
 def closed_key(subject: Subject) -> Iterator[Fault]:
     """Finds that nothing is valid that this instance signs."""
-    me = subject.settings.me
-    if subject.has_left:
+    me, known = subject.settings.me, documents.known(subject.connection)
+    member = known.member(me.organisation)
+    if member is not None and not member.has_left and me.key in unlisted_keys(known, member.name):
+        text = f"nothing is published: the newest root keys of {member.name} have not listed the key of this instance"
+        yield Fault(text, f"nsync key relist {me.key.hex()}")
+    elif subject.has_left:
         text = (
             f"{me.name} has left the federation, or was expelled; stop its node. 'nsync charter show' has the details"
         )
@@ -88,6 +95,40 @@ def old_keys(subject: Subject) -> Iterator[Fault]:
     me = subject.settings.me
     if old := [one.key.hex()[:12] for one in me.keys if one.ends is None and one.key != me.key]:
         yield Fault(f"the old key {', '.join(old)} of {me.name} is not revoked yet")
+
+
+def other_lines(subject: Subject) -> Iterator[Fault]:
+    """Finds a line of charters that would win, and that the anchor does not allow."""
+    known = documents.known(subject.connection)
+    if (rivals := known.rivals()) and not subject.has_left:
+        own, other = known.charter_chain(), known.lines.line_to(rivals[0])
+        yield Fault(
+            f"this node stays with version {len(own)} of the charter. Another line parts from it after version"
+            f" {len(set(own) & set(other))} and reaches version {len(other)}, without the consent of most members here"
+            " or without your organisation. Either two versions were signed at once, or a root key is misused. Agree"
+            " with the members on the right line, and get a new invitation from one that follows it"
+        )
+
+
+def ineffective_revocations(subject: Subject) -> Iterator[Fault]:
+    """Finds the revoked keys whose whole logs still count."""
+    for found in not_in_effect(subject.connection, documents.known(subject.connection)):
+        if not (found.may_arrive and subject.summary.waiting):
+            is_own = found.instance.organisation == subject.settings.me.organisation
+            yield Fault(found.text, found.fix) if is_own else Fault(found.text, who=found.instance.name)
+
+
+def void_keys(subject: Subject) -> Iterator[Fault]:
+    """Finds the keys that somebody has named for a member without its newest root keys."""
+    known = documents.known(subject.connection)
+    for member in subject.settings.charter.organisations:
+        if len(known) and not member.has_left and (keys := unlisted_keys(known, member.name)):
+            yield Fault(
+                f"only replaced or foreign root keys have listed {some_of(sorted(key.hex() for key in keys))} for"
+                f" {member.name}, so nothing counts that is signed with it. If it is a key of {member.name}, that"
+                " organisation runs 'nsync key relist KEY'; otherwise a root key is misused",
+                things=len(keys),
+            )
 
 
 def approvals(subject: Subject) -> Iterator[Fault]:

@@ -165,6 +165,11 @@ class Branches:
                     return LogPosition(branch.id, place.seq)
         return None
 
+    def missing(self, author: bytes, places: Iterable[Place]) -> list[Place]:
+        """Returns those of `places` that are not applied here. A revocation that names one of them
+        has no effect (`counted_until`)."""
+        return [place for place in places if self.find(author, place) is None]
+
     def segment_with(self, position: LogPosition) -> Any:
         """Returns the row of the segment with the op at `position`; None if there is none. Many
         changesets name the same ones as deps."""

@@ -8,9 +8,10 @@ from typing import Any
 import pytest
 
 from nsync.core.charter.amendments import leaving, open_proposals
-from nsync.core.charter.charter import FederationId, Place, author_id
+from nsync.core.charter.charter import FederationId, Place
 from nsync.core.charter.documents import CHARTER, Document, decode, key_entry, new_manifest
 from nsync.core.charter.known_documents import MANIFESTS_BYTES_MAX, PROPOSALS_MAX, KnownDocuments
+from nsync.core.charter.lines import Anchor
 from nsync.errors import ConfigError
 from nsync.signing import SigningKey, verify
 from tests.support.fixed_keys import KEYS, NAMES, ROOTS, charter_document, known, manifest
@@ -86,11 +87,10 @@ def test_a_proposal_that_was_overtaken_asks_nobody_any_more() -> None:
     assert known([other], asked).proposals and open_proposals(known([other], asked)) == []
 
 
-def test_who_leaves_keeps_the_ends_that_were_closed_elsewhere() -> None:
-    """This instance may not have applied them."""
+def test_who_leaves_keeps_the_ends_of_its_revoked_keys() -> None:
     key = {**key_entry(FEDERATION, "cms", KEYS["cms"]), "ends": [[END.seq, END.hash.hex()]]}
     closed = known([signed(manifest_of_cms(key), "cms")], FIRST)
-    (left,) = leaving(closed, "cms", {author_id(KEYS["cms"].public): []})["left"]
+    (left,) = leaving(closed, "cms", {})["left"]
     assert left["ends"] == [[END.seq, END.hash.hex()]]
 
 
@@ -128,7 +128,7 @@ def test_nobody_goes_back_behind_the_version_by_which_he_joined() -> None:
         others = known([at[-1]], others)
     found = known(at, joined)
     assert found.charter().name == "stolen 2"
-    dune = found.charter(joined.membership_of("dune")).organisation("dune")
+    dune = found.anchored(Anchor(joined.charter_chain()[-1], "dune")).charter().organisation("dune")
     assert dune is not None and not dune.has_left
 
 
