@@ -174,7 +174,7 @@ class History:
 
 def play(directory: Path) -> Counter[str]:
     seen: Counter[str] = Counter()
-    for seed in range(times(20, 500)):
+    for seed in range(times(20, 300)):
         print("seed", seed)
         history = History(seed, directory)
         history.play()

@@ -24,11 +24,11 @@ def upgrade(connection: Connection, drop: Collection[str] = ()) -> None:
         raise ConfigError(f"--drop {unknown[0]}: the upgrade voids no such key or version; run it without --drop")
     dropped.update(drop)
     if undecided := {name: text for name, text in losses.items() if name not in dropped}:
-        options = " ".join(f"--drop {name}" for name in losses)
+        names = " --drop ".join(losses)
         raise ConfigError(
             "the upgrade has stopped, because it would change shared data. No entry has changed, and the node does not"
             f" start until you decide. {' '.join(undecided.values())} To drop all this, with what depends on it:"
-            f" 'nsync bridge install {options}'"
+            f" 'nsync bridge install --drop {names}'"
         )
     if drop:
         named_values.write(connection, _DROPPED, " ".join(sorted(dropped)).encode())

@@ -1,0 +1,52 @@
+"""Tests limits of docs/operator/security.md that need only documents and a store."""
+
+from __future__ import annotations
+
+from nsync import Assert, Did, Grant, Namespace, Retract, attach, dataset, file
+from nsync.core.namespace.keys import Attribute, Replica, Rse
+from nsync.signing import verify
+from nsync.store.sql.transactions import writing
+from nsync.store.transaction import Transaction
+from tests.support.charters import after, founded, key, listed, naming
+from tests.support.fixed_keys import known
+
+ONE = founded("atlas")
+TWO = after(ONE, listed("cms"), by=[key("atlas")])
+NODES = {name: key(f"node of {name}") for name in ("atlas", "cms")}
+KNOWN = known([ONE, TWO, *(naming(ONE, name, node, key(name)) for name, node in NODES.items())])
+
+
+def opened(name: str) -> Namespace:
+    return Namespace.open("sqlite://", KNOWN.charter(), NODES[name])
+
+
+def test_the_key_of_an_instance_changes_no_member_and_no_key() -> None:
+    documents = [after(TWO, listed("dune"), by=NODES.values()), naming(ONE, "cms", key("another"), NODES["cms"], 2)]
+    found, refused = KNOWN.with_documents(documents, verify)
+    assert len(refused) == 2 and found.digest == KNOWN.digest
+
+
+def test_an_expulsion_erases_no_log() -> None:
+    expelled = known([after(TWO, listed("cms", left=[]), by=map(key, NODES))], KNOWN).charter()
+    with opened("cms") as cms, Namespace.open("sqlite://", expelled) as newcomer:
+        cms.publish(dataset("cms.open:d"))
+        heads = cms.log.heads()
+        with writing(cms.log.engine) as connection:
+            Transaction(connection, KNOWN.charter()).adopt(expelled)
+        newcomer.pull(cms)
+        assert not list(newcomer.dids()) and newcomer.log.heads() == heads
+
+
+def test_a_mirror_changes_no_did_no_metadata_and_no_replica_of_others() -> None:
+    did, parent = Did("atlas.open", "f"), Did("atlas.open", "d")
+    there, mirrored = (Replica(did, Rse(name, "DISK")) for name in NODES)
+    with opened("atlas") as home, opened("cms") as mirror:
+        home.publish(file(did, 1), dataset(parent), Grant("cms", "atlas.open", "", ("replica",), None))
+        mirror.pull(home)
+        refused = [dataset("atlas.open:new"), attach(parent, did), Assert(Attribute(did, "meta.project"), "x")]
+        mirror.publish(*refused, Retract(did), Retract(there), Retract(mirrored))
+        segments = mirror.log.segments_after({KNOWN.charter().by_name("cms").author: []}, 1 << 20)
+        home.log.receive([segment.frame for segment in segments], "cms")
+        with writing(home.log.engine) as connection:
+            applied = Transaction(connection, KNOWN.charter()).apply_next(1 << 42)
+        assert (applied.void, applied.changed) == (5, 0), "only the statement about its own replica counts"
