@@ -473,7 +473,7 @@ def test_what_a_grantee_closed_stays_closed_at_the_grantee_while_the_home_is_sil
     federation: list[Instance], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # the home answers after it has applied everything, even on a slow machine
-    monkeypatch.setattr("nsync.rucio_bridge.applier.HOLD_MS_MAX", math.inf)
+    monkeypatch.setattr("nsync.rucio_bridge.worker.HOLD_MS_MAX", math.inf)
     _, cms, belle2 = federation
     cms.publish_dataset(SHARED, "d1")
     settle([cms, belle2])

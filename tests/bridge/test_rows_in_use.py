@@ -14,17 +14,18 @@ from rucio.core import did as core_did
 from rucio.core import replica as core_replica
 from rucio.core import rule as core_rule
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
-from sqlalchemy import text
+from sqlalchemy import event, text
 from sqlalchemy.exc import OperationalError
 
 from nsync.core.namespace.keys import Did
 from nsync.failpoints import watched
 from nsync.rucio_bridge import applier
 from nsync.rucio_bridge.failures import RowsInUse
-from nsync.rucio_bridge.materialise import row_locks
+from nsync.rucio_bridge.materialise import materialise, row_locks
 from nsync.rucio_bridge.materialise.local_changes import LocalChanges
 from nsync.rucio_bridge.operations import withdrawing
 from nsync.store.bound_rows import BoundQuery, same
+from nsync.store.sql.transactions import retry_conflicts
 from nsync.testbed.programs.rounds import ROUNDS
 from tests.support.bridge.curating import key, set_meta
 from tests.support.bridge.drift import diff
@@ -145,6 +146,46 @@ def test_a_dataset_of_foreign_files_is_published_while_it_is_read(members):
             assert cms.work() == 1
     cms.work()
     assert cms.query("SELECT length FROM collection_replicas WHERE name = 'selection'") == [(2,)]
+
+
+@with_triggers
+def test_repairs_and_parked_batches_are_written_while_the_rows_are_read(members):
+    atlas, cms, _ = members
+    atlas.publish_dataset("atlas", "e")
+    settle([atlas, cms])
+    cms.edit("UPDATE dids SET project = 'drift' WHERE scope = 'atlas'")
+    cms.add_files("atlas", ["clash"], size=1)
+    atlas.add_files("atlas", ["clash"], size=2)
+    atlas.edit("UPDATE dids SET campaign = 'waits' WHERE scope = 'atlas'")
+    settle([atlas, cms])
+    assert cms.parked()
+    cms.delete_replicas("atlas", ["clash"])
+
+    def read(_connection, _cursor, statement, *_):
+        if statement.startswith("SAVEPOINT"):
+            read_all(cms)
+
+    event.listen(cms.engine, "before_cursor_execute", read)
+    cms.bridge.retry_parked(cms.now_ms)
+    cms.bridge.repair_drift(None, cms.now_ms)
+    assert set(cms.query("SELECT project, campaign FROM dids WHERE scope = 'atlas'")) == {(None, "waits")}
+
+
+@with_triggers
+def test_rows_that_a_snapshot_cannot_write_are_left_to_the_next_retry(members):
+    atlas, cms, _ = members
+    set_meta(atlas, FILES[0], {"project": "theirs"})
+    send(atlas, cms)
+
+    def apply_in_snapshot():
+        with cms.bridge.database.writing_rucio() as tx:
+            read_all(cms)
+            cms.bridge._applier.apply_one(tx, atlas.now_ms)
+
+    retry_conflicts(apply_in_snapshot)
+    assert list(cms.parked().values()) == [materialise.IN_USE]
+    cms.bridge.retry_parked(cms.now_ms)
+    assert value(cms, FILES[0], "project") == "theirs" and cms.parked() == {}
 
 
 def test_a_change_of_another_field_is_no_conflict(members):

@@ -146,7 +146,7 @@ def _echo_stays(self: RowWriter, tx: Any, batch: str, now_ms: int, is_captured: 
 
 def _applies_first(original: Callable[..., Any]) -> Callable[..., Any]:
     def publish(self: Publisher, tx: Any, now_ms: int, **options: Any) -> Any:
-        while Applier(self, self._writer).apply_one(tx, now_ms):
+        while Applier(self._writer).apply_one(tx, now_ms):
             pass
         return original(self, tx, now_ms, **options)
 

@@ -76,7 +76,7 @@ def add(
         dialogue.warn(f"the key of {instance} is revoked, so nothing that it writes is valid; see 'nsync charter show'")
     verbs = tuple(sorted({verb for word in rights for verb in VERB_SETS.get(word, (word,))}))
     end_ms = None if until is None else int(until.timestamp() * 1000)
-    (changeset,) = bridge.publish_ops([encode_grant(Grant(instance, scope, prefix, verbs, end_ms))], wall_ms()).applied
+    changeset, *_ = bridge.publish_ops([encode_grant(Grant(instance, scope, prefix, verbs, end_ms))], wall_ms()).applied
     (recorded,) = [
         one
         for one in _recorded_grants(bridge.database, me.organisation)

@@ -32,11 +32,10 @@ from nsync.node.tasks import upkeep
 from nsync.node.tasks.mirroring import Mirroring
 from nsync.node.tasks.observing import Observing
 from nsync.node.tasks.pace import Pace
-from nsync.rucio_bridge.applier import HOLD_MS_MAX
 from nsync.rucio_bridge.bridge import WorkReport
 from nsync.rucio_bridge.capture.outbox_watch import Watch
 from nsync.rucio_bridge.host import database_metrics
-from nsync.rucio_bridge.worker import PAUSED, Turn
+from nsync.rucio_bridge.worker import HOLD_MS_MAX, PAUSED, Turn
 from nsync.store import comparisons
 from nsync.store.peers.peer_table import PeerTable
 from nsync.transport.gossip import Gossip, SyncReport

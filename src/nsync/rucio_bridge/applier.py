@@ -9,16 +9,11 @@ from typing import Optional
 from nsync.failpoints import failpoint
 from nsync.rucio_bridge import failures
 from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.store.logs import retries
 from nsync.store.transaction import Applied
 
 LOG = logging.getLogger(__name__)
-
-HOLD_MS_MAX = 100
-"""Says how long a run of changesets may hold SQLite's only write lock. One large changeset may hold
-it longer."""
 
 SKIP_MS = 60_000
 """Says how long an author is skipped after its changeset failed for an unknown reason. An error
@@ -36,7 +31,7 @@ class Applier:
     Every method works within a transaction that the bridge has begun.
     """
 
-    def __init__(self, publisher: Publisher, writer: RowWriter) -> None:
+    def __init__(self, writer: RowWriter) -> None:
         self._writer = writer
         self._skipped_until: dict[bytes, int] = {}
         """Holds the authors whose next changeset failed, and until when (ms) they are skipped."""

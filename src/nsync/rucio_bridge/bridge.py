@@ -24,7 +24,7 @@ from nsync.rucio_bridge.applier import Applier
 from nsync.rucio_bridge.capture import audit, granted_scopes, polling, shared_rses, triggers, withdraw
 from nsync.rucio_bridge.completeness import comparer
 from nsync.rucio_bridge.completeness.comparer import Compared
-from nsync.rucio_bridge.database import RucioDatabase
+from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.drift import repair
 from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.rucio_bridge.drift.repair import Repair, RepairResult
@@ -97,7 +97,7 @@ class Bridge:
             private_metadata=private_metadata,
             storage=storage,
         )
-        self._applier = Applier(self.publisher, self._writer)
+        self._applier = Applier(self._writer)
         self._commands = Commands(self.publisher, self._applier, self._writer)
         self._verify = verify
         self._worker = Worker(self.database, self.peer_log, self.publisher, self._applier, self._writer)
@@ -148,9 +148,14 @@ class Bridge:
     def publish_ops(self, ops: Sequence[bytes], now_ms: int) -> WorkReport:
         """Publishes grants and revocations, which no row of Rucio stands for. Raises ConfigError if
         this instance may not sign."""
-        with self.database.writing_known_rucio("nothing is signed") as tx:
-            published = self.publisher.publish_ops(tx, ops, now_ms)
-        return WorkReport(count_ops([published]), (published,), 0.0)
+
+        def sign(tx: RucioTransaction) -> Applied:
+            self.database.require_known(tx, "nothing is signed")
+            return self.publisher.publish_ops(tx, ops, now_ms)
+
+        before: list[Applied] = []
+        published = self.publisher.merge(sign, now_ms, before)
+        return WorkReport(count_ops([published, *before]), (published, *before), 0.0)
 
     def withdraw(self, now_ms: int) -> int:
         """Retracts everything that this instance has published, part by part. Its rows in Rucio
@@ -230,8 +235,8 @@ class Bridge:
 
     def retry_parked(self, now_ms: int, ms_max: float = math.inf) -> WorkReport:
         """Tries to write the parked batches again, and the record ids that local DIDs had, and
-        ends the containers that keep nothing any more. Each batch has a transaction that first
-        publishes what was captured.
+        ends the containers that keep nothing any more. Before each batch it publishes what was
+        captured.
 
         After `ms_max` it stops. The next call goes on from there.
         """
@@ -252,7 +257,10 @@ class Bridge:
     @retried
     def _retry(self, name: str, now_ms: int) -> tuple[Sequence[Applied], bool]:
         with self.database.writing_rucio() as tx:
-            return self._commands.retry(tx, name, now_ms) if self.database.is_known(tx) else ((), False)
+            if not self.database.is_known(tx) or not self._commands.is_worth_a_retry(tx, name, now_ms):
+                return (), False
+            mine = self.publisher.publish(tx, now_ms)
+        return mine, self.publisher.merge(lambda tx: self._commands.retry(tx, name, now_ms), now_ms, mine)
 
     # ---- what an operator asks for (`operations.commands`)
 
@@ -267,7 +275,7 @@ class Bridge:
     ) -> None:
         """Does what there is to do for about `ms_max`, lets `inspect` read the result, and undoes
         it. Raises ConfigError if Rucio's schema is unknown."""
-        with self.database.writing_known_rucio("nothing can be tried") as tx:
+        with self.database.writing_known_rucio("nothing can be tried", snapshot=False) as tx:
             self._commands.dry_run(tx, shared_scopes, scope_map, now_ms, ms_max, inspect)
             tx.session.rollback()
 
@@ -293,14 +301,20 @@ class Bridge:
 
     @retried
     def _repair_drift(self, found: repair.DriftedFacts, now_ms: int, keeps_local_keys: bool) -> RepairResult:
-        with self.database.writing_known_rucio("nothing is repaired") as tx, triggers.not_captured(tx.connection):
+        with (
+            self.database.writing_known_rucio("nothing is repaired", snapshot=False) as tx,
+            triggers.not_captured(tx.connection),
+        ):
             return Repair(tx, keeps_local_keys).run(found, now_ms)
 
     @retried
     def hide(self, did: Did, now_ms: int) -> None:
         """Takes a DID of another organisation out of this Rucio until `unhide`, and publishes
         nothing. Raises ConfigError if something here needs it."""
-        with self.database.writing_known_rucio("nothing is hidden") as tx, triggers.not_captured(tx.connection):
+        with (
+            self.database.writing_known_rucio("nothing is hidden", snapshot=False) as tx,
+            triggers.not_captured(tx.connection),
+        ):
             parents = dataset_replicas.holding(tx, [did])
             dataset_replicas.remove(tx, did)
             hiding.hide(tx, did, now_ms)
@@ -329,7 +343,7 @@ class Bridge:
     def preview_accept(self, batch: str, now_ms: int) -> Accepted:
         """Tells what accepting `batch` would do: it accepts it, and undoes that. Raises
         ConfigError."""
-        with self.database.writing_known_rucio("nothing can be written") as tx:
+        with self.database.writing_known_rucio("nothing can be written", snapshot=False) as tx:
             accepted = self._commands.accept(tx, batch, now_ms)
             tx.session.rollback()
         return accepted

@@ -138,8 +138,7 @@ class RucioDatabase:
         """Begins the same transaction for an operator's command. Raises ConfigError if Rucio's
         schema is unknown; its text begins with `otherwise`."""
         with self.writing_rucio(snapshot=snapshot) as tx:
-            if not self.is_known(tx):
-                raise ConfigError(f"{otherwise}: {self.unknown_schema}")
+            self.require_known(tx, otherwise)
             yield tx
 
     @contextmanager
@@ -153,8 +152,8 @@ class RucioDatabase:
             session.connection().exec_driver_sql(_WAIT_FOR_IMPORTS)
             if stops_the_node:
                 begin_writing(session.connection())
-            if not self.is_known(tx := self._transaction(session)):
-                raise ConfigError(f"nothing was imported: {self.unknown_schema}")
+            tx = self._transaction(session)
+            self.require_known(tx, "nothing was imported")
             yield tx
 
     @contextmanager
@@ -167,6 +166,11 @@ class RucioDatabase:
             self._sessions(bind=connection) as session,
         ):
             yield self._transaction(session)
+
+    def require_known(self, tx: Transaction, otherwise: str) -> None:
+        """Raises ConfigError if Rucio's schema is unknown; its text begins with `otherwise`."""
+        if not self.is_known(tx):
+            raise ConfigError(f"{otherwise}: {self.unknown_schema}")
 
     def is_known(self, tx: Transaction, goes_on: bool = True) -> bool:
         """Tells whether this Rucio has the schema that nsync is made for. `goes_on`: the caller

@@ -25,7 +25,7 @@ from nsync.core.charter.charter import Charter, Instance
 from nsync.errors import DamagedSegment
 from nsync.failpoints import failpoint
 from nsync.rucio_bridge import failures
-from nsync.rucio_bridge.applier import HOLD_MS_MAX, Applier
+from nsync.rucio_bridge.applier import Applier
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.failures import RowsInUse
@@ -51,6 +51,9 @@ comes."""
 REST_MS_MAX = 60_000
 """Says how long an idle node relies on its watch of the database, and makes no step."""
 
+HOLD_MS_MAX = 100
+"""Says how long a run of changesets may hold SQLite's only write lock. One large changeset may hold
+it longer."""
 POSTGRESQL_HOLD_MS_MAX = 500
 """Says how long a node applies changesets in one transaction on PostgreSQL. There the write lock
 keeps only nsync waiting."""
@@ -259,7 +262,7 @@ class Worker:
                 with suppress(DBAPIError), self.database.writing() as tx:  # else after the next try
                     self._applier.report_failures(tx)
         failpoint("work-after-commit")
-        if not done.applied:
+        if not done.applied and self.database.unknown_schema is None:
             self._stuck = _Stuck(newest, now_ms + STUCK_MS)
         return done._replace(
             published=count_ops(mine) + done.published,

@@ -24,7 +24,7 @@ from sqlalchemy import inspect, text
 
 from nsync.core.log import segment
 from nsync.core.log.heads import Head
-from nsync.rucio_bridge import applier
+from nsync.rucio_bridge import worker
 from nsync.rucio_bridge.capture import audit, triggers
 from nsync.rucio_bridge.drain import new_files
 from nsync.store import migrations
@@ -159,7 +159,7 @@ def all_in_one(instance: KillableInstance, job: Job, *arguments: Any) -> Any:
 
 def _with_hold_ms_max(ms_max: float, instance: KillableInstance, job: Job, *arguments: Any) -> Any:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(applier, "HOLD_MS_MAX", ms_max)
+        patch.setattr(worker, "HOLD_MS_MAX", ms_max)
         return job(instance, *arguments)
 
 

@@ -20,7 +20,8 @@ from sqlalchemy import make_url, text
 from sqlalchemy.exc import DBAPIError, OperationalError
 
 from nsync import failpoints
-from nsync.rucio_bridge import applier
+from nsync.rucio_bridge import worker
+from nsync.store.logs import retries
 from nsync.store.sql import transactions
 from nsync.store.sql.transactions import LOCK_KEY
 from tests.support.bridge.crash_jobs import receive_and_work, transactions_done
@@ -81,10 +82,10 @@ class PairWithUsers:
 
 
 def receive_and_publish(instance: KillableInstance, frames: Sequence[bytes]) -> None:
-    """Stores the segments of atlas. Then it publishes what users did here and applies the segments,
-    in one transaction."""
+    """Stores the segments of atlas. Then it publishes what users did here in one transaction, and
+    applies the segments in another."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(applier, "HOLD_MS_MAX", math.inf)
+        patch.setattr(worker, "HOLD_MS_MAX", math.inf)
         receive_and_work(instance, frames)
 
 
@@ -162,6 +163,8 @@ def through(proxy: PgProxy, both: PairWithUsers) -> Iterator[KillableInstance]:
         pytest.param(1, True, id="reply-lost-of-a-receipt", marks=pytest.mark.long),
         pytest.param(1, False, id="never-sent-of-a-receipt", marks=pytest.mark.long),
         pytest.param(2, True, id="reply-lost-of-work"),
+        pytest.param(3, True, id="reply-lost-of-applying"),
+        pytest.param(3, False, id="never-sent-of-applying", marks=pytest.mark.long),
         pytest.param(2, False, id="never-sent-of-work", marks=pytest.mark.long),
     ],
 )
@@ -173,7 +176,7 @@ def test_a_cut_at_commit(
     frames = both.users_write()
     through.now_ms = both.survivor.now_ms
     done = observed(both.twin, receive_and_publish, frames)
-    assert len(done.states) == 3, "the states before the job, after the segments are stored, and after the rest"
+    assert len(done.states) == 4, "the states before the job, and after storing, publishing and applying"
     with proxy.cutting(at_commit(forwarded, commit)), pytest.raises(OperationalError):
         receive_and_publish(through, frames)
     both.survivor.quiet()
@@ -319,8 +322,12 @@ def test_a_transaction_of_rucio_holds_a_row_for_longer_than_it_waits(both: PairW
         rucio.execute(text("LOCK TABLE contents IN SHARE ROW EXCLUSIVE MODE"))
         with pytest.raises(OperationalError, match="lock timeout"):
             receive_and_publish(both.survivor, frames)
-    assert transactions_done(done, both.survivor, failpoint("waits")) == 1, (
-        "the segments are stored, and nothing else has changed"
+    with both.survivor.engine.begin() as connection:
+        assert "lock timeout" in retries.reason(connection, both.author.bridge.me.author)
+        retries.forget(connection, both.author.bridge.me.author)
+    both.survivor.bridge._applier._skipped_until.clear()  # the clock stands still
+    assert transactions_done(done, both.survivor, failpoint("waits")) == 2, (
+        "the segments are stored, the users' changes are published, and nothing is applied"
     )
     assert do_until_done(both.survivor, receive_and_publish, frames) == 0
     check_equal(both)
@@ -328,7 +335,7 @@ def test_a_transaction_of_rucio_holds_a_row_for_longer_than_it_waits(both: PairW
 
 # ---- Rucio changes the same rows
 
-TOUCH = "UPDATE dids SET updated_at = now() WHERE scope = 'atlas' AND name = :name"
+TOUCH = "UPDATE collection_replicas SET updated_at = now() WHERE scope = 'atlas' AND name = :name"
 """Changes a row of Rucio, but nothing that is shared."""
 
 
@@ -360,45 +367,25 @@ def frames_after(instance: KillableInstance, have: Any) -> list[bytes]:
     return [segment.frame for segment in instance.bridge.peer_log.segments_after(have, 1 << 30)]
 
 
-def test_rows_that_change_between_snapshot_and_write(both: PairWithUsers, changing: list[bytes]) -> None:
-    """The rows change during the first two attempts. The third attempt succeeds."""
-    done, left = observed(both.twin, receive_and_publish, changing), [2]
-    with both.survivor.engine.connect() as rucio:
+def test_a_snapshot_whose_rows_always_change(both: PairWithUsers, changing: list[bytes]) -> None:
+    """The transaction is given up, with the reason and what to do."""
+    tries = []
 
-        def touch() -> None:
-            if left[0]:
-                left[0] -= 1
-                rucio.execute(text(TOUCH), {"name": f"torn{both.count}"})
-                rucio.commit()
+    def write() -> None:
+        with both.survivor.bridge.database.writing_rucio() as tx:
+            tries.append(both.survivor.edit(TOUCH, name=f"torn{both.count}"))
+            tx.connection.execute(text(TOUCH), {"name": f"torn{both.count}"})
 
-        with each_time("apply-state-moved", touch) as passed:
-            receive_and_publish(both.survivor, changing)
-    assert len(passed) == 3
-    assert transactions_done(done, both.survivor, failpoint("touched")) == len(done.states) - 1
-    check_equal(both)
-
-
-def test_rows_that_always_change(both: PairWithUsers, changing: list[bytes]) -> None:
-    """The bridge gives up, and says why and what to do. No part of the changeset is written."""
-    done = observed(both.twin, receive_and_publish, changing)
-    with both.survivor.engine.connect() as rucio:
-
-        def touch() -> None:
-            rucio.execute(text(TOUCH), {"name": f"torn{both.count}"})
-            rucio.commit()
-
-        told = pytest.raises(OperationalError, match=r"(?s)9 times.*tried again later.*pg_stat_activity")
-        with each_time("apply-state-moved", touch) as passed, told:
-            receive_and_publish(both.survivor, changing)
-    assert len(passed) == transactions.CONFLICTS_MAX + 1
-    assert transactions_done(done, both.survivor, failpoint("touched")) == 1
-    assert do_until_done(both.survivor, receive_and_publish, changing) == 0
+    with pytest.raises(OperationalError, match=r"(?s)9 times.*tried again later.*pg_stat_activity"):
+        transactions.retry_conflicts(write)
+    assert len(tries) == transactions.CONFLICTS_MAX + 1
+    receive_and_work_all(both, changing)
     check_equal(both)
 
 
 def test_a_deadlock_with_a_transaction_of_rucio(both: PairWithUsers, changing: list[bytes]) -> None:
-    """Rucio has locked the dataset and wants to change the attachment. The bridge has deleted the
-    attachment and wants to change the dataset."""
+    """Rucio has locked the dataset replica and wants to change the attachment. The bridge has
+    deleted the attachment and wants to delete the dataset replica."""
     done = observed(both.twin, receive_and_publish, changing)
     name, failures = f"torn{both.count}", []
     with both.survivor.engine.connect() as rucio:

@@ -126,7 +126,7 @@ def _shared_paths(subject: Subject, rows: Rows, rses: Collection[LocalRse]) -> d
         replicas = scope._replace(is_whole=False).source("replicas", "c")  # only of DIDs that are shown
         query = text(
             f"SELECT {RSE_ID}, c.name, c.path FROM {replicas}"  # noqa: S608 - constants
-            f" AND c.state = 'A' AND c.bytes > 0 AND {RSE_ID} IN :rses LIMIT 1"
+            f" AND CAST(c.state AS text) = 'A' AND c.bytes > 0 AND {RSE_ID} IN :rses LIMIT 1"
         ).bindparams(bindparam("rses", expanding=True))
         with using_indexes(connection):
             while lacking and (row := connection.execute(query, {**scope.values, "rses": list(lacking)}).first()):

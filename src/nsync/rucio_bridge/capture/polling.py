@@ -36,14 +36,12 @@ from typing import NamedTuple, Optional
 
 from sqlalchemy import Connection, DateTime, TextClause, bindparam, column, insert, text
 
-from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Fact
 from nsync.rucio_bridge.capture import audit, shared_rses
 from nsync.rucio_bridge.capture.captured_tables import CAPTURED, CapturedTable, OutboxRow, outbox_row, rse_ids
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables.scope_rows import ScopeRows, all_scopes
 from nsync.store import schema
-from nsync.store.catalogue.changes import Changes
 from nsync.store.sql import named_values
 from nsync.store.sql.queries import using_indexes
 
@@ -162,15 +160,7 @@ def _save_mark(connection: Connection, mark: _Mark) -> None:
     named_values.write(connection, _MARK, json.dumps(mark).encode())
 
 
-# ---- what a changeset is about to overwrite
-
-
-def outbox_rows_of(connection: Connection, changes: Changes, instance: str) -> Sequence[OutboxRow]:
-    """Returns the rows of the outbox that name the facts in `changes`."""
-    rses = rse_ids(connection)
-    kinds = range(fields.SCOPE, fields.ATTRIBUTE)
-    found = (outbox_row(fact, instance, rses) for kind in kinds for part in changes.parts(kind) for fact in part)
-    return [row for row in found if row is not None]
+# ---- names for the next drain
 
 
 def capture_again(connection: Connection, facts: Collection[Fact], instance: str) -> None:

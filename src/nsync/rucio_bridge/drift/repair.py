@@ -26,6 +26,7 @@ from nsync.core.namespace.keys import FILE, Attachment, Constituent, Did, Fact, 
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drift.compare import AVAILABILITY, DRIFT, EXTRA, Comparison
+from nsync.rucio_bridge.materialise import row_locks
 from nsync.rucio_bridge.materialise.accounts import account_of
 from nsync.rucio_bridge.materialise.materialise import Materialise
 from nsync.rucio_bridge.tables.lookup import look_up, names_of
@@ -86,6 +87,7 @@ class Repair:
 
     def run(self, found: DriftedFacts, now_ms: int) -> RepairResult:
         """Repairs those of the found facts that still drift."""
+        row_locks.lock_facts(self.tx, found.facts)
         state, rows = self.tx.catalogue, self.tx.rows
         drifts: dict[Fact, set[str]] = {}
         others: set[Fact] = set()

@@ -120,7 +120,10 @@ class UnexpectedRows:
 
     def _own_replicas(self, scopes: Sequence[ScopeRows], counts: Mapping[RowGroup, int]) -> Iterator[Collection[Fact]]:
         """Reads them scope by scope, since a shared RSE holds private files too."""
-        sources = {scope: f"{scope.source(REPLICAS.name, 'c')} AND c.state IN ({_SHARED_STATES})" for scope in scopes}
+        sources = {
+            scope: f"{scope.source(REPLICAS.name, 'c')} AND CAST(c.state AS text) IN ({_SHARED_STATES})"
+            for scope in scopes
+        }
         found: dict[str, dict[ScopeRows, int]] = defaultdict(dict)
         for scope, rows in sources.items():
             for part in self._parts(f"SELECT {RSE_ID}, count(*) FROM {rows} GROUP BY c.rse_id", scope.values):

@@ -170,14 +170,13 @@ class Attempt:
         if private:
             different = {fact: entry for fact, entry in different.items() if fact not in private}
         wanted = {fact: entry for fact, entry in different.items() if entry is not None}
-        if kind == fields.DID:
-            LocalChanges(self.tx).require_not_new((wanted.keys() & actual.keys()) - part.before.keys())
         gone = self.parking.were_here([fact for fact, entry in different.items() if entry is None])
         self.parking.refuse(self.checks.reasons(kind, wanted, actual))
         if self.parking.reasons:
             return
         self.parking.release(part.keys() - set(gone))
         if kind == fields.DID:
+            LocalChanges(self.tx).require_not_new((wanted.keys() & actual.keys()) - part.before.keys())
             self.changed.note_written(part)
         _WRITERS[kind](self, wanted, gone, actual)
 

@@ -11,7 +11,7 @@ examine the rows that were found, and tries again. Those that have not changed s
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator
 from functools import cache
 from typing import Optional
 
@@ -24,6 +24,7 @@ from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.failures import UnpublishedChanges
 from nsync.rucio_bridge.materialise.changed_fields import different_fields, has_same_row
+from nsync.rucio_bridge.materialise.parking import is_row_of
 from nsync.rucio_bridge.tables.rows import matches
 from nsync.store import direct, schema
 from nsync.store.catalogue.changes import ChangedEntries
@@ -89,9 +90,12 @@ class LocalChanges:
         if not facts:
             return
         rows = self._tx.rows.read(facts)
-        deleted = self._deleted_while_parked(facts, rows)
+        deleted = self._parked([fact for fact in facts if fact not in rows], had_row=True)
+        never_written = self._parked(facts, had_row=False)
         for fact in facts:
             was, entry, row = part.before.get(fact), part[fact], rows.get(fact)
+            if fact in never_written and not is_row_of(row, entry):
+                continue  # a row of that name is another DID, perhaps a private one, and stays
             if isinstance(was, DidEntry):
                 written = different_fields(was, entry) if isinstance(entry, DidEntry) else None
                 if self._has_changed(fact, was, row, written):
@@ -99,10 +103,8 @@ class LocalChanges:
             elif (fact in deleted or _is_unexpected(fact, entry, row)) and not self._is_as_examined(fact, row):
                 yield fact
 
-    def _deleted_while_parked(self, facts: Collection[Fact], rows: Mapping[Fact, Entry]) -> Collection[Key]:
-        if not parked.has_any(self._tx.session):
-            return ()
-        return parked.among(self._tx.session, [fact for fact in facts if fact not in rows], had_row=(True,))
+    def _parked(self, facts: Collection[Fact], had_row: bool) -> Collection[Key]:
+        return parked.among(self._tx.session, facts, had_row=(had_row,)) if parked.has_any(self._tx.session) else ()
 
     def _has_changed(self, did: Fact, was: Entry, row: Optional[Entry], written: Optional[set[str]]) -> bool:
         return not _agree(was, row, written) and not self._is_as_examined(did, row, written)

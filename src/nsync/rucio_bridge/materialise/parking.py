@@ -160,7 +160,7 @@ class Parking:
         self.rows.forget_rses()
         entries, actual = self.catalogue.entries(refused), self.rows.read(refused)
         self._waiting_alone.update((fact, self.reasons[fact]) for fact in refused)
-        self._without_row |= {fact for fact in refused if not _is_of(actual.get(fact), entries.get(fact))}
+        self._without_row |= {fact for fact in refused if not is_row_of(actual.get(fact), entries.get(fact))}
         self._without_row |= set() if rses else self._missing_ends
         return True
 
@@ -178,7 +178,7 @@ class Parking:
             return
         actual = self.rows.read(reasons)
         waits = {fact: reason for fact, reason in reasons.items() if fact in self._waiting_alone or fact not in actual}
-        had_row = {fact for fact in waits if _is_of(actual.get(fact), part[fact])}
+        had_row = {fact for fact in waits if is_row_of(actual.get(fact), part[fact])}
         self.release(reasons.keys() - waits.keys())
         self.changed.note_waiting(part, actual, waits)
         self._suspend_alone(part, actual, had_row)
@@ -259,7 +259,7 @@ class Parking:
                     actual.update(self.rows.read(suspended))
                     targets = self._to_write(part, actual, private)
                 waits = targets.keys() | in_private_scope | part.keys() & self.reasons.keys()
-                had_row = {fact for fact in waits if _is_of(actual.get(fact), part[fact])}
+                had_row = {fact for fact in waits if is_row_of(actual.get(fact), part[fact])}
                 had_row |= {fact for fact, entry in targets.items() if entry is None}
                 self.changed.note_waiting(part, actual, waits)
                 self.release(part.keys() - waits)
@@ -279,7 +279,9 @@ class Parking:
     def _suspend(self, targets: RowTargets, actual: Mapping[Fact, Entry]) -> list[Did]:
         """Suspends the PUBLIC rows that wait to be suspended or removed. Returns them."""
         public = [did for did in targets if isinstance(did, Did) and _state(actual.get(did)) == fields.PUBLIC]
-        dids = [did for did in public if _state(targets[did]) == fields.SUSPENDED and _is_of(actual[did], targets[did])]
+        dids = [
+            did for did in public if _state(targets[did]) == fields.SUSPENDED and is_row_of(actual[did], targets[did])
+        ]
         dids += self._removal.removable([did for did in public if targets[did] is None])
         opendata.suspend(self.session, dids)
         return dids
@@ -296,7 +298,7 @@ def _state(entry: Optional[Entry]) -> Optional[str]:
     return entry.opendata if isinstance(entry, DidEntry) else None
 
 
-def _is_of(row: Any, entry: Any) -> bool:
+def is_row_of(row: Any, entry: Any) -> bool:
     """Tells whether `row` is what `entry` shows, perhaps in another state, and not a different DID
     of the same name."""
     if isinstance(row, DidEntry) and isinstance(entry, DidEntry):

@@ -49,6 +49,13 @@ def lock_changed(tx: RucioTransaction) -> None:
     )
 
 
+def lock_facts(tx: RucioTransaction, facts: Iterable[Fact]) -> None:
+    """Does the same for an operator's command, which changes rows and not the catalogue."""
+    tx.catalogue.changes.add(facts)
+    lock_changed(tx)
+    tx.catalogue.changes.clear()
+
+
 def _try(tx: RucioTransaction, wait_ms: int) -> None:
     wanted = ((statement, rows) for statement, rows in _wanted(tx) if rows)
     first = next(wanted, None)

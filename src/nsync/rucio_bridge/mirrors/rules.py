@@ -18,11 +18,11 @@ from sqlalchemy.exc import OperationalError
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
-from nsync.rucio_bridge.applier import HOLD_MS_MAX
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.mirrors import stored, targets
 from nsync.rucio_bridge.mirrors.stored import MIRRORED, RULED, RULES, WANTED, Mirror, MirroredDataset
 from nsync.rucio_bridge.tables.scope_names import swapped
+from nsync.rucio_bridge.worker import HOLD_MS_MAX
 from nsync.store import schema
 from nsync.store.sql.transactions import retried
 

@@ -102,27 +102,22 @@ class Commands:
         due.mark_all(tx)
         return moved
 
-    def retry(self, tx: RucioTransaction, name: str, now_ms: int) -> tuple[Sequence[Applied], bool]:
-        """Tries to write a parked batch. Returns what was published, and whether the batch is not
-        parked any more."""
-        changes = tx.catalogue.changes
+    def is_worth_a_retry(self, tx: RucioTransaction, name: str, now_ms: int) -> bool:
+        """Tells whether a parked batch is to be tried now."""
+        return name == KEEPINGS or not (_waits_for_its_rse(tx, name) or self._rests(tx, name, now_ms))
+
+    def retry(self, tx: RucioTransaction, name: str, now_ms: int) -> bool:
+        """Tries to write a parked batch. Tells whether it is not parked any more."""
         if name == KEEPINGS:
             containers.tidy(tx.session)
-            return (), False
-        if _waits_for_its_rse(tx, name) or self._rests(tx, name, now_ms):
-            return (), False
-        if self.publisher.poll is not None and self.publisher.may_sign():
-            _list_batch(tx, name)
-            polling.put_in_outbox(tx.connection, polling.outbox_rows_of(tx.connection, changes, tx.me.name))
-            changes.clear()
-        published = self.publisher.publish(tx, now_ms)
+            return False
         if not _list_batch(tx, name):
-            return published, name != RECORD_IDS
+            return name != RECORD_IDS
         released = self._writer.write(tx, name, now_ms)
         if released and name != RECORD_IDS:
             granted_scopes.audit_unparked(tx)
         failpoint("retry-before-commit")
-        return published, released
+        return released
 
     def _rests(self, tx: RucioTransaction, name: str, now_ms: int) -> bool:
         """Tells whether a large batch of rows that only stay is left alone this time. It may stay

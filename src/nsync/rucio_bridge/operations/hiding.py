@@ -11,6 +11,7 @@ from nsync.errors import ConfigError
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.completeness.due import DueCollections
 from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.materialise import row_locks
 from nsync.rucio_bridge.materialise.checks import is_home
 from nsync.rucio_bridge.materialise.collections import CollectionWriter
 from nsync.rucio_bridge.materialise.removals import Removal
@@ -31,6 +32,7 @@ def hide(tx: RucioTransaction, did: Did, now_ms: int) -> None:
     due.add([did])
     due.mark()
     removal, collections = Removal(tx, stage), CollectionWriter(tx.session, stage)
+    row_locks.lock_facts(tx, [did, *removal.foreign_replicas([did])])
     links = _links(tx, removal, did)
     attachments = [link for link in links if isinstance(link, Attachment)]
     collections.changed({link.parent for link in attachments if link.parent != did})

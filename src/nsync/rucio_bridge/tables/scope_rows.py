@@ -36,10 +36,11 @@ class ScopeRows(NamedTuple):
 
     def source(self, table: str, alias: str) -> str:
         """Returns what follows FROM, with a WHERE clause to which conditions can be added. OFFSET
-        keeps the database from starting with the index for such a condition."""
+        keeps PostgreSQL from starting with the index for such a condition."""
+        if self.is_whole and self.is_postgresql:
+            return f"(SELECT * FROM {table} WHERE scope = :scope OFFSET 0) {alias} WHERE TRUE"
         if self.is_whole:
-            no_limit = "ALL" if self.is_postgresql else "-1"
-            return f"(SELECT * FROM {table} WHERE scope = :scope LIMIT {no_limit} OFFSET 0) {alias} WHERE TRUE"
+            return f"{table} {alias} WHERE {alias}.scope = :scope"
         rows = KeyedSql(self.is_postgresql, "", []).join(table, alias, self.at_name(alias))
         return f"nsync_did k {rows} WHERE {shown_with_rows_in(table)}"
 
