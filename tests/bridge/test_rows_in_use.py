@@ -29,7 +29,7 @@ from nsync.store.sql.transactions import retry_conflicts
 from nsync.testbed.programs.rounds import ROUNDS
 from tests.support.bridge.curating import key, set_meta
 from tests.support.bridge.drift import diff
-from tests.support.bridge.kept_copies import found, mirror
+from tests.support.bridge.kept_copies import found, kept, mirror
 from tests.support.databases.instances import REFUSALS, ROOT, settle
 from tests.support.databases.killed_processes import at, failpoint
 from tests.support.databases.polled import ask_for_audit, poll
@@ -238,6 +238,18 @@ def test_a_replica_that_a_rule_locks_meanwhile_stays(members):
     assert cms.query("SELECT name FROM replicas") == [("d.f3",)]
 
 
+@with_triggers
+def test_a_copy_that_arrives_while_its_file_is_detached_is_kept(members):
+    atlas, cms, _ = members
+    mirror(cms, DATASET)
+    cms.edit("UPDATE locks SET state = 'R'")
+    atlas.detach(SCOPE, "d", [(SCOPE, "d.f0")])
+    send(atlas, cms)
+    with waited_for(cms, "UPDATE rules SET updated_at = now()", "UPDATE locks SET state = 'O'"):
+        cms.work()
+    assert list(kept(cms)) == [str(FILES[0])]
+
+
 # ---- what is one
 
 
@@ -302,7 +314,7 @@ def test_a_change_that_cannot_be_signed_yet_is_not_overwritten(members):
 
 
 @with_triggers
-@pytest.mark.parametrize("cause", ["not published yet", "kept its rows locked"])
+@pytest.mark.parametrize("cause", ["not published yet", "locked for"])
 def test_a_changeset_that_is_retried_is_a_problem_and_others_go_on(members, monkeypatch, cause):
     atlas, cms, belle2 = members
     monkeypatch.setattr(row_locks, "WAITS_MS", (1, 1))

@@ -34,6 +34,7 @@ from nsync.node.tasks.observing import Observing
 from nsync.node.tasks.pace import Pace
 from nsync.rucio_bridge.bridge import WorkReport
 from nsync.rucio_bridge.capture.outbox_watch import Watch
+from nsync.rucio_bridge.failures import RowsInUse
 from nsync.rucio_bridge.host import database_metrics
 from nsync.rucio_bridge.worker import HOLD_MS_MAX, PAUSED, Turn
 from nsync.store import comparisons
@@ -281,7 +282,7 @@ class Node:
             except CharterChanged:
                 raise  # the whole node restarts
             except Exception as error:  # rolled back; the gossip continues, and so do publications of local users
-                known = isinstance(error, DBAPIError)
+                known = isinstance(error, (DBAPIError, RowsInUse))
                 LOG.error(
                     "a transaction was rolled back and is tried again in %g s: %s",
                     FAILED_PAUSE_S,

@@ -32,7 +32,9 @@ class UnpublishedChanges(RowsInUse):
 
     def __init__(self, facts: Collection[Fact]) -> None:
         others = f" and {len(facts) - 1} more" if len(facts) > 1 else ""
-        super().__init__(f"it would overwrite changes of users here that are not published yet: {min(facts)}{others}")
+        super().__init__(
+            f"a changeset would overwrite changes of users here that are not published yet: {min(facts)}{others}"
+        )
         self.facts = facts
 
 

@@ -85,7 +85,7 @@ class UnexpectedRows:
         for scope in scopes:
             yield from self._links(scope, counts)
         yield from self._own_replicas(scopes, counts)
-        yield from self._foreign_replicas(counts)
+        yield from self._foreign_replicas(scopes, counts)
         if self.scope is None:
             yield {rse.fact for rse in self.rows.all_rses() if ORIGIN in rse.attributes and not rse.deleted}
 
@@ -136,11 +136,15 @@ class UnexpectedRows:
                     rows = _of_shown(f"{sources[scope]} AND {RSE_ID} = :rse")
                     yield from self._facts(group, rows, {**scope.values, "rse": rse_id})
 
-    def _foreign_replicas(self, counts: Mapping[RowGroup, int]) -> Iterator[Collection[Fact]]:
+    def _foreign_replicas(
+        self, scopes: Sequence[ScopeRows], counts: Mapping[RowGroup, int]
+    ) -> Iterator[Collection[Fact]]:
         """Reads them RSE by RSE. No private replica belongs there, and each one is a finding."""
         rows, values = f"{REPLICAS.name} c WHERE c.rse_id = :rse", {}
-        if self.scope is not None:  # with ||, the database does not start from the scope
-            rows, values = f"{rows} AND c.scope || '' = :scope", {"scope": internal(self.scope)}
+        if self.scope is not None:
+            # With ||, the database cannot start from a scope that has private rows.
+            column = "c.scope" if any(scope.is_whole for scope in scopes) else "c.scope || ''"
+            rows, values = f"{rows} AND {column} = :scope", {"scope": internal(self.scope)}
         for rse in list(self.rows.all_rses()):
             if rse.deleted or rse.fact.instance == self.rows.instance:
                 continue

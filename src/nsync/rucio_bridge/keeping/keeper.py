@@ -53,8 +53,6 @@ class Keeper:
     def note_detaching(self, links: Collection[Attachment]) -> None:
         """Notes the protected files below these attachments. Call it while they are there."""
         if ruled := self._with_rules({link.parent for link in links}):
-            for did in sorted(ruled - self._ruled):  # first, so that the judge adds no lock after they are read
-                containers.rules_of(self._session, *names_of(did))
             self._ruled |= ruled
             self._stage.gathered(_LEAVING)
             self._note({names_of(link.child): names_of(link.parent) for link in links})

@@ -12,15 +12,17 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
+from typing import Optional
 
 from sqlalchemy.exc import OperationalError
 
+from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Did, Fact, Replica
 from nsync.rucio_bridge.capture.captured_tables import CAPTURED, DID
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.failures import RowsInUse
-from nsync.rucio_bridge.materialise.changed_fields import has_same_row
+from nsync.rucio_bridge.materialise.changed_fields import different_fields, has_same_row
 from nsync.rucio_bridge.materialise.inserts import AT_REPLICA, EDGE, edge_rows
 from nsync.rucio_bridge.tables.lookup import Names, internal, names_of
 from nsync.store.bound_rows import BoundQuery, same
@@ -45,7 +47,8 @@ def lock_changed(tx: RucioTransaction) -> None:
             if not is_lock_timeout(error):
                 raise
     raise RowsInUse(
-        f"other transactions have kept its rows locked for {sum(WAITS_MS) / 1000:g} s; pg_stat_activity shows them"
+        f"other transactions have kept the rows of a changeset locked for {sum(WAITS_MS) / 1000:g} s; "
+        "pg_stat_activity shows them"
     )
 
 
@@ -69,11 +72,16 @@ def _try(tx: RucioTransaction, wait_ms: int) -> None:
 
 
 def _wanted(tx: RucioTransaction) -> Iterator[_Locks]:
-    """Yields the locks in the order of Rucio's daemons: collections, replicas, and then files."""
+    """Yields the locks in the order of Rucio's daemons: collections, rules, replicas, files."""
     changes = tx.catalogue.changes
     for part in changes.parts(fields.ATTACHMENT):
-        detached = [link for link, entry in part.items() if isinstance(link, Attachment) and entry is None]
-        yield _PARENTS, sorted({names_of(link.parent) for link in detached})
+        links = [link for link in part if isinstance(link, Attachment)]
+        detached = [link for link in links if part[link] is None]
+        emptied = {link.parent for link in detached}
+        yield _PARENTS, sorted(map(names_of, emptied))
+        yield _COLUMNS, sorted(map(names_of, {link.parent for link in links} - emptied))
+        # The judge must add no lock after `keeping` has read which copies these rules protect.
+        yield _RULES, sorted(map(names_of, emptied.union(tx.rows.held_by(emptied))))
         yield _CONTENTS, edge_rows(detached)
     for part in changes.parts(fields.REPLICA):
         yield _REPLICAS, _foreign_replicas(tx, part)
@@ -82,12 +90,26 @@ def _wanted(tx: RucioTransaction) -> Iterator[_Locks]:
             gone = [name for name, path in zip(*run.columns()) if path is None]
             yield _REPLICAS, _foreign_replicas(tx, run.topic.facts(gone))
     for part in changes.parts(fields.DID):
-        changed = (did for did, entry in part.items() if not has_same_row(part.before.get(did), entry))
-        yield _DIDS, [names_of(did) for did in changed if isinstance(did, Did)]
+        whole, columns = [], []
+        for did, entry in part.items():
+            assert isinstance(did, Did)
+            was = part.before.get(did)
+            if not _keeps_all_but_columns(was, entry):
+                whole.append(names_of(did))
+            elif not has_same_row(was, entry):
+                columns.append(names_of(did))
+        yield _DIDS, whole
+        yield _COLUMNS, columns
     for run in changes.runs:
         if run.topic.column is not None:
             scope = internal(run.topic.scope)
             yield _COLUMNS, [(scope, name) for name in run.columns()[0]]
+
+
+def _keeps_all_but_columns(was: Optional[Entry], entry: Optional[Entry]) -> bool:
+    if not isinstance(was, DidEntry) or not isinstance(entry, DidEntry):
+        return False
+    return different_fields(was, entry).issubset(fields.METADATA)
 
 
 def _foreign_replicas(tx: RucioTransaction, facts: Iterable[Fact]) -> list[Names]:
@@ -106,6 +128,8 @@ _AT_DID = same("t", *_DID)
 _PARENTS = BoundQuery(_DID, lambda sql: sql.lock("dids", _AT_DID, "UPDATE"))
 _DIDS = BoundQuery(_DID, lambda sql: sql.lock("dids", _AT_DID, "UPDATE"))
 _COLUMNS = BoundQuery(_DID, lambda sql: sql.lock("dids", _AT_DID, "NO KEY UPDATE"))
+"""Still lets Rucio add rows that refer to these DIDs, such as replicas and requests."""
+_RULES = BoundQuery(_DID, lambda sql: sql.lock("rules", _AT_DID, "UPDATE"))
 _CONTENTS = BoundQuery(EDGE, lambda sql: sql.lock("contents", same("t", *EDGE), "UPDATE"))
 _REPLICAS = BoundQuery((*_DID, "rse_id"), lambda sql: sql.lock("replicas", AT_REPLICA, "UPDATE"))
 _BESIDE_DIDS = [captured.table for captured in CAPTURED if captured.kind == DID and captured.table != "dids"]
