@@ -98,7 +98,7 @@ def measure(directory: Path, entries: int) -> Iterator[Row]:
 
 def _fill(atlas: Any, files: int) -> None:
     """Writes public datasets into Rucio's tables. The node publishes and counts them."""
-    from nsync.admin.instance_files import add_options
+    from nsync.federation.instance_files import add_options
     from nsync.testbed.site import lent_rse
 
     began = time.perf_counter()

@@ -163,7 +163,7 @@ def _cost(sites: Sequence[Any], n: int) -> _Cost:
 
 def _compare_here(server_directory: str) -> None:
     """Prints the CPU seconds of a comparison in this process, and its memory in bytes."""
-    from nsync.admin import drift
+    from nsync.curation import drift
 
     before_s = time.process_time() + server_cpu_s(server_directory)
     assert not drift.compare().listed

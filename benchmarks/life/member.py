@@ -155,11 +155,14 @@ class Member:
 
     def check(self) -> None:
         """Compares the public collections that are due, and counts their copies."""
-        from nsync.rucio_bridge.copies import counter
+        try:
+            from nsync.preservation.copies import job
+        except ImportError:  # an older commit is measured
+            from nsync.rucio_bridge.copies import counter as job
 
         while results := self._bridge.read_due():
             self._bridge.record_compared(results, _now_ms())
-        counter.count_all(self._bridge.database, _now_ms())
+        job.count_all(self._bridge.database, _now_ms())
 
     def wire_bytes(self) -> int:
         """Returns the size of all logs, compressed as between peers."""

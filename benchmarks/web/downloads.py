@@ -91,7 +91,7 @@ def _peak_mib(did: str, stored: Sequence[Path], environment: Mapping[str, str], 
 
 
 if __name__ == "__main__":
-    from nsync.cli.user.download import download
+    from nsync.cli.download import download
 
     download(sys.argv[1:], standalone_mode=False)
     print(resident_bytes_max())

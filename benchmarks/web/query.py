@@ -91,8 +91,8 @@ def measure_filled(atlas: Any, dids: int) -> Iterator[Row]:
     from rucio.core.did import get_did, list_dids
     from sqlalchemy.exc import OperationalError
 
-    from nsync.web import guests
-    from nsync.web.query.filters import parse
+    from nsync.rucio_bridge.filters.sql import parse
+    from nsync.web.guests import accounts
     from nsync.web.query.shared_dids import Wanted, page
 
     def ms(ask: Callable[[Any], object], rounds: int = ROUNDS) -> float:
@@ -100,7 +100,7 @@ def measure_filled(atlas: Any, dids: int) -> Iterator[Row]:
         spent = []
         for _ in range(rounds):
             with atlas.session() as session:
-                session.connection().exec_driver_sql(guests.SETTINGS)
+                session.connection().exec_driver_sql(accounts.SETTINGS)
                 began = time.perf_counter()
                 ask(session)
                 spent.append((time.perf_counter() - began) * 1000)

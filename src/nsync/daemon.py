@@ -30,13 +30,13 @@ from typing import TYPE_CHECKING, Any, Optional
 from nsync.errors import CharterChanged, ConfigError, NsyncError
 
 if TYPE_CHECKING:
-    from nsync.node.config import Settings
+    from nsync.instance.config import Settings
     from nsync.node.node import Node
     from nsync.transport.gossip import SyncReport
 
 __all__ = ["Settings", "SyncReport", "run", "settings", "stop"]
 
-_MODULE_OF = {"Settings": "nsync.node.config", "SyncReport": "nsync.transport.gossip"}
+_MODULE_OF = {"Settings": "nsync.instance.config", "SyncReport": "nsync.transport.gossip"}
 
 LOG = logging.getLogger(__name__)
 
@@ -67,7 +67,7 @@ def stop(signum: Optional[int] = None, frame: Any = None) -> None:
 def settings(**given: Any) -> Settings:
     """Reads rucio.cfg. A value that is `given`, and is not None, replaces the option of the same
     name. Raises ConfigError."""
-    from nsync.node import config
+    from nsync.instance import config
 
     return replace(config.read(), **{name: value for name, value in given.items() if value is not None})
 
@@ -204,7 +204,7 @@ class _Daemon:
         task.add_done_callback(self._reloads.discard)
 
     def _read_again(self) -> Settings:
-        from nsync.node import options
+        from nsync.instance import options
 
         with _READING, options.read_again():
             return settings(**self.given)

@@ -84,7 +84,7 @@ class Namespace:
     def of_rucio(cls) -> Namespace:
         """Opens the namespace beside the Rucio of rucio.cfg, to read one snapshot of it. Raises
         ConfigError."""
-        from nsync.node import config
+        from nsync.instance import config
         from nsync.rucio_bridge.database import RucioDatabase
         from nsync.rucio_bridge.host.engine import get_engine
 

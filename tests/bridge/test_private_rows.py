@@ -12,11 +12,11 @@ from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 from sqlalchemy import event, text
 
 from nsync.clocks import wall_ms
-from nsync.node.checks.subject import Subject
-from nsync.node.checks.table import CHECKS
+from nsync.instance.checks import Subject
+from nsync.monitoring.checks.table import CHECKS
+from nsync.preservation.copies import job
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.capture.polling import Poller, PollingSettings
-from nsync.rucio_bridge.copies import counter
 from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.rucio_bridge.grants import public_scopes
 from nsync.rucio_bridge.storage import anonymous_read
@@ -65,7 +65,7 @@ def counting(instance, tables=OF_RUCIO):
 def full_audit(at):
     ask_for_audit(at)
     settle_and_compare([at])
-    counter.count_all(at.bridge.database, at.now_ms)
+    job.count_all(at.bridge.database, at.now_ms)
 
 
 def audit_of_rses(at):

@@ -24,7 +24,7 @@ from nsync.rucio_bridge.failures import RowsInUse
 from nsync.rucio_bridge.materialise import materialise, row_locks
 from nsync.rucio_bridge.materialise.local_changes import LocalChanges
 from nsync.rucio_bridge.operations import withdrawing
-from nsync.store.bound_rows import BoundQuery, same
+from nsync.store.sql.bound_rows import BoundQuery, same
 from nsync.store.sql.transactions import retry_conflicts
 from nsync.testbed.programs.rounds import ROUNDS
 from tests.support.bridge.curating import key, set_meta

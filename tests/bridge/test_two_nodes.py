@@ -20,10 +20,9 @@ from sqlalchemy import text
 from sqlalchemy.exc import DBAPIError
 
 from nsync.failpoints import watched
-from nsync.rucio_bridge.operations.dry_run import dry_run
-from nsync.store.sql import transactions
+from nsync.rucio_bridge.dry_run import dry_run
+from nsync.store.sql import keep_alive, transactions
 from nsync.store.sql.transactions import begin_writing
-from nsync.store.sql.writers import keep_alive
 from tests.support.databases.instances import Instance, common_rows
 from tests.support.databases.rucio_postgres import PostgresInstance
 from tests.support.programs.postgres import Server

@@ -19,11 +19,11 @@ from prometheus_client import REGISTRY
 
 import nsync
 from nsync import metrics
-from nsync.admin.instance_files import files_of
 from nsync.cli.main import cli
 from nsync.errors import ConfigError
-from nsync.node import service
-from nsync.node.checks.table import CHECKS, Cost
+from nsync.federation.instance_files import files_of
+from nsync.instance import systemd
+from nsync.monitoring.checks.table import CHECKS, Cost
 from nsync.rucio_bridge.host import database_metrics
 from tests.deploy.programs import ROOT, output, rendered, run
 from tests.support.plugins import left_out
@@ -81,9 +81,9 @@ def check_workflow(deploy: Path) -> None:
 
 def check_unit(deploy: Path) -> None:
     said = run(
-        "sh", "-c", '"$0" verify "$1" 2>&1', left_out.program("systemd-analyze", "systemd"), deploy / service.NAME
+        "sh", "-c", '"$0" verify "$1" 2>&1', left_out.program("systemd-analyze", "systemd"), deploy / systemd.NAME
     )
-    assert service.NAME not in said, "it ends with 0 also if it ignores a line"
+    assert systemd.NAME not in said, "it ends with 0 also if it ignores a line"
 
 
 @pytest.mark.parametrize(
@@ -130,20 +130,20 @@ def test_compose_builds_each_image_once_and_servers_have_nsync() -> None:
 def test_the_service_is_a_file_of_its_own_also_where_a_link_was(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    units, linked, systemctl = tmp_path / "system", tmp_path / service.NAME, tmp_path / "systemctl"
+    units, linked, systemctl = tmp_path / "system", tmp_path / systemd.NAME, tmp_path / "systemctl"
     units.mkdir()
     linked.write_text("of 0.2.0")
-    (units / service.NAME).symlink_to(linked)
+    (units / systemd.NAME).symlink_to(linked)
     monkeypatch.setenv("PATH", str(tmp_path))  # so that no systemd is asked
     with pytest.raises(ConfigError, match="the service is not started"):
-        service.install("new", units)
+        systemd.install("new", units)
     systemctl.write_text(f'#!/bin/sh\necho "$@" >> {tmp_path}/asked\n')
     systemctl.chmod(0o700)
-    service.install("new", units)
-    assert ((units / service.NAME).read_text(), linked.read_text()) == ("new", "of 0.2.0")
-    assert not (units / service.NAME).lstat().st_mode & 0o022
+    systemd.install("new", units)
+    assert ((units / systemd.NAME).read_text(), linked.read_text()) == ("new", "of 0.2.0")
+    assert not (units / systemd.NAME).lstat().st_mode & 0o022
     asked = (tmp_path / "asked").read_text().splitlines()
-    assert [f"systemctl {one}" for one in asked] == service.commands(linked).split(" && ")[1:]
+    assert [f"systemctl {one}" for one in asked] == systemd.commands(linked).split(" && ")[1:]
 
 
 # ---- what the files name exists in nsync
@@ -194,8 +194,8 @@ def test_systemd_reads_the_unit_of_verify(tmp_path: Path, monkeypatch: pytest.Mo
     monkeypatch.setenv("BEARER_TOKEN", "a secret")
     monkeypatch.setenv("X509_USER_PROXY", "/run/proxy")
     (key := tmp_path / "nsync.key").touch()
-    text = service.verify_unit_text(tmp_path / "rucio.cfg", key, ["--max-bad=5%", "a:$b"])
-    (tmp_path / service.NAME).write_text(text)
+    text = systemd.verify_unit_text(tmp_path / "rucio.cfg", key, ["--max-bad=5%", "a:$b"])
+    (tmp_path / systemd.NAME).write_text(text)
     check_unit(tmp_path)
     assert 'verify "--max-bad=5%%" "a:$$b"' in text and "/run/proxy" in text and "secret" not in text
 

@@ -23,6 +23,7 @@ from nsync.crdt import Slot
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.applier import Applier
 from nsync.rucio_bridge.capture.outbox_watch import Watch
+from nsync.rucio_bridge.changed_fields import ChangedFields
 from nsync.rucio_bridge.drain import new_files, packed_audit, sheet_files
 from nsync.rucio_bridge.drain.new_files import NewFiles
 from nsync.rucio_bridge.drain.sharing import Sharing
@@ -33,7 +34,6 @@ from nsync.rucio_bridge.drift.repair import Repair
 from nsync.rucio_bridge.drift.unexpected_rows import UnexpectedRows, group_of
 from nsync.rucio_bridge.materialise import inserts, removals
 from nsync.rucio_bridge.materialise.attempt import Attempt
-from nsync.rucio_bridge.materialise.changed_fields import ChangedFields
 from nsync.rucio_bridge.materialise.checks import EntryChecks
 from nsync.rucio_bridge.materialise.collections import CollectionWriter
 from nsync.rucio_bridge.materialise.materialise import Materialise

@@ -11,17 +11,16 @@ import pytest
 
 from nsync.client import NsyncClient, credentials, upload
 from nsync.core.charter.permissions import RecordedGrant
-from nsync.web import answers, routes, tokens, writes
+from nsync.web import did_paths as names
+from nsync.web.guests import protocols, response_filter, routes, storage_requests, token_forms, tokens, writes
+from nsync.web.guests.rights import Rights
 from nsync.web.limits import turns
-from nsync.web.paths import names
 from nsync.web.public import view
 from nsync.web.query import replies
-from nsync.web.rights import Rights
-from nsync.web.storage import checks, protocols, token_forms
 from nsync.web.uploads import grants
 from tests.planted.faults import Fault, function, method, wrapped
 
-REQUESTS, TOKENS = "bridge.web.test_requests", "unit.web.test_tokens"
+REQUESTS, TOKENS = "bridge.web.test_requests", "unit.web.guests.test_tokens"
 READS = f"{REQUESTS}::test_no_answer_tells_anything_private"
 QUERY = "bridge.web.test_query::test_the_answer_is_the_obvious_one"
 PAGES = "unit.web.query.test_replies::test_pages_become_the_sorted_union"
@@ -71,7 +70,7 @@ def _route(place: tuple[str, str], **changed: Any) -> Callable[[pytest.MonkeyPat
 
 def _keeps_the_domain(call: Any) -> None:
     domain, call.body = call.body.get("domain"), {**call.body, "domain": None}
-    checks.list_replicas(call)
+    storage_requests.list_replicas(call)
     call.body["domain"] = domain if isinstance(domain, str) else None
 
 
@@ -156,8 +155,8 @@ GUEST_FAULTS = [
     Fault("a reader sees SUSPENDED parts", method(view.PublicView, "shows", lambda *_: "1 = 1"), READER),
     Fault("a reader sees every shared DID", method(view.PublicView, "state", lambda *_, **__: "'PUBLIC'"), READER),
     Fault("a guest sees every DID", method(Rights, "seen", lambda self, dids, by_grants=True: set(dids)), READS),
-    Fault("a guest sees who owns a DID", method(answers, "PRIVATE", frozenset()), READS),
-    Fault("a guest sees private parents", function(answers._without_private, lambda one, *_: one), READS),
+    Fault("a guest sees who owns a DID", method(response_filter, "PRIVATE", frozenset()), READS),
+    Fault("a guest sees private parents", function(response_filter._without_private, lambda one, *_: one), READS),
     Fault("a guest needs no grant", method(Rights, "may", lambda self, verb, did: True), NO_GRANT),
     Fault("a guest has the rights of its own instance", method(Rights, "may", _counts_as_its_home), NO_GRANT),
     Fault("a guest attaches private files", function(writes._check_children, lambda *_: None), GRANT),

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from nsync.admin.verify.guard import BadWindow
-from nsync.rucio_bridge.fixity import declaring
-from nsync.rucio_bridge.fixity.local_copies import FileCopy
+from nsync.preservation.verify import declare_bad
+from nsync.preservation.verify.guard import BadWindow
+from nsync.preservation.verify.local_copies import FileCopy
 from tests.planted.faults import Fault, function, method
 
 REPAIR = "bridge.copies.test_verify_repair::test_"
 
 
 def _leave_it_to_the_necromancer(patch):
-    patch.setattr(declaring, "update_rules_for_bad_replica", lambda **_: None)
+    patch.setattr(declare_bad, "update_rules_for_bad_replica", lambda **_: None)
 
 
 VERIFY_FAULTS = [
@@ -22,7 +22,7 @@ VERIFY_FAULTS = [
     ),
     Fault(
         "a replica that Rucio would not fetch again is declared bad",
-        function(declaring.why_not_at, lambda *_: None),
+        function(declare_bad.why_not_at, lambda *_: None),
         f"{REPAIR}no_row_changes_unless_rucio_can_repair",
     ),
     Fault(

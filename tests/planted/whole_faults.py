@@ -4,11 +4,11 @@ each of these."""
 from __future__ import annotations
 
 from nsync.core.catalogue import large_fields
-from nsync.node.checks import sentence
+from nsync.monitoring import headline
+from nsync.rucio_bridge.changed_fields import ChangedFields
 from nsync.rucio_bridge.completeness import inspection, members
 from nsync.rucio_bridge.drain import withholding
 from nsync.rucio_bridge.drain.statements import StatementMaker
-from nsync.rucio_bridge.materialise.changed_fields import ChangedFields
 from nsync.rucio_bridge.tables import metadata
 from tests.planted.faults import Fault, function, method, whole_entry, wrapped
 
@@ -55,5 +55,5 @@ WHOLE_FAULTS = [
     ),
     Fault("every file counts as readable", function(members._readable, lambda *_: "1"), f"{KNOWN}[a bad replica]"),
     Fault("all rows count as equal", function(inspection._digest, lambda _: 0), f"{KNOWN}[an edit]"),
-    Fault("a peer's word is not asked for", function(sentence._at_peers, lambda _: []), f"{KNOWN}[an edit]"),
+    Fault("a peer's word is not asked for", function(headline._at_peers, lambda _: []), f"{KNOWN}[an edit]"),
 ]

@@ -20,7 +20,7 @@ from nsync.core.charter import amendments
 from nsync.core.charter.documents import CHARTER, Document, charter_body, key_entry
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.core.charter.lines import Anchor, CharterLines
-from nsync.node import saved_charter
+from nsync.instance import saved_charter
 from nsync.signing import SigningKey
 from tests.support.charters import after, founded, key, listed, naming, valid_keys
 from tests.support.plugins.repetitions import times

@@ -11,12 +11,12 @@ from typing import Any, Union
 import pytest
 from sqlalchemy import event
 
-from nsync.admin.reports.provenance import did_history, statement_reports
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import DATASET, FILE, Attachment, Attribute, Constituent, Did, Identity, Key, Rse, Scope
 from nsync.core.namespace.ops import Assert, Retract, Statement, decode_ops, encode_op
 from nsync.core.namespace.sheets import Holder, Location, encode_sheet, make_sheet
+from nsync.curation.provenance import did_history, statement_reports
 from nsync.store.logs import op_reader
 from nsync.store.transaction import Transaction
 from nsync.store.update import deriver

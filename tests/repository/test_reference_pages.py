@@ -11,7 +11,7 @@ import pytest
 
 import nsync
 from nsync import client, daemon
-from nsync.node.checks.table import CHECKS, Cost
+from nsync.monitoring.checks.table import CHECKS, Cost
 from tests.compatibility import declared
 from tests.support import json_page
 from tests.support.documentation import ROOT

@@ -9,8 +9,8 @@ from typing import Callable
 import pytest
 
 from nsync import files
-from nsync.admin.instance_files import add_options
 from nsync.errors import ConfigError
+from nsync.federation.instance_files import add_options
 
 CONFIG = """\
 # of the operators of ska

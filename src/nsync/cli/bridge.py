@@ -6,8 +6,7 @@ from collections.abc import Mapping
 
 import click
 
-from nsync.cli import library
-from nsync.cli.inputs import forms
+from nsync.cli import library, param_types
 from nsync.cli.options import examples, json_option, yes_option
 from nsync.cli.output import Terminal, as_json
 
@@ -21,7 +20,7 @@ def bridge() -> None:
 @click.option("--dry-run", is_flag=True, help="Print the SQL for this database, and change nothing.")
 @click.option(
     "--drop",
-    type=forms.NAME,
+    type=param_types.NAME,
     multiple=True,
     metavar="ID",
     help="Let an upgrade void this key or version of the charter, at which it has stopped; may be repeated.",

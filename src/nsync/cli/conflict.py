@@ -10,16 +10,15 @@ from typing import TYPE_CHECKING
 import click
 
 from nsync import exit_codes
-from nsync.admin.dialogue import Dialogue
-from nsync.cli import library
-from nsync.cli.inputs import forms
+from nsync.cli import library, param_types
 from nsync.cli.options import examples, json_option, yes_option
 from nsync.cli.output import as_json, fail, stream_json, warn
+from nsync.instance.dialogue import Dialogue
 from nsync.rucio_bridge.parked import REST, ParkedFact
 
 if TYPE_CHECKING:
-    from nsync.admin.reports.conflicts import OpenConflict
-    from nsync.admin.reports.unresolved import Unresolved
+    from nsync.curation.conflicts import OpenConflict
+    from nsync.curation.unresolved import Unresolved
 
 LISTED_MAX = 3
 """Limits the facts that 'list' prints for each reason. --all prints all."""
@@ -64,7 +63,7 @@ def list_(all_: bool, json_: bool) -> None:
     short_help="Show those of one DID, scope, RSE or batch in detail.",
     epilog=examples("nsync conflict show atlas.open:run1", "nsync conflict show 'atlas 12-40'"),
 )
-@click.argument("what", type=forms.NAME)
+@click.argument("what", type=param_types.NAME)
 @json_option("Print everything as JSON.")
 def show(what: str, json_: bool) -> None:
     """Show conflicts and parked facts about WHAT in detail.
@@ -95,7 +94,7 @@ def show(what: str, json_: bool) -> None:
         "nsync conflict accept 'cms 12-40' --partial --dry-run", "nsync conflict accept 'cms 12-40' --partial"
     )
 )
-@click.argument("batch", type=forms.NAME)
+@click.argument("batch", type=param_types.NAME)
 @click.option(
     "--partial", is_flag=True, help="Leave out what does not fit, and keep it parked. This option is required."
 )
@@ -139,7 +138,7 @@ def accept(batch: str, partial: bool, dry_run: bool, yes: bool, json_: bool) -> 
     short_help="Publish local data again that another instance removed.",
     epilog=examples("nsync conflict publish 'cms 12-40 left'"),
 )
-@click.argument("batch", type=forms.NAME)
+@click.argument("batch", type=param_types.NAME)
 @yes_option()
 @json_option()
 def publish(batch: str, yes: bool, json_: bool) -> None:

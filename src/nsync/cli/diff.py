@@ -9,14 +9,13 @@ from typing import TYPE_CHECKING, Any, Optional
 import click
 
 from nsync import exit_codes
-from nsync.cli import library
-from nsync.cli.inputs import forms
+from nsync.cli import library, param_types
 from nsync.cli.options import examples, json_option, yes_option
 from nsync.cli.output import as_json
 from nsync.core.catalogue.readings import shown
 
 if TYPE_CHECKING:
-    from nsync.admin.drift import Differences
+    from nsync.curation.drift import Differences
     from nsync.rucio_bridge.drift.compare import Difference
     from nsync.rucio_bridge.drift.repair import RepairResult
 
@@ -25,7 +24,7 @@ LISTED_MAX = 1000
 
 
 @click.command(epilog=examples("nsync diff", "nsync diff cms.open --repair"))
-@click.argument("scope", type=forms.NAME, required=False)
+@click.argument("scope", type=param_types.NAME, required=False)
 @click.option(
     "--repair", is_flag=True, help="Write the catalogue's entries back into the rows of other instances' data."
 )

@@ -1,4 +1,4 @@
-"""Gives the commands the modules of `nsync.admin`, and imports each when it is first used.
+"""Gives the commands the modules that do their work, and imports each when it is first used.
 
 Rucio reads its configuration at import, and `--help` must work without one. So a command writes
 `library.membership.found(...)`, and imports those modules only for its type annotations.
@@ -7,18 +7,37 @@ Rucio reads its configuration at import, and `--help` must work without one. So 
 from __future__ import annotations
 
 from importlib import import_module
-from importlib.util import find_spec
 from typing import TYPE_CHECKING
 
-_PACKAGES = (
-    "nsync.admin",
-    "nsync.admin.copies",
-    "nsync.admin.federation",
-    "nsync.admin.importing.records",
-    "nsync.admin.importing.remote",
-    "nsync.admin.reports",
-    "nsync.admin.verify",
-)
+_MODULES = {
+    "approval": "nsync.federation.approval",
+    "copy_list": "nsync.preservation.copies.report",
+    "decisions": "nsync.curation.decisions",
+    "did_report": "nsync.curation.did_report",
+    "doctor": "nsync.monitoring.doctor",
+    "drift": "nsync.curation.drift",
+    "grants": "nsync.federation.grants",
+    "guests": "nsync.web.guests.manage",
+    "installation": "nsync.federation.installation",
+    "instance_setup": "nsync.federation.instance_setup",
+    "instances": "nsync.monitoring.instances",
+    "key_rotation": "nsync.federation.key_rotation",
+    "leaving": "nsync.federation.leaving",
+    "listings": "nsync.curation.listings",
+    "mapping": "nsync.importing.records.mapping",
+    "membership": "nsync.federation.membership",
+    "mirrors": "nsync.preservation.mirrors.exports",
+    "overview": "nsync.monitoring.overview",
+    "peers": "nsync.monitoring.peers",
+    "readers_setup": "nsync.federation.readers_setup",
+    "record_import": "nsync.importing.records.record_import",
+    "remotes": "nsync.importing.remote.remotes",
+    "revocations": "nsync.federation.revocations",
+    "status": "nsync.monitoring.status",
+    "stored": "nsync.federation.stored",
+    "unresolved": "nsync.curation.unresolved",
+    "verifying": "nsync.preservation.verify.run",
+}
 
 __all__ = [
     "approval",
@@ -35,6 +54,7 @@ __all__ = [
     "key_rotation",
     "leaving",
     "listings",
+    "mapping",
     "membership",
     "mirrors",
     "overview",
@@ -50,10 +70,11 @@ __all__ = [
 ]
 
 if TYPE_CHECKING:
-    from nsync.admin import decisions, doctor, drift, grants, guests, installation, mirrors, peers, status
-    from nsync.admin.copies import copy_list
-    from nsync.admin.federation import (
+    from nsync.curation import decisions, did_report, drift, listings, unresolved
+    from nsync.federation import (
         approval,
+        grants,
+        installation,
         instance_setup,
         key_rotation,
         leaving,
@@ -62,10 +83,13 @@ if TYPE_CHECKING:
         revocations,
         stored,
     )
-    from nsync.admin.importing.records import record_import
-    from nsync.admin.importing.remote import remotes
-    from nsync.admin.reports import did_report, instances, listings, overview, unresolved
-    from nsync.admin.verify import verifying
+    from nsync.importing.records import mapping, record_import
+    from nsync.importing.remote import remotes
+    from nsync.monitoring import doctor, instances, overview, peers, status
+    from nsync.preservation.copies import report as copy_list
+    from nsync.preservation.mirrors import exports as mirrors
+    from nsync.preservation.verify import run as verifying
+    from nsync.web.guests import manage as guests
 else:
 
     def __getattr__(name: str) -> object:
@@ -73,7 +97,7 @@ else:
             raise AttributeError(name)
         _serve_no_metrics()
         try:
-            return import_module(next(filter(find_spec, (f"{package}.{name}" for package in _PACKAGES))))
+            return import_module(_MODULES[name])
         except Exception:
             _require_database()
             raise

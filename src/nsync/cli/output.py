@@ -16,8 +16,8 @@ from rich.table import Table
 from rich.text import Text
 
 from nsync import exit_codes
-from nsync.admin.dialogue import Dialogue
 from nsync.errors import ConfigError
+from nsync.instance.dialogue import Dialogue
 
 FILE = click.Path(dir_okay=False, path_type=Path)
 

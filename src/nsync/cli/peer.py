@@ -12,12 +12,10 @@ from rich.console import Console
 from rich.table import Table
 
 from nsync import exit_codes
-from nsync.cli import library
-from nsync.cli.data import texts
-from nsync.cli.data.texts import ago, clock_offset
-from nsync.cli.inputs import forms
+from nsync.cli import library, param_types, texts
 from nsync.cli.options import examples, json_option
 from nsync.cli.output import add_row, as_json, fail
+from nsync.cli.texts import ago, clock_offset
 from nsync.clocks import wall_ms
 from nsync.errors import NotAuthorised
 from nsync.peer_record import PeerRecord
@@ -61,7 +59,7 @@ def list_(json_: bool) -> None:
 
 
 @peer.command(epilog=examples("nsync peer show cms"))
-@click.argument("name", type=forms.NAME)
+@click.argument("name", type=param_types.NAME)
 @json_option()
 def show(name: str, json_: bool) -> None:
     """Show all that is known about the peer NAME.
@@ -95,7 +93,7 @@ def show(name: str, json_: bool) -> None:
 
 
 @peer.command(epilog=examples("nsync peer ping cms"))
-@click.argument("name", type=forms.NAME)
+@click.argument("name", type=param_types.NAME)
 @json_option()
 def ping(name: str, json_: bool) -> None:
     """Send a request to the peer NAME now.
@@ -117,7 +115,7 @@ def ping(name: str, json_: bool) -> None:
 
 
 @peer.command(epilog=examples("nsync peer reset cms"))
-@click.argument("name", type=forms.NAME)
+@click.argument("name", type=param_types.NAME)
 def reset(name: str) -> None:
     """Let the node try the peer NAME again.
 

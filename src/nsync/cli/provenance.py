@@ -8,11 +8,9 @@ from typing import Optional
 
 import click
 
-from nsync.cli import library
-from nsync.cli.data import texts
-from nsync.cli.data.did_lists import list_, withheld
-from nsync.cli.data.taking_back import hide, kept, release, unhide, withdraw, withdrawn
-from nsync.cli.inputs import forms
+from nsync.cli import library, param_types, texts
+from nsync.cli.did import hide, kept, release, unhide, withdraw, withdrawn
+from nsync.cli.did_lists import list_, withheld
 from nsync.cli.options import examples, json_option
 from nsync.cli.output import as_json
 from nsync.core.namespace.keys import SUSPENDED
@@ -29,7 +27,7 @@ _limit_option = click.option(
 
 
 @click.command(epilog=examples("nsync log atlas.open:run1", "nsync log atlas.open:run1 --limit 1000"))
-@click.argument("did", type=forms.DID_OR_DOI)
+@click.argument("did", type=param_types.DID_OR_DOI)
 @_limit_option
 @json_option()
 def log(did: str, limit: int, json_: bool) -> None:
@@ -52,8 +50,8 @@ def log(did: str, limit: int, json_: bool) -> None:
 
 
 @click.command(epilog=examples("nsync explain atlas.open:run1", "nsync explain doi:10.5072/atlas.1 opendata"))
-@click.argument("did", type=forms.DID_OR_DOI)
-@click.argument("field", type=forms.NAME, required=False)
+@click.argument("did", type=param_types.DID_OR_DOI)
+@click.argument("field", type=param_types.NAME, required=False)
 @_limit_option
 @json_option()
 def explain(did: str, field: Optional[str], limit: int, json_: bool) -> None:
@@ -82,7 +80,7 @@ def explain(did: str, field: Optional[str], limit: int, json_: bool) -> None:
     short_help="Show the state of one DID, here and at the peers.",
     epilog=examples("nsync did status atlas.open:run1"),
 )
-@click.argument("did", type=forms.DID_OR_DOI)
+@click.argument("did", type=param_types.DID_OR_DOI)
 @_limit_option
 @json_option()
 def did_status(did: str, limit: int, json_: bool) -> None:

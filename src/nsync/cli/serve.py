@@ -9,16 +9,15 @@ from typing import TYPE_CHECKING, Optional
 import click
 
 from nsync import daemon, exit_codes
-from nsync.cli import library
-from nsync.cli.inputs import forms
+from nsync.cli import library, param_types
 from nsync.cli.options import examples, json_option
 from nsync.cli.output import Terminal, as_json, fail, setup_logging
 
 if TYPE_CHECKING:
-    from nsync.node.config import Settings
+    from nsync.instance.config import Settings
 
 SECONDS_MAX, BULK_MAX = 86_400, 100_000
-"""Repeat the limits of `nsync.node.config`, which is not imported before the command runs."""
+"""Repeat the limits of `nsync.instance.config`, which is not imported before the command runs."""
 
 
 @click.command(epilog=examples("nsync serve", "nsync serve --dry-run"))
@@ -29,7 +28,7 @@ SECONDS_MAX, BULK_MAX = 86_400, 100_000
 )
 @click.option(
     "--sleep-time",
-    type=forms.Seconds(0, SECONDS_MAX, min_open=True),
+    type=param_types.Seconds(0, SECONDS_MAX, min_open=True),
     metavar="S",
     help="Seconds after which an idle node checks for work in any case. Overrides [nsync] sleep_time.",
 )

@@ -8,15 +8,14 @@ import click
 from rich.console import Console
 from rich.table import Table
 
-from nsync.cli import library
-from nsync.cli.data import texts
+from nsync.cli import library, texts
 from nsync.cli.options import examples, json_option
 from nsync.cli.output import add_row, as_json
 from nsync.clocks import wall_ms
 
 if TYPE_CHECKING:
-    from nsync.admin.status import CheckedInstance
-    from nsync.node.status_report import StatusReport
+    from nsync.instance.state import StatusReport
+    from nsync.monitoring.status import CheckedInstance
 from nsync.wording import counted
 
 

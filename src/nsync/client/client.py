@@ -14,8 +14,8 @@ from rucio.client.baseclient import BaseClient
 from rucio.common.exception import RucioException
 
 from nsync.client.credentials import is_for_storage
-from nsync.client.patience import Patient
 from nsync.client.reader.errors import WrongRequest
+from nsync.client.retry import Patient
 from nsync.client.upload import OnStored, OnUploadStep, UploadTarget, run
 from nsync.client.upload_files import OnSkipped, find
 from nsync.client.upload_requests import UploadRequests

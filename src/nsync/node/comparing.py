@@ -19,13 +19,13 @@ from nsync.core.charter.charter import Charter
 from nsync.core.log.heads import EXAMPLES_MAX, PeerWord, heads_digest
 from nsync.core.namespace.keys import Did
 from nsync.errors import CharterChanged
-from nsync.node.tasks.pace import Pace
+from nsync.node.pace import Pace
+from nsync.preservation.copies import job
 from nsync.rucio_bridge import failures, parked
 from nsync.rucio_bridge.bridge import Bridge, WorkReport
 from nsync.rucio_bridge.capture import audit
-from nsync.rucio_bridge.completeness.comparer import COLLECTIONS_MAX
-from nsync.rucio_bridge.copies import counter
-from nsync.rucio_bridge.host import listing_cache
+from nsync.rucio_bridge.comparer import COLLECTIONS_MAX
+from nsync.rucio_bridge.storage import listing_cache
 from nsync.rucio_bridge.tables.scope_names import swapped
 from nsync.rucio_bridge.worker import IDLE
 from nsync.store import comparisons, copies
@@ -142,11 +142,11 @@ class Comparing:
     async def count(self) -> bool:
         """Counts the copies of some datasets. Tells whether there were any."""
         database = self._bridge.database
-        found = await asyncio.get_running_loop().run_in_executor(self._reader, counter.read_due, database)
-        self._is_behind |= found is not None and len(found.datasets) >= counter.DATASETS_MAX
+        found = await asyncio.get_running_loop().run_in_executor(self._reader, job.read_due, database)
+        self._is_behind |= found is not None and len(found.datasets) >= job.DATASETS_MAX
 
-        def record(counts: counter.Recount) -> WorkReport:
-            counter.record(database, counts, wall_ms())
+        def record(counts: job.Recount) -> WorkReport:
+            job.record(database, counts, wall_ms())
             return IDLE
 
         return found is not None and (await self._run_job(partial(record, found))).idle

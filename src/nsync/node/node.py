@@ -23,15 +23,15 @@ from sqlalchemy.exc import DBAPIError
 from nsync import metrics
 from nsync.clocks import wait_for_event, wall_ms
 from nsync.errors import CharterChanged, ConfigError
+from nsync.instance.config import Settings
+from nsync.instance.open import bridge_of, check_installed, prepare_documents
+from nsync.node import upkeep
 from nsync.node.comparing import Comparing
-from nsync.node.config import Settings
+from nsync.node.observing import Observing
 from nsync.node.outage import OutageLog
+from nsync.node.pace import Pace
 from nsync.node.presence import Presence
-from nsync.node.start import bridge_of, check_installed, prepare_documents
-from nsync.node.tasks import upkeep
-from nsync.node.tasks.mirroring import Mirroring
-from nsync.node.tasks.observing import Observing
-from nsync.node.tasks.pace import Pace
+from nsync.preservation.mirrors.job import Mirroring
 from nsync.rucio_bridge.bridge import WorkReport
 from nsync.rucio_bridge.capture.outbox_watch import Watch
 from nsync.rucio_bridge.failures import RowsInUse

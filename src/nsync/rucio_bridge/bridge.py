@@ -19,19 +19,19 @@ from nsync.core.charter.known_documents import KnownDocuments
 from nsync.core.log.segment import Sign
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
-from nsync.rucio_bridge import parked
+from nsync.rucio_bridge import comparer, parked
 from nsync.rucio_bridge.applier import Applier
-from nsync.rucio_bridge.capture import audit, granted_scopes, polling, shared_rses, triggers, withdraw
-from nsync.rucio_bridge.completeness import comparer
-from nsync.rucio_bridge.completeness.comparer import Compared
+from nsync.rucio_bridge.capture import audit, granted_scopes, polling, shared_rses, triggers
+from nsync.rucio_bridge.changed_fields import without_their_number
+from nsync.rucio_bridge.comparer import Compared
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
+from nsync.rucio_bridge.drain import withdraw
 from nsync.rucio_bridge.drift import repair
 from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.rucio_bridge.drift.repair import Repair, RepairResult
 from nsync.rucio_bridge.grants.upkeep import GrantUpkeep
 from nsync.rucio_bridge.keeping import containers
 from nsync.rucio_bridge.materialise import prerequisites
-from nsync.rucio_bridge.materialise.changed_fields import without_their_number
 from nsync.rucio_bridge.operations import commands, hiding
 from nsync.rucio_bridge.operations.commands import KEEPINGS, RECORD_IDS, Accepted, Commands, InspectDryRun
 from nsync.rucio_bridge.publisher import Publisher

@@ -24,8 +24,8 @@ from nsync.rucio_bridge.tables import private_values, scope_names
 from nsync.rucio_bridge.tables.private_values import PrivateKeys
 from nsync.rucio_bridge.tables.rows import Rows
 from nsync.store.peer_log import require_charter
+from nsync.store.sql.own_connection import OwnConnection
 from nsync.store.sql.transactions import begin_writing, reading
-from nsync.store.sql.writers.own_connection import OwnConnection
 from nsync.store.transaction import Transaction
 
 LOG = logging.getLogger(__name__)

@@ -19,9 +19,9 @@ from nsync.core.namespace.keys import Attachment, Attribute, Did, Fact, Key, key
 from nsync.errors import ConfigError
 from nsync.store import schema
 from nsync.store.catalogue.changes import PART_FACTS, Changes
+from nsync.store.sql import query_cache
 from nsync.store.sql.long_keys import key_column, key_columns, key_in, name_column, prefix_bytes
 from nsync.store.sql.queries import chunks, is_among
-from nsync.store.sql.writers import memory
 
 _PARKED = schema.parked.c
 _IS_HIDDEN = _PARKED.batch.startswith(schema.HIDDEN) & _PARKED.is_cause
@@ -376,7 +376,7 @@ def release(session: Session, facts: Collection[Fact]) -> None:
 
 
 def _is_empty(session: Session) -> bool:
-    return memory.is_known_empty(session.connection(), schema.parked)
+    return query_cache.is_known_empty(session.connection(), schema.parked)
 
 
 def _among(session: Session, keys: Sequence[bytes]) -> ColumnElement[bool]:

@@ -17,10 +17,10 @@ from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
 from nsync.rucio_bridge.capture import audit, polling, shared_rses
 from nsync.rucio_bridge.capture.polling import Poller, PollingSettings
-from nsync.rucio_bridge.capture.withdraw import next_withdrawal
 from nsync.rucio_bridge.completeness import due, losses
 from nsync.rucio_bridge.database import Merging, RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.drain.drain import Capture, NamedBy, outbox_is_empty
+from nsync.rucio_bridge.drain.withdraw import next_withdrawal
 from nsync.rucio_bridge.failures import UnpublishedChanges
 from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.rucio_bridge.storage import dataset_replicas, offers, own_storage, settings, transfers

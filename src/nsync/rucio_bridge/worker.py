@@ -34,13 +34,13 @@ from nsync.rucio_bridge.operations import release_change
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.rucio_bridge.storage import dataset_replicas, released_rows
-from nsync.store import comparisons, direct, documents, schema
+from nsync.store import comparisons, documents, schema
 from nsync.store.catalogue import rules_version
 from nsync.store.catalogue.acknowledgements import owes_acknowledgement
 from nsync.store.peer_log import PeerLog, require_charter
 from nsync.store.records import index as record_index
+from nsync.store.sql import direct, query_cache
 from nsync.store.sql.transactions import retried, retry_conflicts
-from nsync.store.sql.writers import memory
 from nsync.store.transaction import Applied, Transaction
 
 LOG = logging.getLogger(__name__)
@@ -190,7 +190,7 @@ class Worker:
     def _read_due(self, now_ms: int) -> _Due:
         poll, later_ms = self.publisher.poll, now_ms + REST_MS_MAX
         with self.database.quick_read() as tx:
-            memory.allow(tx.connection)
+            query_cache.allow(tx.connection)
             require_charter(tx.connection, self.database.charter)
             ((newest, has_captured),) = direct.rows(tx.connection, _WAITING)
             has_newer = documents.has_newer(tx.connection)

@@ -13,7 +13,7 @@ from sqlalchemy import ColumnElement, Connection, Row, case, func, select, tuple
 
 from nsync.core.namespace.keys import Did
 from nsync.store import schema
-from nsync.store.bound_rows import BoundQuery, same
+from nsync.store.sql.bound_rows import BoundQuery, same
 from nsync.store.sql.long_keys import name_column
 from nsync.store.sql.queries import chunks
 

@@ -17,8 +17,8 @@ from nsync.core.namespace import checks, fields
 from nsync.core.namespace.checks import BadFile, SignedCheck
 from nsync.core.namespace.keys import Did
 from nsync.store import schema
-from nsync.store.bound_rows import BoundQuery, same
 from nsync.store.sql import named_values
+from nsync.store.sql.bound_rows import BoundQuery, same
 from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.long_keys import name_column
 from nsync.store.sql.queries import chunks

@@ -12,7 +12,7 @@ from sqlalchemy import Connection, delete, insert, select, tuple_
 from nsync.core.namespace.keys import Did
 from nsync.store import schema
 from nsync.store.sql.queries import chunks
-from nsync.store.sql.writers.memory import is_known_empty
+from nsync.store.sql.query_cache import is_known_empty
 
 _ROW = schema.withdrawn.c
 

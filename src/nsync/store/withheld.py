@@ -16,7 +16,7 @@ from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replic
 from nsync.store import schema
 from nsync.store.sql.long_keys import key_column, key_columns, prefix_bytes
 from nsync.store.sql.queries import chunks, is_among
-from nsync.store.sql.writers.memory import is_known_empty
+from nsync.store.sql.query_cache import is_known_empty
 
 VALUE, NAME, LIMIT, SIZE, CONTENT = "value", "name", "limit", "size", "content"
 NO_HOME, NO_GRANT, REVOKED, REOPENED, WITHDRAWN = "no-home", "no-grant", "revoked", "reopened", "withdrawn"

@@ -6,7 +6,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from nsync.admin.instance_files import InstanceFiles
+from nsync.federation.instance_files import InstanceFiles
 from nsync.files import write_atomically
 from nsync.producer.profiles import PROFILES, doi_prefix
 from nsync.testbed.layout import RucioInstance

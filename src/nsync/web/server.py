@@ -11,12 +11,11 @@ from rucio.db.sqla.session import get_engine
 from rucio.web.rest.flaskapi.v1.common import response_headers
 
 from nsync.store.sql import pooler
-from nsync.web import login, permission, request_filter
+from nsync.web import did_paths, listing_cache
+from nsync.web.guests import login, permission, request_filter
 from nsync.web.limits import turns
-from nsync.web.paths import names
 from nsync.web.public import routes as public
 from nsync.web.query import views
-from nsync.web.storage import listing
 from nsync.web.uploads import views as uploads
 
 METHODS = ("userpass", "gss", "x509", "x509_proxy", "ssh", "ssh_challenge_token", "oidc", "oidc_redirect")
@@ -45,11 +44,11 @@ def blueprint() -> Blueprint:
     _set_log_level()
     pooler.allow_for(get_engine())
     permission.guard(DEFAULT_VO)
-    names.tell_rucio()
+    did_paths.tell_rucio()
     turns.shares()  # a wrong option is logged at the start
     made = Blueprint("nsync", __name__, url_prefix="/nsync")
     made.before_app_request(request_filter.enter)
-    made.before_app_request(listing.refresh)
+    made.before_app_request(listing_cache.refresh)
     made.after_app_request(request_filter.leave)
     made.teardown_app_request(turns.end)
     made.after_request(_rucio_headers)

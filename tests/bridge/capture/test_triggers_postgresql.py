@@ -23,8 +23,8 @@ from nsync.rucio_bridge.capture import audit, triggers
 from nsync.rucio_bridge.capture.outbox_watch import LOOK_S
 from nsync.rucio_bridge.drain.drain import Capture
 from nsync.rucio_bridge.drain.new_files import NewFiles
+from nsync.rucio_bridge.dry_run import dry_run
 from nsync.rucio_bridge.materialise.materialise import Materialise
-from nsync.rucio_bridge.operations.dry_run import dry_run
 from nsync.store.sql.transactions import writing
 from tests.support.bridge.outbox import LONG_S, SOON_S, atlas, in_thread, outbox, watched
 from tests.support.bridge.parking import accept

@@ -11,7 +11,7 @@ from rucio.daemons.conveyor import submitter
 from rucio.db.sqla.constants import AccountType, RequestState
 
 from nsync.errors import ConfigError
-from nsync.rucio_bridge.mirrors import rules
+from nsync.preservation.mirrors import rules
 from tests.support.bridge import storage
 from tests.support.bridge.curating import settle_and_compare, status
 from tests.support.bridge.mirrors import Heard, add, copy_all, problems, remove, report, ruled, run_node

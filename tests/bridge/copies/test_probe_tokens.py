@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 from rucio.core import oidc
 
-from nsync.admin.verify.probe.access import operator_access
 from nsync.errors import ConfigError
+from nsync.preservation.verify.credentials import operator_access
 from tests.support.bridge import storage
 from tests.support.databases.instances import Instance
 from tests.support.scenarios.daemons import as_rucio

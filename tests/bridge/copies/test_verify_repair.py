@@ -12,10 +12,10 @@ from rucio.core.rse import get_rse_id
 from rucio.db.sqla.constants import RSEType
 
 from nsync import failpoints
-from nsync.admin.verify import repair
-from nsync.admin.verify.request import VerifyWatcher
 from nsync.core.namespace.checks import BadFile
 from nsync.core.namespace.ops import encode_revoke
+from nsync.preservation.verify import repair
+from nsync.preservation.verify.request import VerifyWatcher
 from tests.support.bridge import mirrors, storage
 from tests.support.bridge.held_files import content, exchange, holders, mirrored
 from tests.support.scenarios import daemons

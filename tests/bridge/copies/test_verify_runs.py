@@ -9,10 +9,9 @@ import pytest
 from rucio.db.sqla.constants import OpenDataDIDState
 
 from nsync import failpoints
-from nsync.admin.verify import guard, plan, scan, verifying
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
-from nsync.rucio_bridge.fixity import local_copies, signing
+from nsync.preservation.verify import guard, local_copies, plan, run, scan, signed_results
 from tests.support.bridge import storage
 from tests.support.bridge.held_files import content, exchange, holders, mirrored
 from tests.support.databases.instances import settle
@@ -77,7 +76,7 @@ def test_a_result_is_signed_when_it_changes_or_after_a_month_and_retracted_when_
     assert atlas.verify().by_checksum and read_files(atlas) == []
     first = atlas.signed("d")
     assert (first.method, first.files, first.bytes) == ("checksum", 2, 2 * len(content("d.f00")))
-    atlas.instance.now_ms += signing.AGAIN_MS - DAY_MS
+    atlas.instance.now_ms += signed_results.AGAIN_MS - DAY_MS
     assert atlas.verify().right == 2 and atlas.signed("d") == first
     atlas.instance.now_ms += DAY_MS
     assert atlas.verify().right == 2 and atlas.signed("d").checked_ms > first.checked_ms
@@ -160,8 +159,8 @@ def test_it_keeps_to_the_rate(pair):
 
 
 def test_a_continuous_run_checks_what_is_due_and_outlasts_its_storage(pair, monkeypatch):
-    monkeypatch.setattr(verifying, "LOOK_S", 0)
-    monkeypatch.setattr(verifying, "PLANNING_SHARE", 1000)
+    monkeypatch.setattr(run, "LOOK_S", 0)
+    monkeypatch.setattr(run, "PLANNING_SHARE", 1000)
     atlas, cms = pair
     files = mirrored(atlas, cms, count=10)
     with atlas.rounds(every_s=86_400) as rounds:
@@ -175,7 +174,7 @@ def test_a_continuous_run_checks_what_is_due_and_outlasts_its_storage(pair, monk
         assert next(rounds).unchecked and not read_files(atlas)
         atlas.shelf.status = None
         atlas.damage(files[3])
-        atlas.instance.now_ms += verifying.HALTED_MS
+        atlas.instance.now_ms += run.HALTED_MS
         assert [one.declared for one in next(rounds).bad] == [True]
         atlas.fetch()
         assert (next(rounds).bad, atlas.signed("d").bad_files, atlas.status()) == ((), 0, {})

@@ -5,12 +5,11 @@ from __future__ import annotations
 
 import pytest
 
-from nsync.admin.copies import selection
-from nsync.admin.copies.copy_list import CopyFilter, CopyList
-from nsync.admin.copies.selection import NamedData
 from nsync.clocks import wall_ms
 from nsync.errors import ConfigError
-from nsync.store.reports import holders
+from nsync.preservation.copies import holders, selection
+from nsync.preservation.copies.report import CopyFilter, CopyList
+from nsync.preservation.copies.selection import NamedData
 from tests.support.bridge.held_copies import play_node, settings_of
 from tests.support.databases.instances import Instance
 from tests.support.databases.rucio_postgres import PostgresInstance

@@ -9,16 +9,16 @@ import pytest
 from prometheus_client import REGISTRY
 
 from nsync import metrics
-from nsync.admin.copies import copy_list, selection
-from nsync.admin.copies.copy_list import CopyFilter, CopyList
-from nsync.cli.copies.copy_texts import CopyLines, CopyTotals
+from nsync.cli.copy_texts import CopyLines, CopyTotals
 from nsync.clocks import wall_ms
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
-from nsync.node.checks.outputs import set_gauges
-from nsync.node.checks.preservation import copies as check
-from nsync.node.checks.sentence import sentence
-from nsync.node.checks.subject import Subject
+from nsync.instance.checks import Subject
+from nsync.monitoring.checks.outputs import set_gauges
+from nsync.monitoring.headline import sentence
+from nsync.preservation.copies import checks as check
+from nsync.preservation.copies import report, selection
+from nsync.preservation.copies.report import CopyFilter, CopyList
 from nsync.rucio_bridge.capture import audit
 from nsync.store.comparisons import Tally
 from nsync.store.sql.transactions import writing
@@ -70,7 +70,7 @@ def doubts(at, runs=True):
     with at.bridge.database.reading() as tx:
         found = CopyList(tx, settings_of(at), CopyFilter(), wall_ms())
         codes = {one.dataset.did.name: one.doubt.code for one in found.datasets() if one.doubt}
-        drawn = copy_list.spread(tx, found.doubts)
+        drawn = report.spread(tx, found.doubts)
     assert drawn.doubt or sum(one.datasets for one in drawn.sums if one.copies is None) == len(codes)
     return codes
 
@@ -110,7 +110,7 @@ def test_the_columns_of_a_large_dataset_are_aligned(three):
     large = one._replace(
         files=2_000_000, holdings=[one.holdings[0]._replace(files=1_999_999, is_whole=False), *one.holdings[1:]]
     )
-    lines = CopyLines(found.settings, DAY_LATER_MS, None).of_dataset(copy_list.ListedCopies(large, doubt))
+    lines = CopyLines(found.settings, DAY_LATER_MS, None).of_dataset(report.ListedCopies(large, doubt))
     most, few = (line for line in lines if " disk " in line)
     assert "1999999 of" in most and most.index(" disk ") == few.index(" disk ")
 

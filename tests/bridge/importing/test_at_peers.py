@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from nsync.core.namespace import fields
+from nsync.importing.writer.items import DRAFT, ImportedDid, ImportedReplica, OpenDataValues
 from nsync.rucio_bridge.completeness import losses
-from nsync.rucio_bridge.importing.shapes import DRAFT, ImportedDid, ImportedReplica, OpenDataValues
 from tests.support.bridge.importing import EOS, PUBLIC, ImportSite
 from tests.support.databases.instances import everything
 

@@ -11,8 +11,8 @@ import pytest
 from sqlalchemy.exc import DBAPIError
 
 from nsync import failpoints
-from nsync.rucio_bridge.importing import parts
-from nsync.rucio_bridge.importing.shapes import ImportedDid
+from nsync.importing.writer import parts
+from nsync.importing.writer.items import ImportedDid
 from tests.support.bridge.curating import causes, set_meta, settle_and_compare
 from tests.support.bridge.importing import ImportSite
 from tests.support.databases.instances import everything

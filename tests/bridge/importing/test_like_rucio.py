@@ -17,8 +17,8 @@ from sqlalchemy import text
 
 from nsync.core.namespace import fields
 from nsync.errors import ConfigError
-from nsync.rucio_bridge.importing.rows import daemons
-from nsync.rucio_bridge.importing.shapes import ImportedFile, ImportedRse, OpenDataValues
+from nsync.importing.writer import daemons
+from nsync.importing.writer.items import ImportedFile, ImportedRse, OpenDataValues
 from tests.support.bridge.curating import key, set_open_data
 from tests.support.bridge.importing import HTTPS, ImportSite
 from tests.support.databases.instances import ROOT

@@ -7,7 +7,7 @@ from rucio.core import rule as core_rule
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
 from nsync.core.namespace import fields
-from nsync.rucio_bridge.importing.shapes import ImportedDid, ImportedReplica, OpenDataValues
+from nsync.importing.writer.items import ImportedDid, ImportedReplica, OpenDataValues
 from tests.support.bridge.curating import set_meta, set_open_data
 from tests.support.bridge.importing import PUBLIC, ImportSite
 from tests.support.bridge.kept_copies import deleted, kept, mirror

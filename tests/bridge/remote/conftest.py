@@ -12,7 +12,7 @@ from rucio.core.account import add_account
 from rucio.core.identity import add_account_identity
 from rucio.db.sqla.constants import AccountType, IdentityType
 
-from nsync.admin.importing.remote import connection, remotes
+from nsync.importing.remote import connection, remotes
 from tests.support.bridge.remote import RemoteSite, SourceServer, protocol
 from tests.support.databases.rucio_postgres import PostgresInstance
 from tests.support.programs.postgres import Server

@@ -11,10 +11,10 @@ from rucio.core import replica
 from rucio.core.rse import get_rse_id
 from werkzeug.wrappers import Request, Response
 
-from nsync.admin.importing.remote import reading
 from nsync.clocks import wall_ms
-from nsync.node.checks.table import CHECKS
-from nsync.rucio_bridge.importing.importer import Importer
+from nsync.importing.remote import reading
+from nsync.importing.writer.importer import Importer
+from nsync.monitoring.checks.table import CHECKS
 from tests.support import cli
 from tests.support.bridge.remote import Fault, RemoteSite, cut
 from tests.support.bridge.storage import subject_of

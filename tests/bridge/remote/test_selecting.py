@@ -13,7 +13,7 @@ from rucio.core.rse import get_rse_id
 from rucio.db.sqla.constants import DIDType
 from werkzeug.wrappers import Request, Response
 
-from nsync.admin.importing.remote import reading
+from nsync.importing.remote import reading
 from tests.support import cli
 from tests.support.bridge.remote import RemoteSite, cut, protocol
 from tests.support.databases.instances import ROOT, everything

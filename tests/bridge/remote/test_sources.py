@@ -16,14 +16,14 @@ from rucio.core.authentication import TOKENREGION
 from werkzeug.wrappers import Request, Response
 
 from nsync import metrics
-from nsync.admin.dialogue import Dialogue
-from nsync.admin.importing.remote import reading, remotes
-from nsync.admin.importing.remote.choice import SourceChoice
-from nsync.admin.importing.remote.connection import RequestLimits
-from nsync.admin.importing.remote.login import SourceLogin
-from nsync.admin.importing.remote.remotes import RemoteImport, RemoteOptions
-from nsync.admin.importing.remote.rounds import RoundReport
-from nsync.node.checks.outputs import set_gauges
+from nsync.importing.remote import reading, remotes
+from nsync.importing.remote.choice import SourceChoice
+from nsync.importing.remote.connection import RequestLimits
+from nsync.importing.remote.login import SourceLogin
+from nsync.importing.remote.remotes import RemoteImport, RemoteOptions
+from nsync.importing.remote.rounds import RoundReport
+from nsync.instance.dialogue import Dialogue
+from nsync.monitoring.checks.outputs import set_gauges
 from tests.compatibility.observed import json_lines
 from tests.support import cli
 from tests.support.bridge.remote import RemoteSite
@@ -102,7 +102,7 @@ def test_following_keeps_its_rate_takes_news_first_and_outlives_errors(
         site.dataset("z", 1)
         monkeypatch.setattr(reading, "BATCH_DIDS", 1)
         monkeypatch.setattr(remotes, "READING_S_MIN", -1)
-        monkeypatch.setattr("nsync.admin.importing.remote.rounds.READING_PER_PLANNING", 0)
+        monkeypatch.setattr("nsync.importing.remote.rounds.READING_PER_PLANNING", 0)
         reports = [next(rounds) for _ in range(3)]
         assert [(dict(one.results), one.is_cut) for one in reports] == [
             ({"created": 1}, True),
@@ -138,7 +138,7 @@ def test_a_source_is_listed_with_its_age_and_forgotten_with_or_without_its_data(
 def test_the_unit_has_the_command_with_whole_paths_and_no_password(
     site: RemoteSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("nsync.node.config.read", lambda: SimpleNamespace(key_file=site.password))
+    monkeypatch.setattr("nsync.instance.config.read", lambda: SimpleNamespace(key_file=site.password))
     monkeypatch.chdir(site.password.parent)
     more = ("--password-file", site.password.name, "--rename", "a=b", "--follow", "--print-unit")
     unit = cli.run(*site.arguments(*more)).stdout

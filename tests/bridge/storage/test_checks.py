@@ -12,9 +12,9 @@ import pytest
 from rucio.core import rse
 from rucio.core.config import set as set_config
 
-from nsync.node import config
-from nsync.node.checks import storage
-from nsync.node.checks.subject import Fault, Subject
+from nsync.instance import config
+from nsync.instance.checks import Fault, Subject
+from nsync.monitoring.checks import storage
 from nsync.rucio_bridge.storage import anonymous_read
 from nsync.rucio_bridge.storage.settings import StorageSettings
 from tests.support.bridge.storage import add_rse, changing, copy, protocol, restart, set_attribute, subject_of

@@ -15,10 +15,10 @@ from rucio.core.did import list_dids
 from sqlalchemy import select
 from sqlalchemy.exc import SQLAlchemyError
 
+from nsync.rucio_bridge.filters import sql
 from nsync.rucio_bridge.tables.metadata import DIDS
 from nsync.store import schema
-from nsync.web.guests import reading
-from nsync.web.query import filters
+from nsync.web.guests.accounts import reading
 from tests.support.plugins.repetitions import times
 from tests.support.web.described_server import FAR, FOREIGN, OPEN, VARIED, Described, described, set_metadata
 
@@ -92,7 +92,7 @@ def of_records(text: str, scope: str) -> set[str]:
     local = InternalScope(FAR if scope == FOREIGN else scope)
     query = select(record.name).where(record.scope == scope, DIDS.c.scope == local, DIDS.c.name == record.name)
     with reading() as session:
-        return set(session.execute(query.where(filters.where_record(filters.parse(text), "all"))).scalars())
+        return set(session.execute(query.where(sql.where_record(sql.parse(text), "all"))).scalars())
 
 
 def rucios(at: Described, text: str) -> Optional[set[str]]:

@@ -16,9 +16,9 @@ from rucio.db.sqla.constants import AccountType
 
 from nsync.client import NsyncClient
 from nsync.core.namespace.ops import VERBS, Grant, encode_grant
-from nsync.web import guests, tokens
+from nsync.instance.server_limits import ServerLimits
+from nsync.web.guests import accounts, tokens
 from nsync.web.limits import shares, turns
-from nsync.web.limits.options import ServerLimits
 from nsync.web.limits.shares import ThreadShares
 from nsync.web.query import views
 from tests.support.databases.instances import Instance
@@ -51,7 +51,7 @@ def test_a_refusal_says_when_to_come_again_and_costs_no_query(site: Site, monkey
     limit(monkeypatch, 1)
     assert ask(client, guest_token("cms", "atlas"), "GET", path).status_code in (200, 404)
     limit(monkeypatch, 1, burst_s=-30)  # so that this machine may be slow
-    for costly in ((guests, "reading"), (tokens, "check")):
+    for costly in ((accounts, "reading"), (tokens, "check")):
         monkeypatch.setattr(*costly, None)
     answer = ask(client, guest_token("cms", "atlas"), "GET", path)
     assert (answer.status_code, answer.headers["Retry-After"]) == (429, "30")

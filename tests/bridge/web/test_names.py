@@ -18,8 +18,8 @@ from rucio.core.rse import get_rse_id
 from rucio.db.sqla.constants import DIDType
 from rucio.web.rest.flaskapi.v1 import common
 
-from nsync.cli.user.download import download
-from nsync.cli.user.upload import upload
+from nsync.cli.download import download
+from nsync.cli.upload import upload
 from tests.support.databases.instances import ROOT
 from tests.support.web import odd_names
 from tests.support.web.guest_server import application, ask, guest_token

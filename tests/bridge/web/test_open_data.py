@@ -14,8 +14,8 @@ from click.testing import CliRunner, Result
 from rucio.common.config import get_config
 from rucio.db.sqla.constants import OpenDataDIDState
 
-from nsync.cli.user import query_text
-from nsync.cli.user.query import query
+from nsync.cli import query_text
+from nsync.cli.query import query
 from nsync.web.query import other_instances
 from nsync.web.query.replies import Reply
 from tests.support.web.described_server import FAR, FOREIGN, OPEN, VARIED, Described, described

@@ -23,7 +23,7 @@ from rucio.core.rule import add_rule
 from rucio.rse import rsemanager
 from rucio.rse.translation import RSEDeterministicTranslation
 
-from nsync.web.storage import protocols
+from nsync.web.guests import protocols
 from tests.support.databases.instances import ROOT, Instance
 from tests.support.fixed_keys import GRANTS
 from tests.support.plugins.repetitions import times

@@ -16,13 +16,13 @@ from sqlalchemy import text
 
 from nsync.core.log.heads import Head
 from nsync.core.namespace.keys import Did
+from nsync.instance.server_limits import ServerLimits
 from nsync.peer_record import PeerRecord
 from nsync.store import migrations, schema
 from nsync.store.migrations.unreleased import COLUMNS_OF_0001
 from nsync.store.peers import peer_table, running_nodes
 from nsync.store.schema.records import WORDS
 from nsync.web.limits import shares, turns
-from nsync.web.limits.options import ServerLimits
 from nsync.web.limits.shares import READERS, GuestName
 from nsync.web.public import records
 from tests.support.bridge.curating import key, set_open_data, settle_and_compare

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 from flask.testing import FlaskClient
 
-from nsync.web.routes import ROUTES
+from nsync.web.guests.routes import ROUTES
 from tests.support.databases.instances import Instance
 from tests.support.web.guest_server import application, ask, guest_token, serving
 

@@ -23,11 +23,10 @@ from rucio.core import did as core_did
 from rucio.core.account_limit import set_local_account_limit
 from rucio.core.rse import add_rse_attribute, get_rse_id
 
-from nsync.cli.user.login import log_in
+from nsync.cli.login import log_in
 from nsync.client.download import account as account_sources
-from nsync.web import guests, tokens
-from nsync.web import login as web_login
-from nsync.web.storage import token_forms
+from nsync.web.guests import accounts, token_forms, tokens
+from nsync.web.guests import login as web_login
 from tests.support.databases.instances import ROOT
 from tests.support.fixed_keys import CHARTER
 from tests.support.web.guest_server import guest_token
@@ -127,7 +126,7 @@ def test_after_a_login_no_library_discovers_a_token(
     server also answers for cms which tokens it reads."""
 
     def with_addresses(connection: Any) -> Any:
-        here, url = guests.host(connection), get_config()["client"]["rucio_host"]
+        here, url = accounts.host(connection), get_config()["client"]["rucio_host"]
         members = [
             replace(one, instances=tuple(replace(its, rucio=url) for its in one.instances))
             for one in here.charter.organisations

@@ -14,8 +14,8 @@ from rucio.common.exception import DataIdentifierNotFound, InsufficientAccountLi
 from rucio.core.account_limit import set_local_account_limit
 from rucio.core.rse import get_rse_id
 
-from nsync.cli.user.download import download
-from nsync.cli.user.upload import upload
+from nsync.cli.download import download
+from nsync.cli.upload import upload
 from nsync.client import NsyncClient, upload_requests
 from nsync.client.upload_files import FileToUpload, UploadRefused
 from tests.support.databases.instances import ROOT

@@ -12,8 +12,8 @@ from rucio.core import replica, rse, rule
 from rucio.db.sqla.constants import BadFilesStatus, DIDType
 from sqlalchemy import event
 
-from nsync.admin.reports import did_list
 from nsync.core.namespace.keys import Did
+from nsync.curation import did_list
 from nsync.rucio_bridge.completeness.causes import FIX_UNREADABLE_HERE
 from nsync.rucio_bridge.completeness.verdicts import CurrentVerdicts
 from tests.support.bridge.curating import (

@@ -7,8 +7,8 @@ import logging
 import pytest
 from rucio.db.sqla.constants import OpenDataDIDState
 
-from nsync.admin.reports import provenance
 from nsync.core.namespace.keys import Did
+from nsync.curation import provenance
 from nsync.rucio_bridge.drift.compare import Comparison
 from tests.support.bridge.curating import (
     PUBLIC,

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from rucio.db.sqla.constants import DIDType
 
-from nsync.admin.reports import problems
 from nsync.core.namespace.keys import Did
+from nsync.monitoring import problems
 from tests.support.bridge.curating import PUBLIC, set_meta, settle_and_compare, status
 
 pytestmark = pytest.mark.postgres

@@ -13,10 +13,10 @@ import pytest
 from sqlalchemy import event
 
 from nsync.clocks import wall_ms
-from nsync.node.checks import outputs
-from nsync.node.checks.subject import LiveNode, Subject
-from nsync.node.checks.table import CHECKS, Cost
-from nsync.node.config import PublicSettings
+from nsync.instance.checks import LiveNode, Subject
+from nsync.instance.config import PublicSettings
+from nsync.monitoring.checks import outputs
+from nsync.monitoring.checks.table import CHECKS, Cost
 from nsync.peer_record import PeerRecord
 from nsync.rucio_bridge.capture import triggers
 from nsync.store.peers.peer_table import PeerTable

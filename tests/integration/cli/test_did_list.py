@@ -10,11 +10,11 @@ import pytest
 from sqlalchemy import insert
 
 from nsync import Did, Namespace, SigningKey, attach, dataset, file, trial_charter
-from nsync.admin.reports import did_list, did_search
-from nsync.admin.reports.did_list import HIDDEN, PARKED, DidFilter
-from nsync.admin.reports.did_search import SearchCursor
 from nsync.core.namespace.keys import Attachment, Attribute, Fact
 from nsync.core.namespace.ops import Assert
+from nsync.curation import did_list, did_search
+from nsync.curation.did_list import HIDDEN, PARKED, DidFilter
+from nsync.curation.did_search import SearchCursor
 from nsync.store import schema
 from nsync.store.comparisons import COMPLETE, INCOMPLETE, NOT_COMPARED, Verdict
 from nsync.store.sql.long_keys import key_columns

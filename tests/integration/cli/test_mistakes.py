@@ -1,7 +1,7 @@
 """Tests that each argument of each command of operators answers a mistake with its cause.
 
 The tree of commands is walked. So a new argument fails here until it has a type of
-`nsync.cli.inputs.forms`, and a row in MISTAKES.
+`nsync.cli.param_types`, and a row in MISTAKES.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Tests that a program can found, join, rotate a key and leave with `nsync.admin` alone."""
+"""Tests that a program can found, join, rotate a key and leave with `nsync.federation` alone."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ from tests.support.nodes import wait_until
 
 PROGRAM = """
 import json, sys
-from nsync.admin.dialogue import Dialogue
-from nsync.admin.federation import approval, key_rotation, leaving, membership
-from nsync.admin.federation.instance_setup import SiteOptions
-from nsync.admin.federation.signing import Signing
+from nsync.instance.dialogue import Dialogue
+from nsync.federation import approval, key_rotation, leaving, membership
+from nsync.federation.instance_setup import SiteOptions
+from nsync.federation.signing import Signing
 from nsync.core.charter.invitation import Invitation
 
 class Refusing(Dialogue):

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from nsync.cli import serve as commands
-from nsync.node import options
+from nsync.instance import options
 from nsync.testbed.layout import free_ports
 from tests.support.node_probes import RUCIO_NSYNC
 from tests.support.nodes import LOOPBACK, Federation, Site, applied, ask, everything, nsync, reports, wait_until

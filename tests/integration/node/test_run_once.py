@@ -11,13 +11,13 @@ from pathlib import Path
 import pytest
 from sqlalchemy import text
 
+import nsync.instance.open
 import nsync.node.node
-import nsync.node.start
 from nsync.core.charter.charter import Place
 from nsync.core.log.heads import Head, Receipt, StoredSegment
 from nsync.core.namespace.ops import ACKNOWLEDGE
 from nsync.errors import ConfigError
-from nsync.node.config import Settings
+from nsync.instance.config import Settings
 from nsync.rucio_bridge.capture import audit
 from nsync.store.logs import append
 from nsync.store.sql.transactions import writing
@@ -114,7 +114,7 @@ async def test_a_backlog_comes_whole_beside_a_peer_that_boasts(
     assert belle2 is not None
     liar = Listener(Server(bed.charter, belle2, AsyncLog(BoastingLog(belle2.author), None)).app())
     await liar.start(LOOPBACK, bed.ports["belle2"])
-    monkeypatch.setattr(nsync.node.start, "get_engine", lambda: cms.engine)
+    monkeypatch.setattr(nsync.instance.open, "get_engine", lambda: cms.engine)
     reports = {report.peer: report for report in await nsync.node.node.Node(settings(cms)).run_once()}
     await liar.stop()
     assert reports["atlas"].pulled == COUNT and not reports["atlas"].error
@@ -135,7 +135,7 @@ async def test_it_does_not_end_well_while_an_open_transaction_holds_up_an_audit(
 ) -> None:
     """After an installation, nothing is applied before the first audit."""
     with postgres_server.database(template=rucio_on_postgres) as url, closing(places(bed, url, "cms", [], 1)[0]) as cms:
-        monkeypatch.setattr(nsync.node.start, "get_engine", lambda: cms.engine)
+        monkeypatch.setattr(nsync.instance.open, "get_engine", lambda: cms.engine)
         monkeypatch.setattr(nsync.node.node, "AUDIT_WAIT_S", 60.0 if ends else 0.5)
         with closing(PostgresInstance(url, "cms")) as user, user.engine.connect() as other:
             other.execute(text("SELECT pg_current_xact_id()"))

@@ -7,7 +7,7 @@ from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 from sqlalchemy import create_engine
 
-from nsync.store.bound_rows import BoundQuery, same
+from nsync.store.sql.bound_rows import BoundQuery, same
 from tests.support.plugins.repetitions import times
 
 TEXT = st.text(st.characters(exclude_categories=["Cs"], exclude_characters="\0")) | st.text("\\\"{},' \nNUL")

@@ -8,7 +8,8 @@ import pytest
 from sqlalchemy import bindparam, event, insert, select
 from sqlalchemy.exc import DBAPIError, IntegrityError
 
-from nsync.store import direct, schema
+from nsync.store import schema
+from nsync.store.sql import direct
 from nsync.store.sql.stand_alone import create_tables, open_store
 
 TABLE = schema.withdrawn

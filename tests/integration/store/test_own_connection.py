@@ -7,10 +7,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from sqlalchemy.exc import OperationalError
 
-from nsync.store.bound_rows import BoundQuery
+from nsync.store.sql import own_connection
+from nsync.store.sql.bound_rows import BoundQuery
+from nsync.store.sql.own_connection import OwnConnection
 from nsync.store.sql.transactions import begin_writing, reading
-from nsync.store.sql.writers import own_connection
-from nsync.store.sql.writers.own_connection import OwnConnection
 
 pytestmark = pytest.mark.postgres
 

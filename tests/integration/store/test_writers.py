@@ -10,12 +10,11 @@ from sqlalchemy import Connection, Engine, event, text
 
 from nsync.core.namespace.keys import Did
 from nsync.store import schema, withdrawn
-from nsync.store.sql import named_values, queries
+from nsync.store.sql import named_values, queries, query_cache
 from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.queries import avoiding_plans, streamed, using_indexes
 from nsync.store.sql.stand_alone import create_tables, open_store
 from nsync.store.sql.transactions import begin_writing, repeatable_read, writing
-from nsync.store.sql.writers import memory
 
 DID = Did("atlas", "d1")
 
@@ -78,14 +77,14 @@ def test_nothing_is_remembered_beyond_a_transaction(engine: Engine) -> None:
 
 def test_what_others_can_change_meanwhile_is_not_remembered(engine: Engine) -> None:
     with writing(engine) as connection:
-        assert memory.remembers(connection, None) == (engine.dialect.name == "sqlite")
+        assert query_cache.remembers(connection, None) == (engine.dialect.name == "sqlite")
 
 
 def test_each_key_is_read_once_in_bounded_memory(writer: Connection) -> None:
     asked: list[int] = []
 
     def even(keys: range) -> None:
-        found = memory.once_each(writer, None, "even", keys, lambda some: asked.extend(some) or halves(some))
+        found = query_cache.once_each(writer, None, "even", keys, lambda some: asked.extend(some) or halves(some))
         assert found == halves(keys)
 
     def halves(keys: Iterable[int]) -> dict[int, int]:
@@ -94,7 +93,7 @@ def test_each_key_is_read_once_in_bounded_memory(writer: Connection) -> None:
     even(range(3))
     even(range(5))
     assert asked == [0, 1, 2, 3, 4]
-    even(range(5, 5 + memory.ANSWERS_MAX))
+    even(range(5, 5 + query_cache.ANSWERS_MAX))
     even(range(1))
     assert asked[-1] == 0
 

@@ -24,8 +24,8 @@ from playwright.sync_api import Browser, Page, Route, expect, sync_playwright
 from rucio.db.sqla.constants import RSEType
 from werkzeug.serving import make_server
 
+from nsync.instance.server_limits import ServerLimits
 from nsync.web.limits import turns
-from nsync.web.limits.options import ServerLimits
 from nsync.web.limits.shares import READERS, GuestName, ThreadShares
 from nsync.web.public import records
 from tests.support.bridge import held_copies, storage

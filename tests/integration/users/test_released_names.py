@@ -14,7 +14,7 @@ from nsync.testbed import control, layout
 from nsync.testbed.instance import client_environment, gunicorn_config, server_environment
 from nsync.testbed.layout import Layout
 from nsync.testbed.policies.server import NO_DECODE
-from nsync.web.paths.released import MISREAD
+from nsync.web.query.release_0_2 import MISREAD
 from tests.support.testbeds import NSYNC, operate, run, running
 from tests.support.web.odd_names import NAMES, asked, file_of
 from tests.support.web.released_server import await_server, server

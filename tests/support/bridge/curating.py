@@ -18,15 +18,15 @@ from rucio.db.sqla.constants import OpenDataDIDState
 from nsync.core.log.segment import decode_frame
 from nsync.core.namespace.keys import Did
 from nsync.core.namespace.ops import decode_op
-from nsync.node.checks.outputs import checked_report
-from nsync.node.checks.sentence import sentence
-from nsync.node.checks.subject import LiveNode, Subject
+from nsync.instance.checks import LiveNode, Subject
+from nsync.instance.config import PublicSettings
+from nsync.instance.summary import InstanceSummary
+from nsync.monitoring.checks.outputs import checked_report
+from nsync.monitoring.headline import sentence
 from nsync.node.comparing import word_of
-from nsync.node.config import PublicSettings
-from nsync.node.summary import InstanceSummary
 from nsync.peer_record import PeerRecord
+from nsync.preservation.copies import job
 from nsync.rucio_bridge.bridge import Bridge
-from nsync.rucio_bridge.copies import counter
 from nsync.signing import verify
 from nsync.store import comparisons, documents, withheld
 from nsync.store.comparisons import Verdict
@@ -116,7 +116,7 @@ def compare(at: Instance) -> bool:
     while results := at.bridge.read_due():
         at.now_ms += 1
         found |= not at.bridge.record_compared(results, at.now_ms).idle
-    counter.count_all(at.bridge.database, at.now_ms)
+    job.count_all(at.bridge.database, at.now_ms)
     return found
 
 

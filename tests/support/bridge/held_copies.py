@@ -21,7 +21,7 @@ from nsync.core.namespace import checks
 from nsync.core.namespace.checks import BadFile, SignedCheck
 from nsync.core.namespace.keys import Did, Rse
 from nsync.core.namespace.ops import Assert, encode_op
-from nsync.node.config import PublicSettings
+from nsync.instance.config import PublicSettings
 from nsync.store.peers import running_nodes
 from tests.support.bridge import storage
 from tests.support.bridge.curating import settle_and_compare

@@ -19,14 +19,14 @@ from rucio.common.types import InternalScope
 from rucio.core import replica, rule
 from rucio.db.sqla.constants import OpenDataDIDState
 
-from nsync.admin.verify import verifying
-from nsync.admin.verify.probe import Prober
-from nsync.admin.verify.request import VerifyReport, VerifyRequest, VerifyWatcher
 from nsync.core.namespace.checks import SignedCheck
 from nsync.core.namespace.keys import Did, Rse
 from nsync.core.namespace.ops import Grant, encode_grant
-from nsync.node.checks.table import CHECKS
-from nsync.rucio_bridge.copies import results
+from nsync.monitoring.checks.table import CHECKS
+from nsync.preservation.copies import results
+from nsync.preservation.verify import run as verifying
+from nsync.preservation.verify.probe import Prober
+from nsync.preservation.verify.request import VerifyReport, VerifyRequest, VerifyWatcher
 from tests.support.bridge import storage
 from tests.support.bridge.curating import settle_and_compare
 from tests.support.databases.instances import ROOT, Instance, settle

@@ -9,8 +9,8 @@ from typing import Any, NamedTuple
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.core.namespace.storage import StorageProtocol
-from nsync.rucio_bridge.importing.importer import Importer
-from nsync.rucio_bridge.importing.shapes import (
+from nsync.importing.writer.importer import Importer
+from nsync.importing.writer.items import (
     ImportedDid,
     ImportedFile,
     ImportedReplica,

@@ -19,8 +19,8 @@ from rucio.rse import rsemanager
 from rucio.rse.translation import RSEDeterministicTranslation
 from sqlalchemy import insert
 
-from nsync.node.checks.subject import Subject
-from nsync.node.config import PublicSettings
+from nsync.instance.checks import Subject
+from nsync.instance.config import PublicSettings
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.rucio_bridge.storage import offers

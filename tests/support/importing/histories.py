@@ -40,7 +40,7 @@ FAILPOINTS = ("import-dids", "import-attached", "import-detached", "import-writt
 KILLED, ROUND_S_MAX = -9, 240
 
 _PROGRAM = """
-from nsync.admin.importing.remote import calls, connection, plan, reading
+from nsync.importing.remote import calls, connection, plan, reading
 from nsync.cli.main import main
 connection.PAUSES_S = (0, 0, 0)
 reading.BATCH_DIDS = 2

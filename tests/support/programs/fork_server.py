@@ -51,17 +51,17 @@ PRELOADED = {
             for name in ("account", "did", "download", "opendata", "replica", "rse", "rule", "scope")
         ),
         *("rucio.cli.command", "rucio.cli.upload", "rucio.client.downloadclient", "rucio.client.uploadclient"),
-        *(f"nsync.cli.user.{name}" for name in ("download", "login", "query", "upload")),
+        *(f"nsync.cli.{name}" for name in ("download", "login", "query", "upload")),
         *("rucio.rse.protocols.posix", "rucio.rse.protocols.webdav"),
     ),
     "database": (
         *(f"nsync.cli.{name}" for name in ("serve", "status", "bridge", "conflict", "diff", "peer", "provenance")),
-        *("nsync.cli.federation.members", "nsync.cli.access.grant", "nsync.node.node", "nsync.transport.http.listener"),
+        *("nsync.cli.membership", "nsync.cli.grant", "nsync.node.node", "nsync.transport.http.listener"),
         *("nsync.rucio_bridge.bridge", "nsync.rucio_bridge.host.heartbeat", "rich.table"),
     ),
     "metadata": (
         *("gunicorn.workers.gthread", "nsync.web.server"),
-        *("nsync.admin.copies.copy_list", "nsync.admin.mirrors", "nsync.admin.verify.verifying"),
+        *("nsync.preservation.copies.report", "nsync.preservation.mirrors.manage", "nsync.preservation.verify.run"),
     ),
 }
 """The modules that a client has imported, those that a process with a database has, and those that

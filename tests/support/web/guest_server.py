@@ -18,13 +18,13 @@ from rucio.db.sqla import session as rucio_session
 from werkzeug.serving import make_server
 from werkzeug.test import TestResponse
 
+from nsync.instance.server_limits import NUMBER_MAX, ServerLimits
 from nsync.signing import SigningKey
 from nsync.store import documents, token_key
 from nsync.store.sql.transactions import writing
 from nsync.store.token_key import LIFETIME_S, TokenKey
-from nsync.web import guests, tokens
+from nsync.web.guests import accounts, tokens
 from nsync.web.limits import turns
-from nsync.web.limits.options import NUMBER_MAX, ServerLimits
 from nsync.web.limits.shares import ThreadShares
 from tests.support.databases.instances import Instance
 from tests.support.fixed_keys import AUTHOR, KEYS, learn_documents
@@ -59,7 +59,7 @@ def serving(instance: Instance, limits: ServerLimits = NO_LIMITS) -> Iterator[Fl
     finally:
         turns.shares = shares
         config_remove_option("nsync", "public")
-        guests._own_pool(instance.engine.url).dispose()
+        accounts._own_pool(instance.engine.url).dispose()
         rucio_session._ENGINE, rucio_session._MAKER = before
 
 

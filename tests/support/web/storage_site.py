@@ -21,8 +21,8 @@ from rucio.core.rse import add_protocol, add_rse, add_rse_attribute, get_rse_id
 from rucio.db.sqla import models
 from rucio.rse import rsemanager
 
-from nsync.cli.user.download import download
-from nsync.cli.user.upload import upload
+from nsync.cli.download import download
+from nsync.cli.upload import upload
 from nsync.rucio_bridge.tables.rse_names import ORIGIN
 from tests.support.databases.instances import ROOT, Instance
 from tests.support.fixed_keys import GRANTS

@@ -6,18 +6,17 @@ from collections.abc import Mapping
 from itertools import groupby
 from typing import TYPE_CHECKING, Any, Optional
 
-from nsync.admin.reports.did_list import HIDDEN, ListedDid
-from nsync.admin.reports.did_search import SearchCursor
-from nsync.cli import library
+from nsync.cli import library, texts
 from nsync.cli.dashboard import copy_picture
-from nsync.cli.data import texts
 from nsync.cli.output import TextTable
 from nsync.clocks import wall_ms
 from nsync.core.namespace.keys import PUBLIC, SUSPENDED
+from nsync.curation.did_list import HIDDEN, ListedDid
+from nsync.curation.did_search import SearchCursor
 from nsync.store.comparisons import COMPLETE, INCOMPLETE, NOT_COMPARED
 
 if TYPE_CHECKING:
-    from nsync.admin.reports.problems import Case, ProblemKind, Problems
+    from nsync.monitoring.problems import Case, ProblemKind, Problems
 
 CASES_MAX = 5
 """Limits the cases that the page shows of one group."""

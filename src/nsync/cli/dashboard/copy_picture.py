@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any, Optional
 from nsync.wording import counted, size
 
 if TYPE_CHECKING:
-    from nsync.admin.copies.copy_list import CopySpread
-    from nsync.node.config import PublicSettings
-    from nsync.store.reports.copy_sums import CopySum
+    from nsync.instance.config import PublicSettings
+    from nsync.preservation.copies.report import CopySpread
+    from nsync.preservation.copies.sums import CopySum
 
 KINDS = {"none": "no copy", "one": "1 copy", "two": "2 copies", "more": "3 or more", "open": "not settled"}
 """Gives the label of each part of a bar, by its class in the style sheet."""

@@ -23,9 +23,8 @@ import click
 from aiohttp import web
 from aiohttp.typedefs import Handler, Middleware
 
-from nsync.cli import library
+from nsync.cli import library, param_types
 from nsync.cli.dashboard import answers
-from nsync.cli.inputs import forms
 from nsync.cli.main import user_text
 from nsync.cli.options import examples
 from nsync.cli.output import fail
@@ -41,7 +40,9 @@ HEADERS = {
 
 
 @click.command(epilog=examples("nsync dashboard", "nsync dashboard --listen 127.0.0.1:9000"))
-@click.option("--listen", type=forms.ADDRESS, default="127.0.0.1:8480", show_default=True, help="Serve the page here.")
+@click.option(
+    "--listen", type=param_types.ADDRESS, default="127.0.0.1:8480", show_default=True, help="Serve the page here."
+)
 def dashboard(listen: tuple[str, int]) -> None:
     """Show the state of this instance and its peers in a browser, with each problem and who must
     act on it.

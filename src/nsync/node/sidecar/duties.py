@@ -9,7 +9,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 
 from sqlalchemy import Engine
 
-from nsync.node.config import Settings
+from nsync.instance.config import Settings
 from nsync.node.sidecar import queues
 from nsync.rucio_bridge.host.engine import get_engine
 from nsync.rucio_bridge.host.sidecar import is_sidecar

@@ -21,11 +21,12 @@ from rucio.common.exception import RucioException
 from werkzeug.test import create_environ, run_wsgi_app
 
 from nsync.errors import ConfigError
-from nsync.node.sidecar.readers_option import LISTEN, ReadersPort
+from nsync.instance import server_limits
+from nsync.instance.readers_option import LISTEN, ReadersPort
 from nsync.transport.http.listener import Listener
-from nsync.web.limits import options, turns
+from nsync.web.guests.request_filter import refusal
+from nsync.web.limits import turns
 from nsync.web.public import routes
-from nsync.web.request_filter import refusal
 
 LOG = logging.getLogger(__name__)
 
@@ -51,7 +52,7 @@ def application() -> flask.Flask:
 async def serving(where: ReadersPort, is_proxied: bool) -> AsyncIterator[None]:
     """Answers readers until the end of the block. Raises ConfigError."""
     turns.shares.cache_clear()  # the limits may have been reloaded
-    threads = ThreadPoolExecutor(options.read().server_threads, "nsync-readers")
+    threads = ThreadPoolExecutor(server_limits.read().server_threads, "nsync-readers")
     wsgi, app = application(), web.Application()
 
     async def answer(request: web.Request) -> web.Response:

@@ -44,9 +44,8 @@ from nsync.rucio_bridge.capture.captured_tables import (
 from nsync.rucio_bridge.tables.scope_names import swapped
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
-from nsync.store.sql import named_values, running_transactions
+from nsync.store.sql import named_values, query_cache, running_transactions
 from nsync.store.sql.queries import chunks
-from nsync.store.sql.writers import memory
 
 LOG = logging.getLogger(__name__)
 
@@ -200,7 +199,7 @@ def request_if_old(connection: Connection, now_ms: int, interval_ms: int) -> Non
 def _next(connection: Connection, now_ms: int) -> Optional[Row[Any]]:
     """Returns the mark to go on with: one that has begun, or the oldest. If the last full audit has
     just ended, only marks for single DIDs or RSEs are returned."""
-    if memory.is_known_empty(connection, schema.audit):
+    if query_cache.is_known_empty(connection, schema.audit):
         return None
     columns = schema.audit.c
     is_narrow = columns.roots.is_not(None) | columns.rses.is_not(None)

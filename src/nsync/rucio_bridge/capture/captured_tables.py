@@ -21,7 +21,7 @@ from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replic
 from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.tables.rse_names import FORMER
 from nsync.rucio_bridge.tables.scope_names import swapped
-from nsync.store.bound_rows import has_row
+from nsync.store.sql.bound_rows import has_row
 
 DID, ATTACHMENT, REPLICA, RSE, SCOPE, CONSTITUENT = "did", "attachment", "replica", "rse", "scope", "constituent"
 CLOSURE, RANGE = "closure", "range"

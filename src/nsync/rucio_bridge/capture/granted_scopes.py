@@ -23,7 +23,7 @@ from nsync.core.charter.permissions import RecordedGrant
 from nsync.core.namespace.ops import encode_revoke
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.materialise.accounts import account_of
+from nsync.rucio_bridge.tables.accounts import account_of
 from nsync.rucio_bridge.tables.rows import SCOPES
 from nsync.store import schema
 from nsync.store.sql import named_values

@@ -23,8 +23,8 @@ from typing import Any, Callable, NamedTuple, Optional, TypeVar
 from sqlalchemy import Connection, Engine, case, func, literal_column, null, select, union_all
 from sqlalchemy.exc import DBAPIError
 
-from nsync.store import direct, schema
-from nsync.store.sql import single_statements
+from nsync.store import schema
+from nsync.store.sql import direct, single_statements
 
 LOG = logging.getLogger(__name__)
 

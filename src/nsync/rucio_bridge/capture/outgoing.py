@@ -15,7 +15,7 @@ from nsync.rucio_bridge.capture import shared_rses
 from nsync.rucio_bridge.capture.captured_tables import rse_ids
 from nsync.rucio_bridge.tables.lookup import external
 from nsync.rucio_bridge.tables.rows import RSE_ID
-from nsync.store.bound_rows import KeyedSql, same
+from nsync.store.sql.bound_rows import KeyedSql, same
 from nsync.store.sql.queries import using_indexes
 
 

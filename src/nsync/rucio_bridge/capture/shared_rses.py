@@ -33,8 +33,9 @@ from nsync.rucio_bridge.storage import offers
 from nsync.rucio_bridge.storage.offers import Offer
 from nsync.rucio_bridge.tables.rows import RSES, Rows
 from nsync.rucio_bridge.tables.rse_names import FORMER, ORIGIN
-from nsync.store import direct, schema
-from nsync.store.sql.writers.watch import BY_KEY
+from nsync.store import schema
+from nsync.store.sql import direct
+from nsync.store.sql.watch import BY_KEY
 
 LOG = logging.getLogger(__name__)
 

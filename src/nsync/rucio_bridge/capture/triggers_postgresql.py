@@ -20,7 +20,7 @@ from typing import NamedTuple
 from sqlalchemy import Connection, text
 
 from nsync.rucio_bridge.capture.captured_tables import CapturedTable
-from nsync.store import direct
+from nsync.store.sql import direct
 
 _ORIGIN = "current_setting('nsync.origin', true) IS NOT DISTINCT FROM 'bridge'"
 _UUIDS = ("id", "rse_id")

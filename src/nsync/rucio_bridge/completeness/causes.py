@@ -11,9 +11,8 @@ from nsync.core.catalogue.entries import Conflict, ReplicaEntry
 from nsync.core.catalogue.readings import shown
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did, Fact, Replica
-from nsync.rucio_bridge import parked
+from nsync.rucio_bridge import changed_fields, parked
 from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.materialise import changed_fields
 from nsync.rucio_bridge.tables.metadata import is_json
 from nsync.store import comparisons as codes
 from nsync.store import withheld

@@ -19,9 +19,9 @@ from nsync.rucio_bridge.tables.lookup import KEYS_MAX, Names, internal
 from nsync.rucio_bridge.tables.rows import Rows
 from nsync.rucio_bridge.tables.rse_names import ORIGIN
 from nsync.store import comparisons, copies, schema
-from nsync.store.bound_rows import BoundQuery, KeyedSql, has_row, same
 from nsync.store.catalogue.changes import ChangedEntries
 from nsync.store.sql import named_values
+from nsync.store.sql.bound_rows import BoundQuery, KeyedSql, has_row, same
 from nsync.store.sql.queries import chunks
 
 _READABLE = "readable RSEs"

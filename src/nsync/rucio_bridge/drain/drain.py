@@ -37,11 +37,11 @@ from nsync.rucio_bridge.drain.statements import StatementMaker
 from nsync.rucio_bridge.drain.withholding import WithheldList
 from nsync.rucio_bridge.runs.finding import RunFinder
 from nsync.rucio_bridge.tables.lookup import external
-from nsync.store import direct, schema, withheld
+from nsync.store import schema, withheld
+from nsync.store.sql import direct, query_cache
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.gc_pause import collector_paused
-from nsync.store.sql.writers import memory
-from nsync.store.sql.writers.watch import BY_KEY
+from nsync.store.sql.watch import BY_KEY
 
 LOG = logging.getLogger(__name__)
 
@@ -204,5 +204,7 @@ def outbox_is_empty(session: Session) -> bool:
 
 def _newest_id(session: Session) -> Optional[int]:
     connection = session.connection()  # by the triggers, a write of any table may add rows
-    newest: list[Optional[int]] = memory.once(connection, None, _NEWEST, lambda: direct.scalars(connection, _NEWEST))
+    newest: list[Optional[int]] = query_cache.once(
+        connection, None, _NEWEST, lambda: direct.scalars(connection, _NEWEST)
+    )
     return newest[0]

@@ -18,7 +18,8 @@ from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drain.new_files import NewFiles
 from nsync.rucio_bridge.tables.rows import Excluded
 from nsync.rucio_bridge.tables.scope_names import swapped
-from nsync.store import direct, schema, withdrawn
+from nsync.store import schema, withdrawn
+from nsync.store.sql import direct
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.queries import using_indexes

@@ -22,10 +22,10 @@ from nsync.rucio_bridge.capture.captured_tables import ATTACHMENT, DID, RANGE, R
 from nsync.rucio_bridge.tables.lookup import KEYS_MAX, external, internal, look_up, names_of
 from nsync.rucio_bridge.tables.metadata import CONTENTS, DIDS
 from nsync.rucio_bridge.tables.rows import Excluded
-from nsync.store import direct
-from nsync.store.bound_rows import KeyedSql
+from nsync.store.sql import direct
+from nsync.store.sql.bound_rows import KeyedSql
 from nsync.store.sql.queries import avoiding_plans, chunks, plain_rows, streamed, using_indexes
-from nsync.store.sql.writers.watch import BY_KEY
+from nsync.store.sql.watch import BY_KEY
 
 PART_FILES = 1 << 14
 """Says how many files are read at once."""

@@ -26,8 +26,8 @@ from nsync.rucio_bridge.drain.differences import definition, differences, stated
 from nsync.rucio_bridge.drain.sharing import can_leave, is_public
 from nsync.rucio_bridge.tables import metadata
 from nsync.store import schema, withheld
+from nsync.store.sql import query_cache
 from nsync.store.sql.long_keys import key_in
-from nsync.store.sql.writers import memory
 from nsync.store.withheld import Withheld
 
 Entries = Mapping[Fact, Entry]
@@ -192,7 +192,7 @@ class StatementMaker:
 
     @cached_property
     def _disputed(self) -> set[Key]:
-        if memory.is_known_empty(self.tx.connection, schema.conflict):
+        if query_cache.is_known_empty(self.tx.connection, schema.conflict):
             return set()
         conflict = schema.conflict.c
         query = select(conflict.key, conflict.whole).where(conflict.rule == identity.RULE)
@@ -339,7 +339,7 @@ class StatementMaker:
 
     def _waiting_for_home(self, wanted: Collection[Key]) -> dict[Key, Slot]:
         """Returns this instance's last statements about `wanted`, where they wait for the home."""
-        if memory.is_known_empty(self.tx.connection, schema.decider):
+        if query_cache.is_known_empty(self.tx.connection, schema.decider):
             return {}  # nobody has stated anything that another organisation decides about
         waits, name = self.catalogue.waiting_statements(self.me, wanted), self.charter.name_of
         stated = {

@@ -38,7 +38,7 @@ from nsync.core.charter.permissions import owner_of
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attribute, Did, Fact, Replica, Rse, Scope, ends_of, fact_of, scope_of
 from nsync.core.namespace.ops import Assert, Retract, Statement
-from nsync.rucio_bridge import parked
+from nsync.rucio_bridge import changed_fields, parked
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drain.drain import facts_in
 from nsync.rucio_bridge.drain.sharing import Sharing, named_dids
@@ -46,7 +46,6 @@ from nsync.rucio_bridge.drain.statements import StatementMaker
 from nsync.rucio_bridge.drift.packed_rows import compare_packed
 from nsync.rucio_bridge.drift.row_fields import Field, fields_of, statement_of
 from nsync.rucio_bridge.drift.unexpected_rows import RowGroup, UnexpectedRows, group_of, groups_of
-from nsync.rucio_bridge.materialise import changed_fields
 from nsync.rucio_bridge.materialise.checks import EntryChecks
 from nsync.rucio_bridge.tables import metadata
 from nsync.rucio_bridge.tables.lookup import external, look_up, names_of

@@ -27,8 +27,8 @@ from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drift.compare import AVAILABILITY, DRIFT, EXTRA, Comparison
 from nsync.rucio_bridge.materialise import row_locks
-from nsync.rucio_bridge.materialise.accounts import account_of
 from nsync.rucio_bridge.materialise.materialise import Materialise
+from nsync.rucio_bridge.tables.accounts import account_of
 from nsync.rucio_bridge.tables.lookup import look_up, names_of
 from nsync.rucio_bridge.tables.opendata import OPEN
 from nsync.rucio_bridge.tables.rows import CONTENTS, DIDS, REPLICAS, RSE_ID, Rows, matches

@@ -11,7 +11,7 @@ from nsync.core.namespace.ops import Assert, Retract, Statement
 from nsync.rucio_bridge.drain.differences import statement_about
 from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.tables import metadata
-from nsync.rucio_bridge.tables.rows import shared_attributes
+from nsync.rucio_bridge.tables.rse_rows import shared_attributes
 
 
 class Field(NamedTuple):

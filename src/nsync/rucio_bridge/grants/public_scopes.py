@@ -13,7 +13,7 @@ from sqlalchemy import bindparam, exists, select, text
 from nsync.core.namespace import fields
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.store import schema
-from nsync.store.bound_rows import KeyedSql, has_row
+from nsync.store.sql.bound_rows import KeyedSql, has_row
 from nsync.store.sql.queries import using_indexes
 
 _ENTRY, _RECORD = schema.entry.c, schema.record.c

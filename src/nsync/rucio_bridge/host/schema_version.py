@@ -13,8 +13,8 @@ from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
 from nsync.rucio_bridge.host import release
-from nsync.store import direct
-from nsync.store.sql.writers.watch import BY_KEY
+from nsync.store.sql import direct
+from nsync.store.sql.watch import BY_KEY
 
 COLUMNS = {
     "account_map": "account identity identity_type",

@@ -17,7 +17,7 @@ from sqlalchemy.orm import Session
 
 from nsync.rucio_bridge.tables.metadata import CONTENTS, DIDS
 from nsync.store import schema
-from nsync.store.sql.writers import memory
+from nsync.store.sql import query_cache
 
 LOG = logging.getLogger(__name__)
 
@@ -57,7 +57,7 @@ class Keeping(NamedTuple):
 
 def keepings(connection: Connection) -> list[Keeping]:
     """Returns all containers."""
-    if memory.is_known_empty(connection, schema.keeping):
+    if query_cache.is_known_empty(connection, schema.keeping):
         return []
     return [Keeping(*row) for row in connection.execute(select(schema.keeping).order_by(schema.keeping.c.container))]
 

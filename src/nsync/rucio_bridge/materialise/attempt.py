@@ -25,9 +25,9 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, Replica, Rse
 from nsync.failpoints import failpoint
 from nsync.rucio_bridge import failures
+from nsync.rucio_bridge.changed_fields import RowTargets
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.keeping.keeper import Keeper
-from nsync.rucio_bridge.materialise.changed_fields import RowTargets
 from nsync.rucio_bridge.materialise.checks import is_home
 from nsync.rucio_bridge.materialise.collections import CollectionWriter
 from nsync.rucio_bridge.materialise.inserts import Inserts
@@ -36,11 +36,11 @@ from nsync.rucio_bridge.materialise.parking import FACTS, Parking
 from nsync.rucio_bridge.materialise.prerequisites import Prerequisites
 from nsync.rucio_bridge.materialise.removals import Removal, made_here
 from nsync.rucio_bridge.materialise.sheet_rows import SheetRows
-from nsync.rucio_bridge.materialise.staging import Stage
 from nsync.rucio_bridge.runs import writing
 from nsync.rucio_bridge.storage import dataset_replicas
 from nsync.rucio_bridge.tables import archives, metadata, opendata
 from nsync.rucio_bridge.tables.private_values import OF_DRAFTS
+from nsync.rucio_bridge.tables.staging import Stage
 from nsync.store.catalogue.changes import PART_FACTS, ChangedEntries
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.queries import using_indexes

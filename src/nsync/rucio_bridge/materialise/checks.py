@@ -25,17 +25,16 @@ from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.host.naming_rules import is_valid, name_problem
-from nsync.rucio_bridge.materialise import accounts
-from nsync.rucio_bridge.materialise.accounts import account_of
 from nsync.rucio_bridge.storage.limits import protocol_problem
 from nsync.rucio_bridge.storage.own_storage import OwnStorage
-from nsync.rucio_bridge.tables import metadata
+from nsync.rucio_bridge.tables import accounts, metadata
+from nsync.rucio_bridge.tables.accounts import account_of
 from nsync.rucio_bridge.tables.opendata import UNIQUE_COLUMNS, dids_with
 from nsync.rucio_bridge.tables.rows import SCOPES
 from nsync.rucio_bridge.tables.rse_names import rse_name
 from nsync.rucio_bridge.tables.scope_names import swapped
 from nsync.store import schema
-from nsync.store.sql.writers.watch import BY_KEY
+from nsync.store.sql.watch import BY_KEY
 
 RSE_NAME_CHARS_MAX = 255
 

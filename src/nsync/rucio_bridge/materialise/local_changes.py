@@ -21,14 +21,15 @@ from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did, Fact, Key, Replica, scope_of
 from nsync.rucio_bridge import parked
+from nsync.rucio_bridge.changed_fields import different_fields, has_same_row
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.failures import UnpublishedChanges
-from nsync.rucio_bridge.materialise.changed_fields import different_fields, has_same_row
 from nsync.rucio_bridge.materialise.parking import is_row_of
 from nsync.rucio_bridge.tables.rows import matches
-from nsync.store import direct, schema
+from nsync.store import schema
 from nsync.store.catalogue.changes import ChangedEntries
-from nsync.store.sql.writers.watch import BY_KEY
+from nsync.store.sql import direct
+from nsync.store.sql.watch import BY_KEY
 
 _IS_ANY_WAITING = select(exists(schema.outbox.select()) | exists(schema.audit.select())).suffix_with(BY_KEY)
 

@@ -19,11 +19,11 @@ from typing import Optional
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did, Fact
 from nsync.rucio_bridge import failures
+from nsync.rucio_bridge.changed_fields import ChangedFields, RowTarget
 from nsync.rucio_bridge.completeness.due import DueCollections, note_rses
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.materialise import row_locks
 from nsync.rucio_bridge.materialise.attempt import Attempt, DoesNotFit
-from nsync.rucio_bridge.materialise.changed_fields import ChangedFields, RowTarget
 from nsync.rucio_bridge.materialise.checks import EntryChecks
 from nsync.rucio_bridge.materialise.local_changes import LocalChanges
 from nsync.rucio_bridge.materialise.parking import FACTS, Parking

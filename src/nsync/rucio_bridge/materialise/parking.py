@@ -19,13 +19,13 @@ from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Rse, ends_of, key_bytes
 from nsync.rucio_bridge import parked
+from nsync.rucio_bridge.changed_fields import ChangedFields, RowTargets
 from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.materialise.changed_fields import ChangedFields, RowTargets
 from nsync.rucio_bridge.materialise.checks import EntryChecks
 from nsync.rucio_bridge.materialise.removals import Removal
-from nsync.rucio_bridge.materialise.staging import Stage
 from nsync.rucio_bridge.parked import Batch, BatchKind
 from nsync.rucio_bridge.tables import opendata
+from nsync.rucio_bridge.tables.staging import Stage
 from nsync.store.catalogue.changes import ChangedEntries
 
 LOG = logging.getLogger(__name__)

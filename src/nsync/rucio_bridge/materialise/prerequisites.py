@@ -18,9 +18,9 @@ from nsync.core.catalogue.entries import Entry, RseEntry
 from nsync.core.namespace.keys import Did, Fact, Rse, Scope
 from nsync.errors import ConfigError
 from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.materialise.accounts import account_of, ensure_account
 from nsync.rucio_bridge.materialise.checks import EntryChecks
 from nsync.rucio_bridge.storage import foreign_rses, transfers
+from nsync.rucio_bridge.tables.accounts import account_of, ensure_account
 from nsync.rucio_bridge.tables.rows import DIDS, SCOPES
 from nsync.rucio_bridge.tables.scope_names import store_map, stored_map, swapped
 

@@ -24,13 +24,13 @@ from nsync.core.namespace.keys import Attachment, Did, Fact, Key, Replica, ends_
 from nsync.crdt import Slot
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.keeping.containers import KEPT_SCOPE
-from nsync.rucio_bridge.materialise.accounts import account_of
 from nsync.rucio_bridge.materialise.checks import is_home
 from nsync.rucio_bridge.materialise.inserts import AT_REPLICA, EDGE, RSE_AND_SIZE, edge_rows, sums_by_rse
-from nsync.rucio_bridge.materialise.staging import Stage
+from nsync.rucio_bridge.tables.accounts import account_of
 from nsync.rucio_bridge.tables.lookup import external, internal, look_up, names_of
 from nsync.rucio_bridge.tables.rows import CONTENTS, DIDS, OPEN, REPLICAS, RSE_ID
-from nsync.store.bound_rows import BoundQuery, as_letter, has_row, same
+from nsync.rucio_bridge.tables.staging import Stage
+from nsync.store.sql.bound_rows import BoundQuery, as_letter, has_row, same
 from nsync.store.sql.queries import using_indexes
 
 HISTORY = models.DataIdentifierAssociationHistory.__table__

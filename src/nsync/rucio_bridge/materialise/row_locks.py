@@ -20,12 +20,12 @@ from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Did, Fact, Replica
 from nsync.rucio_bridge.capture.captured_tables import CAPTURED, DID
+from nsync.rucio_bridge.changed_fields import different_fields, has_same_row
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.failures import RowsInUse
-from nsync.rucio_bridge.materialise.changed_fields import different_fields, has_same_row
 from nsync.rucio_bridge.materialise.inserts import AT_REPLICA, EDGE, edge_rows
 from nsync.rucio_bridge.tables.lookup import Names, internal, names_of
-from nsync.store.bound_rows import BoundQuery, same
+from nsync.store.sql.bound_rows import BoundQuery, same
 from nsync.store.sql.transactions import is_lock_timeout, waiting_at_most
 
 WAITS_MS = (50,) * 20 + (200,) * 20 + (500,) * 20

@@ -14,11 +14,11 @@ from nsync.failpoints import failpoint
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.applier import Applier
 from nsync.rucio_bridge.capture import audit, granted_scopes, polling, shared_rses, triggers
+from nsync.rucio_bridge.changed_fields import without_their_number
 from nsync.rucio_bridge.completeness import due
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.keeping import containers
 from nsync.rucio_bridge.materialise import prerequisites
-from nsync.rucio_bridge.materialise.changed_fields import without_their_number
 from nsync.rucio_bridge.materialise.checks import EntryChecks
 from nsync.rucio_bridge.parked import Batch, BatchKind
 from nsync.rucio_bridge.publisher import Publisher

@@ -15,8 +15,8 @@ from nsync.rucio_bridge.materialise import row_locks
 from nsync.rucio_bridge.materialise.checks import is_home
 from nsync.rucio_bridge.materialise.collections import CollectionWriter
 from nsync.rucio_bridge.materialise.removals import Removal
-from nsync.rucio_bridge.materialise.staging import Stage
 from nsync.rucio_bridge.tables import archives, metadata
+from nsync.rucio_bridge.tables.staging import Stage
 
 
 def hide(tx: RucioTransaction, did: Did, now_ms: int) -> None:

@@ -19,10 +19,10 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.capture import audit, shared_rses, triggers
+from nsync.rucio_bridge.changed_fields import ChangedFields, fields_of
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.host import release, rows_release
-from nsync.rucio_bridge.materialise.changed_fields import ChangedFields, fields_of
-from nsync.rucio_bridge.storage import rse_rows
+from nsync.rucio_bridge.tables import rse_rows
 from nsync.rucio_bridge.tables.lookup import ROWS, external
 from nsync.rucio_bridge.tables.opendata import OPEN
 

@@ -10,7 +10,7 @@ from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables.lookup import external, internal
 from nsync.store import withdrawn, withheld
-from nsync.store.bound_rows import BoundQuery
+from nsync.store.sql.bound_rows import BoundQuery
 
 
 def special(tx: RucioTransaction, topic: RunTopic, names: Sequence[str]) -> set[str]:

@@ -23,9 +23,9 @@ from nsync.errors import RejectedSegment
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.runs import files
 from nsync.rucio_bridge.runs.outbox import CapturedFiles, OutboxGroup, OutboxReader
-from nsync.rucio_bridge.storage.paths import PathRule
 from nsync.rucio_bridge.tables.lookup import external
 from nsync.rucio_bridge.tables.metadata import COLUMNS, shared_values
+from nsync.rucio_bridge.tables.paths import PathRule
 from nsync.rucio_bridge.tables.scope_names import swapped
 from nsync.store.catalogue.packed_columns import PackedColumns
 from nsync.store.sql.fact_set import FactSet

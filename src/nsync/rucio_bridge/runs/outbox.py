@@ -15,10 +15,11 @@ from nsync.rucio_bridge.capture.captured_tables import DID, REPLICA
 from nsync.rucio_bridge.tables.lookup import external
 from nsync.rucio_bridge.tables.metadata import COLUMNS, FLAGS
 from nsync.rucio_bridge.tables.rows import RSE_ID
-from nsync.store import direct, schema
-from nsync.store.bound_rows import KeyedSql, has_row
+from nsync.store import schema
+from nsync.store.sql import direct
+from nsync.store.sql.bound_rows import KeyedSql, has_row
 from nsync.store.sql.queries import CHUNK, FEW_ROWS, is_among
-from nsync.store.sql.writers.watch import BY_KEY
+from nsync.store.sql.watch import BY_KEY
 
 PART_FILES = 1 << 14
 """Says how many rows of the outbox are read at once."""

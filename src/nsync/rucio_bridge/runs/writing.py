@@ -19,9 +19,9 @@ from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.runs import files
 from nsync.rucio_bridge.tables import metadata
 from nsync.rucio_bridge.tables.lookup import internal
-from nsync.store.bound_rows import BoundQuery
 from nsync.store.catalogue.changed_runs import ChangedRun
 from nsync.store.catalogue.changes import ChangedEntries
+from nsync.store.sql.bound_rows import BoundQuery
 from nsync.store.sql.gc_pause import collector_paused
 
 

@@ -22,12 +22,12 @@ from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables.lookup import KEYS_MAX, Names, external, look_up, names_of
 from nsync.rucio_bridge.tables.rse_names import ORIGIN
-from nsync.store import direct, schema
-from nsync.store.bound_rows import BoundQuery, as_letter, has_row, same
-from nsync.store.sql import named_values
+from nsync.store import schema
+from nsync.store.sql import direct, named_values
+from nsync.store.sql.bound_rows import BoundQuery, as_letter, has_row, same
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.queries import chunks
-from nsync.store.sql.writers.watch import BY_KEY
+from nsync.store.sql.watch import BY_KEY
 
 FILES_MAX = 1000
 """Says how many files a dataset may have that is counted with its changeset. So many take about as

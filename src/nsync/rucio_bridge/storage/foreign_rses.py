@@ -18,7 +18,8 @@ from nsync.core.namespace import storage
 from nsync.core.namespace.keys import Rse
 from nsync.core.namespace.storage import StorageProtocol
 from nsync.rucio_bridge.host import release
-from nsync.rucio_bridge.storage.rse_rows import (
+from nsync.rucio_bridge.tables.rse_names import ORIGIN, rse_name
+from nsync.rucio_bridge.tables.rse_rows import (
     DOWNTIME,
     PRIORITIES,
     PROTOCOLS,
@@ -26,7 +27,6 @@ from nsync.rucio_bridge.storage.rse_rows import (
     LocalRse,
     without_null,
 )
-from nsync.rucio_bridge.tables.rse_names import ORIGIN, rse_name
 
 READ_ONLY = {
     "deterministic": False,

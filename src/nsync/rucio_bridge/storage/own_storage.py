@@ -26,9 +26,9 @@ from sqlalchemy import delete, false, select
 from nsync.core.namespace.keys import Rse
 from nsync.core.namespace.storage import StorageProtocol
 from nsync.rucio_bridge.storage import settings
-from nsync.rucio_bridge.storage.rse_rows import PROTOCOLS, protocol_of
 from nsync.rucio_bridge.tables.rows import RSES, Rows
 from nsync.rucio_bridge.tables.rse_names import ORIGIN
+from nsync.rucio_bridge.tables.rse_rows import PROTOCOLS, protocol_of
 
 BATCH = "foreign RSEs at this site's storage"
 """Says how the table of parked facts names the RSEs that a later change here has parked."""

@@ -11,7 +11,7 @@ from sqlalchemy.orm import Session
 from nsync.core.namespace.keys import Constituent
 from nsync.rucio_bridge.tables.lookup import Names, internal
 from nsync.rucio_bridge.tables.metadata import CONTENTS, DIDS
-from nsync.store.bound_rows import BoundQuery, same
+from nsync.store.sql.bound_rows import BoundQuery, same
 
 ARCHIVES = models.ConstituentAssociation.__table__
 HISTORY = models.ConstituentAssociationHistory.__table__

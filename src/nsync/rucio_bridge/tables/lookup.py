@@ -24,10 +24,9 @@ from sqlalchemy.orm import Session
 
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.tables.scope_names import swapped
-from nsync.store import direct
+from nsync.store.sql import direct, query_cache
 from nsync.store.sql.queries import FEW_ROWS, chunks, streamed, using_indexes
-from nsync.store.sql.writers import memory
-from nsync.store.sql.writers.watch import BY_KEY
+from nsync.store.sql.watch import BY_KEY
 
 KEYS_MAX = 10_000
 """Says how many keys one statement has: their names take a few MiB at most."""
@@ -85,7 +84,7 @@ def look_up_once(
     session: Session, searches: tuple[Search, ...], wanted: Collection[Names], key_at: int = 0
 ) -> Iterator[Row[Any]]:
     """Does the same, but asks for no key again before the transaction has written something
-    (`store.sql.writers.memory`). The columns `on` must be in each row, from `key_at` on."""
+    (`store.sql.query_cache`). The columns `on` must be in each row, from `key_at` on."""
 
     def read(keys: Collection[Names]) -> dict[Names, list[Row[Any]]]:
         found: dict[Names, list[Row[Any]]] = {}
@@ -94,9 +93,9 @@ def look_up_once(
                 found.setdefault(tuple(row[key_at : key_at + len(searches[0].on)]), []).append(row)
         return found
 
-    if not wanted or len(wanted) > FEW_ROWS or not memory.remembers(connection := session.connection(), None):
+    if not wanted or len(wanted) > FEW_ROWS or not query_cache.remembers(connection := session.connection(), None):
         return look_up_all(session, searches, wanted)
-    return chain.from_iterable(memory.once_each(connection, None, searches, wanted, read).values())
+    return chain.from_iterable(query_cache.once_each(connection, None, searches, wanted, read).values())
 
 
 @lru_cache(maxsize=512)

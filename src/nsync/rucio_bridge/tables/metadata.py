@@ -26,7 +26,7 @@ from nsync.core.namespace.canonical_json import written
 from nsync.core.namespace.keys import Attribute, Did, Fact
 from nsync.core.namespace.large_values import large_field
 from nsync.rucio_bridge.tables.lookup import Names, external, look_up, names_of
-from nsync.store.bound_rows import BoundQuery, KeyedSql, same
+from nsync.store.sql.bound_rows import BoundQuery, KeyedSql, same
 
 DIDS = models.DataIdentifier.__table__
 CONTENTS = models.DataIdentifierAssociation.__table__

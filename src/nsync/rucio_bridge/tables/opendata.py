@@ -23,7 +23,7 @@ from nsync.core.namespace.keys import Did, Fact
 from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.tables.lookup import external, names_of
 from nsync.rucio_bridge.tables.metadata import differences, holds_json
-from nsync.store.bound_rows import BoundQuery, as_letter, same
+from nsync.store.sql.bound_rows import BoundQuery, as_letter, same
 from nsync.store.sql.queries import chunks
 
 OPEN = models.OpenDataDid.__table__

@@ -26,13 +26,7 @@ from nsync.core.catalogue.entries import (
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replica, Rse, Scope
 from nsync.rucio_bridge.host import release
-from nsync.rucio_bridge.storage import rse_rows
-from nsync.rucio_bridge.storage.paths import PathRule
-from nsync.rucio_bridge.storage.rse_rows import NOT_SHARED, SHARED_COLUMNS
-from nsync.rucio_bridge.storage.rse_rows import SHARED_ATTRIBUTES as SHARED_ATTRIBUTES
-from nsync.rucio_bridge.storage.rse_rows import LocalRse as LocalRse
-from nsync.rucio_bridge.storage.rse_rows import shared_attributes as shared_attributes
-from nsync.rucio_bridge.tables import metadata
+from nsync.rucio_bridge.tables import metadata, rse_rows
 from nsync.rucio_bridge.tables.archives import ARCHIVES
 from nsync.rucio_bridge.tables.did_rows import AT_DID, DidRows, SharedRecords
 from nsync.rucio_bridge.tables.lookup import (
@@ -48,10 +42,18 @@ from nsync.rucio_bridge.tables.lookup import (
 from nsync.rucio_bridge.tables.metadata import CONTENTS as CONTENTS
 from nsync.rucio_bridge.tables.metadata import DIDS as DIDS
 from nsync.rucio_bridge.tables.opendata import OPEN as OPEN
+from nsync.rucio_bridge.tables.paths import PathRule
 from nsync.rucio_bridge.tables.rse_names import FORMER, ORIGIN, SHARED_NAME, rse_name, shared_rse
-from nsync.store import direct, schema
+from nsync.rucio_bridge.tables.rse_rows import (
+    NOT_SHARED,
+    SHARED_COLUMNS,
+    LocalRse,
+    shared_attributes,
+)
+from nsync.store import schema
+from nsync.store.sql import direct
 from nsync.store.sql.fact_set import FactSet
-from nsync.store.sql.writers.watch import BY_KEY
+from nsync.store.sql.watch import BY_KEY
 
 REPLICAS = models.RSEFileAssociation.__table__
 RSES = models.RSE.__table__

@@ -20,7 +20,7 @@ from contextvars import ContextVar
 from sqlalchemy import Connection, delete, insert
 
 from nsync.store import schema
-from nsync.store.sql.writers.memory import is_known_empty
+from nsync.store.sql.query_cache import is_known_empty
 
 _NOTHING: Mapping[str, str] = {}
 _SWAPS: ContextVar[Mapping[str, str]] = ContextVar("nsync_scope_map", default=_NOTHING)

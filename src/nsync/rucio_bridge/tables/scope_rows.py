@@ -13,11 +13,11 @@ from rucio.common.types import InternalAccount
 from sqlalchemy import select
 
 from nsync.core.charter.charter import Instance
-from nsync.rucio_bridge.materialise.accounts import account_of
+from nsync.rucio_bridge.tables.accounts import account_of
 from nsync.rucio_bridge.tables.lookup import internal
 from nsync.store import schema
-from nsync.store.bound_rows import BoundQuery, KeyedSql
 from nsync.store.catalogue.catalogue import Catalogue
+from nsync.store.sql.bound_rows import BoundQuery, KeyedSql
 
 
 class ScopeRows(NamedTuple):

@@ -19,7 +19,7 @@ from nsync.core.namespace.ops import Assert, encode_op
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.logs.op_reader import RETRACT, DecodedOp
-from nsync.store.sql.writers import memory
+from nsync.store.sql import query_cache
 
 _DECIDER = schema.decider.c
 
@@ -85,7 +85,7 @@ def requested_closes(state: Catalogue, me: Instance) -> list[bytes]:
 def _unseen_by(state: Catalogue, me: Instance, most: Optional[int] = None) -> Iterator[list[LogPosition]]:
     """Reads the ops of each branch that the organisation of `me` decides about and has not
     seen, at most `most` of each."""
-    if memory.is_known_empty(state.connection, schema.decider):
+    if query_cache.is_known_empty(state.connection, schema.decider):
         return
     seen = state.branches.seen_by(state.charter.organisation(me.organisation) or me)
     for branch in (one for one in state.branches.by_id.values() if one.applied > seen.get(one.id, 0)):

@@ -19,11 +19,11 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did, Fact, anchor_of
 from nsync.core.namespace.sheets import Sheet
 from nsync.store import schema
-from nsync.store.bound_rows import BoundQuery, same
+from nsync.store.sql.bound_rows import BoundQuery, same
 from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.long_keys import name_column
 from nsync.store.sql.queries import chunks
-from nsync.store.sql.writers.watch import BY_KEY
+from nsync.store.sql.watch import BY_KEY
 
 _DID = schema.did.c
 

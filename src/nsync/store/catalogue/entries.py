@@ -13,14 +13,13 @@ from nsync.core.catalogue.entries import Conflict, DidEntry, Entry, entry_from_w
 from nsync.core.catalogue.state import Derived
 from nsync.core.namespace import codec, fields
 from nsync.core.namespace.keys import Attachment, Did, Fact, ends_of, key_bytes, key_of
-from nsync.store import direct, schema
+from nsync.store import schema
 from nsync.store.catalogue.did_names import DidNames
 from nsync.store.records import index as record_index
-from nsync.store.sql import long_keys
+from nsync.store.sql import direct, long_keys, query_cache
 from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.queries import FEW_ROWS, array_sql, chunks, is_among, plain_rows
-from nsync.store.sql.writers import memory
-from nsync.store.sql.writers.watch import BY_KEY
+from nsync.store.sql.watch import BY_KEY
 
 ChangedFact = tuple[int, bytes, Optional[bytes], Optional[bytes]]
 """Stands for a fact whose entry changed: its kind, its values of the columns `key` and `whole`, and
@@ -45,7 +44,7 @@ class CatalogueTables:
 
     def entries(self, facts: Collection[Fact]) -> dict[Fact, Entry]:
         """Returns the entries of those `facts` that are shown."""
-        return dict(memory.once_each(self.connection, _ENTRIES, "entries", facts, self._read))
+        return dict(query_cache.once_each(self.connection, _ENTRIES, "entries", facts, self._read))
 
     def _read(self, facts: Collection[Fact]) -> dict[Fact, Entry]:
         wanted = {long_keys.key_column(fact): fact for fact in facts}
@@ -55,7 +54,7 @@ class CatalogueTables:
     def conflicts(self, facts: Collection[Fact]) -> dict[Fact, list[Conflict]]:
         """Returns the conflicts of each of `facts`, sorted."""
         found: dict[Fact, list[Conflict]] = {}
-        if not facts or memory.is_known_empty(self.connection, schema.conflict):
+        if not facts or query_cache.is_known_empty(self.connection, schema.conflict):
             return found
         wanted = {long_keys.key_column(fact): fact for fact in facts}
         for chunk in chunks(sorted(wanted)):
@@ -69,7 +68,7 @@ class CatalogueTables:
         """Returns the attachments to `parents` that have a conflict. It reads those to the
         collections between them too: conflicts are few."""
         lows = [long_keys.key_column(Attachment(one, one))[: long_keys.prefix_bytes(one)] for one in parents]
-        if not lows or memory.is_known_empty(self.connection, schema.conflict):
+        if not lows or query_cache.is_known_empty(self.connection, schema.conflict):
             return set()
         between = _CONFLICT.key >= min(lows), _CONFLICT.key < max(low + b"\xff" for low in lows)
         facts = map(long_keys.key_in, self.connection.execute(select(_CONFLICT.key, _CONFLICT.whole).where(*between)))
@@ -146,7 +145,9 @@ class CatalogueTables:
         self._write_conflicts(derived, conflicts)
         record_index.update(self.connection, derived.entries, before)
         # Their rows are written next, and for that they need not be read again.
-        memory.once_each(self.connection, _ENTRIES, "entries", [one[0] for one in differ], lambda _: derived.entries)
+        query_cache.once_each(
+            self.connection, _ENTRIES, "entries", [one[0] for one in differ], lambda _: derived.entries
+        )
         return [
             (fact[0], key, whole, codec.pack(before[fact]) if fact[0] == fields.DID and fact in before else None)
             for fact, key, whole in differ

@@ -19,9 +19,9 @@ from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import fields
 from nsync.core.namespace.runs import RunTopic, common_topic, topic_of
 from nsync.store import schema
-from nsync.store.bound_rows import BoundQuery
 from nsync.store.catalogue.index import INDEX_COLUMNS, ITSELF, LINK, OTHER_END, RUNS, NameHashes
 from nsync.store.logs.op_reader import DecodedOp, OpReader
+from nsync.store.sql.bound_rows import BoundQuery
 from nsync.store.sql.bulk_insert import bulk_insert
 
 BLOCK_FILES = 64

@@ -26,10 +26,9 @@ from nsync.core.log.segment import Dep
 from nsync.core.namespace.ops import Grant, decode_op
 from nsync.crdt import Dot
 from nsync.crdt.clock import Stamp
-from nsync.store import direct, schema
-from nsync.store.sql import named_values
-from nsync.store.sql.writers import memory
-from nsync.store.sql.writers.watch import BY_KEY
+from nsync.store import schema
+from nsync.store.sql import direct, named_values, query_cache
+from nsync.store.sql.watch import BY_KEY
 
 _BRANCH, _STEP, _SEGMENT = schema.branch.c, schema.step.c, schema.segment.c
 _OP, _GRANT, _REVOCATION = schema.op.c, schema.grant.c, schema.revocation.c
@@ -173,7 +172,7 @@ class Branches:
     def segment_with(self, position: LogPosition) -> Any:
         """Returns the row of the segment with the op at `position`; None if there is none. Many
         changesets name the same ones as deps."""
-        return memory.once(
+        return query_cache.once(
             self._connection,
             _SEGMENTS,
             (_SEGMENT_WITH, position),
@@ -275,7 +274,7 @@ class Branches:
         for part in path_to(self.by_id, position):
             # Later steps change nothing about an op that is applied.
             tables = _SEGMENTS if part.seq <= self.by_id[part.branch].applied else _STEPS
-            for other, seq in memory.once(self._connection, tables, (_PAST, part), partial(self._read_past, part)):
+            for other, seq in query_cache.once(self._connection, tables, (_PAST, part), partial(self._read_past, part)):
                 if seq is not None:
                     found[other] = max(seq, found.get(other, 0))
         return found

@@ -24,9 +24,10 @@ from nsync.core.log.heads import BEGINNING, Head, StoredSegment
 from nsync.core.log.segment import Header, body_hash, decode_header, header_hash
 from nsync.core.namespace import codec
 from nsync.errors import DamagedSegment
-from nsync.store import direct, schema
+from nsync.store import schema
 from nsync.store.logs.branches import Branches, BranchRow
-from nsync.store.sql.writers.watch import BY_KEY
+from nsync.store.sql import direct
+from nsync.store.sql.watch import BY_KEY
 
 _SEGMENT, _OP = schema.segment.c, schema.op.c
 _BRANCH, _SEQ, _FIRST, _LAST = (bindparam(name, type_=BigInteger) for name in ("branch", "seq", "first", "last"))

@@ -19,11 +19,11 @@ from nsync.core.log.segment import (
     decode_header,
 )
 from nsync.crdt.clock import AHEAD_MS_MAX, Stamp
-from nsync.store import direct, schema
+from nsync.store import schema
 from nsync.store.logs import read
 from nsync.store.logs.branches import Branches, BranchRow
-from nsync.store.sql.writers import memory
-from nsync.store.sql.writers.watch import BY_KEY
+from nsync.store.sql import direct, query_cache
+from nsync.store.sql.watch import BY_KEY
 
 _SEGMENT = schema.segment.c
 _SEGMENTS = frozenset({schema.segment.name})
@@ -91,7 +91,7 @@ class WaitingChangesets:
         """Reads the rows after what is applied. Many may wait, and most changesets have one
         segment. So the first is read alone, and only once while other branches are applied."""
         first = partial(self._next, branch.id, branch.applied, 1)
-        rows = memory.once(self.connection, _SEGMENTS, (_NEXT, branch.id, branch.applied), first)
+        rows = query_cache.once(self.connection, _SEGMENTS, (_NEXT, branch.id, branch.applied), first)
         while rows:
             yield from rows
             rows = self._next(branch.id, rows[-1].first, CHANGESET_SEGMENTS_MAX)

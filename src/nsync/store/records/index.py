@@ -11,10 +11,10 @@ from nsync.core.catalogue.entries import DidEntry, Entry, entry_from_wire
 from nsync.core.namespace import codec, fields
 from nsync.core.namespace.keys import Did, Fact
 from nsync.store import schema
-from nsync.store.bound_rows import BoundQuery, KeyedSql, same
 from nsync.store.records.rows import id_of, row_of
 from nsync.store.schema.records import RANKS, WORDS
 from nsync.store.sql import long_keys, named_values
+from nsync.store.sql.bound_rows import BoundQuery, KeyedSql, same
 from nsync.store.sql.queries import chunks
 
 PART_RECORDS = 100

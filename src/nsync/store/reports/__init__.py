@@ -1,1 +1,1 @@
-"""Sums up stored results for people. `status` keeps an import path of release 0.2.0."""
+"""Keeps a released import path (docs/compatibility.md)."""

@@ -1,4 +1,4 @@
-"""Defines the tables of `nsync verify` (rucio_bridge.fixity). Ids of RSEs have no dashes."""
+"""Defines the tables of `nsync verify` (preservation.verify). Ids of RSEs have no dashes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Defines the tables that say what was imported into this Rucio (rucio_bridge.importing). Nothing
+"""Defines the tables that say what was imported into this Rucio (importing.writer). Nothing
 of them is published."""
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Defines the tables of this instance's mirrors (rucio_bridge.mirrors). Scopes have their common
+"""Defines the tables of this instance's mirrors (preservation.mirrors). Scopes have their common
 names. Nothing of them is published."""
 
 from __future__ import annotations

@@ -23,7 +23,7 @@ source = Table(
     Column("removed_ms", BigInteger, nullable=False),
     *(Column(name, Text, nullable=False) for name in ("holds", "waiting", "approved", "removed")),
 )
-"""Says how the import of each source goes (`store.sources.SourceRecord`)."""
+"""Says how the import of each source goes (`importing.remote.tables.SourceRecord`)."""
 
 source_did = Table(
     "nsync_source_did",
@@ -41,4 +41,4 @@ source_did = Table(
     Column("read_ms", BigInteger, nullable=False),
     Column("problem", Text, nullable=False),
 )
-"""Says when each imported DID was read, and how it was (`store.sources.SourceDid`)."""
+"""Says when each imported DID was read, and how it was (`importing.remote.tables.SourceDid`)."""

@@ -13,7 +13,7 @@ from typing import Any
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
-from nsync.store.sql.writers import watch
+from nsync.store.sql import watch
 
 RowValues = tuple[Any, ...]
 """Stands for the values of one row, in the order of its columns."""

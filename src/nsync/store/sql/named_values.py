@@ -6,9 +6,9 @@ from typing import Optional
 
 from sqlalchemy import Connection, bindparam, case, delete, func, insert, literal_column, select
 
-from nsync.store import direct, schema
-from nsync.store.sql.writers import memory
-from nsync.store.sql.writers.watch import BY_KEY
+from nsync.store import schema
+from nsync.store.sql import direct, query_cache
+from nsync.store.sql.watch import BY_KEY
 
 SHORT_BYTES_MAX = 1024
 """Says up to which size a writing transaction reads all values at once. Longer ones, such as the
@@ -22,8 +22,10 @@ _SHORT = select(_KEPT.name, case((_IS_SHORT, _KEPT.value))).suffix_with(BY_KEY)
 
 def read(connection: Connection, name: str) -> Optional[bytes]:
     """Returns the value of `name`; None if there is none."""
-    if memory.remembers(connection, memory.LOCKED):
-        short = memory.once(connection, memory.LOCKED, _SHORT, lambda: dict(direct.tuples(connection, _SHORT)))
+    if query_cache.remembers(connection, query_cache.LOCKED):
+        short = query_cache.once(
+            connection, query_cache.LOCKED, _SHORT, lambda: dict(direct.tuples(connection, _SHORT))
+        )
         if name not in short:
             return None
         if short[name] is not None:

@@ -19,9 +19,8 @@ from sqlalchemy import (
     text,
 )
 
-from nsync.store import direct
-from nsync.store.sql.writers import watch
-from nsync.store.sql.writers.watch import BY_KEY, NOT_BY_INDEX, USUAL, PlannerSettings
+from nsync.store.sql import direct, watch
+from nsync.store.sql.watch import BY_KEY, NOT_BY_INDEX, USUAL, PlannerSettings
 
 CHUNK = 400
 """Says how many keys one statement may ask for. This is below the limit of bound parameters of

@@ -38,9 +38,9 @@ from sqlalchemy.exc import OperationalError
 
 from nsync.errors import ConfigError
 from nsync.store import schema
+from nsync.store.sql import keep_alive, watch
 from nsync.store.sql.stand_alone import WRITE_LOCK_WAIT_S_MAX, thread_lock
-from nsync.store.sql.writers import keep_alive, watch
-from nsync.store.sql.writers.watch import BY_INDEX
+from nsync.store.sql.watch import BY_INDEX
 
 IDLE_TRANSACTION_S_MAX = 20
 """After how many idle seconds PostgreSQL ends a session that holds the write lock, because its node

@@ -16,8 +16,8 @@ from nsync.store import schema
 from nsync.store.catalogue.acknowledgements import only_revokes
 from nsync.store.catalogue.run_index import run_in
 from nsync.store.logs.branches import Branches, BranchRow
+from nsync.store.sql import query_cache
 from nsync.store.sql.queries import chunks
-from nsync.store.sql.writers import memory
 from nsync.store.update import run_check
 from nsync.store.update.deriver import Deriver
 
@@ -115,7 +115,7 @@ class AffectedKeys:
 
     def _decided(self, branch: int, after: int, until: int, homes: Collection[str]) -> list[LogPosition]:
         """Returns the ops in a part of `branch` that are listed under one of `homes`."""
-        if memory.is_known_empty(self.connection, schema.decider):
+        if query_cache.is_known_empty(self.connection, schema.decider):
             return []
         query = select(_DECIDER.seq).where(_DECIDER.branch == branch, _DECIDER.seq > after, _DECIDER.seq <= until)
         query = query.where(_DECIDER.home.in_(homes))

@@ -5,7 +5,7 @@
                          503 {"ready": false, "reasons": {…}}   what it cannot do, by name, each
                                                                 with what to do about it
 
-The reasons come from the table of checks (node.checks). Anybody may call it. So the texts are
+The reasons come from the table of checks (monitoring). Anybody may call it. So the texts are
 fixed, without paths, names or errors. The checks run at most once in CHECK_S_MIN, and all who call
 meanwhile get the same answer. So a request costs little.
 """

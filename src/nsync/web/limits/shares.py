@@ -18,7 +18,7 @@ import threading
 from collections import Counter
 from typing import NamedTuple
 
-from nsync.web.limits.options import ServerLimits
+from nsync.instance.server_limits import ServerLimits
 
 BURST_S = 10
 """After a pause, a guest can send the requests of so many seconds without one."""

@@ -17,7 +17,7 @@ from typing import Optional
 import flask
 
 from nsync.errors import ConfigError
-from nsync.web.limits import options
+from nsync.instance import server_limits
 from nsync.web.limits.shares import READERS, GuestName, ThreadShares
 
 LOG = logging.getLogger(__name__)
@@ -57,10 +57,10 @@ class GuestTurn:
 def shares() -> ThreadShares:
     """Returns the counters of this process. A wrong option does not stop Rucio's server."""
     try:
-        return ThreadShares(options.read())
+        return ThreadShares(server_limits.read())
     except ConfigError as error:
         LOG.error("%s; until the next restart, guests and readers have the default limits", error)
-        return ThreadShares(options.defaults())
+        return ThreadShares(server_limits.defaults())
 
 
 def is_stock_client() -> bool:

@@ -21,14 +21,15 @@ from rucio.common.exception import (
 from sqlalchemy.exc import DBAPIError, TimeoutError
 
 from nsync.errors import ConfigError
+from nsync.instance import server_limits
 from nsync.rucio_bridge.tables import scope_names
 from nsync.store import documents, migrations, token_key
 from nsync.store.records import index
-from nsync.web import guests
-from nsync.web.limits import options, turns
+from nsync.web.guests import accounts
+from nsync.web.guests.request_filter import refusal, retry_after
+from nsync.web.limits import turns
 from nsync.web.limits.shares import OverLimit
 from nsync.web.public.view import Audience, PublicView
-from nsync.web.request_filter import refusal, retry_after
 
 LOG = logging.getLogger(__name__)
 
@@ -83,7 +84,7 @@ def public(view: Optional[View] = None, *, on_error: Optional[OnError] = None) -
 def _admitted(view: Callable[[], flask.Response]) -> flask.Response:
     """Runs a view if it may run. Its errors name nothing of the installation."""
     try:
-        if not options.is_public():
+        if not server_limits.is_public():
             raise AccessDenied(_OFF)
         turns.begin_reader()
         check_values()
@@ -102,7 +103,7 @@ def _not_ready(error: Exception) -> _Refused:
     """Returns 408 only for a search that its user can narrow. When `nsync://` of release 0.3.0 gets
     408 for a name, it says that there are no such data. After 503 it asks another member."""
     is_search = any(map(flask.request.args.get, ("text", "filters")))
-    if is_search and (guests.took_too_long(error) or guests.took_too_long(error.__context__ or error)):
+    if is_search and (accounts.took_too_long(error) or accounts.took_too_long(error.__context__ or error)):
         return _Refused(408, RucioException(_TOO_LONG))
     LOG.warning("a reader got no answer: %s", error)
     return _Refused(503, ServiceUnavailable("this server cannot answer now; try again later, or ask another member"))
@@ -132,7 +133,7 @@ def viewing(audience: Audience = Audience.READER, is_search: bool = False) -> It
 
     Unlike guests, readers are served however long the node has not run.
     """
-    with guests.reading() as session:
+    with accounts.reading() as session:
         connection = session.connection()
         migrations.require_current(connection)
         charter, key = documents.in_effect(connection), token_key.load(connection)

@@ -6,7 +6,7 @@ from sqlalchemy import select
 
 from nsync.clocks import wall_ms
 from nsync.core.namespace import fields
-from nsync.rucio_bridge.copies.counting import Counting
+from nsync.preservation.copies.count import Counting
 from nsync.store import copies, schema
 from nsync.store.copies import PublicDataset
 from nsync.store.peers import running_nodes

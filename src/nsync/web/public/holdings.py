@@ -9,11 +9,11 @@ from typing import Any, NamedTuple, Optional
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attribute, Did
+from nsync.preservation.copies import holders
 from nsync.rucio_bridge.completeness import losses
 from nsync.rucio_bridge.tables.lookup import external
 from nsync.store import comparisons
 from nsync.store.copies import PublicDataset
-from nsync.store.reports import holders
 from nsync.web.public.files import FILES_BELOW
 from nsync.web.public.holders import counts
 from nsync.web.public.storage import open_rses

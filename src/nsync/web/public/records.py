@@ -16,6 +16,7 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.records import doi, words
 from nsync.records.description import describe
+from nsync.rucio_bridge.filters import sql
 from nsync.rucio_bridge.tables.in_namespace import as_in_rucio
 from nsync.rucio_bridge.tables.metadata import DIDS
 from nsync.store import schema
@@ -24,7 +25,6 @@ from nsync.store.sql.name_patterns import matches
 from nsync.web.public.files import PAGE_MAX
 from nsync.web.public.holdings import holdings
 from nsync.web.public.view import Audience, PublicView
-from nsync.web.query import filters
 
 PARAMETERS = ("text", "filters", "doi", "record_id", "scope", "name", "type", "limit", "after")
 """Names the parameters of a search."""
@@ -114,12 +114,12 @@ def _shown(view: PublicView) -> Select[Any]:
 
 def _conditions(view: PublicView, args: Mapping[str, str]) -> list[ColumnElement[bool]]:
     type_, number = args.get("type", "all").lower(), args.get("record_id", "")
-    if type_ not in filters.TYPES:
-        raise InvalidObject(f"{type_[:20]!r} is no type; use {', '.join(filters.TYPES)}")
+    if type_ not in sql.TYPES:
+        raise InvalidObject(f"{type_[:20]!r} is no type; use {', '.join(sql.TYPES)}")
     if number and not (re.fullmatch("[0-9]{1,19}", number) and int(number) <= fields.NUMBER_MAX):
         raise InvalidObject(f"{number[:30]!r} is no record id; it should be a whole number")
     return [
-        filters.where_record(filters.parse(args.get("filters", "")), type_),
+        sql.where_record(sql.parse(args.get("filters", "")), type_),
         *([_ROW.record_id == int(number)] if number else []),
         *([_ROW.scope == view.rename(args["scope"])] if args.get("scope") else []),
         *([matches(_ROW.name, args["name"])] if args.get("name", "") not in ("", "*") else []),

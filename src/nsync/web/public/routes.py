@@ -15,7 +15,7 @@ from typing import Any, Callable
 import flask
 from rucio.common.exception import InvalidObject
 
-from nsync.web import guests
+from nsync.web.guests import accounts
 from nsync.web.public import access, files, instances, pages, records
 from nsync.web.public.view import Audience, PublicView
 from nsync.web.query import views
@@ -55,7 +55,7 @@ def show_record() -> flask.Response:
 
 
 def _audience() -> Audience:
-    _, guest = guests.logged_in(flask.request.headers.get(views.TOKEN, ""))
+    _, guest = accounts.logged_in(flask.request.headers.get(views.TOKEN, ""))
     access.check_values()
     return Audience.OWN_USER if guest is None else Audience.GUEST
 

@@ -28,8 +28,8 @@ from nsync.store import schema
 from nsync.store.records import rows
 from nsync.store.sql.queries import chunks
 from nsync.store.transaction import Transaction
+from nsync.web.guests.rights import DidName
 from nsync.web.query.replies import Line, did_in
-from nsync.web.rights import DidName
 
 _RECORD, _PARKED = schema.record.c, schema.parked.c
 _IS_SHOWN = ~exists().where(_PARKED.scope == _RECORD.scope, _PARKED.name == _RECORD.name)

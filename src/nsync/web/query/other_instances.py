@@ -17,10 +17,11 @@ import aiohttp
 from yarl import URL
 
 from nsync.errors import ConfigError
+from nsync.instance import server_limits
 from nsync.transport.http.client import connection_problem
 from nsync.transport.http.egress import read_proxy
 from nsync.web.inner import ANSWER_BYTES_MAX
-from nsync.web.limits import options, turns
+from nsync.web.limits import turns
 from nsync.web.limits.silence import SilentServers
 from nsync.web.query.replies import Reply, read_lines
 
@@ -183,7 +184,7 @@ async def _ask(http: aiohttp.ClientSession, question: Question) -> tuple[Receive
 
 async def _get(http: aiohttp.ClientSession, url: str, token: str) -> Received:
     headers = {"Accept-Encoding": "identity", WANTS_MARKS: "true", **({"X-Rucio-Auth-Token": token} if token else {})}
-    proxy = read_proxy(options.text_of).for_url(url)
+    proxy = read_proxy(server_limits.text_of).for_url(url)
     async with http.get(URL(url, encoded=True), headers=headers, allow_redirects=False, proxy=proxy) as response:
         if response.status != 200:
             said = response.headers.get("ExceptionMessage", response.reason or "")[:PROBLEM_CHARS_MAX]

@@ -10,11 +10,11 @@ from rucio.common.exception import UnsupportedOperation
 from rucio.common.types import InternalScope
 from sqlalchemy import select
 
+from nsync.rucio_bridge.filters import sql
 from nsync.rucio_bridge.tables import private_values
 from nsync.rucio_bridge.tables.metadata import DIDS, holds_json
 from nsync.rucio_bridge.tables.scope_names import stored_swaps
-from nsync.web.query import filters
-from nsync.web.rights import Rights
+from nsync.web.guests.rights import Rights
 
 
 def search(rights: Rights, scope: str, arguments: Mapping[str, str]) -> Iterator[str]:
@@ -25,10 +25,10 @@ def search(rights: Rights, scope: str, arguments: Mapping[str, str]) -> Iterator
     if arguments.get("recursive", "False").lower() == "true":
         raise UnsupportedOperation("users of other instances cannot search recursively; list the content of each DID")
     is_long = arguments.get("long", "False").lower() == "true"
-    groups = filters.parse_arguments(arguments)
-    filters.refuse_private(groups, private_values.stored(rights.session.connection()))
+    groups = sql.parse_arguments(arguments)
+    sql.refuse_private(groups, private_values.stored(rights.session.connection()))
     common = stored_swaps(rights.session.connection()).get(scope, scope)
-    wanted = filters.where(groups, arguments.get("type", "collection"), common, holds_json(rights.session))
+    wanted = sql.where(groups, arguments.get("type", "collection"), common, holds_json(rights.session))
     limit = arguments.get("limit", "")
     query = (
         select(DIDS.c.scope, DIDS.c.name, DIDS.c.did_type, DIDS.c.bytes, DIDS.c.length)

@@ -16,13 +16,13 @@ from sqlalchemy import ColumnElement, Select, and_, bindparam, exists, select
 from sqlalchemy.orm import Session
 
 from nsync.core.namespace.ops import Grant
+from nsync.rucio_bridge.filters.sql import TYPES, Groups, where
 from nsync.rucio_bridge.tables.metadata import DIDS
 from nsync.store import schema
 from nsync.store.sql.name_patterns import matches_later, parameters, prefix_range
-from nsync.web.guests import QUERY_S_MAX
-from nsync.web.query.filters import TYPES, Groups, where
+from nsync.web.guests.accounts import QUERY_S_MAX
+from nsync.web.guests.rights import DidName
 from nsync.web.query.replies import Line
-from nsync.web.rights import DidName
 
 DIDS_MAX = 1000
 """Says how many DIDs a page has at most."""

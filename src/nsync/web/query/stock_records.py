@@ -27,11 +27,11 @@ from sqlalchemy.orm import Session
 from nsync.rucio_bridge.tables.in_namespace import is_shared
 from nsync.rucio_bridge.tables.opendata import OPEN
 from nsync.rucio_bridge.tables.scope_names import stored_swaps
-from nsync.web.answers import LINES
-from nsync.web.guests import Guest, reading
-from nsync.web.paths.names import did_in
+from nsync.web.did_paths import did_in
+from nsync.web.guests.accounts import Guest, reading
+from nsync.web.guests.response_filter import LINES
+from nsync.web.guests.rights import Call, DidName, NotSeen, Rights
 from nsync.web.query.open_data import OpenData
-from nsync.web.rights import Call, DidName, NotSeen, Rights
 
 
 def list_records(call: Call) -> None:

@@ -33,21 +33,22 @@ from sqlalchemy.exc import DBAPIError
 from nsync.core.namespace import fields
 from nsync.errors import ConfigError
 from nsync.records import doi
+from nsync.rucio_bridge.filters import sql
 from nsync.rucio_bridge.tables import private_values
 from nsync.rucio_bridge.tables.scope_names import stored_swaps
 from nsync.store.peers.freshness import ages_s
-from nsync.web import guests, tokens
-from nsync.web.guests import Guest, Host, host, reading
+from nsync.web import did_paths
+from nsync.web.guests import accounts, tokens
+from nsync.web.guests.accounts import Guest, Host, host, reading
+from nsync.web.guests.request_filter import refusal, try_again
+from nsync.web.guests.rights import DidName, Rights
 from nsync.web.inner import ask_rucio
 from nsync.web.limits.shares import OverLimit
-from nsync.web.paths import names, released
-from nsync.web.query import filters, other_instances
+from nsync.web.query import other_instances, release_0_2
 from nsync.web.query.open_data import OpenData
 from nsync.web.query.other_instances import WANTS_MARKS, Get, Question, Received
 from nsync.web.query.replies import Line, Reply, check_page, merge, merge_pages, read_lines
 from nsync.web.query.shared_dids import DIDS_MAX, Wanted, page
-from nsync.web.request_filter import refusal, try_again
-from nsync.web.rights import DidName, Rights
 
 TOKEN = "X-Rucio-Auth-Token"  # noqa: S105 - the name of a header
 
@@ -89,9 +90,9 @@ def answered(view: Callable[..., flask.Response]) -> Callable[..., flask.Respons
         except ConfigError as error:
             return refusal(503, RucioException(str(error)))
         except DBAPIError as error:
-            if not guests.took_too_long(error):
+            if not accounts.took_too_long(error):
                 raise
-            return refusal(408, RucioException(guests.TOO_LONG))
+            return refusal(408, RucioException(accounts.TOO_LONG))
 
     return answer
 
@@ -130,21 +131,21 @@ def show_named() -> flask.Response:
 @answered
 def show(scope_name: str, part: str = "") -> flask.Response:
     """Shows a DID, or a part of it: its content, its files, or its metadata."""
-    return _show(_asker(), DidName(*names.did_in(scope_name)), part)
+    return _show(_asker(), DidName(*did_paths.did_in(scope_name)), part)
 
 
 @answered
 def replicas(scope_name: str) -> flask.Response:
     """Shows the replicas of a file, or of all files in a collection."""
-    return _show(_asker(), DidName(*names.did_in(scope_name)), "replicas")
+    return _show(_asker(), DidName(*did_paths.did_in(scope_name)), "replicas")
 
 
 def _ask_here(did: DidName, part: str) -> flask.Response:
     """Returns the answer of Rucio's own path for a part of a DID."""
     if part == "replicas":
         return ask_rucio("/replicas/list", {"dids": [did._asdict()]})
-    path = f"/dids/{names.STAND_IN}/{part}".rstrip("/")
-    return ask_rucio(path, None, QUERY_STRING="", **{names.EXACT: did})
+    path = f"/dids/{did_paths.STAND_IN}/{part}".rstrip("/")
+    return ask_rucio(path, None, QUERY_STRING="", **{did_paths.EXACT: did})
 
 
 def _show(asker: Asker, given: DidName, part: str) -> flask.Response:
@@ -164,7 +165,7 @@ def _show(asker: Asker, given: DidName, part: str) -> flask.Response:
         lines = [{**line, "scope": asker.swaps.get(line["scope"], line["scope"])} for line in lines]
         return Reply([{**line, **_details(asker, common)} for line in lines] if part == "meta" else lines)
 
-    answers = _ask(asker, own, partial(released.ask_about, common, part))
+    answers = _ask(asker, own, partial(release_0_2.ask_about, common, part))
     if all(answer.is_absent for answer in answers.values()):
         raise DataIdentifierNotFound(f"Data identifier '{given}' not found")
     return _response(asker, merge(_marked(asker, answers, common)), answers)
@@ -216,7 +217,7 @@ def _asker(*parameters: str) -> Asker:
         raise InvalidObject("the request has a character that no name has")
     if args.get("common_names", "false") not in ("true", "false"):
         raise InvalidObject("common_names should be true or false")
-    account, guest = guests.logged_in(token)
+    account, guest = accounts.logged_in(token)
     with reading() as session:
         here, swaps = host(session.connection()), stored_swaps(session.connection())
     named = [name for value in args.getlist("instance") for name in value.split(",") if name]
@@ -255,8 +256,8 @@ def _ask(asker: Asker, own: Callable[[], Reply], asking: Callable[[Get], Awaitab
 def _wanted(asker: Asker) -> Wanted:
     args = flask.request.args
     type_, limit = args.get("type", "all").lower(), args.get("limit", str(DIDS_MAX))
-    if type_ not in filters.TYPES:
-        raise InvalidObject(f"{type_!r} is no type; use {', '.join(filters.TYPES)}")
+    if type_ not in sql.TYPES:
+        raise InvalidObject(f"{type_!r} is no type; use {', '.join(sql.TYPES)}")
     if not re.fullmatch("[1-9][0-9]{0,3}", limit) or int(limit) > DIDS_MAX:
         raise InvalidObject(f"limit is {limit!r}; it should be 1 to {DIDS_MAX}")
     if len(args.get("name", "")) > fields.NAME_CHARS_MAX:
@@ -266,7 +267,7 @@ def _wanted(asker: Asker) -> Wanted:
         None if scope is None else _common_name(asker, scope),
         args.get("name", "*"),
         type_,
-        filters.parse(args.get("filters", "")),
+        sql.parse(args.get("filters", "")),
         DidName(*after.split(":", 1)) if ":" in after else None,
         int(limit),
     )
@@ -284,7 +285,7 @@ def _uses_common_names() -> bool:
 def _find_here(asker: Asker, wanted: Wanted) -> Reply:
     with reading() as session:
         if asker.guest is not None:
-            filters.refuse_private(wanted.filters, private_values.stored(session.connection()))
+            sql.refuse_private(wanted.filters, private_values.stored(session.connection()))
         if pasted := flask.request.args.get("doi"):
             did = OpenData(session, asker.host.charter, asker.swaps).with_doi(pasted, with_drafts=asker.guest is None)
             is_named = did is not None and fnmatchcase(did.name, re.sub(r"[\[?]", r"[\g<0>]", wanted.name))

@@ -15,7 +15,7 @@ from sqlalchemy.orm import Session
 from nsync.rucio_bridge.tables.scope_names import stored_swaps
 from nsync.store import documents, token_key
 from nsync.store.transaction import Transaction
-from nsync.web.rights import DidName
+from nsync.web.guests.rights import DidName
 
 
 def check(session: Session, dataset: DidName, new_files: Sequence[DidName], is_new: bool) -> None:

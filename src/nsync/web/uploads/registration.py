@@ -18,7 +18,7 @@ from rucio.gateway.permission import has_permission
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from nsync.web.rights import DidName
+from nsync.web.guests.rights import DidName
 from nsync.web.uploads import grants, missing, places
 from nsync.web.uploads.missing import Missing
 from nsync.web.uploads.request import Upload, UploadedFiles, check_names, did_of

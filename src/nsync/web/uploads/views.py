@@ -34,7 +34,7 @@ from sqlalchemy.orm import Session
 from nsync.failpoints import failpoint
 from nsync.rucio_bridge.host.engine import searching_schema
 from nsync.store.sql.queries import using_indexes
-from nsync.web.request_filter import refusal
+from nsync.web.guests.request_filter import refusal
 from nsync.web.uploads import request, reservations
 from nsync.web.uploads.missing import Missing
 from nsync.web.uploads.registration import UploadRegistration

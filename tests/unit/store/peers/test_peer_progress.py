@@ -10,10 +10,10 @@ import pytest
 from sqlalchemy import Engine, create_engine
 from sqlalchemy.pool import StaticPool
 
-from nsync.admin.reports.branch_ends import applied_ends
 from nsync.core.log.heads import Head
 from nsync.core.namespace.keys import DATASET, Did, Identity
 from nsync.core.namespace.ops import Assert, encode_op
+from nsync.federation.branch_ends import applied_ends
 from nsync.peer_record import PeerRecord
 from nsync.signing import verify
 from nsync.store.logs.progress import believed_heads, progress

@@ -9,10 +9,11 @@ from types import SimpleNamespace
 import pytest
 
 from nsync.errors import ConfigError
-from nsync.web.limits import options, shares
+from nsync.instance import server_limits
+from nsync.web.limits import shares
 from nsync.web.limits.shares import BURST_S, GuestName, OverLimit, ThreadShares
 
-LIMITS, RATE = options.defaults(4), options.REQUESTS_PER_S
+LIMITS, RATE = server_limits.defaults(4), server_limits.REQUESTS_PER_S
 ALICE, BOB, FAR = GuestName("cms", "alice"), GuestName("cms", "bob"), GuestName("dune", "alice")
 
 
@@ -72,7 +73,7 @@ def test_an_instance_has_half_of_the_threads_and_one_is_never_for_guests() -> No
 
 @pytest.mark.parametrize(("threads", "guests", "questions"), [(4, 0, 2), (4, 2, 1), (16, 0, 8), (2, 0, 1), (1, 0, 1)])
 def test_questions_leave_threads_free(threads: int, guests: int, questions: int) -> None:
-    counted = ThreadShares(options.defaults(threads))
+    counted = ThreadShares(server_limits.defaults(threads))
     for _ in range(guests):
         counted.enter(ALICE, 0, can_wait=False)
     for _ in range(questions):
@@ -84,15 +85,15 @@ def test_questions_leave_threads_free(threads: int, guests: int, questions: int)
 
 
 def test_the_options_are_checked_and_mod_wsgi_tells_its_threads(monkeypatch: pytest.MonkeyPatch) -> None:
-    def read(**given: str) -> options.ServerLimits:
-        monkeypatch.setattr(options, "config_get", lambda section, name, **_: given.get(name, ""))
-        return options.read()
+    def read(**given: str) -> server_limits.ServerLimits:
+        monkeypatch.setattr(server_limits, "config_get", lambda section, name, **_: given.get(name, ""))
+        return server_limits.read()
 
     assert read() == (4, 10, 2, 10, 2)
     monkeypatch.setitem(sys.modules, "mod_wsgi", SimpleNamespace(threads_per_process=16))
     assert read() == (16, 10, 8, 10, 8)
     assert read(server_threads="6", guest_requests_per_s="50") == (6, 50, 3, 10, 3)
-    for name in options.OPTIONS:
+    for name in server_limits.OPTIONS:
         for text in ("0", "-1", "1.5", "many", "²", "9" * 5000):
             with pytest.raises(ConfigError, match=f"{name} is .* whole number"):
                 read(**{name: text})

@@ -10,9 +10,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from nsync.web.guests.rights import DidName
 from nsync.web.query import replies
 from nsync.web.query.replies import Line, Reply, check_page, did_in, read_lines
-from nsync.web.rights import DidName
 
 NAMES = st.builds(DidName, st.sampled_from("ab"), st.text("xyz", min_size=1, max_size=2))
 HELD = st.dictionaries(st.sampled_from(["atlas", "cms", "belle2"]), st.sets(NAMES), min_size=1)

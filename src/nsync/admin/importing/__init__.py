@@ -1,1 +1,0 @@
-"""Imports data that are elsewhere: another Rucio, or files of records."""

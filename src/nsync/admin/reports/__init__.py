@@ -1,1 +1,0 @@
-"""Reads the reports about DIDs, conflicts, problems and logs. Nothing here writes."""

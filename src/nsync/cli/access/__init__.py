@@ -1,1 +1,0 @@
-"""Has the commands that decide what other instances and their users may do here."""

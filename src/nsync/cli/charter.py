@@ -1,0 +1,132 @@
+"""`nsync charter`: shows who is in the federation, signs offline, and expels an organisation
+(docs/operator/members.md).
+
+`keygen` and `sign` need no Rucio, for a machine that has root keys and no network.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from copy import copy
+from pathlib import Path
+from typing import Any
+
+import click
+
+from nsync.cli import library, param_types
+from nsync.cli.options import examples, json_option, yes_option
+from nsync.cli.output import FILE, Terminal, as_json
+from nsync.cli.signing import print_states, signs
+from nsync.core.charter import amendments
+from nsync.core.charter.charter import Charter, Instance, Place
+from nsync.federation.signing import Signing, sign_file
+from nsync.signing import SigningKey
+
+
+@click.group(epilog=examples("nsync charter show"))
+def charter() -> None:
+    """Show who is in the federation, sign with offline root keys, and expel a member.
+
+    Exit codes: 0 done, 1 failed, 2 wrong usage.
+    """
+
+
+@charter.command(epilog=examples("nsync charter keygen root.key"))
+@click.argument("path", type=FILE)
+def keygen(path: Path) -> None:
+    """Create a root key in the file PATH (mode 600), and print its public key.
+
+    Do this on a machine without a network. Then give the public key as --root to other commands.
+    """
+    key = SigningKey.generate()
+    key.save(path)
+    click.echo(key.public.hex())
+
+
+@charter.command(epilog=examples("nsync charter sign manifest.json --root root.key"))
+@click.argument("path", metavar="FILE", type=FILE)
+@click.option("--root", "roots", type=FILE, required=True, multiple=True, help="The file of a private root key.")
+@yes_option()
+def sign(path: Path, roots: Sequence[Path], yes: bool) -> None:
+    """Sign what another command has exported to FILE.
+
+    Shows it as a whole, and asks. This needs no Rucio and no network.
+    """
+    sign_file(path, roots, Terminal(yes))
+    click.echo(f"{path} is signed; run the command that exported it again, with --import")
+
+
+@charter.command(epilog=examples("nsync charter expel dune"))
+@click.argument("organisation", type=param_types.NAME)
+@signs
+def expel(organisation: str, signing: Signing, terminal: Terminal, json_: bool) -> None:
+    """Propose to expel ORGANISATION from the federation.
+
+    More than half of the members must approve, with 'nsync approve ORGANISATION'. The data of
+    ORGANISATION that are here now stay. 'put-out' is another name of this command.
+    """
+    print_states(library.approval.expel(organisation, signing, terminal), json_)
+
+
+put_out = copy(expel)
+put_out.name, put_out.hidden = "put-out", True  # its name in release 0.2.0
+charter.add_command(put_out)
+
+
+@charter.command("show", epilog=examples("nsync charter show"))
+@json_option()
+def show_charter(json_: bool) -> None:
+    """Show the members, their instances and keys, and what waits for signatures."""
+    current, known = library.stored.in_effect()
+    waiting = [one for one in known.proposals if known.is_of_own_line(one.document)]
+    if json_:
+        proposals = [{"document": one.document.plain(), "missing": list(one.missing)} for one in waiting]
+        as_json({**_content(current), "anchor": known.charter_chain()[-1].hex(), "proposals": proposals})
+        return
+    click.echo(f"federation {current.name!r}, version {current.version}, id {current.federation.hex()}")
+    for one in current.organisations:
+        left = ", has left" if one.has_left else ""
+        click.echo(f"{one.name}: scopes {', '.join(one.scopes)}; DOIs {', '.join(one.dois) or 'none'}{left}")
+        for member in one.instances:
+            click.echo(f"  {member.name} at {member.url}{f', Rucio at {member.rucio}' if member.rucio else ''}")
+            for key in member.keys:
+                click.echo(f"    {key.key.hex()} {'signs' if key.ends is None else _revoked(key.ends)}")
+    for proposal in waiting:
+        click.echo(f"{amendments.title(proposal.document)} waits for signatures: {'; '.join(proposal.missing)}")
+
+
+def _revoked(ends: Sequence[Place]) -> str:
+    positions = ", ".join(end.text() for end in ends)
+    return f"revoked, valid up to {positions}" if ends else "revoked, and nothing that it signed is valid"
+
+
+def _content(current: Charter) -> dict[str, Any]:
+    return {
+        "name": current.name,
+        "version": current.version,
+        "federation": current.federation.hex(),
+        "organisations": [
+            {
+                "name": one.name,
+                "roots": sorted(root.hex() for root in one.roots),
+                "threshold": one.threshold,
+                "scopes": list(one.scopes),
+                "dois": list(one.dois),
+                "has_left": one.has_left,
+                "instances": [_instance(member) for member in one.instances],
+            }
+            for one in current.organisations
+        ],
+    }
+
+
+def _instance(one: Instance) -> dict[str, Any]:
+    keys = [
+        {
+            "key": key.key.hex(),
+            "author": key.author.hex(),
+            "ends": None if key.ends is None else amendments.ends_json(key.ends),
+        }
+        for key in one.keys
+    ]
+    return {"name": one.name, "url": one.url, "tls": [pin.hex() for pin in one.tls], "rucio": one.rucio, "keys": keys}

@@ -1,0 +1,64 @@
+"""`nsync cite`: prints the citations of records (docs/user/citing.md)."""
+
+from __future__ import annotations
+
+import json
+from typing import Any, Callable, Optional
+
+import click
+
+from nsync import client
+from nsync.cli import param_types
+from nsync.cli.options import examples, from_option, json_option
+from nsync.cli.output import as_json, warn
+from nsync.records.bibtex import as_bibtex
+from nsync.records.citation import Citation, as_text
+from nsync.records.datacite import as_datacite
+
+FORMATS: dict[str, Callable[[Citation], str]] = {
+    "text": as_text,
+    "bibtex": as_bibtex,
+    "datacite": lambda citation: json.dumps(as_datacite(citation), indent=2),
+}
+
+
+@click.command(
+    epilog=examples(
+        "nsync cite --from https://rucio.cms.example.org 10.5072/CMS.MU.2012",
+        "nsync cite --format bibtex atlas.open:d1 6004 >> data.bib",
+    )
+)
+@click.argument("wanted", metavar="DID|DOI|ID...", type=param_types.NAME, nargs=-1, required=True)
+@click.option(
+    "--format",
+    "form",
+    type=click.Choice(tuple(FORMATS), case_sensitive=False),
+    default="text",
+    show_default=True,
+    help="Print a line of text, an entry of BibTeX, or DataCite's JSON for each record.",
+)
+@from_option()
+@json_option("Print JSON with all three formats.")
+def cite(wanted: tuple[str, ...], form: str, url: Optional[str], json_: bool) -> None:
+    """Print how to cite open data. For a file or a dataset within a record, the record is cited.
+
+    What a record does not say is left out, and named in a warning.
+
+    Exit codes: 0 done, 1 failed, 2 wrong usage.
+    """
+    with client.Reader(url) as reader:
+        citations = {one.did: one for what in wanted for one in client.cite(what, reader)}.values()
+    for one in citations:
+        if one.is_suspended:
+            warn(f"{one.did} is SUSPENDED: its publisher has withdrawn it")
+        if one.missing:
+            warn(f"{one.did} has no {', '.join(one.missing)}; only its curator can add that")
+    if json_:
+        as_json({"citations": list(map(_all_formats, citations))})
+    else:
+        click.echo(("\n\n" if form == "bibtex" else "\n").join(map(FORMATS[form], citations)))
+
+
+def _all_formats(one: Citation) -> dict[str, Any]:
+    said = {"did": one.did, "doi": one.doi or None, "is_suspended": one.is_suspended, "missing": one.missing}
+    return {**said, "text": as_text(one), "bibtex": as_bibtex(one), "datacite": as_datacite(one)}

@@ -1,1 +1,0 @@
-"""Defines the commands that keep, count and check copies of public data."""

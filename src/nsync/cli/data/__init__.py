@@ -1,1 +1,0 @@
-"""Has commands about the shared data."""

@@ -1,0 +1,114 @@
+"""`nsync demo`: show on a new testbed how instances share open data."""
+
+from __future__ import annotations
+
+import json
+import shlex
+import shutil
+import signal
+import tempfile
+from dataclasses import asdict
+from pathlib import Path
+from typing import Optional
+
+import click
+from rich.box import SIMPLE
+from rich.console import Console
+from rich.table import Table
+
+from nsync.cli.options import examples, json_option
+from nsync.cli.testbed import program
+from nsync.errors import NsyncError
+from nsync.testbed import control, layout, preflight
+from nsync.testbed.demo import story as demonstration
+from nsync.testbed.supervisor import Say
+
+
+@click.command(epilog=examples("nsync demo", "nsync demo --instances 2 --keep"))
+@click.option(
+    "--dir",
+    "directory",
+    type=click.Path(file_okay=False, path_type=Path, resolve_path=True),
+    help="Where the testbed keeps everything; a new temporary directory unless given.",
+)
+@click.option(
+    "--instances",
+    "count",
+    type=click.IntRange(2, len(layout.NAMES)),
+    default=3,
+    show_default=True,
+    help="How many Rucio instances.",
+)
+@click.option(
+    "--files", "file_count", type=click.IntRange(1, 1000), default=10, show_default=True, help="Files in each dataset."
+)
+@click.option("--keep", is_flag=True, help="Leave the testbed running.")
+@json_option("Print the result as JSON; progress goes to standard error.")
+def demo(directory: Optional[Path], count: int, file_count: int, keep: bool, json_: bool) -> None:
+    """Show on a new testbed how instances share open data.
+
+    Each instance publishes a dataset with the stock client. All instances must show the same rows,
+    and serve each other's files. Then one instance is cut off while both sides change, and all must
+    agree again. A reader without an account finds and opens a record whose home is down. At last
+    one instance mirrors a release of another, which loses two files and gets them back.
+
+    Exit codes: 0 done, 1 failed (the text says why and what to do), 2 wrong usage.
+    """
+    preflight.check()
+    place = directory or Path(tempfile.mkdtemp(prefix="nsync-demo-"))
+    place.mkdir(exist_ok=True, parents=True)
+    place.chmod(0o711)  # the user of PostgreSQL has a directory below
+    if layout.exists(place):
+        raise NsyncError(
+            f"there is a testbed in {place} already, and the demonstration makes a new one; remove it, or give another"
+            " --dir"
+        )
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the testbed is always stopped
+
+    def say(line: str) -> None:
+        click.echo(line, err=json_)
+
+    report = _run_demo(place, count, file_count, keep, say)
+    if json_:
+        click.echo(json.dumps(asdict(report), indent=2))
+    else:
+        Console().print(_table(report))
+    if keep:
+        nsync, where = program(), shlex.quote(str(place))
+        say(f'left running; talk to it: eval "$({nsync} testbed env --dir {where} atlas)" && rucio opendata did list')
+        say(f"the page for readers: {layout.load(place).instances[0].page_url}")
+        say(f"stop it: {nsync} testbed down --dir {where}")
+    elif directory is None:
+        shutil.rmtree(place)
+
+
+def _run_demo(place: Path, count: int, file_count: int, keep: bool, say: Say) -> demonstration.Report:
+    """Starts the testbed and runs the demonstration. Stops the testbed, unless all went well and it
+    is to be kept."""
+    control.start_detached(place, [f"--instances={count}", f"--share={demonstration.SHARE}", "--daemons"], say)
+    try:
+        report = demonstration.run(layout.load(place), file_count, say)
+    except BaseException:
+        control.down(layout.load(place))
+        say(f"data and logs are in {place}")
+        raise
+    if not keep:
+        control.down(layout.load(place))
+    return report
+
+
+def _table(report: demonstration.Report) -> Table:
+    table = Table("instance", box=SIMPLE)
+    for heading in ("datasets", "files", "replicas", "conflicts", "visible after"):
+        table.add_column(heading, justify="right")
+    for row in report.rows:
+        table.add_row(
+            row.instance,
+            str(row.datasets),
+            str(row.files),
+            str(row.replicas),
+            str(row.conflicts),
+            f"{row.visible_s:.1f} s",
+            style="green",
+        )
+    return table

@@ -1,0 +1,170 @@
+"""`nsync did hide`, `unhide`, `withdraw`, `withdrawn`, `kept` and `release`: take data out of this
+Rucio or out of the shared namespace, and decide about the local copies of what others took out."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from itertools import groupby
+from typing import TYPE_CHECKING, Optional
+
+import click
+
+from nsync import exit_codes
+from nsync.cli import library, param_types
+from nsync.cli.options import examples, json_option
+from nsync.cli.output import Terminal, as_json, stream_json
+from nsync.core.catalogue.entries import time_of
+from nsync.crdt.clock import Stamp
+
+if TYPE_CHECKING:
+    from nsync.rucio_bridge.keeping.kept_copies import KeptFile
+    from nsync.rucio_bridge.operations.withdrawing import Withdrawn
+
+
+@click.command(short_help="Take a foreign DID out of this Rucio.", epilog=examples("nsync did hide atlas.open:run1"))
+@click.argument("did", type=param_types.DID)
+@json_option()
+def hide(did: str, json_: bool) -> None:
+    """Take DID (SCOPE:NAME) of another organisation out of this Rucio.
+
+    It stays hidden, whatever others publish about it, until 'nsync did unhide'. What is in a
+    collection stays. Other instances notice nothing. If local rules or users need the DID, nothing
+    changes.
+
+    Exit codes: 0 done, 1 failed.
+    """
+    library.decisions.hide(param_types.did_named(did), Terminal())
+    if json_:
+        as_json({"did": did, "hidden": True})
+    else:
+        click.echo(f"{did} is hidden here; 'nsync did unhide {did}' shows it again")
+
+
+@click.command(short_help="Show a hidden DID in this Rucio again.", epilog=examples("nsync did unhide atlas.open:run1"))
+@click.argument("did", type=param_types.DID)
+@json_option()
+def unhide(did: str, json_: bool) -> None:
+    """Show DID (SCOPE:NAME) in this Rucio again, as the shared namespace has it now.
+
+    The node writes it within 30 s.
+
+    Exit codes: 0 done, 1 failed.
+    """
+    library.decisions.unhide(param_types.did_named(did), Terminal())
+    if json_:
+        as_json({"did": did, "hidden": False})
+    else:
+        click.echo(f"the node shows {did} again within 30 s")
+
+
+@click.command(
+    short_help="Take an own DID out of the shared namespace.",
+    epilog=examples("nsync did withdraw atlas.open:run1", "nsync did withdraw --undo atlas.open:run1"),
+)
+@click.argument("did", type=param_types.DID)
+@click.option("--undo", is_flag=True, help="End the withdrawal, so that DID is shared like any other.")
+@json_option()
+def withdraw(did: str, undo: bool, json_: bool) -> None:
+    """Take DID (SCOPE:NAME) of this organisation out of the shared namespace, whoever holds it.
+
+    It stays out until --undo, and nothing changes in this Rucio. What was shared only through it
+    leaves too. Members that have a copy, or have attached it, keep their rows and are notified.
+    What was signed stays in the logs.
+
+    Exit codes: 0 done, 1 failed.
+    """
+    result = library.decisions.withdraw(param_types.did_named(did), Terminal(), undo)
+    if json_:
+        as_json({"did": did, "withdrawn": not undo, **result._asdict(), "open_here": list(map(str, result.open_here))})
+    elif undo:
+        click.echo(
+            f"{did} is shared again" if result.shared else f"{did} is not withdrawn, and nothing PUBLIC holds it"
+        )
+    else:
+        _print_withdrawn(did, result)
+
+
+def _print_withdrawn(did: str, result: Withdrawn) -> None:
+    click.echo(f"{did} is withdrawn; the node notifies the peers. 'nsync did withdraw --undo {did}' shares it again")
+    if result.holds_shared:
+        click.echo("some of its content stays shared: it is in a shared scope, or in other open data")
+    if did in map(str, result.open_here):
+        click.echo(f"the open-data listing of this Rucio still shows it: make {did} SUSPENDED")
+    if holders := ", ".join(one for one in map(str, result.open_here) if one != did):
+        click.echo(f"the open-data listing of this Rucio still shows it, through {holders}: suspend that, or detach it")
+
+
+@click.command(short_help="List the withdrawn DIDs.", epilog=examples("nsync did withdrawn"))
+@json_option()
+def withdrawn(json_: bool) -> None:
+    """List the DIDs that 'nsync did withdraw' keeps out of the shared namespace.
+
+    Exit codes: 0 done, 1 failed.
+    """
+    instance, found = library.listings.instance_name(), library.listings.withdrawn_dids()
+    if json_:
+        as_json({"instance": instance, "withdrawn": [{"did": str(did), "since_ms": ms} for did, ms in found]})
+    else:
+        click.echo("\n".join(f"{did}  since {time_of(Stamp(ms, 0))}" for did, ms in found) or "nothing is withdrawn")
+
+
+@click.command(
+    short_help="List the copies that replication rules keep.",
+    epilog=examples("nsync did kept", "nsync did kept atlas.open:run1"),
+)
+@click.argument("did", type=param_types.DID, required=False)
+@json_option()
+def kept(did: Optional[str], json_: bool) -> None:
+    """List the local copies that replication rules keep although another instance took the files
+    out of their collections: all, or those of the file or collection DID.
+
+    A copy stays until the owner ends the rule, or until 'nsync did release'.
+
+    Exit codes: 0 done, 1 failed, 4 a listed copy may be the last one in the federation.
+    """
+    instance = library.listings.instance_name()
+    last: set[bool] = set()
+
+    def listed() -> Iterator[KeptFile]:
+        for one in library.listings.kept_files(None if did is None else param_types.did_named(did), Terminal()):
+            last.add(one.may_be_last)
+            yield one
+
+    if json_:
+        stream_json({"instance": instance}, "kept", (one._asdict() for one in listed()))
+    else:
+        _print_kept(listed())
+    if not last and not json_:
+        click.echo("nothing is kept" if did is None else f"nothing is kept for {did}")
+    if any(last):
+        raise SystemExit(exit_codes.ATTENTION)
+
+
+def _print_kept(found: Iterable[KeptFile]) -> None:
+    for (rule, account, rule_did, dataset), files in groupby(found, lambda one: one[1:5]):
+        click.echo(f"rule {rule} of {account}, made for {rule_did}, keeps in {dataset}:")
+        for one in files:
+            why = f"taken out of {one.taken_from} by changeset {one.changeset} at {time_of(Stamp(one.since_ms, 0))}"
+            warning = "  MAY BE THE LAST COPY" if one.may_be_last else ""
+            click.echo(f"  {one.did}  at {', '.join(one.rses) or 'no RSE'}  {why}{warning}")
+
+
+@click.command(short_help="Release kept copies.", epilog=examples("nsync did release atlas.open:run1"))
+@click.argument("dids", type=param_types.DID, nargs=-1, required=True)
+@click.option("--last-copies", is_flag=True, help="Also release what may be the last copy in the federation.")
+@json_option()
+def release(dids: tuple[str, ...], last_copies: bool, json_: bool) -> None:
+    """Release kept copies: of the files DIDS, or all that the rules on the collections DIDS keep.
+
+    This concerns the rules of all accounts, also locked ones; a file is counted once for each.
+    Rucio's judge then removes the locks, and the reaper may delete the files unless another rule
+    protects them.
+
+    Exit codes: 0 done, 1 failed and nothing is released.
+    """
+    result = library.decisions.release(list(map(param_types.did_named, dids)), Terminal(), last_copies)
+    if json_:
+        as_json({"released": result.files, "last_copies": result.last})
+    else:
+        last = f", {result.last} of them perhaps the last copies" if result.last else ""
+        click.echo(f"files released: {result.files}{last}. Rucio's judge removes their locks")

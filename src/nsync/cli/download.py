@@ -1,0 +1,199 @@
+"""`nsync download`: fetches files of the shared namespace (docs/user/downloading.md)."""
+
+from __future__ import annotations
+
+import json
+import logging
+import sys
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import Optional
+
+import click
+
+from nsync import exit_codes
+from nsync.cli import param_types
+from nsync.cli.options import examples, from_option, json_option, suspended_option
+from nsync.cli.output import fail, warn
+from nsync.cli.selection import FILTER_NAME_HELP, SelectingCommand, name_filter
+from nsync.client.download import Download, FileResult, results
+from nsync.client.download.download import PARALLEL, PARALLEL_MAX
+from nsync.client.reader import Reader, printable
+from nsync.wording import size
+
+_COUNTED = {
+    results.DONE: "fetched",
+    results.ALREADY_DONE: "here already",
+    results.AVAILABLE: "can be fetched",
+    results.FAIL_VALIDATE: "damaged",
+    results.FILE_NOT_FOUND: "missing",
+    results.FAILED: "missing",
+}
+"""Gives the words of the summary for the state of a file."""
+
+
+@click.command(
+    cls=SelectingCommand,
+    epilog=examples(
+        "nsync download atlas.open:d1",
+        "nsync download --from https://rucio.example.org 10.5072/atlas.d1 --filter-name '*.root' --dir data",
+    ),
+)
+@click.argument("dids", type=param_types.NAME, nargs=-1)
+@click.option("--doi", type=param_types.NAME, help="Download the open data with this DOI.")
+@from_option()
+@click.option(
+    "--dir",
+    "directory",
+    type=click.Path(file_okay=False, path_type=Path),
+    default=".",
+    show_default=True,
+    help="Where to put the files.",
+)
+@click.option("--filter-name", help=FILTER_NAME_HELP)
+@click.option("--filter-regexp", help="Only files whose names contain this regular expression.")
+@click.option(
+    "--parallel",
+    type=click.IntRange(1, PARALLEL_MAX),
+    default=PARALLEL,
+    show_default=True,
+    help="How many files to fetch at a time.",
+)
+@suspended_option()
+@click.option("--dry-run", is_flag=True, help="Only list the files, and where they would come from.")
+@click.option("--verify", is_flag=True, help="Only compare the files that are here with their checksums.")
+@json_option()
+def download(
+    dids: tuple[str, ...],
+    doi: Optional[str],
+    url: Optional[str],
+    directory: Path,
+    filter_name: Optional[str],
+    filter_regexp: Optional[str],
+    parallel: int,
+    allow_suspended: bool,
+    dry_run: bool,
+    verify: bool,
+    json_: bool,
+) -> None:
+    """Download DIDS, wherever their replicas are. Each is SCOPE:NAME, with * in the name if you
+    like, or a DOI, or a record id.
+
+    Files that are here already are compared with their checksums, and not fetched again. After an
+    interruption, the same command goes on. Each missing file is named, with the cause.
+
+    Exit codes: 0 all files are here, 1 failed, or a file is missing, 2 wrong usage, 130 Ctrl-C.
+    """
+    if not dids and not doi:
+        fail("name what to download: SCOPE:NAME, a DOI or a record id", exit_codes.USAGE)
+    dry_run = dry_run and not verify  # a verification writes nothing either
+    is_wanted, report = name_filter(filter_name, filter_regexp), _Report(json_, dry_run)
+    try:
+        with _warnings_shown(), Reader(url) as reader:
+            what = [*dids, *(reader.resolve(doi, as_doi=True) if doi else ())]
+            may_list = allow_suspended or verify  # it fetches nothing
+            with Download(reader, what, directory, is_wanted, may_list) as job, report.of(job) as on_bytes:
+                each = job.preview() if dry_run else (job.verify if verify else job.fetch)(parallel, on_bytes)
+                with closing(each):
+                    for result in each:
+                        report.add(result)
+    except KeyboardInterrupt:
+        fail("interrupted; the same command goes on where this one has stopped", exit_codes.INTERRUPTED)
+    if report.has_missing or job.incomplete:
+        sys.exit(exit_codes.FAILED)
+
+
+class _Report:
+    """Prints each result on stdout at once, and the progress and the summary on stderr."""
+
+    def __init__(self, is_json: bool, is_preview: bool) -> None:
+        self._is_json, self._is_preview = is_json, is_preview
+        self._counts: Counter[str] = Counter()
+        self._problems: Counter[str] = Counter()
+        self._fetched_bytes = 0
+
+    @property
+    def has_missing(self) -> bool:
+        return bool(self._problems)
+
+    @contextmanager
+    def of(self, job: Download) -> Iterator[Callable[[int], object]]:
+        """Surrounds the results, and gives the function that is told of bytes. The JSON and the
+        summary are complete also after an error."""
+        for sentence in job.empty:
+            warn(sentence)
+        began_s = time.monotonic()
+        if self._is_json:
+            click.echo("[", nl=False)
+        try:
+            with _progress(job.bytes, sys.stderr.isatty() and not self._is_preview) as on_bytes:
+                yield on_bytes
+        finally:
+            if self._is_json:
+                click.echo("\n]")
+            for sentence in job.incomplete:
+                click.echo(f"Error: {sentence}", err=True)
+            click.echo(self._summary(job, time.monotonic() - began_s), err=True)
+
+    def add(self, result: FileResult) -> None:
+        if self._is_json:
+            line = json.dumps(result._asdict(), default=str)
+            print(f"{',' if self._counts else ''}\n{line}", end="", flush=True)
+        else:
+            known = [str(result.bytes), ", ".join(result.rses)] if self._is_preview else [result.state]
+            words = [result.did, *known, "SUSPENDED" * result.suspended, result.reason]
+            print(printable("  ".join(filter(None, words))), flush=True)  # the progress bar takes over sys.stdout
+        self._counts[_COUNTED[result.state]] += 1
+        self._problems.update([result.problem] if result.problem else [])
+        self._fetched_bytes += result.bytes if result.state == results.DONE else 0
+
+    def _summary(self, job: Download, seconds: float) -> str:
+        counts = {words: self._counts[words] for words in _COUNTED.values()}
+        counts["not finished"] = job.length - sum(counts.values())
+        text = ", ".join(f"{count} {words}" for words, count in counts.items() if count)
+        if self._problems:
+            text += f" ({printable(', '.join(f'{code}: {count}' for code, count in sorted(self._problems.items())))})"
+        if job.incomplete:
+            text += "; more files exist, which cannot be listed"
+        if self._fetched_bytes:
+            text += f"; {size(self._fetched_bytes)} in {seconds:.1f} s"
+        return f"{job.length} file{'s' * (job.length != 1)}, {size(job.bytes)}: {text}"
+
+
+@contextmanager
+def _progress(total: int, is_shown: bool) -> Iterator[Callable[[int], object]]:
+    if not is_shown:
+        yield int
+        return
+    from rich import progress
+    from rich.console import Console
+
+    columns = (progress.BarColumn, progress.DownloadColumn, progress.TransferSpeedColumn, progress.TimeRemainingColumn)
+    with progress.Progress(
+        *(column() for column in columns),
+        console=Console(stderr=True, soft_wrap=True),
+        transient=True,
+        redirect_stdout=sys.stdout.isatty(),
+    ) as bar:
+        task = bar.add_task("", total=total)
+        yield lambda count: bar.advance(task, count)
+
+
+class _WarningPrinter(logging.Handler):
+    def emit(self, record: logging.LogRecord) -> None:
+        print(f"Warning: {record.getMessage()}", file=sys.stderr)  # the progress bar takes over sys.stderr
+
+
+@contextmanager
+def _warnings_shown() -> Iterator[None]:
+    log, printer = logging.getLogger("nsync"), _WarningPrinter(logging.WARNING)
+    log.addHandler(printer)
+    did_propagate, log.propagate = log.propagate, False
+    try:
+        yield
+    finally:
+        log.removeHandler(printer)
+        log.propagate = did_propagate

@@ -1,1 +1,0 @@
-"""The commands that found, join, change and leave a federation."""

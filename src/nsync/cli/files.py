@@ -1,0 +1,138 @@
+"""`nsync files`: prints the addresses of files, for programs that read them from storage
+(docs/user/streaming.md)."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Optional
+
+import click
+
+from nsync import exit_codes
+from nsync.cli import param_types
+from nsync.cli.options import examples, from_option, json_option, suspended_option
+from nsync.cli.output import as_json, fail, stream_json
+from nsync.cli.selection import FILTER_NAME_HELP, SelectingCommand, name_filter
+from nsync.client.reader import Reader, check_suspension, did_of, printable, why_unreadable
+from nsync.client.reader.shapes import Json
+from nsync.records.pfn import address, scheme_of
+
+SCHEMES = {
+    "https": ("https",),
+    "http": ("http",),
+    "root": ("root", "roots", "xroot", "xroots"),
+    "file": ("file",),
+    "nsync": (),
+}
+"""Holds the choices of --scheme, with the schemes of the addresses that each stands for."""
+
+
+@click.command(
+    cls=SelectingCommand,
+    epilog=examples(
+        "nsync files atlas.open:d1",
+        "nsync files --from https://rucio.cms.example.org 10.5072/atlas.d1 --scheme root > files.txt",
+        "nsync files 'atlas.open:run*' --filter-name '*.root' --fileset Events > fileset.json",
+    ),
+)
+@click.argument("data", type=param_types.NAME, nargs=-1, required=True)
+@from_option()
+@click.option(
+    "--scheme",
+    "schemes",
+    type=click.Choice(tuple(SCHEMES)),
+    multiple=True,
+    help="Print only such addresses. Repeat it to name a second choice. 'nsync' is for fsspec.",
+)
+@click.option("--filter-name", type=param_types.NAME, help=FILTER_NAME_HELP)
+@click.option(
+    "--fileset", "tree", type=param_types.NAME, metavar="TREE", help="Print a fileset for coffea, for this tree."
+)
+@suspended_option()
+@json_option("Print JSON, with sizes, checksums and all replicas.")
+def files(
+    data: tuple[str, ...],
+    url: Optional[str],
+    schemes: tuple[str, ...],
+    filter_name: Optional[str],
+    tree: Optional[str],
+    allow_suspended: bool,
+    json_: bool,
+) -> None:
+    """Print the address of each file of DATA, one in a line. DATA is SCOPE:NAME, a pattern with *
+    in the name, a DOI or a record id.
+
+    The address is that of the best replica. Files without one are named on standard error.
+
+    Exit codes: 0 each file has an address, 1 failed, or a file has none, 2 wrong usage.
+    """
+    if tree is not None and json_:
+        fail("use --fileset or --json, not both", exit_codes.USAGE)
+    with Reader(url) as reader:
+        if "file" in schemes and reader.is_anonymous:
+            fail("--scheme file needs an account: only your own instance may name your files", exit_codes.USAGE)
+        records = list({did_of(one): one for what in data for one in reader.records(what)}.values())
+        for record in records:
+            check_suspension(record, allow_suspended)
+        listing = AddressListing(reader, schemes, filter_name)
+        if tree is not None:
+            as_json({did_of(one): _dataset(one, listing.files([one]), tree) for one in records})
+        elif json_:
+            stream_json({"problems": listing.problems}, "files", listing.files(records))
+        else:
+            for file in listing.files(records):
+                if file["address"] is not None:
+                    click.echo(file["address"])
+    if listing.problems:
+        sys.exit(exit_codes.FAILED)
+
+
+class AddressListing:
+    """Chooses an address for each file, and says on standard error what is missing."""
+
+    def __init__(self, reader: Reader, schemes: Sequence[str], filter_name: Optional[str]) -> None:
+        self._reader, self._schemes, self._filter_name = reader, schemes, filter_name
+        self._is_wanted = name_filter(filter_name)
+        self._usual = {*SCHEMES["https"], *SCHEMES["http"], *SCHEMES["root"], *["file"] * (not reader.is_anonymous)}
+        self.problems: list[str] = []
+        """Holds what was said so far."""
+
+    def files(self, records: Sequence[Json]) -> Iterator[Json]:
+        """Yields each wanted file of the records once, with `did` and `address`."""
+        listed = wanted = 0
+        for file in self._reader.files(records, self._say):
+            listed += 1
+            if self._is_wanted(file["name"]):
+                wanted += 1
+                replicas = [{**one, "address": address(one["pfn"])} for one in file["replicas"]]
+                yield {"did": did_of(file), "address": self._address(file, replicas), **file, "replicas": replicas}
+        named = did_of(records[0]) if len(records) == 1 else f"the {len(records)} DIDs"
+        if not listed:
+            self._say(f"there are no files in {named}")
+        elif not wanted:
+            self._say(f"none of the {listed} files in {named} matches {self._filter_name}")
+
+    def _address(self, file: Json, replicas: Sequence[Json]) -> Optional[str]:
+        addresses = [one["address"] for one in replicas]
+        for choice in self._schemes or [""]:
+            if choice == "nsync":
+                fitting = [f"nsync://{did_of(file)}"] if addresses else []
+            else:
+                fitting = [one for one in addresses if scheme_of(one) in SCHEMES.get(choice, self._usual)]
+            if best := next(filter(str.isprintable, fitting), None):  # a line break would make two lines
+                return best
+        offered = ", ".join(dict.fromkeys(scheme_of(one) if one.isprintable() else "unprintable" for one in addresses))
+        why = f"its replicas have only such addresses: {offered}" if addresses else why_unreadable(file)
+        self._say(f"{did_of(file)} has no address: {why}")
+        return None
+
+    def _say(self, problem: str) -> None:
+        self.problems.append(printable(problem))
+        click.echo(self.problems[-1], err=True)
+
+
+def _dataset(record: Json, found: Iterable[Json], tree: str) -> Json:
+    """Returns one dataset of coffea's fileset."""
+    told = {key: record[key] for key in ("title", "doi", "record_id")}
+    return {"files": {file["address"]: tree for file in found if file["address"] is not None}, "metadata": told}

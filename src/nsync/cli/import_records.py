@@ -1,0 +1,162 @@
+"""`nsync import records`: registers a portal's records (docs/operator/importing_records.md)."""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections import Counter
+from collections.abc import Iterator
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Optional
+
+import click
+
+from nsync import exit_codes
+from nsync.cli import library, param_types
+from nsync.cli.options import examples, json_option
+from nsync.cli.output import Terminal, stream_json
+from nsync.client.reader.shapes import printable
+from nsync.wording import counted, size
+
+if TYPE_CHECKING:
+    from nsync.importing.records.record_import import RecordImport, RecordOutcome
+
+PROGRESS_S = 5.0
+"""Says how often the progress is printed."""
+
+_RESULTS = ("created", "changed", "unchanged", "refused")
+
+
+@click.command(
+    epilog=examples(
+        "nsync import records records/ --scope ska.open --dry-run",
+        "nsync import records records/ --scope ska.open --storage https://data.example.org/open/ --publish",
+    )
+)
+@click.argument("paths", metavar="FILE|DIR...", nargs=-1, required=True, type=click.Path(exists=True, path_type=Path))
+@click.option("--scope", required=True, type=param_types.NAME, help="Make the datasets and files in this scope.")
+@click.option("--new-scope", is_flag=True, help="Make the scope even if its name looks mistyped.")
+@click.option("--publish", is_flag=True, help="Make them PUBLIC, which others keep for ever. Default: drafts.")
+@click.option("--suspend", is_flag=True, help="Make them SUSPENDED, until they are published again.")
+@click.option(
+    "--allow-removals", is_flag=True, help="Let a record take files, addresses or its DOI from published data."
+)
+@click.option("--dry-run", is_flag=True, help="Show what would happen, and change nothing.")
+@click.option("--rse", type=param_types.NAME, help="The RSE of the files. Default: the one that has their address.")
+@click.option(
+    "--storage",
+    metavar="URL",
+    multiple=True,
+    type=param_types.NAME,
+    help="Make an RSE for this folder. Repeat it for other addresses of the same folder, the best first.",
+)
+@click.option("--account", type=param_types.NAME, default="root", show_default=True, help="Who owns the new DIDs.")
+@json_option()
+def records(
+    paths: tuple[Path, ...],
+    scope: str,
+    new_scope: bool,
+    publish: bool,
+    suspend: bool,
+    allow_removals: bool,
+    dry_run: bool,
+    rse: Optional[str],
+    storage: tuple[str, ...],
+    account: str,
+    json_: bool,
+) -> None:
+    """Register records in the JSON form of the CERN Open Data portal.
+
+    Each record becomes the dataset SCOPE:record-RECID, with its files, replicas, document, DOI and
+    record id. Run again, it changes only what differs.
+
+    Exit codes: 0 all are imported, 1 failed, 2 wrong usage, 4 some are refused or lack something.
+    """
+    if publish and suspend:
+        raise click.UsageError("give --publish or --suspend, not both")
+    state = "PUBLIC" if publish else "SUSPENDED" if suspend else None
+    options = library.record_import.RecordOptions(
+        scope, state, dry_run, rse, storage, new_scope, account, allow_removals
+    )
+    job = library.record_import.RecordImport(paths, options, Terminal())
+    report = _RecordReport(job, dry_run)
+    try:
+        if json_:
+            stream_json(report.totals, "records", map(_as_json, report.outcomes()))
+        else:
+            for line in (line for one in report.outcomes() for line in _lines(one, dry_run)):
+                click.echo(printable(line))
+    finally:
+        click.echo("\n".join(report.summary()), err=True)
+    if not (state or dry_run) and report.totals["created"]:
+        click.echo("The new datasets are drafts. To publish them, run this again with --publish.", err=True)
+    sys.exit(exit_codes.ATTENTION if report.totals["refused"] or report.totals["lacking"] else exit_codes.OK)
+
+
+class _RecordReport:
+    """Sums up the outcomes while they come, and prints the progress."""
+
+    def __init__(self, job: RecordImport, is_dry: bool) -> None:
+        self._job = job
+        self._rules: Counter[str] = Counter()
+        numbers = dict.fromkeys((*_RESULTS, "lacking", "files", "bytes"), 0)
+        self.totals: dict[str, Any] = {"dry_run": is_dry, **numbers, "rules": self._rules}
+
+    def outcomes(self) -> Iterator[RecordOutcome]:
+        told_s = time.monotonic()
+        for one in self._job.run():
+            self._add(one)
+            yield one
+            if time.monotonic() - told_s > PROGRESS_S:
+                told_s, job = time.monotonic(), self._job
+                click.echo(f"{self._records} so far, from {job.files_read} of {len(job.files)} JSON files", err=True)
+
+    def summary(self) -> Iterator[str]:
+        totals, rules = self.totals, library.mapping
+        for code in (one for one in rules.RULES if one in self._rules):
+            things = "files" if code in rules.OF_FILES else "records"
+            yield f"{code}: {self._rules[code]} of the {things} {rules.RULES[code]}"
+        results = ", ".join(f"{totals[one]} {one}" for one in _RESULTS if totals[one]) or "nothing is done"
+        lacking = f"; {totals['lacking']} without something, as said above" if totals["lacking"] else ""
+        files = f"{counted(totals['files'], 'file')}, {size(totals['bytes'])}"
+        yield f"{self._records} with {files}: {results}{lacking}{'; a dry run, nothing is written' * totals['dry_run']}"
+
+    @property
+    def _records(self) -> str:
+        return counted(sum(self.totals[one] for one in _RESULTS), "record")
+
+    def _add(self, one: RecordOutcome) -> None:
+        self.totals[one.outcome.result] += 1
+        if one.outcome.result != "refused":
+            self.totals["lacking"] += bool(one.outcome.notes)
+            self.totals["files"] += one.outcome.files
+            self.totals["bytes"] += one.outcome.bytes
+            self._rules.update(
+                {code: len(its) if code in library.mapping.OF_FILES else 1 for code, its in one.applied.items()}
+            )
+
+
+def _lines(one: RecordOutcome, is_dry: bool) -> Iterator[str]:
+    outcome, where = one.outcome, f"{one.path}: record {one.recid}" if one.recid else str(one.path)
+    if outcome.result == "refused":
+        yield f"{where} is refused: {'; '.join(text for _, text in outcome.notes)}"
+        return
+    if outcome.result != "unchanged":
+        what = "; ".join(outcome.changes) if outcome.result == "changed" else counted(outcome.files, "file")
+        yield f"{outcome.did}  {'would be ' * is_dry}{outcome.result}  {what}  {' '.join(one.applied)}".rstrip()
+    yield from (f"{where}: {text}" for _, text in outcome.notes)
+
+
+def _as_json(one: RecordOutcome) -> dict[str, Any]:
+    outcome = one.outcome
+    return {
+        "path": str(one.path),
+        "recid": one.recid,
+        "did": str(outcome.did) if one.recid else None,
+        "result": outcome.result,
+        "files": outcome.files,
+        "bytes": outcome.bytes,
+        "changes": list(outcome.changes),
+        "problems": [{"code": code, "text": text} for code, text in outcome.notes],
+        "rules": [{"code": code, "concerns": things} for code, things in one.applied.items()],
+    }

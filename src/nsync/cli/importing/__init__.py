@@ -1,1 +1,0 @@
-"""Defines `nsync import` and its commands."""

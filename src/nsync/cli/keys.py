@@ -1,0 +1,72 @@
+"""`nsync key`: gives an instance a new key, and revokes the old one."""
+
+from __future__ import annotations
+
+import click
+
+from nsync import exit_codes
+from nsync.cli import library, param_types
+from nsync.cli.options import examples
+from nsync.cli.output import Terminal
+from nsync.cli.signing import print_states, signs
+from nsync.core.charter.charter import Place
+from nsync.federation.signing import Signing, is_public_key
+
+
+@click.group(epilog=examples("nsync key rotate"))
+def key() -> None:
+    """Give this instance a new key, and revoke the old one."""
+
+
+@key.command(epilog=examples("nsync key rotate", "nsync key rotate --stolen"))
+@click.option(
+    "--stolen", is_flag=True, help="The key was stolen: revoke it now, and invalidate what others signed with it."
+)
+@click.option(
+    "--keep",
+    type=param_types.PLACE,
+    multiple=True,
+    help="Also keep what the old key signed up to SEQ:HASH, as --stolen lists it; may be repeated.",
+)
+@click.option(
+    "--drop",
+    type=param_types.PLACE,
+    multiple=True,
+    help="Take the position SEQ:HASH out of a revocation, as 'nsync charter show' lists it; may be repeated.",
+)
+@signs
+def rotate(
+    stolen: bool, keep: tuple[Place, ...], drop: tuple[Place, ...], signing: Signing, terminal: Terminal, json_: bool
+) -> None:
+    """Make a new key for this instance, and revoke the old one.
+
+    The running node uses the new key within seconds. The old one is revoked when every peer has
+    received all that it signed. If a peer does not answer, it stays valid, and the same command
+    revokes it later.
+
+    With --stolen it is revoked at once. The command shows each branch of its log first. Without
+    it, --keep and --drop make no new key: they correct a revocation of your organisation.
+
+    Exit codes: 0 done, 1 failed, 3 the old key is not revoked yet.
+    """
+    rotation = library.key_rotation.rotate(signing, terminal, stolen, keep, drop)
+    print_states(rotation.signed, json_)
+    if rotation.unfinished is not None:
+        terminal.note(rotation.unfinished)
+        raise SystemExit(exit_codes.UNFINISHED)
+
+
+@key.command(epilog=examples("nsync key relist KEY"))
+@click.argument("public", metavar="KEY", type=param_types.NAME)
+@signs
+def relist(public: str, signing: Signing, terminal: Terminal, json_: bool) -> None:
+    """List a key of your organisation again, as an earlier manifest had it.
+
+    This brings back a revocation that a later manifest has left out. It also keeps a key valid that
+    only a replaced root key has listed. KEY is the public key, as 'nsync status' names it.
+
+    Exit codes: 0 done, 1 failed.
+    """
+    if not is_public_key(public.lower()):
+        raise click.UsageError(f"{public!r} is no public key: 64 hexadecimal digits, as in 'nsync charter show'")
+    print_states(library.revocations.relist(bytes.fromhex(public), signing, terminal), json_)

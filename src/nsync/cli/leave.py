@@ -1,0 +1,34 @@
+"""`nsync leave`: ends the part of this instance in the federation."""
+
+from __future__ import annotations
+
+import click
+
+from nsync.cli import library
+from nsync.cli.options import examples
+from nsync.cli.output import Terminal
+from nsync.cli.signing import print_states, signs
+from nsync.federation.signing import Signing
+
+
+@click.command(epilog=examples("nsync leave", "nsync leave --forget"))
+@click.option("--forget", is_flag=True, help="First retract everything that this instance has published.")
+@signs
+def leave(forget: bool, signing: Signing, terminal: Terminal, json_: bool) -> None:
+    """Leave the federation with this instance.
+
+    What it has published stays in the Rucios of the others, unless you use --forget. It stays in
+    their logs in any case. Nothing changes in this Rucio, except that nothing is captured any more.
+    Let the node run until this command has ended.
+
+    With its last instance the organisation leaves. It can never come back with the same name or
+    scope prefixes.
+
+    Exit codes: 0 done, 1 failed.
+    """
+    departure = library.leaving.leave(signing, terminal, forget)
+    print_states(departure.signed, json_)
+    terminal.note(
+        f"{departure.instance} has left. Stop its node ('systemctl disable --now nsync' for the service). 'nsync bridge"
+        " remove --tables' removes the rest of nsync"
+    )

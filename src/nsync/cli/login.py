@@ -1,0 +1,161 @@
+"""`nsync login`: lets `rucio` work at another instance (docs/user/other_instances.md)."""
+
+from __future__ import annotations
+
+import configparser
+import io
+import json
+import os
+import shlex
+import sys
+from hashlib import blake2b
+from pathlib import Path
+from typing import Any, Optional
+
+import click
+
+from nsync.cli import param_types
+from nsync.cli.options import examples, json_option
+from nsync.cli.output import as_json
+from nsync.errors import ConfigError, NotAuthorised
+from nsync.files import write_atomically
+from nsync.wording import choices
+
+_TOKEN = "X-Rucio-Auth-Token"  # noqa: S105 - the name of a header
+_WHY_JWT = "Nsync-Why-Jwt"
+_SAVED = "nsync"
+"""Holds the section of a configuration from `nsync login`. It names the user's own configuration
+and account."""
+
+
+@click.command(epilog=examples('eval "$(nsync login atlas)"', 'eval "$(nsync login)"'))
+@click.argument("instance", type=param_types.NAME, required=False)
+@json_option("Print JSON in place of commands for the shell.")
+def login(instance: Optional[str], json_: bool) -> None:
+    """Work at INSTANCE with the command 'rucio'. You need an account only at your own instance.
+
+    It prints commands for the shell. Without INSTANCE, they take you back to your own instance.
+
+    Exit codes: 0 done, 1 failed, 2 wrong usage.
+    """
+    variables = _return_to_own_configuration() if instance is None else log_in(instance)
+    if json_:
+        as_json(variables)
+        return
+    for name, value in variables.items():
+        click.echo(f"unset {name}" if value is None else f"export {name}={shlex.quote(value)}")
+    if sys.stdout.isatty():
+        click.echo(f'Your shell has not read this. Type: eval "$({shlex.join(["nsync", *sys.argv[1:]])})"', err=True)
+    elif instance is not None:
+        click.echo(f"'rucio' works at {instance} now; eval \"$(nsync login)\" takes you back", err=True)
+
+
+def log_in(instance: str) -> dict[str, Optional[str]]:
+    """Returns the environment variables with which Rucio's client works at `instance`; None unsets
+    one."""
+    _return_to_own_configuration()
+    from rucio.client import Client
+    from rucio.common.config import Config
+
+    from nsync.client.retry import Patient
+
+    class PatientClient(Patient, Client):  # type: ignore[misc]  # Rucio has no types
+        """Waits while the server is busy."""
+
+    return _log_in(PatientClient(), Path(Config().configfile).resolve(), instance)
+
+
+def _return_to_own_configuration() -> dict[str, Optional[str]]:
+    """Uses the environment that the user had before the last login. Returns the variables that
+    change."""
+    parser = configparser.ConfigParser(interpolation=None)
+    parser.read(os.environ.get("RUCIO_CONFIG", ""))
+    own: dict[str, Optional[str]] = json.loads(parser.get(_SAVED, "own_environment", fallback="{}"))
+    for name, value in own.items():
+        os.environ.pop(name, None)
+        if value is not None:
+            os.environ[name] = value
+    return own
+
+
+def _log_in(client: Any, config: Path, instance: str) -> dict[str, Optional[str]]:
+    """Writes a configuration and a token for `instance`.
+
+    Returns the environment variables with which `rucio` uses them; None unsets one.
+    """
+    from nsync.client.credentials import no_discovery
+
+    account = client.whoami()["account"]
+    listed = {one["name"]: one for one in _get(client, "nsync/instances").json()}
+    if instance not in listed or listed[instance]["me"]:
+        others = choices(instance, [name for name, one in listed.items() if not one["me"]])
+        raise ConfigError(f"{instance!r} is no other instance of the federation; there are {others}")
+    other = listed[instance]
+    if other["rucio"] is None:
+        raise ConfigError(
+            f"{instance} has not published the address of its Rucio server; its operator does that with 'nsync init"
+            " --rucio URL'"
+        )
+    place = f"nsync/at/{instance}/{account}"
+    token = _get_token(client, place, instance)
+    directory = Path(click.get_app_dir("nsync"))
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    # Otherwise a client with OIDC finds and sends the bearer token for the user's own instance.
+    hiding = no_discovery(directory) if client.auth_type == "oidc" else {}
+    own_environment = json.dumps({name: os.environ.get(name) for name in ("RUCIO_CONFIG", "RUCIO_ACCOUNT", *hiding)})
+    # Shells share the files only if they are the same user, and return to the same environment.
+    origin = json.dumps([str(config), client.auth_host, client.auth_type, own_environment])
+    stem = f"{instance}.{account}.{blake2b(origin.encode(), digest_size=6).hexdigest()}"
+    written, token_file = directory / f"{stem}.cfg", directory / f"{stem}.token"
+    write_atomically(token_file, token, 0o600)
+    text = io.StringIO()
+    parser = configparser.ConfigParser(interpolation=None)
+    parser.read(config)
+    changed = {
+        "rucio_host": other["rucio"],
+        "auth_host": f"{client.auth_host}/{place}",
+        "account": other["account"],
+        "auth_token_file_path": str(token_file),
+        "oidc_polling": "False",  # polling gets a token for the user's own instance
+        "auth_oidc_refresh_active": "False",  # only her own instance could refresh a token
+    }
+    escaped = {name: value.replace("%", "%%") for name, value in changed.items()}  # as Rucio's parser wants it
+    mine = configparser.ConfigParser(interpolation=None)
+    mine.read_dict(
+        {
+            "client": {**parser["client"], "auth_type": client.auth_type, **escaped},
+            _SAVED: {"own_environment": own_environment},
+        }
+    )
+    mine.write(text)
+    write_atomically(written, text.getvalue(), 0o600)
+    return {"RUCIO_CONFIG": str(written), "RUCIO_ACCOUNT": other["account"], **hiding}
+
+
+def _get_token(client: Any, place: str, instance: str) -> str:
+    """Returns the user's token for `instance`. Warns if `rucio` will hand it to storages."""
+    from nsync.client.credentials import looks_like_jwt
+
+    headers = _get(client, f"{place}/token").headers
+    token = str(headers[_TOKEN])
+    if looks_like_jwt(token):
+        why = headers.get(_WHY_JWT, "your own instance runs nsync 0.2.0; ask its operator to update")
+        click.echo(
+            f"warning: 'rucio download' and 'rucio upload' will hand your token for {instance} to each storage that"
+            f" they use. 'nsync download' and 'nsync upload' do not. The cause: {why}",
+            err=True,
+        )
+    return token
+
+
+def _get(client: Any, path: str) -> Any:
+    answer = client.session.get(
+        f"{client.auth_host}/{path}", headers=client.headers, verify=client.ca_cert, timeout=client.timeout
+    )
+    if answer.status_code == 404 and "ExceptionClass" not in answer.headers:
+        raise ConfigError(
+            f"{client.auth_host} has no nsync; its operator adds it with '[api] endpoints_add = nsync' in rucio.cfg"
+        )
+    if answer.status_code != 200:
+        raise NotAuthorised(f"{client.auth_host}: {answer.headers.get('ExceptionMessage', answer.status_code)}")
+    return answer

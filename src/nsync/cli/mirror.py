@@ -1,0 +1,188 @@
+"""`nsync mirror add`, `list` and `remove`: keep copies of public data here
+(docs/operator/mirrors.md)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any, Optional
+
+import click
+
+from nsync import exit_codes
+from nsync.cli import amounts, library, param_types
+from nsync.cli.options import examples, json_option, yes_option
+from nsync.cli.output import Terminal, as_json, warn
+from nsync.cli.selection import SelectingCommand
+from nsync.errors import ConfigError, some_of
+from nsync.wording import counted, size
+
+if TYPE_CHECKING:
+    from nsync.preservation.mirrors.exports import MirrorReport
+    from nsync.preservation.mirrors.tables import MirrorProblem
+
+_EXIT_CODES = {"stuck": exit_codes.ATTENTION, "copying": exit_codes.UNFINISHED, "done": exit_codes.OK}
+"""Holds the states of a mirror, the worst first."""
+
+
+class _Asking(Terminal):
+    """Asks only at a terminal, and on stderr. It remembers its warnings."""
+
+    def __init__(self, yes: bool) -> None:
+        super().__init__(yes)
+        self.warned: set[str] = set()
+
+    def warn(self, text: str) -> None:
+        self.warned.add(text)
+        super().warn(text)
+
+    def confirm(self, question: str) -> None:
+        answer = self._yes or self.offer(question)
+        if answer is None:
+            raise ConfigError("nothing is changed, since there is no terminal to ask at; add --yes")
+        if not answer:
+            raise click.Abort
+
+
+@click.group(epilog=examples("nsync mirror add --organisation atlas --rse DISK --budget 10TB", "nsync mirror list"))
+def mirror() -> None:
+    """Keep copies of public data here, by ordinary rules of Rucio."""
+
+
+@mirror.command(
+    cls=SelectingCommand,
+    short_help="Copy public data to this instance, also later ones.",
+    epilog=examples(
+        "nsync mirror add atlas.open:run1 10.5072/atlas.d1 --rse DISK",
+        "nsync mirror add --organisation atlas --filter energy=8TeV --rse DISK",
+        "nsync mirror add --rare --budget 10TB --rse 'tier=1&type=DATADISK'",
+        "nsync mirror add --name atlas --budget 20TB",
+    ),
+)
+@click.argument("data", type=param_types.NAME, nargs=-1, metavar="[DID|DOI]...")
+@click.option("--organisation", type=param_types.NAME, help="Take the public data of this member.")
+@click.option("--scope", type=param_types.NAME, help="Take the public data in this scope.")
+@click.option("--filter", type=param_types.FILTER, metavar="FILTER", help="Take what 'nsync query --filter' finds.")
+@click.option(
+    "--rse", "rse_expression", type=param_types.NAME, metavar="EXPRESSION", help="Keep the copies at these RSEs."
+)
+@click.option("--budget", type=amounts.BUDGET, help="Take at most this much, such as 10TB or 500GiB; or 'none'.")
+@click.option("--rare/--no-rare", "is_rare_first", default=None, help="Take first what the fewest organisations hold.")
+@click.option("--name", type=param_types.NEW_MIRROR, help="Give the mirror this name, or change the one that has it.")
+@click.option("--account", type=param_types.NAME, help="Let this account own the rules. Default: root.")
+@click.option("--activity", type=param_types.NAME, help="Give the transfers this activity. Default: that of Rucio.")
+@yes_option()
+@json_option()
+def add(yes: bool, json_: bool, **typed: Any) -> None:
+    """Keep a copy here of these DIDs or DOIs, or of all present and future public data of an
+    organisation, a scope or a filter. A dataset must meet all that is given. --rare alone chooses
+    among the data of all other members.
+
+    It shows the files and bytes, and asks. Then it makes one rule for each dataset, and the node
+    makes those for later data. The same command again changes the budget, and makes the rules that
+    are missing.
+
+    Exit codes: 0 done, 1 failed, 4 the mirror is stored, but something holds it up.
+    """
+    dialogue = _Asking(yes)
+    report, is_new, added = library.mirrors.add(
+        library.mirrors.here(), library.mirrors.MirrorRequest(**typed), dialogue
+    )
+    name = report.mirror.name
+    if json_:
+        as_json({"mirror": _as_json(report), "new": is_new, "added": added})
+    else:
+        click.echo(
+            f"mirror {name} {'is added with' if is_new else 'was there, and takes'} {counted(added, 'dataset')}"
+            f"{'' if is_new else ' more'}; 'nsync mirror list {name}' shows the progress"
+        )
+        _print_problems(one for one in report.problems if f"{one.text}; {one.fix}" not in dialogue.warned)
+    if _state(report) == "stuck":
+        raise SystemExit(exit_codes.ATTENTION)
+
+
+@mirror.command("list", short_help="Show the progress of mirrors.", epilog=examples("nsync mirror list"))
+@click.argument("name", type=param_types.NAME, required=False)
+@json_option()
+def list_(name: Optional[str], json_: bool) -> None:
+    """Show all mirrors, or the mirror NAME: how much is copied, what the budget leaves out, what is
+    stuck and why, and whether others see the copies.
+
+    Exit codes: 0 all is copied, 1 failed, 3 copies are under way, 4 something holds a mirror up.
+    """
+    found = library.mirrors.reports(library.mirrors.here(), name)
+    if json_:
+        as_json({"instance": library.listings.instance_name(), "mirrors": [*map(_as_json, found)]})
+    elif not found:
+        click.echo("this instance has no mirror; 'nsync mirror add --help' says how to add one")
+    else:
+        for one in found:
+            _print(one)
+    states = set(map(_state, found))
+    raise SystemExit(next((code for state, code in _EXIT_CODES.items() if state in states), exit_codes.OK))
+
+
+@mirror.command(short_help="End a mirror and its rules.", epilog=examples("nsync mirror remove atlas"))
+@click.argument("name", type=param_types.NAME)
+@click.option("--second-copies", is_flag=True, help="Also if only one organisation is then left with a file.")
+@click.option("--last-copies", is_flag=True, help="Also if a copy may be the last one in the federation.")
+@yes_option()
+@json_option()
+def remove(name: str, second_copies: bool, last_copies: bool, yes: bool, json_: bool) -> None:
+    """End the rules that the mirror NAME has made, and no others.
+
+    Rucio's judge then removes their locks, and the reaper may delete the files unless another rule
+    protects them. A rule that somebody has locked stays.
+
+    Exit codes: 0 done, 1 failed, 4 the mirror is removed, but locked rules stay.
+    """
+    (ended, locked), loss = library.mirrors.remove(
+        library.mirrors.here(), name, _Asking(yes), second_copies, last_copies
+    )
+    if json_:
+        counts = {"files": loss.files, "last_copies": loss.last, "second_copies": loss.second}
+        as_json({"name": name, "ended_rules": ended, "locked_rules": locked, **counts})
+    else:
+        click.echo(f"mirror {name} is removed; Rucio's judge deletes its {counted(ended, 'rule')}")
+    if locked:
+        warn(f"these rules stay, since somebody has locked them: {some_of(locked)}; 'rucio rule update' unlocks one")
+        raise SystemExit(exit_codes.ATTENTION)
+
+
+def _state(report: MirrorReport) -> str:
+    if not all(one.is_note for one in report.problems):
+        return "stuck"
+    return "done" if report.amounts.copied.datasets == report.amounts.taken.datasets else "copying"
+
+
+def _print(report: MirrorReport) -> None:
+    its, (taken, copied, _) = report.mirror, report.amounts
+    click.echo(f"{its.name}: {its.choice}, at {its.rse_expression}{', the rarest first' * its.is_rare_first}")
+    click.echo(
+        f"  {_state(report) + ':':9}{copied.datasets} of {counted(taken.datasets, 'dataset')}, {copied.files} of"
+        f" {counted(taken.files, 'file')}, {size(copied.bytes)} of {size(taken.bytes)}"
+        + ("" if its.budget is None else f"; the budget is {size(its.budget)}")
+    )
+    _print_problems(report.problems)
+
+
+def _print_problems(problems: Iterable[MirrorProblem]) -> None:
+    for one in problems:
+        click.echo(f"  {'note:' if one.is_note else 'problem:':9}{one.text}\n{'':11}{one.fix}")
+
+
+def _as_json(report: MirrorReport) -> dict[str, Any]:
+    its, (taken, copied, left_out) = report.mirror, report.amounts
+    return {
+        "name": its.name,
+        **its.choice._asdict(),
+        "dids": [*map(str, its.choice.dids)],
+        **{key: getattr(its, key) for key in ("rse_expression", "account", "activity", "budget")},
+        "rare": its.is_rare_first,
+        "state": _state(report),
+        **taken._asdict(),
+        **{f"{key}_done": value for key, value in copied._asdict().items()},
+        "left_out": left_out._asdict(),
+        "problems": [
+            {"code": one.code, "text": one.text, "fix": one.fix, "note": one.is_note} for one in report.problems
+        ],
+    }

@@ -1,0 +1,322 @@
+"""`nsync query`: finds records and other DIDs, with or without an account
+(docs/user/finding_data.md).
+
+    asked with                  who answers
+    --from                      the public routes of any member: PUBLIC records, the best first
+    --text or --record-id       the user's own instance: all records, the best first
+    none of them                her own instance, or each --instance: all shared DIDs, by name
+
+It runs on the machines of users. Rucio's client is imported only when an account is used.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import closing, suppress
+from functools import cached_property
+from itertools import islice
+from typing import TYPE_CHECKING, Any, NamedTuple, Optional
+
+import click
+
+from nsync import exit_codes
+from nsync.cli import param_types, query_text
+from nsync.cli.options import examples, from_option, json_option
+from nsync.cli.output import fail, stream_json, warn
+from nsync.cli.selection import SelectingCommand
+from nsync.client.reader import DataNotFound, Reader, WrongRequest, printable
+from nsync.client.reader.wanted import RECORD_ID_MAX
+from nsync.core.namespace.fields import NAME_CHARS_MAX
+from nsync.errors import TransportError
+from nsync.records import doi as dois
+from nsync.wording import age
+
+if TYPE_CHECKING:
+    from nsync.client.client import NsyncClient
+
+TYPES = ("all", "collection", "container", "dataset", "file")
+SHOW = {
+    "did": "get_did",
+    "content": "list_content",
+    "files": "list_files",
+    "metadata": "get_metadata",
+    "replicas": "list_replicas",
+}
+"""Says what can be shown of one DID, with the client's verb for it."""
+KEYS_MAX = 4
+"""Says how many keys of a filter are looked for after an empty answer. Each costs a request."""
+
+_ONLY_RECORDS = "only records are searched, and few files are records; --show files lists the files in one"
+_NO_KEYS = {
+    "doi": "use --doi",
+    "record_id": "use --record-id",
+    **dict.fromkeys(("home", "scope"), "use --scope, or a key such as experiment"),
+    "state": "each result shows its state",
+}
+"""Gives the advice for what results show, and a filter cannot name."""
+_Lines = Iterator[dict[str, Any]]
+
+
+class QueryTerms(NamedTuple):
+    """Holds what is searched for, by the names of `Reader.search`."""
+
+    text: str
+    filters: str
+    name: str
+    scope: Optional[str]
+    did_type: str
+    doi: Optional[str]
+    record_id: Optional[int]
+
+
+@click.command(
+    cls=SelectingCommand,
+    epilog=examples(
+        "nsync query --from https://rucio.cms.example.org --text 'double muon 2012' --filter energy=8TeV",
+        "nsync query https://doi.org/10.5072/atlas.d1 --show metadata",
+        "nsync query 'data15*' --instance all",
+        "nsync query atlas.open:d1 --show files --instance cms",
+    ),
+)
+@click.argument("pattern", type=param_types.NAME, default="*")
+@click.option(
+    "--text", type=param_types.NAME, help="Find records with these words in their title, keywords or abstract."
+)
+@click.option(
+    "--filter",
+    "filters",
+    type=param_types.NAME,
+    default="",
+    metavar="FILTER",
+    help="As for 'rucio did list', also on keys of a record's document: 'energy=8TeV,run_number>=3000'.",
+)
+@click.option("--doi", type=param_types.NAME, metavar="DOI", help="Find the record with this DOI, in any form.")
+@click.option("--record-id", type=click.IntRange(0, RECORD_ID_MAX), metavar="ID", help="Find the record with this id.")
+@click.option("--scope", type=param_types.NAME, help="Find only DIDs in this scope.")
+@click.option(
+    "--type",
+    "did_type",
+    type=click.Choice(TYPES),
+    default="all",
+    show_default=True,
+    help="Find only DIDs of this type.",
+)
+@click.option("--limit", type=click.IntRange(1, 10**9), metavar="COUNT", help="Print only the first results.")
+@click.option("--show", type=click.Choice(tuple(SHOW)), help="Show this of the one DID that is named.")
+@from_option()
+@click.option(
+    "--instance",
+    "instances",
+    type=param_types.NAME,
+    multiple=True,
+    help="Query this instance now; 'all' queries each one. May be repeated. It needs an account.",
+)
+@json_option()
+def query(
+    pattern: str,
+    text: Optional[str],
+    filters: str,
+    doi: Optional[str],
+    record_id: Optional[int],
+    scope: Optional[str],
+    did_type: str,
+    limit: Optional[int],
+    show: Optional[str],
+    url: Optional[str],
+    instances: tuple[str, ...],
+    json_: bool,
+) -> None:
+    """Find open data, and other DIDs in the shared namespace. PATTERN is NAME, SCOPE:NAME or a DOI.
+    In the name, * stands for any text.
+
+    With --from you need no account, and find PUBLIC records. Otherwise your own instance answers
+    from what it has received.
+
+    Exit codes: 0 done, also if nothing was found; 1 failed; 2 wrong usage; 5 an instance did not
+    answer.
+    """
+    terms = _split(QueryTerms((text or "").strip(), filters, pattern, scope, did_type, doi, record_id))
+    instance = ",".join(instances) or None
+    _check(terms, show, url, instance)
+    with closing(_Asker(Reader(url), instance)) as asker:
+        found = asker.search(terms) if show is None else asker.show(terms, show)
+        states: Mapping[str, Mapping[str, Any]] = getattr(found, "instances", {})
+        lines = _Counted(map(query_text.with_sorted_replicas, islice(found, limit)))
+        if json_:
+            stream_json({"instances": states}, "dids", lines)
+        else:
+            query_text.print_dids(lines, show)
+        if lines.count == limit and next(found, None) is not None:
+            _note(f"there are more than these {limit}; raise --limit to see them")
+        problems = {name: one["problem"] for name, one in states.items() if "problem" in one}
+        if not lines.count and not problems:
+            _note(f"it has no {show}" if show else f"nothing found: {asker.why_nothing(terms)}")
+        elif terms.did_type == "file" and show is None and asker.finds_records(terms):
+            _note(_ONLY_RECORDS)
+    if states and not instance and not json_:
+        _note(f"age of the data: {_ages(states)}")
+    for name, problem in problems.items():
+        is_slow = show in ("files", "replicas") and str(problem).startswith("no answer in")
+        _note(f"{name} did not answer: {problem}{'; for many files, use nsync files' if is_slow else ''}")
+    if problems:
+        raise SystemExit(exit_codes.UNREACHABLE)
+
+
+def _split(terms: QueryTerms) -> QueryTerms:
+    """Finds the DOI or the scope in what was typed as the pattern."""
+    if terms.scope is None and terms.doi is None and "*" not in terms.name and dois.parse(terms.name):
+        return terms._replace(name="*", doi=terms.name)
+    if terms.scope is None and ":" in terms.name:
+        scope, name = terms.name.split(":", 1)
+        return terms._replace(scope=scope, name=name)
+    return terms
+
+
+def _check(terms: QueryTerms, show: Optional[str], url: Optional[str], instance: Optional[str]) -> None:
+    """Ends the command if its arguments do not go together."""
+    names = [terms.scope is not None, terms.doi is not None, terms.record_id is not None]
+    mistakes = {
+        "* can stand only in the name of a DID; without a scope, all scopes are searched": "*" in (terms.scope or ""),
+        f"the pattern has {len(terms.name)} characters, and can have {NAME_CHARS_MAX}; write * for a part of it": (
+            len(terms.name) > NAME_CHARS_MAX
+        ),
+        "--doi is empty; write a DOI such as 10.5072/atlas.d1": terms.doi is not None and not terms.doi.strip(),
+        "--instance needs an account, and any member knows the records of all; leave it out, or leave out --from and"
+        " unset NSYNC_FROM": url and instance,
+        "--text and --record-id search the records of all instances at your own one; leave out --instance": (
+            instance and (terms.text or terms.record_id is not None) and not show
+        ),
+        "--show needs one DID: SCOPE:NAME, a DOI or --record-id": show and (sum(names) != 1 or terms.text),
+    }
+    for mistake, is_made in mistakes.items():
+        if is_made:
+            fail(mistake, exit_codes.USAGE)
+    if show and (terms.filters or terms.did_type != "all"):
+        warn("--filter and --type have no effect with --show")
+
+
+class _Asker:
+    """Sends each question to the one who can answer it."""
+
+    def __init__(self, reader: Reader, instance: Optional[str]) -> None:
+        self._reader, self._instance = reader, instance
+
+    @cached_property
+    def _account(self) -> NsyncClient:
+        from rucio.common.exception import ConfigNotFound
+
+        try:
+            from nsync.client.client import NsyncClient
+
+            client = NsyncClient()
+        except ConfigNotFound:
+            fail("no rucio.cfg was found; set RUCIO_CONFIG to its path, or add --from URL to search without an account")
+        # A page that is left after its first lines would keep its connection open.
+        client.session.hooks["response"].append(_read_whole)
+        return client
+
+    def close(self) -> None:
+        """Closes the connections."""
+        self._reader.close()
+        if "_account" in vars(self):
+            self._account.session.close()
+
+    def finds_records(self, terms: QueryTerms) -> bool:
+        """Tells whether only records are searched."""
+        return self._reader.is_anonymous or bool(terms.text) or terms.record_id is not None
+
+    def search(self, terms: QueryTerms) -> _Lines:
+        """Yields what matches all terms."""
+        if self._reader.is_anonymous and (terms.doi or terms.record_id is not None):
+            try:  # it turns to the home, if only that has the record
+                self._reader.resolve(terms.doi or str(terms.record_id), as_doi=bool(terms.doi))
+            except (DataNotFound, WrongRequest) as error:
+                if isinstance(error, TransportError):
+                    raise
+        if self.finds_records(terms):
+            return self._reader.search(**terms._asdict())
+        doi = terms.doi and (dois.parse(terms.doi) or terms.doi.strip())  # release 0.2.0 reads no other form
+        return self._account.list_dids(terms.name, terms.scope, terms.did_type, terms.filters, self._instance, doi)
+
+    def show(self, terms: QueryTerms, part: str) -> _Lines:
+        """Yields a part of the one DID that the terms name."""
+        if terms.scope is not None:
+            did = f"{terms.scope}:{terms.name}"
+        else:
+            (did,) = self._reader.resolve(terms.doi or str(terms.record_id), as_doi=terms.doi is not None)
+        if not self._reader.is_anonymous:
+            found: _Lines = getattr(self._account, SHOW[part])(*did.split(":", 1), self._instance)
+            return found
+        record = self._reader.record(did)
+        if part in ("did", "metadata"):
+            warn(record["incomplete"] and printable(f"it is incomplete: {record['incomplete']}"))
+            return iter([record])
+        return self._reader.content(record) if part == "content" else self._reader.files(record, on_incomplete=warn)
+
+    def why_nothing(self, terms: QueryTerms) -> str:
+        """Says which of the terms has left nothing."""
+        what = "public record" if self._reader.is_anonymous else "record" if self.finds_records(terms) else "shared DID"
+        if terms.did_type == "file" and self.finds_records(terms):
+            return _ONLY_RECORDS
+        if terms.filters and self._finds(terms._replace(filters="")):
+            for key in _keys_in(terms.filters)[:KEYS_MAX]:
+                if not self._finds(terms._replace(filters=f"{key!r}!=None")):
+                    advice = _NO_KEYS.get(key, "--show metadata lists the keys of one")
+                    return f"no {what} that was searched has the key {key!r}; {advice}"
+            return f"no {what} meets the filter; letter case counts in its values, and * stands for any text"
+        given = {
+            f"the words {terms.text!r}": terms.text,
+            f"the DOI {terms.doi}": terms.doi,
+            f"the record id {terms.record_id}": terms.record_id is not None,
+            f"the scope {terms.scope}": terms.scope,
+            f"the name {terms.name}": terms.name != "*",
+            f"the type {terms.did_type}": terms.did_type != "all",
+        }
+        said = " and ".join(words for words, is_given in given.items() if is_given)
+        return f"no {what} has {said}{_advice(terms)}" if said else f"there is no {what} yet"
+
+    def _finds(self, terms: QueryTerms) -> bool:
+        """Tells whether anything may match. A failure here leaves the first answer valid."""
+        with suppress(Exception):
+            return next(self.search(terms), None) is not None
+        return True
+
+
+class _Counted(Iterator[dict[str, Any]]):
+    """Counts the lines that are read."""
+
+    def __init__(self, lines: Iterable[dict[str, Any]]) -> None:
+        self._lines, self.count = iter(lines), 0
+
+    def __next__(self) -> dict[str, Any]:
+        line = next(self._lines)
+        self.count += 1
+        return line
+
+
+def _read_whole(answer: Any, **_: Any) -> None:
+    len(answer.content)
+
+
+def _keys_in(filters: str) -> list[str]:
+    from nsync.rucio_bridge.filters.parse import parse
+
+    return list(dict.fromkeys(one.key for group in parse(filters) for one in group if one.key != "type"))
+
+
+def _advice(terms: QueryTerms) -> str:
+    if terms.name.isdecimal():
+        return f"; for a record id, write --record-id {terms.name}"
+    if terms.name != "*":
+        return "; letter case counts in names, * stands for any text, and --text searches titles"
+    return "; each word must occur, so try fewer" if " " in terms.text else ""
+
+
+def _ages(instances: Mapping[str, Mapping[str, Any]]) -> str:
+    """Tells how old the data of each instance are."""
+    ages = {name: one.get("age_s") for name, one in instances.items()}
+    return ", ".join(f"{name} {'unknown' if s is None else age(s)}" for name, s in ages.items())
+
+
+def _note(text: str) -> None:
+    click.echo(printable(text), err=True)

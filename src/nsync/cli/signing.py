@@ -1,0 +1,59 @@
+"""Declares the options of all commands that sign a charter or a manifest, and prints the result."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import wraps
+from typing import TYPE_CHECKING, Any, Callable, TypeVar
+
+import click
+
+from nsync.cli import param_types
+from nsync.cli.options import json_option, yes_option
+from nsync.cli.output import FILE, Terminal, as_json
+from nsync.federation.signing import Exported, Signing
+
+if TYPE_CHECKING:
+    from nsync.federation.stored import DocumentState
+
+Command = TypeVar("Command", bound=Callable[..., Any])
+
+
+def signs(command: Command) -> Command:
+    """Adds the options for signing to a command, which gets `signing`, `terminal` and `json_`."""
+
+    @wraps(command)
+    def wrapped(*args: Any, roots: tuple[str, ...], yes: bool, **options: Any) -> None:
+        signing = Signing(roots, options.pop("export"), options.pop("imported"))
+        if signing.export is not None and signing.imported is not None:
+            raise click.UsageError("give --export first, and --import in its place when the file is signed")
+        try:
+            command(*args, signing=signing, terminal=Terminal(yes), **options)
+        except Exported as how_to_go_on:
+            click.echo(str(how_to_go_on))
+
+    for option in (
+        json_option(),
+        yes_option(),
+        click.option("--import", "imported", type=FILE, help="Take the signatures from FILE, which was exported."),
+        click.option("--export", type=FILE, help="Write what is to be signed to FILE, for 'nsync charter sign'."),
+        click.option(
+            "--root",
+            "roots",
+            multiple=True,
+            type=param_types.ROOT,
+            help="The private root key file, or the public key in hex if the private one is offline. Default: root.key"
+            " beside nsync.key.",
+        ),
+    ):
+        wrapped = option(wrapped)
+    return wrapped  # type: ignore[return-value]
+
+
+def print_states(states: Sequence[DocumentState], json_: bool) -> None:
+    """Prints which of the signed documents are in effect, and who has to sign the others."""
+    if json_:
+        as_json([{"document": one.title, "counts": one.is_in_effect, "missing": one.missing} for one in states])
+        return
+    for one in states:
+        click.echo(f"{one.title} " + ("is in effect" if one.is_in_effect else f"still needs: {'; '.join(one.missing)}"))

@@ -1,1 +1,0 @@
-"""The commands that run Rucio instances on this machine, and fill them with data."""

@@ -1,0 +1,123 @@
+"""Words the reports that both a command and the dashboard show."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Optional
+
+from nsync.cli.output import TextTable
+from nsync.core.catalogue.readings import shown
+from nsync.core.namespace.keys import SUSPENDED
+from nsync.transport.peer_state import SIGN_AHEAD_MS_MAX
+from nsync.wording import age, size
+
+if TYPE_CHECKING:
+    from nsync.curation.did_report import DidStatus
+    from nsync.curation.provenance import StatementReport
+    from nsync.instance.state import HomeStatus
+    from nsync.monitoring.peers import PeerReport
+    from nsync.store.peers.peer_progress import PeerProgress
+
+SCOPES_SHOWN = 3
+"""Limits the scopes of one organisation in a table. --json has all."""
+OPS_READ = 200
+"""Limits the ops that a report of one DID reads, unless the operator asks for more."""
+
+# ---- replication progress
+
+
+def progress_table(homes: Mapping[str, HomeStatus], names: Sequence[str]) -> TextTable:
+    """Returns how much of each organisation's logs the instances `names` have."""
+    rows = [
+        (_scopes(home, row.scopes), *(_progress(row.peers[peer]) for peer in names))
+        for home, row in sorted(homes.items())
+    ]
+    return TextTable(("organisation: scopes", *names), rows)
+
+
+def _scopes(home: str, scopes: Sequence[str]) -> str:
+    more = f" and {len(scopes) - SCOPES_SHOWN} more" if len(scopes) > SCOPES_SHOWN else ""
+    return f"{home}: {', '.join(scopes[:SCOPES_SHOWN])}{more}" if scopes else home
+
+
+def _progress(found: PeerProgress) -> str:
+    if found.ops:
+        return f"{found.ops} ops {found.state}"
+    return {"same": "all", "unknown": "?"}.get(found.state, found.state)
+
+
+# ---- peers
+
+PEER_COLUMNS = ("peer", "last answer", "round trip", "clock", "in", "out", "release")
+
+
+def peer_row(peer: PeerReport, now_ms: int) -> tuple[str, ...]:
+    """Returns the cells of one peer, by PEER_COLUMNS."""
+    record = peer.record
+    return (
+        record.name,
+        ago(record.contact_ms, now_ms),
+        "" if record.round_trip_ms is None else f"{record.round_trip_ms} ms",
+        "" if record.offset_ms is None else clock_offset(record.offset_ms).partition(":")[0],
+        size(record.bytes_in),
+        size(record.bytes_out),
+        peer.release,
+    )
+
+
+def clock_offset(offset_ms: Optional[int]) -> str:
+    """Says how a peer's clock differs from the local one."""
+    if offset_ms is None:
+        return "not known"
+    text = f"{abs(offset_ms)} ms {'ahead' if offset_ms > 0 else 'behind'}" if offset_ms else "the same"
+    return f"{text}: compare both with the correct time" if abs(offset_ms) > SIGN_AHEAD_MS_MAX else text
+
+
+def ago(then_ms: Optional[int], now_ms: int) -> str:
+    """Says how long ago something happened."""
+    return "never" if then_ms is None else f"{age((now_ms - then_ms) // 1000)} ago"
+
+
+# ---- one DID
+
+
+def statement(one: StatementReport) -> str:
+    """Returns one entry of `nsync log`."""
+    return f"{one.time} {one.author} {one.seq} {one.about}: {one.said}\n  {one.standing}: {one.why}"
+
+
+def did_title(found: DidStatus) -> str:
+    """Returns the title of `did_table`."""
+    total, seen = found.progress.changesets, found.progress.acknowledged
+    return f"changesets with statements about {found.did}: {total}; its home has seen {seen}"
+
+
+def did_table(found: DidStatus) -> TextTable:
+    """Returns how many of the changesets about a DID each instance has."""
+    total, rows = found.progress.changesets, []
+    for name, progress in sorted(found.progress.instances.items()):
+        has = "?" if progress.has is None else f"{progress.has} of {total}"
+        here = f"{total} of {total} (here)"
+        rows.append((name, str(progress.said), here if name == found.instance else has, f"{progress.saw} of {total}"))
+    return TextTable(("instance", "made", "has (reported)", "has seen (signed)"), rows)
+
+
+def did_lines(found: DidStatus) -> Iterator[str]:
+    """Yields what this instance has of a DID, and what is wrong with it."""
+    yield f"shown: {found.shown or 'nothing'}"
+    if found.opendata == SUSPENDED:
+        listing = "may still show it here, as rows are parked" if found.parked else "leaves it out"
+        yield (
+            f"open data: SUSPENDED. Rucio's open-data listing {listing}, and it is still shared;"
+            " 'nsync did withdraw' at its home takes it back"
+        )
+    yield f"row in Rucio: {'yes' if found.has_row else 'no'}"
+    if (verdict := found.verdict) is not None:
+        why = f"{verdict.cause}: {verdict.text}" if verdict.cause else f"files: {verdict.files}"
+        yield f"{verdict.state} here ({why})" + (f"\n  to do: {verdict.fix}" if verdict.fix else "")
+    for left_out in found.withheld:
+        yield f"withheld: {left_out}\n  to do: {left_out.fix}"
+    for fact, reason in found.parked.items():
+        yield f"parked: {fact}\n  {reason}"
+    for one in (one for one in found.differences if one.standing != "withheld"):
+        yield f"{one.standing}: {one.fact}: {shown(one.field or one.what)}\n  to resolve: {one.resolve}"

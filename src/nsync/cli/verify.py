@@ -1,0 +1,259 @@
+"""`nsync verify`: checks this instance's copies of public data, and has Rucio repair bad ones."""
+
+from __future__ import annotations
+
+import json
+import re
+import signal
+import sys
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from typing import Any, Optional
+
+import click
+from rich import progress
+from rich.console import Console
+
+from nsync import exit_codes
+from nsync.cli import amounts, library, param_types
+from nsync.cli.options import examples, json_option, yes_option
+from nsync.cli.output import Terminal, as_json
+from nsync.preservation.verify import request
+from nsync.preservation.verify.request import BadReplicaReport, VerifyReport, VerifyRequest, VerifyWatcher
+from nsync.wording import size
+
+CONTINUOUS_BYTES_PER_S = 50_000_000
+"""Sets the rate of a continuous run if none is given: 130 TB a month, which users hardly notice."""
+EVERY_S = 7 * 86_400.0
+"""Says how often a continuous run checks a dataset if nothing else is given."""
+THREADS_MAX = 64
+"""Limits the files that are checked at a time. Each has a connection and a buffer."""
+PRINTED_MAX = 20
+"""Limits the bad files that the text names at the end."""
+
+
+def _share(text: str) -> float:
+    if (found := re.fullmatch(r"([0-9]{1,3}(?:\.[0-9]+)?) ?%", text.strip())) is None or float(found[1]) > 100:
+        raise ValueError("is no share; write it in per cent, from 0% to 100%")
+    return float(found[1]) / 100
+
+
+def _period(text: str) -> float:
+    if (found := re.fullmatch(r"([1-9][0-9]{0,5}) ?(s|min|h|d)", text.strip())) is None:
+        raise ValueError("is no period; write a number and its unit, such as 30d, 12h, 10min or 5s")
+    return float(int(found[1]) * request.UNITS_S[found[2]])
+
+
+_RATE = param_types.Form("size", lambda text: amounts.bytes_in(text.strip().removesuffix("/s")))
+_SHARE, _PERIOD = param_types.Form("share", _share), param_types.Form("period", _period)
+
+
+@click.command(
+    epilog=examples(
+        "nsync verify",
+        "nsync verify atlas.open:run1 --read",
+        "nsync verify --continuous --read --rate 100MB",
+    )
+)
+@click.argument("data", type=param_types.NAME, nargs=-1, metavar="[DID|DOI]...")
+@click.option("--rse", "rses", type=param_types.NAME, multiple=True, help="Check only at this RSE. Can be repeated.")
+@click.option("--read", is_flag=True, help="Read all bytes, also where the storage has a checksum.")
+@click.option(
+    "--rate",
+    type=_RATE,
+    help="Check at most so many bytes a second, as 100MB. Default: no limit, or 50MB with --continuous.",
+)
+@click.option(
+    "--threads", type=click.IntRange(1, THREADS_MAX), default=4, show_default=True, help="Check so many files at once."
+)
+@click.option(
+    "--max-bad",
+    type=_SHARE,
+    default="10%",
+    show_default=True,
+    help="Stop and ask if a greater share of the files at an RSE is bad.",
+)
+@click.option("--continuous", is_flag=True, help="Go on until Ctrl-C or SIGTERM.")
+@click.option("--every", type=_PERIOD, help="With --continuous: check each dataset this often. Default: 7d.")
+@click.option("--restart", is_flag=True, help="Do not go on where an interrupted run has stopped.")
+@click.option("--print-unit", is_flag=True, help="Print a unit by which systemd runs this with --continuous.")
+@yes_option("Repair also if more than --max-bad are bad, as after the loss of an RSE.")
+@json_option("Print JSON. With --continuous: one line for each round.")
+def verify(
+    data: tuple[str, ...],
+    rses: tuple[str, ...],
+    read: bool,
+    rate: Optional[int],
+    threads: int,
+    max_bad: float,
+    continuous: bool,
+    every: Optional[float],
+    restart: bool,
+    print_unit: bool,
+    yes: bool,
+    json_: bool,
+) -> None:
+    """Check this instance's copies of public data: all, or the datasets that are named.
+
+    A missing or damaged file is declared bad, and Rucio fetches it again. That is done only if a
+    rule here locks it, and another copy has just been read and found right. Otherwise nothing
+    changes in Rucio, and the reason is reported. Storage that is down or refuses is never taken for
+    damage. Tape is not checked.
+
+    The results at shared RSEs are signed, and 'nsync copies' shows them everywhere. An interrupted
+    run goes on when it is started again.
+
+    Exit codes: 0 all is checked and right, 1 failed, 3 files were not checked, 4 files are bad, 5 a
+    storage is down.
+    """
+    if (every is not None or print_unit) and not continuous:
+        raise click.UsageError("--every and --print-unit need --continuous")
+    if print_unit and (yes or restart or json_):
+        raise click.UsageError("--print-unit does not go with --yes, --restart or --json")
+    if continuous:
+        rate, every = rate or CONTINUOUS_BYTES_PER_S, every or EVERY_S
+    wanted = VerifyRequest(data, rses, read, rate, threads, max_bad, yes, every, restart)
+    if print_unit:
+        click.echo(library.verifying.unit_text(wanted), nl=False)
+        return
+    try:
+        with (
+            _ended_by_sigterm(),
+            _bar() as bar,
+            closing(library.verifying.verify(wanted, _Watcher(bar, continuous))) as rounds,
+        ):
+            if continuous:
+                _follow(rounds, json_)
+            report = next(rounds)
+    except KeyboardInterrupt:
+        if continuous:
+            return
+        click.echo(f"Interrupted. To go on: {wanted.command}", err=True)
+        sys.exit(exit_codes.INTERRUPTED)
+    if json_:
+        as_json(_json(report))
+    else:
+        _print(report)
+    sys.exit(_exit_code(report))
+
+
+def _follow(rounds: Iterator[VerifyReport], json_: bool) -> None:
+    """Prints the rounds that have checked something, or differ from the one before."""
+    before = None
+    for report in rounds:
+        state = (report.bad_files, report.unchecked, report.stopped)
+        if report.files or state != before:
+            if json_:
+                click.echo(json.dumps(_json(report)))
+            else:
+                _print(report._replace(bad=()))
+        before = state
+
+
+def _exit_code(report: VerifyReport) -> int:
+    if report.bad_files or report.stopped or report.right < report.files:
+        return exit_codes.ATTENTION
+    if any(one.cause == request.DOWN for one in report.unchecked):
+        return exit_codes.UNREACHABLE
+    return exit_codes.UNFINISHED if report.unchecked else exit_codes.OK
+
+
+@contextmanager
+def _ended_by_sigterm() -> Iterator[None]:
+    before = signal.signal(signal.SIGTERM, signal.default_int_handler)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGTERM, before)
+
+
+# ---- output
+
+
+def _bar() -> progress.Progress:
+    columns = (progress.BarColumn, progress.DownloadColumn, progress.TransferSpeedColumn, progress.TimeRemainingColumn)
+    return progress.Progress(
+        "{task.description}",
+        *(column() for column in columns),
+        console=Console(stderr=True, soft_wrap=True),
+        transient=True,
+        redirect_stdout=sys.stdout.isatty(),
+        disable=not sys.stderr.isatty(),
+    )
+
+
+class _Watcher(VerifyWatcher, Terminal):
+    """Shows the progress at a terminal. A continuous run asks nothing, and logs each bad file."""
+
+    def __init__(self, bar: progress.Progress, is_continuous: bool) -> None:
+        Terminal.__init__(self, yes=is_continuous)
+        self._bar, self._task, self._is_continuous = bar, bar.add_task("planning", total=None), is_continuous
+
+    def planned(self, files: int, size: int) -> None:
+        self._bar.reset(self._task, total=size, description=f"{files} files")
+
+    def advanced(self, size: int) -> None:
+        if not self._bar.disable:
+            self._bar.advance(self._task, size)
+
+    def found(self, bad: BadReplicaReport) -> None:
+        if self._is_continuous:
+            self.note(_plain(str(bad)))
+
+    def offer(self, question: str) -> Optional[bool]:
+        self._bar.live.stop()
+        try:
+            return super().offer(question)
+        finally:
+            self._bar.start()
+
+
+def _json(report: VerifyReport) -> dict[str, Any]:
+    return {
+        "files": report.files,
+        "bytes": report.bytes,
+        "right": report.right,
+        "method": "checksum" if report.by_checksum else "read",
+        "bad_files": report.bad_files,
+        "bad": [
+            {
+                "scope": one.did.scope,
+                "name": one.did.name,
+                **{key: getattr(one, key) for key in ("rse", "finding", "text", "declared", "why")},
+                "also_bad": [{"instance": instance, "rse": rse} for instance, rse in one.also_bad],
+            }
+            for one in report.bad
+        ],
+        "unchecked": [one._asdict() for one in report.unchecked],
+        "stopped": report.stopped,
+    }
+
+
+def _print(report: VerifyReport) -> None:
+    named = () if report.stopped else sorted(report.bad, key=lambda one: one.declared)[:PRINTED_MAX]
+    lines = list(map(str, named))
+    if named and (more := report.bad_files - len(named)):
+        lines.append(f"and {more} more bad files (--json lists more)")
+    lines += [str(one) for one in report.unchecked if one.cause != request.STOPPED]
+    lines += [f"stopped: {report.stopped}"] if report.stopped else []
+    click.echo("\n".join(map(_plain, [*lines, _summary(report)])))
+
+
+def _summary(report: VerifyReport) -> str:
+    unchecked = sum(one.files for one in report.unchecked)
+    if not (report.files or report.bad_files or unchecked):
+        return "no copy of public data here is to be checked"
+    how = "by the storage's checksums (--read reads the bytes)" if report.by_checksum else "by reading"
+    counts = {
+        "right": report.right,
+        "bad": max(report.bad_files, report.files - report.right),
+        "not checked": unchecked,
+    }
+    told = ", ".join(f"{count} {word}" for word, count in counts.items() if count)
+    checked = f"checked {report.files} {'file' if report.files == 1 else 'files'}"
+    return f"{checked} ({size(report.bytes)}) {how}: {told}" if report.files else f"{checked}: {told}"
+
+
+def _plain(text: str) -> str:
+    """Returns a text without the control characters that a name or a storage's answer may have."""
+    return "".join(char if char.isprintable() else repr(char)[1:-1] for char in text)

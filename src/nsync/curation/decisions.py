@@ -1,0 +1,89 @@
+"""Carries out what an operator decides about data: for `nsync conflict` and `nsync did`.
+
+Each function works on the instance that rucio.cfg names, and raises ConfigError if it changes
+nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from nsync.clocks import wall_ms
+from nsync.core.charter.charter import Charter
+from nsync.core.namespace.keys import Did
+from nsync.instance import config, names
+from nsync.instance.dialogue import Dialogue
+from nsync.instance.open import bridge_of
+from nsync.rucio_bridge.bridge import Bridge
+from nsync.rucio_bridge.database import RucioDatabase
+from nsync.rucio_bridge.host.engine import get_engine
+from nsync.rucio_bridge.keeping import kept_copies
+from nsync.rucio_bridge.keeping.kept_copies import Released
+from nsync.rucio_bridge.operations import withdrawing
+from nsync.rucio_bridge.operations.commands import Accepted
+from nsync.rucio_bridge.operations.withdrawing import Withdrawn
+from nsync.store.sql.transactions import retry_conflicts
+
+# ---- parked batches
+
+
+def preview_accept(batch: str) -> Accepted:
+    """Returns what `accept` would write and leave. It writes the rows, and rolls them back."""
+    return bridge_of(config.read()).preview_accept(batch, wall_ms())
+
+
+def accept(batch: str) -> None:
+    """Lets the node write the part of a parked batch that fits (R7.6)."""
+    bridge_of(config.read()).accept(batch)
+
+
+def publish_again(batch: str, dialogue: Dialogue) -> int:
+    """Lets the node publish local data again that another instance removed (R5.7). Returns the
+    number of facts."""
+    bridge = bridge_of(config.read())
+    dialogue.confirm(f"Publish the data of {batch!r} that was made here?")
+    return bridge.publish_again(batch)
+
+
+# ---- single DIDs
+
+
+def hide(did: Did, dialogue: Dialogue) -> None:
+    """Takes a DID of another organisation out of this Rucio."""
+    _bridge_for(did, dialogue).hide(did, wall_ms())
+
+
+def unhide(did: Did, dialogue: Dialogue) -> None:
+    """Lets the node write a hidden DID again."""
+    _bridge_for(did, dialogue).unhide(did)
+
+
+def withdraw(did: Did, dialogue: Dialogue, undo: bool = False) -> Withdrawn:
+    """Takes a DID of this organisation out of the shared namespace, or with `undo` ends that."""
+    bridge = _bridge_for(did, dialogue)
+    return (withdrawing.undo if undo else withdrawing.withdraw)(bridge.database, bridge.publisher, did, wall_ms())
+
+
+def release(dids: Sequence[Did], dialogue: Dialogue, last_copies: bool = False) -> Released:
+    """Releases the kept copies of these files, or all that the rules on these collections keep."""
+    settings = config.read_public()
+    _warn_of_unknown(settings.charter, dids, dialogue)
+
+    def transaction() -> Released:
+        database = RucioDatabase(get_engine(), settings.charter, settings.me)
+        with database.writing_known_rucio("nothing is released") as tx:
+            return kept_copies.release(tx.session, tuple(map(str, dids)), last_copies)
+
+    return retry_conflicts(transaction)
+
+
+def _bridge_for(did: Did, dialogue: Dialogue) -> Bridge:
+    settings = config.read()
+    _warn_of_unknown(settings.charter, [did], dialogue)
+    return bridge_of(settings)
+
+
+def _warn_of_unknown(charter: Charter, dids: Sequence[Did], dialogue: Dialogue) -> None:
+    with get_engine().connect() as connection:
+        for text in filter(None, (names.no_did(connection, charter, did) for did in dids)):
+            dialogue.warn(text)

@@ -1,0 +1,101 @@
+"""Finds DIDs by a part of their name, and pages through the datasets: for the dashboard.
+
+No index helps with a part of a name. So one call compares a limited number of names, in the order
+of the index, and returns where the next call goes on. Datasets and containers have an index of
+their own, and come before the files.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import NamedTuple, Optional
+
+from sqlalchemy import Connection, func, literal_column, select, text, tuple_
+
+from nsync.core.charter.charter import Charter
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import Did
+from nsync.curation import did_list
+from nsync.curation.did_list import ListedDid, Verdicts
+from nsync.records import doi
+from nsync.store import schema
+from nsync.store.records import index
+from nsync.store.sql.name_patterns import matches
+
+PAGE_DIDS = 20
+"""Limits the DIDs that one call returns."""
+COMPARED_MAX = 200_000
+"""Limits the names that one query compares, so that it takes a fraction of a second."""
+
+_DID = schema.did.c
+_IS_COLLECTION = text("type IN ('C', 'D')")
+"""Repeats the condition of the index. SQLite does not use it if the values are parameters."""
+
+
+class SearchCursor(NamedTuple):
+    """Says after which name a search goes on."""
+
+    in_files: bool = False
+    scope: str = ""
+    name: str = ""
+
+
+class SearchPage(NamedTuple):
+    """Holds the DIDs that one call has found. There may be none, although more follow."""
+
+    dids: list[ListedDid]
+    next: Optional[SearchCursor]
+    """None if all names are compared."""
+
+
+def page(connection: Connection, charter: Charter, part: str, after: SearchCursor, verdicts: Verdicts) -> SearchPage:
+    """Returns the next shown DIDs that have `part` in their SCOPE:NAME. Without `part`, returns the
+    next datasets and containers. If `part` is the DOI of a record, returns that.
+
+    The case of the letters A to Z does not matter, and `*` stands for any text, as in Rucio. All
+    other characters stand for themselves.
+    """
+    if not did_list.can_be_stored(f"{part}{after.scope}{after.name}"):
+        return SearchPage([], None)
+    if doi.parse(part) and after == SearchCursor() and (records := with_doi(connection, part)):
+        return SearchPage(did_list.described(connection, charter, records, verdicts), None)
+    pattern = re.sub(r"\*+", "*", f"*{re.sub('[A-Z]+', lambda found: found[0].lower(), part)}*")
+    found, following = _matching(connection, pattern, after)
+    if following is None and part and not after.in_files:
+        following = SearchCursor(in_files=True)
+    return SearchPage(did_list.described(connection, charter, found, verdicts), following)
+
+
+def with_doi(connection: Connection, pasted: str) -> list[Did]:
+    """Returns the records that have a DOI, which can be in any form."""
+    row = schema.record.c
+    for key in doi.keys(pasted):
+        query = select(row.scope, row.name).where(row.doi_key == key).order_by(row.scope, row.name)
+        if found := connection.execute(query).all():
+            return [Did(*one) for one in found]
+    return []
+
+
+def no_doi(connection: Connection, pasted: str) -> str:
+    """Says why `with_doi` has found nothing."""
+    if index.is_behind(connection):
+        return "DOIs are found when the node has run once after the update; start it with 'nsync serve'"
+    return (
+        f"no PUBLIC or SUSPENDED DID has the DOI {doi.parse(pasted) or pasted} here; 'nsync status' shows what has not"
+        " arrived yet"
+    )
+
+
+def _matching(connection: Connection, pattern: str, after: SearchCursor) -> tuple[list[Did], Optional[SearchCursor]]:
+    names = select(_DID.scope, _DID.name, _DID.type).where(tuple_(_DID.scope, _DID.name) > (after.scope, after.name))
+    names = (names if after.in_files else names.where(_IS_COLLECTION)).order_by(_DID.scope, _DID.name)
+    compared = names.limit(COMPARED_MAX).subquery()
+    whole = func.lower(compared.c.scope + literal_column("':'") + compared.c.name)
+    query = select(compared.c.scope, compared.c.name).where(matches(whole, pattern))
+    query = query.where(compared.c.type == fields.FILE) if after.in_files else query
+    rows = connection.execute(query.order_by(compared.c.scope, compared.c.name).limit(PAGE_DIDS + 1)).all()
+    found = [Did(*row) for row in rows[:PAGE_DIDS]]
+    if len(rows) > PAGE_DIDS:
+        return found, SearchCursor(after.in_files, *rows[PAGE_DIDS - 1])
+    last = connection.execute(names.offset(COMPARED_MAX - 1).limit(1)).first()
+    return found, None if last is None else SearchCursor(after.in_files, last.scope, last.name)

@@ -1,0 +1,57 @@
+"""Compares Rucio's rows with the catalogue, and repairs the rows of other instances' data."""
+
+from __future__ import annotations
+
+from typing import NamedTuple, Optional
+
+from nsync.clocks import wall_ms
+from nsync.errors import ConfigError
+from nsync.instance import config, names
+from nsync.instance.open import bridge_of
+from nsync.rucio_bridge.database import RucioDatabase
+from nsync.rucio_bridge.drift.compare import STANDINGS, Comparison, Difference
+from nsync.rucio_bridge.drift.repair import RepairResult
+from nsync.rucio_bridge.host.engine import get_engine
+from nsync.rucio_bridge.host.schema_version import unknown_schema
+from nsync.wording import hint
+
+
+class Differences(NamedTuple):
+    """Holds the differences at one moment."""
+
+    compared: int
+    counts: dict[str, int]
+    listed: list[Difference]
+
+    @property
+    def drifts(self) -> bool:
+        """Tells whether somebody has to act."""
+        return bool(self.counts["drift"] or self.counts["unheard"])
+
+
+def compare(scope: Optional[str] = None, listed_max: Optional[int] = None, keeps_keys: bool = False) -> Differences:
+    """Counts all differences, everywhere or in `scope`, and lists the first `listed_max`. With
+    `keeps_keys`, metadata that users here added are none. It needs no key. Raises ConfigError."""
+    settings = config.read_public()
+    listed: list[Difference] = []
+    with RucioDatabase(get_engine(), settings.charter, settings.me).reading() as tx:
+        reason = unknown_schema(tx.connection)
+        if reason is not None:
+            raise ConfigError(reason)
+        if tx.catalogue.is_behind:
+            raise ConfigError("the catalogue is behind the logs; run 'nsync bridge rebuild'")
+        finder = Comparison(tx, keeps_keys)
+        for one in finder.differences(scope):
+            if listed_max is None or len(listed) < listed_max:
+                listed.append(one)
+        if scope is not None and not finder.compared:
+            raise ConfigError(
+                f"the catalogue shows nothing in scope {scope!r}; 'nsync status --json' lists the scopes that it shows"
+                + hint(scope, names.scopes(tx.connection, settings.charter) - {scope})
+            )
+        return Differences(finder.compared, {standing: finder.counts[standing] for standing in STANDINGS}, listed)
+
+
+def repair(scope: Optional[str] = None, keeps_keys: bool = False) -> RepairResult:
+    """Writes the catalogue's entries back into the rows of other instances' data."""
+    return bridge_of(config.read()).repair_drift(scope, wall_ms(), keeps_keys)

@@ -1,0 +1,85 @@
+"""Lists DIDs by their state: for `nsync did list`, `withheld`, `withdrawn` and `kept`.
+
+A list can have millions of rows. So its rows are read while they are used, from one snapshot that
+ends with the last row.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Optional
+
+from nsync.core.namespace.keys import Did
+from nsync.curation import did_list, did_search
+from nsync.curation.did_list import DidFilter, ListedDid, Verdicts
+from nsync.curation.did_search import SearchCursor, SearchPage
+from nsync.instance import config, names
+from nsync.instance.dialogue import Dialogue
+from nsync.instance.snapshot import snapshot
+from nsync.rucio_bridge.completeness.verdicts import CurrentVerdicts
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.host.engine import get_engine
+from nsync.rucio_bridge.host.schema_version import unknown_schema
+from nsync.rucio_bridge.keeping import kept_copies
+from nsync.rucio_bridge.keeping.kept_copies import KeptFile
+from nsync.store import withdrawn, withheld
+from nsync.store.sql.transactions import reading
+from nsync.store.withheld import Withheld
+
+
+def instance_name() -> str:
+    """Returns the name of the instance whose data are listed. Raises ConfigError."""
+    return config.read_public().me.name
+
+
+def dids(wanted: DidFilter, dialogue: Dialogue) -> Iterator[ListedDid]:
+    """Yields the wanted DIDs by scope and name. Warns of a home, scope or DOI that does not
+    exist."""
+    with snapshot() as tx:
+        if wanted.home is not None and (text := names.no_member(tx.charter, wanted.home)):
+            dialogue.warn(text)
+        if wanted.scope is not None and (text := names.no_scope(tx.connection, tx.charter, wanted.scope)):
+            dialogue.warn(text)
+        if (text := unknown_schema(tx.connection)) is not None:
+            dialogue.warn(text)
+        if wanted.doi is None:
+            yield from did_list.dids(tx.connection, tx.charter, wanted, _verdicts(tx))
+        elif records := did_search.with_doi(tx.connection, wanted.doi):
+            yield from filter(wanted.admits, did_list.described(tx.connection, tx.charter, records, _verdicts(tx)))
+        else:
+            dialogue.warn(did_search.no_doi(tx.connection, wanted.doi))
+
+
+def search(part: str, after: SearchCursor) -> SearchPage:
+    """Returns the next DIDs that have `part` in their name, as `did_search.page` finds them."""
+    with snapshot() as tx:
+        return did_search.page(tx.connection, tx.charter, part, after, _verdicts(tx))
+
+
+def _verdicts(tx: RucioTransaction) -> Verdicts:
+    """Returns the source of verdicts. It has none if nsync cannot read the rows of this Rucio."""
+    return CurrentVerdicts(tx) if unknown_schema(tx.connection) is None else lambda _: {}
+
+
+def withheld_values() -> Iterator[Withheld]:
+    """Yields what this Rucio holds for shared data and cannot share, the oldest first."""
+    with reading(get_engine()) as connection:
+        yield from withheld.listing(connection)
+
+
+def withdrawn_dids() -> list[tuple[Did, int]]:
+    """Returns the withdrawn DIDs, each with the time of its withdrawal in ms since 1970."""
+    with reading(get_engine()) as connection:
+        return list(withdrawn.listing(connection))
+
+
+def kept_files(did: Optional[Did], dialogue: Dialogue) -> Iterator[KeptFile]:
+    """Yields the copies that replication rules keep although their files left their collections:
+    all, or those of the file or collection `did`."""
+    charter = config.read_public().charter
+    with reading(get_engine()) as connection:
+        if did is not None and (text := names.no_did(connection, charter, did)):
+            dialogue.warn(text)
+        for one in kept_copies.listing(connection):
+            if did is None or str(did) in (one.did, one.rule_did, one.taken_from, one.dataset):
+                yield one

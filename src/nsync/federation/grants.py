@@ -1,0 +1,183 @@
+"""Manages what other instances may do in the scopes of this instance's organisation (R5.2)."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from datetime import datetime
+from typing import NamedTuple, Optional
+
+from nsync.clocks import wall_ms
+from nsync.core.charter.permissions import RecordedGrant, Ruling
+from nsync.core.charter.verbs import VERB_SETS
+from nsync.core.namespace.ops import Grant, encode_grant, encode_revoke
+from nsync.errors import ConfigError
+from nsync.instance import config, mirrors_option, names
+from nsync.instance.dialogue import Dialogue
+from nsync.instance.open import bridge_of
+from nsync.rucio_bridge.capture import granted_scopes
+from nsync.rucio_bridge.database import RucioDatabase
+from nsync.rucio_bridge.grants import mirror_grants
+from nsync.rucio_bridge.host.engine import get_engine
+from nsync.rucio_bridge.host.naming_rules import name_problem
+from nsync.rucio_bridge.host.sidecar import is_sidecar
+from nsync.store.transaction import Transaction
+from nsync.wording import choices, hint, slip_of
+
+
+class ListedGrant(NamedTuple):
+    """Describes a grant, and what `[nsync] mirrors` has to do with it."""
+
+    home: str
+    recorded: RecordedGrant
+    kept_by: Optional[str]
+    """Names the instance whose option has made it; None if it was made by hand."""
+    is_refused: bool
+    """Tells whether it was revoked by hand, so that the option makes no equal one."""
+
+
+def add(
+    instance: str,
+    scope: str,
+    rights: Collection[str],
+    dialogue: Dialogue,
+    prefix: str = "",
+    until: Optional[datetime] = None,
+    new_scope: bool = False,
+) -> RecordedGrant:
+    """Publishes a grant. `rights` are verbs, or names of sets of verbs. `new_scope` says that the
+    scope does not exist yet, and is not mistyped. Raises ConfigError."""
+    if is_sidecar() and set(rights) != {"replica"}:
+        raise ConfigError(
+            "a sidecar grants only 'replica', for mirrors: its data are written at their source, and it has no server"
+            " at which guests could read"
+        )
+    settings = config.read()
+    bridge, charter, me = bridge_of(settings), settings.charter, settings.me
+    with bridge.engine.connect() as connection:
+        known = names.scopes(connection, charter)
+        is_shared = scope in {*settings.shared_scopes, *Transaction(connection, charter).catalogue.names.scopes()}
+    home = charter.home(scope)
+    if home is None or home.name != me.organisation:
+        whose = "delegated to nobody" if home is None else f"{home.name}'s"
+        own = [one for one in known if charter.is_home(me, one)]
+        raise ConfigError(
+            f"scope {scope!r} is {whose}; only the owner of a scope can grant access to it{hint(scope, own)}"
+        )
+    to = names.instance(charter, instance)
+    if scope not in known and not new_scope:
+        _question_scope(scope, known, dialogue)
+    if scope in known and not is_shared and not is_sidecar():
+        dialogue.warn(
+            f"nothing of {scope} is shared, so the Rucio of {instance} does not have this scope, and its users can use"
+            " the grant only as guests here; to share the scope, add it to [nsync] shared_scopes"
+        )
+    if to.is_closed:
+        dialogue.warn(f"the key of {instance} is revoked, so nothing that it writes is valid; see 'nsync charter show'")
+    verbs = tuple(sorted({verb for word in rights for verb in VERB_SETS.get(word, (word,))}))
+    end_ms = None if until is None else int(until.timestamp() * 1000)
+    changeset, *_ = bridge.publish_ops([encode_grant(Grant(instance, scope, prefix, verbs, end_ms))], wall_ms()).applied
+    (recorded,) = [
+        one
+        for one in _recorded_grants(bridge.database, me.organisation)
+        if (one.dot.author, one.dot.seq) == (changeset.author, changeset.first)
+    ]
+    return recorded
+
+
+def revoke(name: str, dialogue: Dialogue) -> RecordedGrant:
+    """Revokes the grant of this organisation that has this name, and the equal ones that `[nsync]
+    mirrors` has made at other instances. Raises ConfigError."""
+    bridge = bridge_of(config.read())
+    organisation = bridge.me.organisation
+    with bridge.database.quick_read() as tx:
+        valid = {one.recorded.name: one for one in _listed(tx, organisation) if not one.recorded.revocations}
+    if name not in valid:
+        raise ConfigError(
+            f"{organisation} has made no grant {name}, or has revoked it; 'nsync grant list' shows all grants. Not"
+            f" revoked: {choices(name, valid)}"
+        )
+    given = valid.pop(name).recorded
+    equal = [one.recorded for one in valid.values() if one.kept_by and one.recorded.grant == given.grant]
+    bridge.publish_ops([encode_revoke(one.revoke) for one in (given, *equal)], wall_ms())
+    for one in equal:
+        dialogue.note(f"The equal grant {one.name} of [nsync] mirrors is revoked too.")
+    for text in _about_replicas(given.grant, [one for one in valid.values() if one.recorded not in equal]):
+        dialogue.note(text)
+    return given
+
+
+def _about_replicas(revoked: Grant, others: Sequence[ListedGrant]) -> Iterator[str]:
+    """Says what a revocation means for the replicas of the grantee. `others` are still valid."""
+    if "replica" not in revoked.verbs:
+        return
+    to, scope = revoked.to, revoked.scope
+    left = [one for one in others if one.recorded.grant[:2] == (to, scope) and "replica" in one.recorded.grant.verbs]
+    for one in left:
+        kept = f", which [nsync] mirrors at {one.kept_by} keeps" if one.kept_by else ""
+        yield f"{to} may still state replicas in {scope}, by the grant {one.recorded.name}{kept}."
+    if not left:
+        yield (
+            f"The replicas that {to} has stated in {scope} stay listed, also if it deletes them: it cannot retract them"
+            " now. They no longer count as copies."
+        )
+    if revoked == mirror_grants.grant_for(to, scope):
+        yield f"[nsync] mirrors does not renew this grant. To give it back: 'nsync grant add {to} {scope} replica'"
+
+
+def listing() -> list[ListedGrant]:
+    """Returns the grants of all organisations. It needs no key."""
+    database = _open_to_read()
+    with database.quick_read() as tx:
+        return [one for home in database.charter.organisations for one in _listed(tx, home.name)]
+
+
+def not_renewed(grants: Sequence[ListedGrant]) -> list[Grant]:
+    """Returns the grants of this organisation that `[nsync] mirrors` would keep, if they had not
+    been revoked by hand."""
+    settings = config.read_public()
+    option = mirrors_option.read(settings.charter, settings.me) or ()
+    named = {one.name for one in mirror_grants.named(option, settings.charter, settings.me) if not one.is_closed}
+    own = [one for one in grants if one.home == settings.me.organisation and one.recorded.grant.to in named]
+    in_force = {one.recorded.grant for one in own if not one.recorded.revocations}
+    return sorted({one.recorded.grant for one in own if one.is_refused} - in_force, key=lambda one: one[:2])
+
+
+def _listed(tx: Transaction, organisation: str) -> Iterator[ListedGrant]:
+    of_mirrors = {one.recorded.name: one for one in mirror_grants.of(tx, organisation)}
+    for recorded in granted_scopes.grants_of(tx, organisation):
+        one = of_mirrors.get(recorded.name)
+        kept_by = one.kept_by.name if one is not None and one.kept_by is not None else None
+        yield ListedGrant(organisation, recorded, kept_by, one is not None and one.is_revoked_by_hand)
+
+
+def ruling(instance: str, scope: str, name: Optional[str], verb: str, dialogue: Dialogue) -> Ruling:
+    """Tells whether `instance` may do `verb` with a DID or in a scope, and why. It needs no key."""
+    database = _open_to_read()
+    who = names.instance(database.charter, instance)
+    with database.quick_read() as tx:
+        if (unknown := names.no_scope(tx.connection, database.charter, scope)) is not None:
+            dialogue.warn(unknown)
+        return tx.catalogue.rulings.may(who, scope, name, verb, wall_ms())
+
+
+def _open_to_read() -> RucioDatabase:
+    settings = config.read_public()
+    return RucioDatabase(get_engine(), settings.charter, settings.me)
+
+
+def _question_scope(scope: str, known: Collection[str], dialogue: Dialogue) -> None:
+    """Raises ConfigError if a scope that does not exist is probably mistyped, and warns otherwise:
+    a grant may come before its scope."""
+    if (right := slip_of(scope, known)) is not None:
+        raise ConfigError(
+            f"there is no scope {scope!r} here. Did you mean {right!r}? If it is still to be made, add --new-scope"
+        )
+    if (problem := name_problem("scope", scope)) is not None:
+        raise ConfigError(f"there is no scope {scope!r} here, and there can be none: {problem}")
+    dialogue.warn(f"there is no scope {scope!r} here yet; the grant is for exactly this name{hint(scope, known)}")
+
+
+def _recorded_grants(database: RucioDatabase, organisation: str) -> list[RecordedGrant]:
+    """Returns all grants of an organisation."""
+    with database.quick_read() as tx:
+        return list(granted_scopes.grants_of(tx, organisation))

@@ -1,0 +1,152 @@
+"""Installs nsync's tables and triggers in a Rucio database, maintains them, and removes them."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import NamedTuple, Optional
+
+from sqlalchemy import Connection, Engine
+
+from nsync.clocks import wall_ms
+from nsync.errors import ConfigError
+from nsync.instance import config
+from nsync.instance.config import Settings
+from nsync.instance.dialogue import Dialogue
+from nsync.instance.open import bridge_of
+from nsync.rucio_bridge.capture import audit, triggers
+from nsync.rucio_bridge.dry_run import DryRun, dry_run
+from nsync.rucio_bridge.host.engine import any_engine, get_engine
+from nsync.rucio_bridge.host.schema_version import unknown_schema
+from nsync.rucio_bridge.operations.foreign_data import BroughtData, Removed
+from nsync.store import charter_upgrade, migrations
+from nsync.store.migrations import rights
+from nsync.store.peers import running_nodes
+from nsync.store.sql.transactions import writing
+
+_FOR_A_DBA = """\
+-- Run this on the database {database}, as the role that owns Rucio's tables in the schema {schema}. The role of
+-- [database] default ({role}) needs to own nothing: the GRANTs give it what it needs.
+-- The functions run with the rights of whoever makes them (SECURITY DEFINER), so other roles that write Rucio's tables
+-- need no right on nsync's. CREATE TRIGGER waits for the transactions that write its table, and later ones wait for it.
+-- Keep that short: run one table at a time, with SET lock_timeout = '2s' and another try, as 'nsync bridge install'
+-- does by itself.
+"""
+
+
+class Installed(NamedTuple):
+    """Names the database, without its password, and counts the tables with new triggers."""
+
+    database: str
+    tables_with_new_triggers: int
+
+
+class Uninstalled(NamedTuple):
+    """Holds what `remove` has taken out of the database."""
+
+    triggers: int
+    data: Optional[Removed]
+
+
+def install(drop: Collection[str] = ()) -> Installed:
+    """Creates or updates the tables and triggers. `drop` has the keys and versions of the charter
+    that an upgrade may void. Raises ConfigError."""
+    engine = _known_rucio()
+    migrations.upgrade(engine)
+    with engine.connect() as connection:
+        migrations.require_current(connection)  # tables that somebody else has made may lack their GRANTs
+    installed = Installed(engine.url.render_as_string(), triggers.install_live(engine, not config.is_polled()))
+    with writing(engine) as connection:  # last: the commands that keep a key need the new tables
+        charter_upgrade.upgrade(connection, drop)
+    return installed
+
+
+def install_sql() -> list[str]:
+    """Returns the script with which the owner of Rucio's tables does the same; empty if tables,
+    rights and triggers are up to date."""
+    with _known_rucio().connect() as connection:
+        lacking, tables = rights.lacking(connection), triggers.installation(connection, not config.is_polled())
+        sql = ["" if migrations.VERSION_TABLE in lacking else migrations.upgrade_sql(connection).strip()]
+        if lacking or sql[0]:
+            sql += [f"{statement};" for statement in rights.grants(connection)]
+        for statements in tables.values():
+            sql += ["BEGIN;", *(f"{statement};" for statement in statements), "COMMIT;"]
+        if tables:
+            sql += [f"{statement};" for statement in audit.request_sql("triggers were installed")]
+        return [_dba_comment(connection), *filter(None, sql)] if any(sql) else []
+
+
+def request_audit() -> None:
+    """Lets the node check all data that may be shared."""
+    with writing(get_engine()) as connection:
+        migrations.require_current(connection)
+        audit.request(connection, "asked for by an operator")
+
+
+def rebuild() -> int:
+    """Derives the catalogue again from the logs. Returns how many entries have changed."""
+    bridge = bridge_of(config.read())
+    if (clock := bridge.publisher.held_back) is not None:
+        raise ConfigError(f"nothing is rebuilt: {clock}")  # local changes are published first, and need the right time
+    return bridge.rebuild(wall_ms())
+
+
+def rehearse(settings: Settings, dialogue: Dialogue) -> DryRun:
+    """Returns what a node would publish and apply now. It changes nothing, and contacts nobody."""
+    bridge = bridge_of(settings)
+    if bridge.publisher.held_back is not None:
+        dialogue.note(f"nothing would be published: {bridge.publisher.held_back}")
+    return dry_run(bridge, settings.shared_scopes, settings.scope_map, wall_ms())
+
+
+def remove(dialogue: Dialogue, tables: bool = False, data: bool = False) -> Uninstalled:
+    """Drops the triggers. With `data` it also removes the rows of other organisations, and with
+    `tables` nsync's tables. Asks first."""
+    engine = any_engine()
+    question = "Stop capturing changes of this Rucio? The namespace keeps what was published."
+    if tables:
+        question = (
+            "Stop capturing, and drop all nsync tables, with the logs of this instance and of others? Afterwards only"
+            " peers have these logs."
+        )
+    if data:
+        _require_no_node(engine)
+        question += " The DIDs and replicas of other organisations are removed from this Rucio."
+    dialogue.confirm(question)
+    dropped = triggers.remove_live(engine)
+    removed = BroughtData(bridge_of(config.read()).database).remove() if data else None
+    if tables:
+        migrations.drop(engine)
+    return Uninstalled(dropped, removed)
+
+
+def remove_sql(tables: bool = False) -> list[str]:
+    """Returns the script that drops the triggers, and with `tables` nsync's tables."""
+    with any_engine().connect() as connection:
+        sql = [*triggers.removal(connection), *(migrations.removal(connection) if tables else [])]
+        return [_dba_comment(connection), *(f"{statement};" for statement in sql)]
+
+
+def _known_rucio() -> Engine:
+    """Returns the engine. Raises ConfigError if nsync does not know Rucio's tables there."""
+    engine = get_engine()
+    with engine.connect() as connection:
+        if (reason := unknown_schema(connection)) is not None:
+            raise ConfigError(reason)
+    return engine
+
+
+def _dba_comment(connection: Connection) -> str:
+    if connection.dialect.name != "postgresql":
+        return ""
+    database, role, schema = connection.exec_driver_sql(
+        "SELECT current_database(), current_user, quote_ident(current_schema())"
+    ).one()
+    return _FOR_A_DBA.format(database=database, role=role, schema=schema) + f"SET search_path = {schema};"
+
+
+def _require_no_node(engine: Engine) -> None:
+    """Raises ConfigError if a node runs. It would bring the data again."""
+    with engine.connect() as connection:
+        migrations.require_current(connection)
+        if any(node.runs(wall_ms()) for node in running_nodes.load(connection)):
+            raise ConfigError("a node runs on this database; stop it first, since it would bring the data again")

@@ -1,0 +1,383 @@
+"""Sets up this Rucio for nsync: files, configuration, tables and triggers. Founding and joining
+both do it."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any, NamedTuple, Optional
+from urllib.parse import urlsplit
+
+from rucio.common.config import Config, config_get
+from sqlalchemy import Engine
+from sqlalchemy.orm import Session
+
+from nsync.core.charter import amendments, documents
+from nsync.core.charter.charter import FederationId, Instance, organisation_of
+from nsync.core.charter.known_documents import KnownDocuments
+from nsync.errors import ConfigError
+from nsync.failpoints import failpoint
+from nsync.federation import instance_files, readers_setup
+from nsync.federation.instance_files import InstanceFiles, files_of
+from nsync.federation.readers_setup import ReadersWish
+from nsync.federation.signing import Signing, is_public_key
+from nsync.files import behind_links, take_place
+from nsync.instance import config, mirrors_option, names, options, readers_option, saved_charter
+from nsync.instance import systemd as services
+from nsync.instance.dialogue import Dialogue
+from nsync.monitoring.checks.release import warnings
+from nsync.rucio_bridge.capture import shared_rses, triggers
+from nsync.rucio_bridge.capture.outgoing import outgoing
+from nsync.rucio_bridge.grants.mirror_grants import ALL, NONE
+from nsync.rucio_bridge.host.engine import get_engine
+from nsync.rucio_bridge.host.release import worded
+from nsync.rucio_bridge.host.schema_version import unknown_schema
+from nsync.rucio_bridge.host.sidecar import is_sidecar
+from nsync.signing import SigningKey
+from nsync.store import documents as stored
+from nsync.store import migrations
+from nsync.transport.http import tls
+from nsync.wording import hint
+
+PUBLIC_QUESTION = (
+    "Let people without an account search and list all PUBLIC data of the federation at your Rucio server?"
+)
+MIRRORS_QUESTION = (
+    "Let all other members, also later ones, offer their copies of your PUBLIC data as mirrors? You must trust them:"
+    " Rucio's checksums do not find a forged file."
+)
+
+
+class SiteOptions(NamedTuple):
+    """Holds what the operator says about this instance. The fields are the options of `nsync
+    init`."""
+
+    url: Optional[str] = None
+    scopes: tuple[str, ...] = ()
+    dois: tuple[str, ...] = ()
+    name: Optional[str] = None
+    listen: Optional[tuple[str, int]] = None
+    by_proxy: bool = False
+    certificate: Optional[Path] = None
+    rucio: Optional[str] = None
+    directory: Optional[Path] = None
+    public: Optional[bool] = None
+    """Turns the routes for readers on or off. None leaves them as they are."""
+    mirrors: Optional[str] = None
+    """Holds the value for `[nsync] mirrors`. None leaves it as it is."""
+    readers: ReadersWish = ReadersWish()
+    """Says where a sidecar answers readers."""
+
+
+class Wishes(NamedTuple):
+    """Holds the same options, completed by rucio.cfg and the manifest."""
+
+    name: str
+    url: str
+    listen: str
+    by_proxy: bool
+    certificate: Optional[Path]
+    rucio: Optional[str]
+    scopes: tuple[str, ...]
+    dois: tuple[str, ...]
+    public: Optional[bool] = None
+    mirrors: Optional[str] = None
+    readers: Mapping[str, str] = {}
+    """Holds the options for the port of a sidecar's readers, if they change."""
+
+    @property
+    def organisation(self) -> str:
+        """Returns the organisation that the instance belongs to."""
+        return organisation_of(self.name)
+
+
+def wishes(known: KnownDocuments, given: SiteOptions) -> Wishes:
+    """Completes the options of a command, with what `known` says about this instance. Raises
+    ConfigError."""
+    url, scopes, dois, name, listen, by_proxy, certificate, rucio, _, public, mirrors, readers = given
+    readers_setup.check(readers, rucio, public)
+    configured_name = config_get("nsync", "instance", raise_exception=False, default=None)
+    name = name or configured_name
+    if name is None and scopes:
+        name = re.sub(r"[^a-z0-9].*", "", scopes[0].lower())
+    if name is None or not documents.INSTANCE_NAME.fullmatch(name) or len(name) > documents.NAME_LENGTH_MAX:
+        raise ConfigError(f"{name or 'this instance'} needs a name such as ska or ska-test; give it with --name")
+    charter = known.charter() if len(known) else None
+    if configured_name not in (None, name) and charter is not None and charter.by_name(configured_name):
+        raise ConfigError(
+            f"--name {name}: this Rucio is the instance {configured_name!r} already, by [nsync] instance, and keeps"
+            " its name; leave out --name. If rucio.cfg is the copy of another Rucio's, remove its section [nsync]"
+        )
+    is_listed = charter is not None and name in amendments.instance_entries(known, organisation_of(name))
+    member = charter.by_name(name) if charter is not None and is_listed else None  # another line may name any URL
+    organisation = charter.organisation(organisation_of(name)) if charter is not None else None
+    url = url or (member.url if member is not None else None)
+    scopes = scopes or (organisation.scopes if organisation is not None else ())
+    if url is None or not scopes:
+        raise ConfigError("give --url https://HOST, where other instances reach your node, and --scope PREFIX")
+    configured = config_get("nsync", "listen", raise_exception=False, default=None)
+    address = configured if listen is None else "{}:{}".format(*listen)
+    if configured is not None and config_get("nsync", "tls_cert", raise_exception=False, default=None) is None:
+        by_proxy = True
+    if address is None:
+        host = "127.0.0.1" if url.startswith("http:") else "0.0.0.0"  # noqa: S104 - peers call it
+        address = "127.0.0.1:8440" if by_proxy else f"{host}:{_port_of(url)}"
+    if mirrors is not None:
+        mirrors = (
+            ", ".join(mirrors_option.checked(f"--mirrors {mirrors}", mirrors, charter, organisation_of(name))) or NONE
+        )
+    if readers.url is not None:
+        rucio, public = readers.url, True
+    port = readers_setup.options_of(readers, address)
+    return Wishes(name, url, address, by_proxy, certificate, rucio, scopes, dois, public, mirrors, port)
+
+
+def _port_of(url: str) -> int:
+    try:
+        parts = urlsplit(url)
+        return parts.port or {"http": 80, "https": 443}[parts.scheme]
+    except (ValueError, KeyError) as error:  # an older nsync may have signed it
+        raise ConfigError(f"{url!r} is no address of a node; give --url https://HOST[:PORT]") from error
+
+
+def _idle_prefixes(prefixes: Collection[str], scopes: Collection[str]) -> Iterator[str]:
+    """Warns of each prefix with which no scope begins. The scopes may still be made."""
+    for prefix in prefixes:
+        if not any(one.startswith(prefix) for one in scopes):
+            beginnings = {one[: len(prefix)] for one in scopes} | {"".join(one.partition(".")[:2]) for one in scopes}
+            yield (
+                f"no scope of this Rucio begins with {prefix!r}, and a prefix cannot be removed"
+                f" later{hint(prefix, sorted(beginnings))}"
+            )
+
+
+class InstanceSetup:
+    """Prepares one instance. Each step does only what is missing."""
+
+    wanted: Wishes
+
+    def __init__(self, directory: Optional[Path], dialogue: Dialogue) -> None:
+        self.dialogue = dialogue
+        self.engine: Engine = get_engine()
+        key = config_get("nsync", "key", raise_exception=False, default=None)
+        if directory is not None:
+            key = directory.absolute() / "nsync.key"
+        self.files: InstanceFiles = files_of(Path(Config().configfile), Path(key) if key else None)
+
+    def known(self) -> KnownDocuments:
+        """Returns the documents in the database; none before there are nsync tables. A restored
+        database first gets what lies beside the key."""
+        with self.engine.connect() as connection:
+            if migrations.current(connection) is None:
+                return KnownDocuments()
+            migrations.require_current(connection)  # older tables have documents, too
+            if not len(stored.known(connection)):
+                return KnownDocuments()
+        saved_charter.restore(self.engine, self.files.key)
+        with self.engine.connect() as connection:
+            return stored.known(connection)
+
+    def preview(self, known: KnownDocuments, changes_prefixes: bool) -> None:
+        """Reports what others will see as soon as the node runs. The charter decides that: a member
+        keeps its prefixes, and gets new ones only when enough members have signed."""
+        members = known.charter().organisations if len(known) else ()
+        has = next((one.scopes for one in members if one.name == self.wanted.organisation), ())
+        waits = changes_prefixes and sum(not one.has_left for one in members) > 1
+        if kept := [one for one in has if not one.startswith(self.wanted.scopes)]:
+            self.dialogue.note(f"{self.wanted.organisation} keeps {', '.join(kept)}: no scope prefix can be removed")
+        with Session(self.engine) as session:
+            found = outgoing(session, (*has, *self.wanted.scopes), config.rse_expression())
+            at_once = outgoing(session, has, config.rse_expression()) if waits else found
+            mistyped = shared_rses.mistyped(session, config.rse_expression())
+            new = [one for one in self.wanted.scopes if one not in has]
+            idle = [] if is_sidecar() else list(_idle_prefixes(new, names.rucio_scopes(session.connection())))
+        if is_sidecar() and new:
+            self.dialogue.note(f"Imported scopes must begin with {' or '.join(new)}; a prefix cannot be removed later.")
+        self.dialogue.note(f"This Rucio will share: {at_once}")
+        if found != at_once:
+            self.dialogue.note(f"When more than half of the members have approved, it will share: {found}")
+        for one in found.not_shared:
+            share = worded(shared_rses.how_to_share(one.rse, config.rse_expression()))
+            self.dialogue.note(
+                f"Nobody else can read {one.files} of the files, which are at {one.rse}; to share this RSE: '{share}'"
+            )
+        self.dialogue.note("What becomes public later is shared too. What was published cannot be recalled.")
+        for text in (
+            *idle,
+            *(f"{one}; run '{one.fix}'" for one in mistyped),
+            *self._unreachable(),
+            *warnings(),
+        ):
+            self.dialogue.warn(worded(text))
+
+    def _unreachable(self) -> Iterator[str]:
+        """Says why peers may not reach the node at its URL."""
+        url, listen = self.wanted.url, self.wanted.listen
+        if (reason := tls.why_not_called(Instance(self.wanted.name, url, ()))) is not None:
+            yield f"no peer will call this node: {reason}"
+        if self.does_tls and self.wanted.certificate and not (self.files.directory / "tls.pem").exists():
+            yield "--certificate is that of a proxy, and the node has none of its own; add --proxy, or leave it out"
+        if self.does_tls and listen.rpartition(":")[2] != str(_port_of(url)):
+            yield f"peers call port {_port_of(url)}, and the node listens on {listen}; forward it, or use the same port"
+
+    def decide_public(self, known: KnownDocuments) -> None:
+        """Asks the operator of a new instance whether it answers readers, unless he has said so.
+        Reports what is left to do if that changes."""
+        member = known.charter().by_name(self.wanted.name) if len(known) else None
+        if is_sidecar():
+            self._report_readers(is_new=member is None)
+            return
+        configured = options.text("public", "").lower()
+        if self.wanted.public is None and member is None and not configured:
+            self.wanted = self.wanted._replace(public=self.dialogue.offer(PUBLIC_QUESTION))
+            if not self.wanted.public:
+                self.dialogue.note("People without an account are refused; 'nsync init --public' lets them in.")
+        if self.wanted.public is not None and self.wanted.public != (configured == "true"):
+            self.dialogue.note(
+                f"Rucio's servers need [nsync] public = {str(self.wanted.public).lower()} in their rucio.cfg, and read"
+                " it when they start. Restart them, and check with 'nsync doctor'."
+            )
+        if self.wanted.public and not (self.wanted.rucio or (member and member.rucio)):
+            self.dialogue.warn("readers of other members cannot find your Rucio server; publish it with --rucio URL")
+
+    def _report_readers(self, is_new: bool) -> None:
+        """Says what a sidecar does for readers. It asks nothing, since a yes would need an
+        address."""
+        wanted = self.wanted
+        if listen := wanted.readers.get(readers_option.LISTEN):
+            has_tls = bool(wanted.readers.get(readers_option.KEY))
+            is_proxied = not has_tls and str(wanted.rucio).startswith("https:")
+            how = f"; let your web proxy forward {wanted.rucio}/nsync/public/ there" if is_proxied else ""
+            self.dialogue.note(f"The node answers readers on {listen}, {'with' if has_tls else 'without'} TLS{how}.")
+        elif is_new and not config.is_public():
+            self.dialogue.note("Readers find your data at other members; 'nsync init --readers URL' answers them here.")
+        if not is_new and wanted.public is not None:
+            self.dialogue.note("Restart the node, and check with 'nsync doctor'.")
+
+    def decide_mirrors(self, known: KnownDocuments) -> None:
+        """Asks the operator of a new instance whether others may mirror its public data, unless he
+        has said so. Reports what is left to do if that changes."""
+        is_new = not len(known) or known.charter().by_name(self.wanted.name) is None
+        configured = options.text("mirrors", "")
+        if self.wanted.mirrors is None and is_new and not configured:
+            agrees = self.dialogue.offer(MIRRORS_QUESTION)
+            self.wanted = self.wanted._replace(mirrors=None if agrees is None else ALL if agrees else NONE)
+            if not agrees:
+                self.dialogue.note("Others' copies of your data are not listed; 'nsync init --mirrors all' allows it.")
+        if not is_new and self.wanted.mirrors not in (None, configured):
+            self.dialogue.note(
+                f"The node makes and revokes grants by [nsync] mirrors = {self.wanted.mirrors} when it starts or is"
+                " reloaded. Restart it, and check with 'nsync grant list'."
+            )
+
+    def root_keys(self, signing: Signing) -> list[str]:
+        """Returns the organisation's public root keys. Makes one if none is given."""
+        if not signing.roots:
+            return [self.files.make_root().public.hex()]
+        return [one if is_public_key(one) else SigningKey.load(Path(one)).public.hex() for one in signing.roots]
+
+    def organisation(self, signing: Signing) -> dict[str, Any]:
+        """Returns the entry of the organisation for the charter."""
+        return {
+            "name": self.wanted.organisation,
+            "roots": self.root_keys(signing),
+            "threshold": 1,
+            "scopes": [*self.wanted.scopes],
+            "dois": [*self.wanted.dois],
+        }
+
+    def instance(self, federation: FederationId, before: Optional[Mapping[str, Any]] = None) -> dict[str, Any]:
+        """Returns the entry of the instance for the manifest. Keys that it had before stay."""
+        key = documents.key_entry(federation, self.wanted.name, self._valid_key(before["keys"] if before else ()))
+        old = [one for one in (before["keys"] if before else ()) if one["key"] != key["key"]]
+        entry: dict[str, Any] = {"name": self.wanted.name, "url": self.wanted.url, "keys": [*old, key]}
+        pins = [*(before or {}).get("tls", ())]
+        if self.does_tls or self.wanted.certificate:
+            pin = tls.pin(self.wanted.certificate) if self.wanted.certificate else self.files.make_certificate()
+            others = [one for one in pins if one != pin.hex()]
+            pins = [*others[-1:], pin.hex()]  # peers may still meet the certificate before
+        if pins:
+            entry["tls"] = pins
+        if self.wanted.rucio or (before and "rucio" in before):
+            entry["rucio"] = (self.wanted.rucio or before["rucio"]).rstrip("/")  # type: ignore[index]
+        return entry
+
+    def _valid_key(self, listed: Sequence[Mapping[str, Any]]) -> SigningKey:
+        """Returns the key of the node, and never a revoked one: listing it would undo that. An
+        instance that has left gets a new key. Raises ConfigError if this host has an old one."""
+        key = self.files.make_key()
+        revoked = [bytes.fromhex(one["key"]) for one in listed if "ends" in one]
+        if key.public not in revoked:
+            return key
+        if len(revoked) < len(listed):
+            raise ConfigError(
+                f"the key in {self.files.key} is revoked; copy the newest key of {self.wanted.name} there, or make"
+                " another one with 'nsync key rotate --stolen'"
+            )
+        self.dialogue.confirm(f"The key in {self.files.key} is revoked. Replace it with a new one?")
+        target = behind_links(self.files.key)
+        fresh = InstanceFiles(self.files.config, target.with_name(f"{target.name}.new"))
+        key = fresh.make_key()
+        take_place(fresh.key, target)
+        return key
+
+    @property
+    def does_tls(self) -> bool:
+        """Tells whether the node has a certificate of its own, which peers know by its pin."""
+        return self.wanted.url.startswith("https://") and not self.wanted.by_proxy
+
+    @property
+    def options(self) -> Mapping[str, Mapping[str, str]]:
+        """Returns the options of rucio.cfg."""
+        files = {"tls_cert": str(self.files.directory / "tls.pem"), "tls_key": str(self.files.directory / "tls.key")}
+        section = {"instance": self.wanted.name, "key": str(self.files.key), "listen": self.wanted.listen}
+        if self.wanted.public is not None:
+            section["public"] = str(self.wanted.public).lower()
+        if self.wanted.mirrors is not None:
+            section["mirrors"] = self.wanted.mirrors
+        return {"nsync": {**section, **self.wanted.readers, **(files if self.does_tls else {})}}
+
+    def install(self) -> None:
+        """Makes the tables and triggers, and writes the configuration. Where it cannot be written,
+        hands it over."""
+        with self.engine.connect() as connection:
+            if (reason := unknown_schema(connection)) is not None:
+                raise ConfigError(reason)
+        self.files.make_key()
+        failpoint("setup-keys")
+        migrations.upgrade(self.engine)
+        triggers.install_live(self.engine, not config.is_polled())
+        failpoint("setup-tables")
+        before = self.files.config.read_bytes()
+        replaced = ["public", "mirrors", *readers_setup.OPTIONS]
+        try:
+            for option in instance_files.add_options(self.files.config, self.options, replaced):
+                self.dialogue.note(f"{self.files.config} has another value; if it is old, write {option}")
+        except ConfigError as error:
+            self.dialogue.note(f"{error}. Add this section to it, or set these variables in its container:")
+            self.dialogue.hand_over(instance_files.as_text(self.options))
+        if self.files.config.is_symlink() and self.files.config.read_bytes() != before:
+            self.dialogue.warn(
+                f"{self.files.config} is a link, so [nsync] was written to {self.files.config.resolve()}. If a tool"
+                " manages that file, give it this section too"
+            )
+        self.files.write_unit()
+        failpoint("setup-files")
+
+
+def how_to_start(files: InstanceFiles) -> str:
+    """Returns the end of a sentence that says how to start the node by hand."""
+    return f"'nsync serve', or as a service, with this line as root:\n  {services.commands(files.unit)}"
+
+
+def start_service(files: InstanceFiles, dialogue: Dialogue) -> None:
+    """Starts the node as a service of systemd, now and at each boot. Raises ConfigError."""
+    if files.key.stat().st_uid == 0:
+        dialogue.warn(
+            f"the node runs as root, who owns its key; give {files.directory} to another user, and repeat this"
+        )
+    try:
+        services.install(services.unit_text(files.config, files.key))
+    except ConfigError as error:
+        raise ConfigError(f"{error}; start the node with {how_to_start(files)}") from error

@@ -1,0 +1,140 @@
+"""Checks and corrects the last valid positions of revoked keys (R5.1).
+
+While one of them is unknown, the key's whole log counts. So no command adds a position that is not
+applied here, in the log of that very key.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from sqlalchemy import Connection
+
+from nsync.core.charter import amendments
+from nsync.core.charter.amendments import Ends
+from nsync.core.charter.charter import AuthorId, Charter, InstanceKey, Place
+from nsync.core.charter.known_documents import KnownDocuments
+from nsync.core.charter.listed_keys import lapsed_revocations, unlisted_keys
+from nsync.core.charter.prefixes import ListedEntry
+from nsync.errors import ConfigError
+from nsync.federation import stored
+from nsync.federation.branch_ends import applied_ends, branch_ends
+from nsync.federation.signing import Signing, sign
+from nsync.federation.stored import DocumentState
+from nsync.instance import config
+from nsync.instance.config import Settings
+from nsync.instance.dialogue import Dialogue
+from nsync.rucio_bridge.host.engine import get_engine
+from nsync.store.logs.branches import Branches
+from nsync.store.logs.revoked_keys import not_in_effect
+
+
+def by_author(charter: Charter, keys: Sequence[InstanceKey], kept: Iterable[Place]) -> dict[AuthorId, list[Place]]:
+    """Sorts the positions of --keep by the logs of `keys`. Raises ConfigError if one is in none."""
+    found: dict[AuthorId, list[Place]] = {}
+    with get_engine().connect() as connection:
+        branches = Branches(connection, charter)
+        for place in kept:
+            author = next((key.author for key in keys if branches.find(key.author, place)), None)
+            if author is None:
+                ends = "; ".join(str(end) for key in keys for end in branch_ends(connection, charter, key.author))
+                raise ConfigError(
+                    f"--keep {place.text()}: no segment of an old key ends there, and nothing was signed. Correct it,"
+                    f" or wait until a peer has brought it. The branches here: {ends or 'none'}"
+                )
+            found.setdefault(author, []).append(place)
+    return found
+
+
+def correct(
+    settings: Settings, keep: Sequence[Place], drop: Sequence[Place], signing: Signing, dialogue: Dialogue
+) -> list[DocumentState]:
+    """Adds positions to the revocations of this organisation, and takes others out. Raises
+    ConfigError."""
+    known, organisation = stored.known(get_engine()), settings.me.organisation
+    unlisted = unlisted_keys(known, organisation)
+    revoked = [key for key in _keys(known, organisation) if key.ends is not None and key.key not in unlisted]
+    if not revoked:
+        raise ConfigError(f"{'--keep' if keep else '--drop'} needs a revoked key, and {organisation} has none")
+    if both := set(keep) & set(drop):
+        raise ConfigError(f"{min(both).text()} is given with --keep and with --drop; leave one out")
+    kept = by_author(known.charter(), revoked, keep)
+    entries = amendments.instance_entries(known, organisation).values()
+    for entry in entries:
+        amendments.close_keys(entry, kept)
+    for place in drop:
+        keys = _to_drop_from(known.charter(), revoked, place, dialogue)
+        for entry in entries:
+            amendments.close_keys(entry, {key.author: () for key in keys}, [place])
+    return _sign_manifest(settings, known, entries, signing, dialogue)
+
+
+def _to_drop_from(
+    charter: Charter, revoked: Sequence[InstanceKey], place: Place, dialogue: Dialogue
+) -> list[InstanceKey]:
+    """Returns the keys that lose a position. Earlier releases added one to all revoked keys: then
+    it stays with the key whose log has it."""
+    listing = [key for key in revoked if place in (key.ends or ())]
+    if not listing:
+        raise ConfigError(f"--drop {place.text()}: no revocation has this position; see 'nsync charter show'")
+    with get_engine().connect() as connection:
+        branches = Branches(connection, charter)
+        mistaken = [key for key in listing if branches.missing(key.author, [place])]
+        for key in mistaken or listing:
+            dialogue.note(f"Of the key {key.key.hex()}, all is void that leads to no remaining position. It signed:")
+            for end in branch_ends(connection, charter, key.author):
+                dialogue.note(f"  {end}")
+    return mistaken or listing
+
+
+def relist(public: bytes, signing: Signing, dialogue: Dialogue) -> list[DocumentState]:
+    """Lists a key of this organisation again, as it was last listed, or last revoked. Raises
+    ConfigError."""
+    settings = config.read()
+    known, organisation = stored.known(get_engine()), settings.me.organisation
+    stored.require_present(known, organisation)
+    entry = amendments.entry_with_key(known, organisation, public)
+    if lapsed := {key.author: key.ends or () for key in lapsed_revocations(known, organisation) if key.key == public}:
+        if public == settings.key.public:
+            raise ConfigError("this host still signs with that key; run 'nsync key rotate', which keeps what it signed")
+        amendments.close_keys(entry, lapsed)
+    elif public in unlisted_keys(known, organisation):
+        dialogue.warn(f"what this key has signed will count as the word of {organisation}; be sure that it is yours")
+    else:
+        dialogue.note("this key is listed as it should be; nothing is signed")
+        return []
+    return _sign_manifest(settings, known, [entry], signing, dialogue)
+
+
+def require_in_effect(connection: Connection, known: KnownDocuments, organisation: str) -> None:
+    """Raises ConfigError if a revocation of `organisation` is not in effect. After it has left, it
+    could not correct that."""
+    for found in not_in_effect(connection, known):
+        if found.instance.organisation == organisation:
+            raise ConfigError(f"correct this first: {found.text}")
+
+
+def final_ends(connection: Connection, known: KnownDocuments, organisation: str, dialogue: Dialogue) -> Ends:
+    """Returns where the logs of an organisation end if it leaves now: at what is valid here."""
+    for found in not_in_effect(connection, known):
+        if found.instance.organisation == organisation:
+            dialogue.warn(f"{found.text}. If you go on now, all that is applied of this key stays valid for ever")
+    branches = Branches(connection, known.charter())
+    ends = applied_ends(connection, branches.charter)
+    for key in _keys(known, organisation):
+        if key.ends is not None and not branches.missing(key.author, key.ends):
+            ends[key.author] = list(key.ends)
+    return ends
+
+
+def _keys(known: KnownDocuments, organisation: str) -> Sequence[InstanceKey]:
+    member = known.charter().organisation(organisation)
+    return () if member is None else member.keys
+
+
+def _sign_manifest(
+    settings: Settings, known: KnownDocuments, entries: Iterable[ListedEntry], signing: Signing, dialogue: Dialogue
+) -> list[DocumentState]:
+    made = [amendments.manifest_with(known, settings.me.organisation, *entries)]
+    signed = sign(known, made, signing, settings.root_key, dialogue)
+    return stored.states(stored.save(get_engine(), signed, settings.key_file), made)

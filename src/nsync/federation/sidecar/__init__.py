@@ -1,0 +1,13 @@
+"""Makes a sidecar: a small Rucio database with an ordinary node, for data that are elsewhere
+(docs/operator/sidecar.md).
+
+database_url   reads the URL of its database
+making         checks that database, and writes rucio.cfg, before Rucio is imported
+tables         makes Rucio's tables
+"""
+
+from __future__ import annotations
+
+from nsync.federation.sidecar.making import make
+
+__all__ = ["make"]

@@ -1,0 +1,174 @@
+"""Makes the rucio.cfg of a sidecar, and then Rucio's tables. Call it before Rucio is imported.
+
+The file and the database hold the same random id. Only a database that is empty, or has the id of
+the file, is ever written. The file comes first, and the tables come with the id in one transaction.
+So after a kill the same command finds a state that it knows.
+"""
+
+from __future__ import annotations
+
+import configparser
+import os
+import secrets
+from pathlib import Path
+from typing import NamedTuple, Optional
+
+from sqlalchemy import NullPool, create_engine
+from sqlalchemy.exc import DBAPIError
+
+from nsync import files
+from nsync.errors import ConfigError, some_of
+from nsync.failpoints import failpoint
+from nsync.federation import instance_files
+from nsync.federation.sidecar import database_url
+from nsync.instance.dialogue import Dialogue
+from nsync.rucio_bridge.host import server_file, sidecar
+
+_TEXT = """\
+# The configuration of a sidecar, written by nsync. It holds the password of the database.
+
+[nsync]
+sidecar = {id}
+
+[database]
+default = {url}
+
+[common]
+loglevel = INFO
+
+[policy]
+permission = generic
+schema = generic
+lfn2pfn_algorithm_default = hash
+
+[opendata]
+rse_expression = OpenData=True
+
+# Without this, Rucio uses the memcached of this host, and its keys do not name the database.
+# Nobody can listen at this socket, so there is no cache.
+[cache]
+url = /dev/null/no-cache
+
+# Otherwise Rucio searches its database for these options, once for each replica that it lists.
+[core]
+geoip_download_url =
+geoip_download_verify_tls = True
+geoip_expire_delay = 30
+geoip_ignore_error = True
+geoip_licence_key =
+
+# The rest is for 'alembic -c THIS-FILE upgrade head', after an upgrade of Rucio.
+[alembic]
+script_location = rucio.db.sqla:migrate_repo
+sqlalchemy.url = {url}
+
+[loggers]
+keys = root
+
+[logger_root]
+level = INFO
+handlers = console
+
+[handlers]
+keys = console
+
+[handler_console]
+class = StreamHandler
+args = (sys.stderr,)
+
+[formatters]
+keys =
+"""
+
+_ABOUT = """
+SELECT current_database(), current_user, current_setting('server_encoding'),
+       coalesce(has_schema_privilege(current_schema(), 'CREATE'), FALSE)"""
+_RELATIONS = """
+SELECT c.oid::regclass::text FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
+WHERE c.relkind IN ('r', 'p', 'v', 'm', 'f', 'S') AND n.nspname !~ '^pg_' AND n.nspname <> 'information_schema'
+AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e')
+ORDER BY 1"""
+"""Lists the tables and views of all schemas. Hosted databases come with those of extensions."""
+
+
+class OfferedDatabase(NamedTuple):
+    """Describes the database that the operator has named."""
+
+    name: str
+    role: str
+    encoding: str
+    may_create: bool
+    relations: list[str]
+    sidecar_id: Optional[str]
+
+
+def make(url: str, dialogue: Dialogue) -> None:
+    """Makes a sidecar in the database at `url`, as far as it is missing, and lets this process use
+    it. If the sidecar has moved there, or has a new password, stores that. Raises ConfigError."""
+    url, path = database_url.for_rucio(url), server_file.for_sidecar()
+    before = configparser.ConfigParser()
+    before.read(path, encoding="utf-8")
+    own_id, found = before.get("nsync", "sidecar", fallback=None), _look_at(url)
+    is_moved = before.get("database", "default", fallback=url) != url
+    if own_id is None or found.sidecar_id != own_id:
+        _require_empty(found)
+        if is_moved and before.has_option("nsync", "instance"):
+            raise ConfigError(
+                f"{path} is of a sidecar in another database; for a second one, set RUCIO_CONFIG to a new file in a"
+                " directory of its own"
+            )
+    if own_id is None:
+        own_id = secrets.token_hex(8)
+        _write(path, _TEXT.format(id=own_id, url=url.replace("%", "%%")))
+    elif is_moved:
+        urls = {"database": {"default": url}, "alembic": {"sqlalchemy.url": url}}
+        instance_files.add_options(path, urls, replaced=["default", "sqlalchemy.url"])
+        dialogue.note(f"{path} has the new URL of the database; restart the node")
+    failpoint("sidecar-configured")
+    os.environ["RUCIO_CONFIG"] = str(path)
+    if found.sidecar_id is None:
+        from nsync.federation.sidecar import tables  # Rucio reads its file now
+
+        dialogue.note(f"making Rucio's tables in the database {found.name}; the configuration is {path}")
+        tables.make(own_id)
+
+
+def _look_at(url: str) -> OfferedDatabase:
+    try:
+        with create_engine(url, poolclass=NullPool, client_encoding="utf8").connect() as connection:
+            name, role, encoding, may_create = connection.exec_driver_sql(_ABOUT).one()
+            relations = list(connection.exec_driver_sql(_RELATIONS).scalars())
+            try:
+                marked = sidecar.id_in(connection)
+            except DBAPIError:  # it has no such table
+                marked = None
+            return OfferedDatabase(name, role, encoding, may_create, relations, marked)
+    except DBAPIError as error:
+        reason = " ".join(str(error.orig).split())
+        raise ConfigError(
+            f"--sidecar: the database cannot be opened: {reason}; does it exist there, and is the URL right?"
+        ) from None
+
+
+def _require_empty(found: OfferedDatabase) -> None:
+    new = f"make a new one: createdb --owner {found.role} --encoding UTF8 --template template0 NAME"
+    if found.sidecar_id is not None:
+        raise ConfigError(
+            f"the database {found.name} is of another sidecar; set RUCIO_CONFIG to the rucio.cfg of that one, or {new}"
+        )
+    if found.relations:
+        raise ConfigError(f"the database {found.name} is not empty ({some_of(found.relations)}); {new}")
+    if found.encoding != "UTF8":
+        raise ConfigError(f"the database {found.name} is in {found.encoding}, and records need UTF8; {new}")
+    if not found.may_create:
+        raise ConfigError(f"the role {found.role} may make no tables in the database {found.name}; {new}")
+
+
+def _write(path: Path, text: str) -> None:
+    try:
+        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        files.write_atomically(files.behind_links(path), text, 0o600)
+    except OSError as error:
+        raise ConfigError(
+            f"{path} cannot be written: {error.strerror}; set RUCIO_CONFIG to a new file in another place"
+        ) from error

@@ -1,0 +1,166 @@
+"""Signs charters and manifests with root keys. It needs no Rucio and no database.
+
+A root key may lie on a machine without a network. Then a procedure first exports what is to be
+signed, `sign_file` signs it there, and the same procedure runs again and imports it.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from typing import Any, NamedTuple, Optional
+
+from nsync import files
+from nsync.core.charter import amendments
+from nsync.core.charter.documents import CHARTER, Document, charter_body, manifest_body, plain_document
+from nsync.core.charter.known_documents import KnownDocuments
+from nsync.errors import ConfigError, NsyncError
+from nsync.instance.dialogue import Dialogue
+from nsync.signing import SigningKey, verify
+
+_EXPORTED = {"known": list, "to_sign": list}
+
+
+class Exported(NsyncError):
+    """Ends a procedure that has written what is to be signed to a file. Its text says how to go
+    on."""
+
+
+class Signing(NamedTuple):
+    """Says how the charters and manifests of one procedure are signed."""
+
+    roots: tuple[str, ...] = ()
+    """Names the files of root keys, or the public keys in hex of those that lie elsewhere."""
+    export: Optional[Path] = None
+    imported: Optional[Path] = None
+
+    def keys(self, default: Path) -> list[SigningKey]:
+        """Returns the root keys that are here. `default` is used if none is given. Raises
+        ConfigError."""
+        paths = [Path(one) for one in self.roots if not is_public_key(one)] or ([default] if not self.roots else [])
+        if not paths or not all(path.exists() for path in paths):
+            raise ConfigError(
+                f"there is no root key {paths[0] if paths else 'here'}: name its file with --root, or let another"
+                " machine sign: --export FILE"
+            )
+        return [SigningKey.load(path) for path in paths]
+
+
+def is_public_key(text: str) -> bool:
+    """Tells whether a root is a public key in hex, not the name of a file."""
+    return len(text) == 64 and all(digit in "0123456789abcdef" for digit in text)
+
+
+def sign(
+    known: KnownDocuments, made: Sequence[Document], signing: Signing, default: Path, dialogue: Dialogue
+) -> list[Document]:
+    """Returns the documents `made` with signatures. Shows them first, and asks. `default` is the
+    root key if `signing` names none. Raises Exported after an export."""
+    if not made:
+        return []
+    if signing.imported is not None:
+        _, signed = read_export(signing.imported)
+        there = {one.hash: one for one in signed if one.signatures}
+        for one in made:
+            if one.hash not in there:
+                raise ConfigError(
+                    f"{signing.imported} has no signed {amendments.title(one)} as this command makes it now; export it"
+                    " again, and let 'nsync charter sign' sign it"
+                )
+        return _by_present_roots(known, [there[one.hash] for one in made])
+    if signing.export is not None:
+        # The other machine has no anchor, and must not compare with a manifest of another line.
+        write_export(signing.export, filter(known.is_of_own_line, known), made)
+        raise Exported(
+            f"{signing.export} is written. Where the root key is, run 'nsync charter sign {signing.export.name}"
+            " --root ROOT_KEY', and then this command with --import in place of --export"
+        )
+    return _by_present_roots(known, _sign_here(known, made, signing.keys(default), dialogue))
+
+
+def _by_present_roots(known: KnownDocuments, signed: list[Document]) -> list[Document]:
+    """Raises ConfigError if a manifest is signed by no root key that its organisation has now. With
+    a replaced one it would be stored, and neither list nor revoke anything."""
+    for document in signed:
+        member = None if document.kind == CHARTER else known.member(document.body["organisation"])
+        if member is not None and member.roots.isdisjoint(document.signatures):
+            roots = ", ".join(sorted(root.hex() for root in member.roots))
+            raise ConfigError(
+                f"{amendments.title(document)}: nobody who decides about it has signed it. The root keys of"
+                f" {member.name} are {roots}; name the file of one with --root"
+            )
+    return signed
+
+
+def sign_file(path: Path, roots: Iterable[Path], dialogue: Dialogue) -> None:
+    """Signs what was exported to `path` with the root keys in the files `roots`."""
+    known, made = read_export(path)
+    write_export(path, known, _sign_here(known, made, [SigningKey.load(one) for one in roots], dialogue))
+
+
+def _sign_here(
+    known: KnownDocuments, made: Sequence[Document], keys: Sequence[SigningKey], dialogue: Dialogue
+) -> list[Document]:
+    """Shows documents as a whole, with what they change, and signs them if the operator agrees."""
+    for one in made:
+        dialogue.note(f"{amendments.title(one)}:\n{amendments.changes(one, known)}")
+        known, _ = known.with_documents([one], verify)
+    dialogue.confirm("Sign this?")
+    return [_signed(one, keys) for one in made]
+
+
+def _signed(document: Document, keys: Iterable[SigningKey]) -> Document:
+    for key in keys:
+        document = document.with_signature(key)
+    return document
+
+
+# ---- documents in files
+
+
+def read_export(path: Path) -> tuple[KnownDocuments, list[Document]]:
+    """Returns what a file of --export holds: all known documents, and those to sign. Raises
+    ConfigError."""
+    found = _exported(path)
+    try:
+        known = KnownDocuments.read(json.dumps(found["known"]), verify)
+        to_sign = [plain_document(one) for one in found["to_sign"]]
+        if not to_sign or not all(_fits(one, known, to_sign[0]) for one in to_sign):
+            raise ConfigError("its documents do not fit together")
+    except ConfigError as error:
+        raise ConfigError(f"{path} was changed after --export, or is of a newer nsync: {error}") from error
+    return known, to_sign
+
+
+def _fits(document: Document, known: KnownDocuments, first: Document) -> bool:
+    """Tells whether a document is of the federation in its file, which `first` founds if no other
+    document is known. Raises ConfigError if it is malformed."""
+    federation = known.federation if len(known) else first.hash
+    if document.kind != CHARTER:
+        return manifest_body(document).federation == federation
+    body = charter_body(document)
+    return body.federation == federation and body.previous in (None, *(one.hash for one in known))
+
+
+def _exported(path: Path) -> dict[str, list[Any]]:
+    try:
+        found = json.loads(files.read_text(path))
+    except (ValueError, RecursionError) as error:
+        raise ConfigError(
+            f"{path} cannot be read as JSON: {error}; use the file as --export wrote it, and mail it as an attachment"
+        ) from error
+    if not isinstance(found, dict) or {name: type(one) for name, one in found.items()} != _EXPORTED:
+        raise ConfigError(f"{path} was not written by --export")
+    return found
+
+
+def write_export(path: Path, known: Iterable[Document], to_sign: Iterable[Document]) -> None:
+    """Writes such a file. Raises ConfigError, also if it would replace a key or any other file."""
+    if path.is_file() and path.stat().st_size:
+        try:
+            _exported(path)
+        except ConfigError as error:
+            raise ConfigError(f"{path} exists, and is no earlier export; name another file, or remove it") from error
+    value = {"known": [one.plain() for one in known], "to_sign": [one.plain() for one in to_sign]}
+    files.replace(path, f"{json.dumps(value, indent=1)}\n".encode())

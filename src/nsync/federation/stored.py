@@ -1,0 +1,100 @@
+"""Reads the charters and manifests in the database, adds to them, and sends them to peers."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from typing import NamedTuple, Optional
+
+from sqlalchemy import Engine
+
+from nsync.core.charter import amendments
+from nsync.core.charter.charter import Charter, Instance
+from nsync.core.charter.documents import Document
+from nsync.core.charter.known_documents import KnownDocuments
+from nsync.core.charter.lines import Anchor
+from nsync.errors import ConfigError, NsyncError, TransportError
+from nsync.failpoints import failpoint
+from nsync.instance import saved_charter
+from nsync.instance.config import egress_proxy
+from nsync.rucio_bridge.host.engine import get_engine
+from nsync.store import documents, migrations
+from nsync.store.sql.transactions import writing
+from nsync.transport.http.client import ask_unauthenticated
+from nsync.transport.protocol import messages
+
+
+class DocumentState(NamedTuple):
+    """Tells whether a charter or manifest that was just signed is in effect."""
+
+    title: str
+    is_in_effect: bool
+    missing: Sequence[str]
+    """Names who must still sign it."""
+
+
+def known(engine: Engine) -> KnownDocuments:
+    """Returns the documents in the database of this Rucio. Raises ConfigError if it has no nsync
+    tables."""
+    with engine.connect() as connection:
+        migrations.require_current(connection)
+        return documents.known(connection)
+
+
+def save(engine: Engine, new: Iterable[Document], key_file: Path, anchor: Optional[Anchor] = None) -> KnownDocuments:
+    """Adds documents to the database and to the copy beside the key, and returns all. The node puts
+    them into effect and sends them to its peers. `anchor` replaces the stored one. Raises
+    ConfigError for a refused document."""
+    with writing(engine) as connection:
+        _, refused = documents.learn(connection, new)
+        if refused:
+            raise ConfigError("; ".join(refused))
+        if anchor is not None:
+            documents.store(connection, documents.known(connection).anchored(anchor))
+        found = documents.known(connection)
+        failpoint("documents-before-commit")
+    failpoint("documents-after-commit")
+    saved_charter.save(found, key_file)
+    return found
+
+
+def send(known: KnownDocuments, peers: Iterable[Instance]) -> None:
+    """Sends the documents to `peers` without waiting for the node. One answer is enough, because a
+    peer passes them on. Raises TransportError if nobody answers."""
+    body = messages.encode_documents(sorted(known.digests), [one.text() for one in known])
+    answered, failures = False, []
+    for peer in peers:
+        try:
+            asyncio.run(ask_unauthenticated(peer.url, peer.tls, "documents", body, egress_proxy()))
+            answered = True
+        except NsyncError as error:
+            failures.append(str(error))
+    if failures and not answered:
+        raise TransportError(
+            f"no peer has received the new charter or manifest yet; run this again: {'; '.join(failures)}"
+        )
+
+
+def require_present(known: KnownDocuments, organisation: str) -> None:
+    """Raises ConfigError if `organisation` has left the federation, or was expelled."""
+    member = known.member(organisation)
+    if member is not None and member.has_left:
+        raise ConfigError(
+            f"{organisation} has left the federation {known.charter().name!r}, or was expelled, and that is final. To"
+            " come back, run 'nsync bridge remove --tables', remove [nsync] from rucio.cfg, and join with another"
+            " --name and other scope prefixes"
+        )
+
+
+def states(known: KnownDocuments, made: Iterable[Document]) -> list[DocumentState]:
+    """Returns the states of the documents `made` among all that are `known`."""
+    missing = {one.document.hash: one.missing for one in known.proposals}
+    return [DocumentState(amendments.title(one), one.hash not in missing, missing.get(one.hash, ())) for one in made]
+
+
+def in_effect() -> tuple[Charter, KnownDocuments]:
+    """Returns what the newest valid charter and manifests say, and all documents."""
+    found = known(get_engine())
+    with get_engine().connect() as connection:
+        return documents.newest(connection), found

@@ -1,0 +1,244 @@
+"""Registers the records of files in this Rucio, some hundreds in one transaction.
+
+A second run changes only what differs. So a run that was stopped is simply begun again.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Sequence
+from hashlib import sha256
+from pathlib import Path
+from typing import Any, NamedTuple, Optional, Union
+
+from rucio.db.sqla import models
+from sqlalchemy import select
+
+from nsync.core.namespace.keys import Did
+from nsync.core.namespace.storage import StorageProtocol
+from nsync.errors import ConfigError
+from nsync.importing.records import mapping, places, reading
+from nsync.importing.records.mapping import BadRecord, MappedRecord
+from nsync.importing.records.places import Places
+from nsync.importing.records.shrinking import shrinking
+from nsync.importing.writer.importer import Importer
+from nsync.importing.writer.items import REFUSED, ImportedDid, ImportedRse, ImportOutcome
+from nsync.instance import config, names
+from nsync.instance.dialogue import Dialogue
+from nsync.rucio_bridge.database import RucioDatabase
+from nsync.rucio_bridge.host.engine import get_engine
+from nsync.rucio_bridge.host.naming_rules import is_valid, name_problem
+from nsync.rucio_bridge.tables.rse_rows import LocalRse, protocol_of, protocol_rows
+from nsync.wording import choices, hint, slip_of
+
+SOURCE = "records"
+"""Names the source of all records, whatever files they were in."""
+BATCH_RECORDS, BATCH_FILES = 200, 10_000
+"""Say with how many records or files a transaction is full."""
+_LOSSES = (
+    "file removed",
+    "files removed",
+    "replica removed",
+    "replicas removed",
+    " moved",
+    "DOI removed",
+    "DOI changed",
+)
+"""Holds the endings of the importer's changes that take something from readers."""
+
+
+class RecordOptions(NamedTuple):
+    """Holds the options of `nsync import records`."""
+
+    scope: str
+    state: Optional[str] = None
+    """PUBLIC or SUSPENDED. None makes drafts, and leaves the states of the others."""
+    dry_run: bool = False
+    rse: Optional[str] = None
+    storage: Sequence[str] = ()
+    new_scope: bool = False
+    account: str = "root"
+    allows_removals: bool = False
+
+
+class RecordOutcome(NamedTuple):
+    """Says what has happened to one record, or to a file that cannot be read."""
+
+    path: Path
+    recid: Optional[str]
+    outcome: ImportOutcome
+    applied: dict[str, list[str]]
+    """Holds the rules that were applied (`mapping.RULES`)."""
+
+
+class RecordImport:
+    """Makes one run. Raises ConfigError before it writes anything if an option is wrong."""
+
+    def __init__(self, paths: Sequence[Path], options: RecordOptions, dialogue: Dialogue) -> None:
+        self.files = reading.files_in(paths)
+        self.files_read = 0
+        settings = config.read_public()
+        self._database = RucioDatabase(get_engine(), settings.charter, settings.me)
+        self._options, self._dialogue = options, dialogue
+        self._check_scope()
+        self._known, self._unshared = self._local_rses()
+        self._places = self._chosen_places()
+        self._check_account()
+        self._importer = Importer(self._database, SOURCE, options.account, options.dry_run)
+        self._seen: dict[str, tuple[Path, bytes]] = {}
+
+    def run(self) -> Iterator[RecordOutcome]:
+        """Yields the outcome of each record when its transaction has ended."""
+        batch: list[tuple[Path, str, MappedRecord]] = []
+        files = 0
+        for path, recid, found in self._mapped():
+            if isinstance(found, str):
+                did = Did(self._options.scope, f"record-{recid}" if recid else "")
+                yield RecordOutcome(path, recid or None, ImportOutcome(did, REFUSED, notes=(("input", found),)), {})
+                continue
+            batch.append((path, recid, found))
+            files += sum(1 for _ in found.item.files)
+            if len(batch) >= BATCH_RECORDS or files >= BATCH_FILES:
+                yield from self._write(batch)
+                batch, files = [], 0
+        yield from self._write(batch)
+
+    def _mapped(self) -> Iterator[tuple[Path, str, Union[MappedRecord, str]]]:
+        """Yields each record with its dataset, or with the reason why it has none."""
+        for path in self.files:
+            try:
+                records = reading.records_in(path)
+            except reading.UnreadableFile as error:
+                records = []
+                yield path, "", str(error)
+            for number, record in enumerate(records, 1):
+                recid = ""
+                try:
+                    recid = mapping.recid_of(record)
+                    if self._is_new(recid, record, path):
+                        options = self._options
+                        yield path, recid, mapping.mapped(record, options.scope, self._places, options.state)
+                except BadRecord as error:
+                    yield path, recid, str(error) if recid else f"record number {number} in it: {error}"
+            self.files_read += 1
+
+    def _is_new(self, recid: str, record: Any, path: Path) -> bool:
+        """Tells whether this is the first record with its recid. Raises BadRecord for another
+        one that differs."""
+        digest = sha256(json.dumps(record, sort_keys=True).encode()).digest()
+        if (first := self._seen.get(recid)) is None:
+            self._seen[recid] = (path, digest)
+        elif first[1] != digest:
+            raise BadRecord(f"a different record in {first[0]} has this recid too, and came first; give it another")
+        return first is None
+
+    def _write(self, batch: Sequence[tuple[Path, str, MappedRecord]]) -> Iterator[RecordOutcome]:
+        items = [found.item for _, _, found in batch]
+        used = {replica.rse for item in items for file in item.files for replica in file.replicas}
+        for rse in [one for one in self._places.added if one.name in used]:
+            self._places.added.remove(rse)
+            self._provide(rse)
+        for name in sorted(used & self._unshared):
+            self._unshared.remove(name)
+            self._dialogue.warn(f"the RSE {name} is not shared, so others cannot read its files; see rse_expression")
+        outcomes = {} if self._options.allows_removals else self._tried(items)
+        outcomes.update(
+            (one.did, one) for one in self._importer.write([one for one in items if one.did not in outcomes])
+        )
+        for path, recid, found in batch:
+            yield RecordOutcome(path, recid, outcomes[found.item.did], found.applied)
+
+    def _tried(self, items: Sequence[ImportedDid]) -> dict[Did, ImportOutcome]:
+        """Refuses the records that would take files, addresses or a DOI from published data. It
+        tries those that may do so; in a dry run it returns the outcomes of all these."""
+        with self._database.quick_read() as tx:
+            suspects = shrinking(tx.session, items)
+        is_dry = self._options.dry_run
+        trial = self._importer if is_dry else Importer(self._database, SOURCE, self._options.account, dry_run=True)
+        found = {}
+        for one in trial.write(suspects):
+            if lost := [text for text in one.changes if text.endswith(_LOSSES)]:
+                why = (
+                    f"it is published, and this would mean {' and '.join(lost)}; if that is right, add --allow-removals"
+                )
+                found[one.did] = ImportOutcome(one.did, REFUSED, notes=(("removal", why),))
+            elif is_dry:
+                found[one.did] = one
+        return found
+
+    # ---- the options
+
+    def _check_scope(self) -> None:
+        scope, charter, me = self._options.scope, self._database.charter, self._database.me
+        with self._database.quick_read() as tx:
+            own = [one for one in names.scopes(tx.connection, charter) if charter.is_home(me, one)]
+        if not charter.is_home(me, scope):
+            prefixes = getattr(charter.organisation(me.organisation), "scopes", ())
+            raise ConfigError(
+                f"scope {scope!r} could never be shared: those of {me.organisation} begin with"
+                f" {' or '.join(prefixes) or 'a prefix that it has not chosen yet'}{hint(scope, own)}"
+            )
+        if (problem := name_problem("scope", scope)) is not None:
+            raise ConfigError(problem)
+        if scope not in own and not self._options.new_scope and (right := slip_of(scope, own)) is not None:
+            raise ConfigError(f"there is no scope {scope!r} here. Did you mean {right!r}? To make it, add --new-scope")
+        if scope not in own:
+            self._dialogue.note(f"The scope {scope} is new.")
+
+    def _check_account(self) -> None:
+        with self._database.quick_read() as tx:
+            known = [one.external for one in tx.session.execute(select(models.Account.account)).scalars()]
+        if (account := self._options.account) not in known:
+            raise ConfigError(f"there is no account {account!r} here that could own the data{hint(account, known)}")
+
+    def _local_rses(self) -> tuple[dict[str, list[StorageProtocol]], set[str]]:
+        """Returns the own RSEs that store the paths of their files, and which of them are not
+        shared."""
+        with self._database.quick_read() as tx:
+            rses = [one for one in tx.rows.all_rses() if one.fact.instance == tx.me.name and not one.deleted]
+            self._computing = [one.name for one in rses if one.deterministic]
+            rses = [one for one in rses if not one.deterministic]
+            rows = protocol_rows(tx.session, [one.id for one in rses])
+            unshared = {one.name for one in rses if one.id not in tx.rows.shared_rse_ids() and _is_private(one)}
+        return {one.name: list(map(protocol_of, rows[one.id])) for one in rses}, unshared
+
+    def _chosen_places(self) -> Places:
+        name, known = self._options.rse, self._known
+        if self._options.storage:
+            if name is not None and not is_valid("rse", name):
+                raise ConfigError(f"--rse {name!r} should have capital letters and digits, with '_' or '-' between")
+            try:
+                rse = places.rse_at(list(map(places.parse, self._options.storage)), name)
+            except ValueError as error:
+                raise ConfigError(f"--storage {' '.join(self._options.storage)}: {error}") from error
+            chosen = Places({rse.name: rse.protocols}, may_add=False)
+            chosen.added.append(rse)
+            return chosen
+        if name in self._computing:
+            raise ConfigError(f"the RSE {name} is deterministic, so it cannot have files at any path; leave --rse out")
+        if name is not None and name not in known:
+            raise ConfigError(f"there is no RSE {name!r}; to make it, add --storage. There are: {choices(name, known)}")
+        return Places(known if name is None else {name: known[name]}, may_add=name is None)
+
+    def _provide(self, rse: ImportedRse) -> None:
+        before = self._known.get(rse.name)
+        if before is not None and not {one[:4] for one in before} <= {one[:4] for one in rse.protocols}:
+            raise ConfigError(
+                f"the RSE {rse.name} has {_addresses(before)}, and its files would lose that address; give it with"
+                " --storage too, or choose another name with --rse"
+            )
+        self._importer.storage([rse])
+        if before is None:
+            verb = "would be" if self._options.dry_run else "is"
+            self._dialogue.note(
+                f"The RSE {rse.name} {verb} made for {_addresses(rse.protocols)}, read-only and shared."
+            )
+
+
+def _is_private(rse: LocalRse) -> bool:
+    """Tells whether an RSE lacks the mark of open data. The node may not have seen it yet."""
+    return rse.attributes.get("OpenData") is not True
+
+
+def _addresses(protocols: Sequence[StorageProtocol]) -> str:
+    return " and ".join(f"{one.scheme}://{one.hostname}:{one.port}{one.prefix}" for one in protocols)

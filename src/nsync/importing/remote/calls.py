@@ -1,0 +1,295 @@
+"""Asks another Rucio, and proves that each answer is whole.
+
+| answer                   | proof                                                               |
+|--------------------------|---------------------------------------------------------------------|
+| one JSON value           | it can be parsed                                                    |
+| columns of DIDs          | a line for each; for any other, 404 with its name                   |
+| replicas                 | they are asked by file, and Rucio then has a line for each file     |
+| content                  | Rucio's count (`reading`, `plan`)                                   |
+| RSEs of an expression    | Rucio says that the expression without them is empty                |
+| no rule at an RSE        | the locks of a dataset that has one come last in the same stream    |
+| a scope, an RSE's locks  | none: they are asked until nothing new comes, and only ever add     |
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from typing import Any, NamedTuple, Optional, TypeVar
+from urllib.parse import quote
+
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import Did
+from nsync.errors import ConfigError
+from nsync.importing.remote.choice import UnfitData
+from nsync.importing.remote.connection import (
+    SourceConnection,
+    SourceError,
+    SourceRefusal,
+    SourceUnreachable,
+    UnsureAnswer,
+)
+from nsync.importing.writer.items import OpenDataValues
+from nsync.rucio_bridge.host import release
+
+DIDS_MAX = 1000
+"""Limits the DIDs in one request, as Rucio's schemas do."""
+RSES_MAX = 100
+"""Limits the RSEs of a source. Their names must fit into one URL."""
+LISTINGS_MAX = 5
+"""Limits how often a list is asked for. A busy scope grows all the time."""
+
+_ROW = "did_type is_open length bytes created_at updated_at closed_at"
+_FILE = "parent_scope parent_name scope name bytes guid events"
+_FLAGS = (fields.MONOTONIC, fields.HIDDEN, fields.OBSOLETE)
+
+T = TypeVar("T")
+
+
+class SourceRow(NamedTuple):
+    """Holds what is needed of a row of the source's table `dids`."""
+
+    did_type: str
+    is_open: bool
+    length: Optional[int]
+    bytes: Optional[int]
+    times: str
+    columns: Mapping[str, Any]
+
+
+class RucioCalls:
+    """Asks one source. Each method raises SourceError if it has no sure answer."""
+
+    def __init__(self, connection: SourceConnection) -> None:
+        self.connection = connection
+        self.release = ""
+        self._rules: dict[str, Did] = {}
+
+    def ping(self) -> None:
+        """Learns the release of the source. Raises SourceUnreachable and ConfigError."""
+        url = self.connection.url
+        try:
+            found = self.connection.document("/ping")
+        except SourceError as error:
+            raise SourceUnreachable(f"{url} cannot be read: {error}") from error
+        if not isinstance(found, dict) or not re.match(r"\d", str(found.get("version"))):
+            raise ConfigError(f"{url} is no Rucio server; give the rucio_host of its clients")
+        self.release = str(found["version"])
+
+    # ---- DIDs
+
+    def rows(self, dids: Sequence[Did]) -> dict[Did, SourceRow]:
+        """Returns the rows of those DIDs that exist. The source has denied each of the others."""
+        found: dict[Did, SourceRow] = {}
+
+        def ask() -> None:
+            for _ in range(LISTINGS_MAX):
+                lacking = [did for did in dids if did not in found]
+                body = {"dids": _named(lacking), "inherit": False, "plugin": "DID_COLUMN"}
+                lines = self.connection.lines("/dids/bulkmeta", body=body, keys=_ROW) if lacking else ()
+                if not (new := {did_of(line): _row(line) for line in lines}):
+                    break
+                found.update(new)
+            if any(did not in found and not self.is_gone(did) for did in dids):
+                raise UnsureAnswer("/dids/bulkmeta leaves out a DID that exists")
+
+        self.connection.patiently(ask)
+        return found
+
+    def is_gone(self, did: Did) -> bool:
+        """Tells whether the source says that this very DID does not exist."""
+        try:
+            self.connection.document(f"/dids/{_path(did)}/status")
+        except SourceRefusal as error:
+            if error.kind == "DataIdentifierNotFound" and f"'{did}'" in error.message:
+                return True
+            raise
+        return False
+
+    def count(self, did: Did, depth: str = "FILE") -> tuple[int, int]:
+        """Returns the files and bytes in a collection. With the depth DATASET, Rucio adds up what
+        the rows of the datasets say."""
+        try:
+            found = self.connection.document(f"/dids/{_path(did)}/status", {"dynamic_depth": depth}, "length bytes")
+        except SourceRefusal as error:
+            if "/" in did.name and f"'{did}'" not in error.message:
+                raise UnfitData(
+                    f"the source's server cannot read this name in a URL ({error}); its Apache needs"
+                    " 'AllowEncodedSlashes NoDecode', and its Rucio RUCIO_HTTPD_ENCODED_SLASHES_NO_DECODE=true"
+                ) from error
+            raise
+        if did_of(found) != did:
+            raise UnfitData(f"the source's server takes this name in a URL for {did_of(found)}")
+        return int(found["length"] or 0), int(found["bytes"] or 0)
+
+    def children(self, did: Did, ever: bool = False) -> set[Did]:
+        """Returns the content of a container; with `ever`, what was detached from it."""
+        return set(map(did_of, self.connection.lines(f"/dids/{_path(did)}/dids{'/history' * ever}")))
+
+    def files(self, dids: Sequence[Did]) -> Iterator[Any]:
+        """Yields a line for each file of these datasets. Rucio reads each in one statement."""
+        return self.connection.lines("/dids/bulkfiles", body={"dids": _named(dids)}, keys=_FILE)
+
+    def json_keys(self, did: Did) -> Mapping[str, Any]:
+        """Returns the JSON metadata of a DID that exists. The call for many DIDs would add the keys
+        of their parents before Rucio 41, and a parent may be private."""
+        if re.search(r"[^\w.#-]", did.name):
+            self.count(did, "NONE")  # Rucio answers {} for a name that it has misread
+        try:
+            return dict(self.connection.document(f"/dids/{_path(did)}/meta", {"plugin": "JSON"}) or {})
+        except SourceError as error:
+            if isinstance(error, SourceRefusal) and error.kind == "UnsupportedMetadataPlugin":
+                return {}
+            raise SourceError(f"{error}; if the source keeps no JSON metadata, give --metadata columns") from error
+
+    def json_keys_of_many(self, dids: Sequence[Did]) -> dict[Did, Mapping[str, Any]]:
+        """Returns the same for several DIDs, in one request where the source can."""
+        if not release.lists_json_in_bulk(self.release):
+            return {did: self.json_keys(did) for did in dids}
+        body = {"inherit": False, "plugin": "JSON"}
+        found = self.connection.patiently(lambda: self._line_for_each("/dids/bulkmeta", dids, body))
+        return {did: {key: one[key] for key in one if key not in ("scope", "name")} for did, one in found.items()}
+
+    def replicas(self, files: Sequence[Did], rses: Iterable[str], schemes: Iterable[str]) -> dict[Did, Any]:
+        """Returns the line of each file, with its replicas at these RSEs in any state."""
+        asked = {"rse_expression": "|".join(sorted(rses)), "schemes": sorted(schemes), "domain": "wan"}
+        plain = {"all_states": True, "ignore_availability": True, "resolve_archives": False, "sort": "random"}
+        return self._line_for_each("/replicas/list", files, {**asked, **plain}, "bytes adler32 md5 rses")
+
+    def _line_for_each(self, path: str, dids: Sequence[Did], body: Mapping[str, Any], keys: str = "") -> dict[Did, Any]:
+        lines = self.connection.lines(path, body={"dids": _named(dids), **body}, keys=keys)
+        found = {did_of(line): line for line in lines}
+        if found.keys() != set(dids):
+            raise UnsureAnswer(f"{path} has answered for {len(found)} of {len(set(dids))} files")
+        return found
+
+    # ---- what marks data as open
+
+    def open_data(self) -> dict[Did, list[str]]:
+        """Returns the states that Rucio lists for each name. The list has those of all VOs, and its
+        pages are in no fixed order, so it is asked for at once."""
+        found: dict[Did, list[str]] = {}
+        for one in self.connection.document("/opendata/dids", keys="dids")["dids"]:
+            found.setdefault(did_of(one), []).append(str(one["state"]))
+        return found
+
+    def entry(self, did: Did) -> Optional[OpenDataValues]:
+        """Returns what makes a DID open data; None if the source says that it is none."""
+        try:
+            found = self.connection.document(f"/opendata/dids/{_path(did)}", {"meta": "1", "files": "0"}, "state")
+        except SourceRefusal as error:
+            if error.kind == "OpenDataDataIdentifierNotFound" and f" {did} " in error.message:
+                return None
+            self.count(did, "NONE")  # says so if the name is the cause
+            raise
+        return OpenDataValues(found["state"], found.get("meta") or None, found.get("doi"), found.get("record_id"))
+
+    def in_scope(self, scope: str) -> set[Did]:
+        """Returns the collections of a scope."""
+        path = f"/dids/{quote(scope, safe='')}/dids/search"
+        names = self._until_steady(lambda: self.connection.lines(path, {"type": "collection"}))
+        return {Did(scope, name) for name in names}
+
+    def locked_at(self, rse: str) -> set[tuple[Did, str]]:
+        """Returns each dataset that a rule keeps at an RSE, with the id of the rule."""
+        path, query = f"/locks/{quote(rse, safe='')}", {"did_type": "dataset"}
+        return self._until_steady(lambda: map(_lock, self.connection.lines(path, query, keys="rule_id")))
+
+    def still_locked(self, dids: Sequence[Did], rses: Collection[str], witness: Did) -> set[Did]:
+        """Returns those datasets that a rule keeps at these RSEs. `witness` is another such one."""
+
+        def ask() -> set[Did]:
+            body = {"dids": [{**one, "type": "dataset"} for one in _named([*dids, witness])]}
+            lines = list(self.connection.lines("/locks/bulk_locks_for_dids", body=body, keys="rse"))
+            if not lines or did_of(lines[-1]) != witness:
+                raise UnsureAnswer("the answer to /locks/bulk_locks_for_dids ends early")
+            return {did_of(line) for line in lines if line["rse"] in rses} - {witness}
+
+        return self.connection.patiently(ask)
+
+    def ruled(self, rule_id: str) -> set[Did]:
+        """Returns the DID of a rule; nothing if the rule has ended."""
+        if rule_id not in self._rules:
+            try:
+                self._rules[rule_id] = did_of(self.connection.document(f"/rules/{quote(rule_id, safe='')}"))
+            except SourceRefusal as error:
+                if error.kind == "RuleNotFound":
+                    return set()
+                raise
+        return {self._rules[rule_id]}
+
+    def _until_steady(self, ask: Callable[[], Iterable[T]]) -> set[T]:
+        found = self.connection.patiently(lambda: set(ask()))
+        for _ in range(LISTINGS_MAX - 1):
+            if (again := self.connection.patiently(lambda: set(ask()))) == found:
+                break
+            found |= again
+        return found
+
+    # ---- storage
+
+    def rses(self, expression: str) -> list[str]:
+        """Returns the RSEs of an expression. Raises ConfigError if it is wrong, or has none."""
+        found: list[str] = []
+
+        def ask() -> None:
+            while len(found) <= RSES_MAX:
+                rest = "\\".join([f"({expression})", *found])
+                new = {line["rse"] for line in self.connection.lines("/rses/", {"expression": rest}, keys="rse")}
+                if not new or not new.isdisjoint(found):
+                    raise UnsureAnswer("the answer to /rses/ is empty, or names other RSEs than were asked for")
+                found.extend(sorted(new))
+            raise ConfigError(f"--rse {expression} selects more than {RSES_MAX} RSEs; choose those that are open")
+
+        try:
+            self.connection.patiently(ask)
+        except SourceRefusal as error:
+            if error.kind != "InvalidRSEExpression":
+                raise
+            if not found or "empty set" not in error.message:
+                cause = error.message.rpartition("Details: ")[2]
+                raise ConfigError(
+                    f"the source finds no RSE for --rse {expression} ({cause}); name the RSEs that anybody may read"
+                ) from error
+        return sorted(found)
+
+    def rse(self, name: str) -> tuple[Any, Any, Any]:
+        """Returns the columns, the attributes and the protocols of an RSE."""
+        path = f"/rses/{quote(name, safe='')}"
+        try:
+            protocols = self.connection.document(f"{path}/protocols")
+        except SourceRefusal as error:
+            if error.kind != "RSEProtocolNotSupported":
+                raise
+            protocols = []
+        return self.connection.document(path, keys="rse_type"), self.connection.document(f"{path}/attr/"), protocols
+
+
+def did_of(line: Any) -> Did:
+    """Returns the DID that a line is about."""
+    try:
+        return Did(line["scope"], line["name"])
+    except (KeyError, TypeError) as error:
+        raise UnsureAnswer(f"the source has sent {fields.show(line)} in place of a DID") from error
+
+
+def _lock(line: Any) -> tuple[Did, str]:
+    return did_of(line), line["rule_id"]
+
+
+def _named(dids: Iterable[Did]) -> list[dict[str, str]]:
+    return [{"scope": did.scope, "name": did.name} for did in dids]
+
+
+def _path(did: Did) -> str:
+    return f"{quote(did.scope, safe='')}/{quote(did.name, safe='')}"
+
+
+def _row(line: Any) -> SourceRow:
+    did_type = line["did_type"][0]
+    columns = {key: line[key] for key in (*fields.METADATA, *_FLAGS) if line.get(key) is not None}
+    columns = {key: value for key, value in columns.items() if value is not False}
+    if did_type != fields.FILE:
+        columns.pop("events", None)  # they follow from the content
+    times = f"{line['created_at']} {line['updated_at']} {line['closed_at']}"
+    return SourceRow(did_type, bool(line["is_open"]), line["length"], line["bytes"], times, columns)

@@ -1,0 +1,248 @@
+"""Sends requests to another Rucio, from several threads: with a token, within limits, and again
+after an error that may pass. No redirection is followed, since the token would go along."""
+
+from __future__ import annotations
+
+import json
+import threading
+import time
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from queue import LifoQueue
+from typing import Any, NamedTuple, Optional, TypeVar
+
+import requests  # type: ignore[import-untyped]
+
+from nsync import __version__
+from nsync.errors import ConfigError, NsyncError
+from nsync.importing.remote.login import SourceLogin, secret_in
+
+PAUSES_S = (0.2, 1.0, 3.0)
+"""Holds the pause before each repetition of a call. What lasts longer waits for the next round."""
+RETRY_AFTER_S_MAX = 60
+"""Limits how long all requests rest when the source asks for it."""
+CONNECT_S_MAX = 20
+"""Limits the time to open a connection. A host that takes longer is down."""
+LINE_BYTES_MAX = 16 << 20
+"""Limits a line of a stream, which describes one DID."""
+DOCUMENT_BYTES_MAX = 128 << 20
+"""Limits any other answer. The longest lists all open data, at some 200 bytes each."""
+MESSAGE_CHARS_MAX = 600
+"""Limits what is quoted of a source's error. A DID fits in."""
+
+_POSTS = ("/dids/bulkmeta", "/dids/bulkfiles", "/replicas/list", "/locks/bulk_locks_for_dids")
+"""Lists the only paths that get another method than GET. They only read."""
+_PIECE_BYTES = 1 << 16
+
+T = TypeVar("T")
+
+
+class SourceError(NsyncError):
+    """Reports that a source has not answered a question. It says nothing about the data there."""
+
+
+class UnsureAnswer(SourceError):
+    """Reports an answer that is cut, late, or at odds with another. Asking again may help."""
+
+
+class SourceRefusal(SourceError):
+    """Reports a status that would be the same again. `kind` is the class of Rucio's exception; it
+    is empty if the answer is not Rucio's own."""
+
+    def __init__(self, text: str, status: int, kind: str, message: str) -> None:
+        super().__init__(text)
+        self.status, self.kind, self.message = status, kind, message
+
+
+class SourceUnreachable(NsyncError):
+    """Reports a source that cannot be reached at all. The round ends."""
+
+
+class RequestLimits(NamedTuple):
+    """Limits the load on a source."""
+
+    parallel: int = 4
+    per_s: Optional[float] = None
+    silence_s: float = 300.0
+
+
+class SourceConnection:
+    """Holds the token and the open connections for one source."""
+
+    def __init__(self, url: str, login: SourceLogin, limits: RequestLimits) -> None:
+        self.url, self.login, self.limits = url, login, limits
+        self.requests = 0
+        self.stopped = threading.Event()
+        """Ends all requests when it is set."""
+        self._all = [requests.Session() for _ in range(limits.parallel)]
+        self._free: LifoQueue[requests.Session] = LifoQueue()
+        for session in self._all:
+            session.headers["User-Agent"] = f"nsync/{__version__}"
+            self._free.put(session)
+        self._token: Optional[str] = None
+        self._login_lock, self._turn_lock = threading.Lock(), threading.Lock()
+        self._turn_s = 0.0
+
+    def close(self) -> None:
+        """Closes the connections. Later requests open new ones."""
+        for session in self._all:
+            session.close()
+
+    def patiently(self, call: Callable[[], T]) -> T:
+        """Returns the result of `call`, which is repeated while its answers are unsure."""
+        for pause_s in PAUSES_S:
+            try:
+                return call()
+            except UnsureAnswer:
+                self._rest(pause_s)
+        try:
+            return call()
+        except UnsureAnswer as error:
+            raise SourceError(str(error)) from error
+
+    def document(self, path: str, query: Optional[Mapping[str, str]] = None, keys: str = "") -> Any:
+        """Returns an answer that is one JSON value, with these keys. A part cannot be parsed."""
+
+        def ask() -> Any:
+            with self._answer(path, query, None, "application/json") as response:
+                return _parsed(_body(response, DOCUMENT_BYTES_MAX), path, set(keys.split()))
+
+        return self.patiently(ask)
+
+    def lines(
+        self, path: str, query: Optional[Mapping[str, str]] = None, body: Any = None, keys: str = ""
+    ) -> Iterator[Any]:
+        """Yields the values of a stream, once. The caller must prove that they are all, and must
+        send no request before it has taken them."""
+        with self._answer(path, query, body, "application/x-json-stream") as response:
+            rest, needed = b"", set(keys.split())
+            for piece in response.iter_content(_PIECE_BYTES):
+                *whole, rest = (rest + piece).split(b"\n")
+                if len(rest) > LINE_BYTES_MAX:
+                    raise SourceError(f"{path} has sent a line of more than {LINE_BYTES_MAX} bytes")
+                self._rest(0)
+                yield from (_parsed(line, path, needed) for line in whole if line)
+            if rest:
+                raise UnsureAnswer(f"the answer to {path} ends within a line")
+
+    @contextmanager
+    def _answer(self, path: str, query: Any, body: Any, accept: str) -> Iterator[requests.Response]:
+        assert body is None or path in _POSTS, "nothing is written at a source"
+        session, refused = self._free.get(), None
+        try:
+            for is_last in (False, True):
+                token = self._fresh_token(session, refused)
+                headers = {"Accept": accept, "X-Rucio-Auth-Token": token}
+                with self._send(session, self.url + path, headers, params=query, json=body) as response:
+                    if response.status_code == 200:
+                        yield response
+                        return
+                    if response.status_code != 401 or is_last:
+                        raise self._error(response, path)
+                refused = token
+        except requests.RequestException as error:
+            raise UnsureAnswer(f"no whole answer to {path}: {_cause(error)}") from error
+        finally:
+            self._free.put(session)
+
+    def _send(self, session: requests.Session, url: str, headers: dict[str, Any], **more: Any) -> requests.Response:
+        with self._turn_lock:
+            now_s = time.monotonic()
+            mine_s = max(self._turn_s, now_s)
+            self._turn_s = mine_s + (1 / self.limits.per_s if self.limits.per_s else 0)
+            self.requests += 1
+        self._rest(mine_s - now_s)
+        login = self.login
+        return session.request(
+            "GET" if more.get("json") is None else "POST",
+            url,
+            headers={**headers, "X-Rucio-VO": login.vo, "X-Rucio-Account": login.account},
+            cert=None if login.cert is None else (str(login.cert), str(login.key or login.cert)),
+            verify=True if login.ca is None else str(login.ca),
+            timeout=(min(CONNECT_S_MAX, self.limits.silence_s), self.limits.silence_s),
+            stream=True,
+            allow_redirects=False,
+            **more,
+        )
+
+    def _rest(self, seconds: float) -> None:
+        if self.stopped.wait(seconds):
+            raise SourceUnreachable("the import was stopped")
+
+    def _fresh_token(self, session: requests.Session, refused: Optional[str]) -> str:
+        with self._login_lock:
+            if self._token is None or self._token == refused:
+                self._token = None
+                self._token = secret_in(self.login.token_file) if self.login.token_file else self._log_in(session)
+            if not self._token.isascii():
+                raise ConfigError(f"{self.login.token_file} holds no token; write only the token into it")
+            return self._token
+
+    def _log_in(self, session: requests.Session) -> str:
+        login, headers = self.login, dict[str, Any]({"X-Rucio-AppID": "nsync"})
+        if login.user is not None:
+            password = secret_in(login.password_file) if login.password_file else str(login.password)
+            headers |= {"X-Rucio-Username": _header(login.user), "X-Rucio-Password": _header(password)}
+        url = f"{(login.auth_url or self.url).rstrip('/')}/auth/{'x509' if login.user is None else 'userpass'}"
+        with self._send(session, url, headers) as response:
+            if response.status_code == 200 and response.headers.get("X-Rucio-Auth-Token"):
+                return str(response.headers["X-Rucio-Auth-Token"])
+            if response.status_code == 206:
+                raise ConfigError(f"this identity has several accounts at {self.url}; choose one with --account")
+            error = self._error(response, url)
+        if isinstance(error, UnsureAnswer):
+            raise error
+        raise ConfigError(f"the login has failed: {error}; check the credentials, --account, --vo and --auth-url")
+
+    def _error(self, response: requests.Response, path: str) -> NsyncError:
+        status, kind, message = response.status_code, "", response.headers.get("Location", response.reason)
+        with suppress(SourceError, ValueError, KeyError, TypeError):
+            said = json.loads(_body(response, _PIECE_BYTES))
+            kind, message = str(said["ExceptionClass"]), str(said["ExceptionMessage"])
+        text = " ".join(f"{path} answers {status} {kind} {message}"[:MESSAGE_CHARS_MAX].split())
+        if status == 401 and self.login.token_file and kind != "AccessDenied":
+            return ConfigError(f"{self.url} refuses the token in {self.login.token_file}; write a new one there")
+        if (wait_s := response.headers.get("Retry-After", "")).isdecimal():
+            with self._turn_lock:
+                self._turn_s = max(self._turn_s, time.monotonic() + min(int(wait_s[:9]), RETRY_AFTER_S_MAX))
+        may_pass = status >= 500 or status in (408, 429) or (status == 401 and path.startswith("/"))
+        is_name = kind == "InvalidObject"  # some views answer a name against their schema with 500
+        return UnsureAnswer(text) if may_pass and not is_name else SourceRefusal(text, status, kind, message)
+
+
+def _header(text: str) -> bytes:
+    """Returns the bytes that Rucio's client would send."""
+    try:
+        raw = text.encode("latin-1")
+    except UnicodeError:
+        raw = b""
+    if not raw or not text.isprintable() or text != text.strip():
+        raise ConfigError("the user or the password has a character that Rucio's login cannot take; type it again")
+    return raw
+
+
+def _body(response: requests.Response, bytes_max: int) -> bytearray:
+    found = bytearray()
+    for piece in response.iter_content(_PIECE_BYTES):
+        found += piece
+        if len(found) > bytes_max:
+            raise SourceError(f"{response.url} has sent more than {bytes_max} bytes")
+    return found
+
+
+def _parsed(text: bytes | bytearray, path: str, keys: set[str]) -> Any:
+    try:
+        found = json.loads(text)
+    except (ValueError, RecursionError) as error:
+        raise UnsureAnswer(f"the answer to {path} is no whole JSON") from error
+    if keys and not (isinstance(found, dict) and found.keys() >= keys):
+        raise UnsureAnswer(f"the answer to {path} is not Rucio's: it should have {', '.join(sorted(keys))}")
+    return found
+
+
+def _cause(error: BaseException) -> str:
+    """Returns the innermost cause. requests wraps it in three others."""
+    hint = "; if the source has an authority of its own, give --ca" * isinstance(error, requests.exceptions.SSLError)
+    while (inner := error.__cause__ or error.__context__) is not None:
+        error = inner
+    return f"{getattr(error, 'strerror', None) or error}{hint}"

@@ -1,0 +1,307 @@
+"""Reads selected DIDs whole, several at a time. Their files wait in a temporary file.
+
+Small datasets share their requests, and a large one is read in several. First come the names of
+the files, then their replicas, and then the proof: a dataset whose row or count is another one by
+then is read again.
+"""
+
+from __future__ import annotations
+
+import marshal
+import tempfile
+import threading
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import Executor, wait
+from itertools import groupby
+from typing import Any, NamedTuple, Optional, TypeVar, Union
+
+from nsync.core.namespace.fields import CONTAINER, FILE, PUBLIC, SUSPENDED
+from nsync.core.namespace.keys import Did
+from nsync.importing.remote.calls import DIDS_MAX, RucioCalls, SourceRow
+from nsync.importing.remote.choice import ALL, COLUMNS, LocalScopes, SourceChoice, UnfitData
+from nsync.importing.remote.connection import SourceError, UnsureAnswer
+from nsync.importing.remote.plan import FAILURES_MAX, PlannedDid
+from nsync.importing.remote.storage import SourceStorage
+from nsync.importing.writer.items import ImportedDid, ImportedFile, ImportedReplica, OpenDataValues
+
+BATCH_FILES, BATCH_DIDS = 1000, 50
+"""Say from how many files or DIDs on a batch is full. It is written in one transaction."""
+OPEN_FILES = 200
+"""Says how many files a dataset is taken to have whose row does not tell."""
+
+_Part = tuple[int, int]
+_Listed = tuple[int, str, str, Optional[str], Optional[int]]
+"""Holds the number of a dataset in its batch, and the scope, name, GUID and events of a file."""
+_Sums = tuple[int, int, int]
+"""Holds the number of files, their bytes, and the sum of the hashes of their names."""
+
+T = TypeVar("T")
+U = TypeVar("U")
+
+
+class Spool:
+    """Keeps lists of plain values in a file without a name, for several threads."""
+
+    def __init__(self) -> None:
+        self._file, self._lock = tempfile.TemporaryFile(), threading.Lock()  # noqa: SIM115 - closed by `close`
+
+    def close(self) -> None:
+        """Frees the disk."""
+        self._file.close()
+
+    def put(self, values: list[Any]) -> _Part:
+        """Stores a list, and returns where it is."""
+        raw = marshal.dumps(values)
+        with self._lock:
+            return self._file.seek(0, 2), self._file.write(raw)
+
+    def get(self, part: _Part) -> Any:
+        """Returns a stored list."""
+        with self._lock:
+            self._file.seek(part[0])
+            return marshal.loads(self._file.read(part[1]))  # noqa: S302 - this process has written it
+
+
+class SpooledFiles:
+    """Holds the files of one DID. They can be read again and again."""
+
+    def __init__(self, spool: Spool) -> None:
+        self._spool = spool
+        self.parts: list[_Part] = []
+        self.counts: Counter[str] = Counter()
+        """Counts the "files", their "replicas", and the files that are "nowhere"."""
+        self.misfits: Counter[str] = Counter()
+        """Counts by RSE the replicas whose address is not understood."""
+
+    def __iter__(self) -> Iterator[ImportedFile]:
+        for part in self.parts:
+            for scope, name, size, adler32, md5, replicas, metadata in self._spool.get(part):
+                yield ImportedFile(
+                    scope, name, size, adler32, md5, tuple(map(ImportedReplica._make, replicas)), metadata
+                )
+
+
+class ReadDid(NamedTuple):
+    """Holds a DID as it was read."""
+
+    planned: PlannedDid
+    item: Optional[ImportedDid]
+    """Holds None if it waits, or is not selected after all."""
+    files: SpooledFiles
+    state: Optional[str]
+    waits: str = ""
+    """Says why it stays as it is for now."""
+
+
+Reading = Union[ReadDid, Exception]
+
+
+def batches(planned: Iterable[PlannedDid]) -> Iterator[list[PlannedDid]]:
+    """Groups DIDs that are read together."""
+    batch: list[PlannedDid] = []
+    files = 0
+    for one in planned:
+        size = 1 if one.row.did_type in (CONTAINER, FILE) else OPEN_FILES if one.row.length is None else one.row.length
+        if batch and (files + size > BATCH_FILES or len(batch) == BATCH_DIDS):
+            yield batch
+            batch, files = [], 0
+        batch.append(one)
+        files += size
+    if batch:
+        yield batch
+
+
+class SourceReader:
+    """Reads for one round. `pool` sends the requests of one batch side by side."""
+
+    def __init__(
+        self, calls: RucioCalls, pool: Executor, storage: SourceStorage, choice: SourceChoice, scopes: LocalScopes
+    ) -> None:
+        self._calls, self._pool, self._storage, self._choice, self._scopes = calls, pool, storage, choice, scopes
+        self.files_read = 0
+        self.sample: Optional[Did] = None
+        """Names some file that was read."""
+        self.given_up: Optional[SourceError] = None
+        """Holds the last error, once too many DIDs in a row have failed."""
+        self._failures = 0
+        self._newer: dict[Did, Optional[SourceRow]] = {}
+
+    def read(self, batch: Sequence[PlannedDid], spool: Spool) -> list[Reading]:
+        """Returns each DID whole, or the error for which it cannot be read."""
+        if self.given_up is not None:
+            return [self.given_up] * len(batch)
+        if len(batch) > 1:
+            try:
+                return list(self._whole(batch, spool))
+            except (SourceError, UnfitData):
+                return self.read(batch[: len(batch) // 2], spool) + self.read(batch[len(batch) // 2 :], spool)
+        try:
+            return list(self._calls.connection.patiently(lambda: self._whole(batch, spool)))
+        except (SourceError, UnfitData) as error:
+            if type(error) is SourceError:
+                self._calls.ping()
+                self._failures += 1
+                self.given_up = error if self._failures > FAILURES_MAX else None
+            return [error]
+
+    def _whole(self, planned: Sequence[PlannedDid], spool: Spool) -> list[ReadDid]:
+        if any(self._newer.get(one.did, one.row) is None for one in planned):
+            raise UnfitData("it was erased at the source while it was read")
+        batch = [one._replace(row=self._newer.get(one.did) or one.row) for one in planned]
+        for one in batch:
+            self._scopes.did(one.did)
+        holders = [one for one in batch if one.row.did_type != CONTAINER]
+        due = [one for one in holders if not _why_it_waits(one)]
+        try:
+            files = dict(zip((one.did for one in due), self._files(due, spool)))
+            values = self._all(self._values, batch)
+        finally:  # a change also explains an error
+            self._require_unchanged(holders)
+        self._failures = 0
+        return [self._item(one, files.get(one.did, SpooledFiles(spool)), *its) for one, its in zip(batch, values)]
+
+    def _require_unchanged(self, batch: Sequence[PlannedDid]) -> None:
+        rows = self._calls.rows([one.did for one in batch])
+        if changed := {one.did: rows.get(one.did) for one in batch if rows.get(one.did) != one.row}:
+            self._newer |= changed
+            raise UnsureAnswer("it changes at the source each time that it is read")
+
+    # ---- files
+
+    def _files(self, batch: Sequence[PlannedDid], spool: Spool) -> list[SpooledFiles]:
+        parts: list[_Part] = []
+        sums = self._listed(batch, lambda some: parts.append(spool.put(some)))
+        found = [SpooledFiles(spool) for _ in batch]
+        for described in self._all(lambda part: self._described(spool, part), parts):
+            for index, part, counts, misfits in described:
+                found[index].parts.append(part)
+                found[index].counts += counts
+                found[index].misfits += misfits
+        # Nothing can be attached to a closed dataset, so its row counts at least all that it has.
+        loose = {one: its for one, its in zip(range(len(batch)), sums) if not _is_sealed(batch[one].row, its)}
+        if loose:
+            those = [batch[index] for index in loose]
+            counted = self._all(lambda one: self._calls.count(one.did), those)
+            if counted != [its[:2] for its in loose.values()] or self._listed(those, len) != [*loose.values()]:
+                raise UnsureAnswer("its files do not agree with the source's count: it changes, or a list is cut")
+        return found
+
+    def _listed(self, batch: Sequence[PlannedDid], keep: Callable[[list[_Listed]], object]) -> list[_Sums]:
+        """Hands the files to `keep`, in parts. Returns their sums for each DID."""
+        places = {(one.did.scope, one.did.name): index for index, one in enumerate(batch)}
+        sums, some = [(0, 0, 0)] * len(batch), list[_Listed]()
+        for line in self._calls.files([one.did for one in batch]) if batch else ():
+            index, guid = places[line["parent_scope"], line["parent_name"]], line["guid"] and line["guid"].lower()
+            some.append((index, line["scope"], line["name"], guid, line["events"]))
+            count, size, digest = sums[index]
+            sums[index] = count + 1, size + (line["bytes"] or 0), digest + hash(some[-1][1:3])
+            if len(some) == DIDS_MAX:
+                keep(some)
+                some = []
+        if some:
+            keep(some)
+        return sums
+
+    def _described(self, spool: Spool, part: _Part) -> list[tuple[int, _Part, Counter[str], Counter[str]]]:
+        """Asks for the replicas of listed files, and stores the files of each dataset."""
+        listed: list[_Listed] = spool.get(part)
+        dids, storage = list(dict.fromkeys(Did(*one[1:3]) for one in listed)), self._storage
+        lines = self._replicas(dids, storage.best_schemes)
+        more = self._metadata(dids) if self._choice.metadata == ALL else {}
+        found = []
+        for index, group in groupby(listed, key=lambda one: one[0]):
+            files, misfits = [], Counter[str]()
+            for _, scope, name, guid, events in group:
+                did = Did(scope, name)
+                line = lines[did]
+                replicas, unplaced = storage.replicas(line)
+                misfits.update(unplaced or None)
+                metadata = {key: value for key, value in (("guid", guid), ("events", events)) if value is not None}
+                sums = (line["bytes"], _checksum(line["adler32"], 8), _checksum(line["md5"], 32))
+                files.append((self._scopes.scope(scope), name, *sums, [*map(tuple, replicas)], more.get(did, metadata)))
+            counts = Counter(files=len(files), replicas=sum(len(one[5]) for one in files))
+            counts["nowhere"] = sum(not one[5] for one in files)
+            found.append((index, spool.put(files), counts, misfits))
+        self._require_one_path(lines)
+        self.files_read, self.sample = self.files_read + len(listed), dids[0]
+        return found
+
+    def _replicas(self, dids: Sequence[Did], schemes: set[str]) -> dict[Did, Any]:
+        return self._calls.connection.patiently(lambda: self._calls.replicas(dids, self._storage.rses, schemes))
+
+    def _require_one_path(self, lines: Mapping[Did, Any]) -> None:
+        """Asks for the addresses of all protocols, for one file of each RSE. A policy package can
+        give each protocol another path, and a replica has only one here."""
+        storage = self._storage
+        if storage.all_schemes != storage.best_schemes:
+            samples = {rse: did for did, line in lines.items() for rse in line["rses"]}
+            for did, line in (
+                self._replicas(sorted(set(samples.values())), storage.all_schemes).items() if samples else ()
+            ):
+                if rses := set(storage.replicas(line)[1]) - set(storage.replicas(lines[did])[1]):
+                    raise UnfitData(
+                        f"{did} has another path for each protocol of {min(rses)}; choose one with --scheme, of"
+                        f" {', '.join(sorted(storage.all_schemes))}"
+                    )
+
+    def _metadata(self, dids: Sequence[Did]) -> dict[Did, dict[str, Any]]:
+        rows = self._calls.rows(dids)
+        if len(rows) < len(dids):
+            raise UnsureAnswer("one of its files was erased while it was read")
+        keys = self._calls.json_keys_of_many(dids)
+        return {did: {**keys[did], **rows[did].columns} for did in dids}
+
+    # ---- the DID itself
+
+    def _values(self, one: PlannedDid) -> tuple[Mapping[str, Any], Optional[OpenDataValues]]:
+        keys = {} if self._choice.metadata == COLUMNS else self._calls.json_keys(one.did)
+        return {**keys, **one.row.columns}, self._calls.entry(one.did) if one.may_have_state else None
+
+    def _item(
+        self, one: PlannedDid, files: SpooledFiles, metadata: Mapping[str, Any], entry: Optional[OpenDataValues]
+    ) -> ReadDid:
+        state = None if entry is None else entry.state
+        if reason := _why_it_waits(one) or _why_it_waits(one._replace(state=state)):
+            return ReadDid(one, None, files, state, reason)
+        is_open = one.row.is_open
+        if state is None and one.is_marked:
+            entry, is_open = OpenDataValues(PUBLIC if self._choice.publish else None), False
+        elif state != PUBLIC and not (state == SUSPENDED and (one.is_content or one.is_known)):
+            if not one.is_content:
+                return ReadDid(one, None, files, state)
+            entry = None  # nothing of a draft's record is taken
+        children = [self._scopes.did(child) for child in one.children]
+        held: Iterable[ImportedFile] = files
+        if one.row.did_type == FILE:
+            held = [file._replace(metadata=metadata) for file in files]
+        item = ImportedDid(self._scopes.did(one.did), one.row.did_type, held, children, is_open, metadata, entry)
+        return ReadDid(one, item, files, state)
+
+    def _all(self, work: Callable[[T], U], things: Sequence[T]) -> list[U]:
+        """Works on things side by side. After an error, nothing of it goes on."""
+        futures = [self._pool.submit(work, one) for one in things]
+        try:
+            return [one.result() for one in futures]
+        finally:
+            wait([one for one in futures if not one.cancel()])
+
+
+def _why_it_waits(one: PlannedDid) -> str:
+    """Says why a DID is not written now. What is attached to open data is not public before they
+    are closed again (R6.5), and an open dataset may be half of one."""
+    if one.state in (PUBLIC, SUSPENDED):
+        return "it was opened again at the source, and waits until it is closed" * one.row.is_open
+    if not one.is_marked or one.row.did_type == FILE:
+        return ""
+    if one.row.did_type == CONTAINER:
+        return "it holds an open dataset, and waits until that is closed" * (not one.is_finished)
+    return "it is open at the source, and waits until it is closed" * one.row.is_open
+
+
+def _is_sealed(row: SourceRow, sums: _Sums) -> bool:
+    return sums[0] == 1 if row.did_type == FILE else not row.is_open and (row.length, row.bytes or 0) == sums[:2]
+
+
+def _checksum(text: Optional[str], digits: int) -> Optional[str]:
+    return text.strip().lower().zfill(digits) if text else None

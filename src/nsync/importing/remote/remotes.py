@@ -1,0 +1,274 @@
+"""Imports a source once or again and again, and lists, approves and forgets sources."""
+
+from __future__ import annotations
+
+import math
+import re
+import threading
+import time
+from collections.abc import Callable, Generator, Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
+from typing import Any, NamedTuple, Optional
+from urllib.parse import urlsplit
+
+from rucio.common.config import Config
+from sqlalchemy import Connection
+from sqlalchemy.exc import DBAPIError
+
+from nsync.clocks import wall_ms
+from nsync.core.namespace.fields import CONTAINER
+from nsync.errors import ConfigError, NsyncError
+from nsync.importing.remote import removals, tables
+from nsync.importing.remote.calls import RucioCalls
+from nsync.importing.remote.choice import SourceChoice
+from nsync.importing.remote.connection import RequestLimits, SourceConnection, SourceUnreachable
+from nsync.importing.remote.login import SourceLogin, completed
+from nsync.importing.remote.rounds import FAILED, REMOVED_MAX, ImportRound, RoundReport, RoundTerms
+from nsync.importing.remote.tables import Amount, SourceRecord, total
+from nsync.importing.writer.importer import Importer
+from nsync.importing.writer.items import REFUSED, REMOVED, ImportOutcome
+from nsync.instance import config, systemd
+from nsync.instance.dialogue import Dialogue
+from nsync.rucio_bridge.database import RucioDatabase
+from nsync.rucio_bridge.host.engine import get_engine
+from nsync.store.peers.running_nodes import this_process
+from nsync.store.sql.transactions import StaleSnapshot
+from nsync.wording import choices, counted
+
+__all__ = ["RequestLimits", "RoundReport", "SourceChoice", "SourceLogin", "completed"]
+"""Lists what the commands take from here beside this module's own names."""
+
+READING_S_MIN = 60.0
+"""Says how long a round of a followed source may read, at least. Then it looks for news again."""
+RESUMED_MS_MAX = 24 * 3600 * 1000
+"""Limits the age of a stopped import that goes on. After it, what that has read is too old."""
+BEAT_S = 10.0
+"""Says how often an import notes that it runs, and looks for consent."""
+
+
+class RemoteOptions(NamedTuple):
+    """Holds the options of `nsync import rucio`."""
+
+    url: str
+    login: SourceLogin
+    choice: SourceChoice = SourceChoice()
+    limits: RequestLimits = RequestLimits()
+    name: Optional[str] = None
+    owner: str = "root"
+    percent_max: float = 10.0
+    dry_run: bool = False
+    every_s: Optional[int] = None
+    """Holds the pause between two rounds; None for one round."""
+
+    @property
+    def source(self) -> str:
+        """Returns the name of the source: the given one, or its host and VO."""
+        name = "-".join(filter(None, [urlsplit(self.url).hostname, self.login.vo]))
+        return self.name or re.sub(r"[^\w.-]", "_", name)[-64:]
+
+
+def own_database() -> RucioDatabase:
+    """Returns the database that rucio.cfg names, with the charter that is in effect now."""
+    settings = config.read_public()
+    return RucioDatabase(get_engine(), settings.charter, settings.me)
+
+
+class RemoteImport:
+    """Imports one source."""
+
+    def __init__(self, options: RemoteOptions, dialogue: Dialogue) -> None:
+        self.options, self._dialogue = options, dialogue
+        self.calls = RucioCalls(SourceConnection(options.url, options.login, options.limits))
+        self._engine, self._name = own_database().engine, options.source
+        self._tried: Optional[SourceRecord] = None
+
+    def rounds(self, report_of: Callable[[], RoundReport]) -> Generator[RoundReport, None, None]:
+        """Yields the report of each round. Raises ConfigError if another process imports this
+        source, or if the options do not fit a new one."""
+        Importer(own_database(), self._name)  # refuses a database that takes no import
+        with closing(self.calls.connection), self._alone():
+            while True:
+                self._round(report := report_of())
+                yield report
+                if self.options.every_s is None:
+                    return
+                self._pause(0 if report.is_cut and not report.error else self.options.every_s)
+
+    def _round(self, report: RoundReport) -> None:
+        """Does one round. An error that may pass only ends the round."""
+        self.calls.connection.stopped.clear()
+        self.calls.connection.requests = 0
+        try:
+            self._work(report)
+        except (NsyncError, DBAPIError, StaleSnapshot) as error:
+            report.error = str(error.orig if isinstance(error, DBAPIError) else error)
+            report.is_unreachable = isinstance(error, SourceUnreachable)
+            if isinstance(error, ConfigError) and self._is_new():
+                raise
+            with suppress(DBAPIError):
+                self._change(problem=report.error)
+
+    def _work(self, report: RoundReport) -> None:
+        options, now_ms = self.options, wall_ms()
+        self.calls.ping()
+        record = self._record()
+        is_recent = options.every_s is not None or now_ms - (record.pass_ms or 0) < RESUMED_MS_MAX
+        pass_ms = record.pass_ms if record.pass_ms and is_recent else now_ms
+        self._change(pass_ms=pass_ms)
+        is_timed = options.every_s is not None and not any(record.approved)
+        reading_s = max(READING_S_MIN, options.every_s or 0) if is_timed else math.inf
+        terms = RoundTerms(options.choice, now_ms, pass_ms, reading_s, lambda *its: self._may_remove(report, *its))
+        importer = Importer(own_database(), self._name, options.owner, options.dry_run)
+        one = ImportRound(self.calls, importer, terms, report)
+        one.run()
+        failed = report.results[FAILED] + report.results[REFUSED]
+        problem = f"{counted(failed, 'DID')} cannot be imported, such as {report.problem}" if failed else ""
+        report.is_empty = not (report.selected or failed or any(one.holds) or report.results[REMOVED])
+        if report.is_empty:
+            problem = report.problem = "nothing is selected there; check --select, --scope, --rse and --vo"
+        if report.is_cut:
+            self._change(holds=one.holds, waiting=Amount(*map(max, record.waiting, report.waiting)))
+            self._change(problem=problem or record.problem)
+        else:
+            self._change(holds=one.holds, waiting=report.waiting, problem=problem, pass_ms=None, as_of_ms=one.as_of_ms)
+            if not any(report.waiting):
+                self._change(approved=Amount(), is_rechosen=record.is_rechosen and bool(failed))
+
+    def _may_remove(self, report: RoundReport, holds: Amount, going: Amount, is_unproven: bool) -> bool:
+        record, now_ms, options = self._record()._replace(holds=holds), wall_ms(), self.options
+        is_plain = not (is_unproven or record.is_rechosen or (record.waits and report.is_cut))
+        if is_plain and removals.is_small(record, going, options.percent_max, now_ms):
+            lately = removals.lately_removed(record, now_ms)
+            self._change(removed=total([lately, going]), removed_ms=record.removed_ms if any(lately) else now_ms)
+            return True
+        if not going.is_within(record.approved):
+            question = f"Remove {going} here, of {holds}?"
+            if options.every_s is not None or options.dry_run or not self._dialogue.offer(question):
+                return False
+        self._change(removed=Amount())
+        return True
+
+    def _pause(self, seconds: float) -> None:
+        """Waits, but not once the operator has approved removals."""
+        until_s, approved = time.monotonic() + seconds, None
+        while (rest_s := until_s - time.monotonic()) > 0:
+            with suppress(DBAPIError):
+                before, approved = approved, self._record().approved
+                if before not in (None, approved):
+                    return
+            time.sleep(min(rest_s, BEAT_S))
+
+    # ---- the row of the source
+
+    @contextmanager
+    def _alone(self) -> Iterator[None]:
+        """Notes that this process imports the source. A source of which nothing could be read is
+        not kept: its address is probably mistyped."""
+        options, me = self.options, this_process()
+        chosen = options.choice.stored(options.url, options.login.vo or "")
+        with self._engine.begin() as connection:
+            old = tables.find(connection, self._name, locks=True)
+            record = old or SourceRecord(self._name, options.url, chosen)
+            if record.choice != chosen:
+                record = record._replace(url=options.url, choice=chosen, pass_ms=None, approved=Amount())
+            is_rechosen = record.is_rechosen or (
+                old.choice != chosen if old else bool(tables.dids_of(connection, self._name))
+            )
+            record = record._replace(is_rechosen=is_rechosen, every_s=options.every_s, process=me, seen_ms=wall_ms())
+            if options.dry_run:
+                self._tried = record._replace(pass_ms=None)
+            else:
+                _require_idle(old)
+                tables.put(connection, record)
+        self._was_known = old is not None
+        ended = threading.Event()
+        beating = threading.Thread(target=self._beat, args=(ended,), daemon=True)
+        beating.start()
+        try:
+            yield
+        finally:
+            ended.set()
+            beating.join()
+            with suppress(DBAPIError):
+                self._change(process="")
+                if self._is_new() and not options.dry_run:
+                    with self._engine.begin() as connection:
+                        tables.forget(connection, self._name)
+
+    def _is_new(self) -> bool:
+        if self._was_known:
+            return False
+        with self._engine.connect() as connection:
+            self._was_known = bool(tables.dids_of(connection, self._name))
+        return not self._was_known
+
+    def _beat(self, ended: threading.Event) -> None:
+        while not ended.wait(BEAT_S):
+            with suppress(DBAPIError):
+                self._change(seen_ms=wall_ms())
+
+    def _record(self) -> SourceRecord:
+        with self._engine.connect() as connection:
+            return self._tried or _named(connection, self._name)
+
+    def _change(self, **values: Any) -> None:
+        if self._tried is None:
+            with self._engine.begin() as connection:
+                tables.change(connection, self._name, **values)
+
+
+def unit_text(arguments: Sequence[str]) -> str:
+    """Returns the systemd unit that runs the import with these arguments."""
+    return systemd.import_unit_text(Path(Config().configfile), config.read().key_file, arguments)
+
+
+def listing(database: RucioDatabase) -> list[SourceRecord]:
+    """Returns all sources."""
+    with database.engine.connect() as connection:
+        return tables.listing(connection)
+
+
+def approve(database: RucioDatabase, name: str, dialogue: Dialogue) -> SourceRecord:
+    """Lets the next round remove as much as waits now. Raises ConfigError if nothing does."""
+    with database.engine.connect() as connection:
+        record = _named(connection, name)
+    if not any(record.waiting):
+        raise ConfigError(f"no removal of {name} waits for consent")
+    dialogue.confirm(f"Remove {record.waiting} here and at all members, of {record.holds}?")
+    with database.engine.begin() as connection:
+        tables.change(connection, name, approved=record.waiting)
+    return record
+
+
+def forget(database: RucioDatabase, name: str, removes: bool, dialogue: Dialogue) -> list[ImportOutcome]:
+    """Forgets a source, and with `removes` all that it has imported. Returns the outcomes of that.
+    If one is refused, the source stays. Raises ConfigError."""
+    with database.engine.connect() as connection:
+        _require_idle(record := _named(connection, name))
+        rows = tables.dids_of(connection, name)
+    outcomes: list[ImportOutcome] = []
+    if removes:
+        dialogue.confirm(f"Remove all {record.holds} of {name}, here and at all members?")
+        going = [row.did for row in sorted(rows, key=lambda row: row.did_type != CONTAINER)]
+        for start in range(0, len(going), REMOVED_MAX):
+            outcomes += Importer(database, name).remove(going[start : start + REMOVED_MAX])
+    with database.engine.begin() as connection:
+        tables.drop_dids(connection, name, [one.did for one in outcomes if one.result != REFUSED])
+        if all(one.result != REFUSED for one in outcomes):
+            tables.forget(connection, name)
+    return outcomes
+
+
+def _named(connection: Connection, name: str) -> SourceRecord:
+    if (record := tables.find(connection, name)) is None:
+        known = [one.name for one in tables.listing(connection)]
+        raise ConfigError(f"there is no source {name!r}; the sources are: {choices(name, known)}")
+    return record
+
+
+def _require_idle(record: Optional[SourceRecord]) -> None:
+    if record is not None and record.process != this_process() and record.runs(wall_ms()):
+        raise ConfigError(
+            f"another process imports {record.name} now; stop it first. If it was killed on another host, wait a minute"
+        )

@@ -1,0 +1,350 @@
+"""Makes this Rucio equal to what is selected at a source, in rounds.
+
+A round follows suspensions first. Then it reads what is new or has changed, and then what was read
+longest ago: no listing tells of a lost replica, a new DOI or a changed document. A *pass* is over
+when all was read once. All that takes something away is held back until the end of the round, and
+is read a second time before it is written.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import Counter, deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import Executor, Future, ThreadPoolExecutor
+from contextlib import suppress
+from typing import Any, NamedTuple, Optional
+
+from nsync.core.namespace.fields import CONTAINER, SUSPENDED
+from nsync.core.namespace.keys import Did
+from nsync.importing.remote import removals, tables
+from nsync.importing.remote.calls import RucioCalls
+from nsync.importing.remote.choice import COLLECTIONS, LocalScopes, SourceChoice, UnfitData
+from nsync.importing.remote.connection import SourceError
+from nsync.importing.remote.plan import MISCOUNTED, PlannedDid, Planner
+from nsync.importing.remote.reading import ReadDid, Reading, SourceReader, Spool, batches
+from nsync.importing.remote.storage import SourceStorage
+from nsync.importing.remote.tables import Amount, SourceDid, total
+from nsync.importing.writer.importer import Importer
+from nsync.importing.writer.items import CHANGED, CREATED, REFUSED, UNCHANGED, ImportOutcome
+from nsync.wording import counted
+
+FAILED, SKIPPED, WAITING = "failed", "skipped", "waiting"
+"""Holds the results that a DID can have here, beside those of the importer."""
+
+PLANS_MAX = 3
+"""Limits how often a round lists containers that disagree with the source's count."""
+READING_PER_PLANNING = 4
+"""Says how many times longer than it has planned a round may read, at least."""
+REMOVED_MAX = 200
+"""Limits the DIDs that one transaction removes."""
+
+
+class RoundReport:
+    """Collects what a round has done. `tell` gets each outcome when it is known."""
+
+    def __init__(self, tell: Callable[[ImportOutcome], None]) -> None:
+        self._tell = tell
+        self.results: Counter[str] = Counter()
+        self.files = self.replicas = self.nowhere = self.lacking = self.drafts = 0
+        self.selected = self.read_before = self.due = self.done = 0
+        self.problem = ""
+        """Says what has failed first."""
+        self.error: Optional[str] = None
+        """Says why the round has ended early."""
+        self.is_unreachable = self.is_empty = False
+        self.warnings: list[str] = []
+        self.waiting = Amount()
+        self.is_cut = False
+        """Tells whether its time was over before the pass."""
+        self.files_read: Callable[[], int] = lambda: 0
+
+    def add(self, outcome: ImportOutcome) -> None:
+        """Counts an outcome."""
+        self.results[outcome.result] += 1
+        if outcome.result in (FAILED, REFUSED):
+            self.problem = self.problem or f"{outcome.did}: {'; '.join(text for _, text in outcome.notes)}"
+        elif outcome.result not in (SKIPPED, WAITING):
+            self.lacking += bool(outcome.notes)
+        self._tell(outcome)
+
+
+class RoundTerms(NamedTuple):
+    """Holds what a round is told."""
+
+    choice: SourceChoice
+    now_ms: int
+    pass_ms: int
+    reading_s_max: float
+    may_remove: Callable[[Amount, Amount, bool], bool]
+    """Decides from what is here, what would go, and whether only an empty list says so."""
+
+
+class ImportRound:
+    """Does one round. Its methods raise NsyncError where it cannot go on."""
+
+    def __init__(self, calls: RucioCalls, importer: Importer, terms: RoundTerms, report: RoundReport) -> None:
+        self._calls, self._importer, self._terms, self._report = calls, importer, terms, report
+        self._database = importer.database
+        self._scopes = LocalScopes(terms.choice, self._database.charter, self._database.me)
+        with self._database.engine.connect() as connection:
+            self._rows = {one.did: one for one in tables.dids_of(connection, importer.source)}
+        self._here = importer.known().keys() & self._rows.keys()
+        self._would_be: set[Did] = set()
+        self._going: set[Did] = set()
+        self._held: dict[Did, tuple[PlannedDid, Amount]] = {}
+
+    @property
+    def holds(self) -> Amount:
+        """Counts what is here of this source."""
+        return total(Amount(1, self._rows[did].files, self._rows[did].replicas) for did in self._here)
+
+    @property
+    def as_of_ms(self) -> int:
+        """Returns when that DID was read which was read longest ago."""
+        return min((self._rows[did].read_ms or self._terms.now_ms for did in self._here), default=self._terms.now_ms)
+
+    def run(self) -> None:
+        """Plans, reads, writes and removes."""
+        count, began_s = self._calls.connection.limits.parallel, time.monotonic()
+        with ThreadPoolExecutor(count) as asking, ThreadPoolExecutor(count) as self._reading:
+            try:
+                self._run(asking, began_s)
+            except BaseException:
+                self._calls.connection.stopped.set()
+                raise
+
+    def _run(self, asking: Executor, began_s: float) -> None:
+        holds, report = self.holds, self._report
+        planner, storage, selected = self._plan(asking)
+        self._reader = SourceReader(self._calls, asking, storage, self._terms.choice, self._scopes)
+        report.selected, report.files_read = len(selected), lambda: self._reader.files_read
+        for scope in sorted(set(self._terms.choice.scopes) - {did.scope for did in selected}):
+            report.warnings.append(f"nothing is selected in --scope {scope}; is that its name at the source?")
+        due = self._due(selected.values())
+        report.due, report.read_before, now_s = len(due), len(selected) - len(due), time.monotonic()
+        self._until_s = now_s + max(self._terms.reading_s_max, READING_PER_PLANNING * (now_s - began_s))
+        self._import(due, {})
+        if self._reader.given_up is not None:
+            raise self._reader.given_up
+        self._warn_of_file_metadata()
+        going = [Amount(1, self._rows[did].files, self._rows[did].replicas) for did in self._going]
+        amount = total([*going, *(its for _, its in self._held.values())])
+        if not any(amount) or self._terms.may_remove(holds, amount, planner.is_unproven):
+            self._remove()
+        else:
+            self._wait(amount)
+
+    # ---- planning
+
+    def _plan(self, asking: Executor) -> tuple[Planner, SourceStorage, dict[Did, PlannedDid]]:
+        calls, report = self._calls, self._report
+        known = {row.at_source: row for did in self._here if self._local((row := self._rows[did]).at_source) == did}
+        planner = Planner(calls, asking, self._terms.choice, known, self._terms.pass_ms)
+        suspended = [known[did]._replace(state=SUSPENDED) for did in planner.suspended()]
+        for outcome in self._importer.suspend([row.did for row in suspended]):
+            if outcome.result != UNCHANGED:
+                report.add(outcome)
+        self._store(suspended)
+        storage = SourceStorage(calls, self._terms.choice)
+        report.warnings += storage.left_out
+        self._importer.storage(list(storage.rses.values()))
+        selected = planner.selected(storage.names)
+        for _ in range(PLANS_MAX - 1):
+            if MISCOUNTED in planner.failed.values():
+                planner = Planner(calls, asking, self._terms.choice, known, self._terms.now_ms)  # all is due
+                planner.suspended()
+                selected = planner.selected(storage.names)
+        for result, reasons in ((FAILED, planner.failed), (SKIPPED, planner.skipped)):
+            for did, reason in sorted(reasons.items()):
+                report.add(ImportOutcome(self._local(did), result, notes=((result, reason),)))
+        renamed = self._here - {row.did for row in known.values()}
+        self._going = renamed | {known[did].did for did in planner.gone(selected)}
+        self._drop(self._rows.keys() - self._here - set(map(self._local, selected)))
+        return planner, storage, selected
+
+    def _due(self, selected: Iterable[PlannedDid]) -> list[PlannedDid]:
+        """Returns what is to be read: the news first, what has failed last, and then containers."""
+        ranks = {}
+        for place, one in enumerate(selected):
+            row = self._rows.get(self._local(one.did))
+            rank = (0, 0) if row is None or row.stamp != one.stamp else (2 if row.problem else 1, row.read_ms)
+            if rank[0] != 1 or rank[1] < self._terms.pass_ms or self._lets_go(one):
+                ranks[(3, 0, place) if one.row.did_type == CONTAINER else (*rank, place)] = one
+        return [ranks[rank] for rank in sorted(ranks)]
+
+    def _lets_go(self, one: PlannedDid) -> bool:
+        row = self._rows.get(self._local(one.did))
+        return row is not None and any(
+            self._local(child) in self._going for child in set(row.children) - set(one.children)
+        )
+
+    def _local(self, did: Did) -> Did:
+        return Did(self._scopes.wanted(did.scope), did.name)
+
+    # ---- reading and writing
+
+    def _import(self, due: Sequence[PlannedDid], allowed: dict[Did, Amount]) -> None:
+        """Writes each batch while the next ones are read."""
+        ahead: deque[tuple[list[PlannedDid], Spool, Future[list[Reading]]]] = deque()
+
+        def write_first() -> None:
+            batch, spool, reading = ahead[0]
+            self._write(batch, reading.result(), allowed)
+            ahead.popleft()
+            spool.close()
+
+        try:
+            for batch in self._in_time(due):
+                spool = Spool()
+                ahead.append((batch, spool, self._reading.submit(self._reader.read, batch, spool)))
+                if len(ahead) > self._calls.connection.limits.parallel:
+                    write_first()
+            while ahead:
+                write_first()
+        finally:
+            for _, spool, _ in ahead:
+                spool.close()
+
+    def _in_time(self, due: Sequence[PlannedDid]) -> Iterator[list[PlannedDid]]:
+        for number, batch in enumerate(batches(one for one in due if one.row.did_type != CONTAINER)):
+            if self._reader.given_up is not None:
+                return
+            row = self._rows.get(self._local(batch[0].did))
+            is_retry = row is not None and bool(row.problem) and row.stamp == batch[0].stamp  # the pass is over
+            if number and not is_retry and time.monotonic() > self._until_s:
+                self._report.is_cut = True
+                break
+            yield batch
+        yield from batches(one for one in due if one.row.did_type == CONTAINER)
+
+    def _write(self, batch: Sequence[PlannedDid], readings: Sequence[Reading], allowed: dict[Did, Amount]) -> None:
+        self._report.done += len(batch)
+        ready: list[ReadDid] = []
+        coming: set[Did] = set()
+        for one, read in zip(batch, readings):
+            if isinstance(read, Exception):
+                self._leave(one, FAILED if isinstance(read, SourceError) else REFUSED, str(read))
+            elif read.item is None:
+                self._leave(one, SKIPPED, read.waits)
+            elif self._is_elsewhere(read):
+                self._leave(one, SKIPPED, f"it has no state, and no file at --rse {self._terms.choice.rse}")
+            elif lacking := set(read.item.children) - self._here - self._would_be - coming:
+                if not self._report.is_cut:
+                    self._leave(one, SKIPPED, f"it waits for {min(lacking)}, which is not imported", is_read=False)
+            elif not self._is_held(read, allowed):
+                ready.append(read)
+                coming.add(read.item.did)
+        self._store([self._row(read.planned) for read in ready if self._local(read.planned.did) not in self._rows])
+        items = [read.item for read in ready if read.item is not None]
+        tried = [item._replace(children=[did for did in item.children if did not in self._would_be]) for item in items]
+        outcomes = self._importer.write(tried)
+        for index, (item, written) in enumerate(zip(items, tried)):
+            if outcomes[index].result == UNCHANGED and len(written.children) < len(item.children):
+                outcomes[index] = outcomes[index]._replace(result=CHANGED, changes=("collections added",))
+        self._store([self._written(read, outcome) for read, outcome in zip(ready, outcomes)])
+
+    def _is_elsewhere(self, read: ReadDid) -> bool:
+        """Tells whether only its scope speaks for a new dataset, and it lies at other RSEs. It may
+        be private, and what is published cannot be recalled."""
+        one, counts = read.planned, read.files.counts
+        is_new = one.is_marked and not (one.is_content or read.state or self._local(one.did) in self._here)
+        return is_new and 0 < counts["files"] == counts["nowhere"]
+
+    def _is_held(self, read: ReadDid, allowed: dict[Did, Amount]) -> bool:
+        """Holds back a DID that would lose something, unless that is allowed."""
+        one, did = read.planned, self._local(read.planned.did)
+        if did not in self._here:
+            return False
+        is_container = one.row.did_type == CONTAINER
+        lost = Amount() if is_container else removals.losses(self._database, did, read.files)
+        if lost.replicas and read.files.misfits:
+            self._leave(one, FAILED, f"{_misfits(read)}, so it is not known which are lost")
+        elif did in allowed and not lost.is_within(allowed[did]):
+            self._leave(one, FAILED, "it has lost more at the source while it was read")
+        elif did not in allowed and (any(lost) or self._lets_go(one)):
+            self._held[did] = (one, lost)
+        else:
+            return False
+        return True
+
+    def _written(self, read: ReadDid, outcome: ImportOutcome) -> SourceDid:
+        one, counts, report = read.planned, read.files.counts, self._report
+        if read.files.misfits:
+            outcome = outcome._replace(notes=(*outcome.notes, ("address", f"{_misfits(read)}; they are left out")))
+        report.add(outcome)
+        if outcome.result == REFUSED:
+            return self._row(one)._replace(stamp=one.stamp, problem="; ".join(text for _, text in outcome.notes))
+        if outcome.did not in self._here:
+            (self._would_be if self._importer.dry_run else self._here).add(outcome.did)
+        files, replicas = counts["files"], counts["replicas"]
+        report.files, report.replicas = report.files + files, report.replicas + replicas
+        report.nowhere += counts["nowhere"]
+        report.drafts += outcome.result == CREATED and one.is_marked and not (read.state or self._terms.choice.publish)
+        said = (read.state, one.stamp, one.children, files, replicas, self._terms.now_ms)
+        return SourceDid(outcome.did, one.did.scope, one.row.did_type, *said)
+
+    def _leave(self, one: PlannedDid, result: str, reason: str, is_read: bool = True) -> None:
+        """Leaves a DID as it is. Without a reason it is nothing of this source, such as open data
+        of another VO."""
+        row = self._row(one)._replace(stamp=one.stamp, problem=reason or "it is no open data")
+        if reason:
+            self._report.add(ImportOutcome(row.did, result, notes=((result, reason),)))
+        if row.source_scope == one.did.scope:
+            self._store([row._replace(read_ms=self._terms.now_ms) if result == SKIPPED and is_read else row])
+
+    def _row(self, one: PlannedDid) -> SourceDid:
+        did = self._local(one.did)
+        return self._rows.get(did) or SourceDid(did, one.did.scope, one.row.did_type)
+
+    def _warn_of_file_metadata(self) -> None:
+        did = self._reader.sample
+        if did is not None and self._terms.choice.metadata == COLLECTIONS:
+            with suppress(SourceError, UnfitData, KeyError):
+                keys = {*self._calls.rows([did])[did].columns, *self._calls.json_keys(did)} - {"guid", "events"}
+                if keys:
+                    text = f"files have metadata that are not taken, such as {min(keys)} of {did}"
+                    self._report.warnings.append(f"{text}; --metadata all takes them")
+
+    # ---- removing
+
+    def _remove(self) -> None:
+        held, self._held, self._until_s = self._held, {}, float("inf")
+        self._report.due += len(held)
+        self._import([one for one, _ in held.values()], {did: amount for did, (_, amount) in held.items()})
+        going = sorted(self._going, key=lambda did: (self._rows[did].did_type != CONTAINER, did))
+        for start in range(0, len(going), REMOVED_MAX):
+            outcomes = self._importer.remove(going[start : start + REMOVED_MAX])
+            for outcome in outcomes:
+                self._report.add(outcome)
+            self._drop({one.did for one in outcomes if one.result != REFUSED})
+
+    def _wait(self, amount: Amount) -> None:
+        self._report.waiting = amount
+        for one, lost in self._held.values():
+            what = f"{counted(lost.files, 'file')} and {counted(lost.replicas, 'replica')}"
+            self._leave(one, WAITING, f"it would lose {what if any(lost) else 'a collection'}")
+        for did in sorted(self._going):
+            self._report.add(
+                ImportOutcome(did, WAITING, self._rows[did].files, notes=((WAITING, "it would be removed"),))
+            )
+
+    # ---- what is remembered
+
+    def _store(self, rows: Sequence[SourceDid]) -> None:
+        self._rows.update((row.did, row) for row in rows)
+        self._keep(tables.put_dids, rows)
+
+    def _drop(self, dids: set[Did]) -> None:
+        self._here -= dids
+        self._keep(tables.drop_dids, dids)
+
+    def _keep(self, write: Callable[..., None], values: Any) -> None:
+        if values and not self._importer.dry_run:
+            with self._database.engine.begin() as connection:
+                write(connection, self._importer.source, values)
+
+
+def _misfits(read: ReadDid) -> str:
+    at = ", ".join(f"{counted(count, 'replica')} at {rse}" for rse, count in sorted(read.files.misfits.items()))
+    return f"for {at} the source lists no address that others could build"

@@ -1,0 +1,118 @@
+"""Reads the RSEs of a source as a client from outside sees them, and finds the path of a replica.
+
+The path is cut out of the address that the source itself lists. So it is right for any naming
+algorithm, and a peer that has the same protocol builds the same address.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Optional
+
+from nsync.core.namespace import fields, storage
+from nsync.core.namespace.storage import StorageProtocol
+from nsync.errors import ConfigError
+from nsync.importing.remote.calls import RucioCalls
+from nsync.importing.remote.choice import SourceChoice
+from nsync.importing.writer.items import ImportedReplica, ImportedRse
+from nsync.rucio_bridge.host import release
+from nsync.rucio_bridge.storage import limits
+from nsync.rucio_bridge.tables import rse_rows
+
+_MULTIRANGE = re.compile(r"&#multirange=false&nconnections=\d+$")
+"""Matches what Rucio adds to an address for the attribute `simulate_multirange`."""
+_SIGNATURE = re.compile(r"[?&](X-Amz-Signature|Signature|temp_url_sig|authz)=", re.IGNORECASE)
+
+
+class SourceStorage:
+    """Holds the chosen RSEs of a source, as they are at the start of a round."""
+
+    def __init__(self, calls: RucioCalls, choice: SourceChoice) -> None:
+        """Raises ConfigError if none of them can be read from outside."""
+        self.names = calls.rses(choice.rse)
+        self.left_out: list[str] = []
+        """Says which RSEs and protocols are not taken, and why."""
+        found = {name: self._described(name, *calls.rse(name), calls.release, choice.schemes) for name in self.names}
+        self.rses = {
+            name: one._replace(name=dict(choice.renames).get(name, name)) for name, one in found.items() if one
+        }
+        """Holds the RSEs with their names here, by their names at the source."""
+        if not self.rses:
+            raise ConfigError(f"no RSE of --rse {choice.rse} can be used: {'; '.join(self.left_out)}")
+        readable = [[one for one in rse.protocols if one.wan is not None] for rse in self.rses.values()]
+        self.best_schemes = {min(its, key=lambda one: one.wan or 0).scheme for its in readable}
+        self.all_schemes = {one.scheme for its in readable for one in its}
+        self._heads = {
+            name: sorted({head for one in rse.protocols for head in _heads(one)}, key=len, reverse=True)
+            for name, rse in self.rses.items()
+        }
+
+    def replicas(self, line: Any) -> tuple[tuple[ImportedReplica, ...], list[str]]:
+        """Returns the replicas in a line of /replicas/list, and the RSEs at which the file has no
+        single path. A copy that is still written, or already deleted, is no replica."""
+        found, misfits = [], []
+        for rse, state in sorted(line.get("states", {}).items()):
+            if rse in self.rses and state in fields.STATES:
+                paths = {self._path(rse, pfn) for pfn in line["rses"].get(rse, ())}
+                if len(paths) == 1 and (path := paths.pop()):
+                    found.append(ImportedReplica(self.rses[rse].name, path, state))
+                else:
+                    misfits.append(rse)
+        return tuple(found), misfits
+
+    def _path(self, rse: str, pfn: str) -> Optional[str]:
+        head = next((one for one in self._heads[rse] if pfn.startswith(one)), None)
+        if head is None or _SIGNATURE.search(pfn):
+            return None
+        path = _MULTIRANGE.sub("", pfn[len(head) :])
+        if path.startswith("/") and head.count("/") == 3:  # root://host//a is not root://host/a
+            return None
+        return path.lstrip("/")
+
+    def _described(
+        self, name: str, columns: Any, attributes: Any, listed: Any, version: str, schemes: Sequence[str]
+    ) -> Optional[ImportedRse]:
+        if attributes.get("sign_url"):
+            self.left_out.append(f"the RSE {name} is left out: only the source can sign its URLs")
+            return None
+        protocols = []
+        for one in storage.from_outside(_protocol(one, version) for one in listed):
+            problem = limits.protocol_problem(one) or ("uses rclone" if ".rclone." in one.impl else None)
+            if schemes and one.scheme not in schemes:
+                continue
+            if problem is None:
+                protocols.append(one._replace(lan=None))
+            else:
+                self.left_out.append(f"a protocol of the RSE {name} is left out: it {problem}")
+        if all(one.wan is None for one in protocols):
+            wanted = " or ".join(schemes) or "usable"
+            self.left_out.append(f"the RSE {name} is left out: it has no {wanted} protocol for reading over the WAN")
+            return None
+        shared = {key: attributes.get(key) for key in rse_rows.SHARED_ATTRIBUTES}
+        shared |= {key: columns.get(key) for key, _ in rse_rows.SHARED_COLUMNS}
+        return ImportedRse(name, tuple(protocols), rse_rows.shared_attributes({**shared, "OpenData": True}))
+
+
+def _protocol(listed: Mapping[str, Any], version: str) -> StorageProtocol:
+    """Returns a protocol without what only writers need, and without secrets."""
+    wan = listed["domains"]["wan"]
+    stored = (wan.get("read"), wan.get("third_party_copy_read"))
+    read, copy = (None if one == 0 and release.zero_is_off(version) else one for one in stored)
+    extended = listed["extended_attributes"] if isinstance(listed.get("extended_attributes"), dict) else {}
+    texts = {key: value for key, value in extended.items() if isinstance(value, str)}
+    scheme, impl = listed["scheme"], listed["impl"]
+    path = texts.get("web_service_path", "" if scheme == "srm" else None)
+    user = texts.get("user") if impl.startswith("rucio.rse.protocols.ssh.") else None
+    place = (listed["hostname"] or "", listed["port"] or 0, listed["prefix"] or "")
+    return StorageProtocol(scheme, *place, impl, None, read, copy, path, user)
+
+
+def _heads(one: StorageProtocol) -> Iterator[str]:
+    """Yields how an address of this protocol can begin. Rucio's classes differ in whether they
+    write the port and the path of the web service."""
+    prefix = one.prefix if one.prefix.startswith("/") else f"/{one.prefix}"
+    host = f"{one.user}@{one.hostname}" if one.user else one.hostname
+    for port in (f":{one.port}", ""):
+        for service in (one.web_service_path or "", ""):
+            yield f"{one.scheme}://{host}{port}{service}{prefix}{'' if prefix.endswith('/') else '/'}"

@@ -1,0 +1,278 @@
+"""Writes the items of one source into this Rucio, and removes them again.
+
+Each call is one transaction, so a process may end at any moment. Imports wait for each other. They
+do not wait for the node, which publishes each transaction whole (R7.1).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from typing import Optional
+
+from rucio.common.types import InternalAccount
+from rucio.db.sqla import models
+from rucio.db.sqla.constants import AccountStatus
+from sqlalchemy import delete, exists, insert, select, update
+from sqlalchemy.exc import IntegrityError
+
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import Did
+from nsync.errors import ConfigError
+from nsync.failpoints import failpoint
+from nsync.importing.writer import prune
+from nsync.importing.writer.desired_state import Wish, WishMaker, can_be_stored
+from nsync.importing.writer.dry_runs import DryRunMemory
+from nsync.importing.writer.items import CHANGED, CREATED, REMOVED, ImportedDid, ImportedRse, ImportOutcome
+from nsync.importing.writer.parts import AT_ROW
+from nsync.importing.writer.refusals import Refusals
+from nsync.importing.writer.reports import ItemRefused, ItemReport
+from nsync.importing.writer.rses import write_rses
+from nsync.importing.writer.writing import ImportWriter
+from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
+from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
+from nsync.rucio_bridge.tables.staging import Stage
+from nsync.store import schema
+from nsync.store.sql.gc_pause import collector_paused
+from nsync.store.sql.transactions import StaleSnapshot, is_key_violation, retry_conflicts
+
+ITEMS, PARTS = schema.imported, schema.imported_part
+
+_Step = Callable[["_Import"], list[ImportOutcome]]
+
+
+class Importer:
+    """Imports from one source, whose name must stay the same from run to run. `account` owns the
+    new scopes and DIDs. With `dry_run` the outcomes are the same, and no row stays.
+
+    All methods raise ConfigError if this Rucio cannot take any import.
+    """
+
+    def __init__(self, database: RucioDatabase, source: str, account: str = "root", dry_run: bool = False) -> None:
+        if database.engine.dialect.name != "postgresql":
+            raise ConfigError(
+                "this Rucio runs on SQLite, where it cannot hold documents or JSON metadata; import into one on"
+                " PostgreSQL, such as a sidecar"
+            )
+        if not fields.is_text(source, fields.TEXT_CHARS_MAX):
+            raise ConfigError(f"the name of a source needs 1 to {fields.TEXT_CHARS_MAX} plain characters")
+        self.database, self.source, self.account, self.dry_run = database, source, account, dry_run
+        self._tried = DryRunMemory() if dry_run else None
+
+    def storage(self, rses: Sequence[ImportedRse]) -> None:
+        """Makes or changes these RSEs as read-only, non-deterministic and shared. Raises
+        ConfigError if a name is somebody else's."""
+        self._run(lambda one: one.storage(rses))
+        if self._tried is not None:
+            self._tried.rses.update((rse.name, rse) for rse in rses)
+
+    def write(self, items: Sequence[ImportedDid]) -> list[ImportOutcome]:
+        """Writes each item whole, or refuses it. Returns their outcomes, in their order."""
+        if self._tried is None or not items:
+            return self._run(lambda one: one.write(items)) if items else []
+        before = self._tried.before(items)
+        found = self._run(lambda one: one.write(before) + one.write(items))[len(before) :]
+        for item, outcome in zip(items, found):
+            if outcome.result in (CREATED, CHANGED):
+                self._tried.add(item)
+        return found
+
+    def remove(self, dids: Sequence[Did]) -> list[ImportOutcome]:
+        """Removes items that the source has no more. Returns their outcomes, in their order."""
+        return self._run(lambda one: one.remove(dids)) if dids else []
+
+    def suspend(self, dids: Sequence[Did]) -> list[ImportOutcome]:
+        """Suspends those of these items that are PUBLIC, and changes nothing else. A later `write`
+        can make them PUBLIC again."""
+        return self._run(lambda one: one.suspend(dids)) if dids else []
+
+    def known(self) -> dict[Did, str]:
+        """Returns the items that this source has imported, with their types."""
+        query = select(ITEMS.c.scope, ITEMS.c.name, ITEMS.c.type)
+        with self.database.quick_read() as tx:
+            rows = tx.session.execute(query.where(ITEMS.c.source == self.source, ITEMS.c.type.is_not(None)))
+            return {Did(external(scope), name): kind for scope, name, kind in rows}
+
+    def _run(self, step: _Step) -> list[ImportOutcome]:
+        try:
+            return retry_conflicts(lambda: self._try(step, stops_the_node=False))
+        except _NodeMustWait:
+            return retry_conflicts(lambda: self._try(step, stops_the_node=True))
+
+    def _try(self, step: _Step, stops_the_node: bool) -> list[ImportOutcome]:
+        found: list[ImportOutcome] = []
+        try:
+            with suppress(_DryRunEnded), self.database.importing(stops_the_node) as tx:
+                one = _Import(tx, self.source, _account(tx, self.account), stops_the_node or self.dry_run)
+                one.storage(list(self._tried.rses.values()) if self._tried else [])
+                found = step(one)
+                failpoint("import-written")
+                if self.dry_run:
+                    raise _DryRunEnded
+        except IntegrityError as error:
+            if is_key_violation(error):
+                raise StaleSnapshot(f"others changed the same rows during the import: {error.orig}") from error
+            raise
+        return found
+
+
+class _DryRunEnded(Exception):
+    """Rolls the transaction back."""
+
+
+class _NodeMustWait(Exception):
+    """Says that a file is corrected, so the node must not publish its old content meanwhile."""
+
+
+def _account(tx: RucioTransaction, name: str) -> InternalAccount:
+    account, table = InternalAccount(name), models.Account
+    if tx.session.execute(select(table.status).where(table.account == account)).scalar() != AccountStatus.ACTIVE:
+        raise ConfigError(f"this Rucio has no active account {name!r} that could own the data; name another one")
+    return account
+
+
+class _Import:
+    """Takes the steps of an import within one transaction."""
+
+    def __init__(self, tx: RucioTransaction, source: str, account: InternalAccount, may_correct: bool) -> None:
+        self._tx, self._source, self._account, self._may_correct = tx, source, account, may_correct
+        self._types: dict[int, Optional[str]] = {}
+        """Holds the types of the known items, by their ids."""
+
+    def storage(self, rses: Sequence[ImportedRse]) -> list[ImportOutcome]:
+        write_rses(self._tx, self._source, rses)
+        return []
+
+    @collector_paused()
+    def write(self, items: Sequence[ImportedDid]) -> list[ImportOutcome]:
+        return [report.outcome() for some in _independent(items) for report in self._write(some)]
+
+    def _write(self, items: Sequence[ImportedDid]) -> list[ItemReport]:
+        writer, reports = self._writer(), list(self._reports([item.did for item in items]).values())
+        writer.parts.stage(self._wishes(items, reports))
+        refusals = self._check(writer, items, reports)
+        failpoint("import-checked")
+        known = {place: report.id for place, report in enumerate(reports) if report.id and not report.is_refused}
+        self._register([(item, report) for item, report in zip(items, reports) if not report.is_refused])
+        writer.reports.update((report.id, report) for report in reports if not report.is_refused)
+        for cases in writer.parts.cases(without=_refused(reports)):
+            corrected = {case.did: refusals.corrected[case.did] for case in cases if case.did in refusals.corrected}
+            writer.correct(corrected)
+            for place in (place for case in cases if case.did in corrected for place in dict(case.wishes)):
+                reports[place].count("file", "corrected")
+            writer.write(cases, reports)
+        writer.parts.unlist(known)
+        prune.LettingGo(writer).of_items(known.values())
+        writer.close()
+        hidden = (
+            report for item, report in zip(items, reports) if item.opendata and item.opendata.state == fields.SUSPENDED
+        )
+        prune.suspend(writer, [report for report in hidden if report.is_refused])  # that must not wait
+        return reports
+
+    def _wishes(self, items: Sequence[ImportedDid], reports: Sequence[ItemReport]) -> Iterator[tuple[int, Did, Wish]]:
+        maker = WishMaker(self._tx)
+        for place, (item, report) in enumerate(zip(items, reports)):
+            try:
+                yield from ((place, did, wish) for did, wish in (() if report.is_refused else maker.of(item, report)))
+            except ItemRefused as refusal:
+                report.refuse(*refusal.args)
+
+    def _check(self, writer: ImportWriter, items: Sequence[ImportedDid], reports: Sequence[ItemReport]) -> Refusals:
+        """Refuses items. A file is corrected only if none of its items is refused, so with
+        corrections it checks until no more are."""
+        while True:
+            refusals, before = Refusals(self._tx, items, reports), _refused(reports)
+            for item, report in zip(items, reports):
+                if item.did_type == fields.CONTAINER and not report.is_refused:
+                    report.holds = "collection"
+                    refusals.check_container(item, report)
+            for cases in writer.parts.cases(without=before):
+                refusals.check(cases)
+            if not refusals.corrected or before == _refused(reports):
+                break
+        if refusals.corrected and not self._may_correct:
+            raise _NodeMustWait
+        return refusals
+
+    def suspend(self, dids: Sequence[Did]) -> list[ImportOutcome]:
+        reports = self._reports(dids)
+        prune.suspend(self._writer(), list(reports.values()))
+        return [reports[did].outcome() for did in dids]
+
+    def _reports(self, dids: Sequence[Did]) -> dict[Did, ItemReport]:
+        """Returns a report for each DID. Those of other sources are refused."""
+        reports = {did: ItemReport(did) for did in dids}
+        for did, source in self._identify(list(reports.values())).items():
+            why = f"{did} was imported from the source {source}"
+            reports[did].refuse("taken", f"{why}; use the name of that source, or another scope")
+        return reports
+
+    @collector_paused()
+    def remove(self, dids: Sequence[Did]) -> list[ImportOutcome]:
+        writer, reports = self._writer(), self._reports(dids)
+        ours = [report for report in reports.values() if report.id]
+        going = prune.LettingGo(writer)
+        going.prepare_removal(ours)
+        ids = [report.id for report in ours if not report.is_refused]
+        writer.reports.update((report.id, report) for report in ours)
+        is_ours = ITEMS.c.id.in_(ids)
+        for (item,) in self._tx.session.execute(
+            update(ITEMS).where(is_ours, ITEMS.c.type.is_not(None)).values(type=None).returning(ITEMS.c.id)
+        ).all():
+            writer.reports[item].result = REMOVED
+        self._tx.session.execute(update(PARTS).where(PARTS.c.item.in_(ids), PARTS.c.is_listed).values(is_listed=False))
+        going.of_items(ids)
+        writer.close()
+        self._tx.session.execute(delete(ITEMS).where(is_ours, ~exists().where(PARTS.c.item == ITEMS.c.id)))
+        return [reports[did].outcome() for did in dids]
+
+    def _writer(self) -> ImportWriter:
+        return ImportWriter(self._tx, Stage(self._tx.session), self._source, self._account)
+
+    def _identify(self, reports: Sequence[ItemReport]) -> dict[Did, str]:
+        """Gives the known items their ids. Returns those that are of other sources, with these."""
+        named = {names_of(report.did): report for report in reports if can_be_stored(report.did)}
+        columns = "c.scope, c.name, c.id, c.source, c.type"
+        others: dict[Did, str] = {}
+        for scope, name, item, source, kind in look_up(self._tx.session, columns, f"{ITEMS.name} c", AT_ROW, named):
+            report = named[scope, name]
+            if source == self._source or kind is None:
+                report.id, self._types[item] = item, kind
+            else:
+                others[report.did] = source
+        return others
+
+    def _register(self, items: Sequence[tuple[ImportedDid, ItemReport]]) -> None:
+        session, new = self._tx.session, {names_of(item.did): (item, one) for item, one in items if not one.id}
+        for item, report in items:
+            if report.id and self._types[report.id] != item.did_type:
+                values = {"type": item.did_type, "source": self._source}
+                session.execute(update(ITEMS).where(ITEMS.c.id == report.id).values(values))
+        if new:
+            rows = [
+                {"source": self._source, "scope": scope, "name": name, "type": item.did_type}
+                for (scope, name), (item, _) in new.items()
+            ]
+            for row in session.execute(insert(ITEMS).returning(ITEMS.c.id, ITEMS.c.scope, ITEMS.c.name), rows):
+                new[row.scope, row.name][1].id = row.id
+
+
+def _refused(reports: Sequence[ItemReport]) -> set[int]:
+    return {place for place, report in enumerate(reports) if report.is_refused}
+
+
+def _independent(items: Sequence[ImportedDid]) -> Iterator[list[ImportedDid]]:
+    """Splits items into lists that are written one after the other. A container is alone in its
+    list, since it needs those before it. No list has a DID twice."""
+    some: dict[Did, ImportedDid] = {}
+    for item in items:
+        if some and (item.did in some or item.did_type == fields.CONTAINER):
+            yield list(some.values())
+            some = {}
+        if item.did_type == fields.CONTAINER:
+            yield [item]
+        else:
+            some[item.did] = item
+    if some:
+        yield list(some.values())

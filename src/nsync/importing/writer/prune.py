@@ -1,0 +1,194 @@
+"""Removes the rows that no item lists any more, unless something here holds them. It deletes no
+bytes.
+
+| what no item lists    | is held by                                   | then                      |
+|-----------------------|----------------------------------------------|---------------------------|
+| a file                | a rule, a collection, an archive, open data  | it stays with its replicas|
+| a file                | replicas or JSON keys that others added      | only its replicas go      |
+| a collection          | a rule, attachments or JSON keys of others   | it stays, and is suspended|
+
+What stays is looked at again with each import or removal of its item.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection, Mapping, Sequence
+from typing import Optional
+
+from sqlalchemy import text
+
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import Attachment, Did
+from nsync.failpoints import failpoint
+from nsync.importing.writer.desired_state import AT, MADE
+from nsync.importing.writer.items import UNCHANGED
+from nsync.importing.writer.merging import MergedValues
+from nsync.importing.writer.parts import AT_ROW, ImportCase, ImportedPart
+from nsync.importing.writer.reports import ItemReport
+from nsync.importing.writer.writing import ImportWriter
+from nsync.rucio_bridge.tables import opendata
+from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
+from nsync.store.sql.queries import using_indexes
+
+_OWN_ROWS = {"replicas", "metadata"}
+"""Names what holds a DID for `Removal`, and may be the import's own."""
+
+
+class LettingGo:
+    """Removes rows within one transaction."""
+
+    def __init__(self, writer: ImportWriter) -> None:
+        self._writer, self._session, self._reports = writer, writer.tx.session, writer.reports
+
+    def of_items(self, items: Collection[int]) -> None:
+        """Removes what these items list no more: first all attachments, and then what is free."""
+        writer = self._writer
+        for some in writer.parts.unlisted(items) if items else ():
+            links = [
+                (self._reports[item], Attachment(self._reports[item].did, did))
+                for did, its in some.items()
+                for item, is_attached in its.items()
+                if is_attached
+            ]
+            with using_indexes(writer.tx.connection):
+                there = writer.tx.rows.read([link for _, link in links])
+            writer.detach([link for _, link in links if link in there])
+            for report in (report for report, link in links if link in there):
+                report.count(report.holds, "removed")
+        failpoint("import-detached")
+        writer.keeper.finish(f"an import of {writer.source}"[:64], int(time.time() * 1000))
+        for some in writer.parts.unlisted(items) if items else ():
+            self._let_go(some)
+
+    def _let_go(self, unlisted: Mapping[Did, Collection[int]]) -> None:
+        writer = self._writer
+        cases = writer.parts.read([ImportCase(did) for did in unlisted])
+        parts: dict[tuple[Did, int], Optional[ImportedPart]] = {
+            (did, one): None for did in unlisted for one in unlisted[did]
+        }
+        cases = [
+            case for case in cases if any(case.parts[one].values for one in unlisted[case.did] if one in case.parts)
+        ]
+        free = {case.did for case in cases if not any(one.is_listed and one.values for one in case.parts.values())}
+        held = self._held([case for case in cases if case.did in free])
+        changing, results = list[ImportCase](), list[MergedValues]()
+        for case in (case for case in cases if case.did not in held):
+            found = writer.merge(case, {item: {} for item in unlisted[case.did] if item in case.parts})
+            # A DID that no item lists keeps its metadata while it stays. Open data are suspended.
+            keys = [key for key in found.changed if key.startswith(AT) or case.did not in free]
+            changing.append(case)
+            results.append(found._replace(changed={key: found.changed[key] for key in keys if key != fields.OPENDATA}))
+        writer.write_values(changing, results)
+        made = [
+            (case, result)
+            for case, result in zip(changing, results)
+            if case.did in free and any(MADE in part.values for part in case.parts.values())
+        ]
+        for case, result in made:
+            if any(key not in result.changed for key in case.values if key.startswith(AT)):
+                held[case.did] = "other replicas"
+            elif _has_other_keys(case):
+                held[case.did] = "added metadata"
+        self._delete([case for case, _ in made if case.did not in held])
+        in_use = {case.did for case, result in zip(changing, results) if any(result.stated.values())}
+        for case in cases:
+            for item in (item for item in unlisted[case.did] if item in case.parts):
+                part = case.parts[item]
+                is_suspended = case.did not in free and fields.OPENDATA in part.values
+                if not (case.did in held or case.did in in_use or is_suspended):
+                    continue
+                if part.is_attached:
+                    parts[case.did, item] = part._replace(is_attached=False)
+                else:
+                    del parts[case.did, item]
+                if case.did in held and self._reports[item].result != UNCHANGED:
+                    self._reports[item].count("file", f"kept for {held[case.did]}")
+        writer.parts.write(parts)
+
+    def _held(self, cases: Sequence[ImportCase]) -> dict[Did, str]:
+        """Returns those of the DIDs that stay whole, each with what holds it."""
+        found = {did: its - _OWN_ROWS for did, its in self._writer.removal.holders([one.did for one in cases]).items()}
+        for case in cases:
+            if fields.OPENDATA in case.values and not any(fields.OPENDATA in one.values for one in case.parts.values()):
+                found.setdefault(case.did, set()).add("open data")
+        return {did: f"local {' and '.join(sorted(its))}" for did, its in found.items() if its}
+
+    def _delete(self, cases: Sequence[ImportCase]) -> None:
+        names = [names_of(case.did) for case in cases]
+        if keyed := [row._asdict() for row in look_up(self._session, "c.scope, c.name", "did_meta c", AT_ROW, names)]:
+            self._session.execute(_DELETE_JSON, keyed)
+        self._writer.removal.dids([case.did for case in cases])
+        self._writer.daemons.erased([case.did for case in cases if fields.CLOSED in case.values])
+
+    # ---- whole items
+
+    def prepare_removal(self, reports: Sequence[ItemReport]) -> None:
+        """Suspends the items that are open data. Refuses the collections that something here holds,
+        and takes the others out of the containers of their source."""
+        writer = self._writer
+        ours = [(report, case) for report, case in suspend(writer, reports) if fields.CLOSED in case.values]
+        holders = writer.removal.holders([case.did for _, case in ours])
+        links: dict[tuple[Did, int], Attachment] = {}
+        for report, case in ours:
+            held = holders.get(case.did, set()) - _OWN_ROWS - {"attachments"}
+            held.update(["added metadata"] if _has_other_keys(case) else [])
+            values = dict(zip(("scope", "name"), names_of(case.did)), source=writer.source, item=report.id)
+            with using_indexes(writer.tx.connection):
+                parents = self._session.execute(_PARENTS, values).all()
+                if self._session.execute(_ADDED, values).first() or any(row.id is None for row in parents):
+                    held.add("attachments")
+            if held:
+                why = f"the source has it no more, but {' and '.join(sorted(held))} of others hold it here"
+                report.refuse("held", f"{why}; it is not PUBLIC, and goes with the first import after they have gone")
+            else:
+                links.update(
+                    {(case.did, row.id): Attachment(Did(external(row.scope), row.name), case.did) for row in parents}
+                )
+        writer.detach(links.values())
+        writer.parts.write(dict.fromkeys(links))
+
+
+def suspend(writer: ImportWriter, reports: Sequence[ItemReport]) -> list[tuple[ItemReport, ImportCase]]:
+    """Suspends those items that are PUBLIC. Returns all whose imported rows are still there."""
+    if not reports:
+        return []
+    cases = writer.parts.read([ImportCase(report.did) for report in reports if report.id])
+    known = zip((report for report in reports if report.id), cases)
+    items = [(report, case) for report, case in known if report.id in case.parts]
+    public = [(report, case) for report, case in items if case.values.get(fields.OPENDATA) == fields.PUBLIC]
+    opendata.suspend(writer.tx.session, [case.did for _, case in public])
+    parts = {(case.did, report.id): case.parts[report.id] for report, case in public}
+    state = {fields.OPENDATA: fields.SUSPENDED}
+    writer.parts.write({at: part._replace(values={**part.values, **state}) for at, part in parts.items()})
+    for report, _ in public:
+        report.change(f"set to {fields.SUSPENDED}")
+    return items
+
+
+def _has_other_keys(case: ImportCase) -> bool:
+    ours = {key for part in case.parts.values() for key in part.values}
+    return any(key.startswith(fields.JSON_PREFIX) and key not in ours for key in case.values)
+
+
+_DELETE_JSON = text("DELETE FROM did_meta WHERE scope = :scope AND name = :name")
+_PARENTS = text(
+    """
+    SELECT c.scope, c.name, (
+        SELECT i.id FROM nsync_imported_part p JOIN nsync_imported i ON i.id = p.item + 0
+        WHERE p.scope = :scope AND p.name = :name AND p.is_attached
+            AND i.source = :source AND i.scope = c.scope AND i.name = c.name
+    ) AS id
+    FROM contents c WHERE c.child_scope = :scope AND c.child_name = :name
+    """
+)
+"""Finds the containers of a collection, each with its item if this source has attached it there."""
+_ADDED = text(
+    """
+    SELECT 1 FROM contents c WHERE c.scope = :scope AND c.name = :name AND (
+        SELECT count(*) FROM nsync_imported_part p
+        WHERE p.scope = c.child_scope AND p.name = c.child_name AND p.item + 0 = :item AND p.is_attached
+    ) = 0 LIMIT 1
+    """
+)
+"""Finds a child that somebody else has attached. With `+ 0`, parts are found by their names."""

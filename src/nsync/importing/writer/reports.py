@@ -1,0 +1,68 @@
+"""Collects what has happened to one item, and turns it into an outcome."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from nsync.core.namespace.keys import Did
+from nsync.importing.writer.items import CHANGED, CREATED, REFUSED, REMOVED, UNCHANGED, ImportOutcome
+
+
+class ItemRefused(Exception):
+    """Says with a code and a sentence why an item cannot be written whole."""
+
+
+class ItemReport:
+    """Follows one item through one transaction."""
+
+    def __init__(self, did: Did) -> None:
+        self.did = did
+        self.id = 0
+        """Holds its number in `nsync_imported`, or 0 if it has none yet."""
+        self.holds = "file"
+        """Says what is in it, for people."""
+        self.result = UNCHANGED
+        self.files = self.bytes = 0
+        self._changes: Counter[tuple[str, str]] = Counter()
+        self._notes: dict[str, str] = {}
+        self._more: Counter[str] = Counter()
+
+    @property
+    def is_refused(self) -> bool:
+        return self.result == REFUSED
+
+    def count(self, noun: str, verb: str) -> None:
+        """Counts one change, such as a "file" that was "added"."""
+        self._changes[noun, verb] += 1
+        if self.result == UNCHANGED:
+            self.result = CHANGED
+
+    def change(self, text: str) -> None:
+        """Notes a change of the item itself."""
+        self.count("", text)
+
+    def note(self, code: str, sentence: str) -> None:
+        """Notes what was left out. Of each code, the first one is told and the others are
+        counted."""
+        if code in self._notes:
+            self._more[code] += 1
+        self._notes.setdefault(code, sentence)
+
+    def refuse(self, code: str, sentence: str) -> None:
+        """Notes a reason why nothing of the item is written."""
+        if not self.is_refused:
+            self.result, self._notes, self._more = REFUSED, {}, Counter()
+        self.note(code, sentence)
+
+    def outcome(self) -> ImportOutcome:
+        """Returns what has happened."""
+        changes = tuple(
+            f"{number} {noun}{'' if number == 1 else 's'} {verb}" if noun else verb
+            for (noun, verb), number in self._changes.items()
+            if self.result != CREATED and (self.result != REMOVED or verb.startswith("kept"))
+        )
+        notes = tuple(
+            (code, f"{text} (and {self._more[code]} more like it)" if self._more[code] else text)
+            for code, text in self._notes.items()
+        )
+        return ImportOutcome(self.did, self.result, self.files, self.bytes, changes, notes)

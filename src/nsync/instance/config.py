@@ -1,0 +1,356 @@
+"""Reads and checks the `[nsync]` section of rucio.cfg, with Rucio's own config_get
+(docs/operator/configuration.md).
+
+Every mistake is a ConfigError that names the option, its value, and what it should be.
+"""
+
+from __future__ import annotations
+
+import re
+import ssl
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Any, NamedTuple, Optional
+
+from rucio.common.config import config_get, get_config
+from sqlalchemy import Connection
+
+from nsync.core.charter.charter import Charter, Instance
+from nsync.errors import ConfigError
+from nsync.instance import mirrors_option, options, readers_option, saved_charter, server_limits
+from nsync.instance.options import PORT_MAX, SECTION
+from nsync.rucio_bridge.capture.polling import PollingSettings
+from nsync.rucio_bridge.host import config_table
+from nsync.rucio_bridge.storage.settings import DISTANCE, StorageSettings
+from nsync.signing import SigningKey
+from nsync.store import documents, migrations
+from nsync.transport.http import tls
+from nsync.transport.http.egress import DIRECT, EgressProxy, read_proxy
+
+BULK = 8192
+"""Limits the rows that an audit reads in one transaction by default. More rows make it no
+faster, and keep Rucio's writers waiting."""
+DISTANCE_MAX = 1_000_000
+COPIES_MAX = 1000
+"""Limits `copies_min`. No federation has as many organisations."""
+ATTRIBUTE_CHARS_MAX = 255
+_STORAGE_URL = re.compile(
+    r"(?:file://|[a-z][a-z0-9+.-]*://(?:[\w.-]+|\[[0-9a-f:]+\])(?::(?P<port>[0-9]{1,5}))?)/[^\s?#]*"
+)
+_FTS_URL = re.compile(r"https?://[^\s/]\S*")
+
+
+@dataclass(frozen=True)
+class Settings:
+    """Holds the settings of a node."""
+
+    me: Instance
+    charter: Charter
+    key: SigningKey
+    key_file: Path
+    host: str
+    port: int
+    source_address: Optional[str]
+    shared_scopes: tuple[str, ...]
+    scope_map: Mapping[str, str]
+    """Holds the scopes of other organisations that have another name in this Rucio, with these
+    names."""
+    rse_expression: str
+    polling: Optional[PollingSettings]
+    """Says how Rucio's tables are polled for changes; None if triggers capture them."""
+    audit_interval_s: float
+    """Says how often everything is audited. With 0, this happens only on request."""
+    sleep_time_s: float
+    gossip_interval_s: float
+    metrics: Optional[tuple[str, int]]
+    """Holds the address that serves Prometheus metrics; None for no metrics."""
+    tls: Optional[ssl.SSLContext]
+    """Holds the TLS context for connections from peers; None if a proxy ends TLS, or if all nodes
+    are on this host."""
+    is_new: bool = False
+    """Tells whether collections of other instances are new to Rucio's transmogrifier, so that local
+    subscriptions match them."""
+    bulk: int = BULK
+    """Says how many rows a full audit reads in one transaction."""
+    private_metadata: tuple[str, ...] = ()
+    """Holds the keys of metadata that never leave this Rucio."""
+    storage: StorageSettings = StorageSettings()  # noqa: RUF009 - a tuple
+    egress: EgressProxy = DIRECT
+    mirrors: Optional[tuple[str, ...]] = None
+    """Names who may mirror the public data of this organisation; None if the option is not set."""
+    copies_min: int = 0
+    """Says how many organisations should hold each own public dataset; 0 for any number."""
+    readers: Optional[readers_option.ReadersPort] = None
+    """Says where the node of a sidecar answers readers; None if it does not."""
+
+    @property
+    def documents_copy(self) -> Path:
+        """Returns the copy of the federation's documents beside the key. It is used when a restored
+        database is older than the key."""
+        return saved_charter.documents_file(self.key_file)
+
+    @property
+    def root_key(self) -> Path:
+        """Returns where a root key of the organisation lies, if it is on this machine."""
+        return self.key_file.with_name("root.key")
+
+
+class PublicSettings(NamedTuple):
+    """Holds the settings that a command needs to read the database. None of them is a secret. The
+    fields are those of `Settings`."""
+
+    me: Instance
+    charter: Charter
+    shared_scopes: tuple[str, ...]
+    scope_map: Mapping[str, str]
+    rse_expression: str
+    polling: Optional[PollingSettings]
+    gossip_interval_s: float
+    mirrors: Optional[tuple[str, ...]] = None
+    copies_min: int = 0
+
+    @classmethod
+    def of(cls, settings: Settings) -> PublicSettings:
+        """Returns the public part of a node's settings."""
+        return cls(*(getattr(settings, name) for name in cls._fields))
+
+
+def read(charter: Optional[Charter] = None) -> Settings:
+    """Reads the settings with the private keys, for the node and for commands that sign. `charter`
+    is used in place of the one in effect in Rucio's database. Raises ConfigError.
+
+    A restored database first gets the documents and the anchor that lie beside the key.
+    """
+    name, key_path = options.text("instance"), Path(options.text("key"))
+    key = SigningKey.load(key_path)
+    charter, newest = (charter, charter) if charter is not None else _charters(key_path)
+    me = _myself(charter, name, key.public) or _signer(newest, name, key)
+    found = {**_options(charter, me), "tls": tls_context(me), "readers": readers_option.read()}
+    return Settings(me=me, charter=charter, key=key, key_file=key_path, **found)
+
+
+def read_public() -> PublicSettings:
+    """Reads the settings for a command that only reads. It needs no key file, and writes nothing.
+    Raises ConfigError.
+
+    Only the key file tells which of the instance's keys this host signs with. Without it, the
+    newest key stands for the instance.
+    """
+    name = options.text("instance")
+    charter, newest = _stored_charters()
+    me = charter.by_name(name) or _listed(newest, name)
+    with suppress(ConfigError):
+        public = SigningKey.load(Path(options.text("key"))).public
+        me = me.with_key(public) or _myself(newest, name, public) or me
+    found = {"me": me, "charter": charter, **_options(charter, me)}
+    return PublicSettings(*(found[name] for name in PublicSettings._fields))
+
+
+def require_key(connection: Connection) -> None:
+    """Raises ConfigError unless the node could start with its key file. Writes nothing."""
+    name, path = options.text("instance"), Path(options.text("key"))
+    key = SigningKey.load(path)
+    _signer(saved_charter.merged(documents.known(connection), path).charter(), name, key)
+
+
+def tls_context(me: Instance) -> Optional[ssl.SSLContext]:
+    """Loads the TLS certificate of the node with its key; None if it has none. Raises
+    ConfigError."""
+    return tls.listener_context(me, options.path("tls_cert"), options.path("tls_key"))
+
+
+def _options(charter: Charter, me: Instance) -> dict[str, Any]:
+    """Returns the fields of `Settings` that need no file but rucio.cfg."""
+    host, port = options.address("listen", options.text("listen"))
+    polling = PollingSettings(options.seconds("poll_interval", "10"), options.seconds("poll_overlap", "120"))
+    metrics = options.text("metrics", "")
+    distance = options.whole_number("distance", DISTANCE, range(1, DISTANCE_MAX + 1))
+    server_limits.read()  # Rucio's server reads them, where a mistake would show only in its log
+    is_public()
+    return {
+        "host": host,
+        "port": port,
+        "source_address": _source_address(options.text("source_address", "")),
+        "shared_scopes": options.words("shared_scopes"),
+        "scope_map": _scope_map(charter, me),
+        "rse_expression": rse_expression(),
+        "polling": polling if is_polled() else None,
+        "audit_interval_s": options.seconds("audit_interval", "3600" if is_polled() else "0", zero=True),
+        "sleep_time_s": options.seconds("sleep_time", "0.5"),
+        "gossip_interval_s": options.seconds("gossip_interval", "5.0"),
+        "metrics": options.address("metrics", metrics) if metrics else None,
+        "is_new": options.flag("is_new"),
+        "private_metadata": _private_metadata(),
+        "bulk": options.rows("bulk", str(BULK)),
+        "storage": StorageSettings(_fts(), distance, _allowed_storage()),
+        "egress": egress_proxy(),
+        "mirrors": mirrors_option.read(charter, me),
+        "copies_min": options.whole_number("copies_min", 0, range(COPIES_MAX + 1)),
+    }
+
+
+def egress_proxy() -> EgressProxy:
+    """Returns the proxy through which other instances are called. It needs no other option. Raises
+    ConfigError."""
+    return read_proxy(lambda name: options.text(name, ""))
+
+
+def _fts() -> Optional[str]:
+    value = options.text("fts", "")
+    if value and (len(value) > ATTRIBUTE_CHARS_MAX or not all(map(_FTS_URL.fullmatch, value.split(",")))):
+        raise ConfigError(
+            f"[nsync] fts = {value}: it should be the URL of an FTS server, as https://fts.example.org:8446, or several"
+            f" with only commas between them; Rucio holds {ATTRIBUTE_CHARS_MAX} characters"
+        )
+    return value or None
+
+
+def _allowed_storage() -> tuple[str, ...]:
+    urls = options.words("allow_storage")
+    for url in urls:
+        found = _STORAGE_URL.fullmatch(url)
+        if found is None or int(found["port"] or 0) > PORT_MAX:
+            raise ConfigError(
+                f"[nsync] allow_storage, {url!r}: it should be the URL of a directory, as"
+                " root://eos.example.org/eos/opendata/ or file:///mnt/open/"
+            )
+    return urls
+
+
+def _scope_map(charter: Charter, me: Instance) -> Mapping[str, str]:
+    from nsync.rucio_bridge.host.naming_rules import name_problem
+
+    found: dict[str, str] = {}
+    for part in options.words("scope_map"):
+        foreign, colon, local = part.partition(":")
+        home = charter.home(foreign)
+        wrong = None
+        if not colon or not local or ":" in local:
+            wrong = "it should be FOREIGN_SCOPE:LOCAL_SCOPE"
+        elif home is None or home.name == me.organisation:
+            wrong = (
+                f"the charter delegates scope {foreign!r} to nobody"
+                if home is None
+                else f"scope {foreign!r} belongs to {home.name} itself, so it needs no other name here"
+            )
+        elif (other := charter.home(local)) is not None:
+            wrong = f"the local name {local!r} belongs to {other.name}; choose one that the charter gives to nobody"
+        elif foreign in found or local in found.values():
+            wrong = "each scope and each name may occur only once"
+        else:
+            wrong = name_problem("scope", local)
+        if wrong is not None:
+            raise ConfigError(f"[nsync] scope_map, {part!r}: {wrong}")
+        found[foreign] = local
+    shared = sorted(found.keys() & set(options.words("shared_scopes")))
+    if shared:
+        raise ConfigError(
+            f"[nsync] scope_map: a scope that has another name here cannot be shared from here; remove {shared[0]} from"
+            " shared_scopes"
+        )
+    return found
+
+
+def _private_metadata() -> tuple[str, ...]:
+    """Reads keys that are separated by commas or line breaks. A key that is misread would leave."""
+    keys = tuple(filter(None, (one.strip() for one in re.split("[,\n]", options.text("private_metadata", "")))))
+    for key in keys:
+        if re.search(r"""[\s"';#\[\]]""", key):
+            raise ConfigError(
+                f"[nsync] private_metadata, {key!r}: write keys without quotes or comments, separated by commas, as"
+                " 'internal_note, review_*'; a ? stands for a blank or any other character in a key"
+            )
+    return keys
+
+
+def rse_expression() -> str:
+    """Returns the expression that selects the RSEs that are shared."""
+    has_own = get_config().has_option(SECTION, "rse_expression")
+    default = None if has_own else listing_expression() or "OpenData=True"
+    return options.text("rse_expression", default)
+
+
+def listing_expression() -> Optional[str]:
+    """Returns `[opendata] rse_expression`, which selects the RSEs of Rucio's open-data listing.
+    Rucio looks into its table `configs` if the file has none. Raises ConfigError."""
+    value = config_get("opendata", "rse_expression", raise_exception=False, default=None, check_config_table=False)
+    return value or config_table.read("opendata", "rse_expression")
+
+
+def is_polled() -> bool:
+    """Tells whether changes are captured by polling, without triggers. 'nsync doctor' needs
+    only this option. Raises ConfigError."""
+    value = options.text("capture", "triggers")
+    if value not in ("triggers", "poll"):
+        raise ConfigError(f"[nsync] capture = {value}: it should be triggers or poll")
+    return value == "poll"
+
+
+def is_public() -> bool:
+    """Tells whether Rucio's server is to answer readers without an account. Raises ConfigError."""
+    return options.flag("public")
+
+
+def _myself(charter: Charter, name: str, key: bytes) -> Optional[Instance]:
+    listed = charter.by_name(name)
+    return None if listed is None else listed.with_key(key)
+
+
+def _listed(charter: Charter, name: str) -> Instance:
+    """Returns the instance `name`. Raises ConfigError if no manifest lists it."""
+    listed = charter.by_name(name)
+    if listed is None:
+        names = ", ".join(i.name for i in charter.instances)
+        raise ConfigError(f"[nsync] instance = {name}: no manifest lists such an instance; they list {names or 'none'}")
+    return listed
+
+
+def _signer(charter: Charter, name: str, key: SigningKey) -> Instance:
+    """Returns the instance `name` with `key` in use. Raises ConfigError if it has no such key."""
+    listed = _listed(charter, name)
+    me = listed.with_key(key.public)
+    if me is None:
+        raise ConfigError(
+            f"[nsync] key: the key in {options.text('key')} is {key.public.hex()[:12]}…, which no manifest names for"
+            f" {name}; they name {', '.join(f'{one.key.hex()[:12]}…' for one in listed.keys)}"
+        )
+    return me
+
+
+def _stored_charters() -> tuple[Charter, Charter]:
+    """Returns the charter in effect in Rucio's database, and the one that all documents in
+    it make. The node changes to the second one as soon as it runs. Raises ConfigError."""
+    from nsync.rucio_bridge.host.engine import get_engine
+
+    with get_engine().connect() as connection:
+        migrations.require_current(connection)
+        newest = documents.newest(connection)
+        return documents.in_effect(connection) or newest, newest
+
+
+def _charters(key_file: Path) -> tuple[Charter, Charter]:
+    """Returns the `_stored_charters`, with what is saved beside the key. Raises ConfigError."""
+    from nsync.rucio_bridge.host.engine import get_engine
+
+    engine = get_engine()
+    with engine.connect() as connection:
+        migrations.require_current(connection)
+    saved_charter.restore(engine, key_file)
+    return _stored_charters()
+
+
+def _source_address(value: str) -> Optional[str]:
+    try:
+        return str(ip_address(value)) if value else None
+    except ValueError as error:
+        raise ConfigError(
+            f"[nsync] source_address = {value}: it should be an IP address of this host, without a port"
+        ) from error
+
+
+def unknown_options() -> list[str]:
+    """Returns the options in [nsync] that nothing reads. Call it after `read_public`."""
+    return [name for name in options.unknown() if name not in server_limits.OPTIONS]

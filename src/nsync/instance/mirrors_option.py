@@ -1,0 +1,49 @@
+"""Reads and checks `[nsync] mirrors`: who may mirror the public data of this organisation."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Optional
+
+from nsync.core.charter.charter import Charter, Instance, organisation_of
+from nsync.errors import ConfigError
+from nsync.instance import options
+from nsync.rucio_bridge.grants.mirror_grants import ALL, NONE
+from nsync.wording import choices
+
+
+def read(charter: Charter, me: Instance) -> Optional[tuple[str, ...]]:
+    """Returns the words of the option, and none for `none`; None if it is not set. Raises
+    ConfigError."""
+    value = options.text("mirrors", "")
+    return checked(f"[nsync] mirrors = {value}", value, charter, me.organisation) if value.strip() else None
+
+
+def checked(source: str, value: str, charter: Optional[Charter], organisation: str) -> tuple[str, ...]:
+    """Returns the words of a value for `organisation`. Raises ConfigError, whose text begins with
+    `source`.
+
+    A member stays in the charter when it leaves, so a value that was right stays right.
+    """
+    words = tuple(dict.fromkeys(value.replace(",", " ").split()))
+    if words in ((ALL,), (NONE,)):
+        return () if words == (NONE,) else words
+    members = [one for one in (charter.organisations if charter else ()) if one.name != organisation]
+    others = sorted({one.name for one in members} | {its.name for one in members for its in one.instances})
+    if (wrong := _problem(words, others, organisation)) is not None:
+        raise ConfigError(f"{source}: {wrong}")
+    return words
+
+
+def _problem(words: Sequence[str], others: Sequence[str], organisation: str) -> Optional[str]:
+    if not words or {ALL, NONE} & set(words):
+        return f"it should be {ALL}, {NONE}, or only names of members, with commas between them"
+    for word in words:
+        if organisation_of(word) == organisation:
+            return f"{word} is of your own organisation, which needs no grant; leave it out"
+        if word not in others:
+            return (
+                f"no member is called {word!r}, and one can be named only once it has joined. You can write"
+                f" {choices(word, [ALL, NONE, *others])}"
+            )
+    return None

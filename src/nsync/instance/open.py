@@ -1,0 +1,71 @@
+"""Prepares the start of a node: makes its bridge, checks its tables, and copies the charter and
+the manifests."""
+
+from __future__ import annotations
+
+import logging
+from pathlib import Path
+
+from nsync.clocks import wall_ms
+from nsync.errors import some_of
+from nsync.instance import saved_charter
+from nsync.instance.config import Settings
+from nsync.rucio_bridge.bridge import Bridge
+from nsync.rucio_bridge.capture import triggers
+from nsync.rucio_bridge.host.engine import get_engine
+from nsync.signing import verify
+from nsync.store import charter_upgrade, documents, migrations
+from nsync.store.peers import peer_table
+from nsync.store.sql.transactions import writing
+from nsync.transport.peer_state import clock_problem_from
+
+LOG = logging.getLogger(__name__)
+
+
+def check_installed(bridge: Bridge, triggered: bool) -> None:
+    """Raises ConfigError unless the nsync tables exist at the revision that this nsync needs. Logs
+    a warning if triggers are missing."""
+    with bridge.engine.connect() as connection:
+        migrations.require_current(connection)
+        missing = triggers.missing(connection) if triggered else []
+    if missing:
+        LOG.warning(
+            "changes of this Rucio are not captured, because triggers are missing (%s); run 'nsync bridge install'",
+            some_of(missing),
+        )
+
+
+def prepare_documents(bridge: Bridge, key_file: Path) -> None:
+    """Upgrades the documents of an earlier release, and copies them beside the key. Raises
+    ConfigError if the upgrade needs a decision: 'nsync bridge install' may not have run."""
+    with writing(bridge.engine) as connection:
+        charter_upgrade.upgrade(connection)
+        known = documents.known(connection)
+    saved_charter.save(known, key_file)
+
+
+def bridge_of(settings: Settings) -> Bridge:
+    """Returns the bridge to the database in rucio.cfg. Raises ConfigError.
+
+    Everything that signs gets its bridge here. It signs nothing if the table of peers shows that
+    the clock here is wrong (R3.7). A node then keeps this up to date by its own measurements.
+    """
+    bridge = Bridge(
+        get_engine(),
+        settings.charter,
+        settings.me,
+        settings.key.sign,
+        verify,
+        settings.rse_expression,
+        is_new=settings.is_new,
+        bulk=settings.bulk,
+        polling=settings.polling,
+        audit_interval_s=settings.audit_interval_s,
+        private_metadata=settings.private_metadata,
+        storage=settings.storage,
+        mirrors=settings.mirrors,
+    )
+    with bridge.engine.connect() as connection:
+        migrations.require_current(connection)
+        bridge.publisher.held_back = clock_problem_from(peer_table.load(connection), wall_ms())
+    return bridge

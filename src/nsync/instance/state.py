@@ -1,0 +1,192 @@
+"""Reads from the database the state of this instance and its peers: for `nsync status`."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from typing import NamedTuple, Optional
+
+from sqlalchemy import Connection
+
+from nsync.core.charter.amendments import open_proposals, title
+from nsync.core.charter.charter import Charter, Instance
+from nsync.core.log.heads import Head, heads_digest
+from nsync.importing.remote import tables as sources
+from nsync.importing.remote.tables import SourceRecord
+from nsync.instance.config import PublicSettings
+from nsync.instance.summary import InstanceSummary, PeerSummary
+from nsync.peer_record import PeerRecord
+from nsync.rucio_bridge.capture import audit
+from nsync.rucio_bridge.tables import opendata, returned
+from nsync.rucio_bridge.tables.returned import Returned
+from nsync.store import comparisons, copies, documents
+from nsync.store.logs import progress
+from nsync.store.logs.damage import Damage, list_damage
+from nsync.store.logs.progress import BranchedLog, Progress
+from nsync.store.peers import peer_table, running_nodes
+from nsync.store.peers.peer_progress import PeerProgress, local_progress, peer_progress
+from nsync.store.transaction import Transaction
+from nsync.transport.peer_state import clock_problem_from
+
+
+class HomeStatus(NamedTuple):
+    """Holds the shown scopes of one organisation, and how far this instance and each peer are with
+    its logs."""
+
+    scopes: tuple[str, ...]
+    here: PeerProgress
+    peers: dict[str, PeerProgress]
+
+
+class StatusReport(NamedTuple):
+    """Holds what this database holds at one moment."""
+
+    summary: InstanceSummary
+    found: progress.Status
+    logs: dict[str, progress.LogStatus]
+    waits: dict[bytes, str]
+    clock: Optional[str]
+    """Says why the node signs nothing at the moment; None if it may sign."""
+    homes: dict[str, HomeStatus]
+    progress: Progress
+    audits: Sequence[str]
+    """Holds the audits that are to be done."""
+    damaged: Sequence[Damage]
+    """Holds the damaged segments that a peer has to send again."""
+    branched: Sequence[BranchedLog]
+    returned: Sequence[Returned]
+    """Holds the replicas that a restored Rucio got back, and that no rule protects."""
+    unsigned: Sequence[str]
+    """Holds the proposals that this organisation has signed, and who has yet to sign."""
+    documents_wait: bool
+    """Tells whether a newer charter or manifest is here, and not in effect yet."""
+    failures: Sequence[str]
+    """Says why the last transactions of running nodes were rolled back."""
+    sources: Sequence[SourceRecord] = ()
+    """Holds the other Rucios that are imported here."""
+
+
+def has_left(settings: PublicSettings) -> bool:
+    """Tells whether the organisation has left the charter, or this instance has revoked all its
+    keys by leaving."""
+    organisation, keys = settings.charter.organisation(settings.me.organisation), settings.me.keys
+    return (organisation is not None and organisation.has_left) or (
+        bool(keys) and all(one.ends is not None for one in keys)
+    )
+
+
+def read_report(connection: Connection, settings: PublicSettings, now_ms: int, knows_rucio: bool) -> StatusReport:
+    """Reads everything from one database. Rucio's own rows are read only with `knows_rucio`.
+
+    The summary has no problems yet: `checks.outputs.checked_report` adds them.
+    """
+    charter, records = settings.charter, peer_table.load(connection)
+    log = Transaction(connection, charter)
+    found, peer_heads = progress.status(connection), progress.believed_heads(records, charter)
+    logs, overall, audits = _logs(charter, found), progress.progress(connection, peer_heads), audit.pending(connection)
+    known_peers = [record for record in records if charter.by_name(record.name) is not None]
+    nodes = running_nodes.load(connection)
+    running = [node for node in nodes if node.runs(now_ms)]
+    lacking = overall.known - min(overall.stored, overall.applied)
+    summary = InstanceSummary(
+        runs=bool(running),
+        seen_s=(now_ms - nodes[0].seen_ms) // 1000 if nodes else None,
+        peers=tuple(_peers(connection, log, settings.me, records, now_ms)),
+        datasets=opendata.count_public_datasets(connection) if knows_rucio else 0,
+        waiting=lacking + found.outbox + len(audits),
+        tally=comparisons.tally(connection),
+        has_left=has_left(settings),
+        uncounted=copies.tally(connection, settings.me.organisation).due if settings.copies_min else 0,
+    )
+    return StatusReport(
+        summary=summary,
+        found=found,
+        logs=logs,
+        waits=log.waiting_reasons(now_ms),
+        clock=clock_problem_from(records, now_ms),
+        homes=_homes(connection, log, logs.values(), peer_heads, known_peers),
+        progress=overall,
+        audits=audits,
+        damaged=list_damage(connection, charter),
+        branched=progress.branched_logs(connection, charter),
+        returned=returned.listing(connection) if knows_rucio else (),
+        unsigned=[
+            f"{title(one.document)} still needs the signature of {' or '.join(one.asked)}"
+            for one in open_proposals(documents.known(connection))
+            if settings.me.organisation not in one.asked
+        ],
+        documents_wait=documents.has_newer(connection),
+        failures=[node.problem for node in running if node.problem],
+        sources=sources.listing(connection),
+    )
+
+
+def _logs(charter: Charter, found: progress.Status) -> dict[str, progress.LogStatus]:
+    """Returns the status of each log by name, also of those that are empty here."""
+    stored = {entry.author: entry for entry in found.logs}
+    logs = {
+        name: stored.get(key.author, progress.LogStatus(key.author, 0, 0, None))
+        for instance in charter.instances
+        for name, key in zip(_names(instance), instance.keys)
+    }
+    logs.update({author.hex(): entry for author, entry in stored.items() if charter.key_of(author) is None})
+    return logs
+
+
+def _names(instance: Instance) -> list[str]:
+    """Returns the names of an instance's logs, one for each key. The log of the current key has the
+    name of the instance."""
+    return [*(f"{instance.name} before {number}" for number in range(1, len(instance.keys))), instance.name]
+
+
+def _homes(
+    connection: Connection,
+    log: Transaction,
+    logs: Collection[progress.LogStatus],
+    peer_heads: Sequence[Head],
+    records: Sequence[PeerRecord],
+) -> dict[str, HomeStatus]:
+    """Returns the status of each organisation that has signed something, or has shown scopes."""
+    scopes: dict[str, list[str]] = {}
+    for scope in progress.scopes(connection):
+        home = log.charter.home(scope)
+        if home is not None:
+            scopes.setdefault(home.name, []).append(scope)
+    found = {}
+    for one in log.charter.organisations:
+        authors = [key.author for key in one.keys]
+        if one.name in scopes or any(log.branches.of(author) for author in authors):
+            peers = {record.name: peer_progress(connection, log.branches, authors, record.heads) for record in records}
+            here = local_progress(logs, authors, peer_heads)
+            found[one.name] = HomeStatus(tuple(scopes.get(one.name, ())), here, peers)
+    return found
+
+
+# ---- what the summary is made of
+
+
+def _peers(
+    connection: Connection, log: Transaction, me: Instance, records: Sequence[PeerRecord], now_ms: int
+) -> Iterator[PeerSummary]:
+    known, mine = {record.name: record for record in records}, set(log.stored_heads())
+    authors, digest = {head.author for head in mine}, heads_digest(mine)
+    for instance in log.charter.instances:
+        if instance.name == me.name or instance.is_closed:
+            continue
+        record = known.get(instance.name, PeerRecord(instance.name))
+        has_all = record.heads is not None and (
+            mine.issubset(record.heads)
+            or peer_progress(connection, log.branches, authors, record.heads).state != "behind"
+        )
+        word = record.compared
+        since_ms = record.since_ms if record.failures else None
+        yield PeerSummary(
+            record.name,
+            answers=record.contact_ms is not None and record.contact_ms >= (since_ms or 0),
+            failing_s=None if since_ms is None else (now_ms - since_ms) // 1000,
+            reason=record.reason,
+            has_all=has_all,
+            unreached=record.unreached,
+            is_old=record.version == "",
+            compared=word if word is not None and word.applied == digest and not word.pending else None,
+            parked=next((one for one in (word.parked if word else ()) if one[0].startswith(f"{me.name} ")), None),
+        )

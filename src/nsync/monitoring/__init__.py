@@ -1,0 +1,1 @@
+"""Reports the state of an instance: for `status`, `doctor`, the dashboard and the metrics."""

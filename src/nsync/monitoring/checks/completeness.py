@@ -1,0 +1,84 @@
+"""Checks whether public data are whole: here, at the peers, and on their way out (R7.8, R7.9).
+
+The node has compared before. These checks read its results, and name the first few cases.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from itertools import islice
+from shlex import quote
+
+from nsync.instance.checks import Fault, Subject
+from nsync.rucio_bridge.completeness import losses
+from nsync.store import comparisons, withheld
+from nsync.store.catalogue import rules_version
+from nsync.wording import age
+
+NAMED_MAX = 5
+"""Limits the cases that a check names one by one."""
+
+
+def incomplete(subject: Subject) -> Iterator[Fault]:
+    """Finds the public collections that are incomplete in this Rucio."""
+    tally = subject.summary.tally
+    named = comparisons.incomplete(subject.connection, NAMED_MAX) if tally.faulty else []
+    for did, verdict in named:
+        yield Fault(
+            f"{did} ({verdict.cause}): {verdict.text}. To do: {verdict.fix}", f"nsync did status {quote(str(did))}"
+        )
+    if (more := tally.faulty - len(named)) > 0:
+        causes = ", ".join(f"{count} {cause}" for cause, count in tally.incomplete)
+        yield Fault(f"{more} more are incomplete; in all: {causes}", things=more, is_rest=True)
+
+
+def incomplete_at_peers(subject: Subject) -> Iterator[Fault]:
+    """Finds the peers that have all the logs, and report that data are incomplete there."""
+    for peer in subject.summary.peers if subject.summary.runs else ():
+        if peer.failing_s is None and peer.compared is not None and (count := peer.compared.incomplete):
+            named = ", ".join(f"{did} ({cause})" for did, cause in peer.compared.examples)
+            more = f", and {rest} more" if (rest := count - len(peer.compared.examples)) > 0 else ""
+            yield Fault(
+                f"{peer.name} reports these as incomplete there: {named}{more}. 'nsync status' there shows why",
+                who=peer.name,
+            )
+
+
+def erased(subject: Subject) -> Iterator[Fault]:
+    """Finds the PUBLIC collections that a user or a daemon has erased here lately."""
+    found = losses.erased(subject.connection, subject.now_ms)
+    for did, ms in islice(found.items(), NAMED_MAX):
+        yield Fault(
+            f"{did} was PUBLIC, and was erased from this Rucio {age((subject.now_ms - ms) // 1000)} ago. If nobody"
+            " wanted that, a daemon did it: put what is left of it into a new collection, and protect that with a rule"
+        )
+    if (more := len(found) - NAMED_MAX) > 0:
+        text = f"{'at least ' * (len(found) == losses.ERASED_MAX)}{more} more were erased; the node's log names them"
+        yield Fault(text, things=more, is_rest=True)
+
+
+def outside_prefixes(subject: Subject) -> Iterator[Fault]:
+    """Finds public data in scopes that the charter gives to nobody."""
+    return _withheld(subject, [withheld.NO_HOME])
+
+
+def withheld_values(subject: Subject) -> Iterator[Fault]:
+    """Finds all else that cannot be shared."""
+    return _withheld(subject, [code for code in withheld.FIXES if code != withheld.NO_HOME])
+
+
+def _withheld(subject: Subject, codes: Collection[str]) -> Iterator[Fault]:
+    count = withheld.count(subject.connection, codes)
+    named = list(islice(withheld.listing(subject.connection, codes, NAMED_MAX), NAMED_MAX)) if count else []
+    yield from (Fault(f"{one}. To do: {one.fix}") for one in named)
+    if (more := count - len(named)) > 0:
+        yield Fault(f"{'at least ' * (count == withheld.COUNT_MAX)}{more} more are withheld", things=more, is_rest=True)
+
+
+def old_members(subject: Subject) -> Iterator[Fault]:
+    """Finds the peers whose nsync is too old to compare, or to show what others have shared."""
+    old = [peer.name for peer in subject.summary.peers if peer.is_old]
+    did = rules_version.with_a_large_value(subject.connection) if old else None
+    large = f", and does not show large documents and values, such as those of {did}" if did is not None else ""
+    for name in old:
+        yield Fault(f"{name} runs nsync 0.2.0, which does not compare its data{large}; it does once it is updated")

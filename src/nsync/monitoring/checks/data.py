@@ -1,0 +1,102 @@
+"""Checks the data: the stored logs, what did not get into Rucio, and what others cannot read."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from sqlalchemy.orm import Session
+
+from nsync.errors import ConfigError
+from nsync.instance.checks import Fault, Needs, Subject
+from nsync.rucio_bridge.capture import shared_rses
+from nsync.rucio_bridge.capture.outgoing import outgoing
+from nsync.store import documents
+from nsync.store.logs import retries
+from nsync.store.logs.damage import list_damage
+
+# ---- the logs
+
+
+def branched_logs(subject: Subject) -> Iterator[Fault]:
+    """Finds the logs that their instance has continued in several ways (R4.5)."""
+    for one in subject.report.branched:
+        is_own = one.instance == subject.settings.me.name
+        yield Fault(str(one), "nsync key rotate") if is_own else Fault(str(one), who=one.instance)
+
+
+def refused_logs(subject: Subject) -> Iterator[Fault]:
+    """Finds the logs of which nothing more is applied."""
+    for name, log in subject.report.logs.items():
+        if log.refused:
+            author = subject.settings.charter.by_author(log.author)
+            who = "" if author is None or author.name == subject.settings.me.name else author.name
+            yield Fault(f"nothing more of {name} is applied: {log.refused}", who=who)
+
+
+def retried_changesets(subject: Subject) -> Iterator[Fault]:
+    """Finds the logs whose next changeset fails again and again (R7.1)."""
+    for name, log in subject.report.logs.items():
+        if not log.refused and (reason := retries.reason(subject.connection, log.author)) is not None:
+            yield Fault(f"the next changeset of {name} is tried again and again, and its later ones wait: {reason}")
+
+
+def damaged_segments(subject: Subject) -> Iterator[Fault]:
+    """Finds the segments that are known to differ from what their author signed."""
+    charter = subject.settings.charter if subject.has(Needs.SETTINGS) else documents.in_effect(subject.connection)
+    for one in () if charter is None else list_damage(subject.connection, charter):
+        yield Fault(str(one))
+
+
+def corrected_logs(subject: Subject) -> Iterator[Fault]:
+    """Reports what the reading of all segments has corrected."""
+    return map(Fault, subject.corrected)
+
+
+# ---- what came from others
+
+
+def conflicts(subject: Subject) -> Iterator[Fault]:
+    """Counts the statements that lost against others."""
+    if count := subject.report.found.conflicts:
+        yield Fault(f"statements that a merge rule overruled: {count}", things=count)
+
+
+def unprotected_replicas(subject: Subject) -> Iterator[Fault]:
+    """Finds the replicas that a restored Rucio got back, and that no rule protects."""
+    for one in subject.report.returned:
+        yield Fault(str(one), f"rucio rule add {one.did} --copies 1 --rses {one.rse}")
+
+
+# ---- what others get from here
+
+
+def misnamed_rses(subject: Subject) -> Iterator[Fault]:
+    """Finds shared RSEs whose names other instances cannot take, or that Rucio cannot read the
+    expression."""
+    expression = subject.settings.rse_expression
+    try:
+        chosen = shared_rses.selected(Session(bind=subject.connection), expression)
+    except ConfigError as error:
+        yield Fault(str(error))
+        return
+    if wrong := shared_rses.misnamed(chosen):
+        yield Fault(f"[nsync] rse_expression = {expression} {wrong}")
+
+
+def unreadable_files(subject: Subject) -> Iterator[Fault]:
+    """Finds public files that are at no shared RSE. It reads all public files."""
+    settings = subject.settings
+    organisation = settings.charter.organisation(settings.me.organisation)
+    prefixes = () if organisation is None else organisation.scopes
+    try:
+        found = outgoing(Session(bind=subject.connection), prefixes, settings.rse_expression)
+    except ConfigError as error:
+        yield Fault(f"they were not checked: {error}", "nsync doctor")
+        return
+    for one in found.not_shared:
+        yield Fault(
+            f"others cannot read {one.files} of the public files, which are only at {one.rse}:"
+            f" '{settings.rse_expression}' does not select it",
+            shared_rses.how_to_share(one.rse, settings.rse_expression),
+            one.files,
+        )

@@ -1,0 +1,156 @@
+"""Checks the node, its peers, its clock, its keys, and the charter and manifests."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from nsync.core.charter.amendments import changed_in, open_proposals, title
+from nsync.core.charter.listed_keys import unlisted_keys
+from nsync.errors import some_of
+from nsync.instance.checks import Fault, Subject
+from nsync.instance.summary import PeerSummary
+from nsync.store import documents, join_requests
+from nsync.store.logs.revoked_keys import not_in_effect
+from nsync.wording import age
+
+# ---- the node
+
+
+def node_down(subject: Subject) -> Iterator[Fault]:
+    """Finds that no node runs on this database."""
+    here = subject.summary
+    if not here.runs and not here.has_left:
+        seen = "it has never run here" if here.seen_s is None else f"last seen {age(here.seen_s)} ago"
+        yield Fault(f"the node does not run ({seen})")
+
+
+def rolled_back(subject: Subject) -> Iterator[Fault]:
+    """Finds the nodes whose last transaction failed. A node reports only its own."""
+    for failure in [subject.live.failure] if subject.live else subject.report.failures:
+        if failure:
+            yield Fault(f"a transaction was rolled back, and is tried again: {failure}")
+
+
+def wrong_clock(subject: Subject) -> Iterator[Fault]:
+    """Finds that the clock here is ahead of the peers' clocks (R3.7)."""
+    if problem := (subject.live or subject.report).clock:
+        yield Fault(f"nothing is published: {problem}")
+
+
+# ---- the peers
+
+
+def silent_peers(subject: Subject) -> Iterator[Fault]:
+    """Finds the peers that do not answer."""
+    return _failing(subject, "has had no answer", answers=False)
+
+
+def failing_peers(subject: Subject) -> Iterator[Fault]:
+    """Finds the peers that answer, and with which each exchange fails."""
+    return _failing(subject, "fails", answers=True)
+
+
+def _failing(subject: Subject, what: str, answers: bool) -> Iterator[Fault]:
+    is_isolated = len(_peers(subject)) > 1 and subject.summary.is_cut_off  # then the cause is probably here
+    for peer in _peers(subject):
+        if peer.failing_s is not None and peer.answers is answers:
+            text = f"the exchange with {peer.name} {what} for {age(peer.failing_s)}: {peer.reason}"
+            yield Fault(text, f"nsync peer ping {peer.name}", who="" if answers or is_isolated else peer.name)
+
+
+def unreached(subject: Subject) -> Iterator[Fault]:
+    """Finds the peers that this node reaches, and that cannot reach it."""
+    for peer in _peers(subject):
+        if peer.failing_s is None and peer.unreached:
+            yield Fault(f"{peer.name} cannot reach this node: {peer.unreached}; check firewalls and host names")
+
+
+def _peers(subject: Subject) -> tuple[PeerSummary, ...]:
+    """Returns the peers. There are none if no node runs, since what is known of them is old, and
+    none after leaving."""
+    return subject.summary.peers if subject.summary.runs and not subject.summary.has_left else ()
+
+
+# ---- keys, charter and manifests
+
+
+def closed_key(subject: Subject) -> Iterator[Fault]:
+    """Finds that nothing is valid that this instance signs."""
+    me, known = subject.settings.me, documents.known(subject.connection)
+    member = known.member(me.organisation)
+    if member is not None and not member.has_left and me.key in unlisted_keys(known, member.name):
+        text = f"nothing is published: the newest root keys of {member.name} have not listed the key of this instance"
+        yield Fault(text, f"nsync key relist {me.key.hex()}")
+    elif subject.has_left:
+        text = (
+            f"{me.name} has left the federation, or was expelled; stop its node. 'nsync charter show' has the details"
+        )
+        yield Fault(text, "nsync bridge remove --tables")
+    elif me.is_closed or subject.settings.charter.key_of(me.author) is None:
+        yield Fault("nothing is published: the manifest in effect has revoked the key of this instance")
+
+
+def old_keys(subject: Subject) -> Iterator[Fault]:
+    """Finds that a rotation of the key has not ended."""
+    me = subject.settings.me
+    if old := [one.key.hex()[:12] for one in me.keys if one.ends is None and one.key != me.key]:
+        yield Fault(f"the old key {', '.join(old)} of {me.name} is not revoked yet")
+
+
+def other_lines(subject: Subject) -> Iterator[Fault]:
+    """Finds a line of charters that would win, and that the anchor does not allow."""
+    known = documents.known(subject.connection)
+    if (rivals := known.rivals()) and not subject.has_left:
+        own, other = known.charter_chain(), known.lines.line_to(rivals[0])
+        yield Fault(
+            f"this node stays with version {len(own)} of the charter. Another line parts from it after version"
+            f" {len(set(own) & set(other))} and reaches version {len(other)}, without the consent of most members here"
+            " or without your organisation. Either two versions were signed at once, or a root key is misused. Agree"
+            " with the members on the right line, and get a new invitation from one that follows it"
+        )
+
+
+def ineffective_revocations(subject: Subject) -> Iterator[Fault]:
+    """Finds the revoked keys whose whole logs still count."""
+    for found in not_in_effect(subject.connection, documents.known(subject.connection)):
+        if not (found.may_arrive and subject.summary.waiting):
+            is_own = found.instance.organisation == subject.settings.me.organisation
+            yield Fault(found.text, found.fix) if is_own else Fault(found.text, who=found.instance.name)
+
+
+def void_keys(subject: Subject) -> Iterator[Fault]:
+    """Finds the keys that somebody has named for a member without its newest root keys."""
+    known = documents.known(subject.connection)
+    for member in subject.settings.charter.organisations:
+        if len(known) and not member.has_left and (keys := unlisted_keys(known, member.name)):
+            yield Fault(
+                f"only replaced or foreign root keys have listed {some_of(sorted(key.hex() for key in keys))} for"
+                f" {member.name}, so nothing counts that is signed with it. If it is a key of {member.name}, that"
+                " organisation runs 'nsync key relist KEY'; otherwise a root key is misused",
+                things=len(keys),
+            )
+
+
+def approvals(subject: Subject) -> Iterator[Fault]:
+    """Finds the requests and proposals that this organisation has not answered."""
+    organisation, known = subject.settings.me.organisation, documents.known(subject.connection)
+    requests = join_requests.waiting(subject.connection, subject.now_ms)
+    asked = {name: f"{name} asks to join the federation" for name in requests}
+    for proposal in open_proposals(known):
+        what = title(proposal.document)
+        if organisation in proposal.asked:
+            asked[what] = f"{what} needs the signature of {organisation}"
+        else:
+            asked = {name: text for name, text in asked.items() if name not in changed_in(proposal.document, known)}
+    return map(Fault, asked.values())
+
+
+def unsigned(subject: Subject) -> Iterator[Fault]:
+    """Finds the proposals that this organisation has signed, and others have not."""
+    return map(Fault, subject.report.unsigned)
+
+
+def waiting_documents(subject: Subject) -> Iterator[Fault]:
+    """Finds a charter or manifest that is stored here, and not in effect."""
+    if subject.report.documents_wait:
+        yield Fault("a new charter or manifest waits. Start the node, and see the check rucio_schema of 'nsync doctor'")

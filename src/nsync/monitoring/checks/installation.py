@@ -1,0 +1,216 @@
+"""Checks the installation: the database, the configuration, the address, and Rucio's server."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator, Sequence
+from functools import partial
+from typing import Optional
+from urllib.parse import urlsplit
+
+from rucio.common.config import config_get_list
+
+from nsync.errors import ConfigError, NsyncError, some_of
+from nsync.instance import config, readers_option
+from nsync.instance.checks import Fault, Needs, Subject
+from nsync.rucio_bridge.capture import partitions, triggers
+from nsync.rucio_bridge.host.sidecar import is_sidecar
+from nsync.store.sql import pooler
+from nsync.transport.http import tls
+from nsync.transport.http.client import fetch_documents
+
+# ---- the database
+
+
+def unsuitable_database(subject: Subject) -> Iterator[Fault]:
+    """Finds a database, a driver or a Rucio beside which nsync cannot work."""
+    if subject.database_problem:
+        yield Fault(subject.database_problem)
+
+
+def outdated_tables(subject: Subject) -> Iterator[Fault]:
+    """Finds that the nsync tables are missing, or of another revision."""
+    if subject.tables_problem:
+        yield Fault(subject.tables_problem)
+
+
+def unknown_schema(subject: Subject) -> Iterator[Fault]:
+    """Finds that Rucio's tables are not as nsync knows them (R7.7)."""
+    if subject.schema_problem:
+        yield Fault(subject.schema_problem)
+
+
+def missing_triggers(subject: Subject) -> Iterator[Fault]:
+    """Finds triggers that are missing or switched off."""
+    if not _is_polled(subject) and (missing := triggers.missing(subject.connection)) and not subject.has_left:
+        yield Fault(
+            f"what users of this Rucio change is not captured, as {len(missing)} triggers are missing or switched off:"
+            f" {some_of(missing)}"
+        )
+
+
+def bare_partitions(subject: Subject) -> Iterator[Fault]:
+    """Finds partitions that were made after the triggers."""
+    if _is_polled(subject) or triggers.missing(subject.connection):
+        return
+    lacking = partitions.installation(subject.connection, triggers.wanted(subject.connection))
+    if names := sorted({name for name, _ in lacking}):
+        yield Fault(
+            f"a statement that names one of these partitions is not captured, as they lack triggers: {some_of(names)}",
+            things=len(names),
+        )
+
+
+def behind_pooler(subject: Subject) -> Iterator[Fault]:
+    """Finds a connection pooler, behind which Rucio's own daemons may fail."""
+    if pooler.is_pooled(subject.connection):
+        yield Fault(
+            "a connection pooler is in front of the database, so nsync prepares no statements. Rucio's daemons do: in"
+            " transaction mode they need PgBouncer 1.21 or newer, with max_prepared_statements"
+        )
+
+
+def wrong_triggers(subject: Subject) -> Iterator[Fault]:
+    """Finds triggers of another nsync, and triggers that polling does not need."""
+    if not _is_polled(subject):
+        if outdated := triggers.outdated(subject.connection):
+            yield Fault(f"different from those of this nsync: {some_of(outdated)}")
+    elif installed := triggers.installed(subject.connection):
+        yield Fault(
+            f"{len(installed)} are installed, although [nsync] capture = poll; run 'nsync bridge install' to drop them"
+        )
+
+
+def _is_polled(subject: Subject) -> bool:
+    return subject.settings.polling is not None if subject.has(Needs.SETTINGS) else config.is_polled()
+
+
+# ---- the configuration
+
+
+def wrong_options(subject: Subject) -> Iterator[Fault]:
+    """Finds an option of [nsync] with a wrong value, and options that nothing reads."""
+    if subject.settings_problem:
+        yield Fault(subject.settings_problem)
+    elif unknown := config.unknown_options():
+        yield Fault(
+            f"[nsync] has unknown options: {', '.join(unknown)}; docs/operator/configuration.md lists those that exist"
+        )
+
+
+def absent_scopes(subject: Subject) -> Iterator[Fault]:
+    """Finds names in `shared_scopes` that no scope of this Rucio has."""
+    present = set(subject.connection.exec_driver_sql("SELECT scope FROM scopes").scalars())
+    if absent := [scope for scope in subject.settings.shared_scopes if scope not in present]:
+        yield Fault(
+            f"[nsync] shared_scopes names {some_of(absent)}, and this Rucio has no such scope; correct the name, or add"
+            " the scope",
+            things=len(absent),
+        )
+
+
+def unusable_key_files(subject: Subject) -> Iterator[Fault]:
+    """Finds a signing key or a TLS key with which the node cannot start on this host."""
+    try:
+        config.require_key(subject.connection)
+    except ConfigError as error:
+        yield Fault(str(error))
+    for load in (partial(config.tls_context, subject.settings.me), readers_option.read):
+        try:
+            load()
+        except ConfigError as error:
+            yield Fault(str(error))
+
+
+def silent_address(subject: Subject) -> Iterator[Fault]:
+    """Calls the own node as a peer would, and finds what prevents it."""
+    me = subject.settings.me
+    try:
+        asyncio.run(fetch_documents(me.url, me.tls, config.egress_proxy()))
+    except NsyncError as error:
+        yield Fault(
+            f"{error}. Start the node with 'nsync serve'. If peers should call another address: 'nsync init --url URL'"
+        )
+
+
+# ---- Rucio's server
+
+
+def no_guests(subject: Subject) -> Iterator[Fault]:
+    """Finds why users of other instances cannot work at this Rucio. It calls the server as another
+    instance would."""
+    from nsync.web.query import other_instances  # it loads Rucio's web modules, which a node does not need
+
+    if "nsync" not in (*_api("endpoints_add"), *_api("endpoints")):
+        yield Fault("cannot work here; '[api] endpoints_add = nsync' lets them in (docs/operator/guests.md)")
+    elif (url := subject.settings.me.rucio) is None:
+        yield Fault("cannot find this Rucio server; 'nsync init --rucio URL' publishes its address")
+    elif (problem := other_instances.ask_instances(url).problem) is not None:
+        yield Fault(
+            f"cannot work at {url}, as this host sees it: {problem}. Start or restart the server. If it has another"
+            " address: 'nsync init --rucio URL'"
+        )
+
+
+def public_differs(subject: Subject) -> Iterator[Fault]:
+    """Finds that the running server does not do what `[nsync] public` says."""
+    answer, me = subject.public_answer, subject.settings.me
+    restart = "Restart the node" if is_sidecar() else "Give all Rucio servers the same option, and restart them"
+    if answer and answer.is_off and config.is_public():
+        yield Fault(f"[nsync] public is true here, but {me.rucio} refuses readers. {restart}")
+    elif answer and answer.instance == me.name and not config.is_public():
+        yield Fault(f"[nsync] public is not true here, but {me.rucio} answers readers. {restart}")
+
+
+_OF_SERVER = (
+    "'nsync init --public' lets them in (docs/operator/readers.md)",
+    "'nsync init --rucio URL'",
+    "The server needs this nsync, '[api] endpoints_add = nsync', and a web server that asks for no login there"
+    " (docs/operator/readers.md)",
+)
+_OF_SIDECAR = (
+    "'nsync init --readers URL' lets them in (docs/operator/sidecar.md)",
+    "'nsync init --readers URL'",
+    "The node must run, and that address must lead to [nsync] readers_listen (docs/operator/sidecar.md)",
+)
+
+
+def no_readers(subject: Subject) -> Iterator[Fault]:
+    """Finds why people without an account cannot read here, or do not come here when another member
+    is down."""
+    answer, me = subject.public_answer, subject.settings.me
+    turn_on, publish, needs = _OF_SIDECAR if is_sidecar() else _OF_SERVER
+    if not config.is_public():
+        if not (answer and answer.instance == me.name):
+            yield Fault(f"are refused here; {turn_on}")
+    elif answer is None or me.rucio is None:
+        yield Fault(f"cannot come here when another member is down; {publish} publishes the address")
+    elif answer.instance is None and not answer.is_off:
+        yield Fault(f"cannot read at {me.rucio}, as this host sees it: {answer.problem}. {needs}")
+    elif answer.instance not in (None, me.name):
+        yield Fault(f"reach {answer.instance!r} at {me.rucio}; publish your own server: {publish}")
+    elif passed := _passed_by(me.rucio, [one.rucio for one in subject.settings.charter.instances if one.rucio]):
+        yield Fault(f"do not come here when another member is down, as {passed}; {publish} changes it")
+
+
+def _passed_by(own: str, published: Sequence[str]) -> Optional[str]:
+    """Says why readers of other members do not use the address `own`; None if they do."""
+    if tls.is_loopback(urlsplit(own).hostname):
+        is_alone = all(tls.is_loopback(urlsplit(one).hostname) for one in published)  # as in a testbed
+        return None if is_alone else f"{own} is an address of this host only"
+    if not own.startswith("https://") and any(one.startswith("https://") for one in published):
+        return f"{own} is without TLS"
+    return None
+
+
+def open_redirect(_: Subject) -> Iterator[Fault]:
+    """Finds that Rucio serves /redirect, which needs no login."""
+    if "redirect" in (_api("endpoints") or ["redirect"]) and "redirect" not in _api("endpoints_remove"):
+        yield Fault(
+            "Rucio shows anybody the checksums and paths of private files at /redirect; '[api] endpoints_remove ="
+            " redirect' closes it"
+        )
+
+
+def _api(option: str) -> list[str]:
+    return [str(one).strip() for one in config_get_list("api", option, raise_exception=False, default=[])]

@@ -1,0 +1,124 @@
+"""Shows the table of checks in four ways.
+
+output                      checks up to    shows
+/health/ready               Cost.PROBE      fixed words, since anybody may read them
+`status`, the dashboard     Cost.QUICK      each problem and each note
+the metrics                 Cost.QUICK      how many things each check has found
+`doctor`                    Cost.SLOW       each check, also those that found nothing
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple, Optional
+
+from sqlalchemy import Engine
+
+from nsync import metrics
+from nsync.instance.checks import Needs, Subject
+from nsync.instance.state import StatusReport
+from nsync.instance.summary import Problem
+from nsync.monitoring.checks.table import Cost, HealthCheck, run_checks
+from nsync.preservation.copies import checks
+from nsync.preservation.copies import sums as copy_sums
+from nsync.rucio_bridge.host import release
+from nsync.signing import verify
+from nsync.store import comparisons, documents
+from nsync.store.logs import damage
+from nsync.transport.http.health import Reasons
+
+_LISTED = {"damaged-segment": "damaged", "corrected-log": "corrected"}
+"""Has the codes of which `doctor` lists each problem by itself, with the word before it. All other
+problems of one name are one finding."""
+
+
+class Finding(NamedTuple):
+    """Holds one line of `nsync doctor`."""
+
+    check: str
+    problem: Optional[str]
+    """Holds the cause, where it is, and the command that fixes it; None if all is well."""
+    is_note: bool = False
+
+
+def readiness(subject: Subject) -> Reasons:
+    """Returns why a node is not ready. The texts come from the table alone, so they hold no name,
+    path or error of this instance."""
+    failed = [check for check, found in run_checks(subject, Cost.PROBE).items() if found and not check.is_note]
+    if not subject.has(Needs.TABLES):
+        failed = failed[:1]  # nothing else matters before they are there
+    return {check.ready or check.code: f"{check.one}; run '{check.fix or 'nsync doctor'}'" for check in failed}
+
+
+def checked_report(subject: Subject) -> StatusReport:
+    """Returns the report of `nsync status`, with its problems and notes."""
+    found = _worded(run_checks(subject, Cost.QUICK))
+    problems = tuple(one for check, its in found.items() if not check.is_note for one in its)
+    notes = tuple(one for check, its in found.items() if check.is_note for one in its)
+    return subject.report._replace(summary=subject.summary._replace(problems=problems, notes=notes))
+
+
+def set_gauges(subject: Subject) -> None:
+    """Sets the metrics of checks, comparisons and copies. A check that cannot run has no value."""
+    counts = {check: sum(one.things for one in found) for check, found in run_checks(subject, Cost.QUICK).items()}
+    metrics.FOUND.problems = {check.code: count for check, count in counts.items() if not check.is_note}
+    metrics.FOUND.notes = {check.code: count for check, count in counts.items() if check.is_note}
+    tally = subject.summary.tally
+    incomplete = {**dict.fromkeys(comparisons.CAUSES, 0), **dict(tally.incomplete)}
+    metrics.FOUND.collections = {
+        (comparisons.COMPLETE, ""): tally.complete,
+        (comparisons.NOT_COMPARED, comparisons.DUE): tally.due,
+        (comparisons.NOT_COMPARED, comparisons.UNSTATED): tally.unstated,
+        **{(comparisons.INCOMPLETE, cause): count for cause, count in incomplete.items()},
+    }
+    sums = copy_sums.by_home(subject.connection)
+    metrics.FOUND.datasets = {
+        (one.home, "unsettled" if one.copies is None else str(one.copies)): one.datasets for one in sums
+    }
+    metrics.FOUND.rarest = {(str(one.did),): one.copies for one in checks.rarest(subject)}
+    ages = {(one.name,): one.age_s(subject.now_ms) for one in subject.report.sources}
+    metrics.FOUND.source_ages = {name: age_s for name, age_s in ages.items() if age_s is not None}
+
+
+def diagnose(engine: Engine, now_ms: int, read_segments: Optional[damage.OnProgress] = None) -> list[Finding]:
+    """Returns the findings of `nsync doctor`.
+
+    With `read_segments`, all stored segments are verified first. Only this writes: it records
+    those that are damaged, so that the node fetches them again.
+    """
+    corrected = () if read_segments is None else _verify_segments(engine, now_ms, read_segments)
+    with engine.connect() as connection:
+        subject = Subject(connection, now_ms)
+        subject.corrected = corrected
+        found = _worded(run_checks(subject, Cost.SLOW))
+    named: dict[str, dict[HealthCheck, list[Problem]]] = {}
+    for check, problems in found.items():
+        named.setdefault(check.doctor or check.code, {})[check] = problems
+    return [finding for name, its in named.items() for finding in _findings(name, its)]
+
+
+def _worded(found: dict[HealthCheck, list[Problem]]) -> dict[HealthCheck, list[Problem]]:
+    """Returns the problems with the commands of the installed Rucio."""
+    return {
+        check: [one._replace(text=release.worded(one.text), command=release.worded(one.command)) for one in its]
+        for check, its in found.items()
+    }
+
+
+def _findings(name: str, found: dict[HealthCheck, list[Problem]]) -> list[Finding]:
+    problems = [one for its in found.values() for one in its]
+    is_note = all(check.is_note for check in found)
+    joined = "; ".join(_with_fix(one) for one in problems if one.code not in _LISTED)
+    texts = [*filter(None, [joined]), *(f"{_LISTED[one.code]}: {one.text}" for one in problems if one.code in _LISTED)]
+    return [Finding(name, text, is_note) for text in texts] or [Finding(name, None, is_note)]
+
+
+def _with_fix(problem: Problem) -> str:
+    is_said = problem.command in problem.text or problem.command.startswith("nsync doctor")
+    return problem.text if is_said else f"{problem.text}; run '{problem.command}'"
+
+
+def _verify_segments(engine: Engine, now_ms: int, on_progress: damage.OnProgress) -> Sequence[str]:
+    with engine.connect() as connection:
+        charter = documents.in_effect(connection) if Subject(connection, now_ms).has(Needs.TABLES) else None
+    return () if charter is None else damage.check(engine, charter, verify, on_progress)

@@ -1,0 +1,78 @@
+"""Checks the release of this Rucio, and what it keeps out of nsync's reach."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from rucio.common.config import config_get, config_has_section
+from sqlalchemy.orm import Session
+
+from nsync.instance.checks import Fault, Needs, Subject
+from nsync.rucio_bridge.host import release
+from nsync.rucio_bridge.host.sidecar import is_sidecar
+from nsync.rucio_bridge.tables.rows import Rows
+from nsync.rucio_bridge.tables.rse_rows import with_wan_priority_zero, without_null
+
+_SHARED_PLUGINS = (
+    "rucio.core.did_meta_plugins.did_column_meta.DidColumnMeta",
+    "rucio.core.did_meta_plugins.json_meta.JSONDidMeta",
+    "nsync.rucio_bridge.plugin.NsyncDidMeta",
+)
+"""Holds the metadata plugins that keep their values in Rucio's own tables, or keep none."""
+
+
+def warnings() -> list[str]:
+    """Returns what an operator must know of this Rucio before it founds or joins a federation."""
+    return [text for text in (release.mixed(), not is_sidecar() and release.anybody_publishes()) if text]
+
+
+def mixed_releases(_: Subject) -> Iterator[Fault]:
+    """Finds that Rucio's server and client are of different releases."""
+    if text := release.mixed():
+        yield Fault(text)
+
+
+def anybody_publishes(_: Subject) -> Iterator[Fault]:
+    """Finds that this Rucio asks for no permission when open data are changed."""
+    if text := release.anybody_publishes():
+        yield Fault(text)
+
+
+def installed_release(subject: Subject) -> Iterator[Fault]:
+    """Finds what this release of Rucio cannot do, and what an upgrade of it would change."""
+    name = f"release {release.installed()}"
+    if release.is_untested():
+        yield Fault(
+            f"{name} is newer than {release.TESTED[-1]}, the last one with which nsync is tested; nsync works with it"
+            " as long as its tables have the same columns"
+        )
+    if not release.keeps_record_ids():
+        yield Fault(f"{name} has no record ids; those of other instances are filled in after Rucio is upgraded")
+    if subject.has(Needs.KNOWN_RUCIO):
+        yield from _priorities(Rows(Session(bind=subject.connection), subject.settings.me.name))
+
+
+def _priorities(rows: Rows) -> Iterator[Fault]:
+    if not release.zero_is_off():
+        if without_null(rows.session):
+            yield Fault(
+                f"release {release.installed()} can turn no operation of a protocol off, as the priorities in"
+                " rse_protocols are NOT NULL since Rucio 38; docs/operator/installing.md has the SQL that fixes it"
+            )
+    elif names := with_wan_priority_zero(rows.session, rows.shared_rse_ids()):
+        yield Fault(
+            f"protocols of {', '.join(names)} are off for the WAN by priority 0, which later releases take for the"
+            " best one; turn them off for good before an upgrade (docs/operator/installing.md)"
+        )
+
+
+def unshared_metadata(_: Subject) -> Iterator[Fault]:
+    """Finds metadata plugins that keep their values outside Rucio's tables."""
+    if not config_has_section("metadata"):  # as Rucio asks
+        return
+    listed = config_get("metadata", "plugins", raise_exception=False, default="")
+    if others := [one for one in map(str.strip, listed.split(",")) if one and one not in _SHARED_PLUGINS]:
+        yield Fault(
+            f"the values of {', '.join(others)} are not shared; nsync shares the columns of a DID and the keys of"
+            " Rucio's JSON plugin"
+        )

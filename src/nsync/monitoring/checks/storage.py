@@ -1,0 +1,153 @@
+"""Checks the storage: what this instance shares, and whether it can use what others share."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, Optional
+
+from rucio.common.constants import RseAttr
+from sqlalchemy import Row, bindparam, text
+from sqlalchemy.orm import Session
+
+from nsync.core.namespace import storage
+from nsync.errors import ConfigError
+from nsync.instance import config
+from nsync.instance.checks import Fault, Subject
+from nsync.rucio_bridge.capture import shared_rses
+from nsync.rucio_bridge.host import release
+from nsync.rucio_bridge.storage import anonymous_read, offers
+from nsync.rucio_bridge.tables import rse_rows
+from nsync.rucio_bridge.tables.rows import RSE_ID, RSES, Rows
+from nsync.rucio_bridge.tables.rse_rows import LocalRse
+from nsync.rucio_bridge.tables.scope_rows import all_scopes
+from nsync.store.sql.queries import using_indexes
+from nsync.store.transaction import Transaction
+
+READS_MAX = 8
+"""Limits the RSEs that are called at the same time."""
+
+_Protocols = Mapping[str, Sequence[Row[Any]]]
+
+
+def unshared_rses(subject: Subject) -> Iterator[Fault]:
+    """Finds the selected RSEs that cannot be shared. The node has recorded them."""
+    for one in sorted(offers.stored(subject.connection).values()):
+        if one.reason is not None:
+            yield Fault(f"RSE {one.name} is not shared: {one.reason}")
+
+
+def mistyped_attributes(subject: Subject) -> Iterator[Fault]:
+    """Finds RSEs that were meant to be shared, but whose attribute misses the expression."""
+    for one in shared_rses.mistyped(Session(bind=subject.connection), subject.settings.rse_expression):
+        yield Fault(str(one), one.fix)
+
+
+def sourceless_rses(subject: Subject) -> Iterator[Fault]:
+    """Finds the foreign RSEs from which no rule here could copy."""
+    rows = _rows(subject)
+    foreign, protocols = _foreign(rows)
+    local = {rse.id: rse for rse in rows.all_rses() if rse.fact.instance == rows.instance and not rse.deleted}
+    targets = rse_rows.protocol_rows(rows.session, local if foreign else ())
+    near: dict[str, list[LocalRse]] = defaultdict(list)
+    for source, target in rows.session.execute(_DISTANCES):
+        near[source] += [local[target]] if target in local else []
+    found: dict[str, list[str]] = defaultdict(list)
+    for rse in foreign:
+        if (reason := _why_no_source(rse, protocols[rse.id], near[rse.id], targets)) is not None:
+            found[reason].append(rse.name)
+    for reason, names in found.items():
+        yield Fault(f"no rule can copy from {', '.join(names)}: {reason}", things=len(names))
+
+
+def _why_no_source(
+    rse: LocalRse, protocols: Sequence[Row[Any]], near: Collection[LocalRse], targets: _Protocols
+) -> Optional[str]:
+    """Checks what Rucio's conveyor needs of a source and a destination."""
+    offered = {row.scheme for row in protocols if row.third_party_copy_read is not None}
+    if not offered:
+        return f"no protocol allows third-party copies; {rse.fact.instance} must allow them, or update nsync 0.2.0"
+    if not near or not rse.attributes.get(RseAttr.FTS):
+        return "the attribute fts or a distance to a local RSE is missing; set '[nsync] fts' in rucio.cfg"
+    with_fts = [one for one in near if one.attributes.get(RseAttr.FTS)]
+    if not with_fts:
+        return (
+            "no local RSE at a distance has the attribute fts; run 'rucio rse attribute set RSE --key fts --value URL'"
+        )
+    taken = {row.scheme for one in with_fts for row in targets[one.id] if row.third_party_copy_write is not None}
+    alike = release.similar_schemes()
+    if offered.isdisjoint(taken.union(*(alike.get(scheme, ()) for scheme in taken))):
+        return f"no local RSE takes third-party copies by {' or '.join(sorted(offered))}; add such a protocol to one"
+    return None
+
+
+def unlisted_rses(subject: Subject) -> Iterator[Fault]:
+    """Finds the foreign RSEs that the open-data listing here leaves out. It never lists a tape."""
+    rows = _rows(subject)
+    disks = [rse for rse in _foreign(rows)[0] if storage.TAPE not in rse.columns and release.filters_listing()]
+    expression = config.listing_expression() if disks else None
+    try:
+        listed = shared_rses.matching(rows.session, expression) if expression else {}
+    except ConfigError:
+        listed = {}
+    if missed := [rse for rse in disks if rse.id not in listed]:
+        more = [f"nsync_origin={instance}" for instance in sorted({rse.fact.instance for rse in missed})]
+        wanted = "|".join([f"({expression})", *more] if expression else ["OpenData=True", *more])
+        effect = "lists no address of the open data there" if expression else "fails to list the files of any open data"
+        yield Fault(
+            f"[opendata] rse_expression = {expression or '(not set)'} does not select"
+            f" {', '.join(rse.name for rse in missed)}, so Rucio {effect}; set it to '{wanted}'",
+            things=len(missed),
+        )
+
+
+def closed_rses(subject: Subject) -> Iterator[Fault]:
+    """Finds the shared RSEs at which an unauthenticated client cannot read a file. It tries no
+    tape, and no RSE that is closed for reading."""
+    rows = _rows(subject)
+    shared = [rse for rse_id, rse in rows.rses(rows.shared_rse_ids()).items() if rse_id in rows.shared_rse_ids()]
+    protocols, asked = rse_rows.protocol_rows(rows.session, rows.shared_rse_ids()), {}
+    paths = _shared_paths(subject, rows, shared)
+    for rse in sorted(shared, key=lambda rse: rse.name):
+        entry = rse_rows.own_entry(rse, protocols[rse.id])
+        if storage.is_readable_disk(entry.attributes) and (path := paths.get(rse.id)):
+            asked[rse.name] = (entry.protocols, path)
+    with ThreadPoolExecutor(READS_MAX) as readers:
+        problems = list(readers.map(lambda one: anonymous_read.read_problem(*one), asked.values()))
+    for name, problem in zip(asked, problems):
+        if problem is not None:
+            yield Fault(f"users of other instances may be unable to read at {name}: {problem}")
+
+
+def _shared_paths(subject: Subject, rows: Rows, rses: Collection[LocalRse]) -> dict[str, str]:
+    """Returns the path of one shared file at each of `rses` that has any, by the id of the RSE."""
+    connection, settings = subject.connection, subject.settings
+    lacking, paths = {rse.id: rse for rse in rses}, {}
+    for scope in all_scopes(Transaction(connection, settings.charter).catalogue, settings.me):
+        replicas = scope._replace(is_whole=False).source("replicas", "c")  # only of DIDs that are shown
+        query = text(
+            f"SELECT {RSE_ID}, c.name, c.path FROM {replicas}"  # noqa: S608 - constants
+            f" AND CAST(c.state AS text) = 'A' AND c.bytes > 0 AND {RSE_ID} IN :rses LIMIT 1"
+        ).bindparams(bindparam("rses", expanding=True))
+        with using_indexes(connection):
+            while lacking and (row := connection.execute(query, {**scope.values, "rses": list(lacking)}).first()):
+                rse_id, name, path = row
+                paths[rse_id] = rows.path_rule(lacking.pop(rse_id)).path(scope.scope, name, path)
+    return paths
+
+
+def _rows(subject: Subject) -> Rows:
+    return Rows(Session(bind=subject.connection), subject.settings.me.name)
+
+
+def _foreign(rows: Rows) -> tuple[list[LocalRse], _Protocols]:
+    """Returns the foreign RSEs that are still shared, and their protocols."""
+    rses = [rse for rse in rows.all_rses() if rse.fact.instance != rows.instance and not rse.deleted]
+    protocols = rse_rows.protocol_rows(rows.session, [rse.id for rse in rses])
+    return sorted((rse for rse in rses if protocols[rse.id]), key=lambda rse: rse.name), protocols
+
+
+_DISTANCES = text("SELECT src_rse_id, dest_rse_id FROM distances WHERE distance IS NOT NULL").columns(
+    src_rse_id=RSES.c.id.type, dest_rse_id=RSES.c.id.type
+)

@@ -1,0 +1,83 @@
+"""Checks what waits for an operator: what is parked, here or at a peer, and what stays here
+although it has left the shared namespace (R5.7, R5.8, R7.6)."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator
+from shlex import quote
+
+from nsync.instance.checks import Fault, Subject
+from nsync.monitoring.checks.completeness import NAMED_MAX
+from nsync.rucio_bridge import parked
+from nsync.rucio_bridge.keeping.kept_copies import COUNT_MAX, KeptGroup
+
+_FOR_BOTH = re.compile(r"(else \S+ must change it|or the schema here must allow it)$")
+_FOR_THE_AUTHOR = re.compile(r"(must change it|must correct the replica)$")
+
+
+def who_can_unpark(batch: str, reason: str, instance: str) -> tuple[str, ...]:
+    """Returns who can remove the reason for which `instance` has parked a batch: that instance, the
+    author of the batch, or either. The end of the reason says so (materialise/checks.py)."""
+    author = batch.partition(" ")[0]
+    if _FOR_BOTH.search(reason):
+        return tuple(sorted({instance, author}))
+    return (author,) if _FOR_THE_AUTHOR.search(reason) else (instance,)
+
+
+def parked_facts(subject: Subject) -> Iterator[Fault]:
+    """Counts the facts that do not fit into this Rucio, and gives the newest reason."""
+    total = subject.report.found.parked
+    if total and (count := total - parked.count_kept(subject.connection)) > 0:
+        cause = parked.newest_cause(subject.connection)
+        why = "" if cause is None else f". Last parked: {parked.changeset_name(cause.batch)}: {cause.reason}"
+        yield Fault(f"this Rucio cannot take {count} of the shared facts{why}", things=count)
+
+
+def parked_at_peers(subject: Subject) -> Iterator[Fault]:
+    """Finds the peers that report that they have parked something of this instance."""
+    for peer in subject.summary.peers if subject.summary.runs else ():
+        if peer.parked is not None:
+            batch, reason = peer.parked
+            text = f"{peer.name} has parked {batch}{': ' * bool(reason)}{reason}. There may be more; ask there"
+            yield Fault(text, who=peer.name if who_can_unpark(batch, reason, peer.name) == (peer.name,) else "")
+
+
+def kept_rows(subject: Subject) -> Iterator[Fault]:
+    """Finds the rows that stay because something here needs them."""
+    count = parked.count_kept(subject.connection) if subject.report.found.parked else 0
+    named = parked.first_kept(subject.connection, NAMED_MAX) if count else []
+    yield from map(Fault, named)
+    if (more := count - len(named)) > 0:
+        yield Fault(f"{more} more rows left the shared namespace and stay here", things=more, is_rest=True)
+
+
+def last_copies(subject: Subject) -> Iterator[Fault]:
+    """Finds the kept files of which no other instance offers a replica."""
+    advice = (
+        "No other instance offers a replica, so this may be the last copy. The home has taken the files out,"
+        " perhaps on purpose ('nsync log' shows who and when): ask it. Then keep them under a rule of your own, or"
+        " release them: 'nsync did release'"
+    )
+    return _kept(subject, lambda group: group.last, advice)
+
+
+def kept_copies(subject: Subject) -> Iterator[Fault]:
+    """Finds the kept files that other instances still offer."""
+    advice = "Other instances offer replicas too; 'nsync did release' releases the copies here"
+    return _kept(subject, lambda group: 0 if group.last else group.files, advice)
+
+
+def _kept(subject: Subject, count_of: Callable[[KeptGroup], int], advice: str) -> Iterator[Fault]:
+    groups = [group for group in subject.kept if count_of(group)]
+    for group in groups[:NAMED_MAX]:
+        one, count = group.example, count_of(group)
+        others = f" and {'at least ' * (count == COUNT_MAX)}{count - 1} more" if count > 1 else ""
+        yield Fault(
+            f"rule {one.rule} of {one.account} keeps {one.did}{others} at {', '.join(one.rses) or 'no RSE'}, which"
+            f" changeset {one.changeset} took out of {one.taken_from}. {advice}",
+            f"nsync did kept {quote(one.rule_did)}",
+            count,
+        )
+    if rest := groups[NAMED_MAX:]:
+        yield Fault(f"{len(rest)} more rules keep such files", things=sum(map(count_of, rest)), is_rest=True)

@@ -1,0 +1,55 @@
+"""Runs all checks of an installation, also the slow ones: for `nsync doctor`.
+
+This module works beside a Rucio whose packages cannot be imported, since that is one of the things
+that it reports.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, NamedTuple, Optional
+
+from nsync.clocks import wall_ms
+from nsync.rucio_bridge.host import release
+
+if TYPE_CHECKING:
+    from nsync.store.logs.damage import OnProgress
+
+
+class CheckResult(NamedTuple):
+    """Holds the result of one check."""
+
+    check: str
+    problem: Optional[str]
+    """Holds the cause, and the command that fixes it; None if all is well."""
+    is_note: bool = False
+    """Tells whether the problem needs no attention."""
+    release: Optional[str] = None
+    """Holds the release of Rucio. Only the check `rucio` has it."""
+
+    @property
+    def needs_attention(self) -> bool:
+        """Tells whether an operator must fix something."""
+        return bool(self.problem) and not self.is_note
+
+    def as_json(self) -> dict[str, Any]:
+        """Returns the result as `nsync doctor --json` prints it."""
+        return {key: value for key, value in self._asdict().items() if key != "release" or self.check == "rucio"}
+
+
+def report(read_segments: Optional[OnProgress] = None) -> list[CheckResult]:
+    """Checks the instance that rucio.cfg names. Raises ConfigError beside an unsupported Rucio.
+
+    With `read_segments`, all stored segments are verified first, and the damaged ones are recorded.
+    It is called with the number of segments that are read, and the number of all.
+    """
+    release.require_supported()
+    try:
+        from nsync.monitoring.checks.outputs import diagnose
+        from nsync.rucio_bridge.host.engine import any_engine
+
+        found = diagnose(any_engine(), wall_ms(), read_segments)
+    except (ImportError, AttributeError) as error:  # Rucio's modules are of two releases, and do not fit together
+        if (mixed := release.mixed()) is None:
+            raise
+        return [CheckResult("rucio packages", f"{mixed}. Until then nothing else can be checked: {error}")]
+    return [CheckResult(*one, release.installed() if one.check == "rucio" else None) for one in found]

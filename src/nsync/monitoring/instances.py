@@ -1,0 +1,113 @@
+"""Breaks the headline of `nsync status` down into one row for each instance: for the dashboard.
+
+Both are made from the same summary by the same functions, so they agree. What is not known at the
+moment is never shown as good: nothing of a silent peer, and nothing of any peer while the node here
+does not run.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from nsync.instance.summary import InstanceSummary, PeerSummary
+from nsync.monitoring import headline
+from nsync.monitoring.checks.table import CHECKS
+from nsync.store.comparisons import COMPLETE, INCOMPLETE
+from nsync.wording import age
+
+GOOD, WAITS, BAD, UNKNOWN = "good", "waits", "bad", "unknown"
+
+COLUMNS = ("instance", "node", "changes", "public data", "must act on")
+
+_STOP_CHANGES = ("rolled-back", "unknown-schema", "not-captured", "clock", "closed-key", "refused-log")
+"""Lists the problems with which changes do not arrive here, or do not leave."""
+
+
+class Cell(NamedTuple):
+    """Holds a text, and how it is to be judged."""
+
+    text: str
+    tone: str
+
+
+class InstanceRow(NamedTuple):
+    """Describes one instance, by COLUMNS."""
+
+    name: str
+    node: Cell
+    changes: Cell
+    data: Cell
+    to_do: Cell
+
+
+_NOT_KNOWN = Cell("not known", UNKNOWN)
+
+
+def rows(me: str, here: InstanceSummary, to_do: Mapping[str, int]) -> list[InstanceRow]:
+    """Returns the row of the instance `me`, and then those of its peers. `to_do` has the number of
+    problems on which each instance must act."""
+    node = Cell("running", GOOD) if here.runs else Cell("not running", BAD)
+    cells = {me: (node, _own_changes(here), _own_data(here)), **{one.name: _of_peer(here, one) for one in here.peers}}
+    return [InstanceRow(name, *its, _to_do(to_do.get(name, 0))) for name, its in cells.items()]
+
+
+def _to_do(count: int) -> Cell:
+    return Cell(f"{count} problem{'s' * (count > 1)}", BAD) if count else Cell("nothing", UNKNOWN)
+
+
+# ---- this instance
+
+
+def _own_changes(here: InstanceSummary) -> Cell:
+    if stop := next((one for one in here.problems if one.code in _STOP_CHANGES), None):
+        return Cell(CHECKS[stop.code].words(stop.things), BAD)
+    if here.waiting:
+        return Cell(f"{here.waiting} wait{'s' * (here.waiting == 1)}", WAITS)
+    return Cell("up to date", GOOD) if _is_connected(here) else _NOT_KNOWN
+
+
+def _own_data(here: InstanceSummary) -> Cell:
+    lacks = headline.not_complete(here)
+    if lacks == headline.NOT_ALL_COMPLETE:
+        parked = sum(one.things for one in here.problems if one.code == "parked")
+        counts = Counter({INCOMPLETE: here.tally.faulty, f"fact{'s' * (parked > 1)} parked": parked})
+        return Cell(", ".join(f"{count} {what}" for what, count in (+counts).items()) or lacks, BAD)
+    if here.is_behind and _is_connected(here):
+        return Cell("comparing" if here.tally.due and not here.waiting else headline.CATCHING_UP, WAITS)
+    if here.waiting or lacks is not None:
+        return Cell(headline.CATCHING_UP if here.waiting else str(lacks), WAITS)
+    if not _is_connected(here):
+        return Cell(f"complete as of the last {'exchange' if here.runs else 'run'}", UNKNOWN)
+    return _complete(here)
+
+
+def _is_connected(here: InstanceSummary) -> bool:
+    return here.runs and not here.is_cut_off
+
+
+def _complete(here: InstanceSummary) -> Cell:
+    return Cell(COMPLETE if here.datasets or here.tally.total else "none", GOOD)
+
+
+# ---- its peers
+
+
+def _of_peer(here: InstanceSummary, peer: PeerSummary) -> tuple[Cell, Cell, Cell]:
+    if not here.runs:
+        return _NOT_KNOWN, _NOT_KNOWN, _NOT_KNOWN
+    if peer.failing_s is not None:
+        return Cell(f"{'failing' if peer.answers else 'silent'} for {age(peer.failing_s)}", BAD), _NOT_KNOWN, _NOT_KNOWN
+    if not peer.answers:
+        return Cell("no answer yet", WAITS), _NOT_KNOWN, _NOT_KNOWN
+    node = Cell("answers, but cannot reach this node", BAD) if peer.unreached else Cell("answers", GOOD)
+    return node, Cell("up to date", GOOD) if peer.has_all else Cell("behind", WAITS), _peer_data(here, peer)
+
+
+def _peer_data(here: InstanceSummary, peer: PeerSummary) -> Cell:
+    state = headline.data_at(peer)
+    if state != INCOMPLETE:
+        return _complete(here) if state == COMPLETE else Cell(state, WAITS)
+    counted = [f"{peer.compared.incomplete} incomplete"] if peer.compared and peer.compared.incomplete else []
+    return Cell(", ".join([*counted, *["data parked"] * (peer.parked is not None)]), BAD)

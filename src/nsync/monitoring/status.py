@@ -1,0 +1,88 @@
+"""Reports how this instance and its peers are: for `nsync status` and the dashboard."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from sqlalchemy import Connection
+
+from nsync.clocks import wall_ms
+from nsync.instance import config
+from nsync.instance.checks import Subject
+from nsync.instance.config import PublicSettings
+from nsync.instance.state import StatusReport
+from nsync.instance.summary import Problem
+from nsync.monitoring.checks.outputs import checked_report
+from nsync.monitoring.headline import sentence
+from nsync.rucio_bridge.host.engine import get_engine
+from nsync.store.logs.progress import LogStatus
+
+
+class CheckedInstance(NamedTuple):
+    """Holds the result of the quick checks, and what they have read."""
+
+    settings: PublicSettings
+    report: StatusReport
+
+    @property
+    def headline(self) -> str:
+        """Returns the one sentence that summarises the state."""
+        return sentence(self.report.summary)
+
+    def as_json(self) -> dict[str, object]:
+        """Returns what `nsync status --json` prints."""
+        report, tally = self.report, self.report.summary.tally
+        return {
+            "summary": self.headline,
+            "problems": list(map(_problem_json, report.summary.problems)),
+            "notes": list(map(_problem_json, report.summary.notes)),
+            "instance": self.settings.me.name,
+            "charter": self.settings.charter.version,
+            **report.found._asdict(),
+            "clock": report.clock,
+            "logs": {name: _log_json(log, report.waits) for name, log in report.logs.items()},
+            "homes": {
+                name: {
+                    "scopes": home.scopes,
+                    "here": home.here._asdict(),
+                    "peers": {peer: found._asdict() for peer, found in home.peers.items()},
+                }
+                for name, home in report.homes.items()
+            },
+            "progress": report.progress._asdict(),
+            "collections": {**tally._asdict(), "incomplete": dict(tally.incomplete)},
+            "compared_at": {
+                peer.name: peer.compared
+                and {"incomplete": peer.compared.incomplete, "uncompared": peer.compared.uncompared}
+                for peer in report.summary.peers
+            },
+            "audits": report.audits,
+            "damaged": [one._asdict() for one in report.damaged],
+            "branched": [one._asdict() for one in report.branched],
+            "returned": [one._asdict() for one in report.returned],
+            "unsigned": report.unsigned,
+            "documents_wait": report.documents_wait,
+            "sources": [one.as_json(wall_ms()) for one in report.sources],
+        }
+
+
+def report() -> CheckedInstance:
+    """Checks the instance that rucio.cfg names. It needs no key, and writes nothing. Raises
+    ConfigError."""
+    settings = config.read_public()
+    with get_engine().connect() as connection:
+        return report_of(connection, settings, wall_ms())
+
+
+def report_of(connection: Connection, settings: PublicSettings, now_ms: int) -> CheckedInstance:
+    """Checks the instance whose database `connection` leads to."""
+    return CheckedInstance(settings, checked_report(Subject(connection, now_ms, settings)))
+
+
+def _problem_json(one: Problem) -> dict[str, object]:
+    return {"code": one.code, "text": one.text, "command": one.command, "things": one.things}
+
+
+def _log_json(log: LogStatus, waits: Mapping[bytes, str]) -> dict[str, object]:
+    return {"stored": log.stored, "applied": log.applied, "refused": log.refused, "waits": waits.get(log.author)}

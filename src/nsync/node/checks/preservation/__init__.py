@@ -1,1 +1,0 @@
-"""Checks what keeps public data safe: their copies, the mirrors, and the checks of files."""

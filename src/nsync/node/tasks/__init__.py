@@ -1,1 +1,0 @@
-"""Holds what a node does beside exchanging, publishing and applying."""

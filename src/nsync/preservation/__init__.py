@@ -1,0 +1,1 @@
+"""Keeps public data safe: counts their copies, mirrors them, and verifies the files."""

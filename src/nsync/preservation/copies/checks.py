@@ -1,0 +1,80 @@
+"""Checks that enough organisations hold each own public dataset: `[nsync] copies_min`.
+
+The node has counted before. This check reads the results, and names the first few datasets.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+from shlex import quote
+
+from nsync.instance.checks import Fault, Subject
+from nsync.instance.config import PublicSettings
+from nsync.monitoring.checks.completeness import NAMED_MAX
+from nsync.preservation.copies import holders
+from nsync.store import copies
+from nsync.store.copies import PublicDataset
+from nsync.wording import copies_of, counted
+
+
+def too_few(subject: Subject) -> Iterator[Fault]:
+    """Finds the own datasets that fewer organisations hold than `copies_min`."""
+    settings = subject.settings
+    if not (named := rarest(subject)):
+        return
+    for one in named:
+        text = f"{one.did} has {copies_of(one.copies)}{_where(one)}, and should have {settings.copies_min}"
+        yield Fault(f"{text}. To do: {_advice(one, settings)}", f"nsync copies {quote(str(one.did))}")
+    sums = copies.tally(subject.connection, settings.me.organisation).by_copies
+    if (more := sum(its.datasets for count, its in sums.items() if count < settings.copies_min) - len(named)) > 0:
+        command = f"nsync copies --own --fewer-than {settings.copies_min}"
+        yield Fault(f"{more} more with fewer than {copies_of(settings.copies_min)}", command, more, is_rest=True)
+
+
+def rarest(subject: Subject) -> list[PublicDataset]:
+    """Returns the first own datasets with too few copies, those with the fewest first."""
+    home, wanted = subject.settings.me.organisation, subject.settings.copies_min
+    if not wanted or subject.has_left:
+        return []
+    return list(islice(copies.each(subject.connection, home=home, fewer_than=wanted, rare_first=True), NAMED_MAX))
+
+
+def _where(one: PublicDataset) -> str:
+    whole = ", ".join(its.organisation for its in one.holdings if its.is_whole)
+    return f"{f', at {whole}' if whole else ''}{', by its last count' if one.is_due else ''}"
+
+
+def _advice(one: PublicDataset, settings: PublicSettings) -> str:
+    """Returns the step that gives one more copy soonest."""
+    me, partial = (
+        settings.me.organisation,
+        [holders.holder_of(its, one.files) for its in one.holdings if not its.is_whole],
+    )
+    members = sum(not its.has_left for its in settings.charter.organisations)
+    if settings.copies_min > members == one.copies:
+        return f"all members hold it, so invite another one, or set [nsync] copies_min = {members}"
+    for its in partial:
+        if its.ungranted and its.organisation != me:
+            at = next(
+                rse.instance
+                for held in one.holdings
+                for rse in held.rses
+                if rse.ungranted and rse.instance != settings.me.name
+            )
+            give = f"nsync grant add {at} {quote(one.did.scope)} replica"
+            return f"{its.organisation} has replicas that do not count without a grant; if you trust it, run: {give}"
+        lacks = f"{its.organisation} lacks {one.files - its.files} of {counted(one.files, 'file')}"
+        if its.bad_files:
+            there = "" if its.organisation == me else " there"
+            return f"{lacks}, since its check found bad ones; 'nsync verify'{there} says whether Rucio can replace them"
+        if its.organisation == me:
+            return f"{lacks} at shared RSEs that can be read; bring them there with a rule, or end a downtime"
+        return f"{lacks}; if it mirrors them, 'nsync mirror list' there shows the progress"
+    if not one.copies:
+        return "no file is at a shared RSE that can be read; share its RSE, or end a downtime"
+    ask = f"ask another member to run: nsync mirror add {quote(str(one.did))} --rse RSE"
+    if not settings.mirrors:
+        state = "is not set" if settings.mirrors is None else "is none"
+        return f"[nsync] mirrors {state}; set it to all or to names, so that copies of others count, and {ask}"
+    return ask

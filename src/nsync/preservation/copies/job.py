@@ -1,0 +1,116 @@
+"""Counts the datasets that are due, and stores the results (R7.13).
+
+The rows are read without a lock, and a short transaction stores the counts. What the counts depend
+on beside the files is summed up in one digest: the RSEs, the grants and the members. When that
+changes, everything is due.
+"""
+
+from __future__ import annotations
+
+import time
+from hashlib import blake2b
+from typing import NamedTuple, Optional
+
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import Did
+from nsync.preservation.copies.count import Counting
+from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
+from nsync.rucio_bridge.tables import opendata
+from nsync.store import copies
+from nsync.store.copies import DueRow, PublicDataset
+from nsync.store.sql import query_cache
+from nsync.store.sql.queries import chunks
+from nsync.store.sql.transactions import retried
+
+DATASETS_MAX = 500
+"""Says how many datasets are read in one snapshot."""
+PART_DATASETS = 50
+"""Says how many datasets one statement reads."""
+READ_S_MAX = 2.0
+"""Says after how long no further part is begun in one snapshot."""
+
+
+class Recount(NamedTuple):
+    """Holds what one snapshot has shown."""
+
+    datasets: dict[DueRow, PublicDataset]
+    containers: dict[DueRow, set[Did]]
+    """Holds the datasets of each PUBLIC container."""
+    gone: list[DueRow]
+    """Holds what is not public any more."""
+    basis: Optional[bytes] = None
+    """Holds the digest of the RSEs, grants and members, if it has changed."""
+
+
+def read_due(database: RucioDatabase) -> Optional[Recount]:
+    """Counts the datasets that have waited longest; None if none is due. It writes nothing."""
+    found, began = Recount({}, {}, []), time.monotonic()
+    with database.reading() as tx:
+        before = copies.basis(tx.connection)
+        if (before and not copies.has_any(tx.connection)) or not database.is_known(tx):
+            return None
+        counting = Counting(tx.session, tx.catalogue, tx.me)
+        if (basis := _basis(tx, counting)) != before:
+            return found._replace(basis=basis)
+        query_cache.allow(tx.connection)
+        for part in chunks(copies.next_due(tx.connection, DATASETS_MAX), PART_DATASETS):
+            _read(tx, counting, list(part), found)
+            if time.monotonic() - began > READ_S_MAX:
+                break
+    return found if any(found) else None
+
+
+@retried
+def record(database: RucioDatabase, found: Recount, now_ms: int) -> None:
+    """Stores what `read_due` has found."""
+    with database.writing_rucio() as tx:
+        if found.basis is not None:
+            copies.begin_again(tx.connection, found.basis)
+            copies.add(tx.connection, tx.charter, opendata.public_dids(tx.connection))
+        for row in found.gone:
+            if row.did_type == fields.CONTAINER:
+                copies.link(tx.connection, tx.charter, row.did, ())
+            copies.remove(tx.connection, row, now_ms)
+        listed = {row: PublicDataset(row.did, fields.CONTAINER, _home(tx, row.did)) for row in found.containers}
+        copies.save(tx.connection, {**found.datasets, **listed}, now_ms)
+        for row, datasets in found.containers.items():
+            copies.link(tx.connection, tx.charter, row.did, datasets)
+
+
+def count_all(database: RucioDatabase, now_ms: int) -> None:
+    """Counts until nothing is due."""
+    while (found := read_due(database)) is not None:
+        record(database, found, now_ms)
+
+
+def has_old_basis(tx: RucioTransaction) -> bool:
+    """Tells whether the RSEs, grants or members are others than those by which was counted."""
+    before = copies.basis(tx.connection)
+    if not before or not copies.has_any(tx.connection):
+        return False
+    return before != _basis(tx, Counting(tx.session, tx.catalogue, tx.me))
+
+
+def _read(tx: RucioTransaction, counting: Counting, rows: list[DueRow], found: Recount) -> None:
+    dids = [row.did for row in rows]
+    states, linked = counting.states(dids), copies.in_containers(tx.connection, dids)
+    types = {did: kind for did, (kind, is_public) in states.items() if is_public or did in linked}
+    counted = counting.count({did: kind for did, kind in types.items() if kind != fields.CONTAINER})
+    for row in rows:
+        if row.did not in types:
+            found.gone.append(row)
+        elif row.did in counted:
+            found.datasets[row] = counted[row.did]
+        else:
+            found.containers[row] = counting.datasets_in(row.did)
+
+
+def _basis(tx: RucioTransaction, counting: Counting) -> bytes:
+    members = sorted((one.name, one.organisation, one.is_closed) for one in tx.charter.instances)
+    homes = sorted((one.name, sorted(one.scopes)) for one in tx.charter.organisations)
+    return blake2b(repr((sorted(counting.rses.items()), counting.grants, members, homes)).encode()).digest()[:16]
+
+
+def _home(tx: RucioTransaction, did: Did) -> str:
+    home = tx.charter.home(did.scope)
+    return home.name if home is not None else ""

@@ -1,0 +1,134 @@
+"""Lists public datasets with their copies: for `nsync copies` and the dashboard.
+
+The rows are read while they are used, from one snapshot.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from typing import NamedTuple, Optional
+
+from nsync.clocks import wall_ms
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import Did
+from nsync.errors import ConfigError
+from nsync.instance import config, names
+from nsync.instance.config import PublicSettings
+from nsync.instance.snapshot import snapshot
+from nsync.preservation.copies import holders, selection
+from nsync.preservation.copies import sums as copy_sums
+from nsync.preservation.copies.holders import HeldTogether
+from nsync.preservation.copies.staleness import Doubt, Doubts
+from nsync.preservation.copies.sums import CopySum
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.store import copies
+from nsync.store.copies import PublicDataset
+
+
+class CopyFilter(NamedTuple):
+    """Says which datasets are wanted. None stands for all."""
+
+    typed: Sequence[str] = ()
+    home: Optional[str] = None
+    scope: Optional[str] = None
+    own: bool = False
+    """Selects those whose home is this organisation."""
+    fewer_than: Optional[int] = None
+    """Selects those with fewer copies, and those that may have fewer as they are not settled."""
+    holder: Optional[str] = None
+    """Selects those of which this organisation has any replica."""
+
+
+class ListedCopies(NamedTuple):
+    """Holds the last count of a dataset."""
+
+    dataset: PublicDataset
+    doubt: Optional[Doubt]
+
+
+class ContainerCopies(NamedTuple):
+    """Says who holds all datasets of a container."""
+
+    did: Did
+    held: HeldTogether
+    doubt: Optional[Doubt]
+
+
+class CopySpread(NamedTuple):
+    """Sums up the public data of the federation."""
+
+    sums: list[CopySum]
+    doubt: Optional[Doubt]
+    """Says why all these numbers may be old."""
+    remarks: list[str]
+
+
+class CopyList:
+    """Reads the counts that a filter selects, within one snapshot."""
+
+    def __init__(self, tx: RucioTransaction, settings: PublicSettings, wanted: CopyFilter, now_ms: int) -> None:
+        """Raises ConfigError if the filter names something that does not exist."""
+        self._tx, self.settings, self.now_ms = tx, settings, now_ms
+        self.doubts = Doubts(tx, settings, now_ms)
+        scope = wanted.scope and selection.common_scope(tx, wanted.scope)
+        self._wanted = wanted._replace(scope=scope, home=tx.me.organisation if wanted.own else wanted.home)
+        wrong = [names.no_member(tx.charter, one) for one in (wanted.home, wanted.holder) if one is not None]
+        wrong += [] if scope is None else [names.no_scope(tx.connection, tx.charter, scope)]
+        for text in filter(None, wrong):
+            raise ConfigError(text)
+        self._named = selection.resolve(tx, wanted.typed)
+
+    def datasets(self) -> Iterator[ListedCopies]:
+        """Yields the wanted datasets, each once."""
+        wanted = self._wanted
+        found = (
+            selection.datasets(self._tx, self._named)
+            if self._named
+            else copies.each(self._tx.connection, home=wanted.home, scope=wanted.scope)
+        )
+        return filter(self._is_wanted, (ListedCopies(one, self.doubts.of(one)) for one in found))
+
+    def containers(self) -> Iterator[ContainerCopies]:
+        """Yields the containers that were named, each with all its datasets."""
+        return (self._container(one) for one in self._named if one.did_type == fields.CONTAINER)
+
+    def may_lack(self) -> Optional[str]:
+        """Says why public datasets may be missing from the list; None if none can be."""
+        return None if self._named else self.doubts.of_list(self._wanted.home)
+
+    def _container(self, named: selection.NamedData) -> ContainerCopies:
+        doubts = [self.doubts.of_container(named.did)]
+
+        def noting(one: PublicDataset) -> PublicDataset:
+            if doubts[0] is None and (doubt := self.doubts.of(one)) is not None:
+                doubts[0] = doubt._replace(text=f"for {one.did} in it: {doubt.text}")
+            return one
+
+        held = holders.together(map(noting, selection.datasets(self._tx, [named])))
+        return ContainerCopies(named.did, held, doubts[0])
+
+    def _is_wanted(self, listed: ListedCopies) -> bool:
+        wanted, (one, doubt) = self._wanted, listed
+        may_have_fewer = doubt is not None and doubt != self.doubts.of_all
+        return (
+            wanted.home in (None, one.home)
+            and wanted.scope in (None, one.did.scope)
+            and (wanted.holder is None or any(its.organisation == wanted.holder for its in one.holdings))
+            and (wanted.fewer_than is None or may_have_fewer or (one.files > 0 and one.copies < wanted.fewer_than))
+        )
+
+
+@contextmanager
+def opened(wanted: CopyFilter) -> Iterator[CopyList]:
+    """Opens the list of the instance that rucio.cfg names. Raises ConfigError."""
+    settings = config.read_public()
+    with snapshot(settings) as tx:
+        yield CopyList(tx, settings, wanted, wall_ms())
+
+
+def spread(tx: RucioTransaction, doubts: Doubts) -> CopySpread:
+    """Sums up all public datasets by their home and their number of copies."""
+    changed = copies.of(tx.connection, doubts.changed)
+    unlisted = [] if doubts.of_all else [*filter(None, [doubts.of_list(None)])]
+    return CopySpread(copy_sums.by_home(tx.connection, changed), doubts.of_all, [*unlisted, *doubts.remarks])

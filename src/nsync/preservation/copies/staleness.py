@@ -1,0 +1,124 @@
+"""Tells why a stored count may not be true now. A count without a doubt is *settled*."""
+
+from __future__ import annotations
+
+from functools import cached_property
+from typing import NamedTuple, Optional
+
+from sqlalchemy import select
+
+from nsync.core.namespace.keys import Did
+from nsync.errors import some_of
+from nsync.instance.checks import Subject
+from nsync.instance.config import PublicSettings
+from nsync.monitoring.checks import installation
+from nsync.preservation.copies import job, sums
+from nsync.rucio_bridge.capture import audit
+from nsync.rucio_bridge.capture.captured_tables import RANGE, RSE
+from nsync.rucio_bridge.completeness.due import DueCollections
+from nsync.rucio_bridge.completeness.verdicts import OUTBOX_MAX
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.drain.drain import facts_in
+from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
+from nsync.store import copies, schema
+from nsync.store.copies import PublicDataset
+from nsync.wording import age
+
+NEW, INCOMPLETE, OLD, CHANGED = "new", "incomplete", "old", "changed"
+
+
+class Doubt(NamedTuple):
+    """Says why a count is not settled."""
+
+    code: str
+    text: str
+
+
+_NEW = Doubt(NEW, "the node has not counted it yet")
+_CHANGED = Doubt(CHANGED, "it has changed since it was counted")
+
+
+class Doubts:
+    """Answers within one snapshot of the database."""
+
+    def __init__(self, tx: RucioTransaction, settings: PublicSettings, now_ms: int) -> None:
+        self._tx, self._subject = tx, Subject(tx.connection, now_ms, settings)
+
+    def of(self, one: PublicDataset) -> Optional[Doubt]:
+        """Returns the most serious doubt about a dataset; None if it is settled."""
+        is_new = not one.counted_ms and one.did not in self._incomplete
+        return _NEW if is_new else self._about(one.did, one.is_due)
+
+    def of_container(self, did: Did) -> Optional[Doubt]:
+        """Returns a doubt about which datasets a container has."""
+        return self._about(did, bool(copies.due_among(self._tx.connection, [did])))
+
+    def of_list(self, home: Optional[str]) -> Optional[str]:
+        """Says why public datasets of one organisation, or of any, may have no row yet."""
+        if self.of_all is not None:
+            return self.of_all.text
+        tx, changed = self._tx, list(map(names_of, self.changed))
+        rows = look_up(tx.session, "o.scope, o.name, o.state = 'P'", "dids_opendata o", ("o.scope", "o.name"), changed)
+        public = [Did(external(scope), name) for scope, name, is_public in rows if is_public]
+        is_behind = not copies.basis(tx.connection) or sums.has_due_containers(tx.connection, home)
+        if is_behind or len(copies.of(tx.connection, public)) < len(public):
+            return "the node has yet to look for new public datasets"
+        homes = {did: tx.charter.home(did.scope) for did in sums.unlisted(tx.connection)}
+        absent = [str(did) for did, its in homes.items() if home in (None, its and its.name)]
+        return f"this Rucio lacks {some_of(absent)}; 'nsync did list' says why" if absent else None
+
+    @cached_property
+    def of_all(self) -> Optional[Doubt]:
+        """Returns a doubt that concerns each count."""
+        here = self._subject.summary
+        if not here.runs:
+            seen = "" if here.seen_s is None else f" (last seen {age(here.seen_s)} ago)"
+            return Doubt(OLD, f"the node does not run{seen}; start it with 'nsync serve'")
+        if self._subject.schema_problem or any(installation.missing_triggers(self._subject)):
+            return Doubt(OLD, "the node does not notice changes in this Rucio; 'nsync status' says why")
+        if self._captured is None:
+            return Doubt(OLD, "the node has yet to read changes that can concern any dataset")
+        if job.has_old_basis(self._tx):
+            return Doubt(OLD, "RSEs, grants or members have changed since the node counted")
+        return None
+
+    @property
+    def changed(self) -> set[Did]:
+        """Returns what the changes in the outbox concern, unless there is a doubt `of_all`."""
+        return set() if self.of_all else self._captured or set()
+
+    @property
+    def remarks(self) -> list[str]:
+        """Returns what this instance may not have heard of. No count can be newer than that."""
+        report = self._subject.report
+        silent = [
+            f"{one.name} {'yet' if one.failing_s is None else f'for {age(one.failing_s)}'}"
+            for one in report.summary.peers
+            if report.summary.runs and (one.failing_s is not None or not one.answers)
+        ]
+        unheard = [f"no exchange with {some_of(silent)}, so copies there may have changed"] * bool(silent)
+        return unheard + ["this instance is still catching up with the others"] * bool(report.progress.behind)
+
+    def _about(self, did: Did, is_due: bool) -> Optional[Doubt]:
+        if found := self._incomplete.get(did):
+            what = "it" if found[0] == did else f"{found[0]}, which holds it,"
+            return Doubt(INCOMPLETE, f"{what} is incomplete here ({found[1]}); 'nsync did status' says why")
+        return self.of_all or (_CHANGED if is_due or did in self.changed else None)
+
+    @cached_property
+    def _incomplete(self) -> dict[Did, tuple[Did, str]]:
+        return sums.incomplete(self._tx.connection)
+
+    @cached_property
+    def _captured(self) -> Optional[set[Did]]:
+        """Returns the DIDs in the outbox, the datasets that it concerns, and the collections that
+        wait for an audit; None for any."""
+        box = schema.outbox.c
+        rows = self._tx.session.execute(select(box.kind, box.a, box.b, box.c, box.d).limit(OUTBOX_MAX)).all()
+        roots = audit.waiting_roots(self._tx.connection)
+        if roots is None or len(rows) == OUTBOX_MAX or any(row.kind in (RSE, RANGE) for row in rows):
+            return None
+        due, facts = DueCollections(self._tx), facts_in(self._tx, rows)
+        due.add(facts)
+        dids = (fact for fact in facts if isinstance(fact, Did))
+        return due.datasets.union(dids, self._tx.rows.collections_below(roots, set))

@@ -1,0 +1,151 @@
+"""Finds why a rule does not get on, by one of its files that is not here yet."""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+from typing import Any, NamedTuple, Optional
+
+from rucio.common.constants import RseAttr
+from rucio.db.sqla import models
+from rucio.db.sqla.constants import LockState, ReplicaState, RequestState, RuleState
+from sqlalchemy import Row, Table, select
+
+from nsync.errors import some_of
+from nsync.preservation.mirrors import targets
+from nsync.preservation.mirrors.tables import LOCKS
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.tables.rows import REPLICAS, RSES
+
+WAIT_S = 60
+"""Says how long work may wait for a daemon before its heartbeat is looked for."""
+ALIVE_S = 1200
+"""Says how long a heartbeat counts. A submitter without work sleeps for half of that."""
+SLOW_S = 86_400
+"""Says after how long a transfer that has not changed is reported, although its daemon runs."""
+MESSAGE_CHARS_MAX = 400
+"""Says how much of the message of a failed transfer is shown."""
+
+_NEXT = {
+    RequestState.PREPARING: ("conveyor-preparer",),
+    RequestState.WAITING: ("conveyor-throttler",),
+    RequestState.QUEUED: ("conveyor-submitter",),
+    RequestState.SUBMITTING: ("conveyor-submitter",),
+    RequestState.SUBMITTED: ("conveyor-poller", "conveyor-receiver"),
+}
+"""Names the daemons that take a request on from each state. The finisher takes all others."""
+_REQUESTS, _HISTORY = models.Request.__table__, models.RequestHistory.__table__
+_BEATS, _DISTANCES, _UPDATED = models.Heartbeat.__table__, models.Distance.__table__, models.UpdatedDID.__table__
+
+
+class RuleCause(NamedTuple):
+    """Says why a rule does not get on. Rules with the same code are reported together."""
+
+    code: str
+    text: str
+    fix: str
+
+
+def cause(tx: RucioTransaction, rule: Row[Any], now: datetime) -> Optional[RuleCause]:
+    """Returns what holds a rule up; None if it is only under way. `rule` is its row."""
+    if rule.state == RuleState.INJECT:
+        return _idle(tx, ("judge-injector",), rule.created_at, now)
+    if rule.state == RuleState.OK:
+        since = select(_UPDATED.c.created_at).where(_UPDATED.c.scope == rule.scope, _UPDATED.c.name == rule.name)
+        return _idle(tx, ("judge-evaluator",), tx.session.execute(since.limit(1)).scalar() or now, now)
+    if rule.state == RuleState.REPLICATING:
+        return _of_waiting(tx, rule, now)
+    found = _of_stuck(tx, rule)
+    if rule.state == RuleState.SUSPENDED:
+        return found._replace(fix=f"{found.fix}; then 'rucio rule update {rule.id} --stuck' tries again")
+    return found._replace(fix=f"{found.fix}; then 'rucio rule update {rule.id} --boost-rule' tries again")
+
+
+def _of_stuck(tx: RucioTransaction, rule: Row[Any]) -> RuleCause:
+    if (lock := _lock(tx, rule, LockState.STUCK)) is not None:
+        return _no_way(tx, lock) or _failure(tx, rule, lock)
+    is_empty = not rule.locks_ok_cnt + rule.locks_replicating_cnt + rule.locks_stuck_cnt
+    if "quota" in (rule.error or "") or (is_empty and rule.state == RuleState.SUSPENDED and not rule.error):
+        account = rule.account.external
+        text = f"the account {account} has not enough quota at {rule.rse_expression}"
+        return RuleCause("quota", text, f"run '{targets.more_quota(account)}'")
+    text = f"its rule is {rule.state.name}: {_short(rule.error) or 'Rucio gives no reason'}"
+    return RuleCause("stuck", text, f"see 'rucio rule show {rule.id}'")
+
+
+def _of_waiting(tx: RucioTransaction, rule: Row[Any], now: datetime) -> Optional[RuleCause]:
+    lock = _lock(tx, rule, LockState.REPLICATING)
+    request = None if lock is None else _request(tx, _REQUESTS, lock)
+    if lock is None or request is None or now - request.updated_at < timedelta(seconds=WAIT_S):
+        return None
+    found = _idle(tx, _NEXT.get(request.state, ("conveyor-finisher",)), request.updated_at, now)
+    if found is None and request.state == RequestState.QUEUED:
+        found = _no_way(tx, lock)
+    if found is None and now - request.updated_at > timedelta(seconds=SLOW_S):
+        text = f"the transfer of {_file(lock)} has been {request.state.name} for more than a day"
+        return RuleCause("slow-transfer", text, f"look for request {request.id} in the logs of the conveyor and of FTS")
+    return found
+
+
+def _idle(tx: RucioTransaction, daemons: tuple[str, ...], since: datetime, now: datetime) -> Optional[RuleCause]:
+    """Reports work that has waited, if none of the daemons that could do it has a heartbeat."""
+    if now - since < timedelta(seconds=WAIT_S):
+        return None
+    alive = select(_BEATS.c.readable).where(_BEATS.c.updated_at > now - timedelta(seconds=ALIVE_S)).distinct()
+    if any(daemon in (name or "") for name in tx.session.execute(alive).scalars() for daemon in daemons):
+        return None
+    return RuleCause("no-daemon", f"no {' or '.join(daemons)} is at work", f"start the daemon rucio-{daemons[0]}")
+
+
+def _no_way(tx: RucioTransaction, lock: Row[Any]) -> Optional[RuleCause]:
+    """Checks what the conveyor needs: a source, a distance, and the attribute fts at both ends."""
+    there = select(RSES.c.id).join(REPLICAS, REPLICAS.c.rse_id == RSES.c.id)
+    there = there.where(REPLICAS.c.scope == lock.scope, REPLICAS.c.name == lock.name, RSES.c.id != lock.rse_id)
+    there = there.where(REPLICAS.c.state == ReplicaState.AVAILABLE, RSES.c.availability_read, ~RSES.c.deleted)
+    ids = tx.session.execute(there.order_by(RSES.c.rse)).scalars().all()
+    rses = tx.rows.rses([*ids, lock.rse_id])
+    target, sources = rses[lock.rse_id], [rses[one] for one in ids]
+    if not sources:
+        text = f"no RSE that is open for reading has {_file(lock)}"
+        return RuleCause("no-source", text, "ask its home to share an RSE that has the file")
+    if not target.attributes.get(RseAttr.FTS):
+        fix = f"run 'rucio rse attribute set {target.name} --key fts --value URL'"
+        return RuleCause("no-fts", f"{target.name} has no attribute fts", fix)
+    names = some_of([one.name for one in sources])
+    if not (sources := [one for one in sources if one.attributes.get(RseAttr.FTS)]):
+        fix = "set '[nsync] fts' in rucio.cfg, and restart the node"
+        return RuleCause("no-fts", f"the sources ({names}) have no attribute fts", fix)
+    near = select(_DISTANCES.c.src_rse_id).where(_DISTANCES.c.dest_rse_id == target.id, _DISTANCES.c.distance >= 0)
+    if {one.id for one in sources}.isdisjoint(tx.session.execute(near).scalars()):
+        fix = f"run 'rucio rse distance set {sources[0].name} {target.name} --distance 10'"
+        return RuleCause("no-distance", f"no source ({names}) has a distance to {target.name}", fix)
+    return None
+
+
+def _failure(tx: RucioTransaction, rule: Row[Any], lock: Row[Any]) -> RuleCause:
+    last = _request(tx, _HISTORY, lock)
+    if last is None or last.state == RequestState.NO_SOURCES:
+        text = f"Rucio found no source for {_file(lock)} when it last tried, but there is one now"
+        return RuleCause("no-source", text, "check the protocols with 'nsync doctor'")
+    text = f"the transfer of {_file(lock)} failed: {_short(last.err_msg or rule.error) or last.state.name}"
+    return RuleCause("transfer-failed", text, "remove the cause, or tell the operator of the source")
+
+
+def _lock(tx: RucioTransaction, rule: Row[Any], state: LockState) -> Optional[Row[Any]]:
+    query = select(LOCKS.c.scope, LOCKS.c.name, LOCKS.c.rse_id).where(LOCKS.c.rule_id == rule.id)
+    return tx.session.execute(query.where(LOCKS.c.state == state).limit(1)).first()
+
+
+def _request(tx: RucioTransaction, table: Table, lock: Row[Any]) -> Optional[Row[Any]]:
+    query = select(table.c.id, table.c.state, table.c.err_msg, table.c.updated_at)
+    query = query.where(table.c.scope == lock.scope, table.c.name == lock.name, table.c.dest_rse_id == lock.rse_id)
+    return tx.session.execute(query.order_by(table.c.updated_at.desc()).limit(1)).first()
+
+
+def _file(lock: Row[Any]) -> str:
+    return f"{lock.scope.external}:{lock.name}"
+
+
+def _short(message: Optional[str]) -> str:
+    """Returns a message in one line. A foreign storage may have written it."""
+    plain = "".join(char if char.isprintable() else " " for char in message or "")
+    return " ".join(plain.split())[:MESSAGE_CHARS_MAX]

@@ -1,0 +1,182 @@
+"""Says how far a mirror is, and what is wrong with it. Only `amounts` reads the locks of files."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from datetime import datetime
+from typing import Any, NamedTuple
+
+from rucio.db.sqla.constants import LockState, RuleState
+from sqlalchemy import ColumnElement, Select, exists, func, select
+from sqlalchemy import text as sql
+
+from nsync.errors import some_of
+from nsync.preservation.mirrors import causes, rules, tables, targets
+from nsync.preservation.mirrors.causes import RuleCause
+from nsync.preservation.mirrors.tables import (
+    DELETED,
+    LEFT_OUT,
+    LOCKS,
+    MIRRORED,
+    RULED,
+    RULES,
+    WANTED,
+    Mirror,
+    MirroredDataset,
+    MirrorProblem,
+)
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.store import schema
+from nsync.wording import counted, size
+
+EXAMINED_MAX = 20
+"""Says of how many stuck rules, and of how many others that are not done, the cause is sought."""
+
+_PUBLIC = schema.dataset.c
+IS_PUBLIC = exists().where(_PUBLIC.scope == MIRRORED.scope, _PUBLIC.name == MIRRORED.name)
+"""Holds the condition for the datasets that are still public."""
+_HAS_RULE = exists().where(RULES.c.id == MIRRORED.rule_id).correlate(schema.mirrored)
+_IS_RULED = (MIRRORED.state == RULED) & _HAS_RULE
+_IS_DELETED = MIRRORED.state.in_((RULED, DELETED)) & ~_HAS_RULE
+IS_TAKEN = (MIRRORED.state == WANTED) | _IS_RULED
+"""Holds the condition for the datasets that have a rule, or are to get one."""
+_IS_DONE = (RULES.c.state == RuleState.OK) & (RULES.c.locks_ok_cnt >= MIRRORED.files)
+_IS_STUCK = RULES.c.state.in_((RuleState.STUCK, RuleState.SUSPENDED))
+
+
+_BAD_FILES = sql(
+    """
+    SELECT count(*) OVER (), b.scope, b.name FROM nsync_bad_copy b
+    WHERE b.standing <> 'declared' AND EXISTS (
+        SELECT 1 FROM locks k JOIN nsync_mirrored m ON m.rule_id = k.rule_id AND m.mirror = :mirror
+        WHERE k.scope = b.scope AND k.name = b.name AND replace(CAST(k.rse_id AS VARCHAR(36)), '-', '') = b.rse_id
+    ) ORDER BY b.scope, b.name LIMIT 1
+    """
+)
+
+
+class MirrorAmount(NamedTuple):
+    """Sums up datasets. A file that several of them hold counts once."""
+
+    datasets: int = 0
+    files: int = 0
+    bytes: int = 0
+
+    def __str__(self) -> str:
+        return f"{counted(self.datasets, 'dataset')}, {counted(self.files, 'file')}, {size(self.bytes)}"
+
+
+class MirrorAmounts(NamedTuple):
+    """Says how much a mirror has taken, how much of that is here, and what has found no room."""
+
+    taken: MirrorAmount
+    copied: MirrorAmount
+    left_out: MirrorAmount
+
+
+def amount_of(rows: Sequence[MirroredDataset]) -> MirrorAmount:
+    """Sums up rows."""
+    return MirrorAmount(len(rows), sum(one.files - one.shared_files for one in rows), sum(one.cost for one in rows))
+
+
+def amounts(tx: RucioTransaction, mirror: Mirror) -> MirrorAmounts:
+    """Returns the progress of a mirror."""
+    is_done = exists().where(RULES.c.id == MIRRORED.rule_id, _IS_DONE).correlate(schema.mirrored)
+    datasets, files, length = _sum(tx, mirror, is_done)
+    for row in tables.datasets(tx.connection, mirror.name, _IS_RULED, ~is_done):
+        here = select(func.count(), func.coalesce(func.sum(LOCKS.c.bytes), 0)).where(LOCKS.c.rule_id == row.rule_id)
+        its_files, its_bytes = tx.connection.execute(here.where(LOCKS.c.state == LockState.OK)).one()
+        files += max(0, min(its_files, row.files) - row.shared_files)
+        length += max(0, min(int(its_bytes), row.bytes) - row.shared_bytes)
+    copied = MirrorAmount(datasets, files, length)
+    return MirrorAmounts(_sum(tx, mirror, IS_TAKEN), copied, _sum(tx, mirror, MIRRORED.state == LEFT_OUT))
+
+
+def problems(tx: RucioTransaction, mirror: Mirror, now: datetime) -> list[MirrorProblem]:
+    """Returns what holds a mirror up, and what it does not copy. `now` is in UTC."""
+    if mirror.is_ending:
+        return [MirrorProblem("ending", "its removal has not ended", f"run 'nsync mirror remove {mirror.name}'")]
+    return [*_held_up(tx, mirror, now), *_refused(tx, mirror), *_of_budget(tx, mirror), *_notes(tx, mirror)]
+
+
+def bad_files(tx: RucioTransaction, mirror: Mirror) -> list[MirrorProblem]:
+    """Reports the files that `nsync verify` has found bad, and that Rucio takes for copied."""
+    count, scope, name = tx.connection.execute(_BAD_FILES, {"mirror": mirror.name}).first() or (0, "", "")
+    found = (
+        f"{counted(count, 'copied file')} {'is' if count == 1 else 'are'} missing or damaged, such as {scope}:{name}"
+    )
+    return [MirrorProblem("bad-file", found, "'nsync verify' says why it is not repaired")] * bool(count)
+
+
+def _held_up(tx: RucioTransaction, mirror: Mirror, now: datetime) -> Iterator[MirrorProblem]:
+    names = (MIRRORED.scope + ":" + MIRRORED.name).label("dataset")
+    unfinished = _with_rules(mirror, RULES, names).where(~_IS_DONE).order_by(RULES.c.updated_at).limit(EXAMINED_MAX)
+    found: dict[str, list[tuple[str, RuleCause]]] = defaultdict(list)
+    for kind in (_IS_STUCK, ~_IS_STUCK):
+        for rule in tx.connection.execute(unfinished.where(kind)).all():
+            if (cause := causes.cause(tx, rule, now)) is not None:
+                found[cause.code].append((rule.dataset, cause))
+    for code, its in found.items():
+        yield MirrorProblem(code, f"{some_of([name for name, _ in its], 1)}: {its[0][1].text}", its[0][1].fix)
+    if (more := tx.connection.execute(_with_rules(mirror, func.count()).where(_IS_STUCK)).scalar_one()) > EXAMINED_MAX:
+        text = f"{more} rules are stuck in all, and {EXAMINED_MAX} of them were examined"
+        yield MirrorProblem("stuck", text, f"'rucio rule list --account {mirror.account}' shows them")
+
+
+def _refused(tx: RucioTransaction, mirror: Mirror) -> Iterator[MirrorProblem]:
+    whys = select(MIRRORED.why).where(MIRRORED.mirror == mirror.name, MIRRORED.why != "").distinct()
+    for why in tx.connection.execute(whys.order_by(MIRRORED.why).limit(EXAMINED_MAX)).scalars().all():
+        is_quota = why == rules.NO_QUOTA
+        yield MirrorProblem(
+            "quota" if is_quota else "refused",
+            f"no rule for {_named(tx, mirror, MIRRORED.why == why)}: {why}"
+            + f" for {mirror.account} at {mirror.rse_expression}" * is_quota,
+            f"run '{targets.more_quota(mirror.account)}'; " * is_quota + "the node tries again each minute",
+        )
+
+
+def _of_budget(tx: RucioTransaction, mirror: Mirror) -> Iterator[MirrorProblem]:
+    if mirror.budget is None:
+        return
+    fix = f"raise it with 'nsync mirror add --name {mirror.name} --budget SIZE'"
+    if (over := _sum(tx, mirror, IS_TAKEN).bytes - mirror.budget) > 0:
+        text = f"it takes {size(over)} more than its budget of {size(mirror.budget)}. Nothing is deleted or added"
+        yield MirrorProblem("over-budget", text, fix)
+    if (left := _sum(tx, mirror, MIRRORED.state == LEFT_OUT)).datasets:
+        text = f"the budget leaves out {_named(tx, mirror, MIRRORED.state == LEFT_OUT)} ({size(left.bytes)})"
+        yield MirrorProblem("left-out", text, fix, is_note=True)
+
+
+def _notes(tx: RucioTransaction, mirror: Mirror) -> Iterator[MirrorProblem]:
+    again = f"'nsync mirror add --name {mirror.name}'"
+    if named := _named(tx, mirror, _IS_DELETED & IS_PUBLIC):
+        text = f"somebody has deleted the rule for {named}, and the node does not make it again"
+        yield MirrorProblem("deleted", text, f"{again} does", is_note=True)
+    has_end = RULES.c.expires_at.is_not(None) & ~RULES.c.locked
+    ends = exists().where(RULES.c.id == MIRRORED.rule_id, has_end).correlate(schema.mirrored)
+    if named := _named(tx, mirror, ends):
+        fix = f"when it has ended, {again} makes a new one"
+        yield MirrorProblem("expires", f"the rule for {named} has got a lifetime", fix, is_note=True)
+    if named := _named(tx, mirror, _IS_RULED & ~IS_PUBLIC):
+        text = f"not public any more: {named}. The copies stay, and count against the budget"
+        fix = "'nsync log' shows who changed it. To let a copy go, end its rule with 'rucio rule remove'"
+        yield MirrorProblem("not-public", text, fix, is_note=True)
+
+
+def _with_rules(mirror: Mirror, *columns: Any) -> Select[Any]:
+    joined = schema.mirrored.join(RULES, RULES.c.id == MIRRORED.rule_id)
+    return select(*columns).select_from(joined).where(MIRRORED.mirror == mirror.name)
+
+
+def _sum(tx: RucioTransaction, mirror: Mirror, where: ColumnElement[bool]) -> MirrorAmount:
+    own = (MIRRORED.files - MIRRORED.shared_files, MIRRORED.bytes - MIRRORED.shared_bytes)
+    query = select(func.count(), *map(func.sum, own)).where(MIRRORED.mirror == mirror.name, where)
+    return MirrorAmount._make(int(one or 0) for one in tx.connection.execute(query).one())
+
+
+def _named(tx: RucioTransaction, mirror: Mirror, where: ColumnElement[bool]) -> str:
+    """Names the first such dataset, and counts the others; empty if there is none."""
+    first = tables.datasets(tx.connection, mirror.name, where, most=1)
+    more = _sum(tx, mirror, where).datasets - 1 if first else 0
+    return "".join(str(one.did) for one in first) + f" and {more} more" * bool(more)

@@ -1,0 +1,201 @@
+"""Makes and ends the rules of a mirror with Rucio's own functions, in short transactions."""
+
+from __future__ import annotations
+
+import logging
+import random
+import time
+from collections import deque
+from itertools import count
+from typing import NamedTuple, Optional
+
+from rucio.common import exception
+from rucio.common.types import InternalAccount, InternalScope
+from rucio.core import rule
+from sqlalchemy import Connection, select, update
+from sqlalchemy.exc import OperationalError
+
+from nsync.core.namespace.keys import Did
+from nsync.errors import ConfigError
+from nsync.failpoints import failpoint
+from nsync.preservation.mirrors import tables, targets
+from nsync.preservation.mirrors.tables import MIRRORED, RULED, RULES, WANTED, Mirror, MirroredDataset
+from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
+from nsync.rucio_bridge.tables.scope_names import swapped
+from nsync.rucio_bridge.worker import HOLD_MS_MAX
+from nsync.store import schema
+from nsync.store.sql.transactions import retried
+
+LOG = logging.getLogger(__name__)
+
+AT_ONCE_FILES_MAX = 20
+"""Says up to how many files a rule gets its locks at once. Rucio's judge-injector makes those of a
+larger one, so that nsync does not hold its write lock meanwhile: a file takes 3 ms."""
+RETRIED_MAX = 20
+"""Says how many refused rules are tried again at one time. If one is made, all others follow."""
+PAGE_ROWS = 200
+"""Says how many rules are ended in one transaction at most."""
+
+ACTIVITY = "User Subscriptions"
+"""Holds Rucio's default activity. Release 38 does not put it in the place of None."""
+NO_QUOTA = "there is not enough quota or space"
+_ROW_IS_LOCKED = "55P03"
+"""Holds the state with which PostgreSQL refuses a row that a daemon has locked."""
+
+
+class EndedRules(NamedTuple):
+    """Counts what has become of the rules of a mirror."""
+
+    ended: int = 0
+    locked: tuple[str, ...] = ()
+    """Holds the ids of those that stay, since somebody has locked them."""
+
+
+# ---- making
+
+
+def wanted(connection: Connection, mirror: Mirror, retry: Optional[random.Random] = None) -> deque[Did]:
+    """Returns the public datasets that wait for a rule, in the order of the mirror. With `retry`,
+    some that Rucio has refused follow."""
+    public = schema.dataset.c
+    is_same = (public.scope == MIRRORED.scope) & (public.name == MIRRORED.name)
+    query = select(MIRRORED.scope, MIRRORED.name, MIRRORED.why != "").join(schema.dataset, is_same)
+    query = query.where(MIRRORED.mirror == mirror.name, MIRRORED.state == WANTED)
+    rarity = (public.copies == 0, public.copies) if mirror.is_rare_first else ()
+    rows = connection.execute(query.order_by(*rarity, MIRRORED.scope, MIRRORED.name)).all()
+    refused = [row for row in rows if row[2]]
+    again = retry.sample(refused, min(len(refused), RETRIED_MAX)) if retry else []
+    return deque(Did(*row[:2]) for row in (*(row for row in rows if not row[2]), *again))
+
+
+def make_some(database: RucioDatabase, mirror: Mirror, dids: deque[Did]) -> int:
+    """Makes the rules for the first of `dids` in one transaction, and takes these out. Returns how
+    many rules it has made."""
+    done, made = _make_some(database, mirror, dids)
+    for _ in range(done):
+        dids.popleft()
+    return made
+
+
+@retried
+def _make_some(database: RucioDatabase, mirror: Mirror, dids: deque[Did]) -> tuple[int, int]:
+    done = made = 0
+    with database.writing_known_rucio("no rule is made", snapshot=False) as tx:
+        if not tables.is_at_work(tx.connection, mirror.name):
+            return len(dids), 0
+        end = time.monotonic() + HOLD_MS_MAX / 1000
+        refusal = _refusal_of_rses(tx, mirror)
+        while done < len(dids) and (not done or time.monotonic() < end):
+            for row in tables.datasets(tx.connection, mirror.name, tables.is_row(dids[done]), MIRRORED.state == WANTED):
+                new = row._replace(why=refusal) if refusal else _with_rule(tx, mirror, row)
+                tables.replace(tx.connection, mirror.name, [row], [new])
+                made += new.state == RULED
+                if row.why and not new.why:
+                    is_refused = (MIRRORED.mirror == mirror.name) & (MIRRORED.why == row.why)
+                    tx.connection.execute(update(schema.mirrored).where(is_refused).values(why=""))
+            done += 1
+        failpoint("mirror-rules")
+    return done, made
+
+
+def _refusal_of_rses(tx: RucioTransaction, mirror: Mirror) -> str:
+    try:
+        targets.rses(tx, mirror.rse_expression)
+    except ConfigError as error:
+        return str(error)
+    return ""
+
+
+def _with_rule(tx: RucioTransaction, mirror: Mirror, row: MirroredDataset) -> MirroredDataset:
+    """Returns the row with its new rule, or with the reason why Rucio makes none."""
+    scope = InternalScope(swapped(row.did.scope))
+    try:
+        with tx.session.begin_nested():
+            (made,) = rule.add_rule(
+                dids=[{"scope": scope, "name": row.did.name}],
+                account=InternalAccount(mirror.account),
+                copies=1,
+                rse_expression=_unused_expression(tx, mirror, scope, row.did.name),
+                grouping="DATASET",
+                weight=None,
+                lifetime=None,
+                locked=False,
+                subscription_id=None,
+                activity=mirror.activity or ACTIVITY,
+                comment=f"nsync mirror {mirror.name}",
+                asynchronous=row.files > AT_ONCE_FILES_MAX,
+                session=tx.session,
+                logger=_debug,
+            )
+    except (exception.InsufficientAccountLimit, exception.RSEOverQuota):
+        return row._replace(why=NO_QUOTA)
+    except exception.DataIdentifierNotFound:
+        return row._replace(why="it is parked or hidden in this Rucio; see 'nsync conflict list'")
+    except exception.RucioException as error:
+        return row._replace(why=" ".join(str(error).split()))
+    except OperationalError as error:
+        if getattr(error.orig, "sqlstate", None) != _ROW_IS_LOCKED:
+            raise
+        return row._replace(why="one of Rucio's daemons was working on its files")
+    is_locked = tx.session.execute(select(RULES.c.locked).where(RULES.c.id == made)).scalar_one()
+    return row._replace(state=RULED, rule_id=made, is_made_locked=bool(is_locked), why="")
+
+
+def _unused_expression(tx: RucioTransaction, mirror: Mirror, scope: InternalScope, name: str) -> str:
+    """Returns the expression, in as many parentheses as make it differ from the rules that exist.
+
+    Rucio refuses a second rule of the same words. But the mirror must not rely on the first one,
+    which somebody else may end.
+    """
+    there = select(RULES.c.rse_expression).where(RULES.c.scope == scope, RULES.c.name == name)
+    used = set(tx.session.execute(there.where(RULES.c.account == InternalAccount(mirror.account))).scalars())
+    return next(one for depth in count() if (one := f"{'(' * depth}{mirror.rse_expression}{')' * depth}") not in used)
+
+
+def _debug(_level: int, text: str, *values: object, **_: object) -> None:
+    LOG.debug(text, *values)
+
+
+# ---- ending
+
+
+def end(database: RucioDatabase, name: str) -> EndedRules:
+    """Lets the rules of a mirror expire, as `rucio rule remove` does, and deletes the mirror. If
+    this is interrupted, the mirror makes no more rules, and a second call ends the rest."""
+    total = EndedRules()
+    while (some := _end_some(database, name)) is not None:
+        total = EndedRules(total.ended + some.ended, total.locked + some.locked)
+        failpoint("mirror-ending")
+        time.sleep(HOLD_MS_MAX / 1000)
+    return total
+
+
+@retried
+def _end_some(database: RucioDatabase, name: str) -> Optional[EndedRules]:
+    with database.writing_known_rucio("no rule is ended", snapshot=False) as tx:
+        mirror = tables.mirrors(tx.connection).get(name)
+        rows = tables.datasets(tx.connection, name, MIRRORED.state == RULED, most=PAGE_ROWS)
+        if mirror is None or not rows:
+            tables.forget(tx.connection, name)
+            return None
+        tables.save(tx.connection, mirror._replace(is_ending=True))
+        until, ended, locked = time.monotonic() + HOLD_MS_MAX / 1000, 0, []
+        for row in rows:
+            found = tx.session.execute(select(RULES.c.id, RULES.c.locked).where(RULES.c.id == row.rule_id)).first()
+            if found is not None and found.locked and not row.is_made_locked:
+                locked.append(found.id)
+            elif found is not None:
+                _expire(tx, found.id)
+                ended += 1
+            tables.replace(tx.connection, name, [row], [])
+            if time.monotonic() > until:
+                break
+    return EndedRules(ended, tuple(locked))
+
+
+def _expire(tx: RucioTransaction, rule_id: str) -> None:
+    rule.update_rule(rule_id, {"locked": False}, session=tx.session)
+    try:
+        rule.update_rule(rule_id, {"lifetime": 0}, session=tx.session)
+    except exception.InvalidRSEExpression:  # its RSEs are gone; this way takes an hour, and needs none
+        rule.delete_rule(rule_id, soft=True, session=tx.session)

@@ -1,0 +1,64 @@
+"""Finds why other instances do not see the copies of a mirror, and who can change that."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+
+from sqlalchemy import text
+
+from nsync.core.namespace.keys import Did
+from nsync.errors import ConfigError, some_of
+from nsync.preservation.mirrors import targets
+from nsync.preservation.mirrors.plan import FILES
+from nsync.preservation.mirrors.tables import Mirror, MirrorProblem
+from nsync.rucio_bridge.capture import shared_rses
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.storage import offers
+from nsync.rucio_bridge.tables.lookup import external, internal
+
+_ENDS = text(f"SELECT scope, min(name), max(name) FROM {FILES} f GROUP BY scope")
+"""Finds the first and last file of each scope. If a prefix covers both, it covers all between."""
+
+
+def problems(
+    tx: RucioTransaction, mirror: Mirror, dids: Iterable[Did], shared_expression: str, now_ms: int
+) -> list[MirrorProblem]:
+    """Returns what hides the copies of these datasets. It reads the names of their files.
+    `shared_expression` is `[nsync] rse_expression`."""
+    return [*_ungranted(tx, dids, now_ms), *_unshared(tx, mirror, shared_expression)]
+
+
+def _ungranted(tx: RucioTransaction, dids: Iterable[Did], now_ms: int) -> Iterator[MirrorProblem]:
+    me, by_home = tx.me, defaultdict(set)
+    for did in dids:
+        for column, *ends in tx.connection.execute(_ENDS, {"scope": internal(did.scope), "name": did.name}):
+            scope = external(column)
+            is_granted = all(tx.catalogue.rulings.may(me, scope, name, "replica", now_ms).effective for name in ends)
+            if not is_granted and (home := tx.charter.home(scope)) is not None:
+                by_home[home.name].add(scope)
+    for name, scopes in sorted(by_home.items()):
+        yield MirrorProblem(
+            "no-grant",
+            f"others do not see or count the copies here of {some_of(sorted(scopes))}: {name} does not grant"
+            f" {me.name} the verb replica there",
+            f"only {name} can change that. Ask its operator to add {me.organisation} to '[nsync] mirrors', or to run"
+            f" 'nsync grant add {me.name} {min(scopes)} replica'",
+            is_note=True,
+        )
+
+
+def _unshared(tx: RucioTransaction, mirror: Mirror, expression: str) -> Iterator[MirrorProblem]:
+    try:
+        rses, selected = targets.rses(tx, mirror.rse_expression), shared_rses.selected(tx.session, expression)
+    except ConfigError:  # a refused rule tells of the one expression, and `nsync doctor` of the other
+        return
+    known = offers.stored(tx.connection)
+    for one in rses:
+        unseen = f"others do not see or count the copies at {one.name}"
+        if one.id not in selected:
+            why = f"'[nsync] rse_expression = {expression}' does not select it"
+            fix = f"share it with '{shared_rses.how_to_share(one.name, expression)}'"
+            yield MirrorProblem("unshared-rse", f"{unseen}: {why}", fix, is_note=True)
+        elif one.id in known and (reason := known[one.id].reason) is not None:
+            yield MirrorProblem("unshared-rse", f"{unseen}: {reason}", "see 'nsync doctor'", is_note=True)

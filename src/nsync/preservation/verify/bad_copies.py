@@ -1,0 +1,117 @@
+"""Stores the local replicas that were found missing or damaged, until they are right again.
+
+FOUND ──┬── too many ──► HELD ──consent──┐
+        ├────────────────────────────────┴─► DECLARED: Rucio fetches the file
+        └──► UNREPAIRED: a condition of `declaring` is not met, and no row of Rucio has changed
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Sequence
+from typing import Any, NamedTuple, Optional
+
+from sqlalchemy import Connection, Row, delete, insert, select, text, tuple_
+
+from nsync.core.namespace.keys import Did
+from nsync.preservation.verify import progress
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.tables.lookup import external, names_of
+from nsync.store import schema
+from nsync.store.sql.queries import chunks, using_indexes
+
+FOUND, HELD, UNREPAIRED, DECLARED = "found", "held", "unrepaired", "declared"
+
+_TABLE = schema.bad_copy
+_KEY = (_TABLE.c.rse_id, _TABLE.c.scope, _TABLE.c.name)
+
+
+class BadCopy(NamedTuple):
+    """Describes a local replica that was found missing or damaged."""
+
+    rse_id: str
+    did: Did
+    finding: str
+    text: str
+    """Says what the storage has answered."""
+    checked_ms: int
+    standing: str = FOUND
+    why: str = "the check has not come to its repair; run 'nsync verify'"
+    """Says from where it is repaired, or why it is not and what to do."""
+    also_bad: tuple[tuple[str, str], ...] = ()
+    """Holds the instance and RSE of the replicas of others that were found bad too."""
+
+
+def of(connection: Connection, rse_id: str, files: Collection[Did]) -> dict[Did, BadCopy]:
+    """Returns those of these files that are bad at an RSE."""
+    queries = (select(_TABLE).where(*_among(rse_id, some)) for some in chunks(files))
+    return {one.did: one for query in queries for one in map(_bad_copy, connection.execute(query))}
+
+
+def page(connection: Connection, after: Optional[BadCopy], most: int) -> list[BadCopy]:
+    """Returns the next bad replicas, by RSE and name."""
+    later = [] if after is None else [tuple_(*_KEY) > tuple_(after.rse_id, *names_of(after.did))]  # type: ignore[arg-type]
+    return list(map(_bad_copy, connection.execute(select(_TABLE).where(*later).order_by(*_KEY).limit(most))))
+
+
+def standing(connection: Connection, wanted: Sequence[str], most: int) -> list[BadCopy]:
+    """Returns some bad replicas of these standings."""
+    query = select(_TABLE).where(_TABLE.c.standing.in_(wanted)).limit(most)
+    return sorted(map(_bad_copy, connection.execute(query)))
+
+
+def in_dataset(tx: RucioTransaction, rse_id: str, did: Did, most: int) -> tuple[int, int, list[BadCopy]]:
+    """Returns how many files of a public dataset are bad at an RSE, how many of them are not
+    declared, and the first ones. Those that others must know of come first."""
+    if tx.connection.execute(select(_TABLE.c.name).where(*_among(rse_id, None)).limit(1)).first() is None:
+        return 0, 0, []
+    source = """
+        (SELECT child_scope, child_name FROM contents WHERE scope = :scope AND name = :name
+         UNION ALL SELECT CAST(:scope AS VARCHAR), CAST(:name AS VARCHAR)) k
+        CROSS JOIN nsync_bad_copy b WHERE b.rse_id = :rse AND b.scope = k.child_scope AND b.name = k.child_name
+        """
+    values = dict(zip(("scope", "name"), names_of(did)), rse=rse_id, declared=DECLARED, most=most)
+    counts = f"SELECT count(*), count(nullif(b.standing, :declared)) FROM {source}"
+    first = f"SELECT b.* FROM {source} ORDER BY b.standing = :declared, b.also_bad = '[]', b.scope, b.name LIMIT :most"
+    with using_indexes(tx.connection):
+        bad, undeclared = tx.connection.execute(text(counts), values).one()
+        return bad, undeclared, list(map(_bad_copy, tx.connection.execute(text(first), values))) if bad else []
+
+
+def datasets_of(tx: RucioTransaction, files: Collection[Did]) -> dict[Did, set[Did]]:
+    """Returns for each file the datasets that hold it and that `verify` knows as public."""
+    held = tx.rows.held_by(files)
+    public = progress.known(tx.connection, {*files, *held})
+    found = {did: {did} & public for did in files}
+    for parent in public & held.keys():
+        for child in held[parent] & found.keys():
+            found[child].add(parent)
+    return found
+
+
+def store(tx: RucioTransaction, rse_id: str, bad: Sequence[BadCopy], ended: Collection[Did] = ()) -> None:
+    """Stores what is known of files at one RSE, and forgets those that are not bad any more. The
+    results of their datasets are then to be signed again."""
+    files = {*ended, *(one.did for one in bad)}
+    for some in chunks(files):
+        tx.connection.execute(delete(_TABLE).where(*_among(rse_id, some)))
+    if bad:
+        tx.connection.execute(insert(_TABLE), list(map(_row, bad)))
+    if files:
+        progress.mark_changed(tx.connection, rse_id, set().union(*datasets_of(tx, files).values()))
+
+
+def _among(rse_id: str, files: Optional[Collection[Did]]) -> list[Any]:
+    named = [] if files is None else [tuple_(*_KEY[1:]).in_(list(map(names_of, files)))]
+    return [_TABLE.c.rse_id == rse_id, *named]
+
+
+def _row(one: BadCopy) -> dict[str, Any]:
+    row = {**one._asdict(), "also_bad": json.dumps(one.also_bad), **dict(zip(("scope", "name"), names_of(one.did)))}
+    return {column.name: row[column.name] for column in _TABLE.c}
+
+
+def _bad_copy(row: Row[Any]) -> BadCopy:
+    also_bad = tuple((instance, rse) for instance, rse in json.loads(row.also_bad))
+    did = Did(external(row.scope), row.name)
+    return BadCopy(row.rse_id, did, row.finding, row.text, row.checked_ms, row.standing, row.why, also_bad)

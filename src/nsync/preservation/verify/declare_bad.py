@@ -1,0 +1,143 @@
+"""Declares a replica bad, so that Rucio's conveyor fetches the file again, and never so that it is
+lost.
+
+Rucio's necromancer takes a BAD replica minutes or hours later. If by then no other replica is
+AVAILABLE or TEMPORARY_UNAVAILABLE, it marks the file LOST and detaches it from all datasets. If no
+rule locks the replica, it has it deleted. Neither can be ruled out beforehand: a mirror may leave,
+or begin its own repair.
+
+So one transaction tests the conditions, declares, and takes the necromancer's step for a file that
+can be recovered, both with Rucio's own functions. The replica goes from AVAILABLE to COPYING with a
+request, and no necromancer ever sees it BAD. If the source goes later, the rule is STUCK, and
+nothing is lost. These functions are the same in Rucio 38 to 41.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Any, Optional
+
+from rucio.common.constants import RseAttr
+from rucio.common.types import InternalAccount, InternalScope
+from rucio.core.replica import declare_bad_file_replicas, update_replicas_states
+from rucio.core.rule import update_rules_for_bad_replica
+from rucio.core.transfer import list_transfer_admin_accounts
+from rucio.db.sqla import models
+from rucio.db.sqla.constants import BadFilesStatus, ReplicaState
+from sqlalchemy import or_, select
+
+from nsync.core.namespace.keys import Did
+from nsync.failpoints import failpoint
+from nsync.preservation.verify.local_copies import FileCopy
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.host import release
+from nsync.rucio_bridge.host.sidecar import is_sidecar
+from nsync.rucio_bridge.tables import rse_rows
+from nsync.rucio_bridge.tables.lookup import utc_now
+from nsync.rucio_bridge.tables.rse_rows import LocalRse
+from nsync.rucio_bridge.tables.scope_names import swapped
+
+ISSUER = "root"
+"""Names the account that Rucio records for the declaration. Each Rucio has it."""
+
+_TOOLS = (RseAttr.FTS, RseAttr.GLOBUS_ENDPOINT_ID)
+"""Holds the attributes of which both ends of a transfer need one."""
+
+
+def hold(tx: RucioTransaction, did: Did, rse_ids: Collection[str]) -> None:
+    """Keeps others from changing these replicas, their locks and their rules until the transaction
+    ends. Raises OperationalError at once if somebody is changing them."""
+    lock, rule = models.ReplicaLock, models.ReplicationRule
+    locking = select(lock.rule_id).where(lock.scope == _scope(did), lock.name == did.name, lock.rse_id.in_(rse_ids))
+    tx.session.execute(select(rule.id).where(rule.id.in_(locking)).with_for_update(nowait=True)).all()
+    for table in (lock, models.RSEFileAssociation):
+        named = (table.scope == _scope(did), table.name == did.name, table.rse_id.in_(rse_ids))
+        tx.session.execute(select(table.rse_id).where(*named).with_for_update(nowait=True)).all()
+
+
+def why_not_at(tx: RucioTransaction, bad: FileCopy, at: LocalRse) -> Optional[str]:
+    """Says why Rucio would not bring a new copy to this RSE, and what to do; None if it would."""
+    if is_sidecar():
+        return "a sidecar declares nothing and copies nothing; have the owner of the storage put that copy in its place"
+    accounts, name = _lockers(tx, bad), Did(swapped(bad.did.scope), bad.did.name)
+    if not accounts:
+        return (
+            "no rule locks it, so Rucio would delete it and fetch nothing; add one, best on its dataset:"
+            f" 'rucio rule add {name} --copies 1 --rses {at.name}'"
+        )
+    if not bad.agrees:
+        return "its row in Rucio has another size or checksum than the file; correct the table replicas"
+    if not tx.session.execute(select(models.RSE.availability_write).where(models.RSE.id == at.id)).scalar():
+        return f"{at.name} is closed for writing; open it"
+    if at.attributes.get(RseAttr.RESTRICTED_WRITE) and not _are_admins(tx, accounts):
+        return f"{at.name} has restricted_write, and a rule of an account without the attribute admin locks the file"
+    if not any(map(at.attributes.get, _TOOLS)):
+        return f"{at.name} has no FTS server; run 'rucio rse attribute set {at.name} --key fts --value URL'"
+    return None
+
+
+def why_not_from(tx: RucioTransaction, bad: FileCopy, at: LocalRse, source: LocalRse) -> Optional[str]:
+    """Says why Rucio's conveyor would not copy from `source`, and what to do; None if it would."""
+    is_local = source.fact.instance == tx.me.name
+    owner = tx.charter.by_name(source.fact.instance)
+    if not is_local and not (
+        owner and tx.catalogue.rulings.may(owner, bad.did.scope, bad.did.name, "replica").effective
+    ):
+        grant = f"nsync grant add {source.fact.instance} {bad.did.scope} replica"
+        return f"its grant is revoked, and a checksum finds no forgery; if the home trusts it, it runs '{grant}'"
+    if source.attributes.get(RseAttr.RESTRICTED_READ) and not _are_admins(tx, _lockers(tx, bad)):
+        return "it has restricted_read, and a rule of an account without the attribute admin locks the file"
+    if not any(source.attributes.get(key) and at.attributes.get(key) for key in _TOOLS):
+        fix = f"run 'rucio rse attribute set {source.name} --key fts --value URL'"
+        return f"it has no attribute fts; {fix if is_local else 'set [nsync] fts in rucio.cfg, and restart the node'}"
+    ends = (models.Distance.src_rse_id == source.id, models.Distance.dest_rse_id == at.id)
+    if tx.session.execute(select(models.Distance.distance).where(*ends)).scalar() is None:
+        return f"it has no distance; run 'rucio rse distance set {source.name} {at.name} --distance 1'"
+    protocols, alike = rse_rows.protocol_rows(tx.session, [source.id, at.id]), release.similar_schemes()
+    offered = {row.scheme for row in protocols[source.id] if row.third_party_copy_read is not None}
+    taken = {row.scheme for row in protocols[at.id] if row.third_party_copy_write is not None}
+    if offered.isdisjoint(taken.union(*(alike.get(scheme, ()) for scheme in taken))):
+        return f"it and {at.name} have no protocol for third-party copies in common; add one"
+    return None
+
+
+def declare(tx: RucioTransaction, bad: FileCopy, finding: str) -> None:
+    """Declares a replica bad, and requests its transfer. Call it after `hold`, and only if nothing
+    above has a reason against it."""
+    named = {"scope": _scope(bad.did), "name": bad.did.name, "rse_id": bad.rse_id}
+    reason, issuer = f"nsync verify: {finding}", InternalAccount(ISSUER)
+    declare_bad_file_replicas([dict(named)], reason, issuer, BadFilesStatus.BAD, force=True, session=tx.session)
+    failpoint("verify-declared")
+    update_rules_for_bad_replica(**named, nowait=True, session=tx.session, logger=lambda *_: None)
+    tx.session.flush()
+
+
+def take_back(tx: RucioTransaction, copy: FileCopy) -> None:
+    """Makes a declared replica AVAILABLE, as a transfer does. Call it only for one that was just
+    read and found right, and that Rucio has given up."""
+    named = {"scope": _scope(copy.did), "name": copy.did.name, "rse_id": copy.rse_id}
+    update_replicas_states([{**named, "state": ReplicaState.AVAILABLE}], session=tx.session)
+
+
+def stuck_rules(tx: RucioTransaction, copy: FileCopy) -> list[str]:
+    """Returns the ids of the rules that wait for a replica."""
+    lock = models.ReplicaLock
+    named = (lock.scope == _scope(copy.did), lock.name == copy.did.name, lock.rse_id == copy.rse_id)
+    return sorted(tx.session.execute(select(lock.rule_id).where(*named)).scalars())
+
+
+def _lockers(tx: RucioTransaction, copy: FileCopy) -> set[Any]:
+    """Returns the accounts whose rules lock a replica, and have not expired."""
+    lock, rule = models.ReplicaLock, models.ReplicationRule
+    named = (lock.scope == _scope(copy.did), lock.name == copy.did.name, lock.rse_id == copy.rse_id)
+    lasts = or_(rule.expires_at.is_(None), rule.expires_at > utc_now(), rule.locked)
+    query = select(rule.account).join(lock, lock.rule_id == rule.id).where(*named, lasts)
+    return set(tx.session.execute(query).scalars())
+
+
+def _are_admins(tx: RucioTransaction, accounts: set[Any]) -> bool:
+    return bool(accounts <= list_transfer_admin_accounts(session=tx.session))
+
+
+def _scope(did: Did) -> Any:
+    return InternalScope(swapped(did.scope))

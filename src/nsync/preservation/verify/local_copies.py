@@ -1,0 +1,186 @@
+"""Reads the replicas of public files with their addresses, one page at a time."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+from typing import Any, NamedTuple, Optional
+
+from rucio.core.credential import get_signed_url
+from rucio.core.rse import get_rse_protocols
+from rucio.rse.rsemanager import create_protocol
+from sqlalchemy import text
+from sqlalchemy.orm import Session
+
+from nsync.core.namespace import fields, storage
+from nsync.core.namespace.keys import Did
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.host import release
+from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
+from nsync.rucio_bridge.tables.rows import RSE_ID
+from nsync.rucio_bridge.tables.rse_rows import LocalRse
+from nsync.rucio_bridge.tables.scope_names import swapped, swapped_sql
+from nsync.store.sql.queries import using_indexes
+
+SIGNED_S = 24 * 3600
+"""Says how long a signed address lasts. A page of large files may be read slowly."""
+
+TAPE, CLOSED, VOLATILE = "tape", "closed", "volatile"
+NEVER_ASKED = {
+    TAPE: "it is tape, from which nothing is recalled",
+    CLOSED: "it is closed for reading",
+    VOLATILE: "it is volatile, so its files may go at any time",
+}
+"""Says why the storage of an RSE is asked nothing."""
+
+_COPY = (
+    f"c.scope, c.name, {RSE_ID} AS rse, c.state, c.lock_cnt, CAST(c.updated_at AS VARCHAR(40)) AS version,"
+    " c.path, d.bytes, d.adler32, d.md5, c.bytes AS its_bytes, c.adler32 AS its_adler32, c.md5 AS its_md5"
+)
+_COUNTS = f"""
+    (c.state = 'A' OR (SELECT 1 FROM nsync_bad_copy b
+                       WHERE b.rse_id = {RSE_ID} AND b.scope = c.scope AND b.name = c.name) = 1)
+    """
+"""Holds for the replicas that a check covers: those in use, and those that are being repaired."""
+
+
+class FileCopy(NamedTuple):
+    """Describes one replica at one moment, with the size and checksums of its file."""
+
+    did: Did
+    rse_id: str
+    is_available: bool
+    state: str
+    """Holds Rucio's letter."""
+    locks: int
+    version: str
+    """Changes with each change of the row."""
+    path: Optional[str]
+    bytes: int
+    adler32: Optional[str]
+    md5: Optional[str]
+    agrees: bool
+    """Tells whether the row has no other size or checksum than its file."""
+    pfns: tuple[str, ...] = ()
+    prefixes: tuple[str, ...] = ()
+
+    @property
+    def is_being_repaired(self) -> bool:
+        """Tells whether the replica is declared bad, or Rucio tries to fetch it for a rule."""
+        return self.state == "D" or (self.state in "CU" and self.locks > 0)
+
+    @property
+    def is_given_up(self) -> bool:
+        """Tells whether Rucio's transfer has failed, so that a rule is STUCK."""
+        return self.state == "U" and self.locks > 0
+
+    @property
+    def is_leaving(self) -> bool:
+        """Tells whether the replica is out of use, and will not come back."""
+        return self.state not in "AT" and not self.is_being_repaired
+
+    def is_like(self, other: Optional[FileCopy]) -> bool:
+        """Tells whether this replica is in use, and was not changed until `other` was read."""
+        return self.is_available and other is not None and self[:-2] == other[:-2]
+
+
+class Share(NamedTuple):
+    """Says how much of a dataset lies at one RSE."""
+
+    files: int
+    bytes: int
+
+
+def never_asked(rse: LocalRse) -> Optional[str]:
+    """Returns the key of NEVER_ASKED that holds for an RSE; None if its files can be checked."""
+    if storage.TAPE in rse.columns or any(rse.attributes.get(key) for key in ("istape", "staging_required")):
+        return TAPE
+    if storage.DOWN in rse.columns:
+        return CLOSED
+    return VOLATILE if ("volatile", "True") in rse.columns else None
+
+
+def shares(tx: RucioTransaction, did: Did, did_type: str) -> dict[str, Share]:
+    """Sums up what each RSE has of a public dataset, by its id."""
+    source, where = _files_of(did_type)
+    query = f"SELECT {RSE_ID}, count(*), sum(c.bytes) FROM {source} WHERE {where} GROUP BY c.rse_id"
+    with using_indexes(tx.connection):
+        rows = tx.connection.execute(text(query), dict(zip(("scope", "name"), names_of(did)))).all()
+    return {rse_id: Share(files, int(size or 0)) for rse_id, files, size in rows}
+
+
+def page(tx: RucioTransaction, did: Did, did_type: str, rse_id: str, after: Optional[Did], most: int) -> list[Did]:
+    """Returns the next files of a public dataset that lie at an RSE."""
+    source, where = _files_of(did_type)
+    order = "c.scope, c.name" if did_type == fields.FILE else "k.child_scope, k.child_name"
+    later = "" if after is None else f"AND ({order}) > (:after_scope, :after_name)"
+    query = f"SELECT {order} FROM {source} WHERE {where} AND {RSE_ID} = :rse {later} ORDER BY {order} LIMIT {most}"
+    names = (*names_of(did), *(names_of(after) if after else ()))
+    values = dict(zip(("scope", "name", "after_scope", "after_name"), names), rse=rse_id)
+    with using_indexes(tx.connection):
+        return [Did(external(scope), name) for scope, name in tx.connection.execute(text(query), values)]
+
+
+def _files_of(did_type: str) -> tuple[str, str]:
+    """Returns the tables and the condition for the replicas of a dataset. A private file that
+    somebody here has attached to a foreign dataset is none of its files."""
+    if did_type == fields.FILE:
+        return "replicas c", f"c.scope = :scope AND c.name = :name AND {_COUNTS}"
+    is_shared = f"e.scope = {swapped_sql('c.scope')} AND e.name = c.name AND e.type IS NOT NULL"
+    return (
+        "contents k CROSS JOIN replicas c",
+        "k.scope = :scope AND k.name = :name AND c.scope = k.child_scope AND c.name = k.child_name"
+        f" AND {_COUNTS} AND (SELECT 1 FROM nsync_did e WHERE {is_shared}) = 1",
+    )
+
+
+def of_files(session: Session, files: Collection[Did]) -> dict[tuple[str, Did], FileCopy]:
+    """Returns all replicas of these files without addresses, by the id of the RSE and the file."""
+    source = (
+        "replicas c JOIN dids d ON d.scope = c.scope AND d.name = c.name JOIN rses r ON r.id = c.rse_id"
+        " AND NOT r.deleted"
+    )
+    found = {}
+    for row in look_up(session, _COPY, source, ("c.scope", "c.name"), list(map(names_of, files))):
+        did, facts = Did(external(row.scope), row.name), (row.bytes, row.adler32, row.md5)
+        agrees = all(None in pair or str(pair[0]).lower() == str(pair[1]).lower() for pair in zip(facts, row[-3:]))
+        about = (row.state == "A", row.state, row.lock_cnt or 0, row.version, row.path)
+        found[row.rse, did] = FileCopy(did, row.rse, *about, row.bytes or 0, row.adler32, row.md5, agrees)
+    return found
+
+
+def with_addresses(session: Session, copies: Sequence[FileCopy]) -> list[FileCopy]:
+    """Adds the addresses to replicas that are in use."""
+    makers = {rse_id: _Addresses(session, rse_id) for rse_id in {one.rse_id for one in copies if one.is_available}}
+    return [makers[one.rse_id].added(one) if one.is_available else one for one in copies]
+
+
+class _Addresses:
+    """Makes the addresses at one RSE by Rucio's classes of protocols, the best first.
+
+    `list_replicas` does the same, but asks the database once more for each address. Protocols for
+    the LAN are taken only where there is no other: this machine may be outside it.
+    """
+
+    def __init__(self, session: Session, rse_id: str) -> None:
+        self._settings = settings = get_rse_protocols(rse_id, session=session)
+        self._prefixes = tuple(one["prefix"] or "" for one in settings["protocols"])
+        self._protocols = self._readers("wan") or self._readers("lan")
+
+    def _readers(self, domain: str) -> list[Any]:
+        ranks = [(release.priority(one["domains"][domain]["read"]), one) for one in self._settings["protocols"]]
+        made = []
+        for _, one in sorted((pair for pair in ranks if pair[0] is not None), key=lambda pair: pair[0] or 0):
+            with suppress(Exception):  # a class that is not installed; Rucio then lists no address either
+                made.append(create_protocol(self._settings, "read", one["scheme"], domain, protocol_attr=dict(one)))
+        return made
+
+    def added(self, copy: FileCopy) -> FileCopy:
+        """Returns a replica with its addresses."""
+        name, pfns = {"scope": swapped(copy.did.scope), "name": copy.did.name, "path": copy.path}, []
+        for protocol in self._protocols if copy.path or self._settings["deterministic"] else ():
+            with suppress(Exception):  # of a policy package
+                (pfn,) = protocol.lfns2pfns(dict(name)).values()
+                service = protocol.attributes["scheme"] == "https" and self._settings["sign_url"]
+                pfns.append(get_signed_url(copy.rse_id, service, "read", pfn, SIGNED_S) if service else pfn)
+        return copy._replace(pfns=tuple(pfns), prefixes=self._prefixes)

@@ -1,0 +1,239 @@
+"""Has Rucio repair bad replicas, where that is safe.
+
+Each is read once more, and then the other replicas of its file until one is right from which Rucio
+can copy. A stored checksum says nothing about the bytes, so these are always read. The transaction
+that declares tests all conditions again.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import deque
+from collections.abc import Collection, Generator, Mapping
+from concurrent.futures import FIRST_COMPLETED, Future, wait
+from typing import Callable, NamedTuple, Optional
+
+from rucio.common.exception import RucioException
+from sqlalchemy.exc import DBAPIError, OperationalError
+
+from nsync.core.namespace.keys import Did
+from nsync.errors import some_of
+from nsync.failpoints import failpoint
+from nsync.preservation.verify import bad_copies, declare_bad, local_copies, probe
+from nsync.preservation.verify.bad_copies import DECLARED, UNREPAIRED, BadCopy
+from nsync.preservation.verify.local_copies import NEVER_ASKED, FileCopy
+from nsync.preservation.verify.probe import Probed
+from nsync.preservation.verify.probe_pool import FINDINGS, TICK_S, Asking
+from nsync.preservation.verify.request import BadReplicaReport, VerifyWatcher
+from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
+from nsync.rucio_bridge.host import release
+from nsync.rucio_bridge.tables.rse_rows import LocalRse
+from nsync.store.sql.queries import chunks
+from nsync.store.sql.transactions import retry_conflicts
+
+AT_ONCE = 16
+"""Says how many files are repaired side by side. Their rows are read together, and should not be
+old when they are declared."""
+BUSY_S_MAX = 30.0
+"""Says how long a declaration is tried while a daemon holds the rule. In a large repair the
+finisher does so again and again."""
+BUSY_PAUSE_S = 0.1
+AGAIN = "'nsync verify' tries again"
+
+_Steps = Generator[Future[Optional[Probed]], Optional[Probed], None]
+
+
+class _Other(NamedTuple):
+    """Describes another replica of a bad file."""
+
+    copy: FileCopy
+    rse: LocalRse
+    obstacle: Optional[str]
+    """Says why Rucio could not copy from it."""
+
+
+def report_of(bad: BadCopy, rse: str) -> BadReplicaReport:
+    """Returns what the operator is told of a bad replica."""
+    text, why = bad.text.removeprefix(f"{rse}: "), release.worded(bad.why)
+    return BadReplicaReport(bad.did, rse, bad.finding, text, bad.standing == DECLARED, why, bad.also_bad)
+
+
+class Repairer:
+    """Settles bad replicas that the guard has let pass."""
+
+    def __init__(
+        self,
+        database: RucioDatabase,
+        asking: Asking,
+        watcher: VerifyWatcher,
+        now_ms: Callable[[], int],
+        tick: Callable[[], None],
+    ) -> None:
+        self._database, self._asking, self._watcher, self._now_ms, self._tick = database, asking, watcher, now_ms, tick
+        self._was_refused = False
+        """Tells whether the last declaration has waited in vain. Then the next does not wait."""
+
+    def repair(self, rse: LocalRse, files: Collection[Did]) -> None:
+        """Declares these replicas bad, or stores why not. One that is right now is forgotten. One
+        that Rucio has failed to fetch is looked at again."""
+        for some in chunks(files, AT_ONCE):
+            with self._database.reading() as tx:
+                cases = self._cases(tx, rse, some)
+            self._side_by_side(cases)
+
+    def _cases(self, tx: RucioTransaction, at: LocalRse, files: Collection[Did]) -> list[_Steps]:
+        rows, known = local_copies.of_files(tx.session, files), bad_copies.of(tx.connection, at.id, files)
+        declared = {did for did, one in known.items() if one.standing == DECLARED}
+        failed = {did for did in declared if (at.id, did) in rows and rows[at.id, did].is_given_up}
+        asked = [one for one in rows.values() if one.is_available or (one.rse_id == at.id and one.did in failed)]
+        copies = local_copies.with_addresses(tx.session, [one._replace(is_available=True) for one in asked])
+        rses, cases = tx.rows.rses({one.rse_id for one in copies}), []
+        for own in (one for one in copies if one.rse_id == at.id and one.did in known.keys() - (declared - failed)):
+            others = [
+                _Other(one, rses[one.rse_id], declare_bad.why_not_from(tx, own, rses[at.id], rses[one.rse_id]))
+                for one in copies
+                if one.did == own.did and one is not own
+            ]
+            others.sort(key=lambda one: (bool(one.obstacle), one.rse.fact.instance != tx.me.name, one.rse.name))
+            cases.append((self._follow_up if own.did in failed else self._settle)(at, own, known[own.did], others))
+        return cases
+
+    def _side_by_side(self, cases: list[_Steps]) -> None:
+        """Takes each case to its end. One goes on as soon as its answer is there."""
+        ready: deque[tuple[_Steps, Optional[Probed]]] = deque((case, None) for case in cases)
+        waiting: dict[Future[Optional[Probed]], _Steps] = {}
+        while ready or waiting:
+            while ready:
+                case, answer = ready.popleft()
+                try:
+                    waiting[case.send(answer)] = case
+                except StopIteration:
+                    continue
+            ready.extend((waiting.pop(one), one.result()) for one in wait(waiting, TICK_S, FIRST_COMPLETED).done)
+            self._tick()
+
+    def _settle(self, at: LocalRse, own: FileCopy, before: BadCopy, others: list[_Other]) -> _Steps:
+        """Settles one replica. It yields each question to a storage, and is sent the answer."""
+        found = yield self._asking.ask(at, own, must_read=True)
+        if found is None or found.outcome not in FINDINGS:
+            if found is not None and found.outcome == probe.RIGHT:
+                with self._database.writing_rucio() as tx:
+                    bad_copies.store(tx, at.id, [], ended=[own.did])
+            return
+        answers: dict[str, Optional[Probed]] = {}
+        good = yield from self._right_one(others, answers)
+        bad = BadCopy(at.id, own.did, FINDINGS[found.outcome], found.text, self._now_ms(), UNREPAIRED)
+        bad = bad._replace(why=self._why_none(others, answers))
+        spoilt = [one for one in others if (answer := answers.get(one.rse.id)) and answer.outcome in FINDINGS]
+        failpoint("verify-found-right")
+        stored = self._store(own, bad, good, spoilt)
+        if stored is not None and (stored.standing, stored.why) != (before.standing, before.why):
+            self._watcher.found(report_of(stored, at.name))
+
+    def _follow_up(self, at: LocalRse, own: FileCopy, before: BadCopy, others: list[_Other]) -> _Steps:
+        """Reads all copies again after Rucio's transfer has failed. What was found before the
+        declaration holds no more."""
+        found = yield self._asking.ask(at, own, must_read=True)
+        answers: dict[str, Optional[Probed]] = {}
+        is_right = found is not None and found.outcome == probe.RIGHT
+        good = None if is_right else (yield from self._right_one(others, answers))
+        with self._database.writing_known_rucio("nothing is repaired") as tx:
+            now = local_copies.of_files(tx.session, [own.did]).get((at.id, own.did))
+            if now is None or now.version != own.version or not now.is_given_up:
+                return
+            if is_right:
+                declare_bad.take_back(tx, own)
+                bad_copies.store(tx, at.id, [], ended=[own.did])
+                return
+            why = self._why_none(others, answers)
+            if good is not None:
+                again = " and ".join(
+                    f"'rucio rule update {one} --boost-rule'" for one in declare_bad.stuck_rules(tx, own)
+                )
+                why = f"{good.rse.name} has a right copy; {good.obstacle or 'remove the cause'}, and run {again}"
+            after = before._replace(why=f"Rucio could not fetch it: {why}", checked_ms=self._now_ms())
+            bad_copies.store(tx, at.id, [after])
+        if after.why != before.why:
+            self._watcher.found(report_of(after, at.name))
+
+    def _right_one(
+        self, others: list[_Other], answers: dict[str, Optional[Probed]]
+    ) -> Generator[Future[Optional[Probed]], Optional[Probed], Optional[_Other]]:
+        """Reads one replica after another, and returns the first right one. It fills `answers`."""
+        for other in (one for one in others if local_copies.never_asked(one.rse) is None):
+            answers[other.rse.id] = answer = yield self._asking.ask(other.rse, other.copy, must_read=True)
+            if answer is not None and answer.outcome == probe.RIGHT:
+                return other
+        return None
+
+    def _why_none(self, others: list[_Other], answers: Mapping[str, Optional[Probed]]) -> str:
+        """Says why no other replica is known to be right."""
+        told = []
+        for rse in (one.rse for one in others):
+            if (never := local_copies.never_asked(rse)) is not None:
+                told.append(f"{rse.name} was not asked: {NEVER_ASKED[never]}")
+            elif (answer := answers.get(rse.id)) is not None and answer.outcome in FINDINGS:
+                told.append(f"at {rse.name} it is {FINDINGS[answer.outcome]} too")
+            elif (failure := answer or self._asking.halts.get(rse.id)) is not None:
+                told.append(failure.text)
+        none = f"no other copy was found right ({some_of(told)})" if told else "this Rucio knows no other copy"
+        return f"{none}; put a right file in its place, or make a right copy readable, and run 'nsync verify'"
+
+    def _store(self, own: FileCopy, bad: BadCopy, good: Optional[_Other], spoilt: list[_Other]) -> Optional[BadCopy]:
+        try:
+            return self._patiently(lambda: self._decide(own, bad, good, spoilt))
+        except (DBAPIError, RucioException) as error:
+            if good is None:
+                raise
+            cause = " ".join(str(getattr(error, "orig", error)).split())[:200]
+            refused = bad._replace(why=f"Rucio could not declare it just now ({cause}); {AGAIN}")
+            return retry_conflicts(lambda: self._decide(own, refused, None, spoilt))
+
+    def _patiently(self, transaction: Callable[[], Optional[BadCopy]]) -> Optional[BadCopy]:
+        """Repeats a transaction while its rows are busy. It waits between two of them: within one
+        it would hold up the node, and could deadlock with the daemon."""
+        until = time.monotonic() + (0 if self._was_refused else BUSY_S_MAX)
+        while True:
+            try:
+                stored = retry_conflicts(transaction)
+            except OperationalError:
+                if time.monotonic() >= until:
+                    self._was_refused = True
+                    raise
+                time.sleep(BUSY_PAUSE_S)
+            else:
+                self._was_refused &= stored is None or stored.standing != DECLARED
+                return stored
+
+    def _decide(self, own: FileCopy, bad: BadCopy, good: Optional[_Other], spoilt: list[_Other]) -> Optional[BadCopy]:
+        """Declares, or stores why not. Returns None if the replica has changed since it was read:
+        then nothing is known of it."""
+        with self._database.writing_known_rucio("nothing is declared bad") as tx:
+            if good is not None:
+                declare_bad.hold(tx, own.did, [own.rse_id, good.rse.id])
+            now = local_copies.of_files(tx.session, [own.did])
+            if not own.is_like(now.get((own.rse_id, own.did))):
+                return None
+            foreign = (one for one in spoilt if one.rse.fact.instance != tx.me.name)
+            also_bad = [one.rse.fact for one in foreign if one.copy.is_like(now.get((one.rse.id, own.did)))]
+            bad = bad._replace(also_bad=tuple((rse.instance, rse.rse) for rse in also_bad))
+            if good is not None:
+                if (why := _why_not(tx, own, good.copy, now.get((good.rse.id, own.did)))) is None:
+                    declare_bad.declare(tx, own, bad.finding)
+                    why = f"declared bad; Rucio fetches it again, and the copy at {good.rse.name} was right"
+                    bad = bad._replace(standing=DECLARED)
+                bad = bad._replace(why=why)
+            bad_copies.store(tx, own.rse_id, [bad])
+        return bad
+
+
+def _why_not(tx: RucioTransaction, own: FileCopy, good: FileCopy, good_now: Optional[FileCopy]) -> Optional[str]:
+    """Says why a replica must not be declared bad, although another one was found right."""
+    rses = tx.rows.rses({own.rse_id, good.rse_id})
+    at, source = rses[own.rse_id], rses[good.rse_id]
+    if not good.is_like(good_now) or local_copies.never_asked(source) or local_copies.never_asked(at):
+        return f"the right copy at {source.name}, or one of the RSEs, has changed meanwhile; {AGAIN}"
+    why = declare_bad.why_not_at(tx, own, at)
+    if why is None and (obstacle := declare_bad.why_not_from(tx, own, at, source)) is not None:
+        why = f"Rucio cannot copy from there: {obstacle}"
+    return why and f"{source.name} has a right copy, but {why}. Then run 'nsync verify'"

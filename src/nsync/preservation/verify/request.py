@@ -1,0 +1,119 @@
+"""Describes what a run of `nsync verify` is asked for, and what it has found."""
+
+from __future__ import annotations
+
+import json
+import shlex
+from hashlib import blake2b
+from typing import NamedTuple, Optional
+
+from nsync.core.namespace.keys import Did
+from nsync.instance.dialogue import Dialogue
+
+DOWN, REFUSED, UNCHECKABLE, CHANGED, STOPPED = "down", "refused", "uncheckable", "changed", "stopped"
+"""Say why a file was not checked, beside the keys of `local_copies.NEVER_ASKED`."""
+UNITS_S = {"d": 86_400, "h": 3600, "min": 60, "s": 1}
+"""Gives the length of each unit of a period."""
+
+
+class VerifyRequest(NamedTuple):
+    """Holds what the operator has asked for."""
+
+    names: tuple[str, ...] = ()
+    """Holds DIDs and DOIs as they were typed; none for all public data."""
+    rses: tuple[str, ...] = ()
+    by_reading: bool = False
+    bytes_per_s: Optional[int] = None
+    threads: int = 4
+    bad_share: float = 0.1
+    """Says above which share of bad files nothing is declared without consent."""
+    has_consent: bool = False
+    every_s: Optional[float] = None
+    """Says how often each dataset is checked at most; None to check it once."""
+    restart: bool = False
+
+    @property
+    def key(self) -> str:
+        """Returns what two runs have in common if one can go on for the other."""
+        same = [sorted(set(self.names)), sorted(set(self.rses)), self.by_reading, self.every_s is None]
+        return blake2b(json.dumps(same).encode(), digest_size=16).hexdigest()
+
+    @property
+    def command(self) -> str:
+        """Returns a command that goes on for this run."""
+        return shlex.join(["nsync", "verify", *self.arguments])
+
+    @property
+    def arguments(self) -> list[str]:
+        """Returns the arguments of that command. Consent is none of them."""
+        usual = VerifyRequest()
+        options = {
+            "--read": self.by_reading,
+            f"--rate={self.bytes_per_s}B": self.bytes_per_s is not None,
+            f"--threads={self.threads}": self.threads != usual.threads,
+            f"--max-bad={100 * self.bad_share:g}%": self.bad_share != usual.bad_share,
+            "--continuous": self.every_s is not None,
+            f"--every={_period(int(self.every_s or 0))}": self.every_s is not None,
+        }
+        return [*self.names, *(f"--rse={rse}" for rse in self.rses), *(one for one in options if options[one])]
+
+
+def _period(seconds: int) -> str:
+    return next(f"{seconds // length_s}{unit}" for unit, length_s in UNITS_S.items() if seconds % length_s == 0)
+
+
+class BadReplicaReport(NamedTuple):
+    """Tells the operator of one bad replica."""
+
+    did: Did
+    rse: str
+    finding: str
+    text: str
+    declared: bool
+    why: str
+    also_bad: tuple[tuple[str, str], ...]
+
+    def __str__(self) -> str:
+        return f"{self.did} at {self.rse} is {self.finding} ({self.text}): {self.why}"
+
+
+class Unchecked(NamedTuple):
+    """Counts the files at an RSE that were not checked for one cause."""
+
+    rse: str
+    cause: str
+    files: int
+    why: str
+
+    def __str__(self) -> str:
+        return f"{self.files} {'file' if self.files == 1 else 'files'} at {self.rse} not checked: {self.why}"
+
+
+class VerifyReport(NamedTuple):
+    """Holds what a run has found, with what the runs before it found if it went on for them."""
+
+    files: int
+    """Says how many files were checked, once for each dataset and RSE."""
+    bytes: int
+    right: int
+    by_checksum: bool
+    """Tells whether any file was checked only by the storage's checksum."""
+    bad_files: int
+    bad: tuple[BadReplicaReport, ...]
+    """Holds the first of the replicas that are bad at the end."""
+    unchecked: tuple[Unchecked, ...]
+    stopped: Optional[str]
+    """Says where too many files were bad; None if nowhere."""
+
+
+class VerifyWatcher(Dialogue):
+    """Is told how a run goes, and is asked if too many files are bad."""
+
+    def planned(self, files: int, size: int) -> None:
+        """Takes how many files and bytes are to be checked now."""
+
+    def advanced(self, size: int) -> None:
+        """Takes a number of bytes that are checked. Any thread calls it."""
+
+    def found(self, bad: BadReplicaReport) -> None:
+        """Takes a bad replica when it is declared, or when the reason against that is new."""

@@ -1,0 +1,239 @@
+"""Checks files page by page, stores what is found, and hands bad files to the repair.
+
+The next pages are read and asked for while the first is still being answered, so the threads are
+busy also with datasets of one file. Pages are stored in their order.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable, Iterator, Sequence
+from concurrent.futures import Future
+from typing import Callable, NamedTuple, Optional
+
+from nsync.core.namespace import checks
+from nsync.core.namespace.keys import Did
+from nsync.failpoints import failpoint
+from nsync.preservation.verify import bad_copies, local_copies, probe, progress, request
+from nsync.preservation.verify.bad_copies import BadCopy
+from nsync.preservation.verify.guard import BadWindow
+from nsync.preservation.verify.local_copies import FileCopy
+from nsync.preservation.verify.plan import Job
+from nsync.preservation.verify.probe import Probed
+from nsync.preservation.verify.probe_pool import CAUSES, FINDINGS, Asking, Halt
+from nsync.preservation.verify.progress import CheckProgress
+from nsync.preservation.verify.repair import Repairer
+from nsync.preservation.verify.request import VerifyRequest, VerifyWatcher
+from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
+from nsync.rucio_bridge.tables.rse_rows import LocalRse
+
+PAGE_FILES = 200
+PAGE_BYTES = 4 << 30
+"""Says after how many bytes a page ends. A killed run checks its last pages again."""
+AHEAD_PER_THREAD = 8
+"""Says how many files wait for each thread behind the first page."""
+
+_CHANGED = "its replica was changed during the check; run 'nsync verify' again"
+
+
+class Page(NamedTuple):
+    """Holds replicas at one RSE that are stored together."""
+
+    rse: LocalRse
+    copies: Sequence[FileCopy]
+    known: frozenset[Did] = frozenset()
+    """Holds those that are known to be bad. They are not asked for again."""
+    job: Optional[Job] = None
+    """None for single files that are suspect. These are read, whatever the operator has chosen."""
+    is_last: bool = True
+
+
+_Answers = dict[Did, Optional[Probed]]
+
+
+class Scan:
+    """Checks the pages of one round."""
+
+    def __init__(
+        self,
+        database: RucioDatabase,
+        asking: Asking,
+        wanted: VerifyRequest,
+        watcher: VerifyWatcher,
+        now_ms: Callable[[], int],
+        tick: Callable[[], None],
+    ) -> None:
+        self._database, self._asking, self._wanted, self._watcher = database, asking, wanted, watcher
+        self._now_ms, self._tick = now_ms, tick
+        self.repairer = Repairer(database, asking, watcher, now_ms, tick)
+        self._windows: dict[str, tuple[LocalRse, BadWindow]] = {}
+        self._consents: set[str] = set()
+        self._cut: set[str] = set()
+        """Holds the RSEs of which no further page is stored."""
+        self.checks: dict[tuple[Did, str], CheckProgress] = {}
+        """Holds the stored progress of the jobs that were begun."""
+        self._began: dict[tuple[Did, str], int] = {}
+
+    # ---- reading and asking
+
+    def pages_of(self, jobs: Iterable[Job], is_over: Callable[[], bool]) -> Iterator[Page]:
+        """Yields the pages of these jobs until `is_over`."""
+        for job in jobs:
+            after, is_last = job.resumed and job.resumed.after, False
+            self._began[job.did, job.rse.id] = self._now_ms()
+            while not is_last and job.rse.id not in self._asking.halts:
+                if is_over():
+                    return
+                with self._database.reading() as tx:
+                    page = _next_page(tx, job, after)
+                yield page
+                after, is_last = page.copies[-1].did if page.copies else after, page.is_last
+
+    def run(self, pages: Iterable[Page]) -> None:
+        """Checks and stores pages."""
+        flying: deque[tuple[Page, dict[Did, Future[Optional[Probed]]]]] = deque()
+        ahead_max = AHEAD_PER_THREAD * self._wanted.threads
+        for page in pages:
+            flying.append((page, self._ask(page)))
+            while sum(max(1, len(asked)) for _, asked in flying) - max(1, len(flying[0][1])) >= ahead_max:
+                self._finish(*flying.popleft())
+        while flying:
+            self._finish(*flying.popleft())
+
+    def _ask(self, page: Page) -> dict[Did, Future[Optional[Probed]]]:
+        advance: Callable[[int], object] = int if page.job is None else self._watcher.advanced
+        advance(sum(one.bytes for one in page.copies if one.did in page.known))
+        wanted = (one for one in page.copies if one.is_available and one.did not in page.known)
+        return {one.did: self._asking.ask(page.rse, one, page.job is None, advance) for one in wanted}
+
+    # ---- storing
+
+    def _finish(self, page: Page, asked: dict[Did, Future[Optional[Probed]]]) -> None:
+        answers = {did: self._asking.answer(one) for did, one in reversed(asked.items())}
+        if page.rse.id in self._cut:
+            return
+        halt = self._asking.halts.get(page.rse.id)
+        if halt is not None and (answered := _until_the_last_answer(page, answers)) != page.copies:
+            page = page._replace(copies=answered, is_last=False)
+            self._cut.add(page.rse.id)
+        with self._database.writing_rucio() as tx:
+            judged = self._store(tx, page, answers, halt if page.rse.id in self._cut else None)
+        failpoint("verify-page")
+        window = self._windows.get(page.rse.id, (page.rse, BadWindow()))[1]
+        for did, is_right in judged.items():
+            window = window.after(did, is_right)
+        self._windows[page.rse.id] = (page.rse, window)
+        self._decide(page.rse, window, is_last=False)
+        self._tick()
+
+    def _store(self, tx: RucioTransaction, page: Page, answers: _Answers, halt: Optional[Halt]) -> dict[Did, bool]:
+        """Stores a page. Returns of each file that was judged whether it is right."""
+        outcomes = {one.did: answer for one in page.copies if (answer := answers.get(one.did)) is not None}
+        now = local_copies.of_files(tx.session, [did for did, one in outcomes.items() if one.outcome in FINDINGS])
+        judged, bad, gone = {}, [], set()
+        for copy in (one for one in page.copies if one.did in outcomes):
+            found, row = outcomes[copy.did], now.get((page.rse.id, copy.did))
+            if found.outcome == probe.RIGHT:
+                judged[copy.did] = True
+            elif found.outcome in FINDINGS and copy.is_like(row):
+                judged[copy.did] = False
+                bad.append(BadCopy(page.rse.id, copy.did, FINDINGS[found.outcome], found.text, self._now_ms()))
+            elif found.outcome in FINDINGS and not (row and row.is_available):
+                gone.add(copy.did)
+        ended = [did for did, is_right in judged.items() if is_right] if page.job is None else []
+        if page.job is not None:
+            self._advance(tx, page, page.job, outcomes, judged, gone, halt)
+        bad_copies.store(tx, page.rse.id, bad, ended)
+        return judged
+
+    def _advance(
+        self,
+        tx: RucioTransaction,
+        page: Page,
+        job: Job,
+        outcomes: dict[Did, Probed],
+        judged: dict[Did, bool],
+        gone: set[Did],
+        halt: Optional[Halt],
+    ) -> None:
+        key = (job.did, job.rse.id)
+        check = self.checks.get(key) or job.resumed or CheckProgress(self._began[key])
+        for copy in page.copies:
+            found = outcomes.get(copy.did)
+            if copy.did in judged or copy.did in page.known:
+                by_checksum = check.by_checksum or bool(
+                    judged.get(copy.did) and found and found.method == checks.BY_CHECKSUM
+                )
+                counts = (check.files + 1, check.bytes + copy.bytes, check.bad + (not judged.get(copy.did)))
+                check = check._replace(files=counts[0], bytes=counts[1], bad=counts[2], by_checksum=by_checksum)
+            elif found is not None and copy.did not in gone:
+                is_changed = found.outcome in FINDINGS
+                check = check.without(
+                    *((request.CHANGED, _CHANGED) if is_changed else (CAUSES[found.outcome], found.text))
+                )
+            elif found is None and copy.is_available:
+                check = check.without(*self._asking.halts[job.rse.id])
+        check = check._replace(after=page.copies[-1].did if page.copies else check.after, is_done=page.is_last)
+        trouble = halt.text if halt else next((one.text for one in check.left_out), None)
+        progress.save(tx.connection, job.did, job.rse.id, check, trouble, self._now_ms())
+        self.checks[key] = check
+
+    # ---- the guard
+
+    def end(self) -> None:
+        """Decides about the bad files that still wait for more files around them."""
+        for rse, window in list(self._windows.values()):
+            self._decide(rse, window, is_last=True)
+
+    def _decide(self, rse: LocalRse, window: BadWindow, is_last: bool) -> None:
+        share = self._wanted.bad_share
+        has_consent = self._wanted.has_consent or share >= 1 or rse.id in self._consents
+        if not has_consent and window.is_too_bad(share, is_last):
+            text = f"{len(window.bad)} of the last {window.checked} files at {rse.name} are missing or damaged"
+            question = f"{text}. Is its disk mounted? If they are really lost: repair all bad files at {rse.name}?"
+            if not (has_consent := bool(self._watcher.offer(question))):
+                self._stop(rse, window, f"{text}, such as {window.bad[0]}, which is more than {100 * share:g} %")
+                return
+            self._consents.add(rse.id)
+        if has_consent or is_last or window.is_full:
+            del self._windows[rse.id]
+            self.repairer.repair(rse, window.bad)
+
+    def _stop(self, rse: LocalRse, window: BadWindow, text: str) -> None:
+        why = (
+            f"{text}, so they are not declared bad. If the storage is in order and they are really lost, run"
+            f" 'nsync verify --rse {rse.name}{' --read' * self._wanted.by_reading} --yes'"
+        )
+        self._asking.halts[rse.id] = Halt(request.STOPPED, why)
+        self._cut.add(rse.id)
+        del self._windows[rse.id]
+        with self._database.writing_rucio() as tx:
+            waiting = (one for one in bad_copies.of(tx.connection, rse.id, window.bad).values())
+            held = [
+                one._replace(standing=bad_copies.HELD, why=why) for one in waiting if one.standing == bad_copies.FOUND
+            ]
+            bad_copies.store(tx, rse.id, held)
+
+
+def _next_page(tx: RucioTransaction, job: Job, after: Optional[Did]) -> Page:
+    files = local_copies.page(tx, job.did, job.did_type, job.rse.id, after, PAGE_FILES + 1)
+    rows, copies, size = local_copies.of_files(tx.session, files[:PAGE_FILES]), list[FileCopy](), 0
+    found = [rows[job.rse.id, did] for did in files[:PAGE_FILES] if (job.rse.id, did) in rows]
+    while len(copies) < len(found) and size < PAGE_BYTES:
+        copies.append(found[len(copies)])
+        size += copies[-1].bytes
+    known = frozenset(bad_copies.of(tx.connection, job.rse.id, [one.did for one in copies]))
+    is_last = len(copies) == len(found) and (len(files) <= PAGE_FILES or not found)
+    return Page(job.rse, local_copies.with_addresses(tx.session, copies), known, job, is_last)
+
+
+def _until_the_last_answer(page: Page, answers: _Answers) -> Sequence[FileCopy]:
+    """Returns the replicas of a page without those at its end that the storage did not answer for.
+    The next run begins with them."""
+    copies = list(page.copies)
+    while copies and copies[-1].did in answers:
+        found = answers[copies[-1].did]
+        if found is not None and found.outcome not in (probe.DOWN, probe.REFUSED):
+            break
+        copies.pop()
+    return copies

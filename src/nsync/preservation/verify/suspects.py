@@ -1,0 +1,109 @@
+"""Finds the single files that a round checks first: those that are known to be bad, and those that
+another instance has found bad."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from itertools import groupby
+from typing import Optional
+
+from nsync.core.namespace.keys import Did
+from nsync.preservation.verify import bad_copies, local_copies, progress, signed_results
+from nsync.preservation.verify.bad_copies import DECLARED, UNREPAIRED, BadCopy
+from nsync.preservation.verify.plan import VerifyScope
+from nsync.preservation.verify.repair import Repairer
+from nsync.preservation.verify.scan import PAGE_FILES, Page
+from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
+from nsync.rucio_bridge.tables.rse_rows import LocalRse
+from nsync.store import copies
+from nsync.store.copies import DamageReport
+from nsync.store.sql.queries import chunks
+
+REPORTED_MAX = 200
+"""Limits the datasets whose reports one round takes up. Each names up to 200 files."""
+
+OpenReport = tuple[Did, str, DamageReport]
+
+
+def known(database: RucioDatabase, scope: VerifyScope) -> Iterator[list[BadCopy]]:
+    """Yields the bad replicas that a run is about, some of one RSE at a time. On the way it brings
+    all up to date with what Rucio and the operator have done."""
+    after: Optional[BadCopy] = None
+    while True:
+        with database.reading() as tx:
+            listed = bad_copies.page(tx.connection, after, PAGE_FILES)
+            datasets, is_outdated = bad_copies.datasets_of(tx, {one.did for one in listed}), _now(tx, listed) != listed
+        if not listed:
+            return
+        after = listed[-1]
+        wanted = _update(database, listed) if is_outdated else listed
+        wanted = [one for one in wanted if one.rse_id in scope.rses and scope.covers(datasets[one.did])]
+        yield from (list(some) for _, some in groupby(wanted, lambda one: one.rse_id))
+
+
+def _update(database: RucioDatabase, listed: Sequence[BadCopy]) -> list[BadCopy]:
+    found = []
+    with database.writing_rucio() as tx:
+        for rse_id, some in groupby(listed, lambda one: one.rse_id):
+            before = bad_copies.of(tx.connection, rse_id, [one.did for one in some])
+            now = _now(tx, list(before.values()))
+            changed = [one for one in now if one != before[one.did]]
+            bad_copies.store(tx, rse_id, changed, before.keys() - {one.did for one in now})
+            found += now
+    return found
+
+
+def _now(tx: RucioTransaction, listed: Sequence[BadCopy]) -> list[BadCopy]:
+    """Returns those that are still replicas of public files. One that somebody has declared bad by
+    hand is declared."""
+    files = {one.did for one in listed}
+    rows, datasets, found = local_copies.of_files(tx.session, files), bad_copies.datasets_of(tx, files), []
+    for one in listed:
+        if (row := rows.get((one.rse_id, one.did))) is not None and datasets[one.did] and not row.is_leaving:
+            is_taken_up = row.is_being_repaired and one.standing != DECLARED
+            found.append(one._replace(standing=DECLARED, why="declared bad by somebody else") if is_taken_up else one)
+    return found
+
+
+def pages_of_known(
+    database: RucioDatabase, scope: VerifyScope, repairer: Repairer, halted: Collection[str], before_ms: int
+) -> Iterator[Page]:
+    """Yields the bad replicas that the guard must see again: it has not let them pass, or Rucio has
+    repaired them. Those that could not be repaired before `before_ms` get another try."""
+    for some in known(database, scope):
+        rse = scope.rses[some[0].rse_id]
+        if local_copies.never_asked(rse) is None and rse.id not in halted:
+            repairer.repair(
+                rse, [one.did for one in some if one.standing in (UNREPAIRED, DECLARED) and one.checked_ms < before_ms]
+            )
+            yield from _pages(database, rse, [one.did for one in some if one.standing != UNREPAIRED])
+
+
+def reports(database: RucioDatabase, scope: VerifyScope) -> list[OpenReport]:
+    """Returns what others have found bad of the replicas that a run is about."""
+    with database.reading() as tx:
+        found = signed_results.open_reports(tx.connection, tx.rows, copies.reported(tx.connection, REPORTED_MAX))
+        return [(did, rse_id, one) for did, rse_id, one in found if rse_id in scope.rses and scope.covers([did])]
+
+
+def pages_of_reports(database: RucioDatabase, scope: VerifyScope, found: Collection[OpenReport]) -> Iterator[Page]:
+    """Yields the replicas that others have reported. The results of their datasets are then signed
+    again, which answers the reports."""
+    for (did, rse_id), some in groupby(sorted(found), lambda one: one[:2]):
+        if local_copies.never_asked(rse := scope.rses[rse_id]) is None:
+            named = {Did(one.scope, one.name) for _, _, one in some}
+            with database.writing_rucio() as tx:
+                progress.mark_changed(tx.connection, rse_id, [did])
+                files = [file for file, datasets in bad_copies.datasets_of(tx, named).items() if did in datasets]
+            yield from _pages(database, rse, sorted(files))
+
+
+def _pages(database: RucioDatabase, rse: LocalRse, files: Sequence[Did]) -> Iterator[Page]:
+    for some in chunks(files, PAGE_FILES):
+        with database.reading() as tx:
+            rows = local_copies.of_files(tx.session, some).values()
+            in_use = local_copies.with_addresses(
+                tx.session, [one for one in rows if one.rse_id == rse.id and one.is_available]
+            )
+        if in_use:
+            yield Page(rse, in_use)

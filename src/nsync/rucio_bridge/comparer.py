@@ -1,0 +1,73 @@
+"""Compares the collections that are due, stores the results, and states the inventories (R7.9).
+
+The rows are read without a lock, which can take a minute for a very large collection. A short
+transaction then stores each result, unless the collection has changed in the meantime.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Sequence
+from typing import NamedTuple, Optional
+
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import Attribute, Did
+from nsync.core.namespace.ops import Assert, encode_op
+from nsync.rucio_bridge.completeness.inspection import Inspected, Inspector
+from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
+from nsync.rucio_bridge.publisher import Publisher
+from nsync.store import comparisons
+from nsync.store.comparisons import COMPLETE, INCOMPLETE, Verdict
+from nsync.store.sql import query_cache
+from nsync.store.transaction import Applied
+
+LOG = logging.getLogger(__name__)
+
+COLLECTIONS_MAX = 500
+"""Says how many collections are read in one snapshot."""
+READ_S_MAX = 2.0
+"""After how long no further collection is begun in one snapshot."""
+
+
+class Compared(NamedTuple):
+    """Holds the result for a collection, and the state of its row when it was read."""
+
+    did: Did
+    version: comparisons.Version
+    result: Inspected
+
+
+def read_due(database: RucioDatabase) -> list[Compared]:
+    """Compares the collections that have waited longest. It writes nothing."""
+    found, began = [], time.monotonic()
+    with database.reading() as tx:
+        due = comparisons.next_due(tx.connection, COLLECTIONS_MAX)
+        if not due or not database.is_known(tx):
+            return []
+        query_cache.allow(tx.connection)
+        for did, result in Inspector(tx).inspect(due):
+            found.append(Compared(did, due[did], result))
+            if time.monotonic() - began > READ_S_MAX:
+                break
+    return found
+
+
+def record(tx: RucioTransaction, publisher: Publisher, results: Sequence[Compared], now_ms: int) -> list[Applied]:
+    """Stores results, and publishes the inventories that have changed. What users have changed is
+    published first, which marks its collections."""
+    published, ops = publisher.publish(tx, now_ms), []
+    before = comparisons.last_causes(tx.connection, [one.did for one in results])
+    saved = comparisons.save(tx.connection, {one.did: (one.version, one.result.verdict) for one in results}, now_ms)
+    for did, _, (verdict, inventory) in results:
+        if did in saved:
+            _tell(did, before.get(did, ""), verdict)
+            ops += [] if inventory is None else [encode_op([Assert(Attribute(did, fields.INVENTORY), inventory)])]
+    return [*published, *([publisher.publish_ops(tx, ops, now_ms)] if ops else [])]
+
+
+def _tell(did: Did, before: str, verdict: Optional[Verdict]) -> None:
+    if verdict is not None and verdict.state == INCOMPLETE and verdict.cause != before:
+        LOG.warning("%s is incomplete here: %s; %s", did, verdict.text, verdict.fix)
+    elif verdict is not None and verdict.state == COMPLETE and before in comparisons.CAUSES:
+        LOG.info("%s is complete again", did)

@@ -1,1 +1,0 @@
-"""Counts which organisations hold each public dataset (R7.13)."""

@@ -1,0 +1,1 @@
+"""Parses Rucio's filters of DIDs, and turns them into SQL over shared values."""

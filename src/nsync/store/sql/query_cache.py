@@ -1,0 +1,101 @@
+"""Answers a question of a writing transaction from memory if it was asked before.
+
+An answer is kept only where nobody else can change it: in a transaction that sees one moment of the
+database or locks the rows that it relies on, or in the table that the write lock is on. It is
+forgotten when a statement of the transaction may write or lock a table that it depends on
+(`watch`). Elsewhere each question is a query. Callers must not change what they get.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Hashable, Mapping
+from typing import Any, Optional, TypeVar
+
+from sqlalchemy import Connection, Table, exists, literal_column, select
+
+from nsync.store import schema
+from nsync.store.sql import direct, watch
+from nsync.store.sql.watch import BY_KEY, Tables
+
+ANSWERS_MAX = 512
+"""Says how many answers of one kind are kept. That is enough for a small changeset, and a large one
+gains nothing by them."""
+
+LOCKED = frozenset({schema.kept.name})
+"""Names the table that only the holder of the write lock can write."""
+
+_OFTEN_EMPTY = (
+    *(schema.audit, schema.comparison, schema.conflict, schema.decider, schema.keeping, schema.parked),
+    *(schema.scope_name, schema.unwritten, schema.withdrawn, schema.withheld),
+)
+_NAMES = frozenset(table.name for table in _OFTEN_EMPTY)
+_HAVE_ROWS = select(*(exists(select(literal_column("1")).select_from(table)) for table in _OFTEN_EMPTY)).suffix_with(
+    BY_KEY
+)
+
+K = TypeVar("K", bound=Hashable)
+T = TypeVar("T")
+
+
+def _answers(connection: Connection, tables: Tables) -> Optional[dict[Hashable, Any]]:
+    found = watch.of(connection)
+    if found is None or not (found.sees_one_moment or tables == LOCKED):
+        return None
+    return found.answers.setdefault(tables, {})
+
+
+def allow(connection: Connection) -> None:
+    """Keeps answers in a short transaction without the write lock too. Its caller accepts that they
+    may be as old as the transaction."""
+    watch.begin(connection, sees_one_moment=True)
+
+
+def remembers(connection: Connection, tables: Tables) -> bool:
+    """Tells whether answers that depend on `tables` are kept."""
+    return _answers(connection, tables) is not None
+
+
+def once(connection: Connection, tables: Tables, question: Hashable, read: Callable[[], T]) -> T:
+    """Returns what `read` answers to `question`, for which it reads only `tables`."""
+    answers = _answers(connection, tables)
+    if answers is None:
+        return read()
+    if question not in answers:
+        if len(answers) >= ANSWERS_MAX:
+            answers.clear()
+        answers[question] = read()
+    answer: T = answers[question]
+    return answer
+
+
+def once_each(
+    connection: Connection,
+    tables: Tables,
+    question: Hashable,
+    keys: Collection[K],
+    read: Callable[[Collection[K]], Mapping[K, T]],
+) -> Mapping[K, T]:
+    """Returns what `read` finds for `keys`. It gets only the keys that were not asked for before,
+    and leaves out those for which there is nothing."""
+    if not keys or len(keys) > ANSWERS_MAX:
+        return read(keys) if keys else {}
+    known: dict[K, Optional[T]] = once(connection, tables, question, dict)
+    if len(known) + len(keys) > ANSWERS_MAX:
+        known.clear()
+    if unread := [key for key in keys if key not in known]:
+        found = read(unread)
+        known.update((key, found.get(key)) for key in unread)
+    return {key: one for key in keys if (one := known[key]) is not None}
+
+
+def is_known_empty(connection: Connection, table: Table) -> bool:
+    """Tells whether a query of `table` can be left out, because it has no row. One statement asks
+    for all tables that are often empty. Where answers are not kept, it says no."""
+    assert table.name in _NAMES, "add it to _OFTEN_EMPTY"
+    found = watch.of(connection)
+    if found is None or not found.sees_one_moment:
+        return False
+    if _HAVE_ROWS not in found.answers.get(frozenset({table.name}), ()):
+        for one, has_rows in zip(_OFTEN_EMPTY, direct.rows(connection, _HAVE_ROWS)[0]):
+            found.answers.setdefault(frozenset({one.name}), {})[_HAVE_ROWS] = has_rows
+    return not found.answers[frozenset({table.name})][_HAVE_ROWS]

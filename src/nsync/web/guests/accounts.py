@@ -1,0 +1,234 @@
+"""Lets users of other instances act as an account of this Rucio while their token is valid (R9.1).
+
+All users of one instance act as the account `guest-<instance>`. It has no identity, so nobody can
+log in with it.
+
+For each token from another instance, nsync stores a second token in Rucio's database, and replaces
+the first by it in each request. The second one is never sent to anybody. A server without nsync
+does not replace the first one. Rucio does not know it, and refuses the request.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from datetime import datetime, timezone
+from functools import lru_cache
+from hashlib import blake2b
+from typing import NamedTuple, Optional
+
+from rucio.common.exception import CannotAuthenticate, DatabaseException, Duplicate, RucioException
+from rucio.common.types import InternalAccount
+from rucio.core.account import add_account, add_account_attribute
+from rucio.db.sqla import models
+from rucio.db.sqla.constants import AccountStatus, AccountType, DatabaseOperationType
+from rucio.db.sqla.session import db_session, get_engine
+from rucio.gateway.authentication import validate_auth_token
+from sqlalchemy import URL, Connection, Engine, create_engine, delete, exists, select
+from sqlalchemy.orm import Session
+
+from nsync.core.charter.charter import Charter, Instance
+from nsync.errors import ConfigError, NotAuthorised
+from nsync.rucio_bridge.host.engine import searching_schema
+from nsync.store import documents, migrations, token_key
+from nsync.store.sql import named_values, pooler
+from nsync.store.token_key import TokenKey
+from nsync.web.guests import tokens
+from nsync.web.guests.tokens import Visitor
+from nsync.web.limits import turns
+from nsync.web.limits.shares import GuestName
+
+LOG = logging.getLogger(__name__)
+
+ATTRIBUTE = "nsync_guest"
+"""Marks the accounts that only users of other instances act as. The value of this attribute is the
+name of their instance."""
+
+CONNECTIONS_MAX = 4
+"""Says how many connections to the database the checks of guests use, in each server process."""
+
+TOKENS_MAX = 10_000
+"""Says how many stored tokens a server process remembers. It looks up all others in the
+database."""
+
+QUERY_S_MAX = 3
+"""Says how long PostgreSQL works on one query of a check or a search. An instance that queries
+another one waits longer, so that it gets the error."""
+TOO_LONG = "this takes too long; name a scope, and how the names begin"
+SETTINGS = (
+    f"SET LOCAL statement_timeout = '{QUERY_S_MAX}s'; SET LOCAL jit = off; "
+    "SET LOCAL max_parallel_workers_per_gather = 0; SET LOCAL plan_cache_mode = force_custom_plan"
+)
+"""Holds the settings of a transaction. To compile a query or to start workers for it takes longer
+than the short queries here."""
+
+_PREFIX, _BANNED = "guest-", "banned guests"
+_ACCOUNTS, _ATTRIBUTES, _TOKENS = models.Account, models.AccountAttrAssociation, models.Token
+
+
+def took_too_long(error: BaseException) -> bool:
+    """Tells whether the database has ended a query after `QUERY_S_MAX`."""
+    return getattr(getattr(error, "orig", None), "sqlstate", None) == "57014"  # query_canceled
+
+
+class Host(NamedTuple):
+    """Describes this instance: the charter, its entry there, and the key for its users' tokens."""
+
+    charter: Charter
+    me: Instance
+    key: TokenKey
+
+
+class Guest(NamedTuple):
+    """Describes a user of another instance who works here."""
+
+    visitor: Visitor
+    account: InternalAccount
+    host: Host
+
+
+def host(connection: Connection) -> Host:
+    """Reads the description of this instance from its database. Raises ConfigError if its node has
+    never run, or if the tables are of another revision."""
+    migrations.require_current(connection)
+    charter, key = documents.in_effect(connection), token_key.load(connection)
+    me = charter.by_author(key.author) if charter is not None and key is not None else None
+    if charter is None or key is None or me is None or key.until_s < time.time():
+        raise ConfigError("the node of this instance has not run for a day; start 'nsync serve'")
+    return Host(charter, me, key)
+
+
+def account_of(instance: str) -> str:
+    """Returns the account that users of `instance` act as here."""
+    return f"{_PREFIX}{instance}"
+
+
+def admit(token: str) -> tuple[Guest, str]:
+    """Checks a token from another instance, and makes the user's account if it is missing.
+
+    Returns the user, and the token by which Rucio knows this user. Raises NotAuthorised; its text
+    is for the log only. Raises OverLimit if she or her instance sends too many requests.
+    """
+    turns.check(tokens.claimed(token))
+    with reading() as session:
+        here = host(session.connection())
+        visitor = tokens.check(here.charter, here.me, token)
+        if visitor.name in banned(session.connection()):
+            raise NotAuthorised(f"{visitor.name} is banned ('nsync guest unban' ends that)")
+        account = InternalAccount(account_of(visitor.instance.name))
+        is_known = _is_usable(session, account, visitor.instance.name)
+    turns.begin(GuestName(visitor.instance.name, visitor.account))
+    if not is_known:
+        _make_account(account, visitor.instance.name)
+    own = f"nsync-{blake2b(token.encode(), key=here.key.seed).hexdigest()}"
+    _store_token(own, account, visitor.name, visitor.until_s)
+    return Guest(visitor, account, here), own
+
+
+def logged_in(token: str) -> tuple[str, Optional[Guest]]:
+    """Returns the account of the user with this token, and the guest unless she is an own user.
+    Raises CannotAuthenticate or OverLimit."""
+    try:
+        guest = admit(token)[0] if tokens.is_from_elsewhere(token) else None
+        return str(validate_auth_token(token)["account"]) if guest is None else guest.visitor.account, guest
+    except (NotAuthorised, RucioException) as error:
+        raise CannotAuthenticate("Cannot authenticate with given credentials") from error
+
+
+@lru_cache(maxsize=4)
+def _own_pool(url: URL) -> Engine:
+    """Returns an engine with connections of its own. A stream of Rucio keeps its connection until
+    the end, and a filter needs another one meanwhile. So guests never take those of own users."""
+    engine = create_engine(url, pool_size=CONNECTIONS_MAX, max_overflow=0, pool_pre_ping=True)
+    pooler.allow_for(engine)
+    return engine
+
+
+@contextmanager
+def reading() -> Iterator[Session]:
+    """Begins a transaction that only reads. Rucio can have another one in the same thread."""
+    with Session(_own_pool(get_engine().url)) as session, searching_schema(session.connection()):
+        if session.connection().dialect.name == "postgresql":
+            session.connection().exec_driver_sql(SETTINGS)
+        yield session
+
+
+def _is_usable(session: Session, account: InternalAccount, instance: str) -> bool:
+    """Tells whether the account exists. Raises NotAuthorised if it must not be used."""
+    found = session.execute(
+        select(_ACCOUNTS.status, _ATTRIBUTES.value)
+        .outerjoin(_ATTRIBUTES, (_ATTRIBUTES.account == _ACCOUNTS.account) & (_ATTRIBUTES.key == ATTRIBUTE))
+        .where(_ACCOUNTS.account == account)
+    ).first()
+    if found is None:
+        return False
+    if found.value != instance:
+        raise NotAuthorised(
+            f"account {account} exists, and was not made for users of {instance}; if it is meant for them, run 'rucio"
+            f" account attribute set {account} --key {ATTRIBUTE} --value {instance}'"
+        )
+    if found.status != AccountStatus.ACTIVE:
+        raise NotAuthorised(f"account {account} is {found.status.name} ('rucio account update --unban' ends that)")
+    return True
+
+
+def _make_account(account: InternalAccount, instance: str) -> None:
+    try:
+        with db_session(DatabaseOperationType.WRITE) as session:
+            add_account(account, AccountType.SERVICE, None, session=session)
+            add_account_attribute(account, ATTRIBUTE, instance, session=session)
+        LOG.info("account %s was made for the users of %s", account, instance)
+    except (Duplicate, DatabaseException):
+        with reading() as session:  # another server may have made it
+            if not _is_usable(session, account, instance):
+                raise
+
+
+@lru_cache(maxsize=TOKENS_MAX)
+def _store_token(token: str, account: InternalAccount, identity: str, until_s: int) -> None:
+    """Stores a token in Rucio's database, once in each process. Removes the account's old tokens.
+
+    Rucio removes old tokens only when an account logs in, and this one never does.
+    """
+    until = datetime.fromtimestamp(until_s, timezone.utc).replace(tzinfo=None)
+    now = datetime.now(timezone.utc).replace(tzinfo=None)
+    # It fails if another process has just stored the same token.
+    with suppress(DatabaseException), db_session(DatabaseOperationType.WRITE) as session:
+        session.execute(delete(_TOKENS).where(_TOKENS.account == account, _TOKENS.expired_at < now))
+        if not session.execute(select(exists().where(_TOKENS.token == token))).scalar():
+            session.add(_TOKENS(token=token, account=account, identity=identity, expired_at=until))
+
+
+def last_tokens(connection: Connection) -> dict[str, datetime]:
+    """Returns who has worked here lately, as ACCOUNT@INSTANCE, and when her token ends (UTC)."""
+    is_guests = (_ATTRIBUTES.account == _TOKENS.account) & (_ATTRIBUTES.key == ATTRIBUTE)
+    found = select(_TOKENS.identity, _TOKENS.expired_at).join(_ATTRIBUTES, is_guests).order_by(_TOKENS.expired_at)
+    return {row.identity: row.expired_at for row in connection.execute(found)}
+
+
+# ---- bans
+
+
+def banned(connection: Connection) -> set[str]:
+    """Returns the users of other instances who may not work here, as ACCOUNT@INSTANCE."""
+    return set(json.loads(named_values.read(connection, _BANNED) or b"[]"))
+
+
+def ban(connection: Connection, guest: str, is_banned: bool) -> bool:
+    """Bans a user, or ends the ban. Returns False if nothing changed."""
+    before = banned(connection)
+    after = before | {guest} if is_banned else before - {guest}
+    named_values.write(connection, _BANNED, json.dumps(sorted(after)).encode())
+    return after != before
+
+
+def is_guest(session: Session, account: InternalAccount) -> bool:
+    """Tells whether users of another instance act as `account`. For most accounts the name says
+    that they do not, and the database need not be asked."""
+    if not (account.external or "").startswith(_PREFIX):
+        return False
+    wanted = (_ATTRIBUTES.account == account, _ATTRIBUTES.key == ATTRIBUTE)
+    return session.execute(select(_ATTRIBUTES.value).where(*wanted)).first() is not None

@@ -1,0 +1,193 @@
+"""Checks each request of a user of another instance, and refuses what `ROUTES` does not admit
+(R9.2).
+
+Rucio does not check permissions when somebody only reads. So this check comes before Rucio's own
+code. For a request that writes, Rucio runs it again within the transaction that writes
+(web.permission). So a grant that was revoked in the meantime is not valid.
+
+Requests for a private DID and for an absent one are both refused here, before Rucio sees them. So
+both get the same answer.
+"""
+
+from __future__ import annotations
+
+import io
+import json
+import logging
+import math
+from collections.abc import Mapping
+from typing import Any, NamedTuple, Optional
+from urllib.parse import urlencode
+
+import flask
+from rucio.common.exception import AccessDenied, CannotAuthenticate, InvalidObject, RucioException
+from rucio.web.rest.flaskapi.v1.common import generate_http_error_flask
+from sqlalchemy.exc import SQLAlchemyError
+from sqlalchemy.orm import Session
+from werkzeug.datastructures import ImmutableMultiDict
+from werkzeug.wsgi import get_input_stream
+
+from nsync.errors import ConfigError, NotAuthorised
+from nsync.web import did_paths
+from nsync.web.guests import accounts, tokens
+from nsync.web.guests.accounts import Guest, reading
+from nsync.web.guests.rights import Call, NotSeen, Rights
+from nsync.web.guests.routes import ROUTES, Route
+from nsync.web.limits import turns
+from nsync.web.limits.shares import OverLimit
+
+LOG = logging.getLogger(__name__)
+
+BODY_BYTES_MAX = 10 << 20
+"""Says how long the body of a guest's request may be. 1000 files fit, which is Rucio's own
+limit."""
+
+_UNCHECKED = ("/auth/", "/nsync/")
+"""Paths whose requests are not checked here. A client that logs in again also sends its old token.
+The paths of nsync check who asks, or ask Rucio's paths with the same token (web.query.views)."""
+
+
+class Visit(NamedTuple):
+    """Holds who the guest is and what the request asks for, until it is answered."""
+
+    guest: Guest
+    route: Route
+    args: Mapping[str, Any]
+    body: Any
+
+
+def enter() -> Optional[flask.Response]:
+    """Checks a request before Rucio sees it. Returns None if Rucio shall answer it.
+
+    Requests of this instance's own users are not checked.
+    """
+    token = flask.request.headers.get("X-Rucio-Auth-Token", "")
+    is_guest = tokens.is_from_elsewhere(token)
+    if is_guest or flask.request.path.startswith("/nsync/"):
+        did_paths.route_exactly()
+    rule = flask.request.url_rule
+    route = None if rule is None else ROUTES.get((flask.request.method, rule.rule))
+    if not is_guest or (route is None and flask.request.path.startswith(_UNCHECKED)):
+        return None
+    try:
+        guest, own_token = accounts.admit(token)
+    except OverLimit as error:
+        return try_again(error, is_guest=True)
+    except (NotAuthorised, ConfigError) as error:
+        LOG.info("a token from another instance was refused: %s", error)
+        return refusal(401, CannotAuthenticate("Cannot authenticate with given credentials"))
+    flask.request.environ["HTTP_X_RUCIO_AUTH_TOKEN"] = own_token
+    if rule is None:
+        return None  # Rucio says that there is no such path
+    if route is None:
+        return refusal(403, AccessDenied(f"users of other instances cannot {flask.request.method} {rule.rule} here"))
+    try:
+        visit = Visit(guest, route, flask.request.view_args or {}, _read_body(route))
+        flask.g.nsync_visit = visit
+        with reading() as session:
+            call = _check(visit, session)
+    except NotSeen as error:
+        return refusal(404, error.answer)
+    except AccessDenied as error:
+        return refusal(403, error)
+    except RucioException as error:
+        return refusal(400, error)
+    except (
+        ArithmeticError,
+        AttributeError,
+        LookupError,
+        RecursionError,
+        SQLAlchemyError,
+        TypeError,
+        ValueError,
+    ) as error:
+        if accounts.took_too_long(error):
+            return refusal(408, RucioException(accounts.TOO_LONG))
+        LOG.info("%s: a request is malformed: %s", guest.visitor.name, error)
+        return refusal(400, InvalidObject("the request is malformed"))
+    if call.body is not None:
+        _replace_body(call.body)
+    return call.answer
+
+
+def may_write(session: Session) -> bool:
+    """Tells whether the guest may write what the present request asks for.
+
+    Reads the grants in `session`, the transaction that writes.
+    """
+    visit: Optional[Visit] = flask.g.get("nsync_visit") if flask.has_request_context() else None
+    if visit is None or not visit.route.writes:
+        return False
+    try:
+        _check(visit, session)
+    except RucioException:
+        return False
+    return True
+
+
+def leave(response: flask.Response) -> flask.Response:
+    """Removes from an answer what the guest may not see. Logs who sent a request that writes."""
+    visit: Optional[Visit] = flask.g.get("nsync_visit")
+    if visit is not None and visit.route.writes:
+        request = flask.request
+        LOG.info("%s: %s %r: %d", visit.guest.visitor.name, request.method, request.path, response.status_code)
+    elif visit is not None and visit.route.filters and response.status_code == 200:
+        filter_ = visit.route.filters[response.mimetype or ""]
+        response.response = filter_(visit.guest, response.iter_encoded())
+        response.headers.pop("Content-Length", None)
+    turns.hold_while_sent(response)
+    return response
+
+
+def _check(visit: Visit, session: Session) -> Call:
+    call = Call(Rights(session, visit.guest), visit.args, visit.body)
+    visit.route.check(call)
+    return call
+
+
+def _read_body(route: Route) -> Any:
+    """Returns the JSON of the request, without what the route does not allow.
+
+    Writes it again into the request, so that Rucio reads exactly the value that is checked. Does
+    the same with the parameters of the query.
+    """
+    is_get = flask.request.method == "GET"
+    flask.request.args = ImmutableMultiDict(route.allowed(flask.request.args.to_dict()) if is_get else {})
+    flask.request.query_string = urlencode(flask.request.args).encode()
+    if is_get:
+        return None
+    raw = get_input_stream(flask.request.environ, max_content_length=BODY_BYTES_MAX).read()
+    try:
+        body = json.loads(raw) if raw else None
+    except (ValueError, RecursionError) as error:
+        raise InvalidObject(f"the body is no JSON: {error}") from error
+    body = route.allowed(body) if isinstance(body, dict) else body
+    _replace_body(body)
+    return body
+
+
+def _replace_body(body: Any) -> None:
+    raw = b"" if body is None else json.dumps(body).encode()
+    environ = flask.request.environ
+    environ.update({"wsgi.input": io.BytesIO(raw), "CONTENT_LENGTH": str(len(raw))})
+    for name in ("HTTP_TRANSFER_ENCODING", "wsgi.input_terminated"):
+        environ.pop(name, None)
+
+
+def refusal(status: int, error: RucioException) -> flask.Response:
+    """Returns an error as Rucio does. The text is ASCII, because it also goes into a header."""
+    text = str(error.args[0]).encode("ascii", "backslashreplace").decode()
+    response: flask.Response = generate_http_error_flask(status, type(error).__name__, text)
+    return response
+
+
+def try_again(error: OverLimit, is_guest: bool = False) -> flask.Response:
+    """Returns the answer to a request that gets no thread."""
+    status = 429 if is_guest and not turns.is_stock_client() else 503
+    response: flask.Response = generate_http_error_flask(status, "ServiceUnavailable", str(error), retry_after(error))
+    return response
+
+
+def retry_after(error: OverLimit) -> dict[str, str]:
+    """Returns the headers that say when to ask again."""
+    return {"Retry-After": str(max(1, math.ceil(error.wait_s))), "Access-Control-Expose-Headers": "Retry-After"}

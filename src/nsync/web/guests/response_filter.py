@@ -1,0 +1,121 @@
+"""Removes from Rucio's answers what a user of another instance may not see.
+
+This is private DIDs, and the metadata of shared DIDs that concern only this instance. Rucio's
+answers are streams. So only `LINES` lines, or the text about one file, are in memory at a time.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from typing import Any, Callable
+from xml.sax.saxutils import unescape
+
+from nsync.core.namespace import fields
+from nsync.rucio_bridge.tables import private_values
+from nsync.rucio_bridge.tables.metadata import COLUMNS, DIDS, FLAGS
+from nsync.rucio_bridge.tables.private_values import PrivateKeys
+from nsync.web.guests.accounts import Guest, reading
+from nsync.web.guests.rights import DidName, Rights
+
+LINES = 500
+"""Says how many lines of an answer are checked together."""
+
+_SHARED = {"scope", "name", "did_type", "is_open", "bytes", "length", "md5", "adler32", "closed_at", "is_archive"}
+PRIVATE = {column.name for column in DIDS.c} - _SHARED - {*COLUMNS, *FLAGS, *fields.METADATA}
+"""Holds the columns of a DID that concern only this instance, such as the account and the expiry
+date."""
+
+Chunks = Iterable[bytes]
+Filter = Callable[[Guest, Chunks], Iterator[bytes]]
+
+
+def lines(guest: Guest, chunks: Chunks) -> Iterator[bytes]:
+    """Yields the lines about DIDs that the guest may see, without the values of private columns."""
+    text = _split(chunks, "\n")
+    while part := [json.loads(line) for line in islice(text, LINES)]:
+        named = {DidName(one["scope"], one["name"]) for one in part if "name" in one}
+        parents = {_did(parent) for one in part for parent in (one.get("parents") or ())}
+        with reading() as session:
+            seen, private = Rights(session, guest).seen(named | parents), private_values.stored(session.connection())
+        for one in part:
+            if "name" not in one or DidName(one["scope"], one["name"]) in seen:
+                yield (json.dumps(_without_private(one, seen, private)) + "\n").encode()
+
+
+def rules(guest: Guest, chunks: Chunks) -> Iterator[bytes]:
+    """Yields the guest's rules without the texts of their errors. Rucio copies them from transfers,
+    so they can name any source and its protocols."""
+    for line in lines(guest, chunks):
+        rule = json.loads(line)
+        if rule.get("error"):
+            rule["error"] = f"the operator of {guest.host.me.name} can tell you what went wrong"
+        yield (json.dumps(rule) + "\n").encode()
+
+
+def metadata(guest: Guest, chunks: Chunks) -> Iterator[bytes]:
+    """Yields the metadata of a DID that the guest may see, without private columns and keys."""
+    with reading() as session:
+        private = private_values.stored(session.connection())
+    for line in _split(chunks, "\n"):
+        found = json.loads(line)
+        hidden = {key for key in found if key in PRIVATE or (key not in _SHARED and private.has(key))}
+        shown = {key: None if key in hidden else found[key] for key in found if key in DIDS.c or key not in hidden}
+        yield (json.dumps(shown) + "\n").encode()
+
+
+def metalink(guest: Guest, chunks: Chunks) -> Iterator[bytes]:
+    """Yields a metalink document without the files and parents that the guest may not see.
+
+    The document has one element for each file.
+    """
+    for element in _split(chunks, "</file>\n", keep=True):
+        named = {_did(unescape(text)) for text in _DIDS.findall(element)}
+        seen = _seen(guest, named) if named else set()
+        hidden = {did for did in named if did not in seen}
+        identity = _IDENTITY.search(element)
+        if identity is not None and _did(unescape(identity[1])) in hidden:
+            element = element.partition(" <file ")[0]  # what is before the first file stays
+        yield _without_parents(element, hidden).encode()
+
+
+def _without_private(one: dict[str, Any], seen: set[DidName], private: PrivateKeys) -> dict[str, Any]:
+    """Returns a line as a guest may see it. Rucio 38 adds a protocol's space token to replicas."""
+    shown = {key: None if key in PRIVATE else value for key, value in one.items() if key != "space_token"}
+    for key in filter(private.has, one.keys() & set(COLUMNS)):
+        shown[key] = None
+    parents = shown.get("parents")
+    if parents:
+        shown["parents"] = [parent for parent in parents if _did(parent) in seen]
+    return shown
+
+
+def _without_parents(element: str, hidden: set[DidName]) -> str:
+    return _PARENT.sub(lambda found: "" if _did(unescape(found[1])) in hidden else found[0], element)
+
+
+def _seen(guest: Guest, dids: Iterable[DidName]) -> set[DidName]:
+    with reading() as session:
+        return Rights(session, guest).seen(dids)
+
+
+def _did(text: str) -> DidName:
+    scope, _, name = text.partition(":")
+    return DidName(scope, name)
+
+
+def _split(chunks: Chunks, end: str, keep: bool = False) -> Iterator[str]:
+    """Yields the parts of a text that end with `end`. A part can be spread over several chunks."""
+    rest = b""
+    for chunk in chunks:
+        *whole, rest = (rest + chunk).split(end.encode())
+        yield from (part.decode() + end if keep else part.decode() for part in whole)
+    if rest.strip():
+        yield rest.decode()
+
+
+_IDENTITY = re.compile(r"<identity>(.*?)</identity>")
+_PARENT = re.compile(r" *<did>(.*?)</did>\n")
+_DIDS = re.compile(r"<(?:identity|did)>(.*?)</(?:identity|did)>")

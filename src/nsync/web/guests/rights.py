@@ -1,0 +1,246 @@
+"""Decides what a user of another instance may see and do here (R9.2).
+
+    see     what everybody in the federation may see, what users of the same instance have
+            made here, and what a grant with `query` covers
+    do      what this organisation has granted to the user's instance, in its own scopes only
+
+Use `Rights` in the transaction that reads or writes, so that a revoked grant is never used. A
+grant ends at its time, also if the node is down and has not revoked it.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from itertools import groupby
+from typing import Any, NamedTuple, Optional
+
+import flask
+from rucio.common.exception import (
+    AccessDenied,
+    DataIdentifierNotFound,
+    InvalidObject,
+    InvalidRSEExpression,
+    RSENotFound,
+    RucioException,
+)
+from rucio.common.types import InternalScope
+from rucio.core.rse_expression_parser import parse_expression
+from rucio.db.sqla import models
+from sqlalchemy import ColumnElement, Row, exists, or_, select
+from sqlalchemy.orm import Session
+
+from nsync.core.namespace import fields
+from nsync.core.namespace.ops import Grant
+from nsync.rucio_bridge.tables.in_namespace import is_shared
+from nsync.rucio_bridge.tables.rse_names import ORIGIN
+from nsync.rucio_bridge.tables.scope_names import stored_swaps
+from nsync.store import schema
+from nsync.store.sql.queries import CHUNK
+from nsync.store.transaction import Transaction
+from nsync.web.did_paths import did_in
+from nsync.web.guests.accounts import Guest
+
+_DIDS, _SHARED = models.DataIdentifier, schema.shared.c
+
+
+EXPRESSION_CHARS_MAX = 1000
+"""Says how long an RSE expression may be. Rucio needs a minute for one of some hundred
+kilobytes."""
+
+
+class DidName(NamedTuple):
+    """Names a DID by its scope and name."""
+
+    scope: str
+    name: str
+
+    def __str__(self) -> str:
+        return f"{self.scope}:{self.name}"
+
+
+class Rights:
+    """Tells what one guest may see and do. Valid for one transaction."""
+
+    def __init__(self, session: Session, guest: Guest) -> None:
+        self.session, self.guest = session, guest
+        self.charter = guest.host.charter
+        self._home = self.charter.organisation(guest.host.me.organisation)
+        self._rulings = Transaction(session.connection(), self.charter).catalogue.rulings
+        self._now_ms = time.time_ns() // 1_000_000
+
+    def may(self, verb: str, did: DidName) -> bool:
+        """Tells whether this organisation has granted the guest's instance a verb for `did`.
+
+        All guests need a grant, also those from another instance of this organisation.
+        """
+        instance, home = self.guest.visitor.instance, self.charter.home(did.scope)
+        if home is None or home != self._home:
+            return False
+        return self._rulings.granted(instance, did.scope, did.name, verb, home, self._now_ms).effective
+
+    def seen(self, dids: Iterable[DidName], by_grants: bool = True) -> set[DidName]:
+        """Returns those of `dids` that the guest may see, with or without those that only a grant
+        shows.
+
+        The queries are the same for an absent DID and for a private one.
+        """
+        wanted = set(dids)
+        found = {did for did in wanted if by_grants and self._covers(*did)}
+        for scope, part in _parts(wanted):
+            rows = self.session.execute(select(_DIDS.name).where(part, self.is_seen(scope, by_grants)))
+            found |= {DidName(scope, name) for (name,) in rows}
+        return found
+
+    def rows(self, dids: Iterable[DidName], *columns: Any) -> dict[DidName, Row[Any]]:
+        """Returns columns of those of `dids` that exist. Callers must not show them."""
+        found = {}
+        for scope, part in _parts(set(dids)):
+            for row in self.session.execute(select(_DIDS.name.label("_name"), *columns).where(part)):
+                found[DidName(scope, row._name)] = row
+        return found
+
+    def is_seen(self, scope: str, by_grants: bool = True) -> ColumnElement[bool]:
+        """Returns the SQL condition that selects the DIDs of a scope that the guest may see."""
+        shared = is_shared(self.session, self._swaps.get(scope, scope), _DIDS.name)
+        queries = self.queries if by_grants else ()
+        granted = [_DIDS.name.startswith(one.prefix, autoescape=True) for one in queries if one.scope == scope]
+        return or_(_DIDS.account == self.guest.account, shared, *granted)
+
+    def scopes(self) -> list[str]:
+        """Returns the scopes in which the guest may see or do something."""
+        shared = self.session.execute(select(_SHARED.scope).where(_SHARED.kind == fields.SCOPE)).scalars()
+        return sorted({*shared, *(one.scope for one in self._grants)})
+
+    def rses(self) -> set[str]:
+        """Returns the names of the RSEs that the guest may see.
+
+        These are shared RSEs, RSEs of other instances, and RSEs where the guest has a quota.
+        """
+        rse, attribute = models.RSE, models.RSEAttrAssociation
+        shared = set(self.session.execute(select(_SHARED.name).where(_SHARED.kind == fields.RSE)).scalars())
+        rows = self.session.execute(
+            select(rse.id, rse.rse, exists().where(attribute.rse_id == rse.id, attribute.key == ORIGIN)).where(
+                rse.deleted.is_(False)
+            )
+        )
+        return {name for id_, name, is_foreign in rows if is_foreign or id_ in shared} | self.rses_with_quota()
+
+    def rses_with_quota(self) -> set[str]:
+        """Returns the names of the RSEs where the operator has given the guest's account bytes:
+        'rucio account limit set'."""
+        limit, rse = models.AccountLimit, models.RSE
+        found = select(rse.rse).join(limit, limit.rse_id == rse.id).where(rse.deleted.is_(False), limit.bytes > 0)
+        return set(self.session.execute(found.where(limit.account == self.guest.account)).scalars())
+
+    @cached_property
+    def _swaps(self) -> Mapping[str, str]:
+        return stored_swaps(self.session.connection())
+
+    @cached_property
+    def _grants(self) -> Sequence[Grant]:
+        if self._home is None:
+            return ()
+        name = self.guest.visitor.instance.name
+        return [
+            one.grant
+            for one in self._rulings.past.grants_of(self._home)
+            if one.grant.to == name and self.charter.home(one.grant.scope) == self._home
+            if not one.revocations and not one.has_ended(self._now_ms)
+        ]
+
+    @cached_property
+    def queries(self) -> Sequence[Grant]:
+        return [one for one in self._grants if "query" in one.verbs]
+
+    def _covers(self, scope: str, name: str) -> bool:
+        return any(one.scope == scope and name.startswith(one.prefix) for one in self.queries)
+
+
+# ---- a request
+
+
+class NotSeen(Exception):
+    """A thing does not exist, or the guest may not see it. The `answer` is the same for both."""
+
+    def __init__(self, answer: RucioException) -> None:
+        super().__init__(str(answer))
+        self.answer = answer
+
+
+@dataclass
+class Call:
+    """Holds a request of a guest while it is checked."""
+
+    rights: Rights
+    args: Mapping[str, Any]
+    """Holds the parts of the path."""
+    body: Any
+    """Holds the JSON of the request. A check can replace it, for example to leave out private
+    RSEs."""
+    answer: Optional[flask.Response] = None
+    """Holds the whole answer, if the check has made it. Then Rucio does not get the request."""
+
+    @property
+    def did(self) -> DidName:
+        """Returns the DID in the path."""
+        return DidName(*did_in(self.args["scope_name"]))
+
+    @property
+    def me(self) -> str:
+        return str(self.rights.guest.account.external)
+
+    def see(self, dids: Iterable[DidName], by_grants: bool = True) -> None:
+        """Raises NotSeen unless the guest may see all `dids`."""
+        wanted = list(dict.fromkeys(dids))
+        seen = self.rights.seen(wanted, by_grants)
+        for did in wanted:
+            if did not in seen:
+                raise NotSeen(DataIdentifierNotFound(f"Data identifier '{did}' not found"))
+
+    def need(self, verb: str, dids: Iterable[DidName]) -> None:
+        """Raises AccessDenied unless this organisation has granted `verb` for all `dids`."""
+        for did in dids:
+            if not self.rights.may(verb, did):
+                home = self.rights.guest.visitor.instance.name
+                raise AccessDenied(
+                    f"{home} has no grant to {verb} in {did.scope}; ask for: nsync grant add {home} {did.scope} {verb}"
+                )
+
+    def narrowed(self, expression: Optional[str], names: Optional[set[str]] = None) -> str:
+        """Returns an RSE expression for those RSEs of `expression` that are in `names`, by default
+        those that the guest may see."""
+        names = self.rights.rses() if names is None else names
+        if expression and len(expression) > EXPRESSION_CHARS_MAX:
+            raise InvalidRSEExpression(f"an RSE expression has at most {EXPRESSION_CHARS_MAX} characters")
+        if expression:
+            try:
+                names &= {one["rse"] for one in parse_expression(expression, session=self.rights.session)}
+            except (InvalidRSEExpression, RSENotFound):
+                names = set()
+        if not names:
+            raise InvalidRSEExpression("RSE Expression resulted in an empty set.")
+        return "|".join(sorted(names))
+
+
+def dids_in(values: Any) -> list[DidName]:
+    """Returns the DIDs that a field of the JSON names. Raises InvalidObject."""
+    return [DidName(str(one["scope"]), str(one["name"])) for one in objects_in(values)]
+
+
+def objects_in(values: Any) -> Sequence[Mapping[str, Any]]:
+    """Returns a field of the JSON that must be a list of objects. Raises InvalidObject."""
+    if not isinstance(values, list) or not values or not all(isinstance(one, dict) for one in values):
+        raise InvalidObject("the request should have a list of objects here")
+    return values
+
+
+def _parts(dids: set[DidName]) -> Iterator[tuple[str, ColumnElement[bool]]]:
+    """Yields conditions that select `dids`, with the scope of each. Each one names at most
+    CHUNK."""
+    for scope, group in groupby(sorted(dids), key=lambda did: did.scope):
+        names = [did.name for did in group]
+        for start in range(0, len(names), CHUNK):
+            yield scope, (_DIDS.scope == InternalScope(scope)) & _DIDS.name.in_(names[start : start + CHUNK])

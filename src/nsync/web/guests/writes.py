@@ -1,0 +1,210 @@
+"""Checks what users of other instances want to write (R9.2).
+
+Each check raises AccessDenied unless this organisation has granted the right, and unless the guest
+acts for its own account and with its own quota.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
+
+from rucio.common.exception import AccessDenied, InvalidObject, InvalidRSEExpression
+from rucio.db.sqla import models
+from rucio.db.sqla.constants import DIDType, ReplicaState
+from sqlalchemy import exists, select
+
+from nsync.rucio_bridge.host import release
+from nsync.rucio_bridge.host.naming_rules import name_problem
+from nsync.rucio_bridge.tables.metadata import COLUMNS, DIDS
+from nsync.web.guests.rights import Call, DidName, dids_in, objects_in
+from nsync.web.uploads import missing, places
+
+_DID = models.DataIdentifier
+
+RULE = frozenset(("account", "copies", "rse_expression", "grouping", "lifetime", "activity", "comment"))
+"""Says what a guest can say about a rule."""
+FILE = frozenset(("scope", "name", "type", "bytes", "adler32", "md5", "meta", "state", "account"))
+"""Says what a guest can say about a file. `pfn` is missing: the RSE decides where the file is
+stored."""
+OWN_COLUMNS = {"lifetime", "guid", "transient", *(set(DIDS.c.keys()) - set(COLUMNS))}
+"""Holds the metadata that only this instance or Rucio itself can set."""
+
+
+# ---- DIDs
+
+
+def add_did(call: Call) -> None:
+    _check_names([call.did], are_files=False)
+    call.need("create", [call.did])
+    _check_owner(call, call.body)
+    _check_metadata(call.body.get("meta") or ())
+    if call.body.get("dids"):
+        _check_children(call, call.did, objects_in(call.body["dids"]))
+    if call.body.get("rules"):
+        call.body = {**call.body, "rules": [_checked_rule(call, rule) for rule in objects_in(call.body["rules"])]}
+
+
+def attach(call: Call) -> None:
+    _check_owner(call, call.body)
+    _check_children(call, call.did, objects_in(call.body.get("dids")))
+
+
+def attach_many(call: Call) -> None:
+    attachments = call.body if isinstance(call.body, list) else call.body.get("attachments")
+    for one in objects_in(attachments):
+        _check_owner(call, one)
+        _check_children(call, DidName(one["scope"], one["name"]), objects_in(one.get("dids")))
+
+
+def detach(call: Call) -> None:
+    call.need("remove", [call.did])
+
+
+def set_status(call: Call) -> None:
+    call.need("close", [call.did])
+
+
+def set_metadata(call: Call) -> None:
+    call.need("meta", [call.did])
+    key = call.args.get("key")
+    _check_metadata([key] if key is not None else dict(call.body["meta"]))
+
+
+def _check_names(dids: Iterable[DidName], are_files: bool = True) -> None:
+    """Refuses names that lead to the path of another file. Rucio's generic schema accepts them. A
+    storage takes two slashes for one, which does no harm to collections."""
+    for did in dids:
+        if name_problem("name", did.name) is not None or (are_files and "//" in did.name):
+            raise InvalidObject(f"users of other instances cannot create {did}: its name is no plain path")
+
+
+def _check_owner(call: Call, given: Mapping[str, Any]) -> None:
+    """Refuses requests that act as another account, or that also register replicas."""
+    if given.get("account") not in (None, call.me) or given.get("rse") is not None or "rse_id" in given:
+        raise AccessDenied("users of other instances act as their own account, and register replicas by uploading")
+
+
+def _check_metadata(keys: Iterable[str]) -> None:
+    for key in keys:
+        if key in OWN_COLUMNS:
+            raise AccessDenied(f"users of other instances cannot set {key}")
+
+
+def _check_children(call: Call, parent: DidName, children: Sequence[Mapping[str, Any]]) -> None:
+    """Admits only children that everybody may see, or that users of the same instance have made.
+
+    If the parent is published as open data, everything in it is published too. Files cannot be
+    parents: Rucio would make missing children of an archive, in any scope.
+    """
+    call.need("attach", [parent])
+    if any(row.did_type == DIDType.FILE for row in call.rights.rows([parent], _DID.did_type).values()):
+        raise AccessDenied(f"{parent} is a file; users of other instances attach to datasets and containers")
+    for child in children:
+        _check_owner(call, child)
+    call.see([DidName(str(child["scope"]), str(child["name"])) for child in children], by_grants=False)
+
+
+# ---- rules
+
+
+def add_rule(call: Call) -> None:
+    """Admits rules for files that are in no archive. A dataset may also hold private files, and an
+    archive too."""
+    dids = dids_in(call.body.get("dids"))
+    call.see(dids, by_grants=False)
+    for did, row in call.rights.rows(dids, _DID.did_type, _DID.constituent).items():
+        if row.did_type != DIDType.FILE or row.constituent:
+            raise AccessDenied(f"{did} is no single file; users of other instances make rules for files only")
+    rule = _checked_rule(call, {key: value for key, value in call.body.items() if key in RULE})
+    call.body = {**rule, "account": call.me, "dids": call.body["dids"]}
+
+
+def _checked_rule(call: Call, rule: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Returns a rule that uses only the guest's own quota."""
+    given = {key: value for key, value in rule.items() if value is not None}
+    if given.get("account", call.me) != call.me or not given.keys() <= RULE:
+        raise AccessDenied(f"a rule of a user of another instance is for {call.me}, with {', '.join(sorted(RULE))}")
+    expression = str(given["rse_expression"])
+    try:
+        return {**given, "rse_expression": call.narrowed(expression, call.rights.rses_with_quota())}
+    except InvalidRSEExpression as error:
+        raise no_quota(call, expression) from error
+
+
+def no_quota(call: Call, rse: str, before: str = "") -> AccessDenied:
+    """Returns the error that tells a guest how she can get a quota at an RSE."""
+    limit = release.worded(f"rucio account limit set {call.me} --rse {rse} --bytes N")
+    return AccessDenied(f"{before}{call.me} has no quota at {rse}; ask for: {limit}")
+
+
+# ---- replicas
+
+
+def add_replicas(call: Call, are_read: bool = True) -> None:
+    """Admits new files, and more replicas of a file with the same bytes. Rucio itself would accept
+    other bytes without an error."""
+    files = _files_to_store(call)
+    _check_names(dids_in(files))
+    for file in files:
+        _check_owner(call, file)
+        _check_metadata((file.get("meta") or {}).keys() - {"guid", "events"})
+    there = call.rights.rows(dids_in(files), _DID.bytes, _DID.adler32, _DID.md5)
+    for did, file in zip(dids_in(files), files):
+        if did in there and missing.differs(there[did], file, are_read):
+            raise AccessDenied(f"{did} exists with other content")
+
+
+def set_replicas_available(call: Call) -> None:
+    """Admits only the end of an upload by a user of the same instance, when a replica changes from
+    COPYING to AVAILABLE. A replica that a rule of somebody else needs is being transferred."""
+    files = _files_to_store(call)
+    replica, rse, lock, me = models.RSEFileAssociation, models.RSE, models.ReplicaLock, call.rights.guest.account
+    of_others = exists().where(
+        lock.scope == replica.scope, lock.name == replica.name, lock.rse_id == replica.rse_id, lock.account != me
+    )
+    states = (ReplicaState.COPYING, ReplicaState.AVAILABLE)
+    is_uploaded = exists(
+        select(replica.name)
+        .join(rse, rse.id == replica.rse_id)
+        .where(replica.scope == _DID.scope, replica.name == _DID.name, rse.rse == call.body["rse"])
+        .where(replica.state.in_(states), ~of_others)
+    )
+    rows = call.rights.rows(dids_in(files), _DID.account, is_uploaded.label("is_uploaded"))
+    for did, file in zip(dids_in(files), files):
+        row = rows.get(did)
+        if file.get("state") != "A" or row is None or row.account != me or not row.is_uploaded:
+            raise AccessDenied(f"{did} is not being uploaded by users of the same instance")
+
+
+def upload(call: Call, are_read: bool = True) -> None:
+    """Admits files that are uploaded into a dataset (web.uploads). The files of parts are checked
+    when the view puts them into the body."""
+    known: list[DidName] = []
+    if "files" in call.body or "parts" not in call.body:
+        add_replicas(call, are_read)
+        known = list(call.rights.rows(dids_in(call.body["files"]), _DID.name))
+    (dataset,) = dids_in([call.body.get("dataset")])
+    if call.body.get("create"):
+        _check_names([dataset], are_files=False)
+        call.need("create", [dataset])
+    _check_children(call, dataset, [did._asdict() for did in known])
+
+
+def check_upload(call: Call) -> None:
+    """Admits files of an upload that are not read yet, and so have no checksums."""
+    upload(call, are_read=False)
+
+
+def _files_to_store(call: Call) -> Sequence[Mapping[str, Any]]:
+    """Returns the files of the request, if the guest may store them at the RSE."""
+    files, rse = objects_in(call.body.get("files")), call.body.get("rse")
+    call.need("upload", dids_in(files))
+    if any(not file.keys() <= FILE for file in files):
+        raise AccessDenied(f"users of other instances describe a file by {', '.join(sorted(FILE))} only")
+    if rse not in call.rights.rses_with_quota():
+        places.refuse_foreign(call.rights.session, str(rse))
+        if rse not in (seen := call.rights.rses()):  # a private RSE gets the same answer as a mistyped one
+            raise no_quota(call, str(rse), f"{places.unknown(str(rse), seen)} If it is a private one: ")
+        raise no_quota(call, str(rse))
+    return files

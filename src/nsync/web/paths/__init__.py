@@ -1,1 +1,0 @@
-"""Gets the name of a DID through the path of a URL unchanged."""

@@ -1,1 +1,0 @@
-"""Decides what users of other instances learn about the storage of this one."""

@@ -1,0 +1,134 @@
+"""Tests the rules by which a record becomes a dataset, against Rucio's own schema."""
+
+from __future__ import annotations
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from rucio.common.schema import validate_schema
+
+from nsync.importing.records import mapping, places
+from nsync.importing.records.mapping import BadRecord
+from nsync.importing.records.places import Places
+from tests.support.documentation import ROOT
+
+FILE = {"uri": "root://eos.example.org//open/a.root", "size": 7, "checksum": "adler32:0a1b2c3d"}
+
+
+def mapped(file=None, where=None, **values):
+    record = {"recid": "1", "files": [{**FILE, **(file or {})}], **values}
+    return mapping.mapped(record, "ska", where or Places({}, may_add=True), state=None)
+
+
+@pytest.mark.parametrize(
+    ("checksum", "adler32", "md5", "rules"),
+    [
+        ("ADLER32: 0A1B2C3D", "0a1b2c3d", None, []),
+        ("adler32:1b2c3d", "001b2c3d", None, ["short-checksum"]),
+        ("alder32:0a1b2c3d", "0a1b2c3d", None, ["short-checksum"]),
+        ("md5:" + "0f" * 16, None, "0f" * 16, []),
+        ("sha1:" + "0f" * 20, None, None, ["no-checksum"]),
+        (None, None, None, ["no-checksum"]),
+    ],
+)
+def test_a_checksum_is_written_as_rucio_has_it(checksum, adler32, md5, rules):
+    item, applied = mapped({"checksum": checksum})
+    assert (item.files[0].adler32, item.files[0].md5, list(applied)) == (adler32, md5, rules)
+
+
+@pytest.mark.parametrize(
+    ("file", "said"),
+    [
+        ({"checksum": "adler32:0a1b2c3d4"}, "adler32 has 8 hexadecimal digits"),
+        ({"checksum": "adler:0a1b2c3d"}, "unknown kind 'adler'"),
+        ({"checksum": "md5:0f"}, "md5 has 32"),
+        ({"checksum": "0a1b2c3d"}, "write its kind before it"),
+        *(({"size": size}, "whole number") for size in (None, -1, 1.5, True, "1,024", "7 kB", 1 << 60)),
+        ({"uri": None}, "has no 'uri'"),
+        ({"uri": "/open/a.root"}, "should be SCHEME://HOST"),
+        ({"uri": "https://me:secret@eos.example.org/a"}, "https://…@eos.*without a user"),
+        ({"uri": "https://eos.example.org/a?token=1"}, r"a\?…' has a query"),
+        ({"uri": "https://eos.example.org/a/%2e%2e/b"}, r"has '\.', '\.\.'"),
+        ({"uri": "https://eos.example.org/a/"}, "is a folder"),
+        ({"uri": "ftp://eos.example.org/a"}, "no RSE is made for ftp:"),
+    ],
+)
+def test_a_wrong_file_refuses_its_record(file, said):
+    with pytest.raises(BadRecord, match=said):
+        mapped(file)
+
+
+@pytest.mark.parametrize("title", ["a\0", "\ud800", float("inf"), "x" * (4 << 20)], ids=lambda one: ascii(one)[:9])
+def test_what_no_document_holds_refuses_its_record(title):
+    with pytest.raises(BadRecord, match="which no document holds"):
+        mapped(title=title)
+
+
+@pytest.mark.parametrize(
+    "record",
+    [
+        {"Files": [FILE]},
+        {"file": [FILE]},
+        {"DOI": "10.5072/A"},
+        {"files": [{"uri": FILE["uri"], "size": 1, "cheksum": ""}]},
+    ],
+)
+def test_a_mistyped_key_refuses_its_record(record):
+    with pytest.raises(BadRecord, match=r"has the key '.*' and not"):
+        mapping.mapped({"recid": 1, **record}, "ska", Places({}, may_add=True), state=None)
+
+
+def test_a_text_about_a_null_character_is_text():
+    assert mapped(title=r"write \u0000").item.opendata.document["title"] == r"write \u0000"
+
+
+@pytest.mark.parametrize(
+    ("values", "name", "doi", "record_id", "rules"),
+    [
+        ({"recid": 7, "doi": "https://doi.org/10.5072/A.7"}, "record-7", "10.5072/A.7", 7, []),
+        ({"recid": "007", "doi": ""}, "record-7", None, 7, []),
+        ({"recid": "cms-7", "doi": "soon"}, "record-cms-7", None, None, ["no-doi", "no-record-id"]),
+        ({"files": []}, "record-1", None, 1, ["no-files"]),
+        ({"files": [{**FILE, "type": "index.json"}]}, "record-1", None, 1, ["index-files"]),
+        ({"files": [{**FILE, "description": "x" * (4 << 20)}]}, "record-1", None, 1, ["large-document"]),
+    ],
+    ids=range(6),
+)
+def test_each_rule_about_a_record_is_noted(values, name, doi, record_id, rules):
+    item, applied = mapped(**values)
+    assert (item.did.name, item.opendata.doi, item.opendata.record_id, sorted(applied)) == (name, doi, record_id, rules)
+    assert ("files" in item.opendata.document) == (rules != ["large-document"])
+
+
+def test_the_manual_has_each_rule():
+    page = (ROOT / "docs/operator/importing_records.md").read_text(encoding="utf-8")
+    assert [code for code in mapping.RULES if f"| `{code}` |" not in page] == []
+
+
+def test_a_file_at_two_servers_has_two_replicas_and_one_content():
+    other = {**FILE, "uri": "https://www.example.org/open/a.root"}
+    (file,) = mapped(files=[FILE, FILE, other]).item.files
+    assert [one.rse for one in file.replicas] == ["ROOT_EOS-EXAMPLE-ORG", "HTTPS_WWW-EXAMPLE-ORG"]
+    with pytest.raises(BadRecord, match="twice, with different sizes"):
+        mapped(files=[FILE, {**other, "size": 8}])
+
+
+def test_a_file_lies_at_the_rse_with_the_longest_prefix_however_its_address_is_spelt():
+    folders = {"ALL": "davs://eos.example.org/", "OPEN": "https://eos.example.org:443/open"}
+    where = Places({name: places.rse_at([places.parse(url)]).protocols for name, url in folders.items()}, False)
+    assert where.replica(places.parse("HTTPS://EOS.example.org//open/a%20b"))[:2] == ("OPEN", "a b")
+    assert where.replica(places.parse("https://eos.example.org/opener/a"))[:2] == ("ALL", "opener/a")
+    with pytest.raises(BadRecord, match="does not lie at the RSE ALL, OPEN"):
+        mapped(where=where)
+
+
+PATHS = st.text("ab/-._~ é", min_size=1, max_size=6).flatmap(lambda end: st.sampled_from([end, "x" * 260 + end]))
+
+
+@given(st.sets(PATHS.filter(lambda one: not {"", ".", ".."} & set(one.split("/"))), max_size=20))
+def test_rucio_takes_the_name_of_any_path_and_no_two_paths_share_one(paths):
+    names = {mapping.file_name(one) for one in paths}
+    assert len(names) == len(paths)
+    for name in names:
+        validate_schema("name", name)
+        assert "/" not in name  # Rucio's client would look for a folder

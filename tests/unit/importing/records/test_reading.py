@@ -1,0 +1,62 @@
+"""Tests that files of records are read as people save them."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from nsync.errors import ConfigError
+from nsync.importing.records.reading import UnreadableFile, files_in, records_in
+
+ONE, TWO = {"recid": "1", "title": "Zwei Myonen, μ⁺μ⁻"}, {"recid": "2", "hits": [], "metadata": {}}
+
+
+def saved(tmp_path, data):
+    (path := tmp_path / "records.json").write_bytes(data)
+    return path
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-be", "utf-32"])
+@pytest.mark.parametrize("line_end", ["\n", "\r\n", "\r"])
+def test_encodings_and_line_ends_give_the_same_records(tmp_path, encoding, line_end):
+    text = json.dumps([ONE, TWO], indent=2, ensure_ascii=False).replace("\n", line_end) + line_end
+    assert records_in(saved(tmp_path, text.encode(encoding))) == [ONE, TWO]
+
+
+@pytest.mark.parametrize(
+    "values", [[ONE, TWO], [[ONE], TWO], [{"hits": {"hits": [{"id": 1, "metadata": ONE}, {"metadata": TWO}]}}]]
+)
+def test_lines_lists_and_answers_of_the_portal_give_the_same_records(tmp_path, values):
+    assert records_in(saved(tmp_path, "\n".join(map(json.dumps, values)).encode())) == [ONE, TWO]
+
+
+@pytest.mark.parametrize(
+    ("data", "said"),
+    [
+        (b"", "it has no record"),
+        (b"[]", "it has no record"),
+        (b'[{"recid": "1"},\n{"recid": "2"', "no JSON in line 2"),
+        (b'{"recid": "1"} and more', "no JSON in line 1, column 16"),
+        (b'{"title": "M\xfcller"}', "byte 12 is no text in utf-8"),
+        (b'{"recid": "1", "recid": "2"}', "'recid' stands twice"),
+        (b'{"recid": NaN}', "NaN is no value of JSON"),
+        (b"[" * 100_000, "nested too deeply"),
+    ],
+    ids=lambda one: str(one)[:20],
+)
+def test_a_file_that_cannot_be_read_whole_gives_no_record_and_its_cause(tmp_path, data, said):
+    with pytest.raises(UnreadableFile, match=said):
+        records_in(saved(tmp_path, data))
+
+
+def test_a_folder_is_read_at_any_depth_and_each_file_once(tmp_path):
+    for name in ("b.json", "a/c.JSON", "a/d.jsonl", ".git/e.json", "._b.json", "notes.txt"):
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).touch()
+    (tmp_path / "a/loop").symlink_to(tmp_path)
+    found = files_in([tmp_path, tmp_path / "b.json", tmp_path / "notes.txt"])
+    assert [one.name for one in found] == ["b.json", "c.JSON", "d.jsonl", "notes.txt"]
+    (tmp_path / "empty").mkdir()
+    with pytest.raises(ConfigError, match=r"empty has no file that ends with \.json"):
+        files_in([tmp_path / "empty"])
