@@ -28,6 +28,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Optional
 
 from nsync.errors import CharterChanged, ConfigError, NsyncError
+from nsync.instance.config import KEY_CHECK_S
 
 if TYPE_CHECKING:
     from nsync.instance.config import Settings
@@ -39,9 +40,6 @@ __all__ = ["Settings", "SyncReport", "run", "settings", "stop"]
 _MODULE_OF = {"Settings": "nsync.instance.config", "SyncReport": "nsync.transport.gossip"}
 
 LOG = logging.getLogger(__name__)
-
-KEY_CHECK_S = 2.0
-"""Says how often the node looks whether its key file was replaced ('nsync key rotate')."""
 
 
 def run(once: bool = False, sleep_time: Optional[float] = None, bulk: Optional[int] = None) -> list[SyncReport]:

@@ -155,7 +155,7 @@ GUEST_FAULTS = [
     Fault("a reader sees SUSPENDED parts", method(view.PublicView, "shows", lambda *_: "1 = 1"), READER),
     Fault("a reader sees every shared DID", method(view.PublicView, "state", lambda *_, **__: "'PUBLIC'"), READER),
     Fault("a guest sees every DID", method(Rights, "seen", lambda self, dids, by_grants=True: set(dids)), READS),
-    Fault("a guest sees who owns a DID", method(response_filter, "PRIVATE", frozenset()), READS),
+    Fault("a guest sees who owns a DID", method(response_filter, "PRIVATE_COLUMNS", frozenset()), READS),
     Fault("a guest sees private parents", function(response_filter._without_private, lambda one, *_: one), READS),
     Fault("a guest needs no grant", method(Rights, "may", lambda self, verb, did: True), NO_GRANT),
     Fault("a guest has the rights of its own instance", method(Rights, "may", _counts_as_its_home), NO_GRANT),

@@ -53,7 +53,7 @@ def _print(found: CheckedInstance) -> None:
         click.echo(f"\nnote, {note.code}: {note.text}\n  {note.command}".rstrip())
     for audit in dict.fromkeys(report.audits):
         click.echo(f"\nwaiting audit: {audit}")
-    for source in report.sources:
+    for source in found.sources:
         click.echo(f"\nsource {source.name}: {source.said(wall_ms())}")
     _print_logs(report)
     _print_peers(report)

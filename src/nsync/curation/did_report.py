@@ -14,11 +14,12 @@ from nsync.core.catalogue.explain import Explanation
 from nsync.core.catalogue.readings import shown
 from nsync.core.log.heads import Head
 from nsync.core.namespace.keys import PUBLIC, SUSPENDED, Did, Fact, fact_of, key_bytes
-from nsync.curation import did_search, provenance
+from nsync.curation import provenance
 from nsync.curation.did_list import can_be_stored
 from nsync.curation.provenance import DidHistory, DidProgress, StatementReport
 from nsync.errors import NsyncError, some_of
 from nsync.instance import names
+from nsync.instance.names import no_doi, with_doi
 from nsync.instance.snapshot import snapshot
 from nsync.records import doi
 from nsync.rucio_bridge import parked
@@ -128,8 +129,8 @@ def did_in(text: str) -> Did:
 
 
 def _with_doi(tx: RucioTransaction, pasted: str, bare: str) -> Did:
-    if not (found := did_search.with_doi(tx.connection, pasted)):
-        raise NoStatements(did_search.no_doi(tx.connection, pasted))
+    if not (found := with_doi(tx.connection, pasted)):
+        raise NoStatements(no_doi(tx.connection, pasted))
     if len(found) > 1:
         raise NoStatements(
             f"{some_of([*map(str, found)])} have the DOI {bare} in different spellings; name one of them"

@@ -17,9 +17,9 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.curation import did_list
 from nsync.curation.did_list import ListedDid, Verdicts
+from nsync.instance.names import with_doi
 from nsync.records import doi
 from nsync.store import schema
-from nsync.store.records import index
 from nsync.store.sql.name_patterns import matches
 
 PAGE_DIDS = 20
@@ -64,26 +64,6 @@ def page(connection: Connection, charter: Charter, part: str, after: SearchCurso
     if following is None and part and not after.in_files:
         following = SearchCursor(in_files=True)
     return SearchPage(did_list.described(connection, charter, found, verdicts), following)
-
-
-def with_doi(connection: Connection, pasted: str) -> list[Did]:
-    """Returns the records that have a DOI, which can be in any form."""
-    row = schema.record.c
-    for key in doi.keys(pasted):
-        query = select(row.scope, row.name).where(row.doi_key == key).order_by(row.scope, row.name)
-        if found := connection.execute(query).all():
-            return [Did(*one) for one in found]
-    return []
-
-
-def no_doi(connection: Connection, pasted: str) -> str:
-    """Says why `with_doi` has found nothing."""
-    if index.is_behind(connection):
-        return "DOIs are found when the node has run once after the update; start it with 'nsync serve'"
-    return (
-        f"no PUBLIC or SUSPENDED DID has the DOI {doi.parse(pasted) or pasted} here; 'nsync status' shows what has not"
-        " arrived yet"
-    )
 
 
 def _matching(connection: Connection, pattern: str, after: SearchCursor) -> tuple[list[Did], Optional[SearchCursor]]:

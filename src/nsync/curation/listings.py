@@ -15,6 +15,7 @@ from nsync.curation.did_list import DidFilter, ListedDid, Verdicts
 from nsync.curation.did_search import SearchCursor, SearchPage
 from nsync.instance import config, names
 from nsync.instance.dialogue import Dialogue
+from nsync.instance.names import no_doi, with_doi
 from nsync.instance.snapshot import snapshot
 from nsync.rucio_bridge.completeness.verdicts import CurrentVerdicts
 from nsync.rucio_bridge.database import RucioTransaction
@@ -44,10 +45,10 @@ def dids(wanted: DidFilter, dialogue: Dialogue) -> Iterator[ListedDid]:
             dialogue.warn(text)
         if wanted.doi is None:
             yield from did_list.dids(tx.connection, tx.charter, wanted, _verdicts(tx))
-        elif records := did_search.with_doi(tx.connection, wanted.doi):
+        elif records := with_doi(tx.connection, wanted.doi):
             yield from filter(wanted.admits, did_list.described(tx.connection, tx.charter, records, _verdicts(tx)))
         else:
-            dialogue.warn(did_search.no_doi(tx.connection, wanted.doi))
+            dialogue.warn(no_doi(tx.connection, wanted.doi))
 
 
 def search(part: str, after: SearchCursor) -> SearchPage:

@@ -26,10 +26,10 @@ from nsync.files import behind_links, take_place
 from nsync.instance import config, mirrors_option, names, options, readers_option, saved_charter
 from nsync.instance import systemd as services
 from nsync.instance.dialogue import Dialogue
-from nsync.monitoring.checks.release import warnings
 from nsync.rucio_bridge.capture import shared_rses, triggers
 from nsync.rucio_bridge.capture.outgoing import outgoing
 from nsync.rucio_bridge.grants.mirror_grants import ALL, NONE
+from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.host.engine import get_engine
 from nsync.rucio_bridge.host.release import worded
 from nsync.rucio_bridge.host.schema_version import unknown_schema
@@ -207,7 +207,7 @@ class InstanceSetup:
             *idle,
             *(f"{one}; run '{one.fix}'" for one in mistyped),
             *self._unreachable(),
-            *warnings(),
+            *_warnings(),
         ):
             self.dialogue.warn(worded(text))
 
@@ -381,3 +381,8 @@ def start_service(files: InstanceFiles, dialogue: Dialogue) -> None:
         services.install(services.unit_text(files.config, files.key))
     except ConfigError as error:
         raise ConfigError(f"{error}; start the node with {how_to_start(files)}") from error
+
+
+def _warnings() -> list[str]:
+    """Returns what an operator must know of this Rucio before it founds or joins a federation."""
+    return [text for text in (release.mixed(), not is_sidecar() and release.anybody_publishes()) if text]

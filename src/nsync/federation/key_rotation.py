@@ -23,7 +23,6 @@ from nsync.core.charter.amendments import Ends
 from nsync.core.charter.charter import Place, author_id
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.core.charter.listed_keys import lapsed_revocations
-from nsync.daemon import KEY_CHECK_S
 from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
 from nsync.federation import revocations, stored
@@ -31,7 +30,7 @@ from nsync.federation.branch_ends import applied_ends, branch_ends
 from nsync.federation.signing import Signing, sign
 from nsync.federation.stored import DocumentState
 from nsync.instance import config
-from nsync.instance.config import Settings
+from nsync.instance.config import KEY_CHECK_S, Settings
 from nsync.instance.dialogue import Dialogue
 from nsync.rucio_bridge.host.engine import get_engine
 from nsync.signing import SigningKey

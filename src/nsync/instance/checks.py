@@ -5,27 +5,26 @@ from __future__ import annotations
 from collections.abc import Sequence
 from enum import IntEnum
 from functools import cached_property
-from typing import NamedTuple, Optional
+from typing import Any, Callable, NamedTuple, Optional, TypeVar, cast
 
 from sqlalchemy import Connection
-from sqlalchemy.orm import Session
 
 from nsync.errors import ConfigError
 from nsync.instance import config
 from nsync.instance.config import PublicSettings
 from nsync.instance.state import StatusReport, has_left, read_report
 from nsync.instance.summary import InstanceSummary
-from nsync.monitoring.checks import public_routes
-from nsync.monitoring.checks.public_routes import PublicAnswer
-from nsync.preservation.mirrors import progress, tables
-from nsync.preservation.mirrors.tables import MirrorProblem
-from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.capture import triggers
 from nsync.rucio_bridge.host.engine import engine_problem
 from nsync.rucio_bridge.host.schema_version import unknown_schema
 from nsync.rucio_bridge.keeping import kept_copies
 from nsync.rucio_bridge.keeping.kept_copies import KeptGroup
-from nsync.rucio_bridge.tables.lookup import utc_now
 from nsync.store import migrations
+
+NAMED_MAX = 5
+"""Limits the cases that a check names one by one."""
+
+_T = TypeVar("_T")
 
 
 class Fault(NamedTuple):
@@ -81,6 +80,13 @@ class Subject:
         self.corrected: Sequence[str] = ()
         """Says what 'nsync doctor --segments' has just corrected in the stored logs."""
         self._settings = settings
+        self._cached: dict[object, Any] = {}
+
+    def cached(self, read: Callable[[Subject], _T]) -> _T:
+        """Calls `read` once in this run, so that several checks can share what it reads."""
+        if read not in self._cached:
+            self._cached[read] = read(self)
+        return cast(_T, self._cached[read])
 
     def has(self, needs: Needs) -> bool:
         """Tells whether a check with these needs can run."""
@@ -135,18 +141,17 @@ class Subject:
         """Returns what rules keep although it has left their collections."""
         return kept_copies.groups(self.connection)
 
-    @cached_property
-    def mirror_problems(self) -> dict[str, list[MirrorProblem]]:
-        """Returns what is wrong with each mirror."""
-        tx = RucioTransaction(Session(bind=self.connection), self.settings.charter, self.settings.me)
-        return {name: progress.problems(tx, one, utc_now()) for name, one in tables.mirrors(self.connection).items()}
+    @property
+    def is_polled(self) -> bool:
+        """Tells whether changes are found by polling, and not by triggers."""
+        return self.settings.polling is not None if self.has(Needs.SETTINGS) else config.is_polled()
 
     @cached_property
-    def public_answer(self) -> Optional[PublicAnswer]:
-        """Returns what a reader gets at the published address of this Rucio's server; None if there
-        is no such address."""
-        url = self.settings.me.rucio
-        return None if url is None else public_routes.ask(url, config.egress_proxy())
+    def missing_triggers(self) -> Sequence[str]:
+        """Returns the triggers that this instance needs, and that are missing or switched off."""
+        if self.is_polled or self.has_left:
+            return ()
+        return triggers.missing(self.connection)
 
     @cached_property
     def summary(self) -> InstanceSummary:

@@ -30,6 +30,9 @@ from nsync.store import documents, migrations
 from nsync.transport.http import tls
 from nsync.transport.http.egress import DIRECT, EgressProxy, read_proxy
 
+KEY_CHECK_S = 2.0
+"""Says how often the node looks whether its key file was replaced ('nsync key rotate')."""
+
 BULK = 8192
 """Limits the rows that an audit reads in one transaction by default. More rows make it no
 faster, and keep Rucio's writers waiting."""

@@ -16,9 +16,11 @@ from sqlalchemy.orm import Session
 from nsync.core.charter.charter import Charter, Instance
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
+from nsync.records import doi
 from nsync.rucio_bridge.tables import scope_names
 from nsync.rucio_bridge.tables.rows import SCOPES, Rows
 from nsync.store import schema
+from nsync.store.records import index
 from nsync.store.transaction import Transaction
 from nsync.wording import choices, hint
 
@@ -75,3 +77,23 @@ def no_did(connection: Connection, charter: Charter, did: Did) -> Optional[str]:
         return text
     is_local = did in Rows(Session(bind=connection), "").read([did])
     return None if is_local else f"there is no DID {str(did)!r} here{hint(did.name, near)}"
+
+
+def with_doi(connection: Connection, pasted: str) -> list[Did]:
+    """Returns the records that have a DOI, which can be in any form."""
+    row = schema.record.c
+    for key in doi.keys(pasted):
+        query = select(row.scope, row.name).where(row.doi_key == key).order_by(row.scope, row.name)
+        if found := connection.execute(query).all():
+            return [Did(*one) for one in found]
+    return []
+
+
+def no_doi(connection: Connection, pasted: str) -> str:
+    """Says why `with_doi` has found nothing."""
+    if index.is_behind(connection):
+        return "DOIs are found when the node has run once after the update; start it with 'nsync serve'"
+    return (
+        f"no PUBLIC or SUSPENDED DID has the DOI {doi.parse(pasted) or pasted} here; 'nsync status' shows what has not"
+        " arrived yet"
+    )

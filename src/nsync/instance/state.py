@@ -10,15 +10,13 @@ from sqlalchemy import Connection
 from nsync.core.charter.amendments import open_proposals, title
 from nsync.core.charter.charter import Charter, Instance
 from nsync.core.log.heads import Head, heads_digest
-from nsync.importing.remote import tables as sources
-from nsync.importing.remote.tables import SourceRecord
 from nsync.instance.config import PublicSettings
 from nsync.instance.summary import InstanceSummary, PeerSummary
 from nsync.peer_record import PeerRecord
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.tables import opendata, returned
 from nsync.rucio_bridge.tables.returned import Returned
-from nsync.store import comparisons, copies, documents
+from nsync.store import comparisons, documents
 from nsync.store.logs import progress
 from nsync.store.logs.damage import Damage, list_damage
 from nsync.store.logs.progress import BranchedLog, Progress
@@ -61,8 +59,6 @@ class StatusReport(NamedTuple):
     """Tells whether a newer charter or manifest is here, and not in effect yet."""
     failures: Sequence[str]
     """Says why the last transactions of running nodes were rolled back."""
-    sources: Sequence[SourceRecord] = ()
-    """Holds the other Rucios that are imported here."""
 
 
 def has_left(settings: PublicSettings) -> bool:
@@ -95,7 +91,6 @@ def read_report(connection: Connection, settings: PublicSettings, now_ms: int, k
         waiting=lacking + found.outbox + len(audits),
         tally=comparisons.tally(connection),
         has_left=has_left(settings),
-        uncounted=copies.tally(connection, settings.me.organisation).due if settings.copies_min else 0,
     )
     return StatusReport(
         summary=summary,
@@ -116,7 +111,6 @@ def read_report(connection: Connection, settings: PublicSettings, now_ms: int, k
         ],
         documents_wait=documents.has_newer(connection),
         failures=[node.problem for node in running if node.problem],
-        sources=sources.listing(connection),
     )
 
 

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from sqlalchemy import Connection
 
 from nsync.clocks import wall_ms
+from nsync.importing.remote.checks import sources
+from nsync.importing.remote.tables import SourceRecord
 from nsync.instance import config
 from nsync.instance.checks import Subject
 from nsync.instance.config import PublicSettings
@@ -24,6 +26,7 @@ class CheckedInstance(NamedTuple):
 
     settings: PublicSettings
     report: StatusReport
+    sources: Sequence[SourceRecord] = ()
 
     @property
     def headline(self) -> str:
@@ -63,7 +66,7 @@ class CheckedInstance(NamedTuple):
             "returned": [one._asdict() for one in report.returned],
             "unsigned": report.unsigned,
             "documents_wait": report.documents_wait,
-            "sources": [one.as_json(wall_ms()) for one in report.sources],
+            "sources": [one.as_json(wall_ms()) for one in self.sources],
         }
 
 
@@ -77,7 +80,8 @@ def report() -> CheckedInstance:
 
 def report_of(connection: Connection, settings: PublicSettings, now_ms: int) -> CheckedInstance:
     """Checks the instance whose database `connection` leads to."""
-    return CheckedInstance(settings, checked_report(Subject(connection, now_ms, settings)))
+    subject = Subject(connection, now_ms, settings)
+    return CheckedInstance(settings, checked_report(subject), subject.cached(sources))
 
 
 def _problem_json(one: Problem) -> dict[str, object]:

@@ -14,7 +14,7 @@ from nsync.clocks import wall_ms
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.instance.checks import Subject
-from nsync.monitoring.checks.outputs import set_gauges
+from nsync.monitoring.checks.outputs import checked_report, set_gauges
 from nsync.monitoring.headline import sentence
 from nsync.preservation.copies import checks as check
 from nsync.preservation.copies import report, selection
@@ -207,7 +207,9 @@ def test_no_count_is_settled_that_may_be_wrong(three):
     atlas.work()
     assert doubts(atlas) == {"new": "new"}
     with atlas.engine.connect() as connection:
-        here = Subject(connection, wall_ms(), settings_of(atlas, copies_min=1)).summary
+        here = checked_report(Subject(connection, wall_ms(), settings_of(atlas, copies_min=1))).summary._replace(
+            problems=()
+        )
     assert sentence(here._replace(tally=Tally())).endswith("still counting the copies of 1")
     settle_and_compare(three)
     assert doubts(atlas) == doubts(cms) == {}

@@ -9,14 +9,11 @@ from collections.abc import Collection, Iterator
 from itertools import islice
 from shlex import quote
 
-from nsync.instance.checks import Fault, Subject
+from nsync.instance.checks import NAMED_MAX, Fault, Subject
 from nsync.rucio_bridge.completeness import losses
 from nsync.store import comparisons, withheld
 from nsync.store.catalogue import rules_version
 from nsync.wording import age
-
-NAMED_MAX = 5
-"""Limits the cases that a check names one by one."""
 
 
 def incomplete(subject: Subject) -> Iterator[Fault]:

@@ -12,7 +12,8 @@ from rucio.common.config import config_get_list
 
 from nsync.errors import ConfigError, NsyncError, some_of
 from nsync.instance import config, readers_option
-from nsync.instance.checks import Fault, Needs, Subject
+from nsync.instance.checks import Fault, Subject
+from nsync.monitoring.checks import public_routes
 from nsync.rucio_bridge.capture import partitions, triggers
 from nsync.rucio_bridge.host.sidecar import is_sidecar
 from nsync.store.sql import pooler
@@ -42,7 +43,7 @@ def unknown_schema(subject: Subject) -> Iterator[Fault]:
 
 def missing_triggers(subject: Subject) -> Iterator[Fault]:
     """Finds triggers that are missing or switched off."""
-    if not _is_polled(subject) and (missing := triggers.missing(subject.connection)) and not subject.has_left:
+    if missing := subject.missing_triggers:
         yield Fault(
             f"what users of this Rucio change is not captured, as {len(missing)} triggers are missing or switched off:"
             f" {some_of(missing)}"
@@ -51,7 +52,7 @@ def missing_triggers(subject: Subject) -> Iterator[Fault]:
 
 def bare_partitions(subject: Subject) -> Iterator[Fault]:
     """Finds partitions that were made after the triggers."""
-    if _is_polled(subject) or triggers.missing(subject.connection):
+    if subject.is_polled or triggers.missing(subject.connection):
         return
     lacking = partitions.installation(subject.connection, triggers.wanted(subject.connection))
     if names := sorted({name for name, _ in lacking}):
@@ -72,20 +73,13 @@ def behind_pooler(subject: Subject) -> Iterator[Fault]:
 
 def wrong_triggers(subject: Subject) -> Iterator[Fault]:
     """Finds triggers of another nsync, and triggers that polling does not need."""
-    if not _is_polled(subject):
+    if not subject.is_polled:
         if outdated := triggers.outdated(subject.connection):
             yield Fault(f"different from those of this nsync: {some_of(outdated)}")
     elif installed := triggers.installed(subject.connection):
         yield Fault(
             f"{len(installed)} are installed, although [nsync] capture = poll; run 'nsync bridge install' to drop them"
         )
-
-
-def _is_polled(subject: Subject) -> bool:
-    return subject.settings.polling is not None if subject.has(Needs.SETTINGS) else config.is_polled()
-
-
-# ---- the configuration
 
 
 def wrong_options(subject: Subject) -> Iterator[Fault]:
@@ -154,7 +148,7 @@ def no_guests(subject: Subject) -> Iterator[Fault]:
 
 def public_differs(subject: Subject) -> Iterator[Fault]:
     """Finds that the running server does not do what `[nsync] public` says."""
-    answer, me = subject.public_answer, subject.settings.me
+    answer, me = subject.cached(_public_answer), subject.settings.me
     restart = "Restart the node" if is_sidecar() else "Give all Rucio servers the same option, and restart them"
     if answer and answer.is_off and config.is_public():
         yield Fault(f"[nsync] public is true here, but {me.rucio} refuses readers. {restart}")
@@ -178,7 +172,7 @@ _OF_SIDECAR = (
 def no_readers(subject: Subject) -> Iterator[Fault]:
     """Finds why people without an account cannot read here, or do not come here when another member
     is down."""
-    answer, me = subject.public_answer, subject.settings.me
+    answer, me = subject.cached(_public_answer), subject.settings.me
     turn_on, publish, needs = _OF_SIDECAR if is_sidecar() else _OF_SERVER
     if not config.is_public():
         if not (answer and answer.instance == me.name):
@@ -214,3 +208,9 @@ def open_redirect(_: Subject) -> Iterator[Fault]:
 
 def _api(option: str) -> list[str]:
     return [str(one).strip() for one in config_get_list("api", option, raise_exception=False, default=[])]
+
+
+def _public_answer(subject: Subject) -> Optional[public_routes.PublicAnswer]:
+    """Returns what a reader gets at the published address of this Rucio's server, if it has one."""
+    url = subject.settings.me.rucio
+    return None if url is None else public_routes.ask(url, config.egress_proxy())

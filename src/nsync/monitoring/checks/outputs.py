@@ -15,6 +15,7 @@ from typing import NamedTuple, Optional
 from sqlalchemy import Engine
 
 from nsync import metrics
+from nsync.importing.remote.checks import sources
 from nsync.instance.checks import Needs, Subject
 from nsync.instance.state import StatusReport
 from nsync.instance.summary import Problem
@@ -55,7 +56,8 @@ def checked_report(subject: Subject) -> StatusReport:
     found = _worded(run_checks(subject, Cost.QUICK))
     problems = tuple(one for check, its in found.items() if not check.is_note for one in its)
     notes = tuple(one for check, its in found.items() if check.is_note for one in its)
-    return subject.report._replace(summary=subject.summary._replace(problems=problems, notes=notes))
+    summary = subject.summary._replace(problems=problems, notes=notes, uncounted=checks.uncounted(subject))
+    return subject.report._replace(summary=summary)
 
 
 def set_gauges(subject: Subject) -> None:
@@ -76,7 +78,7 @@ def set_gauges(subject: Subject) -> None:
         (one.home, "unsettled" if one.copies is None else str(one.copies)): one.datasets for one in sums
     }
     metrics.FOUND.rarest = {(str(one.did),): one.copies for one in checks.rarest(subject)}
-    ages = {(one.name,): one.age_s(subject.now_ms) for one in subject.report.sources}
+    ages = {(one.name,): one.age_s(subject.now_ms) for one in subject.cached(sources)}
     metrics.FOUND.source_ages = {name: age_s for name, age_s in ages.items() if age_s is not None}
 
 

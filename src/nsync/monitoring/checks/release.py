@@ -9,7 +9,6 @@ from sqlalchemy.orm import Session
 
 from nsync.instance.checks import Fault, Needs, Subject
 from nsync.rucio_bridge.host import release
-from nsync.rucio_bridge.host.sidecar import is_sidecar
 from nsync.rucio_bridge.tables.rows import Rows
 from nsync.rucio_bridge.tables.rse_rows import with_wan_priority_zero, without_null
 
@@ -19,11 +18,6 @@ _SHARED_PLUGINS = (
     "nsync.rucio_bridge.plugin.NsyncDidMeta",
 )
 """Holds the metadata plugins that keep their values in Rucio's own tables, or keep none."""
-
-
-def warnings() -> list[str]:
-    """Returns what an operator must know of this Rucio before it founds or joins a federation."""
-    return [text for text in (release.mixed(), not is_sidecar() and release.anybody_publishes()) if text]
 
 
 def mixed_releases(_: Subject) -> Iterator[Fault]:

@@ -7,8 +7,7 @@ import re
 from collections.abc import Callable, Iterator
 from shlex import quote
 
-from nsync.instance.checks import Fault, Subject
-from nsync.monitoring.checks.completeness import NAMED_MAX
+from nsync.instance.checks import NAMED_MAX, Fault, Subject
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.keeping.kept_copies import COUNT_MAX, KeptGroup
 

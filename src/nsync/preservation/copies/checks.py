@@ -9,9 +9,8 @@ from collections.abc import Iterator
 from itertools import islice
 from shlex import quote
 
-from nsync.instance.checks import Fault, Subject
+from nsync.instance.checks import NAMED_MAX, Fault, Subject
 from nsync.instance.config import PublicSettings
-from nsync.monitoring.checks.completeness import NAMED_MAX
 from nsync.preservation.copies import holders
 from nsync.store import copies
 from nsync.store.copies import PublicDataset
@@ -78,3 +77,10 @@ def _advice(one: PublicDataset, settings: PublicSettings) -> str:
         state = "is not set" if settings.mirrors is None else "is none"
         return f"[nsync] mirrors {state}; set it to all or to names, so that copies of others count, and {ask}"
     return ask
+
+
+def uncounted(subject: Subject) -> int:
+    """Returns how many own datasets must be counted before these checks can judge them."""
+    if not subject.settings.copies_min:
+        return 0
+    return copies.tally(subject.connection, subject.settings.me.organisation).due

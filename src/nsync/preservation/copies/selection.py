@@ -23,9 +23,9 @@ from nsync.client.reader.wanted import WantedKind
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
-from nsync.curation import did_search
 from nsync.errors import ConfigError, some_of
 from nsync.instance import names
+from nsync.instance.names import no_doi, with_doi
 from nsync.preservation.copies.count import Counting
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables import scope_names
@@ -89,8 +89,8 @@ def _resolved(tx: RucioTransaction, what: str) -> list[NamedData]:
 
 def _record_with(tx: RucioTransaction, kind: WantedKind, plain: str) -> Did:
     if kind is WantedKind.DOI:
-        if not (found := did_search.with_doi(tx.connection, plain)):
-            raise ConfigError(did_search.no_doi(tx.connection, plain))
+        if not (found := with_doi(tx.connection, plain)):
+            raise ConfigError(no_doi(tx.connection, plain))
     else:
         query = select(_RECORD.scope, _RECORD.name).where(_RECORD.record_id == int(plain))
         if not (found := sorted(Did(*row) for row in tx.connection.execute(query))):

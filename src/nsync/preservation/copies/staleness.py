@@ -11,14 +11,13 @@ from nsync.core.namespace.keys import Did
 from nsync.errors import some_of
 from nsync.instance.checks import Subject
 from nsync.instance.config import PublicSettings
-from nsync.monitoring.checks import installation
 from nsync.preservation.copies import job, sums
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.capture.captured_tables import RANGE, RSE
+from nsync.rucio_bridge.capture.outbox_facts import facts_in
 from nsync.rucio_bridge.completeness.due import DueCollections
 from nsync.rucio_bridge.completeness.verdicts import OUTBOX_MAX
 from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.drain.drain import facts_in
 from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
 from nsync.store import copies, schema
 from nsync.store.copies import PublicDataset
@@ -74,7 +73,7 @@ class Doubts:
         if not here.runs:
             seen = "" if here.seen_s is None else f" (last seen {age(here.seen_s)} ago)"
             return Doubt(OLD, f"the node does not run{seen}; start it with 'nsync serve'")
-        if self._subject.schema_problem or any(installation.missing_triggers(self._subject)):
+        if self._subject.schema_problem or self._subject.missing_triggers:
             return Doubt(OLD, "the node does not notice changes in this Rucio; 'nsync status' says why")
         if self._captured is None:
             return Doubt(OLD, "the node has yet to read changes that can concern any dataset")

@@ -4,7 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from sqlalchemy.orm import Session
+
 from nsync.instance.checks import Fault, Subject
+from nsync.preservation.mirrors import progress, tables
+from nsync.preservation.mirrors.tables import MirrorProblem
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.tables.lookup import utc_now
 
 
 def held_up(subject: Subject) -> Iterator[Fault]:
@@ -18,6 +24,13 @@ def partial(subject: Subject) -> Iterator[Fault]:
 
 
 def _faults(subject: Subject, is_note: bool) -> Iterator[Fault]:
-    for name, problems in subject.mirror_problems.items():
-        if its := [one for one in problems if one.is_note == is_note]:
-            yield Fault(f"mirror {name}: " + ". Also ".join(f"{one.text}; {one.fix}" for one in its))
+    for name, problems in subject.cached(_problems).items():
+        texts = [f"{problem.text}; {problem.fix}" for problem in problems if problem.is_note == is_note]
+        if texts:
+            yield Fault(f"mirror {name}: " + ". Also ".join(texts))
+
+
+def _problems(subject: Subject) -> dict[str, list[MirrorProblem]]:
+    tx = RucioTransaction(Session(bind=subject.connection), subject.settings.charter, subject.settings.me)
+    mirrors = tables.mirrors(subject.connection)
+    return {name: progress.problems(tx, mirror, utc_now()) for name, mirror in mirrors.items()}

@@ -23,20 +23,20 @@ from sqlalchemy.orm import Session
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import codec, fields, keys
-from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, Key, Replica, Scope
+from nsync.core.namespace.keys import Attachment, Attribute, Did, Fact, Key, Replica
 from nsync.core.namespace.ops import Retract, Statement
-from nsync.rucio_bridge.capture.captured_tables import ATTACHMENT, CLOSURE, CONSTITUENT, DID, REPLICA, RSE, SCOPE
+from nsync.rucio_bridge.capture.captured_tables import CLOSURE, DID
+from nsync.rucio_bridge.capture.outbox_facts import facts_in
 from nsync.rucio_bridge.completeness import losses
 from nsync.rucio_bridge.completeness.due import DueCollections, is_compared
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drain.leaving import Leaving
 from nsync.rucio_bridge.drain.new_files import NewFiles
 from nsync.rucio_bridge.drain.ordering import Phase, group_of, ops_of
-from nsync.rucio_bridge.drain.sharing import Sharing, can_leave, is_public
+from nsync.rucio_bridge.drain.sharing import Sharing, is_public
 from nsync.rucio_bridge.drain.statements import StatementMaker
 from nsync.rucio_bridge.drain.withholding import WithheldList
 from nsync.rucio_bridge.runs.finding import RunFinder
-from nsync.rucio_bridge.tables.lookup import external
 from nsync.store import schema, withheld
 from nsync.store.sql import direct, query_cache
 from nsync.store.sql.fact_set import FactSet
@@ -171,30 +171,6 @@ class Capture:
         return self.catalogue.allowed_statements(
             self.tx.me, (Retract(Attribute(did, fields.INVENTORY)) for did in stated)
         )
-
-
-def facts_in(tx: RucioTransaction, captured: Iterable[Sequence[Optional[str]]]) -> set[Fact]:
-    """Returns the facts that rows of the outbox name (`captured_tables`)."""
-    facts: set[Fact] = set()
-    captured = list(captured)
-    rse_ids = {row[3] if row[0] == REPLICA else row[1] for row in captured if row[0] in (REPLICA, RSE)}
-    rses = tx.rows.rses({rse_id for rse_id in rse_ids if rse_id is not None})
-    for kind, *names in captured:
-        if kind == SCOPE:
-            facts.add(Scope(external(str(names[0]))))
-        elif kind == DID:
-            facts.add(_did(*names[:2]))
-        elif kind in (ATTACHMENT, CONSTITUENT):
-            facts.add((Attachment if kind == ATTACHMENT else Constituent)(_did(*names[:2]), _did(*names[2:])))
-        elif kind == REPLICA and (rse := rses.get(str(names[2]))) is not None:
-            facts.add(Replica(_did(*names[:2]), rse.fact))
-        elif kind == RSE and (rse := rses.get(str(names[0]))) is not None:
-            facts.add(rse.fact)
-    return {fact for fact in facts if can_leave(tx.charter, fact)}
-
-
-def _did(scope: Optional[str], name: Optional[str]) -> Did:
-    return Did(external(str(scope)), str(name))
 
 
 def outbox_is_empty(session: Session) -> bool:

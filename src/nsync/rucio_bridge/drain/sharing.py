@@ -10,14 +10,12 @@ from typing import Optional
 from sqlalchemy import select
 
 from nsync.core.catalogue.entries import DidEntry, Entry
-from nsync.core.charter.charter import Charter
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replica, Rse, Scope, ends_of
+from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Rse, Scope, ends_of
 from nsync.core.namespace.ops import Assert
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drain.new_files import NewFiles
 from nsync.rucio_bridge.tables.rows import Excluded
-from nsync.rucio_bridge.tables.scope_names import swapped
 from nsync.store import schema, withdrawn
 from nsync.store.sql import direct
 from nsync.store.sql.fact_set import FactSet
@@ -176,14 +174,6 @@ class Sharing:
         if isinstance(fact, (Attachment, Constituent)):
             return all(end in shared for end in ends_of(fact)) or (fact in self.late and fact.parent in shared)
         return fact in known_rses if isinstance(fact, Rse) else fact.did in shared and fact.rse.instance == self.me.name
-
-
-def can_leave(charter: Charter, fact: Fact) -> bool:
-    """Tells whether `[nsync] scope_map` lets a fact be published: of a foreign scope that has
-    another name here only replicas, and of the private scope with its name nothing."""
-    if isinstance(fact, Rse) or swapped(fact[1]) == fact[1]:
-        return True
-    return isinstance(fact, Replica) and charter.home(fact.did.scope) is not None
 
 
 def named_dids(facts: Iterable[Fact]) -> set[Did]:

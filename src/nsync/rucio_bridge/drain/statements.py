@@ -20,10 +20,11 @@ from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, F
 from nsync.core.namespace.ops import Assert, Retract, Statement
 from nsync.crdt import Slot
 from nsync.rucio_bridge import parked
+from nsync.rucio_bridge.capture.outbox_facts import can_leave
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drain import withholding
 from nsync.rucio_bridge.drain.differences import definition, differences, stated_values
-from nsync.rucio_bridge.drain.sharing import can_leave, is_public
+from nsync.rucio_bridge.drain.sharing import is_public
 from nsync.rucio_bridge.tables import metadata
 from nsync.store import schema, withheld
 from nsync.store.sql import query_cache

@@ -39,8 +39,8 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attribute, Did, Fact, Replica, Rse, Scope, ends_of, fact_of, scope_of
 from nsync.core.namespace.ops import Assert, Retract, Statement
 from nsync.rucio_bridge import changed_fields, parked
+from nsync.rucio_bridge.capture.outbox_facts import facts_in
 from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.drain.drain import facts_in
 from nsync.rucio_bridge.drain.sharing import Sharing, named_dids
 from nsync.rucio_bridge.drain.statements import StatementMaker
 from nsync.rucio_bridge.drift.packed_rows import compare_packed

@@ -19,10 +19,9 @@ from nsync.rucio_bridge.filters import json_keys
 from nsync.rucio_bridge.filters.json_keys import COMPARE, values_of
 from nsync.rucio_bridge.filters.parse import DATE_FORMS, Condition, Groups, parse, parse_arguments
 from nsync.rucio_bridge.tables.metadata import COLUMNS, DID_META, DIDS
-from nsync.rucio_bridge.tables.private_values import PrivateKeys
+from nsync.rucio_bridge.tables.private_values import PRIVATE_COLUMNS, PrivateKeys
 from nsync.store import schema
 from nsync.store.sql.name_patterns import matches
-from nsync.web.guests.response_filter import PRIVATE
 
 __all__ = ["TYPES", "Groups", "parse", "parse_arguments", "refuse_private", "where", "where_record"]
 
@@ -89,7 +88,7 @@ def refuse_private(groups: Groups, private: PrivateKeys) -> None:
     """Raises DIDFilterSyntaxError if a guest filters by a key that never leaves. The answers would
     reveal its values."""
     for key in {one.key for group in groups for one in group} - {"type", *_OF_RECORDS}:
-        if key in PRIVATE & _COLUMNS or private.has(key) or private.has(key.partition(".")[0]):
+        if key in PRIVATE_COLUMNS & _COLUMNS or private.has(key) or private.has(key.partition(".")[0]):
             raise DIDFilterSyntaxError(f"this instance does not share {key}, so its guests cannot filter by it")
 
 

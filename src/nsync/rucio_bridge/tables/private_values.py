@@ -18,7 +18,24 @@ from sqlalchemy import Connection
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
 from nsync.core.namespace.canonical_json import written
+from nsync.rucio_bridge.tables.metadata import COLUMNS, DIDS, FLAGS
 from nsync.store.sql import named_values
+
+IDENTITY_COLUMNS = {
+    "scope",
+    "name",
+    "did_type",
+    "is_open",
+    "bytes",
+    "length",
+    "md5",
+    "adler32",
+    "closed_at",
+    "is_archive",
+}
+PRIVATE_COLUMNS = {column.name for column in DIDS.c} - IDENTITY_COLUMNS - {*COLUMNS, *FLAGS, *fields.METADATA}
+"""Holds the columns of a DID that concern only this instance, such as the account and the expiry
+date."""
 
 OF_DRAFTS = (fields.DOI, fields.RECORD, fields.OPENDATA_META)
 """Holds the fields that wait until a DID is PUBLIC."""

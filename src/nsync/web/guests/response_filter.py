@@ -13,20 +13,15 @@ from itertools import islice
 from typing import Any, Callable
 from xml.sax.saxutils import unescape
 
-from nsync.core.namespace import fields
 from nsync.rucio_bridge.tables import private_values
-from nsync.rucio_bridge.tables.metadata import COLUMNS, DIDS, FLAGS
-from nsync.rucio_bridge.tables.private_values import PrivateKeys
+from nsync.rucio_bridge.tables.metadata import COLUMNS, DIDS
+from nsync.rucio_bridge.tables.private_values import IDENTITY_COLUMNS, PRIVATE_COLUMNS, PrivateKeys
 from nsync.web.guests.accounts import Guest, reading
 from nsync.web.guests.rights import DidName, Rights
 
 LINES = 500
 """Says how many lines of an answer are checked together."""
 
-_SHARED = {"scope", "name", "did_type", "is_open", "bytes", "length", "md5", "adler32", "closed_at", "is_archive"}
-PRIVATE = {column.name for column in DIDS.c} - _SHARED - {*COLUMNS, *FLAGS, *fields.METADATA}
-"""Holds the columns of a DID that concern only this instance, such as the account and the expiry
-date."""
 
 Chunks = Iterable[bytes]
 Filter = Callable[[Guest, Chunks], Iterator[bytes]]
@@ -61,7 +56,7 @@ def metadata(guest: Guest, chunks: Chunks) -> Iterator[bytes]:
         private = private_values.stored(session.connection())
     for line in _split(chunks, "\n"):
         found = json.loads(line)
-        hidden = {key for key in found if key in PRIVATE or (key not in _SHARED and private.has(key))}
+        hidden = {key for key in found if key in PRIVATE_COLUMNS or (key not in IDENTITY_COLUMNS and private.has(key))}
         shown = {key: None if key in hidden else found[key] for key in found if key in DIDS.c or key not in hidden}
         yield (json.dumps(shown) + "\n").encode()
 
@@ -83,7 +78,7 @@ def metalink(guest: Guest, chunks: Chunks) -> Iterator[bytes]:
 
 def _without_private(one: dict[str, Any], seen: set[DidName], private: PrivateKeys) -> dict[str, Any]:
     """Returns a line as a guest may see it. Rucio 38 adds a protocol's space token to replicas."""
-    shown = {key: None if key in PRIVATE else value for key, value in one.items() if key != "space_token"}
+    shown = {key: None if key in PRIVATE_COLUMNS else value for key, value in one.items() if key != "space_token"}
     for key in filter(private.has, one.keys() & set(COLUMNS)):
         shown[key] = None
     parents = shown.get("parents")
