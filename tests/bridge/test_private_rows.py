@@ -18,7 +18,7 @@ from nsync.preservation.copies import job
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.capture.polling import Poller, PollingSettings
 from nsync.rucio_bridge.drift.compare import Comparison
-from nsync.rucio_bridge.grants import public_scopes
+from nsync.rucio_bridge.grants import upkeep
 from nsync.rucio_bridge.storage import anonymous_read
 from nsync.store.sql.transactions import writing
 from tests.support.bridge.curating import settle_and_compare, status
@@ -108,7 +108,7 @@ def sweep(at):
 
 def grants(at):
     with at.bridge.database.reading() as tx:
-        assert public_scopes.with_content(tx, [SCOPE]) == {SCOPE}
+        assert upkeep.scopes_with_content(tx, [SCOPE]) == {SCOPE}
 
 
 def reads(at):

@@ -21,7 +21,7 @@ from sqlalchemy.exc import DBAPIError
 
 from nsync.failpoints import watched
 from nsync.rucio_bridge.dry_run import dry_run
-from nsync.store.sql import keep_alive, transactions
+from nsync.store.sql import transactions
 from nsync.store.sql.transactions import begin_writing
 from tests.support.databases.instances import Instance, common_rows
 from tests.support.databases.rucio_postgres import PostgresInstance
@@ -79,7 +79,7 @@ def test_a_node_that_computes_without_end_loses_its_transaction(
     nodes: list[PostgresInstance], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(transactions, "IDLE_TRANSACTION_S_MAX", 1)
-    monkeypatch.setattr(keep_alive, "COMPUTING_S_MAX", 0.01)
+    monkeypatch.setattr(transactions, "COMPUTING_S_MAX", 0.01)
     with nodes[0].engine.connect() as looping:
         begin_writing(looping)
         compute_for(2)

@@ -24,11 +24,11 @@ from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.applier import Applier
 from nsync.rucio_bridge.capture.outbox_watch import Watch
 from nsync.rucio_bridge.changed_fields import ChangedFields
-from nsync.rucio_bridge.drain import new_files, packed_audit, sheet_files
+from nsync.rucio_bridge.drain import new_files, sheet_files
 from nsync.rucio_bridge.drain.new_files import NewFiles
 from nsync.rucio_bridge.drain.sharing import Sharing
 from nsync.rucio_bridge.drain.statements import StatementMaker
-from nsync.rucio_bridge.drift import compare, packed_rows, row_fields
+from nsync.rucio_bridge.drift import compare, packed_rows
 from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.rucio_bridge.drift.repair import Repair
 from nsync.rucio_bridge.drift.unexpected_rows import UnexpectedRows, group_of
@@ -238,7 +238,7 @@ FAULTS = (
     ),
     Fault(
         "an audit takes every packed file for unchanged",
-        function(packed_audit.unchanged_files, lambda rows, *_: (name for one in rows for name in one.names)),
+        function(new_files.unchanged_files, lambda rows, *_: (name for one in rows for name in one.names)),
         f"{SHEETS}::test_an_audit_of_packed_files_finds_only_what_has_changed",
     ),
     Fault(
@@ -557,7 +557,7 @@ FAULTS = (
     # ---- drift
     Fault(
         "a row with another value is no drift",
-        function(row_fields.compare, lambda entry, row: []),
+        function(compare.compare_fields, lambda entry, row: []),
         f"{DRIFTS}::test_edits_of_foreign_rows_are_found_and_fixed",
     ),
     Fault(

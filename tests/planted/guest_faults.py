@@ -12,12 +12,12 @@ import pytest
 from nsync.client import NsyncClient, credentials, upload
 from nsync.core.charter.permissions import RecordedGrant
 from nsync.web import did_paths as names
-from nsync.web.guests import protocols, response_filter, routes, storage_requests, token_forms, tokens, writes
+from nsync.web.guests import login, response_filter, routes, storage_requests, tokens, writes
 from nsync.web.guests.rights import Rights
 from nsync.web.limits import turns
 from nsync.web.public import view
 from nsync.web.query import replies
-from nsync.web.uploads import grants
+from nsync.web.uploads import registration
 from tests.planted.faults import Fault, function, method, wrapped
 
 REQUESTS, TOKENS = "bridge.web.test_requests", "unit.web.guests.test_tokens"
@@ -108,19 +108,19 @@ STORAGE_FAULTS = [
         function(tokens.opaque, lambda token: token),
         f"{TOKENS}::test_the_opaque_form_is_valid_as_the_jwt_is",
     ),
-    Fault("a host that does not answer gets a JWT", function(token_forms._remember, lambda *_: None), FORMS),
-    Fault("a released host gets an opaque token", function(token_forms.why_jwt, lambda host: None), FORMS),
-    Fault("a guest gets all protocols", function(protocols.for_guest, lambda rse, has_quota: rse), NO_LAN),
-    Fault("a guest gets all attributes", function(protocols._needed_attributes, lambda _, given: given), NO_LAN),
+    Fault("a host that does not answer gets a JWT", function(login._remember, lambda *_: None), FORMS),
+    Fault("a released host gets an opaque token", function(login.why_jwt, lambda host: None), FORMS),
+    Fault("a guest gets all protocols", function(storage_requests.for_guest, lambda rse, has_quota: rse), NO_LAN),
+    Fault("a guest gets all attributes", function(storage_requests._needed_attributes, lambda _, given: given), NO_LAN),
     Fault("a guest lists replicas of the LAN", _route(("POST", "/replicas/list"), check=_keeps_the_domain), NO_LAN),
     Fault(
         "a guest without a quota gets the protocols that write",
-        wrapped(protocols, "for_guest", lambda original: lambda rse, has_quota: original(rse, True)),
+        wrapped(storage_requests, "for_guest", lambda original: lambda rse, has_quota: original(rse, True)),
         f"{PROTOCOLS}::test_only_a_guest_with_a_quota_gets_the_protocols_that_write",
     ),
     Fault(
         "a guest computes paths without the attributes",
-        method(protocols, "ASK_THE_SERVER", "by_rule"),
+        method(storage_requests, "ASK_THE_SERVER", "by_rule"),
         f"{PROTOCOLS}::test_the_server_computes_paths_that_need_hidden_attributes",
     ),
     Fault(
@@ -139,7 +139,7 @@ GUEST_FAULTS = [
     ),
     Fault(
         "an admin uploads without a grant",
-        function(grants.check, lambda *_: None),
+        function(registration.check_grants, lambda *_: None),
         f"{LIMITS}::test_at_her_own_instance_even_an_admin_uploads_only_by_a_grant",
     ),
     Fault(

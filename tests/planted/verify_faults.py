@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from nsync.preservation.verify import declare_bad
-from nsync.preservation.verify.guard import BadWindow
 from nsync.preservation.verify.local_copies import FileCopy
+from nsync.preservation.verify.scan import BadWindow
 from tests.planted.faults import Fault, function, method
 
 REPAIR = "bridge.copies.test_verify_repair::test_"

@@ -17,8 +17,7 @@ from nsync.instance.dialogue import Dialogue
 from nsync.rucio_bridge.parked import REST, ParkedFact
 
 if TYPE_CHECKING:
-    from nsync.curation.conflicts import OpenConflict
-    from nsync.curation.unresolved import Unresolved
+    from nsync.curation.conflicts import OpenConflict, Unresolved
 
 LISTED_MAX = 3
 """Limits the facts that 'list' prints for each reason. --all prints all."""
@@ -49,9 +48,9 @@ def list_(all_: bool, json_: bool) -> None:
 
     Exit codes: 0 there are none, 1 failed, 4 there are some.
     """
-    with library.unresolved.listing() as found:
+    with library.conflicts.unresolved() as found:
         if json_:
-            facts = map(library.unresolved.fact_json, found.facts())
+            facts = map(library.conflicts.fact_json, found.facts())
             stream_json({"conflicts": [one.as_json() for one in found.conflicts]}, "parked", facts)
         else:
             _print_list(found, all_)
@@ -75,7 +74,7 @@ def show(what: str, json_: bool) -> None:
 
     Exit codes: 0 there is nothing about it, 1 failed, 4 there is something.
     """
-    with library.unresolved.listing(what) as found:
+    with library.conflicts.unresolved(what) as found:
         warn(found.unknown_name())
         if json_:
             batches = {name: one._asdict() for name, one in found.batch_reports().items()}
@@ -128,7 +127,7 @@ def accept(batch: str, partial: bool, dry_run: bool, yes: bool, json_: bool) -> 
         question.confirm(f"Write the other facts of {batch}?")
         library.decisions.accept(batch)
     if json_:
-        rest = list(map(library.unresolved.fact_json, found.rest))
+        rest = list(map(library.conflicts.fact_json, found.rest))
         as_json({"batch": batch, "written": found.written, "rest": rest, "dry_run": dry_run})
     elif not dry_run:
         click.echo("accepted: the node writes what fits within 30 s")

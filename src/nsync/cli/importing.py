@@ -2,12 +2,71 @@
 
 from __future__ import annotations
 
+import sys
+
 import click
 
+from nsync import exit_codes
+from nsync.cli import library, param_types
 from nsync.cli.import_records import records
 from nsync.cli.import_rucio import rucio
-from nsync.cli.options import examples
-from nsync.cli.source import source
+from nsync.cli.options import examples, json_option, yes_option
+from nsync.cli.output import Terminal, as_json
+from nsync.client.reader.shapes import printable
+from nsync.clocks import wall_ms
+
+# ---- `nsync import source`: lists, approves and forgets the other Rucios that are imported.
+
+
+@click.command("list", epilog=examples("nsync import source list"))
+@json_option()
+def list_(json_: bool) -> None:
+    """Show each source, what is here of it, and how old that is."""
+    found, now_ms = library.remotes.listing(library.remotes.own_database()), wall_ms()
+    if json_:
+        as_json([one.as_json(now_ms) for one in found])
+        return
+    for one in found:
+        lines = [f"{one.name}  {one.url}", one.said(now_ms), one.problem]
+        waits = f"the removal of {one.waiting} {'waits for consent' if one.waits else 'is approved'}"
+        click.echo("\n  ".join(map(printable, filter(None, [*lines, waits * any(one.waiting)]))))
+    if not found:
+        click.echo("No other Rucio is imported.")
+
+
+@click.command(epilog=examples("nsync import source approve rucio.example.org"))
+@click.argument("name", type=param_types.NAME)
+@yes_option()
+def approve(name: str, yes: bool) -> None:
+    """Let the next round of the source NAME remove as much as waits now.
+
+    Run the import with --dry-run first, to see what that is.
+    """
+    record = library.remotes.approve(library.remotes.own_database(), name, Terminal(yes))
+    click.echo("Approved. " + ("The running import follows." if record.runs(wall_ms()) else "Run the import again."))
+
+
+@click.command(epilog=examples("nsync import source forget rucio.example.org"))
+@click.argument("name", type=param_types.NAME)
+@click.option("--remove-data", is_flag=True, help="Also remove all that it has imported, here and at all members.")
+@yes_option("With --remove-data: do not ask.")
+def forget(name: str, remove_data: bool, yes: bool) -> None:
+    """Stop watching the source NAME. Its data stay, and a later import goes on with them.
+
+    Exit codes: 0 forgotten, 1 failed, 4 something could not be removed, so the source stays.
+    """
+    outcomes = library.remotes.forget(library.remotes.own_database(), name, remove_data, Terminal(yes))
+    for one in outcomes:
+        for _, text in one.notes:
+            click.echo(printable(f"{one.did}  {one.result}  {text}"))
+    if any(one.result == "refused" for one in outcomes):
+        sys.exit(exit_codes.ATTENTION)
+    click.echo(f"{name} is forgotten, and its data {'are removed' if remove_data else 'stay'}.")
+
+
+@click.group(commands=[list_, approve, forget], epilog=examples("nsync import source list"))
+def source() -> None:
+    """Show and manage the other Rucios that are imported."""
 
 
 @click.group(

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 _MODULES = {
     "approval": "nsync.federation.approval",
+    "conflicts": "nsync.curation.conflicts",
     "copy_list": "nsync.preservation.copies.report",
     "decisions": "nsync.curation.decisions",
     "did_report": "nsync.curation.did_report",
@@ -26,7 +27,7 @@ _MODULES = {
     "listings": "nsync.curation.listings",
     "mapping": "nsync.importing.records.mapping",
     "membership": "nsync.federation.membership",
-    "mirrors": "nsync.preservation.mirrors.exports",
+    "mirrors": "nsync.preservation.mirrors.manage",
     "overview": "nsync.monitoring.overview",
     "peers": "nsync.monitoring.peers",
     "readers_setup": "nsync.federation.readers_setup",
@@ -35,12 +36,12 @@ _MODULES = {
     "revocations": "nsync.federation.revocations",
     "status": "nsync.monitoring.status",
     "stored": "nsync.federation.stored",
-    "unresolved": "nsync.curation.unresolved",
     "verifying": "nsync.preservation.verify.run",
 }
 
 __all__ = [
     "approval",
+    "conflicts",
     "copy_list",
     "decisions",
     "did_report",
@@ -65,12 +66,11 @@ __all__ = [
     "revocations",
     "status",
     "stored",
-    "unresolved",
     "verifying",
 ]
 
 if TYPE_CHECKING:
-    from nsync.curation import decisions, did_report, drift, listings, unresolved
+    from nsync.curation import conflicts, decisions, did_report, drift, listings
     from nsync.federation import (
         approval,
         grants,
@@ -87,7 +87,7 @@ if TYPE_CHECKING:
     from nsync.importing.remote import remotes
     from nsync.monitoring import doctor, instances, overview, peers, status
     from nsync.preservation.copies import report as copy_list
-    from nsync.preservation.mirrors import exports as mirrors
+    from nsync.preservation.mirrors import manage as mirrors
     from nsync.preservation.verify import run as verifying
     from nsync.web.guests import manage as guests
 else:

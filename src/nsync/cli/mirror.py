@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Optional
 import click
 
 from nsync import exit_codes
-from nsync.cli import amounts, library, param_types
+from nsync.cli import library, param_types
 from nsync.cli.options import examples, json_option, yes_option
 from nsync.cli.output import Terminal, as_json, warn
 from nsync.cli.selection import SelectingCommand
@@ -17,7 +17,7 @@ from nsync.errors import ConfigError, some_of
 from nsync.wording import counted, size
 
 if TYPE_CHECKING:
-    from nsync.preservation.mirrors.exports import MirrorReport
+    from nsync.preservation.mirrors.manage import MirrorReport
     from nsync.preservation.mirrors.tables import MirrorProblem
 
 _EXIT_CODES = {"stuck": exit_codes.ATTENTION, "copying": exit_codes.UNFINISHED, "done": exit_codes.OK}
@@ -65,7 +65,7 @@ def mirror() -> None:
 @click.option(
     "--rse", "rse_expression", type=param_types.NAME, metavar="EXPRESSION", help="Keep the copies at these RSEs."
 )
-@click.option("--budget", type=amounts.BUDGET, help="Take at most this much, such as 10TB or 500GiB; or 'none'.")
+@click.option("--budget", type=param_types.BUDGET, help="Take at most this much, such as 10TB or 500GiB; or 'none'.")
 @click.option("--rare/--no-rare", "is_rare_first", default=None, help="Take first what the fewest organisations hold.")
 @click.option("--name", type=param_types.NEW_MIRROR, help="Give the mirror this name, or change the one that has it.")
 @click.option("--account", type=param_types.NAME, help="Let this account own the rules. Default: root.")

@@ -9,8 +9,7 @@ from typing import Optional
 import click
 
 from nsync.cli import library, param_types, texts
-from nsync.cli.did import hide, kept, release, unhide, withdraw, withdrawn
-from nsync.cli.did_lists import list_, withheld
+from nsync.cli.did import hide, kept, list_, release, unhide, withdraw, withdrawn, withheld
 from nsync.cli.options import examples, json_option
 from nsync.cli.output import as_json
 from nsync.core.namespace.keys import SUSPENDED

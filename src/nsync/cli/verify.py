@@ -15,7 +15,7 @@ from rich import progress
 from rich.console import Console
 
 from nsync import exit_codes
-from nsync.cli import amounts, library, param_types
+from nsync.cli import library, param_types
 from nsync.cli.options import examples, json_option, yes_option
 from nsync.cli.output import Terminal, as_json
 from nsync.preservation.verify import request
@@ -44,7 +44,7 @@ def _period(text: str) -> float:
     return float(int(found[1]) * request.UNITS_S[found[2]])
 
 
-_RATE = param_types.Form("size", lambda text: amounts.bytes_in(text.strip().removesuffix("/s")))
+_RATE = param_types.Form("size", lambda text: param_types.bytes_in(text.strip().removesuffix("/s")))
 _SHARE, _PERIOD = param_types.Form("share", _share), param_types.Form("period", _period)
 
 

@@ -20,7 +20,7 @@ from nsync.curation.provenance import DidHistory, DidProgress, StatementReport
 from nsync.errors import NsyncError, some_of
 from nsync.instance import names
 from nsync.instance.names import no_doi, with_doi
-from nsync.instance.snapshot import snapshot
+from nsync.instance.open import snapshot
 from nsync.records import doi
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.completeness.verdicts import CurrentVerdicts

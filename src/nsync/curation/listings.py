@@ -16,7 +16,7 @@ from nsync.curation.did_search import SearchCursor, SearchPage
 from nsync.instance import config, names
 from nsync.instance.dialogue import Dialogue
 from nsync.instance.names import no_doi, with_doi
-from nsync.instance.snapshot import snapshot
+from nsync.instance.open import snapshot
 from nsync.rucio_bridge.completeness.verdicts import CurrentVerdicts
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.host.engine import get_engine

@@ -23,7 +23,7 @@ from nsync.federation.instance_files import InstanceFiles, files_of
 from nsync.federation.readers_setup import ReadersWish
 from nsync.federation.signing import Signing, is_public_key
 from nsync.files import behind_links, take_place
-from nsync.instance import config, mirrors_option, names, options, readers_option, saved_charter
+from nsync.instance import config, mirrors_option, names, options, saved_charter
 from nsync.instance import systemd as services
 from nsync.instance.dialogue import Dialogue
 from nsync.rucio_bridge.capture import shared_rses, triggers
@@ -245,8 +245,8 @@ class InstanceSetup:
         """Says what a sidecar does for readers. It asks nothing, since a yes would need an
         address."""
         wanted = self.wanted
-        if listen := wanted.readers.get(readers_option.LISTEN):
-            has_tls = bool(wanted.readers.get(readers_option.KEY))
+        if listen := wanted.readers.get(config.READERS_LISTEN):
+            has_tls = bool(wanted.readers.get(config.READERS_KEY))
             is_proxied = not has_tls and str(wanted.rucio).startswith("https:")
             how = f"; let your web proxy forward {wanted.rucio}/nsync/public/ there" if is_proxied else ""
             self.dialogue.note(f"The node answers readers on {listen}, {'with' if has_tls else 'without'} TLS{how}.")

@@ -15,12 +15,12 @@ from urllib.parse import urlsplit
 
 from nsync.errors import ConfigError
 from nsync.instance import options
-from nsync.instance.readers_option import CERTIFICATE, KEY, LISTEN
+from nsync.instance.config import READERS_CERTIFICATE, READERS_KEY, READERS_LISTEN
 from nsync.rucio_bridge.host.sidecar import is_sidecar
 from nsync.transport.http import tls
 
 BEHIND_PROXY = ("127.0.0.1", 8441)
-OPTIONS = (LISTEN, CERTIFICATE, KEY)
+OPTIONS = (READERS_LISTEN, READERS_CERTIFICATE, READERS_KEY)
 
 
 class ReadersWish(NamedTuple):
@@ -43,7 +43,7 @@ def check(wish: ReadersWish, rucio: Optional[str], public: Optional[bool]) -> No
             "a sidecar has no Rucio server; name your source in 'nsync import rucio URL', and the address for readers"
             " with --readers URL"
         )
-    if wish.url is None and (any(wish) or (public and not options.text(LISTEN, ""))):
+    if wish.url is None and (any(wish) or (public and not options.text(READERS_LISTEN, ""))):
         raise ConfigError("add --readers https://HOST[:PORT], the address at which readers reach this sidecar")
     if wish.url is not None and public is False:
         raise ConfigError("--readers lets readers in, and --no-public refuses them; give only one")
@@ -53,11 +53,11 @@ def options_of(wish: ReadersWish, node_listen: str) -> dict[str, str]:
     """Returns the options to write; none without --readers. Raises ConfigError."""
     if wish.url is None:
         return {}
-    url, files = urlsplit(wish.url), {CERTIFICATE: "", KEY: ""}
+    url, files = urlsplit(wish.url), {READERS_CERTIFICATE: "", READERS_KEY: ""}
     is_https = url.scheme == "https"
     if wish.certificate and wish.key and is_https:
         tls.server_context(wish.certificate, wish.key, "readers_")
-        files = {CERTIFICATE: str(wish.certificate.absolute()), KEY: str(wish.key.absolute())}
+        files = {READERS_CERTIFICATE: str(wish.certificate.absolute()), READERS_KEY: str(wish.key.absolute())}
     elif wish.certificate or wish.key:
         raise ConfigError("give --readers-certificate and --readers-key together, and --readers with https://")
     is_direct = bool(wish.key) or not is_https
@@ -67,4 +67,7 @@ def options_of(wish: ReadersWish, node_listen: str) -> dict[str, str]:
     host, port = wish.listen or ((host, url.port or (443 if is_https else 80)) if is_direct else BEHIND_PROXY)
     if str(port) == node_listen.rpartition(":")[2]:
         raise ConfigError(f"the node answers its peers at port {port}; give --readers or --readers-listen another one")
-    return {LISTEN: f"{host}:{port}", **{name: path for name, path in files.items() if path or options.text(name, "")}}
+    return {
+        READERS_LISTEN: f"{host}:{port}",
+        **{name: path for name, path in files.items() if path or options.text(name, "")},
+    }

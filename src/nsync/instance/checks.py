@@ -12,8 +12,7 @@ from sqlalchemy import Connection
 from nsync.errors import ConfigError
 from nsync.instance import config
 from nsync.instance.config import PublicSettings
-from nsync.instance.state import StatusReport, has_left, read_report
-from nsync.instance.summary import InstanceSummary
+from nsync.instance.state import InstanceSummary, StatusReport, has_left, read_report
 from nsync.rucio_bridge.capture import triggers
 from nsync.rucio_bridge.host.engine import engine_problem
 from nsync.rucio_bridge.host.schema_version import unknown_schema

@@ -16,14 +16,13 @@ from pathlib import Path
 from typing import Any, NamedTuple, Optional
 
 from rucio.common.config import config_get, get_config
-from sqlalchemy import Connection
+from sqlalchemy import Connection, inspect, text
 
 from nsync.core.charter.charter import Charter, Instance
 from nsync.errors import ConfigError
-from nsync.instance import mirrors_option, options, readers_option, saved_charter, server_limits
+from nsync.instance import mirrors_option, options, saved_charter, server_limits
 from nsync.instance.options import PORT_MAX, SECTION
 from nsync.rucio_bridge.capture.polling import PollingSettings
-from nsync.rucio_bridge.host import config_table
 from nsync.rucio_bridge.storage.settings import DISTANCE, StorageSettings
 from nsync.signing import SigningKey
 from nsync.store import documents, migrations
@@ -86,7 +85,7 @@ class Settings:
     """Names who may mirror the public data of this organisation; None if the option is not set."""
     copies_min: int = 0
     """Says how many organisations should hold each own public dataset; 0 for any number."""
-    readers: Optional[readers_option.ReadersPort] = None
+    readers: Optional[ReadersPort] = None
     """Says where the node of a sidecar answers readers; None if it does not."""
 
     @property
@@ -131,7 +130,7 @@ def read(charter: Optional[Charter] = None) -> Settings:
     key = SigningKey.load(key_path)
     charter, newest = (charter, charter) if charter is not None else _charters(key_path)
     me = _myself(charter, name, key.public) or _signer(newest, name, key)
-    found = {**_options(charter, me), "tls": tls_context(me), "readers": readers_option.read()}
+    found = {**_options(charter, me), "tls": tls_context(me), "readers": read_readers_port()}
     return Settings(me=me, charter=charter, key=key, key_file=key_path, **found)
 
 
@@ -280,7 +279,7 @@ def listing_expression() -> Optional[str]:
     """Returns `[opendata] rse_expression`, which selects the RSEs of Rucio's open-data listing.
     Rucio looks into its table `configs` if the file has none. Raises ConfigError."""
     value = config_get("opendata", "rse_expression", raise_exception=False, default=None, check_config_table=False)
-    return value or config_table.read("opendata", "rse_expression")
+    return value or read_config_table("opendata", "rse_expression")
 
 
 def is_polled() -> bool:
@@ -357,3 +356,52 @@ def _source_address(value: str) -> Optional[str]:
 def unknown_options() -> list[str]:
     """Returns the options in [nsync] that nothing reads. Call it after `read_public`."""
     return [name for name in options.unknown() if name not in server_limits.OPTIONS]
+
+
+# ---- Reads the options by which the node itself answers readers.
+
+
+READERS_LISTEN, READERS_CERTIFICATE, READERS_KEY = "readers_listen", "readers_tls_cert", "readers_tls_key"
+
+
+class ReadersPort(NamedTuple):
+    """Says where readers are answered."""
+
+    host: str
+    port: int
+    tls: Optional[ssl.SSLContext]
+
+
+def read_readers_port() -> Optional[ReadersPort]:
+    """Returns the port with its TLS files loaded; None if there is none. Raises ConfigError."""
+    listen, certificate, key = (
+        options.text(READERS_LISTEN, ""),
+        options.path(READERS_CERTIFICATE),
+        options.path(READERS_KEY),
+    )
+    if not (listen and options.flag("public")):
+        return None
+    if (certificate is None) != (key is None):
+        raise ConfigError(f"[nsync] {READERS_CERTIFICATE} and {READERS_KEY}: set both, or none where a proxy ends TLS")
+    context = tls.server_context(certificate, key, "readers_") if certificate and key else None
+    return ReadersPort(*options.address(READERS_LISTEN, listen), context)
+
+
+# ---- Reads options from Rucio's table `configs`.
+#
+# Rucio's own function answers from a cache, and takes a failure of the database for a missing
+# option.
+
+
+_VALUE = text("SELECT value FROM configs WHERE section = :section AND opt = :option")
+
+
+def read_config_table(section: str, option: str) -> Optional[str]:
+    """Returns the value of an option; None if it has none. Raises ConfigError."""
+    from nsync.rucio_bridge.host.engine import any_engine
+
+    with any_engine().connect() as connection:
+        if not inspect(connection).has_table("configs"):  # an unknown Rucio: the node says so (R7.7)
+            return None
+        value: Optional[str] = connection.execute(_VALUE, {"section": section, "option": option}).scalar()
+    return value

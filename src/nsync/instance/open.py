@@ -4,14 +4,18 @@ the manifests."""
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
+from typing import Optional
 
 from nsync.clocks import wall_ms
 from nsync.errors import some_of
-from nsync.instance import saved_charter
-from nsync.instance.config import Settings
+from nsync.instance import config, saved_charter
+from nsync.instance.config import PublicSettings, Settings
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.capture import triggers
+from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.host.engine import get_engine
 from nsync.signing import verify
 from nsync.store import charter_upgrade, documents, migrations
@@ -69,3 +73,15 @@ def bridge_of(settings: Settings) -> Bridge:
         migrations.require_current(connection)
         bridge.publisher.held_back = clock_problem_from(peer_table.load(connection), wall_ms())
     return bridge
+
+
+# ---- Opens the one snapshot of the database from which a report is read.
+
+
+@contextmanager
+def snapshot(settings: Optional[PublicSettings] = None) -> Iterator[RucioTransaction]:
+    """Opens a snapshot of the instance that rucio.cfg names. It needs no key, and delays no writer.
+    Raises ConfigError."""
+    settings = settings or config.read_public()
+    with RucioDatabase(get_engine(), settings.charter, settings.me).reading() as tx:
+        yield tx

@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Optional
 
-from nsync.instance.summary import InstanceSummary, PeerSummary, Problem
+from nsync.instance.state import InstanceSummary, PeerSummary, Problem
 from nsync.monitoring.checks.table import CHECKS
 from nsync.store.comparisons import COMPLETE, INCOMPLETE, NOT_COMPARED
 from nsync.wording import age

@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from nsync.instance.summary import InstanceSummary, PeerSummary
+from nsync.instance.state import InstanceSummary, PeerSummary
 from nsync.monitoring import headline
 from nsync.monitoring.checks.table import CHECKS
 from nsync.store.comparisons import COMPLETE, INCOMPLETE

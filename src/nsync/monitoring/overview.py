@@ -2,19 +2,36 @@
 
 from __future__ import annotations
 
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+from itertools import islice
 from typing import NamedTuple
 
+from sqlalchemy import select
+
 from nsync.clocks import wall_ms
+from nsync.core.namespace.keys import Did, Key, ends_of, fact_of
+from nsync.curation import conflicts, did_list
+from nsync.curation.conflicts import home_instances, subject_of
 from nsync.instance import config
-from nsync.instance.snapshot import snapshot
-from nsync.monitoring import instances, peers, problems, status
+from nsync.instance.open import snapshot
+from nsync.instance.state import InstanceSummary, Problem
+from nsync.monitoring import instances, peers, status
+from nsync.monitoring.checks import waiting
+from nsync.monitoring.checks.table import CHECKS
 from nsync.monitoring.instances import InstanceRow
 from nsync.monitoring.peers import PeerReport
-from nsync.monitoring.problems import Problems
 from nsync.monitoring.status import CheckedInstance
 from nsync.preservation.copies import report as copy_list
 from nsync.preservation.copies.report import CopySpread
 from nsync.preservation.copies.staleness import Doubts
+from nsync.rucio_bridge import parked
+from nsync.rucio_bridge.completeness.causes import FIX_UNREADABLE_HERE
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.store import comparisons, schema, withheld
+from nsync.store.comparisons import Verdict
+from nsync.store.sql.long_keys import key_in
 
 
 class Overview(NamedTuple):
@@ -32,7 +49,238 @@ def report() -> Overview:
     settings = config.read_public()
     with snapshot(settings) as tx:
         found = status.report_of(tx.connection, settings, wall_ms())
-        grouped = problems.grouped(tx, found.report.summary)
+        grouped = group_problems(tx, found.report.summary)
         rows = instances.rows(settings.me.name, found.report.summary, grouped.to_do())
         spread = copy_list.spread(tx, Doubts(tx, settings, wall_ms()))
         return Overview(found, rows, grouped, peers.listing_of(tx.connection, settings), spread)
+
+
+# ---- Sorts the problems of an instance by who must act, and groups them by kind: for the
+# dashboard.
+#
+# One cause often fails several checks: a conflict about a DOI also leaves its dataset incomplete,
+# here and at each peer. It is listed once, under its cause, with these effects.
+#
+#     conflicts, parked facts, withheld values   one case for each DID, read from their tables
+#     incomplete collections                     an effect of one of these, or else a case
+#     all other checks                           one case for each problem that they report
+
+
+READ_MAX = 500
+"""Limits the rows that are read of each kind of problem. The page polls every few seconds."""
+
+CAUSES = {
+    comparisons.WITHHELD: ("its home withholds a part", True),
+    comparisons.CONFLICT: ("a merge rule overruled a part", True),
+    comparisons.LOST: ("files were lost at its home", True),
+    comparisons.DIFFERS: ("it differs from what its home holds", True),
+    comparisons.UNREADABLE: ("a file has no readable replica", True),
+    comparisons.PARKED: ("a part is parked", False),
+    comparisons.REMOVED: ("rows were removed from Rucio", False),
+    comparisons.EDITED: ("rows were edited in Rucio", False),
+    comparisons.TAKEN: ("a local DID has its record id", False),
+    comparisons.NO_JSON: ("the database cannot keep its JSON", False),
+}
+"""Words why a collection is incomplete, and tells whether its home must act. Otherwise the instance
+must act at which it is incomplete."""
+
+_PARKED = schema.parked.c
+_IS_A_CAUSE = _PARKED.is_cause & ~_PARKED.batch.endswith(parked.LEFT) & ~_PARKED.batch.startswith(schema.HIDDEN)
+"""Selects the facts that this Rucio cannot take, without those that are kept or hidden."""
+
+_CAUSE_OF_CHECK = {"outside-prefixes": comparisons.WITHHELD}
+"""Names the cause that a check stands for, where that is not its code."""
+
+
+class ProblemKind(NamedTuple):
+    """Describes what the cases of one group have in common."""
+
+    code: str
+    """Holds the code of the check."""
+    who: tuple[str, ...]
+    """Holds the instances of which one must act; empty if nobody must."""
+    title: str
+    command: str = ""
+    """Holds the command that lists all cases, or that fixes them."""
+    rule: str = ""
+    """Holds the merge rule that decided; only for conflicts."""
+
+
+@dataclass
+class Case:
+    """Describes one thing that is wrong."""
+
+    subject: str
+    """Holds the DID, scope or RSE that is concerned; empty if the text names it."""
+    lines: Sequence[tuple[str, str]]
+    """Says what is wrong, and what to do: texts with their labels."""
+    is_did: bool = False
+    command: str = ""
+    """Holds the command that fixes it, if it is not that of its group."""
+    alike: int = 0
+    """Says how many more such problems the subject has, or how many more facts have this reason."""
+    incomplete: dict[str, list[str]] = field(default_factory=dict)
+    """Holds the collections that it leaves incomplete, each with the instances at which they
+    are."""
+
+
+class Problems(NamedTuple):
+    """Holds all problems and notes. Those of this instance come first, and the notes last."""
+
+    groups: dict[ProblemKind, list[Case]]
+    left_out: list[str]
+    """Says what was not read, since there is too much of it."""
+
+    def to_do(self) -> Counter[str]:
+        """Returns on how many cases each instance must or can act."""
+        return Counter(name for kind, cases in self.groups.items() for _ in cases for name in kind.who)
+
+
+def group_problems(tx: RucioTransaction, here: InstanceSummary) -> Problems:
+    """Returns the problems and notes that the checks have put into `here`."""
+    return _Grouping(tx, here).run()
+
+
+class _Grouping:
+    def __init__(self, tx: RucioTransaction, here: InstanceSummary) -> None:
+        self.tx, self.here, self.me = tx, here, tx.me.name
+        self.counts: Counter[str] = Counter()
+        for one in here.problems:
+            self.counts[one.code] += one.things
+        self.groups: dict[ProblemKind, dict[str, Case]] = {}
+        self.left_out: list[str] = []
+        self.covered: set[str] = set()
+        """Holds the codes of the checks whose problems are in the groups already."""
+        self.causes: dict[tuple[str, str], Case] = {}
+        """Holds the cases by cause, and by their subject or a text with which a verdict names
+        them."""
+        self.tasks: dict[tuple[str, str], Case] = {}
+        """Holds the cases by an instance that must act, and their subject."""
+
+    def run(self) -> Problems:
+        self._conflicts()
+        self._parked()
+        self._withheld()
+        self._incomplete_here()
+        self._incomplete_at_peers()
+        self._others([one for one in self.here.problems if one.code not in self.covered], are_notes=False)
+        self._others(self.here.notes, are_notes=True)
+        seriousness = {code: index for index, code in enumerate(CHECKS)}
+        kinds = sorted(self.groups, key=lambda one: (*self._turn(one.who), seriousness[one.code], one))
+        return Problems({kind: list(self.groups[kind].values()) for kind in kinds}, self.left_out)
+
+    def _turn(self, who: tuple[str, ...]) -> tuple[int, tuple[str, ...]]:
+        return (0, ()) if self.me in who else (1, who) if who else (2, ())
+
+    def _add(self, kind: ProblemKind, case: Case, name: str, *marks: str) -> None:
+        """Adds a case, or counts it with the one of its kind that has the same `name`. `marks` are
+        texts by which its effects are recognised."""
+        known = self.groups.setdefault(kind, {}).setdefault(name, case)
+        known.alike += known is not case
+        self.covered.add(kind.code)
+        for instance in kind.who:
+            self.tasks.setdefault((instance, known.subject), known)
+        for one in (case.subject, *marks):
+            self.causes.setdefault((_CAUSE_OF_CHECK.get(kind.code, kind.code), one), known)
+
+    def _leave_out(self, count: int, what: str, command: str) -> None:
+        if count > 0:
+            self.left_out.append(f"{count} more {what}: {command}")
+
+    # ---- causes
+
+    def _conflicts(self) -> None:
+        command, unread = CHECKS["conflict"].fix, 0
+        for found, more in conflicts.first_of_each_rule(self.tx, self.me, READ_MAX):
+            unread += more
+            for one in found:
+                rule, winner, loser, resolve, _ = one.conflict
+                lines = [("in effect", winner), ("overruled", loser), ("to do", resolve)]
+                kind = ProblemKind("conflict", one.who, "Conflict", command, rule)
+                self._add(kind, _case(one.key, lines), one.subject, resolve)
+        self._leave_out(unread, "conflicts", command)
+
+    def _parked(self) -> None:
+        command = CHECKS["parked"].fix
+        query = select(schema.parked).where(_IS_A_CAUSE).order_by(_PARKED.since_ms, _PARKED.batch, _PARKED.key)
+        rows = self.tx.connection.execute(query.limit(READ_MAX + 1)).all() if self.counts["parked"] else []
+        for row in rows[:READ_MAX]:
+            who = waiting.who_can_unpark(row.batch, row.reason, self.me)
+            kind = ProblemKind("parked", who, "Parked: this Rucio cannot take it", command)
+            case = _case(key_in(row), [("reason", row.reason), ("changeset", row.batch)])
+            self._add(kind, case, row.reason, row.reason, row.batch)
+        if len(rows) > READ_MAX:
+            self.left_out.append(f"more parked facts: {command}")
+
+    def _withheld(self) -> None:
+        command, count = CHECKS["withheld"].fix, self.counts["withheld"] + self.counts["outside-prefixes"]
+        for one in islice(withheld.listing(self.tx.connection, size=READ_MAX), READ_MAX) if count else ():
+            code = "outside-prefixes" if one.code == withheld.NO_HOME else "withheld"
+            case = _case(one.fact, [("reason", str(one)), ("to do", one.fix)])
+            title = (
+                "Withheld: outside all prefixes" if one.code == withheld.NO_HOME else "Withheld: it cannot be shared"
+            )
+            self._add(ProblemKind(code, (self.me,), title, command), case, case.subject, str(one))
+        if count > READ_MAX:
+            self.left_out.append(f"more withheld values: {command}")
+
+    # ---- effects
+
+    def _incomplete_here(self) -> None:
+        found = comparisons.incomplete(self.tx.connection, READ_MAX) if self.counts["incomplete"] else []
+        batches = did_list.parked_batches(self.tx.connection, [did for did, _ in found])
+        for did, verdict in found:
+            self.covered.add("incomplete")
+            self._incomplete(did, self.me, verdict, batches.get(did, ""))
+        self._leave_out(self.counts["incomplete"] - len(found), "incomplete here", CHECKS["incomplete"].fix)
+
+    def _incomplete_at_peers(self) -> None:
+        for peer in self.here.peers if self.counts["incomplete-at-peer"] else ():
+            if peer.failing_s is None and peer.compared is not None and peer.compared.examples:
+                self.covered.add("incomplete-at-peer")
+                for text, cause in peer.compared.examples:
+                    scope, _, name = text.partition(":")
+                    self._incomplete(Did(scope, name), peer.name, Verdict(comparisons.INCOMPLETE, cause))
+                more = peer.compared.incomplete - len(peer.compared.examples)
+                self._leave_out(more, f"incomplete at {peer.name}", "nsync status there")
+
+    def _incomplete(self, did: Did, instance: str, verdict: Verdict, batch: str = "") -> None:
+        """Adds the effect to the case that causes it, or to one of this DID on which the same
+        instance must act. If there is none, it becomes a case."""
+        words, is_for_home = CAUSES.get(verdict.cause, (verdict.cause, False))
+        home = home_instances(self.tx.charter, did.scope) if is_for_home and verdict.fix != FIX_UNREADABLE_HERE else []
+        who, marks = tuple(home or [instance]), (str(did), _first_reason(verdict), verdict.fix, batch)
+        causes = [self.causes.get((verdict.cause, mark)) for mark in marks if mark and (home or instance == self.me)]
+        case = next(filter(None, [*causes, *(self.tasks.get((name, str(did))) for name in who)]), None)
+        if case is None:
+            lines = [("reason", verdict.text), ("to do", verdict.fix or f"'nsync status' at {instance} shows why")]
+            case = _case(did, [one for one in lines if one[1]])
+            self._add(ProblemKind("incomplete", who, f"Incomplete: {words}"), case, str(did))
+        if home:
+            self.causes.setdefault((verdict.cause, str(did)), case)
+        case.incomplete.setdefault(str(did), []).append(instance)
+
+    # ---- all other checks
+
+    def _others(self, problems: Iterable[Problem], are_notes: bool) -> None:
+        by_kind: dict[tuple[str, tuple[str, ...]], list[Problem]] = {}
+        for one in problems:
+            if one.is_rest:
+                self.left_out.append(f"{one.text}: {one.command}")
+            else:
+                by_kind.setdefault((one.code, () if are_notes else (one.who or self.me,)), []).append(one)
+        for (code, who), its in by_kind.items():
+            cases = {one.text: Case("", [("", one.text)], command=one.command) for one in its}
+            self.groups[ProblemKind(code, who, CHECKS[code].words(sum(one.things for one in its)))] = cases
+
+
+def _first_reason(verdict: Verdict) -> str:
+    return verdict.text.removeprefix("parked: ").partition(" (and ")[0]
+
+
+def _case(key: Key, lines: Sequence[tuple[str, str]]) -> Case:
+    fact = fact_of(key)
+    subject = subject_of(key)[: withheld.NAME_CHARS_MAX]
+    return Case(
+        subject if subject.isprintable() else ascii(subject), lines, isinstance(fact, Did) or bool(ends_of(fact))
+    )

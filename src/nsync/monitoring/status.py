@@ -13,8 +13,7 @@ from nsync.importing.remote.tables import SourceRecord
 from nsync.instance import config
 from nsync.instance.checks import Subject
 from nsync.instance.config import PublicSettings
-from nsync.instance.state import StatusReport
-from nsync.instance.summary import Problem
+from nsync.instance.state import Problem, StatusReport
 from nsync.monitoring.checks.outputs import checked_report
 from nsync.monitoring.headline import sentence
 from nsync.rucio_bridge.host.engine import get_engine

@@ -11,7 +11,7 @@ from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 from nsync import failpoints
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
-from nsync.preservation.mirrors import exports, plan, rules, tables
+from nsync.preservation.mirrors import manage, plan, rules, tables
 from tests.support.bridge import storage
 from tests.support.bridge.curating import set_meta, set_open_data, settle_and_compare
 from tests.support.bridge.mirroring import revoke_by_hand, run_nodes
@@ -54,7 +54,7 @@ def test_a_mirror_copies_present_and_later_data_and_its_removal_needs_a_word(eit
         remove(cms, "atlas")
     assert reap(cms) == []
     assert remove(cms, "atlas", second_too=True).rules.ended == 2
-    assert reap(cms) == ["a.f0", "a.f1", "b.f0"] and exports.reports(host(cms)) == []
+    assert reap(cms) == ["a.f0", "a.f1", "b.f0"] and manage.reports(host(cms)) == []
 
 
 def test_the_budget_counts_a_shared_file_once_and_growth_deletes_nothing(either: list[Instance]) -> None:
@@ -237,4 +237,4 @@ def test_a_plan_is_not_stored_over_a_newer_one_nor_after_a_removal(federation: l
     assert not store(old) and not store(old._replace(mirror=tables.Mirror("m", tables.MirrorChoice(), "DISK")))
     assert report(cms).mirror.budget == 10
     remove(cms)
-    assert not store(new) and exports.reports(host(cms)) == []
+    assert not store(new) and manage.reports(host(cms)) == []

@@ -11,7 +11,7 @@ from rucio.db.sqla.constants import OpenDataDIDState
 from nsync import failpoints
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
-from nsync.preservation.verify import guard, local_copies, plan, run, scan, signed_results
+from nsync.preservation.verify import local_copies, plan, run, scan, signed_results
 from tests.support.bridge import storage
 from tests.support.bridge.held_files import content, exchange, holders, mirrored
 from tests.support.databases.instances import settle
@@ -121,8 +121,8 @@ def test_a_replica_that_is_deleted_or_written_meanwhile_is_no_damage(pair):
 
 
 def test_a_disk_that_goes_after_many_right_files_stops_it_too(pair, small_pages, monkeypatch):
-    monkeypatch.setattr(guard, "WINDOW_FILES", 6)
-    monkeypatch.setattr(guard, "SAMPLE_FILES_MIN", 6)
+    monkeypatch.setattr(scan, "WINDOW_FILES", 6)
+    monkeypatch.setattr(scan, "SAMPLE_FILES_MIN", 6)
     atlas, cms = pair
     files = mirrored(atlas, cms, count=30)
     atlas.lose(files[1], *files[17:])

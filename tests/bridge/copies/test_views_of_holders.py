@@ -9,7 +9,7 @@ import pytest
 from prometheus_client import REGISTRY
 
 from nsync import metrics
-from nsync.cli.copy_texts import CopyLines, CopyTotals
+from nsync.cli.copies import CopyLines, CopyTotals
 from nsync.clocks import wall_ms
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError

@@ -12,8 +12,7 @@ from sqlalchemy import text
 
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.drift import repair
-from nsync.rucio_bridge.drift.compare import OUTRULED, PARKED, UNHEARD, UNPUBLISHED, Comparison
-from nsync.rucio_bridge.drift.row_fields import compare
+from nsync.rucio_bridge.drift.compare import OUTRULED, PARKED, UNHEARD, UNPUBLISHED, Comparison, compare_fields
 from nsync.rucio_bridge.tables.rows import matches
 from tests.support.bridge.drift import diff, repair_all
 from tests.support.databases.filled import (
@@ -459,4 +458,4 @@ def test_compare_names_a_field_exactly_where_matches_sees_a_difference(cms: Inst
     for fact, entry in catalogue.items():
         for row in rows.values():
             if type(row) is type(entry) or isinstance(row, type(entry)):
-                assert bool(compare(entry, row)) == (not matches(entry, row)), (fact, row)
+                assert bool(compare_fields(entry, row)) == (not matches(entry, row)), (fact, row)

@@ -17,7 +17,7 @@ from sqlalchemy import text
 
 from nsync.core.namespace import fields
 from nsync.errors import ConfigError
-from nsync.importing.writer import daemons
+from nsync.importing.writer import writing
 from nsync.importing.writer.items import ImportedFile, ImportedRse, OpenDataValues
 from tests.support.bridge.curating import key, set_open_data
 from tests.support.bridge.importing import HTTPS, ImportSite
@@ -136,7 +136,7 @@ def test_an_rse_of_a_source_can_only_be_read_and_follows_its_source(site: Import
 def test_rucios_options_for_open_data_and_subscriptions_hold(site: ImportSite, monkeypatch: pytest.MonkeyPatch) -> None:
     site.write(site.dataset("d", site.at_disk("f"), opendata=OpenDataValues(None), is_open=True))
     site.home.edit("UPDATE dids SET is_new = NULL WHERE scope = :scope", scope=site.scope)
-    for module in (daemons.__name__, "rucio.core.opendata"):
+    for module in (writing.__name__, "rucio.core.opendata"):
         monkeypatch.setattr(f"{module}.config_get_bool", lambda _, option, *__, **___: option != "rule_asynchronous")
     options = {"rule_rse_expression": "DISK"}
     monkeypatch.setattr(

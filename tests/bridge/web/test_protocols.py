@@ -23,7 +23,7 @@ from rucio.core.rule import add_rule
 from rucio.rse import rsemanager
 from rucio.rse.translation import RSEDeterministicTranslation
 
-from nsync.web.guests import protocols
+from nsync.web.guests import storage_requests
 from tests.support.databases.instances import ROOT, Instance
 from tests.support.fixed_keys import GRANTS
 from tests.support.plugins.repetitions import times
@@ -162,7 +162,7 @@ def test_a_guest_chooses_protocols_as_an_own_user_outside_does(drawn: list[Any],
         for port, (domains, attributes) in enumerate(drawn)
     ]
     own = {"lfn2pfn_algorithm": "hash", "protocols": made, "credentials": "SECRET", "later": "SECRET"}
-    shown = protocols.for_guest(own, has_quota)
+    shown = storage_requests.for_guest(own, has_quota)
     for operation in OPERATIONS:
         assert ports(shown, operation) == (ports(own, operation) if has_quota or "read" in operation else [])
     assert not any(ports(shown, operation, "lan") for operation in ON) and "SECRET" not in json.dumps(shown)

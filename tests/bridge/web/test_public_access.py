@@ -19,7 +19,7 @@ from nsync.core.namespace.keys import Did
 from nsync.instance.server_limits import ServerLimits
 from nsync.peer_record import PeerRecord
 from nsync.store import migrations, schema
-from nsync.store.migrations.unreleased import COLUMNS_OF_0001
+from nsync.store.migrations import COLUMNS_OF_0001
 from nsync.store.peers import peer_table, running_nodes
 from nsync.store.schema.records import WORDS
 from nsync.web.limits import shares, turns

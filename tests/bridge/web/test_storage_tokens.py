@@ -25,7 +25,7 @@ from rucio.core.rse import add_rse_attribute, get_rse_id
 
 from nsync.cli.login import log_in
 from nsync.client.download import account as account_sources
-from nsync.web.guests import accounts, token_forms, tokens
+from nsync.web.guests import accounts, login, tokens
 from nsync.web.guests import login as web_login
 from tests.support.databases.instances import ROOT
 from tests.support.fixed_keys import CHARTER
@@ -157,7 +157,7 @@ def test_a_token_is_opaque_if_the_host_last_said_that_it_reads_it(
         present = get_config()["client"]["rucio_host"]
         released, broken = f"{present}/ping?for=", f"{present}/broken"
         told = [
-            token_forms.why_jwt(replace(CHARTER.by_name("cms"), rucio=url))
+            login.why_jwt(replace(CHARTER.by_name("cms"), rucio=url))
             for url in (broken, present, broken, released, broken)
         ]
     assert "cannot ask cms which tokens it reads (HTTP 404" in str(told[0])

@@ -6,7 +6,7 @@ import pytest
 from rucio.db.sqla.constants import DIDType
 
 from nsync.core.namespace.keys import Did
-from nsync.monitoring import problems
+from nsync.monitoring import overview
 from tests.support.bridge.curating import PUBLIC, set_meta, settle_and_compare, status
 
 pytestmark = pytest.mark.postgres
@@ -16,7 +16,7 @@ def grouped(at, instances):
     settle_and_compare(instances)
     summary = status(at, instances)
     with at.bridge.database.reading() as tx:
-        return problems.grouped(tx, summary)
+        return overview.group_problems(tx, summary)
 
 
 def cases(found):
@@ -48,7 +48,7 @@ def test_each_instance_sees_its_own_work_first(pair):
 
 
 def test_what_is_not_read_is_counted(pair, monkeypatch):
-    monkeypatch.setattr(problems, "READ_MAX", 2)
+    monkeypatch.setattr(overview, "READ_MAX", 2)
     for number in range(5):
         for at in pair:
             at.add_did(at.name, f"c{number}", DIDType.CONTAINER)

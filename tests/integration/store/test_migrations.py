@@ -16,7 +16,6 @@ from sqlalchemy.exc import DBAPIError
 
 from nsync.errors import ConfigError
 from nsync.store import migrations, schema
-from nsync.store.migrations import unreleased
 from nsync.store.schema.records import WORDS
 from nsync.store.sql.stand_alone import create_tables
 from tests.support.stores.database import differences_to_schema
@@ -173,11 +172,11 @@ def test_the_names_of_the_files_are_the_revisions_of_alembic() -> None:
     assert tuple(script.revision for script in scripts)[::-1] == migrations.revisions()
 
 
-@pytest.mark.parametrize("revision", ["0001", *unreleased.COUNTED_TWICE])
+@pytest.mark.parametrize("revision", ["0001", *migrations.COUNTED_TWICE])
 def test_tables_from_before_the_release_are_known_whatever_they_call_themselves(engine: Engine, revision: str) -> None:
     migrations.upgrade(engine)
     with engine.begin() as connection:
-        connection.execute(text(f"DROP TABLE {unreleased.ADDED_BY_0002}"))
+        connection.execute(text(f"DROP TABLE {migrations.ADDED_BY_0002}"))
         connection.execute(text("ALTER TABLE nsync_peer DROP COLUMN unreached"))
         connection.execute(text(f"UPDATE {migrations.VERSION_TABLE} SET version_num = '{revision}'"))
     assert current(engine) == migrations.UNRELEASED

@@ -18,7 +18,8 @@ from typing import Any, NamedTuple, Optional
 import pytest
 
 from nsync.client.storage import X509Files, https, xrootd
-from nsync.preservation.verify.probe import DAMAGED, DOWN, MISSING, REFUSED, RIGHT, Probed, Prober, StorageAccess
+from nsync.preservation.verify.credentials import StorageAccess
+from nsync.preservation.verify.probe import DAMAGED, DOWN, MISSING, REFUSED, RIGHT, Probed, Prober
 from tests.sites import servers
 from tests.support.nodes import wait_until
 from tests.support.plugins import left_out

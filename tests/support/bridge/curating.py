@@ -20,7 +20,7 @@ from nsync.core.namespace.keys import Did
 from nsync.core.namespace.ops import decode_op
 from nsync.instance.checks import LiveNode, Subject
 from nsync.instance.config import PublicSettings
-from nsync.instance.summary import InstanceSummary
+from nsync.instance.state import InstanceSummary
 from nsync.monitoring.checks.outputs import checked_report
 from nsync.monitoring.headline import sentence
 from nsync.node.comparing import word_of

@@ -23,7 +23,7 @@ from nsync.core.namespace.checks import SignedCheck
 from nsync.core.namespace.keys import Did, Rse
 from nsync.core.namespace.ops import Grant, encode_grant
 from nsync.monitoring.checks.table import CHECKS
-from nsync.preservation.copies import results
+from nsync.preservation.copies import count as results
 from nsync.preservation.verify import run as verifying
 from nsync.preservation.verify.probe import Prober
 from nsync.preservation.verify.request import VerifyReport, VerifyRequest, VerifyWatcher
@@ -148,7 +148,7 @@ class Holder:
 
     def signed(self, name: str, by: str = "atlas", rse: str = "SE", scope: str = "atlas") -> Optional[SignedCheck]:
         with self.instance.bridge.database.reading() as tx:
-            return next(iter(results.signed(tx, [(Rse(by, rse), Did(scope, name))]).values()), None)
+            return next(iter(results.signed_checks(tx, [(Rse(by, rse), Did(scope, name))]).values()), None)
 
     def status(self) -> dict[str, str]:
         """Returns what `nsync status` says of checks, by the codes."""

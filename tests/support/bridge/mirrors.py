@@ -10,9 +10,9 @@ from typing import Any
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
 from nsync.instance.dialogue import Dialogue
-from nsync.preservation.mirrors import exports
-from nsync.preservation.mirrors.exports import AddedMirror, MirrorHost, MirrorReport, MirrorRequest, RemovedMirror
+from nsync.preservation.mirrors import manage
 from nsync.preservation.mirrors.job import Mirroring
+from nsync.preservation.mirrors.manage import AddedMirror, MirrorHost, MirrorReport, MirrorRequest, RemovedMirror
 from nsync.preservation.mirrors.tables import MirrorProblem
 from tests.support.bridge.curating import settle_and_compare
 from tests.support.databases.instances import EXPRESSION, Instance
@@ -39,16 +39,16 @@ def add(at: Instance, *data: str, heard: Dialogue | None = None, **typed: Any) -
     """Adds the mirror `m` at DISK, unless `typed` says otherwise."""
     request = MirrorRequest(data, **{"name": "m", "rse_expression": "DISK", **typed})
     with daemons.as_rucio(at):
-        return exports.add(host(at), request, heard or Heard())
+        return manage.add(host(at), request, heard or Heard())
 
 
 def remove(at: Instance, name: str = "m", **flags: bool) -> RemovedMirror:
     with daemons.as_rucio(at):
-        return exports.remove(host(at), name, Heard(), **flags)
+        return manage.remove(host(at), name, Heard(), **flags)
 
 
 def report(at: Instance, name: str = "m") -> MirrorReport:
-    return exports.reports(host(at), name)[0]
+    return manage.reports(host(at), name)[0]
 
 
 def problems(at: Instance, name: str = "m") -> dict[str, MirrorProblem]:

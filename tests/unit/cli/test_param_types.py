@@ -140,3 +140,16 @@ def test_a_mistyped_option_is_no_piece_of_an_invitation() -> None:
 def test_a_part_of_an_invitation_is_refused(mailed: str) -> None:
     with pytest.raises(ConfigError, match="is no whole invitation"):
         Invitation.read(mailed)
+
+
+@pytest.mark.parametrize(
+    ("text", "count"), [("7B", 7), ("10TB", 10**13), ("1.5 gb", 15 * 10**8), ("2TiB", 2**41), ("3k", 3000)]
+)
+def test_a_size_is_read_by_its_unit(text: str, count: int) -> None:
+    assert param_types.bytes_in(text) == count
+
+
+@pytest.mark.parametrize("text", ["", "10", "0GB", "-1TB", "1,5TB", "10 TBs", "1iB", "10EB", "nanTB"])
+def test_what_is_no_size_is_refused(text: str) -> None:
+    with pytest.raises(ValueError, match=r"is no size|should be between"):
+        param_types.bytes_in(text)

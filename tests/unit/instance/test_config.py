@@ -36,7 +36,7 @@ def options(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Options:
 
     monkeypatch.setattr(config, "_charters", lambda *_: 2 * (load((tmp_path / "charter.json").read_text()),))
     monkeypatch.setattr(config, "config_get", config_get)
-    monkeypatch.setattr(config.config_table, "read", lambda section, option: found.get(f"table {section} {option}"))
+    monkeypatch.setattr(config, "read_config_table", lambda section, option: found.get(f"table {section} {option}"))
     monkeypatch.setattr(config.options, "config_get", config_get)
     monkeypatch.setattr(config.options, "config_get_list", config_get_list)
     return found

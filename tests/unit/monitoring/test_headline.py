@@ -10,7 +10,7 @@ import pytest
 
 from nsync.core.log.heads import PeerWord
 from nsync.instance.checks import Subject
-from nsync.instance.summary import InstanceSummary, PeerSummary, Problem
+from nsync.instance.state import InstanceSummary, PeerSummary, Problem
 from nsync.monitoring.checks.table import CHECKS, Cost
 from nsync.monitoring.headline import sentence
 from nsync.store.comparisons import Tally

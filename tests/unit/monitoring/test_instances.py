@@ -6,7 +6,7 @@ import itertools
 from collections.abc import Iterator
 
 from nsync.core.log.heads import PeerWord
-from nsync.instance.summary import InstanceSummary, PeerSummary, Problem
+from nsync.instance.state import InstanceSummary, PeerSummary, Problem
 from nsync.monitoring.checks.table import CHECKS
 from nsync.monitoring.headline import sentence
 from nsync.monitoring.instances import BAD, GOOD, WAITS, InstanceRow, rows

@@ -9,18 +9,18 @@ from __future__ import annotations
 
 import configparser
 import os
+import re
 import secrets
 from pathlib import Path
 from typing import NamedTuple, Optional
 
-from sqlalchemy import NullPool, create_engine
+from sqlalchemy import URL, NullPool, create_engine
 from sqlalchemy.exc import DBAPIError
 
 from nsync import files
 from nsync.errors import ConfigError, some_of
 from nsync.failpoints import failpoint
 from nsync.federation import instance_files
-from nsync.federation.sidecar import database_url
 from nsync.instance.dialogue import Dialogue
 from nsync.rucio_bridge.host import server_file, sidecar
 
@@ -105,7 +105,7 @@ class OfferedDatabase(NamedTuple):
 def make(url: str, dialogue: Dialogue) -> None:
     """Makes a sidecar in the database at `url`, as far as it is missing, and lets this process use
     it. If the sidecar has moved there, or has a new password, stores that. Raises ConfigError."""
-    url, path = database_url.for_rucio(url), server_file.for_sidecar()
+    url, path = url_for_rucio(url), server_file.for_sidecar()
     before = configparser.ConfigParser()
     before.read(path, encoding="utf-8")
     own_id, found = before.get("nsync", "sidecar", fallback=None), _look_at(url)
@@ -172,3 +172,45 @@ def _write(path: Path, text: str) -> None:
         raise ConfigError(
             f"{path} cannot be written: {error.strerror}; set RUCIO_CONFIG to a new file in another place"
         ) from error
+
+
+# ---- Reads the URL of a PostgreSQL database as psql does, and writes it as Rucio needs it.
+#
+# No error names a part of a URL that cannot be read: that part may be the password.
+
+
+_MISREAD = {"mysql": "%6Dysql", "oracle": "%6Fracle"}
+"""Holds the words by which Rucio chooses a driver, wherever they are in a URL, with their
+disguise."""
+_PLAIN = re.compile(rf"(?!.*({'|'.join(_MISREAD)}))[\w.-]+", re.ASCII)
+
+_UNREADABLE = (
+    "--sidecar should be postgresql://USER:PASSWORD@HOST[:PORT]/DATABASE, with only the parameters that psql knows. In"
+    " a password write %40 for @, %2F for /, %20 for a blank, and %25 for %"
+)
+
+
+def url_for_rucio(given: str) -> str:
+    """Returns the value of `[database] default` for a URL that begins with postgresql://. Raises
+    ConfigError."""
+    try:
+        from psycopg import Error, conninfo
+    except ImportError as error:
+        raise ConfigError("a sidecar needs PostgreSQL's driver; run: pip install 'rucio[postgresql]'") from error
+    try:
+        parts = {name: str(value) for name, value in conninfo.conninfo_to_dict(given).items()}
+    except (Error, UnicodeError):
+        raise ConfigError(_UNREADABLE) from None
+    is_cut = "@" in parts.get("host", "") + parts.get("dbname", "") or re.search("[^0-9,]", parts.get("port", ""))
+    if is_cut or not parts.get("dbname"):
+        raise ConfigError(_UNREADABLE)
+    # SQLAlchemy decodes neither the host nor the database, but passes parameters on.
+    plain = {name: parts.pop(name) for name in ("host", "dbname") if _PLAIN.fullmatch(parts.get(name, ""))}
+    port = int(parts.pop("port")) if "host" in plain and parts.get("port", "").isdecimal() else None
+    user = parts.pop("user", None)
+    password = parts.pop("password", None) if user else None
+    url = URL.create("postgresql+psycopg", user, password, plain.get("host"), port, plain.get("dbname"), parts)
+    text = url.render_as_string(hide_password=False)
+    for word, disguise in _MISREAD.items():
+        text = text.replace(word, disguise)
+    return text

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple, Optional, Union
 
 from rucio.db.sqla import models
 from sqlalchemy import select
+from sqlalchemy.orm import Session
 
 from nsync.core.namespace.keys import Did
 from nsync.core.namespace.storage import StorageProtocol
@@ -20,7 +21,6 @@ from nsync.errors import ConfigError
 from nsync.importing.records import mapping, places, reading
 from nsync.importing.records.mapping import BadRecord, MappedRecord
 from nsync.importing.records.places import Places
-from nsync.importing.records.shrinking import shrinking
 from nsync.importing.writer.importer import Importer
 from nsync.importing.writer.items import REFUSED, ImportedDid, ImportedRse, ImportOutcome
 from nsync.instance import config, names
@@ -28,6 +28,7 @@ from nsync.instance.dialogue import Dialogue
 from nsync.rucio_bridge.database import RucioDatabase
 from nsync.rucio_bridge.host.engine import get_engine
 from nsync.rucio_bridge.host.naming_rules import is_valid, name_problem
+from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
 from nsync.rucio_bridge.tables.rse_rows import LocalRse, protocol_of, protocol_rows
 from nsync.wording import choices, hint, slip_of
 
@@ -242,3 +243,31 @@ def _is_private(rse: LocalRse) -> bool:
 
 def _addresses(protocols: Sequence[StorageProtocol]) -> str:
     return " and ".join(f"{one.scheme}://{one.hostname}:{one.port}{one.prefix}" for one in protocols)
+
+
+# ---- Finds the published datasets that have something else than their records now give them.
+
+
+_COLUMNS = "o.scope, o.name, i.doi, c.child_scope, c.child_name AS file, s.rse, p.path"
+_PUBLISHED = """
+    (SELECT scope, name FROM dids_opendata WHERE state <> 'D') o
+    LEFT JOIN dids_opendata_doi i ON i.scope = o.scope AND i.name = o.name
+    LEFT JOIN contents c ON c.scope = o.scope AND c.name = o.name
+    LEFT JOIN replicas p ON p.scope = c.child_scope AND p.name = c.child_name AND p.lock_cnt > 0
+    LEFT JOIN rses s ON s.id = p.rse_id
+    """
+
+
+def shrinking(session: Session, items: Sequence[ImportedDid]) -> list[ImportedDid]:
+    """Returns the items whose datasets have a file, a locked replica or a DOI that the item lacks.
+    A curator may have added it, and then it stays."""
+    files = {item.did: {names_of(Did(one.scope, one.name)): one for one in item.files} for item in items}
+    dois, found = {item.did: item.opendata and item.opendata.doi for item in items}, set()
+    rows = look_up(session, _COLUMNS, _PUBLISHED, ("o.scope", "o.name"), list(map(names_of, files)))
+    for scope, name, doi, *named, rse, path in rows:
+        did = Did(external(scope), name)
+        file = files[did].get(tuple(named))
+        lacks_replica = file is not None and path is not None and (rse, path) not in (one[:2] for one in file.replicas)
+        if doi not in (None, dois[did]) or (named[0] and file is None) or lacks_replica:
+            found.add(did)
+    return [item for item in items if item.did in found]

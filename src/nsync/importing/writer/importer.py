@@ -6,9 +6,13 @@ do not wait for the node, which publishes each transaction whole (R7.1).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+import pickle
+import sqlite3
+import weakref
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
-from typing import Optional
+from itertools import chain
+from typing import Any, Optional
 
 from rucio.common.types import InternalAccount
 from rucio.db.sqla import models
@@ -22,8 +26,15 @@ from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
 from nsync.importing.writer import prune
 from nsync.importing.writer.desired_state import Wish, WishMaker, can_be_stored
-from nsync.importing.writer.dry_runs import DryRunMemory
-from nsync.importing.writer.items import CHANGED, CREATED, REMOVED, ImportedDid, ImportedRse, ImportOutcome
+from nsync.importing.writer.items import (
+    CHANGED,
+    CREATED,
+    REMOVED,
+    ImportedDid,
+    ImportedFile,
+    ImportedRse,
+    ImportOutcome,
+)
 from nsync.importing.writer.parts import AT_ROW
 from nsync.importing.writer.refusals import Refusals
 from nsync.importing.writer.reports import ItemRefused, ItemReport
@@ -276,3 +287,80 @@ def _independent(items: Sequence[ImportedDid]) -> Iterator[list[ImportedDid]]:
             some[item.did] = item
     if some:
         yield list(some.values())
+
+
+# ---- Remembers what a dry run would have written, since each of its transactions is rolled back.
+#
+# A later batch may depend on an earlier one: a container needs its datasets, and a DOI or a file
+# may be there already. So the items that last named the same things are written again before it.
+# One long transaction would instead lock Rucio's rows until the run ends.
+
+
+_TABLES = """
+    CREATE TABLE item (id INTEGER PRIMARY KEY, item BLOB);
+    CREATE TABLE file (item INTEGER, file BLOB);
+    CREATE INDEX of_item ON file (item);
+    CREATE TABLE named (name TEXT PRIMARY KEY, item INTEGER) WITHOUT ROWID;
+    """
+
+
+class DryRunMemory:
+    """Keeps items in a temporary file of this process."""
+
+    def __init__(self) -> None:
+        self.rses: dict[str, ImportedRse] = {}
+        self._file = sqlite3.connect("", check_same_thread=False)
+        self._file.executescript(_TABLES)
+        weakref.finalize(self, self._file.close)
+
+    def add(self, item: ImportedDid) -> None:
+        """Remembers an item that would have been written."""
+        data = item.opendata and item.opendata._replace(
+            document=item.opendata.document and dict(item.opendata.document)
+        )
+        plain = item._replace(files=(), children=tuple(item.children), metadata=dict(item.metadata), opendata=data)
+        number = self._file.execute("INSERT INTO item (item) VALUES (?)", [pickle.dumps(plain)]).lastrowid
+        files = (pickle.dumps(file._replace(metadata=dict(file.metadata))) for file in item.files)
+        self._file.executemany("INSERT INTO file VALUES (?, ?)", ((number, file) for file in files))
+        self._file.executemany("REPLACE INTO named VALUES (?, ?)", ((name, number) for name in _names(item)))
+
+    def before(self, items: Sequence[ImportedDid]) -> list[ImportedDid]:
+        """Returns the items on which `items` depend, in the order in which they were written."""
+        found: dict[int, ImportedDid] = {}
+        numbers = self._last(name for item in items for name in chain(_children(item), _names(item)))
+        while numbers := numbers - found.keys():
+            found.update((number, self._item(number)) for number in numbers)
+            numbers = self._last(name for number in numbers for name in _children(found[number]))
+        return [found[number] for number in sorted(found)]
+
+    def _last(self, names: Iterable[str]) -> set[int]:
+        return {row[0] for name in names for row in self._file.execute("SELECT item FROM named WHERE name = ?", [name])}
+
+    def _item(self, number: int) -> ImportedDid:
+        item: ImportedDid = _loaded(self._file.execute("SELECT item FROM item WHERE id = ?", [number]).fetchone()[0])
+        return item._replace(files=_RememberedFiles(self._file, number))
+
+
+class _RememberedFiles:
+    """Reads the files of an item, as often as it is asked."""
+
+    def __init__(self, file: sqlite3.Connection, item: int) -> None:
+        self._file, self._item = file, item
+
+    def __iter__(self) -> Iterator[ImportedFile]:
+        return (_loaded(row[0]) for row in self._file.execute("SELECT file FROM file WHERE item = ?", [self._item]))
+
+
+def _loaded(raw: bytes) -> Any:
+    return pickle.loads(raw)  # noqa: S301 - only this process has the file
+
+
+def _names(item: ImportedDid) -> Iterator[str]:
+    """Yields what an item takes for itself: its DID, those of its files, its DOI and record id."""
+    yield ascii(item.did[1:])
+    yield from (ascii(file[:2]) for file in item.files)
+    yield from (ascii(one) for one in (item.opendata[2:] if item.opendata else ()) if one is not None)
+
+
+def _children(item: ImportedDid) -> Iterator[str]:
+    return (ascii(child[1:]) for child in item.children)

@@ -8,7 +8,7 @@ from nsync.core.charter.amendments import changed_in, open_proposals, title
 from nsync.core.charter.listed_keys import unlisted_keys
 from nsync.errors import some_of
 from nsync.instance.checks import Fault, Subject
-from nsync.instance.summary import PeerSummary
+from nsync.instance.state import PeerSummary
 from nsync.store import documents, join_requests
 from nsync.store.logs.revoked_keys import not_in_effect
 from nsync.wording import age

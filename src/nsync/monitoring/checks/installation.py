@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 from rucio.common.config import config_get_list
 
 from nsync.errors import ConfigError, NsyncError, some_of
-from nsync.instance import config, readers_option
+from nsync.instance import config
 from nsync.instance.checks import Fault, Subject
 from nsync.monitoring.checks import public_routes
 from nsync.rucio_bridge.capture import partitions, triggers
@@ -109,7 +109,7 @@ def unusable_key_files(subject: Subject) -> Iterator[Fault]:
         config.require_key(subject.connection)
     except ConfigError as error:
         yield Fault(str(error))
-    for load in (partial(config.tls_context, subject.settings.me), readers_option.read):
+    for load in (partial(config.tls_context, subject.settings.me), config.read_readers_port):
         try:
             load()
         except ConfigError as error:

@@ -17,8 +17,7 @@ from sqlalchemy import Engine
 from nsync import metrics
 from nsync.importing.remote.checks import sources
 from nsync.instance.checks import Needs, Subject
-from nsync.instance.state import StatusReport
-from nsync.instance.summary import Problem
+from nsync.instance.state import Problem, StatusReport
 from nsync.monitoring.checks.table import Cost, HealthCheck, run_checks
 from nsync.preservation.copies import checks
 from nsync.preservation.copies import sums as copy_sums

@@ -12,7 +12,7 @@ from typing import Callable, NamedTuple, Optional
 
 from nsync.importing.remote import checks
 from nsync.instance.checks import Fault, Needs, Subject
-from nsync.instance.summary import Problem
+from nsync.instance.state import Problem
 from nsync.monitoring.checks import completeness, data, federation, installation, release, storage, waiting
 from nsync.preservation.copies import checks as copies
 from nsync.preservation.mirrors import checks as mirrors

@@ -22,7 +22,7 @@ from werkzeug.test import create_environ, run_wsgi_app
 
 from nsync.errors import ConfigError
 from nsync.instance import server_limits
-from nsync.instance.readers_option import LISTEN, ReadersPort
+from nsync.instance.config import READERS_LISTEN, ReadersPort
 from nsync.transport.http.listener import Listener
 from nsync.web.guests.request_filter import refusal
 from nsync.web.limits import turns
@@ -67,7 +67,7 @@ async def serving(where: ReadersPort, is_proxied: bool) -> AsyncIterator[None]:
             await listener.start(where.host, where.port, where.tls)
         except OSError as error:
             raise ConfigError(
-                f"[nsync] {LISTEN} = {where.host}:{where.port}: {error.strerror}; does a node run here already?"
+                f"[nsync] {READERS_LISTEN} = {where.host}:{where.port}: {error.strerror}; does a node run here already?"
             ) from error
         LOG.info("readers are answered on %s:%d", where.host, where.port)
         yield

@@ -1,5 +1,5 @@
 """Keeps the released import path of `ReadersPort` (docs/compatibility.md)."""
 
-from nsync.instance.readers_option import ReadersPort
+from nsync.instance.config import ReadersPort
 
 __all__ = ["ReadersPort"]

@@ -15,7 +15,7 @@ from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.instance import config, names
 from nsync.instance.config import PublicSettings
-from nsync.instance.snapshot import snapshot
+from nsync.instance.open import snapshot
 from nsync.preservation.copies import holders, selection
 from nsync.preservation.copies import sums as copy_sums
 from nsync.preservation.copies.holders import HeldTogether

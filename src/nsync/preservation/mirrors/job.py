@@ -21,7 +21,7 @@ from sqlalchemy.exc import DBAPIError
 from nsync.clocks import wait_for_event
 from nsync.core.namespace.keys import Did
 from nsync.errors import CharterChanged, ConfigError
-from nsync.preservation.mirrors import mirror_choice, plan, rules, tables
+from nsync.preservation.mirrors import plan, rules, tables
 from nsync.preservation.mirrors.plan import MirrorPlan
 from nsync.preservation.mirrors.tables import Mirror
 from nsync.rucio_bridge.database import RucioDatabase
@@ -109,7 +109,7 @@ class Mirroring:
     def _plan(self, mirror: Mirror) -> Optional[MirrorPlan]:
         with self._database.reading() as tx:
             self._is_behind |= bool(copies.next_due(tx.connection, 1))
-            planned = plan.plan(tx, mirror, mirror_choice.chosen(tx, mirror.choice))
+            planned = plan.plan(tx, mirror, plan.chosen_datasets(tx, mirror.choice))
         return planned if planned.after != planned.before else None
 
     @retried

@@ -10,23 +10,29 @@ from itertools import count
 from typing import NamedTuple, Optional
 
 from rucio.common.schema import get_schema_value
+from sqlalchemy import Connection
 
 from nsync.clocks import wall_ms
 from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
-from nsync.instance import names
+from nsync.instance import config, names
 from nsync.instance.dialogue import Dialogue
 from nsync.preservation.copies import selection
-from nsync.preservation.mirrors import listing, mirror_choice, plan, progress, rules, tables, targets, visibility
-from nsync.preservation.mirrors.listing import MirrorHost, MirrorReport
+from nsync.preservation.mirrors import last_copies, plan, progress, rules, tables, targets, visibility
+from nsync.preservation.mirrors.last_copies import MirrorLoss
 from nsync.preservation.mirrors.plan import MirrorPlan
-from nsync.preservation.mirrors.tables import LEFT_OUT, Mirror, MirrorChoice
+from nsync.preservation.mirrors.progress import MirrorAmounts
+from nsync.preservation.mirrors.rules import EndedRules
+from nsync.preservation.mirrors.tables import LEFT_OUT, Mirror, MirrorChoice, MirrorProblem
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
+from nsync.rucio_bridge.host.engine import get_engine
 from nsync.rucio_bridge.host.naming_rules import is_valid
 from nsync.rucio_bridge.host.release import worded
 from nsync.rucio_bridge.host.sidecar import is_sidecar
+from nsync.rucio_bridge.tables.lookup import utc_now
+from nsync.store.peers import running_nodes
 from nsync.store.sql.transactions import retried
-from nsync.wording import choices, size
+from nsync.wording import choices, counted, size
 
 LISTING_S_MAX = 10.0
 """Limits how long the command waits for the node to find the datasets of new containers."""
@@ -87,15 +93,15 @@ def add(host: MirrorHost, request: MirrorRequest, dialogue: Dialogue) -> AddedMi
     failpoint("mirror-stored")
     _make_rules(database, planned.mirror, dialogue)
     with database.reading() as tx:
-        mirror = listing.named(tx.connection, planned.mirror.name)
-        return AddedMirror(listing.report(tx, mirror, shared_expression), is_new, added)
+        mirror = mirror_named(tx.connection, planned.mirror.name)
+        return AddedMirror(report(tx, mirror, shared_expression), is_new, added)
 
 
 def _await_listing(database: RucioDatabase) -> None:
     end = time.monotonic() + LISTING_S_MAX
     while time.monotonic() < end:
         with database.quick_read() as tx:
-            if not (mirror_choice.is_unlisted(tx) and listing.node_runs(tx.connection)):
+            if not (plan.is_unlisted(tx) and node_runs(tx.connection)):
                 return
         time.sleep(0.1)
 
@@ -127,7 +133,7 @@ def _plan(tx: RucioTransaction, request: MirrorRequest) -> MirrorPlan:
     if mirror.activity is not None and not is_valid("activity", mirror.activity):
         known = get_schema_value("ACTIVITY").get("enum", ())
         raise ConfigError(f"this Rucio has no activity {mirror.activity!r}; it has {choices(mirror.activity, known)}")
-    planned = plan.plan(tx, mirror, mirror_choice.chosen(tx, mirror.choice), anew=True)
+    planned = plan.plan(tx, mirror, plan.chosen_datasets(tx, mirror.choice), anew=True)
     if not mirror.revision and planned.after and not planned.added:
         raise ConfigError(
             f"no dataset fits into {size(mirror.budget or 0)}: the smallest has"
@@ -207,7 +213,7 @@ def _show(tx: RucioTransaction, planned: MirrorPlan, shared_expression: str, dia
     mirror, added = planned.mirror, planned.added
     rses = targets.rses(tx, mirror.rse_expression)
     quota, amount = targets.quota_left(tx, mirror, rses), progress.amount_of(added)
-    is_unlisted, more = mirror_choice.is_unlisted(tx), targets.more_quota(mirror.account, rses[0].name)
+    is_unlisted, more = plan.is_unlisted(tx), targets.more_quota(mirror.account, rses[0].name)
     if not quota and not mirror.revision:
         raise ConfigError(
             f"the account {mirror.account} has no quota left at {mirror.rse_expression}; name another one with"
@@ -230,3 +236,108 @@ def _show(tx: RucioTransaction, planned: MirrorPlan, shared_expression: str, dia
         dialogue.warn(f"the account {mirror.account} has only {size(int(quota))} of quota left there; run '{more}'")
     for one in visibility.problems(tx, mirror, (one.did for one in added), shared_expression, wall_ms()):
         dialogue.warn(f"{one.text}; {worded(one.fix)}")
+
+
+# ---- Reports the progress of mirrors, and what is wrong with them.
+
+
+NO_NODE = MirrorProblem(
+    "node-down", "the node does not run, so later data get no rules", "start it with 'nsync serve'", is_note=True
+)
+
+
+class MirrorHost(NamedTuple):
+    """Holds the instance that has the mirrors."""
+
+    database: RucioDatabase
+    shared_expression: str
+    """Holds `[nsync] rse_expression`."""
+
+
+class MirrorReport(NamedTuple):
+    """Holds all that `nsync mirror list` shows of one mirror."""
+
+    mirror: Mirror
+    amounts: MirrorAmounts
+    problems: list[MirrorProblem]
+
+
+def here() -> MirrorHost:
+    """Returns the instance that rucio.cfg names. Raises ConfigError."""
+    settings = config.read_public()
+    return MirrorHost(RucioDatabase(get_engine(), settings.charter, settings.me), settings.rse_expression)
+
+
+def reports(host: MirrorHost, name: Optional[str] = None) -> list[MirrorReport]:
+    """Reports one mirror, or all. Raises ConfigError."""
+    with host.database.reading() as tx:
+        mirrors = tables.mirrors(tx.connection).values() if name is None else [mirror_named(tx.connection, name)]
+        return [report(tx, one, host.shared_expression) for one in mirrors]
+
+
+def report(tx: RucioTransaction, mirror: Mirror, shared_expression: str) -> MirrorReport:
+    """Reports a mirror within a snapshot."""
+    taken = tables.datasets(tx.connection, mirror.name, progress.IS_TAKEN, progress.IS_PUBLIC)
+    problems = progress.problems(tx, mirror, utc_now()) + progress.bad_files(tx, mirror)
+    problems += visibility.problems(tx, mirror, (one.did for one in taken), shared_expression, wall_ms())
+    problems += [NO_NODE] * (not node_runs(tx.connection))
+    return MirrorReport(mirror, progress.amounts(tx, mirror), [one._replace(fix=worded(one.fix)) for one in problems])
+
+
+def mirror_named(connection: Connection, name: str) -> Mirror:
+    """Returns the mirror `name`. Raises ConfigError."""
+    if name not in (known := tables.mirrors(connection)):
+        raise ConfigError(f"there is no mirror {name!r}; this instance has {choices(name, known)}")
+    return known[name]
+
+
+def node_runs(connection: Connection) -> bool:
+    """Tells whether a node works on this database."""
+    return any(one.runs(wall_ms()) for one in running_nodes.load(connection))
+
+
+# ---- Removes a mirror, unless the federation would lose more with it than the operator allows.
+
+
+class RemovedMirror(NamedTuple):
+    """Says what a removal has done."""
+
+    rules: EndedRules
+    loss: MirrorLoss
+
+
+def remove(
+    host: MirrorHost, name: str, dialogue: Dialogue, second_too: bool = False, last_too: bool = False
+) -> RemovedMirror:
+    """Ends the rules that a mirror has made, and forgets it. Raises ConfigError, and changes
+    nothing, if a file would be left with no other holder, or with one, and that is not allowed."""
+    database = host.database
+
+    def allowed_loss() -> MirrorLoss:
+        with database.reading() as tx:
+            return _allowed(last_copies.loss(tx, name), second_too, last_too)
+
+    with database.reading() as tx:
+        taken = progress.amounts(tx, mirror_named(tx.connection, name)).taken
+    loss = allowed_loss()
+    dialogue.note(f"mirror {name} has {taken}. The reaper may then delete {counted(loss.files, 'file')} here")
+    if loss.last or loss.second:
+        dialogue.warn(_risk(loss))
+    dialogue.confirm(f"End the rules of mirror {name}?")
+    loss = allowed_loss()  # the question may have waited for long
+    return RemovedMirror(rules.end(database, name), loss)
+
+
+def _allowed(loss: MirrorLoss, second_too: bool, last_too: bool) -> MirrorLoss:
+    if not last_too and (loss.last or (loss.second and not second_too)):
+        raise ConfigError(
+            f"nothing is removed: {_risk(loss)}. Let another organisation mirror the data first, give them a rule of"
+            f" your own ('rucio rule add'), or add {'--last-copies' if loss.last else '--second-copies'} to let them go"
+        )
+    return loss
+
+
+def _risk(loss: MirrorLoss) -> str:
+    if loss.last:
+        return f"this may be the last copy of {counted(loss.last, 'file')}, such as {loss.example}"
+    return f"only one organisation would be left with {counted(loss.second, 'file')}, such as {loss.example}"

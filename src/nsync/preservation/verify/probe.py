@@ -3,24 +3,378 @@
     with Prober(access=operator_access()) as prober:
         prober.probe("DISK", ["davs://example.org/data/f"], 5, "062c0215", None, is_own=True)
 
-A replica that is called MISSING or DAMAGED may be declared bad. So `judging` says that only when
+A replica that is called MISSING or DAMAGED may be declared bad. So this module says that only when
 the storage has repeated it, and no fault of the storage or the network explains it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Callable, Optional
+import os
+import re
+import stat
+import time
+from collections.abc import Generator, Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Callable, NamedTuple, Optional, Protocol
 
-from nsync.client.storage import StorageClient, https, why_unreadable, xrootd
-from nsync.client.storage.checksums import ExpectedFile
+from nsync.client.storage import (
+    AccessRefused,
+    FileAbsent,
+    FileFacts,
+    ReplicaFailed,
+    StorageClient,
+    StorageDown,
+    https,
+    why_unreadable,
+    xrootd,
+)
+from nsync.client.storage.checksums import ExpectedFile, RunningChecksum
 from nsync.preservation.verify.credentials import StorageAccess
-from nsync.preservation.verify.doors import FileDoor, NetworkDoor, StorageDoor
-from nsync.preservation.verify.judging import AGAIN_S, Examination
-from nsync.preservation.verify.results import BY_CHECKSUM, DAMAGED, DOWN, MISSING, REFUSED, RIGHT, UNCHECKABLE, Probed
 from nsync.records.pfn import WEB_SCHEMES, scheme_of
 
-__all__ = ["DAMAGED", "DOWN", "MISSING", "REFUSED", "RIGHT", "UNCHECKABLE", "Probed", "Prober", "StorageAccess"]
+# ---- Defines what can be found out about one replica.
+
+
+RIGHT = "right"
+MISSING = "missing"
+DAMAGED = "damaged"
+DOWN = "down"
+"""Says that the storage gives no answer that can be believed."""
+REFUSED = "refused"
+"""Says that the storage does not let us in, or cannot prove who it is."""
+UNCHECKABLE = "uncheckable"
+"""Says that trying again will not help: there is no protocol or checksum, or no leave to read."""
+
+BY_CHECKSUM, BY_READING = "checksum", "read"
+
+
+@dataclass(frozen=True)
+class Probed:
+    """Holds what was found out about one replica."""
+
+    outcome: str
+    method: str
+    """Says whether the outcome rests on the storage's word, or on the bytes."""
+    text: str = ""
+    """Says why, for people. It is empty if there is nothing to tell."""
+    bytes_read: int = 0
+
+
+# ---- Asks for a file through one protocol: over the network, or in a mounted file system.
+
+
+READ_BYTES = 1 << 20
+"""Limits one read of a mounted file."""
+FSTAB = Path("/etc/fstab")
+
+
+class StorageDoor(Protocol):
+    """Stands for one protocol of an RSE. Both methods raise ReplicaFailed."""
+
+    def stat(self, pfn: str, algorithm: Optional[str] = None, size: int = 0) -> FileFacts:
+        """Returns what the storage says of a file or a directory."""
+
+    def read(self, pfn: str) -> Generator[bytes, None, None]:
+        """Yields all bytes of a file."""
+
+
+class NetworkDoor(NamedTuple):
+    """Reaches an RSE by HTTP, WebDAV or XRootD."""
+
+    client: StorageClient
+    rse: str
+
+    def stat(self, pfn: str, algorithm: Optional[str] = None, size: int = 0) -> FileFacts:
+        """Returns what the storage says of a file or a directory."""
+        return self.client.stat({"rse": self.rse, "pfn": pfn}, algorithm, size)
+
+    def read(self, pfn: str) -> Generator[bytes, None, None]:
+        """Yields all bytes of a file."""
+        return self.client.read({"rse": self.rse, "pfn": pfn})
+
+
+class FileDoor(NamedTuple):
+    """Reaches an RSE that is mounted on this machine."""
+
+    rse: str
+
+    def stat(self, pfn: str, algorithm: Optional[str] = None, size: int = 0) -> FileFacts:
+        """Returns the size of a file. A file system has no checksums."""
+        with self._asking(pfn) as path:
+            found = path.stat()
+        return FileFacts(found.st_size if stat.S_ISREG(found.st_mode) else None, {})
+
+    def read(self, pfn: str) -> Generator[bytes, None, None]:
+        """Yields all bytes of a file: those on the disk, and not those in the kernel's cache."""
+        with self._asking(pfn) as path:
+            if not stat.S_ISREG(path.stat().st_mode):  # a pipe would never end
+                raise StorageDown(f"{self.rse}: {path} is not a regular file")
+            with path.open("rb", buffering=0) as file:
+                with suppress(AttributeError, OSError):  # not every system can
+                    os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+                while chunk := file.read(READ_BYTES):
+                    yield chunk
+
+    @contextmanager
+    def _asking(self, pfn: str) -> Iterator[Path]:
+        path = Path("/", "".join(pfn.split("/", 3)[3:]).lstrip("/"))
+        try:
+            try:
+                yield path
+            except FileNotFoundError:
+                if why := why_unmounted(path, FSTAB):
+                    raise StorageDown(f"{self.rse}: {why}") from None
+                raise FileAbsent(f"{self.rse}: {path} does not exist") from None
+        except OSError as error:
+            kind = AccessRefused if isinstance(error, PermissionError) else StorageDown
+            raise kind(f"{self.rse}: {path} cannot be read ({error.strerror})") from error
+
+
+def why_unmounted(path: Path, fstab: Path) -> Optional[str]:
+    """Returns why the file system of an absent path seems not to be mounted; None if it is."""
+    there = next(one for one in (path, *path.parents) if os.path.lexists(one))
+    if not there.exists():
+        return f"the link {there} leads nowhere; is its file system mounted?"
+    listed = _mount_points(fstab)
+    for folder in (real := there.resolve(), *real.parents):
+        if str(folder) in listed and not os.path.ismount(folder):
+            return f"{folder} is in {fstab}, and is not mounted"
+    if there == path.parent or os.path.ismount(real):
+        return None
+    with os.scandir(there) as entries:
+        return None if any(entries) else f"{there} is empty, as if its file system were not mounted"
+
+
+def _mount_points(fstab: Path) -> set[str]:
+    try:
+        rows = [line.split() for line in fstab.read_text(encoding="utf-8", errors="replace").splitlines()]
+    except OSError:
+        return set()
+    whole = (row for row in rows if len(row) > 3 and row[0][0] != "#" and not re.search(r"\br?bind\b", row[3]))
+    return {row[1].replace("\\040", " ").rstrip("/") for row in whole}  # `ismount` may not see a bind mount
+
+
+# ---- Decides what the answers of a storage mean for one replica.
+#
+# | the storage                                            | outcome     |
+# |--------------------------------------------------------|-------------|
+# | gives the right checksum and no wrong size             | RIGHT       |
+# | sends the right bytes                                  | RIGHT       |
+# | says that a file of 0 bytes has 0 bytes                | RIGHT       |
+# | says twice that it has no such file                    | MISSING     |
+# |     and has no directory of the RSE either             | DOWN        |
+# | sends wrong bytes, and repeats them or their checksum  | DAMAGED     |
+# |     and also has a file that nobody has written        | DOWN        |
+# |     and not as many as it says                         | DOWN        |
+# |     which are compressed, or are a web page            | UNCHECKABLE |
+# | has the right size of a file that has no checksum      | UNCHECKABLE |
+# | gives no right checksum of a file that may not be read | UNCHECKABLE |
+
+
+AGAIN_S = 0.5
+"""Says how long to wait before a missing file is asked for again. A rename is over by then."""
+HEAD_BYTES = 1024
+"""Limits the first bytes in which a web page is recognised."""
+NO_SUCH_FILE = ".nsync-no-such-file"
+"""Ends a name that no storage should have."""
+
+_ORDER = (RIGHT, DAMAGED, UNCHECKABLE, MISSING, DOWN, REFUSED)
+"""Orders the outcomes of several protocols. The first counts: what one has is not missing."""
+_HTML = re.compile(rb"<(!doctype html|html|head|body|title)[\s>]", re.IGNORECASE)
+_TEXT = re.compile(r"text/.*|.*[/+](json|xml)")
+
+
+class _Reading(NamedTuple):
+    """Describes the bytes that came. Reading ends one byte after the wanted size."""
+
+    size: int
+    wrong: dict[str, str]
+    """Gives those of their checksums that are not the wanted ones, by name."""
+    head: bytes
+
+
+class Examination:
+    """Checks one replica, through one protocol after another."""
+
+    def __init__(
+        self,
+        rse: str,
+        wanted: ExpectedFile,
+        prefixes: Sequence[str],
+        may_read: bool,
+        on_bytes: Optional[Callable[[int], None]],
+        again_s: float,
+    ) -> None:
+        self._rse, self._wanted, self._prefixes = rse, wanted, prefixes
+        self._may_read, self._on_bytes, self._again_s = may_read, on_bytes, again_s
+        self._method, self._bytes_read = BY_CHECKSUM, 0
+
+    def run(self, doors: Sequence[tuple[StorageDoor, str]], by_reading: bool) -> Probed:
+        """Returns the outcome. A checksum from any protocol is tried before bytes are read."""
+        asks = not (by_reading and self._may_read)
+        self._method = BY_CHECKSUM if asks else BY_READING
+        found: list[Probed] = []
+        left: list[tuple[StorageDoor, str, Optional[FileFacts]]] = []
+        for door, pfn in doors:
+            try:
+                facts = self._facts(door, pfn) if asks else None
+            except StorageDown as error:
+                found.append(self._failed(error))
+                continue
+            except ReplicaFailed:  # it may still send the file
+                facts = None
+            if facts and self._vouches(facts):
+                return Probed(RIGHT, BY_CHECKSUM)
+            left.append((door, pfn, facts))
+        for door, pfn, facts in left:
+            try:
+                found.append(self._examine(door, pfn, facts))
+            except ReplicaFailed as error:
+                found.append(self._failed(error))
+            if found[-1].outcome == RIGHT:
+                break
+        return replace(min(found, key=lambda one: _ORDER.index(one.outcome)), bytes_read=self._bytes_read)
+
+    def _examine(self, door: StorageDoor, pfn: str, facts: Optional[FileFacts]) -> Probed:
+        try:
+            return self._judge(door, pfn, facts)
+        except FileAbsent:
+            time.sleep(self._again_s)
+        try:
+            return self._judge(door, pfn, door.stat(pfn))
+        except FileAbsent as error:
+            if self._has(door, pfn):
+                raise StorageDown(f"{self._rse}: it lists the file, and does not send it") from error
+            self._check_directory(door, pfn)
+            return Probed(MISSING, self._method, str(error))
+
+    def _judge(self, door: StorageDoor, pfn: str, facts: Optional[FileFacts]) -> Probed:
+        wanted = self._wanted
+        if not (wanted.checksums and self._may_read):
+            facts = facts or door.stat(pfn)
+            if facts.size == wanted.size == 0:
+                self._check_honest(door, pfn)
+                return self._found(RIGHT, "")
+            if not self._may_read:
+                why = self._doubt(facts) or "there is no checksum to compare"
+                return self._found(UNCHECKABLE, f"{why}, and the file is not read from tape unless you ask")
+            if facts.size == wanted.size:
+                return self._found(UNCHECKABLE, "its size is right, and Rucio has no checksum of it")
+        reading = self._read(door, pfn)
+        if reading.size != wanted.size or reading.wrong:
+            return self._confirm(door, pfn, reading)
+        if not wanted.checksums:
+            self._check_honest(door, pfn)
+            if wanted.size:
+                return self._found(UNCHECKABLE, "its size is right, and Rucio has no checksum of it")
+        doubt = facts and self._doubt(facts)
+        return self._found(RIGHT, f"its bytes are right, but {doubt}" if doubt else "")
+
+    def _confirm(self, door: StorageDoor, pfn: str, reading: _Reading) -> Probed:
+        """Tells whether the wrong bytes that came are those that the storage holds."""
+        size, facts = self._wanted.size, self._facts(door, pfn)
+        self._check_honest(door, pfn)
+        if facts.is_encoded:
+            return self._found(UNCHECKABLE, "the file comes compressed; switch that off at the storage")
+        is_repeated = any(facts.checksums.get(name) == value for name, value in reading.wrong.items())
+        if not is_repeated and reading.size != size and _is_page(reading, facts):
+            return self._found(UNCHECKABLE, f"a web page comes in place of the file; look at {pfn}")
+        if facts.size is None and reading.size != size:
+            return self._found(UNCHECKABLE, "the storage sends another number of bytes, and tells no size")
+        if facts.size is not None and min(facts.size, size + 1) != reading.size:
+            return self._found(DOWN, f"the storage says that the file has {facts.size} bytes, and sends another number")
+        if not is_repeated and self._read(door, pfn) != reading:
+            return self._found(DOWN, "the storage sends other bytes each time")
+        if reading.size != size:
+            return self._found(DAMAGED, f"it has {facts.size} bytes, and should have {size}")
+        name, value = next(iter(reading.wrong.items()))
+        return self._found(DAMAGED, f"its {name} is {value}, and should be {self._wanted.checksums[name]}")
+
+    # ---- what the storage says
+
+    def _facts(self, door: StorageDoor, pfn: str) -> FileFacts:
+        """Asks for one checksum after another, since XRootD takes no list."""
+        for algorithm in self._wanted.checksums or [None]:
+            facts = door.stat(pfn, algorithm, self._wanted.size)
+            if facts.checksums.keys() & self._wanted.checksums.keys():
+                break
+        return facts
+
+    def _vouches(self, facts: FileFacts) -> bool:
+        return bool(facts.checksums.keys() & self._wanted.checksums.keys()) and self._doubt(facts) is None
+
+    def _doubt(self, facts: FileFacts) -> Optional[str]:
+        if facts.size not in (None, self._wanted.size):
+            return f"the storage gives its size as {facts.size} and not {self._wanted.size}"
+        for name, right in self._wanted.checksums.items():
+            if facts.checksums.get(name, right) != right:
+                return f"the storage gives its {name} as {facts.checksums[name]} and not {right}"
+        return None
+
+    def _has(self, door: StorageDoor, pfn: str) -> bool:
+        try:
+            door.stat(pfn)
+        except FileAbsent:
+            return False
+        return True
+
+    def _check_honest(self, door: StorageDoor, pfn: str) -> None:
+        """Raises StorageDown for a storage that has every name, as a page for logging in does."""
+        try:
+            door.stat(f"{pfn[: -len(NO_SUCH_FILE)] if _is_long(pfn) else pfn}{NO_SUCH_FILE}")
+        except (FileAbsent, AccessRefused):
+            return
+        raise StorageDown(f"{self._rse}: it gives an answer for any name, such as a page to log in; look at {pfn}")
+
+    def _check_directory(self, door: StorageDoor, pfn: str) -> None:
+        """Raises StorageDown unless the directory of the RSE is there. Rucio asks for it too."""
+        if directory := _directory(pfn, self._prefixes):
+            with suppress(AccessRefused):  # it may not be listed
+                if not self._has(door, directory):
+                    raise StorageDown(
+                        f"{self._rse}: its directory {directory} is absent too; mount it, or make it if all is lost"
+                    )
+
+    def _read(self, door: StorageDoor, pfn: str) -> _Reading:
+        checksum, most, head = RunningChecksum(self._wanted), self._wanted.size + 1, b""
+        with closing(door.read(pfn)) as chunks:
+            for whole in chunks:
+                chunk = whole[: most - checksum.size]
+                checksum.add(chunk)
+                head += chunk[: HEAD_BYTES - len(head)]
+                self._bytes_read += len(chunk)
+                if self._on_bytes:
+                    self._on_bytes(len(chunk))
+                if checksum.size == most:
+                    break
+        self._method = BY_READING
+        return _Reading(checksum.size, checksum.wrong(), head)
+
+    def _found(self, outcome: str, text: str) -> Probed:
+        return Probed(outcome, self._method, text and f"{self._rse}: {text}")
+
+    def _failed(self, error: ReplicaFailed) -> Probed:
+        return Probed(REFUSED if isinstance(error, AccessRefused) else DOWN, self._method, str(error))
+
+
+def _is_long(pfn: str) -> bool:
+    """Tells whether a longer name could be too long for a file system."""
+    return len(pfn.rpartition("/")[2].encode(errors="replace")) + len(NO_SUCH_FILE) > 255
+
+
+def _is_page(reading: _Reading, facts: FileFacts) -> bool:
+    return bool(_HTML.search(reading.head) or (_TEXT.fullmatch(facts.media_type) and not facts.has_version))
+
+
+def _directory(pfn: str, prefixes: Sequence[str]) -> Optional[str]:
+    """Returns the address of the longest prefix in which a file lies; None if it lies in none."""
+    patterns = (rf"[^/]*//[^/]*/+{re.escape(prefix.strip('/'))}{'/' * bool(prefix.strip('/'))}" for prefix in prefixes)
+    return max((found[0] for one in patterns if (found := re.match(one, pfn))), key=len, default=None)
+
+
+# ---- Chooses the door for each address.
 
 
 class Prober:

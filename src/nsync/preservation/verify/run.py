@@ -20,10 +20,10 @@ from nsync.errors import CharterChanged, ConfigError
 from nsync.instance import config, systemd
 from nsync.instance.open import bridge_of
 from nsync.preservation.verify import local_copies, plan, progress, request, signed_results, suspects
-from nsync.preservation.verify.credentials import operator_access
+from nsync.preservation.verify.credentials import StorageAccess, operator_access
 from nsync.preservation.verify.local_copies import NEVER_ASKED
 from nsync.preservation.verify.plan import Job, VerifyScope
-from nsync.preservation.verify.probe import Prober, StorageAccess
+from nsync.preservation.verify.probe import Prober
 from nsync.preservation.verify.probe_pool import Asking, Halt
 from nsync.preservation.verify.progress import CheckProgress, OpenRun, Verified
 from nsync.preservation.verify.repair import report_of

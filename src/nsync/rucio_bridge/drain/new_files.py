@@ -21,6 +21,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from functools import partial
 from typing import Any, NamedTuple, Optional
 
+from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did, Fact, Wire, anchor_of, key_of
 from nsync.core.namespace.large_values import TEXT_COLUMNS
@@ -28,7 +29,6 @@ from nsync.core.namespace.ops import Assert, Statement
 from nsync.core.namespace.sheets import FILES_MAX, Holder, Location, Sheet, encode_sheet, hashed_paths, make_sheet
 from nsync.errors import RejectedSegment
 from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.drain.packed_audit import unchanged_files
 from nsync.rucio_bridge.drain.sheet_files import FilePart, SheetCandidates
 from nsync.rucio_bridge.tables.archives import ARCHIVES
 from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
@@ -324,3 +324,30 @@ _IS_PLAIN = " AND ".join(
         *(f"(c.{name} = '') IS NOT TRUE" for name in TEXT_COLUMNS),
     )
 )
+
+
+# ---- Compares the rows of packed files with what is shown of them, for an audit (R7.1).
+#
+# Both come as sheets, so most files are compared column by column.
+
+
+def unchanged_files(
+    rows: Sequence[Sheet], positions: Mapping[str, Optional[LogPosition]], tx: RucioTransaction
+) -> Iterator[str]:
+    """Yields those files in `rows` of which the catalogue shows the same, apart from the replicas
+    of other instances. They are of one scope, and `positions` has the op of each."""
+    places = {name: (number, index) for number, one in enumerate(rows) for index, name in enumerate(one.names)}
+    files = {name: position for name in places if (position := positions[name]) is not None}
+    for sheet in tx.catalogue.packed.columns(rows[0].scope, files).sheets() if files else ():
+        shown = sheet._replace(places=tuple(place for place in sheet.places if place.instance == tx.me.name))
+        if shown == rows[places[shown.names[0]][0]]:
+            yield from shown.names
+            continue
+        pairs: dict[int, list[tuple[int, int]]] = defaultdict(list)
+        for j, (number, i) in enumerate(map(places.__getitem__, shown.names)):
+            pairs[number].append((i, j))
+        for number, its in pairs.items():
+            one, (in_rows, in_shown) = rows[number], zip(*its)
+            if one.only(in_rows) != shown.only(in_shown):
+                its = [(i, j) for i, j in its if one.statements(i) == shown.statements(j)]
+            yield from (one.names[i] for i, _ in its)

@@ -28,17 +28,13 @@ from nsync.store.schema.bridge import (
     withdrawn,
     withheld,
 )
-from nsync.store.schema.catalogue import conflict, did, entry
+from nsync.store.schema.catalogue import conflict, did, entry, shared
 from nsync.store.schema.columns import metadata
-from nsync.store.schema.copies import dataset, dataset_in
-from nsync.store.schema.fixity import bad_copy, verified, verify_run
-from nsync.store.schema.imports import imported, imported_part
+from nsync.store.schema.imports import imported, imported_part, source, source_did
 from nsync.store.schema.logs import about, branch, damaged, decider, grant, op, revocation, segment, step
-from nsync.store.schema.mirrors import mirror, mirrored
 from nsync.store.schema.nodes import kept, node, peer
+from nsync.store.schema.preservation import bad_copy, dataset, dataset_in, mirror, mirrored, verified, verify_run
 from nsync.store.schema.records import record
-from nsync.store.schema.sources import source, source_did
-from nsync.store.schema.view import shared
 
 TABLES = tuple(metadata.tables)
 

@@ -11,21 +11,25 @@ last one instance mirrors a release of another, which loses two files and gets t
 from __future__ import annotations
 
 import json
+import shlex
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Mapping
 from concurrent.futures import Executor, Future, ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
 from multiprocessing import get_context
+from typing import NamedTuple
 
 from sqlalchemy import Engine, create_engine, func, select, text
 
+from nsync import exit_codes
+from nsync.core.namespace.keys import Did
 from nsync.producer.profiles import Release, profile_of
 from nsync.producer.release import Made, ReleaseOrder, make, prepare
+from nsync.store import copies
 from nsync.store.schema import conflict
 from nsync.testbed import control, stock
-from nsync.testbed.demo.preserving import Preservation
 from nsync.testbed.demo.waiting import PUBLIC, DemoFailed, ReleaseWatch, agree, open_files, wait
 from nsync.testbed.instance import producer_site
 from nsync.testbed.layout import Layout, RucioInstance
@@ -281,3 +285,89 @@ def _raise_failures(futures: Iterable[Future[Made]]) -> None:
     for future in futures:
         if future.done():
             future.result()
+
+
+# ---- Shows that a release outlives a loss at its home: another instance mirrors it, `nsync verify`
+# finds a damaged and a deleted file, and Rucio's daemons fetch both from the mirror.
+#
+# The operators' commands are shown with their own output. The bytes on the disks are the judge.
+
+
+class Recovery(NamedTuple):
+    files: int
+    seconds: float
+    """Holds the time from the end of `nsync verify` until the files are right again."""
+
+
+@dataclass(frozen=True)
+class Preservation:
+    """Plays the story with a release of `home`, of which nobody else has a copy yet."""
+
+    home: RucioInstance
+    mirror: RucioInstance
+    release: Release
+    engines: Mapping[str, Engine]
+    say: Say
+
+    def run(self) -> Recovery:
+        """Raises DemoFailed or CommandFailed."""
+        home, mirror, doi = self.home, self.mirror, self.release.doi
+        right = stock.stored(home, self.release)
+        self.say(f"only {home.name} holds {self.release.did}, so {mirror.name} mirrors it")
+        self._type(mirror, "mirror", "add", doi, "--rse", lent_rse(mirror), "--yes")
+        self._wait_for_both(right)
+        self._type(home, "copies", doi)
+        lost = self._lose_files()
+        found = self._type(home, "verify", doi, code=exit_codes.ATTENTION)
+        if missed := [name for name in lost if name not in found]:
+            raise DemoFailed(f"'nsync verify' has not named {' and '.join(missed)}")
+        started = time.monotonic()
+        wait(lambda: self._wrong_files(home, right))
+        recovery = Recovery(len(lost), round(time.monotonic() - started, 3))
+        self.say(
+            f"after {recovery.seconds:.1f} s Rucio's daemons have fetched from {mirror.name} what was lost;"
+            " every SHA-256 is right"
+        )
+        self._wait_for_both(right)
+        self._type(home, "verify", doi)
+        self._wait_for_both(right)
+        self._type(home, "copies", doi)
+        return recovery
+
+    def _type(self, at: RucioInstance, *arguments: str, code: int = 0) -> str:
+        """Runs a command of the operator, who expects the exit code `code`. Shows and returns its
+        output."""
+        self.say(f"{at.name}$ {shlex.join(['nsync', *arguments])}")
+        output = stock.shown(at, *arguments, code=code)
+        for line in output.splitlines():
+            self.say(f"  {line}".rstrip())
+        return output
+
+    def _lose_files(self) -> list[str]:
+        """Damages the first file at its home, and deletes the second one, if there is one. Returns
+        their names."""
+        damaged, *others = sorted(stock.on_disk(self.home, self.release), key=lambda path: path.name)
+        content = bytearray(damaged.read_bytes())
+        content[len(content) // 2] ^= 1
+        damaged.write_bytes(content)
+        self.say(f"on the disk of {self.home.name}, one bit of {damaged.name} is turned")
+        for deleted in others[:1]:
+            deleted.unlink()
+            self.say(f"and {deleted.name} is deleted; Rucio knows of neither")
+        return [path.name for path in (damaged, *others[:1])]
+
+    def _wait_for_both(self, right: Mapping[str, str]) -> None:
+        """Waits until both have the right bytes, and everybody counts two copies."""
+        wait(lambda: [*self._wrong_files(self.home, right), *self._wrong_files(self.mirror, right), *self._counts()])
+
+    def _wrong_files(self, at: RucioInstance, right: Mapping[str, str]) -> Iterator[str]:
+        stored = stock.stored(at, self.release)
+        return (f"{name} is missing or differs at {at.name}" for name in right if stored.get(name) != right[name])
+
+    def _counts(self) -> Iterator[str]:
+        dataset = Did(self.release.scope, self.release.dataset)
+        for name, engine in self.engines.items():
+            with engine.connect() as connection:
+                one = copies.of(connection, [dataset]).get(dataset)
+            if one is None or one.is_due or one.copies != 2:
+                yield f"{name} has not counted two copies of {dataset}"

@@ -2,20 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
+from typing import Any, Optional
 from urllib.parse import parse_qs
 
 import flask
 from rucio.common.constants import DEFAULT_VO
-from rucio.common.exception import AccessDenied, InvalidObject, RSENotFound
+from rucio.common.exception import AccessDenied, InvalidObject, RSENotFound, RSEProtocolNotSupported
 from rucio.core.rse import get_rse_id, get_rse_protocols
 from rucio.db.sqla import models
+from rucio.rse import rsemanager
 from sqlalchemy import select
 from werkzeug.datastructures import ImmutableMultiDict
 
 from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.tables.rse_rows import SHARED_ATTRIBUTES
-from nsync.web.guests import protocols
-from nsync.web.guests.protocols import RseSettings
 from nsync.web.guests.rights import Call, DidName, NotSeen, dids_in
 from nsync.web.guests.writes import no_quota
 
@@ -29,7 +30,7 @@ def list_rses(call: Call) -> None:
 def show_rse(call: Call) -> None:
     """Answers with the settings and protocols that a guest may have."""
     rse = _seen_rse(call)
-    call.answer = flask.jsonify(protocols.for_guest(_settings(call, rse), rse in call.rights.rses_with_quota()))
+    call.answer = flask.jsonify(for_guest(_settings(call, rse), rse in call.rights.rses_with_quota()))
 
 
 def list_attributes(call: Call) -> None:
@@ -55,9 +56,7 @@ def list_addresses(call: Call) -> None:
     if not settings["deterministic"]:  # Rucio would look up replicas, also private ones
         raise AccessDenied(f"{rse} does not decide where files are stored; ask its operator for a deterministic RSE")
     files = [did._asdict() for did in dids]
-    call.answer = flask.jsonify(
-        protocols.addresses(settings, files, arguments.get("scheme"), arguments.get("operation"))
-    )
+    call.answer = flask.jsonify(addresses(settings, files, arguments.get("scheme"), arguments.get("operation")))
 
 
 def list_replicas(call: Call) -> None:
@@ -86,3 +85,85 @@ def _settings(call: Call, rse: str) -> RseSettings:
     session = call.rights.session
     settings: RseSettings = get_rse_protocols(get_rse_id(rse, include_deleted=False, session=session), session=session)
     return release.for_client(settings, flask.request.headers.get("User-Agent", ""))
+
+
+# ---- Shows a guest an RSE as a client from outside needs it, and no more (R9.2).
+#
+#     every guest     the protocols that read over the WAN
+#     with a quota    also those that write and delete over the WAN
+#     no guest        anything of the LAN, and extended attributes that are not listed here
+#
+# The settings are built from lists of what may leave. So what a later Rucio adds stays at home. In
+# Rucio a priority of None means "off", and 0 is the best one.
+
+
+RseSettings = Mapping[str, Any]
+"""Stands for an RSE with its protocols, as Rucio's `get_rse_protocols` returns it."""
+ProtocolSettings = Mapping[str, Any]
+
+READING = ("read", "third_party_copy_read")
+WRITING = ("write", "delete", "third_party_copy_write")
+
+RSE_FIELDS = (
+    *("id", "rse", "rse_type", "deterministic", "volatile", "staging_area", "qos_class", "lfn2pfn_algorithm"),
+    *("availability_read", "availability_write", "availability_delete", "verify_checksum", "sign_url"),
+)
+PROTOCOL_FIELDS = ("scheme", "hostname", "port", "prefix", "impl")
+
+ASK_THE_SERVER = "computed-by-the-server"
+"""Holds a path algorithm that no client has. Rucio's client then asks `GET /rses/RSE/lfns2pfns`."""
+_WITH_USER = ("rucio.rse.protocols.ssh.", "rucio.rse.protocols.rclone.")
+
+
+def for_guest(settings: RseSettings, has_quota: bool) -> dict[str, Any]:
+    """Returns the settings of an RSE that a guest gets.
+
+    The path algorithm of a policy package can read any extended attribute, and makes wrong paths
+    without it. It can also be behind the name of Rucio's default. So if an attribute is hidden,
+    the guest's client is made to ask this server for the paths.
+    """
+    shown = {name: settings.get(name) for name in RSE_FIELDS}
+    protocols = [_protocol_for_guest(one, has_quota) for one in settings["protocols"]]
+    pairs = [(own, its) for own, its in zip(settings["protocols"], protocols) if _can(its, READING + WRITING)]
+    if has_quota and any((own["extended_attributes"] or None) != its["extended_attributes"] for own, its in pairs):
+        shown["lfn2pfn_algorithm"] = ASK_THE_SERVER
+    return {**shown, "credentials": None, "domain": ["wan"], "protocols": [its for _, its in pairs]}
+
+
+def addresses(
+    settings: RseSettings, files: Sequence[Mapping[str, str]], scheme: Optional[str], operation: Optional[str]
+) -> dict[str, str]:
+    """Returns the WAN address of each file (SCOPE:NAME) at a deterministic RSE.
+
+    Rucio's client names only the scheme, also of a protocol that only reads or deletes. Raises
+    RSEProtocolNotSupported. Rucio's own error of this name would have all settings in its text.
+    """
+    fitting = [one for one in settings["protocols"] if scheme in (None, one["scheme"])]
+    for tried in ("write", "delete", "read") if operation is None else (operation,):
+        if any(_can(one, [tried]) for one in fitting):
+            return dict(rsemanager.lfns2pfns({**settings, "protocols": fitting}, list(files), tried, domain="wan"))
+    raise RSEProtocolNotSupported(f"{settings['rse']} has no such protocol for the WAN; name another scheme, or none")
+
+
+def _protocol_for_guest(protocol: ProtocolSettings, has_quota: bool) -> dict[str, Any]:
+    allowed = READING + WRITING if has_quota else READING
+    wan = {name: protocol["domains"]["wan"].get(name) if name in allowed else None for name in READING + WRITING}
+    shown = {name: protocol[name] for name in PROTOCOL_FIELDS}
+    shown["domains"] = {"lan": dict.fromkeys(("read", "write", "delete")), "wan": wan}
+    return {**shown, "extended_attributes": _needed_attributes(shown, protocol["extended_attributes"]) or None}
+
+
+def _needed_attributes(protocol: ProtocolSettings, attributes: object) -> dict[str, Any]:
+    """Returns those extended attributes that Rucio's protocol classes read. Rucio also stores
+    texts that are no JSON object; no class reads those."""
+    is_needed = {
+        "web_service_path": True,  # gfal.py: a part of each srm address
+        "user": protocol["impl"].startswith(_WITH_USER),  # a part of each ssh address
+        "space_token": _can(protocol, WRITING),  # gfal.py, ngarc.py: the name of the space that is written to
+    }
+    given = attributes if isinstance(attributes, dict) else {}
+    return {name: value for name, value in given.items() if is_needed.get(name)}
+
+
+def _can(protocol: ProtocolSettings, operations: Sequence[str]) -> bool:
+    return any(protocol["domains"]["wan"].get(name) is not None for name in operations)

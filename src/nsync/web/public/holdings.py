@@ -6,16 +6,20 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Any, NamedTuple, Optional
 
+from sqlalchemy import select
+
+from nsync.clocks import wall_ms
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attribute, Did
 from nsync.preservation.copies import holders
+from nsync.preservation.copies.count import Counting
 from nsync.rucio_bridge.completeness import losses
 from nsync.rucio_bridge.tables.lookup import external
-from nsync.store import comparisons
+from nsync.store import comparisons, copies, schema
 from nsync.store.copies import PublicDataset
+from nsync.store.peers import running_nodes
 from nsync.web.public.files import FILES_BELOW
-from nsync.web.public.holders import counts
 from nsync.web.public.storage import open_rses
 from nsync.web.public.view import Audience, Located, PublicView
 
@@ -161,3 +165,31 @@ def _lacks(view: PublicView, did: Did) -> Optional[str]:
     if held < stated.files:
         return f"{stated.files - held} of the {stated.files} files at its home cannot be listed at {view.me}"
     return "some files were lost at its home after it was published" if stated.lacks == comparisons.LOST else None
+
+
+# ---- Tells readers which organisations hold a DID. The numbers are those of `nsync copies`.
+
+
+def counts(view: PublicView, found: Located) -> list[PublicDataset]:
+    """Returns the count of a file, of a dataset, or of each dataset in a container.
+
+    A stored count costs one row, however many files it is about. What the node has not counted
+    since its last change is counted now.
+    """
+    if (me := view.charter.by_name(view.me)) is None or found.state == fields.SUSPENDED:
+        return []
+    counting = Counting(view.session, view.catalogue, me)
+    types = {found.did: found.did_type}
+    if found.did_type == fields.CONTAINER:
+        types = dict.fromkeys(counting.datasets_in(found.did), fields.DATASET)
+    stored = copies.of(view.session.connection(), types) if _is_current(view) else {}
+    settled = {did: one for did, one in stored.items() if not one.is_due}
+    rest = {did: kind for did, kind in types.items() if did not in settled}
+    return [*settled.values(), *(counting.count(rest).values() if rest else ())]
+
+
+def _is_current(view: PublicView) -> bool:
+    """Tells whether a node runs, and has read all changes of this Rucio."""
+    connection = view.session.connection()
+    is_waiting = connection.execute(select(schema.outbox.c.kind).limit(1)).first() is not None
+    return not is_waiting and any(one.runs(wall_ms()) for one in running_nodes.load(connection))

@@ -21,8 +21,7 @@ import pytest
 
 from nsync.client.storage import https
 from nsync.errors import ConfigError
-from nsync.preservation.verify.credentials import TOKEN_S, RseTokens, find_x509
-from nsync.preservation.verify.doors import why_unmounted
+from nsync.preservation.verify.credentials import TOKEN_S, RseTokens, StorageAccess, find_x509
 from nsync.preservation.verify.probe import (
     DAMAGED,
     DOWN,
@@ -32,7 +31,7 @@ from nsync.preservation.verify.probe import (
     UNCHECKABLE,
     Probed,
     Prober,
-    StorageAccess,
+    why_unmounted,
 )
 from tests.support.web.recording_storage import WebDav, webdav
 

@@ -7,7 +7,7 @@ from psycopg.conninfo import conninfo_to_dict
 from sqlalchemy import make_url
 
 from nsync.errors import ConfigError
-from nsync.federation.sidecar.database_url import for_rucio
+from nsync.federation.sidecar.making import url_for_rucio
 
 
 @pytest.mark.parametrize(
@@ -23,7 +23,7 @@ from nsync.federation.sidecar.database_url import for_rucio
     ],
 )
 def test_the_driver_gets_what_psql_reads(rest):
-    text = for_rucio(f"postgresql://{rest}")
+    text = url_for_rucio(f"postgresql://{rest}")
     url = make_url(text)
     _, arguments = url.get_dialect()().create_connect_args(url)
     assert {name: str(value) for name, value in arguments.items()} == conninfo_to_dict(f"postgresql://{rest}")
@@ -35,5 +35,5 @@ def test_the_driver_gets_what_psql_reads(rest):
 )
 def test_what_cannot_be_read_is_not_shown(rest):
     with pytest.raises(ConfigError, match="should be postgresql://USER") as caught:
-        for_rucio(f"postgresql://{rest}")
+        url_for_rucio(f"postgresql://{rest}")
     assert "s3cr" not in str(caught.value) and caught.value.__cause__ is None

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from nsync.core.namespace.keys import Did
-from nsync.preservation.verify.guard import BadWindow
+from nsync.preservation.verify.scan import BadWindow
 
 
 def test_a_bad_file_counts_once_although_it_is_in_several_datasets():
