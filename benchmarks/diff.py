@@ -115,7 +115,7 @@ def _change(sites: Sequence[Any], n: int) -> None:
 def _run_nodes(sites: Sequence[Any], *statements: str) -> None:
     """Lets the nodes run until the receiver has the rows of the home: first, and after each of
     `statements` at the home."""
-    from tests.support.nodes import wait_until
+    from tests.support.waiting import wait_until
 
     with closing(rows.connect(sites[0].database)) as home, closing(rows.connect(sites[1].database)) as receiver:
         nodes = [site.serve() for site in sites]

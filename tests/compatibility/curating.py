@@ -14,7 +14,7 @@ from nsync.testbed.instance import client_environment, server_environment
 from nsync.testbed.layout import RucioInstance
 from tests.compatibility.observed import Notes, Operator, found
 from tests.support import testbeds
-from tests.support.nodes import wait_until
+from tests.support.waiting import wait_until
 
 RECORD = {
     "recid": "1",

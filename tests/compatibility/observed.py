@@ -25,7 +25,8 @@ from nsync.testbed.layout import free_ports
 from nsync.testbed.site import lent_rse
 from tests.support import testbeds
 from tests.support.new_members import NewMember
-from tests.support.nodes import LOOPBACK, wait_until
+from tests.support.nodes import LOOPBACK
+from tests.support.waiting import wait_until
 
 NODE_ROUTES = (
     *("/ping", "/health/live", "/health/ready"),

@@ -14,6 +14,7 @@ from tests.support.bridge.storage import add_rse, addresses, copy, foreign_names
 from tests.support.databases.instances import common_rows
 from tests.support.programs.postgres import Server
 from tests.support.released import RELEASED, ReleaseSite, mixed, wait_for
+from tests.support.waiting import TimedOut
 
 pytestmark = pytest.mark.postgres
 
@@ -42,7 +43,7 @@ def upgrade(site: ReleaseSite) -> None:
 
 
 def wait_until_same(atlas: ReleaseSite, cms: ReleaseSite) -> None:
-    with suppress(AssertionError):  # the next line says more
+    with suppress(TimedOut):  # the next line says more
         wait_for(lambda: common_rows(atlas, cms) and not storage.differences(atlas, cms))
     assert storage.differences(atlas, cms) == {}
     storage.check_read_only(cms)

@@ -14,7 +14,7 @@ from tests.support.charters import after, false_line, founded, key, listed, nami
 from tests.support.federation_commands import charter, member  # noqa: F401 - a fixture
 from tests.support.fixed_keys import known
 from tests.support.new_members import NewMember
-from tests.support.nodes import wait_until
+from tests.support.waiting import wait_until
 
 COMMIT = "7a2bc27c"
 ONE = founded("atlas")

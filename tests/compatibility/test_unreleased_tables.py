@@ -15,8 +15,9 @@ from nsync.store import migrations
 from tests.support import released
 from tests.support.databases.instances import everything
 from tests.support.new_members import NewMember
-from tests.support.nodes import LOOPBACK, wait_until
+from tests.support.nodes import LOOPBACK
 from tests.support.programs.postgres import SCHEMA
+from tests.support.waiting import wait_until
 
 FILL = """
 import sys

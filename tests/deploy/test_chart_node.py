@@ -16,7 +16,8 @@ import pytest
 
 from nsync.testbed.layout import free_ports
 from tests.deploy.programs import rendered, run
-from tests.support.nodes import Federation, Process, wait_until
+from tests.support.nodes import Federation, Process
+from tests.support.waiting import wait_until
 
 POLICY = """\
 SUPPORTED_VERSION = ">=38"

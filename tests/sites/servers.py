@@ -14,8 +14,9 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.support.nodes import LOOPBACK, wait_until
+from tests.support.nodes import LOOPBACK
 from tests.support.plugins import left_out
+from tests.support.waiting import wait_until
 
 PACKAGES = {
     "apache2": "apache2-bin libapache2-mod-wsgi-py3",

@@ -27,9 +27,10 @@ from tests.sites import servers
 from tests.sites.servers import Certificates
 from tests.support.databases import rucio_postgres
 from tests.support.databases.instances import Instance
-from tests.support.nodes import LOOPBACK, wait_until
+from tests.support.nodes import LOOPBACK
 from tests.support.programs import fork_server, memcached
 from tests.support.programs.postgres import SCHEMA, Server
+from tests.support.waiting import wait_until
 
 NSYNC = (sys.executable, "-m", "nsync")
 TEMPLATE, OWNER, ROLE = "rucio", "owner", "rucio"

@@ -16,11 +16,10 @@ import signal
 import sqlite3
 import subprocess
 import sys
-import time
 from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
-from typing import Any, Callable, ClassVar, Optional
+from typing import Any, ClassVar, Optional
 from urllib.error import URLError
 from urllib.request import ProxyHandler, build_opener
 
@@ -34,23 +33,14 @@ from nsync.transport.http.client import PeerClient, open_session
 from tests.support.databases.instances import Instance
 from tests.support.fixed_keys import KEYS, NAMES, charter_document, keys_of, load
 from tests.support.programs import fork_server
+from tests.support.waiting import wait_until
 
 LOOPBACK = "127.0.0.1"
 START_S_MAX = 60.0
 """Importing Rucio takes a second, and much longer on a busy machine."""
 STOP_S_MAX = 10.0
-SETTLE_S_MAX = 60.0
-POLL_S = 0.02
 
 _URLS = build_opener(ProxyHandler({}))
-
-
-def wait_until(holds: Callable[[], Any], what: Callable[[], str], seconds_max: float = SETTLE_S_MAX) -> None:
-    """Waits until `holds()` is true. Fails after `seconds_max` with the text of `what()`."""
-    end = time.monotonic() + seconds_max
-    while not holds():
-        assert time.monotonic() < end, f"not within {seconds_max:g} s: {what()}"
-        time.sleep(POLL_S)
 
 
 class Federation:

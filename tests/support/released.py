@@ -34,8 +34,9 @@ from nsync.store import migrations
 from tests.support import nodes
 from tests.support.databases import rucio_postgres
 from tests.support.databases.instances import EXPRESSION
-from tests.support.nodes import LOOPBACK, Federation, Process, Site, wait_until
+from tests.support.nodes import LOOPBACK, Federation, Process, Site
 from tests.support.programs.postgres import SCHEMA, Server
+from tests.support.waiting import wait_until
 
 RELEASED = "8686c51"
 """The commit of release 0.2.0."""

@@ -30,8 +30,9 @@ from nsync.rucio_bridge.tables.rows import matches
 from tests.support.databases.instances import cycle, settle
 from tests.support.databases.killed_processes import DatabaseCopier, KillableInstance, started
 from tests.support.fixed_keys import AUTHOR
-from tests.support.nodes import damage, wait_until
+from tests.support.nodes import damage
 from tests.support.plugins.repetitions import times
+from tests.support.waiting import wait_until
 
 SEED = 20_260_201
 KILLS = {"sqlite": times(8, 150), "postgresql": times(4, 40)}

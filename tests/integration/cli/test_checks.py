@@ -23,7 +23,8 @@ from nsync.store.peers.peer_table import PeerTable
 from nsync.testbed.layout import free_ports
 from tests.support.fixed_keys import ROOTS
 from tests.support.node_probes import URLS, health, said
-from tests.support.nodes import LOOPBACK, Federation, Site, nsync, wait_until
+from tests.support.nodes import LOOPBACK, Federation, Site, nsync
+from tests.support.waiting import wait_until
 
 RELEASED_NAMES = {
     *("database", "rucio_schema", "tables", "triggers", "configuration", "documents", "join requests", "keys"),

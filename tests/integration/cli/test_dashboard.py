@@ -31,8 +31,9 @@ from tests.support.bridge import held_copies
 from tests.support.databases.instances import settle
 from tests.support.fixed_keys import NAMES
 from tests.support.network.fake_peer import Behaviour, played
-from tests.support.nodes import LOOPBACK, Federation, Site, nsync, wait_until
+from tests.support.nodes import LOOPBACK, Federation, Site, nsync
 from tests.support.plugins import left_out
+from tests.support.waiting import wait_until
 
 HOSTILE = "<img src=x onerror=alert(1)>"
 CONTAINERS = 25

@@ -19,7 +19,8 @@ from nsync.peer_record import PeerRecord
 from nsync.store.peers.peer_table import PeerTable
 from tests.support.network.fake_peer import Behaviour, played
 from tests.support.node_probes import health, said
-from tests.support.nodes import Federation, Site, applied, ask, nsync, wait_until
+from tests.support.nodes import Federation, Site, applied, ask, nsync
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture

@@ -19,8 +19,9 @@ from nsync.testbed.layout import free_ports
 from tests.support.fixed_keys import ROOTS
 from tests.support.network.postgres_nodes import PostgresSite, places
 from tests.support.node_probes import URLS
-from tests.support.nodes import LOOPBACK, Federation, everything, nsync, wait_until
+from tests.support.nodes import LOOPBACK, Federation, everything, nsync
 from tests.support.programs.postgres import SCHEMA, Server
+from tests.support.waiting import wait_until
 
 READERS = {
     "status": (4, "the node does not run"),

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from contextlib import closing
 
-from tests.support.nodes import Federation, nsync, wait_until
+from tests.support.nodes import Federation, nsync
+from tests.support.waiting import wait_until
 
 
 def test_it_says_what_waits_here_and_why_a_peer_seems_to_lack_its_own_changes(template_database, tmp_path):

@@ -11,7 +11,8 @@ from rucio.rse.translation import RSEDeterministicTranslation
 
 from tests.compatibility.observed import json_lines
 from tests.support import json_page
-from tests.support.nodes import Federation, Site, nsync, wait_until
+from tests.support.nodes import Federation, Site, nsync
+from tests.support.waiting import wait_until
 
 SCOPE, BYTES = "atlas.common", b"open data"
 

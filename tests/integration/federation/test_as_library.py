@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from tests.support.new_members import NewMember
-from tests.support.nodes import wait_until
+from tests.support.waiting import wait_until
 
 PROGRAM = """
 import json, sys

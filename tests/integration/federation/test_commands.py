@@ -12,7 +12,7 @@ import pytest
 
 from tests.support.federation_commands import charter, member
 from tests.support.new_members import NewMember
-from tests.support.nodes import wait_until
+from tests.support.waiting import wait_until
 
 __all__ = ["member"]  # a fixture
 

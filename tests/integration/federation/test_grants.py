@@ -15,7 +15,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.nodes import Federation, Site, ask, nsync, wait_until
+from tests.support.nodes import Federation, Site, ask, nsync
+from tests.support.waiting import wait_until
 
 JOINT = "atlas.joint"
 

@@ -15,7 +15,8 @@ import pytest
 from tests.support.federation_commands import root_of
 from tests.support.network.fake_peer import Behaviour, played
 from tests.support.node_probes import rename_column
-from tests.support.nodes import Federation, Site, applied, ask, nsync, stored, wait_until
+from tests.support.nodes import Federation, Site, applied, ask, nsync, stored
+from tests.support.waiting import wait_until
 
 DATASETS, FILES = 4, 60
 """How many datasets each of the three has published before the fourth joins, and how many files

@@ -18,8 +18,9 @@ import pytest
 
 from nsync.testbed.layout import free_ports
 from tests.support.new_members import NewMember
-from tests.support.nodes import Process, wait_until
+from tests.support.nodes import Process
 from tests.support.programs.postgres import Server
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.postgres, pytest.mark.timeout(300)]
 

@@ -18,7 +18,7 @@ from tests.support import nodes
 from tests.support.charters import after, false_line, key, listed, valid_keys
 from tests.support.federation_commands import charter, member  # noqa: F401 - a fixture
 from tests.support.new_members import NewMember
-from tests.support.nodes import wait_until
+from tests.support.waiting import wait_until
 
 
 def known(at: NewMember) -> KnownDocuments:

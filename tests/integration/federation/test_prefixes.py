@@ -15,7 +15,8 @@ from nsync.store.sql.transactions import writing
 from tests.support import cli
 from tests.support.federation_commands import charter, member, root_of  # noqa: F401 - a fixture
 from tests.support.new_members import NewMember
-from tests.support.nodes import Federation, Site, nsync, wait_until
+from tests.support.nodes import Federation, Site, nsync
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture

@@ -19,9 +19,10 @@ from tests.support.databases.instances import common_rows
 from tests.support.databases.prepared import database_of
 from tests.support.fixed_keys import NAMES, ROOTS
 from tests.support.network.postgres_nodes import PostgresSite
-from tests.support.nodes import Federation, Process, nsync, wait_until
+from tests.support.nodes import Federation, Process, nsync
 from tests.support.programs.postgres import Server
 from tests.support.scenarios.user_actions import reaper, undertaker
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.postgres, pytest.mark.timeout(400)]
 

@@ -23,7 +23,8 @@ from nsync.testbed.instance import client_environment, server_environment
 from nsync.testbed.layout import LOOPBACK, free_ports
 from tests.support import nodes, testbeds
 from tests.support.importing.stock_rucio import StockRucio, tables_of
-from tests.support.nodes import Process, wait_until
+from tests.support.nodes import Process
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.long, pytest.mark.servers, pytest.mark.postgres, pytest.mark.timeout(1200)]
 

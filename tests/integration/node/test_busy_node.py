@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -16,10 +15,9 @@ from nsync.testbed import control, layout, site
 from nsync.testbed.layout import Layout, RucioInstance
 from nsync.testbed.snapshot import shared_rows
 from tests.support.programs.busy_clients import add_scope, hammer
+from tests.support.waiting import COMMAND_PAUSE_S, wait_until
 
 pytestmark = pytest.mark.servers
-
-SETTLE_S_MAX = 60
 
 
 @pytest.fixture
@@ -63,10 +61,11 @@ def test_stock_clients_lose_no_call_beside_busy_nodes(bed: Layout) -> None:
     assert failures == []
     assert calls > 40
     atlas, cms = bed.instances
-    deadline = time.monotonic() + SETTLE_S_MAX
-    while rows(atlas) != rows(cms) or len({scope for (scope,) in rows(cms)["scopes"]}) < 2:
-        assert time.monotonic() < deadline, {table: found ^ rows(cms)[table] for table, found in rows(atlas).items()}
-        time.sleep(0.5)
+    wait_until(
+        lambda: rows(atlas) == rows(cms) and len({scope for (scope,) in rows(cms)["scopes"]}) >= 2,
+        lambda: {table: found ^ rows(cms)[table] for table, found in rows(atlas).items()},
+        pause_s=COMMAND_PAUSE_S,
+    )
     datasets = [row for row in rows(cms)["dids"] if row[2] == "D"]
     assert {scope for scope, *_ in datasets} == {"atlas", "cms"}
     assert len(datasets) >= calls // 4

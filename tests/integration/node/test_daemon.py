@@ -18,7 +18,8 @@ from nsync.cli import serve as commands
 from nsync.instance import options
 from nsync.testbed.layout import free_ports
 from tests.support.node_probes import RUCIO_NSYNC
-from tests.support.nodes import LOOPBACK, Federation, Site, applied, ask, everything, nsync, reports, wait_until
+from tests.support.nodes import LOOPBACK, Federation, Site, applied, ask, everything, nsync, reports
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture

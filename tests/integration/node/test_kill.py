@@ -31,9 +31,10 @@ from nsync.core.namespace.fields import INVENTORY
 from nsync.core.namespace.ops import decode_op
 from nsync.errors import TransportError
 from tests.support.databases.instances import cycle
-from tests.support.nodes import Federation, Peer, Process, Site, applied, ask, damage, everything, stored, wait_until
+from tests.support.nodes import Federation, Peer, Process, Site, applied, ask, damage, everything, stored
 from tests.support.plugins.repetitions import times
 from tests.support.simulator.host import PLACES
+from tests.support.waiting import wait_until
 
 RECEIVING = {
     # failpoint: at which pass the process is killed

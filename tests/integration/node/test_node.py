@@ -26,7 +26,8 @@ from nsync.store.transaction import Transaction
 from nsync.testbed.layout import free_ports
 from tests.support.fixed_keys import KEYS
 from tests.support.node_probes import RUCIO_NSYNC, rename_column
-from tests.support.nodes import LOOPBACK, Federation, Peer, Site, applied, ask, damage, reports, stored, wait_until
+from tests.support.nodes import LOOPBACK, Federation, Peer, Site, applied, ask, damage, reports, stored
+from tests.support.waiting import wait_until
 
 FILES = 1500
 """How many files a large dataset has. The node needs about a second to write it, and can be stopped

@@ -14,7 +14,8 @@ from pathlib import Path
 import pytest
 
 from tests.support.fixed_keys import NAMES
-from tests.support.nodes import Federation, Process, Site, ask, nsync, wait_until
+from tests.support.nodes import Federation, Process, Site, ask, nsync
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture

@@ -32,6 +32,7 @@ from tests.support.network.in_process import on_a_loop
 from tests.support.network.postgres_nodes import places
 from tests.support.nodes import LOOPBACK, Federation, Site, applied
 from tests.support.programs.postgres import Server as PostgresServer
+from tests.support.waiting import until
 
 ROOM = 16
 COUNT = 10 * ROOM + 5
@@ -144,8 +145,7 @@ async def test_it_does_not_end_well_while_an_open_transaction_holds_up_an_audit(
                 with pytest.raises(ConfigError, match=r"not everything is published and applied.*session \d+"):
                     await running
                 return
-            while not (running.done() or cms.bridge.held_up_audit()):
-                await asyncio.sleep(0.05)
+            await until(lambda: running.done() or cms.bridge.held_up_audit(), "the audit is held up", pause_s=0.05)
             other.rollback()
             await running
             assert audit.pending(other) == []

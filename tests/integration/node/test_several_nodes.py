@@ -16,8 +16,9 @@ from nsync.store.transaction import Transaction
 from tests.support.databases.instances import common_rows
 from tests.support.fixed_keys import ROOTS
 from tests.support.network.postgres_nodes import PostgresSite, places
-from tests.support.nodes import Federation, Process, Site, nsync, wait_until
+from tests.support.nodes import Federation, Process, Site, nsync
 from tests.support.programs.postgres import Server
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.postgres
 
@@ -151,9 +152,7 @@ def test_the_other_takes_over_from_one_that_is_killed(bed: Federation, atlas: li
     there, other, dies = cms.serve(), atlas[1].serve(), atlas[0].start(failpoint="publish-signed")
     made = publish_until(atlas[0], lambda: not dies.running())
     assert dies.ended() == -signal.SIGKILL
-    print(
-        f"{len(made)} datasets; the last came after {arrives(cms, 'atlas', made[-1], [dies, other, there], 5.0):.1f} s"
-    )
+    print(f"{len(made)} datasets; the last came after {arrives(cms, 'atlas', made[-1], [dies, other, there]):.1f} s")
     assert names(cms, "atlas") == set(made)
     for node in (other, there):
         node.stop()

@@ -10,7 +10,6 @@ They are calls that fill a temporary table, read, and then write.
 from __future__ import annotations
 
 import sys
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -24,6 +23,7 @@ from nsync.testbed.process import Child, spawn, stop
 from nsync.testbed.status import answers
 from tests.support.databases.new_rucio import initdb
 from tests.support.programs.busy_clients import START_S, add_scope, hammer
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.servers
 
@@ -61,10 +61,7 @@ def serving(instance: RucioInstance, database_url: str) -> Iterator[None]:
         config = instance.server_config.read_text()
         instance.server_config.write_text(config.replace(instance.database_url, database_url))
         run("server", "-m", "gunicorn", "-c", str(gunicorn_config(instance)), "rucio.web.rest.main:application")
-        end = time.monotonic() + START_S
-        while not answers(instance.server_url):
-            assert time.monotonic() < end, children[-1].last_lines()
-            time.sleep(0.1)
+        wait_until(lambda: answers(instance.server_url), children[-1].last_lines)
         add_scope(instance)
         run("writer", "-c", WRITER, instance.database_url)
         yield

@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.nodes import Federation, Site, ask, wait_until
+from tests.support.nodes import Federation, Site, ask
+from tests.support.waiting import wait_until
 
 SLEEP_S = 120.0
 """The time between two looks of the node. A wait of SOON_S ends before the next look."""

@@ -19,8 +19,9 @@ from nsync.transport.http import tls
 from tests.support import nodes
 from tests.support.databases.instances import cycle
 from tests.support.new_members import NewMember
-from tests.support.nodes import LOOPBACK, Process, wait_until
+from tests.support.nodes import LOOPBACK, Process
 from tests.support.sidecars import Sidecar, pasted
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.postgres
 

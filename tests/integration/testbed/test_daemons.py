@@ -17,9 +17,9 @@ from nsync.testbed import instance as files
 from nsync.testbed.layout import Layout, RucioInstance
 from nsync.testbed.process import last_lines
 from nsync.testbed.site import lent_rse
-from tests.support.nodes import wait_until
 from tests.support.testbed_commands import directory, family, nsync, query, up  # noqa: F401 (a fixture)
 from tests.support.testbeds import rucio, running
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.servers, pytest.mark.timeout(600)]
 

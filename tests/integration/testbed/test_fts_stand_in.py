@@ -20,7 +20,7 @@ import pytest
 from nsync.testbed import layout
 from nsync.testbed.layout import LOOPBACK
 from nsync.testbed.programs import copying, fts
-from tests.support.nodes import wait_until
+from tests.support.waiting import wait_until
 
 BYTES = b"two muons"
 ADLER32 = f"ADLER32:{zlib.adler32(BYTES):08x}"
@@ -116,7 +116,8 @@ def test_a_cancelled_job_copies_no_file_that_has_not_begun(stand_in: StandIn) ->
     begun, go_on = threading.Event(), threading.Event()
     with patch.object(fts, "copy", side_effect=lambda *_: (begun.set(), go_on.wait(10))) as copy:
         job = "/jobs/" + stand_in.ask("POST", "/jobs", json.dumps({"files": files}))[1]["job_id"]
-        assert begun.wait(10) and stand_in.ask("DELETE", job)[1]["job_state"] == "ACTIVE"
+        wait_until(begun.is_set, "the transfer has begun")
+        assert stand_in.ask("DELETE", job)[1]["job_state"] == "ACTIVE"
         go_on.set()
         wait_until(lambda: stand_in.ask("GET", job)[1][0]["job_state"] == "FINISHEDDIRTY", lambda: job)
     assert [file["file_state"] for file in stand_in.ask("GET", job)[1][0]["files"]] == ["FINISHED", "CANCELED"]

@@ -8,7 +8,6 @@ import shutil
 import signal
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import pytest
@@ -17,9 +16,9 @@ from sqlalchemy.pool import NullPool
 
 from nsync.testbed.programs import postgresql
 from tests.support.programs import postgres
+from tests.support.waiting import wait_until
 
 ROOT = Path(__file__).parents[3]
-GONE_S_MAX = 30.0
 
 HOLD = """
 import sys
@@ -51,10 +50,8 @@ def test_a_killed_test_run_leaves_neither_server_nor_directory() -> None:
         server, keeper, directory = holder.stdout.readline().split()
         assert is_running(int(server)) and Path(directory).is_dir()
         holder.send_signal(signal.SIGKILL)
-    until = time.monotonic() + GONE_S_MAX
-    while (is_running(int(server)) or is_running(int(keeper)) or Path(directory).exists()) and time.monotonic() < until:
-        time.sleep(0.05)
-    assert not is_running(int(server)) and not is_running(int(keeper)) and not Path(directory).exists()
+    wait_until(lambda: not is_running(int(server)) and not is_running(int(keeper)), "the processes have ended")
+    wait_until(lambda: not Path(directory).exists(), "the directory is removed")
 
 
 @pytest.mark.postgres

@@ -21,9 +21,9 @@ from nsync.client.storage import X509Files, https, xrootd
 from nsync.preservation.verify.credentials import StorageAccess
 from nsync.preservation.verify.probe import DAMAGED, DOWN, MISSING, REFUSED, RIGHT, Probed, Prober
 from tests.sites import servers
-from tests.support.nodes import wait_until
 from tests.support.plugins import left_out
 from tests.support.testbeds import open_directory
+from tests.support.waiting import wait_until
 
 DATA = random.Random(0).randbytes(700_000)
 FILES = {"right": DATA, "rotten": DATA[:-1] + b"?", "short": DATA[:9], "long": DATA * 2, "empty": b"", "ü +#%41": DATA}

@@ -12,10 +12,9 @@ from nsync.producer.profiles import release
 from nsync.testbed import control, layout, stock
 from tests.support.plugins import left_out
 from tests.support.testbed_commands import nsync
+from tests.support.waiting import COMMAND_PAUSE_S, wait_until
 
 pytestmark = [pytest.mark.servers, pytest.mark.long, pytest.mark.timeout(600)]
-
-ARRIVAL_S = 60
 
 
 def test_a_foreign_file_is_downloaded_by_xrootd() -> None:
@@ -28,9 +27,7 @@ def test_a_foreign_file_is_downloaded_by_xrootd() -> None:
         made = nsync("produce", "--testbed", directory, "--count", 1, "--files", 2)
         assert made.returncode == 0, made.stdout + made.stderr
         (atlas, cms), one = layout.load(directory).instances, release("cms", "cms", 1, 1, 2)
-        until = time.monotonic() + ARRIVAL_S
-        while one.did not in stock.rucio(atlas, "opendata", "did", "list") and time.monotonic() < until:
-            time.sleep(1)
+        wait_until(lambda: one.did in stock.rucio(atlas, "opendata", "did", "list"), one.did, pause_s=COMMAND_PAUSE_S)
         stock.download(atlas, one)
         assert stock.digests(stock.downloaded(atlas, one)) == stock.stored(cms, one)
     finally:

@@ -6,9 +6,7 @@ import random
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
-from contextlib import suppress
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Optional
@@ -19,12 +17,12 @@ from nsync.client import FilesMissing, download_files
 from nsync.client.storage import FileAbsent, ReplicaFailed, StorageClient, StorageDown, xrootd
 from tests.support.plugins import left_out
 from tests.support.testbeds import open_directory
+from tests.support.waiting import wait_for_port
 from tests.support.web.made_up_members import MadeUpFederation, members  # noqa: F401 - a fixture
 
 pytestmark = pytest.mark.long
 
 DATA = random.Random(0).randbytes(9_000_000)
-START_S = 60
 
 
 def free_port() -> int:
@@ -40,14 +38,11 @@ def url() -> Iterator[str]:
         for name in ("etc", "files"):
             (directory / name).mkdir()
         (directory / "files" / "f.root").write_bytes(DATA)
-        port, until = free_port(), time.monotonic() + START_S
+        port = free_port()
         command = [sys.executable, "-m", "nsync.testbed.programs.xrootd", str(port), str(directory / "files")]
         with subprocess.Popen(command, cwd=directory) as server:
             try:
-                while time.monotonic() < until:
-                    with suppress(OSError), socket.create_connection(("127.0.0.1", port)):
-                        break
-                    time.sleep(0.1)
+                wait_for_port(port)
                 yield f"root://127.0.0.1:{port}/"
             finally:
                 server.kill()

@@ -34,7 +34,6 @@ from nsync.transport.protocol import messages, sync_plan
 from nsync.transport.protocol.author_numbers import Roster
 from tests.support.network.in_process import (
     AUTHORS,
-    WAIT_S,
     MemoryLog,
     Node,
     ask,
@@ -45,10 +44,10 @@ from tests.support.network.in_process import (
     members,
     on_a_loop,
     running,
-    until,
 )
 from tests.support.network.store_log import NOW_MS, History, StoreLog
 from tests.support.simulator.federation import bare
+from tests.support.waiting import until, wait_until
 
 SEGMENT_BYTES = 20_000
 """The bytes are random. So a segment has the same size when it is compressed."""
@@ -173,7 +172,7 @@ async def test_a_newcomer_pulls_from_all_who_have_it_and_each_segment_once() -> 
         # b is slow, so the others have sent their shares while b still sends its first one.
         wires["b"].bytes_per_s = 3_000_000
         await newcomer.start()
-        await until(converged(newcomer, others[0]), "the newcomer has all logs", wait_s=40)
+        await until(converged(newcomer, others[0]), "the newcomer has all logs")
         needed = len(authors) * 700
         assert frames_received(newcomer) <= 1.05 * needed
         whole = sum(len(segment.frame) for log in others[0].log.segments.values() for segment in log)
@@ -194,7 +193,7 @@ async def test_what_a_dead_peer_was_asked_for_is_taken_from_others(monkeypatch: 
                 node.log.append(author, 1200, 500)
         wires["b"].bytes_per_s = 20_000
         await newcomer.start()
-        await until(converged(newcomer, others[0]), "the newcomer has all logs", wait_s=40)
+        await until(converged(newcomer, others[0]), "the newcomer has all logs")
         assert frames_received(newcomer) <= 1.05 * len(authors) * 1200
 
 
@@ -276,7 +275,7 @@ class BlockedLog(MemoryLog):
         self.opened = threading.Event()
 
     def receive(self, frames: Sequence[bytes], sender: str) -> Receipt:
-        assert self.opened.wait(WAIT_S)
+        wait_until(self.opened.is_set, "the test lets the log go on")
         return super().receive(frames, sender)
 
 
@@ -346,12 +345,11 @@ async def test_news_floods_a_large_federation() -> None:
         await until(
             lambda: all(node.met(*(n for n in names if n != node.me.name)) for node in nodes),
             "all nodes have met",
-            wait_s=30,
         )
         for node in random.Random(1).sample(nodes, 3):
             node.log.append(node.me.author)
             node.gossip.wake()
-            await until(converged(*nodes), "all nodes have the new segment", wait_s=10)
+            await until(converged(*nodes), "all nodes have the new segment")
         assert all(sum(node.log.received) <= 4 for node in nodes), "each node fetches each segment once"
 
 

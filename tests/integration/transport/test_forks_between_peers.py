@@ -18,8 +18,9 @@ from nsync.core.log import segment as segments
 from nsync.core.log.heads import Head, RefusalCode, StoredSegment
 from nsync.store.logs.read import ANSWER_SEGMENTS_MAX
 from nsync.transport.protocol import sync_plan
-from tests.support.network.in_process import Node, members, on_a_loop, running, until
+from tests.support.network.in_process import Node, members, on_a_loop, running
 from tests.support.network.store_log import NOW_MS, History, StoreLog
+from tests.support.waiting import until
 
 
 class Trio:

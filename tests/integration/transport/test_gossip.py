@@ -11,7 +11,6 @@ import asyncio
 import logging
 import random
 import threading
-import time
 from collections.abc import AsyncIterator, Collection, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Any, Callable, Optional
@@ -36,8 +35,8 @@ from nsync.transport.protocol import frame_stream, messages, sync_plan
 from nsync.transport.protocol.author_numbers import Roster
 from tests.support.network.in_process import (
     AUTHORS,
+    BEFORE_TIMERS_S,
     HELLO,
-    WAIT_S,
     MemoryLog,
     Node,
     ask,
@@ -52,9 +51,9 @@ from tests.support.network.in_process import (
     on_a_loop,
     post,
     sign,
-    until,
 )
 from tests.support.simulator.federation import bare, instance
+from tests.support.waiting import until
 
 
 def write(node: Node[MemoryLog], count: int = 1, size: int = 100) -> None:
@@ -65,13 +64,16 @@ def write(node: Node[MemoryLog], count: int = 1, size: int = 100) -> None:
 async def served(caller: Node[Any], callee: Node[Any]) -> None:
     """Waits until `callee` has places for everything that `caller` may ask. Before that, it answers
     503 or closes the connection."""
-    begun = time.monotonic()
-    for verb, body in (("hello", HELLO), ("pull", messages.encode_have({}))):
-        status = 503
-        while status == 503:
-            assert time.monotonic() - begun < WAIT_S
-            with suppress(aiohttp.ClientConnectionError, ConnectionError):
-                status, _, _ = await ask(caller, callee, verb, body)
+
+    async def is_served(verb: str, body: bytes) -> bool:
+        try:
+            status, _, _ = await ask(caller, callee, verb, body)
+        except (aiohttp.ClientConnectionError, ConnectionError):
+            return False
+        return status != 503
+
+    await until(lambda: is_served("hello", HELLO), "a hello is served")
+    await until(lambda: is_served("pull", messages.encode_have({})), "a pull is served")
 
 
 async def nothing(_: Sequence[bytes]) -> bool:
@@ -206,8 +208,8 @@ async def test_a_peer_goes_down_and_comes_back() -> None:
         assert state.since_ms is not None and state.next_try_ms is not None
         write(b, 5)
         await c.start()
-        await until(converged(a, b, c), "c has caught up", wait_s=20)
-        await until(lambda: a.peer("c").failures == 0, "a knows that c is back", wait_s=20)
+        await until(converged(a, b, c), "c has caught up")
+        await until(lambda: a.peer("c").failures == 0, "a knows that c is back")
         assert a.peer("c").reason == ""
 
 
@@ -222,7 +224,7 @@ async def test_a_wake_up_respects_the_back_off(caplog: pytest.LogCaptureFixture)
             a.gossip.wake()
             await asyncio.sleep(0)
         assert a.peer("b").failures == 1
-        await until(lambda: a.peer("b").failures == 2, "tried again")
+        await until(lambda: a.peer("b").failures == 2, "tried again", BEFORE_TIMERS_S)
         assert monotonic_ms() >= next_try_ms - 20
     told = [r for r in caplog.records if r.levelno == logging.WARNING]
     assert len(told) == 1, "the failure is logged once, and not at each try"
@@ -233,7 +235,7 @@ async def test_who_calls_is_tried_at_once_and_if_it_does_not_answer_not_again_fo
     async with federation("ab", interval_s=3600, start=False) as (a, b):
         await a.start()
         a.gossip.restore([PeerRecord("b", failures=20)])
-        while a.peer("b").pause_ms(monotonic_ms()) < 2 * WAIT_S * 1000:  # until a long pause is drawn
+        while a.peer("b").pause_ms(monotonic_ms()) < 2 * BEFORE_TIMERS_S * 1000:  # until a long pause is drawn
             before = a.peer("b").failures
             a.gossip.reset("b")
             await until(lambda: a.peer("b").failures > before, "a has tried b again")  # noqa: B023
@@ -241,7 +243,9 @@ async def test_who_calls_is_tried_at_once_and_if_it_does_not_answer_not_again_fo
         async with client(b, a, meter=meter) as calls:
             before = a.peer("b").failures
             await calls.hello(bytes(16))
-            await until(lambda: a.peer("b").failures == before + 1, "a has tried b, which does not answer yet")
+            await until(
+                lambda: a.peer("b").failures == before + 1, "a has tried b, which does not answer yet", BEFORE_TIMERS_S
+            )
             for _ in range(5):
                 await calls.hello(bytes(16))
                 assert b.me.url in meter.unreached, "a tells b that its URL does not answer"
@@ -256,7 +260,7 @@ async def test_who_calls_and_answers_is_well_again() -> None:
     async with federation("ab", interval_s=3600, start=False) as (a, b):
         await a.start()
         a.gossip.restore([PeerRecord("b", failures=20)])
-        while a.peer("b").pause_ms(monotonic_ms()) < 2 * WAIT_S * 1000:
+        while a.peer("b").pause_ms(monotonic_ms()) < 2 * BEFORE_TIMERS_S * 1000:
             before = a.peer("b").failures
             a.gossip.reset("b")
             await until(lambda: a.peer("b").failures > before, "a has tried b again")  # noqa: B023
@@ -266,7 +270,9 @@ async def test_who_calls_and_answers_is_well_again() -> None:
         async with client(b, a, meter=meter) as calls:
             await calls.hello(bytes(16))
             assert meter.unreached == "", "a has not tried b since it runs again"
-            await until(lambda: a.peer("b").failures == 0, "b is healthy again, long before its back-off ends")
+            await until(
+                lambda: a.peer("b").failures == 0, "b is healthy again, long before its back-off ends", BEFORE_TIMERS_S
+            )
 
 
 class Scripted:

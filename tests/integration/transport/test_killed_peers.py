@@ -15,8 +15,9 @@ from typing import Any
 
 import pytest
 
-from tests.support.network.bare_federation import BareFederation, Process, until
+from tests.support.network.bare_federation import BareFederation, Process
 from tests.support.network.proxy import Faults
+from tests.support.waiting import until
 
 SEED = 20_250_602
 SETTLE_S_MAX = 60.0
@@ -104,7 +105,7 @@ async def _kill(directory: Path, victim: str, again_max: float) -> None:
         kept: Stored = set()
         for _ in range(KILLS):
             end = federation.proxy.carried["atlas", "cms"] + rng.uniform(*LEGS_SEGMENTS) * segment_bytes
-            await until(partial(_has_carried, federation, end), SETTLE_S_MAX, federation.said)
+            await until(partial(_has_carried, federation, end), federation.said, pause_s=0.05)
             federation.proxy.sever(victim)
             await federation[victim].kill()
             await federation.start(victim)

@@ -18,6 +18,7 @@ from nsync.transport.http import listener, quotas, request_checks
 from nsync.transport.http.quotas import BODY_BYTES, CPU_MS, REQUESTS, SIGNATURES, Budget
 from nsync.transport.protocol import frame_stream, messages
 from tests.support.network.in_process import (
+    BEFORE_TIMERS_S,
     HELLO,
     Node,
     ask,
@@ -30,8 +31,8 @@ from tests.support.network.in_process import (
     on_a_loop,
     post,
     sign,
-    until,
 )
+from tests.support.waiting import WAIT_S_MAX, until
 
 GENEROUS = Budget(1e9, 1e9)
 HITS = metrics.LIMIT_HITS
@@ -228,7 +229,7 @@ async def test_a_member_has_only_so_many_connections(monkeypatch: pytest.MonkeyP
         kept[0].transport.abort()
         for writer in kept:
             writer.close()
-        await until(lambda: not b.listener._members, "their places are free")  # type: ignore[union-attr]
+        await until(lambda: not b.listener._members, "their places are free", BEFORE_TIMERS_S)
 
 
 @on_a_loop
@@ -256,7 +257,7 @@ async def test_a_source_has_only_so_many_connections_and_not_too_fast(monkeypatc
         for _, writer in held:
             writer.close()
         before = hits("source_rate")
-        await until(lambda: not b.listener._sources, "the connections are closed")  # type: ignore[union-attr]
+        await until(lambda: not b.listener._sources, "the connections are closed", BEFORE_TIMERS_S)
         for _ in range(4):
             _, writer = await asyncio.open_connection("127.0.0.1", b.port, local_addr=("127.0.0.9", 0))
             writer.close()
@@ -375,7 +376,7 @@ async def test_heads_have_bounded_lines_and_numbers_of_lines(request_: bytes, st
     async with federation("ab", gossip=False) as (_, b):
         reader, writer = await dial(b)
         writer.write(request_)
-        assert (await asyncio.wait_for(reader.readline(), 3)).split()[1] == status
+        assert (await asyncio.wait_for(reader.readline(), WAIT_S_MAX)).split()[1] == status
         writer.close()
 
 

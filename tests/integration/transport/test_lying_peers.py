@@ -20,7 +20,8 @@ from nsync.transport import gossip, pull_claims
 from nsync.transport.http import answers
 from nsync.transport.http import client as transport_client
 from nsync.transport.protocol import frame_stream, messages
-from tests.support.network.in_process import MemoryLog, Node, frame, members, on_a_loop, until
+from tests.support.network.in_process import MemoryLog, Node, frame, members, on_a_loop
+from tests.support.waiting import until
 
 Respond = Callable[[str, asyncio.StreamWriter], Awaitable[None]]
 """A function that answers a request. It gets the verb of the request."""

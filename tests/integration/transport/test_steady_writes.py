@@ -11,7 +11,8 @@ import pytest
 from nsync.transport import gossip
 from nsync.transport.exchange import Exchange
 from nsync.transport.ports import AsyncLog
-from tests.support.network.in_process import MemoryLog, bare, converged, federation, on_a_loop, until
+from tests.support.network.in_process import MemoryLog, bare, converged, federation, on_a_loop
+from tests.support.waiting import until
 
 
 @pytest.fixture(autouse=True)

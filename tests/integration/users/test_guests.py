@@ -28,17 +28,15 @@ from nsync.testbed import control, layout, stock
 from nsync.testbed.instance import client_environment, server_environment
 from nsync.testbed.layout import Layout, RucioInstance
 from nsync.testbed.site import PASSWORD, lent_rse, rse_names
-from tests.support.nodes import wait_until
 from tests.support.plugins.repetitions import times
 from tests.support.programs.postgres import Server
 from tests.support.testbed_commands import nsync
 from tests.support.testbeds import NSYNC, operate, rucio, run, running, succeed
+from tests.support.waiting import COMMAND_PAUSE_S, WAIT_S_MAX, wait_until
 from tests.support.web.guest_commands import DOMAINS, add_guest_rse, log_in
 from tests.support.web.recording_storage import NO_COPY, OFF, ON, webdav
 
 pytestmark = [pytest.mark.servers, pytest.mark.postgres, pytest.mark.timeout(600)]
-
-ARRIVAL_S = 60
 
 
 class Guest(NamedTuple):
@@ -124,10 +122,10 @@ def add_user_disk(at: RucioInstance) -> str:
 
 
 def await_arrival(at: RucioInstance, did: str) -> None:
-    until = time.monotonic() + ARRIVAL_S
-    while run(client_environment(at), stock.RUCIO, "did", "show", did).returncode != 0:
-        assert time.monotonic() < until, f"{did} has not arrived at {at.name}"
-        time.sleep(0.5)
+    show = (stock.RUCIO, "did", "show", did)
+    wait_until(
+        lambda: run(client_environment(at), *show).returncode == 0, f"{did} at {at.name}", pause_s=COMMAND_PAUSE_S
+    )
 
 
 def test_she_reads_what_is_shared_and_nothing_else(alice: Guest) -> None:
@@ -242,10 +240,8 @@ def test_at_home_she_adds_to_a_dataset_of_another_instance(alice: Guest) -> None
     where = ("--rse", add_user_disk(alice.home), "--register-after-upload", "--scope", alice.scope)
     upload = (stock.RUCIO, "upload", *where, target, alice.file("own.txt"))
     operate(alice.host, "grant", "add", alice.home.name, alice.scope, "write")
-    until = time.monotonic() + ARRIVAL_S
     test = (*NSYNC, "grant", "test", alice.home.name, target, "create")
-    while run(server_environment(alice.home), *test).returncode != 0 and time.monotonic() < until:
-        time.sleep(0.5)
+    wait_until(lambda: run(server_environment(alice.home), *test).returncode == 0, "the grant", pause_s=COMMAND_PAUSE_S)
     assert "denied" in run(home, *upload).stderr
     rucio(alice.home, "account", "attribute", "set", "alice", "--key", "nsync", "--value", "True")
     done = run(home, *upload)
@@ -336,7 +332,7 @@ def test_two_busy_instances_answer_each_other(alice: Guest) -> None:
                     found.append(answer.headers["Nsync-Instances"])
         return [one for one in found if "problem" in one]
 
-    together = threading.Barrier(12, timeout=ARRIVAL_S)
+    together = threading.Barrier(12, timeout=WAIT_S_MAX)
     with ThreadPoolExecutor(12) as pool:
         assert list(pool.map(problems, [alice.home, alice.host] * 6)) == [[]] * 12
 
@@ -368,9 +364,12 @@ def test_an_instance_that_is_down_is_named(alice: Guest, bed: Layout) -> None:
     """It comes last, because the server of the other instance ends here."""
     assert nsync("testbed", "kill", "--dir", bed.directory, alice.host.name, "server").returncode == 0
     command = (*NSYNC, "query", "data", "--instance", "all")
-    until = time.monotonic() + ARRIVAL_S
-    while (done := run(client_environment(alice.home, "alice"), *command)).returncode == 0:
-        assert time.monotonic() < until, "its workers go on"
+
+    def failed_query():
+        done = run(client_environment(alice.home, "alice"), *command)
+        return done if done.returncode != 0 else None
+
+    done = wait_until(failed_query, "the workers of the server have ended")
     assert done.returncode == 5 and f"{alice.host.name} did not answer: " in done.stderr
     assert f"{alice.scope}:data" in done.stdout
 

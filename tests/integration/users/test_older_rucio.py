@@ -7,7 +7,6 @@ import json
 import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -24,6 +23,7 @@ from nsync.testbed.layout import Layout
 from nsync.testbed.site import lent_rse
 from tests.support.programs import rucio_releases
 from tests.support.testbeds import NSYNC, run, running
+from tests.support.waiting import wait_until
 
 pytestmark = [
     pytest.mark.servers,
@@ -150,11 +150,17 @@ def federation(folders: dict[str, Path]) -> Iterator[tuple[Member, Member]]:
 
 
 def wait(members: Sequence[Member], read: Callable[[Member], Any], wanted: Any) -> None:
-    until = time.monotonic() + WAIT_S
+    def wait_at(member: Member) -> None:
+        log = member.instance.log("node")
+        wait_until(
+            lambda: read(member) == wanted,
+            lambda: f"{member.name} has {read(member)}\n{log.read_text()}",
+            WAIT_S,
+            pause_s=0.2,
+        )
+
     for member in members:
-        while (found := read(member)) != wanted:
-            assert time.monotonic() < until, f"{member.name} has {found}\n{member.instance.log('node').read_text()}"
-            time.sleep(0.2)
+        wait_at(member)
 
 
 def wait_until_complete(members: Sequence[Member], count: int) -> None:

@@ -6,7 +6,6 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -20,6 +19,7 @@ from nsync.testbed.site import lent_rse
 from nsync.testbed.stock import rucio
 from tests.support.testbed_commands import nsync
 from tests.support.testbeds import NSYNC, operate, run
+from tests.support.waiting import COMMAND_PAUSE_S, wait_until
 from tests.support.web.guest_commands import log_in
 
 pytestmark = [pytest.mark.servers, pytest.mark.long, pytest.mark.timeout(900)]
@@ -72,21 +72,17 @@ def causes(instance: RucioInstance) -> dict[str, str]:
 
 
 def await_causes(instance: RucioInstance, expected: set[str]) -> dict[str, str]:
-    until = time.monotonic() + ARRIVAL_S
-    while (found := causes(instance)).keys() != expected and time.monotonic() < until:
-        time.sleep(1)
-    assert found.keys() == expected
-    return found
+    wait_until(lambda: causes(instance).keys() == expected, lambda: causes(instance), ARRIVAL_S, COMMAND_PAUSE_S)
+    return causes(instance)
 
 
 def await_datasets(instance: RucioInstance) -> None:
-    until, wanted = time.monotonic() + ARRIVAL_S, {f"{scope}:{dataset}" for scope, dataset, _ in DATA.values()}
-    found: set[str] = set()
-    while not wanted <= found and time.monotonic() < until:
-        listed = [rucio(instance, "did", "list", f"{scope}:*", "--short") for scope, _, _ in DATA.values()]
-        found = set("\n".join(listed).split())
-        time.sleep(1)
-    assert wanted <= found
+    def listed() -> set[str]:
+        lists = [rucio(instance, "did", "list", f"{scope}:*", "--short") for scope, _, _ in DATA.values()]
+        return set("\n".join(lists).split())
+
+    wanted = {f"{scope}:{dataset}" for scope, dataset, _ in DATA.values()}
+    wait_until(lambda: wanted <= listed(), listed, ARRIVAL_S, COMMAND_PAUSE_S)
 
 
 def test_atlas_shows_everything_but_names_that_are_too_long(bed: Layout) -> None:
@@ -131,10 +127,11 @@ def test_the_producer_fills_each_instance_with_the_names_of_its_experiment(bed: 
     for name in ("cms", "belle2"):
         release = profiles.release(name, name, 1, 1, 2, is_flat=False)
         assert release.record.startswith("/") and f"{release.did} is public" in done.stdout
-        until = time.monotonic() + ARRIVAL_S
         query = (*NSYNC, "query", release.did, "--show", "files", "--instance", f"atlas,{name}", "--json")
-        while (found := run(atlas, *query)).stdout.count('"atlas"') < 3 and time.monotonic() < until:
-            time.sleep(1)
+        wait_until(
+            lambda query=query: run(atlas, *query).stdout.count('"atlas"') >= 3, release.did, ARRIVAL_S, COMMAND_PAUSE_S
+        )
+        found = run(atlas, *query)
         said = {one["name"]: one["instances"] for one in json.loads(found.stdout)["dids"]}
         assert said == {file: ["atlas", name] for file in release.files}, found.stderr
 

@@ -17,11 +17,11 @@ from nsync.producer.profiles import release
 from nsync.testbed import layout, stock
 from nsync.testbed.instance import client_environment, reader_environment
 from nsync.testbed.layout import Layout
-from tests.support.nodes import wait_until
 from tests.support.programs import venvs
 from tests.support.programs.postgres import Server
 from tests.support.testbed_commands import query
 from tests.support.testbeds import NSYNC, running, succeed
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.servers, pytest.mark.postgres, pytest.mark.timeout(900)]
 

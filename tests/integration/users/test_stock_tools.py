@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import json
 import sys
-import time
 import urllib.request
 from collections.abc import Iterator
 from dataclasses import replace
@@ -26,6 +25,7 @@ from nsync.testbed.layout import Layout, RucioInstance
 from nsync.testbed.site import lent_rse, rse_names
 from tests.support.programs.postgres import Server
 from tests.support.testbeds import NSYNC, operate, rucio, run, running, succeed
+from tests.support.waiting import COMMAND_PAUSE_S, wait_until
 from tests.support.web.guest_commands import DOMAINS
 
 pytestmark = [pytest.mark.servers, pytest.mark.postgres, pytest.mark.timeout(600)]
@@ -53,10 +53,12 @@ def query(instance: RucioInstance, sql: str) -> list[tuple[Any, ...]]:
 
 def await_rows(instance: RucioInstance, sql: str, count: int) -> None:
     """Waits until `sql` finds `count` rows at `instance`."""
-    deadline = time.monotonic() + ARRIVAL_S
-    while len(found := query(instance, sql)) != count:
-        assert time.monotonic() < deadline, f"{instance.name} has {found}, not {count} rows of {sql}"
-        time.sleep(0.5)
+    wait_until(
+        lambda: len(query(instance, sql)) == count,
+        lambda: f"{instance.name} has {query(instance, sql)}, not {count} rows of {sql}",
+        ARRIVAL_S,
+        COMMAND_PAUSE_S,
+    )
 
 
 def said_to(instance: RucioInstance, *arguments: str) -> str:

@@ -13,8 +13,8 @@ import pytest
 from nsync.testbed import control, layout
 from nsync.testbed.instance import client_environment, reader_environment
 from nsync.testbed.layout import Layout
-from tests.support.nodes import wait_until
 from tests.support.testbeds import NSYNC, open_directory, rucio, run, running
+from tests.support.waiting import wait_until
 from tests.support.web.guest_commands import shell
 from tests.support.web.released_server import await_server, server
 

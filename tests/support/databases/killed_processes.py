@@ -17,7 +17,6 @@ import os
 import re
 import shutil
 import signal
-import time
 import traceback
 from collections import Counter
 from collections.abc import Iterator, Sequence
@@ -39,11 +38,11 @@ from tests.support.databases import instances, rucio_postgres
 from tests.support.databases.instances import EXPRESSION, Instance, filled
 from tests.support.fixed_keys import CHARTER, KEYS, charter_document
 from tests.support.programs.postgres import Server
+from tests.support.waiting import wait_until
 
 NOW_MS = 1_700_000_000_000
 JOB_S_MAX = 120.0
 PROCESS_END_S_MAX = 20.0
-QUIET_S_MAX = 30.0
 
 Dump = dict[str, list[tuple[Any, ...]]]
 
@@ -99,12 +98,13 @@ class KillableInstance(Instance):
             "SELECT 1 FROM pg_stat_activity WHERE datname = current_database() AND pid <> pg_backend_pid() AND state <>"
             " 'idle'"
         )
-        until = time.monotonic() + QUIET_S_MAX
         with self.engine.connect() as connection:
-            while connection.execute(text(busy)).first() is not None:
-                assert time.monotonic() < until, "another connection is still busy"
-                connection.rollback()
-                time.sleep(0.005)
+
+            def is_quiet() -> bool:
+                connection.rollback()  # a transaction sees the activity of one moment
+                return connection.execute(text(busy)).first() is None
+
+            wait_until(is_quiet, "no other connection is busy", pause_s=0.005)
 
 
 def ignore_other_transactions(patch: pytest.MonkeyPatch) -> None:

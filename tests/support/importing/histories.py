@@ -30,9 +30,10 @@ from tests.support.importing.curator import OPEN_RSES, SCOPE, SourceCurator
 from tests.support.importing.flaky_proxy import MISHAPS, FlakyProxy, Mishap
 from tests.support.importing.oracle import PeerOracle, Seen, has_files, seen_at
 from tests.support.network.postgres_nodes import PostgresSite, places
-from tests.support.nodes import Federation, wait_until
+from tests.support.nodes import Federation
 from tests.support.programs.fork_server import WarmProcess
 from tests.support.programs.postgres import Server
+from tests.support.waiting import wait_until
 
 STREAMS = ("/bulkmeta", "/bulkfiles", "/replicas/list", "/dids", "/search", "/history", "/rses/")
 DOCUMENTS = ("/status", "/meta", "/protocols", "/attr/", "/userpass")

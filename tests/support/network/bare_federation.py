@@ -15,10 +15,9 @@ import asyncio
 import json
 import os
 import sys
-import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, Optional, Union
+from typing import Any, Optional
 
 from nsync.signing import SigningKey
 from nsync.testbed.layout import free_ports
@@ -26,6 +25,7 @@ from tests.support.fixed_keys import known
 from tests.support.network.bare_node import LOOPBACK, Config
 from tests.support.network.proxy import Proxy
 from tests.support.simulator.federation import NAMES, documents_of
+from tests.support.waiting import until
 
 EIGHT = (*NAMES, "virgo")
 ROOT = Path(__file__).parents[3]
@@ -120,7 +120,9 @@ class BareFederation:
             found[:] = await self.states(*names)
             return all(state == found[0] and not state["waits"] for state in found)
 
-        await until(same, seconds_max, lambda: "\n".join(str(state["digests"]) for state in found) + self.said())
+        await until(
+            same, lambda: "\n".join(str(state["digests"]) for state in found) + self.said(), seconds_max, POLL_S
+        )
         return found
 
     def said(self) -> str:
@@ -193,7 +195,7 @@ class Process:
         """Waits until a failpoint has killed the process."""
         assert self._child is not None
         child = self._child
-        await until(lambda: child.returncode is not None, seconds_max, lambda: f"{self.name} lives:\n{self.said()}")
+        await until(lambda: child.returncode is not None, lambda: f"{self.name} lives:\n{self.said()}", seconds_max)
         code = await self._end()
         assert code == -9, f"{self.name} ended with exit code {code}. Its log:\n{self.said()}"
 
@@ -211,11 +213,3 @@ class Process:
     def said(self) -> str:
         """Returns the log of the process, with those of earlier processes on this database."""
         return self._log.read_text(errors="replace") if self._log.exists() else ""
-
-
-async def until(holds: Callable[[], Union[bool, Awaitable[bool]]], seconds_max: float, what: Callable[[], str]) -> None:
-    """Waits until `holds()` is true. Fails after `seconds_max` with the text of `what()`."""
-    end = time.monotonic() + seconds_max
-    while not ((await found) if isinstance(found := holds(), Awaitable) else found):
-        assert time.monotonic() < end, f"not within {seconds_max:g} s: {what()}"
-        await asyncio.sleep(POLL_S)

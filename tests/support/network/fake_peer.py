@@ -22,6 +22,7 @@ from nsync.transport.ports import AsyncLog
 from tests.support.bridge.curating import settle_and_compare
 from tests.support.nodes import LOOPBACK, Site
 from tests.support.stores.fixed_charter import WithoutDocuments
+from tests.support.waiting import wait_until
 
 
 @dataclass
@@ -85,7 +86,7 @@ def played(site: Site, behaviour: Behaviour) -> Iterator[None]:
 
     thread = threading.Thread(target=lambda: loop.run_until_complete(serve()))
     thread.start()
-    assert ready.wait(10)
+    wait_until(ready.is_set, "the peer listens")
     try:
         yield
     finally:

@@ -43,6 +43,7 @@ from nsync.transport.protocol.author_numbers import Roster
 from nsync.transport.protocol.request_signature import authorization
 from tests.support.network.store_log import History, StoreLog
 from tests.support.simulator.federation import bare, instance
+from tests.support.waiting import TimedOut, until
 
 NAMES = "sghxy"
 KEYS = {name: SigningKey(bytes([number]) * 32) for number, name in enumerate(NAMES, 1)}
@@ -118,11 +119,12 @@ class Attack:
         running = [asyncio.ensure_future(task) for task in tasks]
         print("ready", flush=True)
         await asyncio.get_running_loop().run_in_executor(None, sys.stdin.read)
-        until = time.monotonic() + ANSWERED_S_MAX
-        while time.monotonic() < until and any(
-            set(self.answers.get(kind, ())) <= {"429", "503"} for kind in self.kinds
-        ):
-            await asyncio.sleep(0.1)
+
+        def are_all_answered() -> bool:
+            return all(set(self.answers.get(kind, ())) - {"429", "503"} for kind in self.kinds)
+
+        with suppress(TimedOut):  # the test judges the answers
+            await until(are_all_answered, "an answer to each kind", ANSWERED_S_MAX, pause_s=0.1)
         print(json.dumps(self.answers), flush=True)
         assert listening.is_serving() and not any(task.done() for task in running), "an attack has ended early"
         os._exit(0)  # the open connections need no orderly end

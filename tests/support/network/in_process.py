@@ -31,11 +31,13 @@ from nsync.transport.protocol import messages, sync_plan
 from nsync.transport.protocol.request_signature import authorization
 from tests.support.simulator.federation import bare, instance
 from tests.support.stores.fixed_charter import WithoutDocuments
+from tests.support.waiting import until
 
 Test = Callable[..., Coroutine[None, None, None]]
 HEADER = struct.Struct(">16sQQ")
 HELLO = messages.encode_hello(bytes(16), bytes(16))
-WAIT_S = 10.0
+BEFORE_TIMERS_S = 10.0
+"""The limit of a wait for what a time-out or a back-off of the node would do later too."""
 AUTHORS = [AuthorId(bytes([number]) * 16) for number in range(37)]
 """Authors without a node, who have logs too."""
 PAST = tuple(InstanceKey(author, bytes(32), None) for author in AUTHORS)
@@ -223,16 +225,7 @@ async def running(nodes: Sequence[Node[Any]], gossip: bool = True, start: bool =
             if start:
                 await node.start(gossip)
         yield
-    await until(lambda: asyncio.all_tasks() == before, "no task is left")
-
-
-async def until(condition: Callable[[], bool], what: str, wait_s: float = WAIT_S) -> float:
-    """Waits for `condition`, at most `wait_s`. Returns how many seconds it took."""
-    begun = time.monotonic()
-    while not condition():
-        assert time.monotonic() - begun < wait_s, f"not within {wait_s} s: {what}"
-        await asyncio.sleep(0.005)
-    return time.monotonic() - begun
+    await until(lambda: asyncio.all_tasks() == before, "no task is left", BEFORE_TIMERS_S)
 
 
 def converged(*nodes: Node[MemoryLog]) -> Callable[[], bool]:

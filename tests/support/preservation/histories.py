@@ -22,6 +22,7 @@ from nsync.testbed.layout import RucioInstance
 from nsync.testbed.site import lent_rse
 from tests.support.preservation.world import Dataset, World
 from tests.support.testbeds import operate
+from tests.support.waiting import TimedOut
 
 FILES_MAX = 3
 """Keeps datasets so small that two losses often meet the same file."""
@@ -235,6 +236,8 @@ class History:
                 self.check_nothing_is_lost()
             except AssertionError as error:
                 raise AssertionError("\n".join([*self.steps, f"{step} FAILS: {error}"])) from error
+            except TimedOut as error:
+                raise TimedOut("\n".join([*self.steps, f"{step} HANGS: {error}"])) from error
             if did:
                 self.steps.append(f"{step} {did}")
                 done[step] += 1

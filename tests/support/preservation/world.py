@@ -29,6 +29,7 @@ from nsync.testbed.instance import client_environment, server_environment
 from nsync.testbed.layout import Layout, RucioInstance
 from nsync.testbed.site import lent_rse
 from tests.support.testbeds import NSYNC, open_directory, operate, rucio, run, running, succeed
+from tests.support.waiting import wait_until
 
 REACTION_S_MAX = 180
 POLL_S = 0.5
@@ -292,10 +293,7 @@ class World:
     ) -> None:
         """Waits until `holds()`, for so many `times` the usual limit. Otherwise fails with `seen()`
         and the last warnings."""
-        end = time.monotonic() + times * REACTION_S_MAX
-        while not holds():
-            assert time.monotonic() < end, f"not within {times * REACTION_S_MAX} s: {seen()}\n{self._logs()}"
-            time.sleep(pause_s)
+        wait_until(holds, lambda: f"{seen()}\n{self._logs()}", times * REACTION_S_MAX, pause_s)
 
     def _logs(self) -> str:
         logs = [at.log(role) for at in self.instances for role in ("daemons", "node")]

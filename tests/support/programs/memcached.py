@@ -10,14 +10,13 @@ from __future__ import annotations
 import os
 import socket
 import subprocess
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 from tests.support.plugins import left_out
+from tests.support.waiting import wait_for_port
 
 LOOPBACK = "127.0.0.1"
-START_S_MAX = 20.0
 
 _UNTIL_EOF = '"$@" & cat; kill $!; wait'
 """This shell script ends the program when its standard input is closed. That also happens when the
@@ -43,16 +42,5 @@ def serve() -> Iterator[str]:
         *(["-u", "nobody"] if os.geteuid() == 0 else []),
     ]
     with subprocess.Popen(["sh", "-c", _UNTIL_EOF, "sh", *command], stdin=subprocess.PIPE, start_new_session=True):
-        _await(port)
+        wait_for_port(port)
         yield f"{LOOPBACK}:{port}"
-
-
-def _await(port: int) -> None:
-    end = time.monotonic() + START_S_MAX
-    while True:
-        try:
-            socket.create_connection((LOOPBACK, port), timeout=1).close()
-            return
-        except OSError:
-            assert time.monotonic() < end, "memcached does not answer"
-            time.sleep(0.01)

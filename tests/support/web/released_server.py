@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import subprocess
 import sys
-import time
 import urllib.request
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -12,6 +11,7 @@ from contextlib import contextmanager
 from nsync.testbed.instance import gunicorn_config, server_environment
 from nsync.testbed.layout import RucioInstance
 from tests.support.released import RELEASED, environment_of
+from tests.support.waiting import wait_until
 
 SCOPE, RSE, START_S = "atlas.common", "WATCHED", 90
 
@@ -24,10 +24,7 @@ def await_server(instance: RucioInstance, is_up: bool) -> None:
         except OSError:
             return False
 
-    until = time.monotonic() + START_S
-    while answers() != is_up:
-        assert time.monotonic() < until, f"the server of {instance.name} is still {'down' if is_up else 'up'}"
-        time.sleep(0.2)
+    wait_until(lambda: answers() == is_up, f"the server of {instance.name} is {'up' if is_up else 'down'}", START_S)
 
 
 def of_release(environment: dict[str, str], is_released: bool) -> dict[str, str]:

@@ -16,8 +16,6 @@ import signal
 import subprocess
 import sys
 import threading
-import time
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -26,6 +24,7 @@ import pytest
 from nsync.client import FilesMissing, download_files
 from nsync.client.download import disk
 from tests.support import cli
+from tests.support.waiting import wait_until
 from tests.support.web.made_up_members import MadeUpFederation, Said, members  # noqa: F401 - a fixture
 
 LARGE = random.Random(0).randbytes(700_000)
@@ -266,21 +265,27 @@ def test_on_a_terminal_there_is_a_bar_and_ctrl_c_keeps_the_part(world: MadeUpFed
     world.atlas.fault = lambda *_: Said(body=LARGE, cut_at=0 if world.atlas.sent_bytes and release.wait() else 300_000)
     code = "import sys; sys.modules['rucio'] = None; from nsync.cli.main import main; main()"
     command, environment = [sys.executable, "-c", code, "download", "s:d"], {**os.environ, "TERM": "xterm"}
-    shown = b""
+    shown = bytearray()
+
+    def has_ended() -> bool:
+        try:
+            shown.extend(os.read(ours, 4096))
+        except OSError as error:
+            return not isinstance(error, BlockingIOError)
+        return False
+
     with subprocess.Popen(command, stderr=its, env=environment, preexec_fn=_hears_ctrl_c) as process:
         os.close(its)
         try:
             while b"300.0/700.0 kB" not in shown:
                 shown += os.read(ours, 4096)
-            began_s = time.monotonic()
+            os.set_blocking(ours, False)
             process.send_signal(signal.SIGINT)
-            with suppress(OSError):  # it has ended
-                while more := os.read(ours, 4096):
-                    shown += more
+            wait_until(has_ended, "it ends before it gives up on the silent storage", 50)
         finally:
             release.set()
             os.close(ours)
-    assert process.returncode == 130 and time.monotonic() - began_s < 50, shown
+    assert process.returncode == 130, shown
     assert b"1 not finished" in shown and b"the same command goes on" in shown and b"Traceback" not in shown
     assert here() == {"d/f~part": LARGE[:300_000]}
 

@@ -18,6 +18,7 @@ from nsync.web.limits import silence
 from nsync.web.limits.silence import SilentServers
 from nsync.web.query import other_instances
 from nsync.web.query.other_instances import ANSWER_S_MAX, Question, ask
+from tests.support.waiting import WAIT_S_MAX, wait_until
 
 GOOD = b'{"scope": "atlas.open", "name": "d1"}\n'
 
@@ -32,19 +33,16 @@ class Handler(BaseHTTPRequestHandler):
     def log_message(self, format: str, *args: object) -> None:
         pass
 
-    def send(self, *parts: bytes, status: int = 200, pause_s: float = 0, **headers: str) -> None:
+    def send(self, *parts: bytes, status: int = 200, **headers: str) -> None:
         self.send_response(status)
         for name, value in headers.items():
             self.send_header(name, value)
         self.end_headers()
         for part in parts:
             self.wfile.write(part)
-            time.sleep(pause_s)
 
 
 WAYS: dict[str, tuple[Callable[[Handler], None], str]] = {
-    "hangs": (lambda it: time.sleep(2 * ANSWER_S_MAX), "no answer in"),
-    "drips": (lambda it: it.send(*[b" "] * 20, pause_s=ANSWER_S_MAX / 10), "no answer in"),
     "never-ends": (lambda it: it.send(*[b" " * (1 << 20)] * ((ANSWER_BYTES_MAX >> 20) + 2)), "more than"),
     "redirects": (lambda it: it.send(status=302, Location="/good"), "HTTP 302"),
     "refuses": (lambda it: it.send(status=403, ExceptionMessage="no" * 999), "HTTP 403: nono"),
@@ -76,15 +74,25 @@ def url(monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
 
 
 def test_the_others_answer_in_time(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The slow servers never finish by themselves. The good one is asked after them, so it would
+    have no time left if they were asked in turn."""
+    has_returned = threading.Event()
+
+    def drip(handler: Handler) -> None:
+        handler.send()
+        while not has_returned.wait(ANSWER_S_MAX / 10):
+            handler.wfile.write(b" ")
+
+    monkeypatch.setitem(WAYS, "hangs", (lambda _: has_returned.wait(), "no answer in"))
+    monkeypatch.setitem(WAYS, "drips", (drip, "no answer in"))
     monkeypatch.setitem(WAYS, "good", (lambda it: it.send(GOOD), ""))
     monkeypatch.setitem(WAYS, "has-none", (lambda it: it.send(status=404, ExceptionClass="DataIdentifierNotFound"), ""))
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         port = closed.getsockname()[1]
         questions = {name: question(f"{url}/{name}") for name in WAYS}
-        began = time.monotonic()
         replies = ask({**questions, "is-down": question(f"http://127.0.0.1:{port}")})
-        assert time.monotonic() - began < ANSWER_S_MAX + 1
+    has_returned.set()
     assert [line["name"] for line in replies["good"].lines] == ["d1"]
     assert replies["has-none"].is_absent and replies["has-none"].problem is None
     assert "cannot be reached" in str(replies["is-down"].problem)
@@ -102,23 +110,19 @@ def test_a_silent_instance_is_waited_for_once(url: str, monkeypatch: pytest.Monk
 
     def answer(it: Handler) -> None:
         tokens.append(it.headers.get("X-Rucio-Auth-Token"))
-        is_back.wait(10)
+        is_back.wait(WAIT_S_MAX)
         it.send(GOOD)
 
     monkeypatch.setitem(WAYS, "ill", (answer, ""))
     asked = {"ill": question(f"{url}/ill")}
     assert "no answer" in str(ask(asked)["ill"].problem)
-    until = time.monotonic() + 1
-    while time.monotonic() < until:
+    for _ in range(20):
         assert "queried again when its server answers" in str(ask(asked)["ill"].problem)
         assert other_instances.ask_instances(f"{url}/ill").problem is not None, "a login does not wait either"
         time.sleep(0.05)
     assert tokens.count("token") == 1
     is_back.set()
-    until = time.monotonic() + 10
-    while ask(asked)["ill"].problem is not None:
-        assert time.monotonic() < until
-        time.sleep(0.05)
+    wait_until(lambda: ask(asked)["ill"].problem is None, "the instance is queried again")
 
 
 def test_a_busy_instance_is_asked_again_when_it_says(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
