@@ -16,6 +16,7 @@ from rucio.core import rule as core_rule
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 from sqlalchemy import event, text
 from sqlalchemy.exc import OperationalError
+from sqlalchemy.orm.exc import StaleDataError
 
 from nsync.core.namespace.keys import Did
 from nsync.failpoints import watched
@@ -35,6 +36,7 @@ from tests.support.databases.killed_processes import at, failpoint
 from tests.support.databases.polled import ask_for_audit, poll
 from tests.support.plugins.repetitions import times
 from tests.support.scenarios import daemons
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.postgres
 
@@ -266,6 +268,29 @@ def test_a_change_amid_a_changeset_is_published_before_it(members, which):
     assert len(atlas.conflicts()) == 1 and diff(cms).differences == []
 
 
+def test_a_user_who_waited_with_an_old_json_document_does_not_undo_a_changeset(members):
+    atlas, cms, _ = members
+    set_meta(atlas, FILES[0], {"colour": "red"})
+    settle([atlas, cms])
+    set_meta(atlas, FILES[0], {"colour": "blue"})
+    send(atlas, cms)
+    created, calls = cms.query("SELECT created_at FROM did_meta"), []
+
+    def begin_to_write():
+        calls.append(thread.submit(set_meta, cms, FILES[0], {"size": "large"}))
+        waiting = "SELECT 1 FROM pg_stat_activity WHERE wait_event_type = 'Lock'"
+        wait_until(lambda: cms.query(waiting), lambda: "the user does not wait")
+
+    with ThreadPoolExecutor(1) as thread, at(cms.engine, failpoint("apply-rows-written", 1), begin_to_write):
+        cms.bridge.work(atlas.now_ms)
+    assert value(cms, FILES[0], "colour") == "blue"
+    assert isinstance(calls[0].exception(), StaleDataError)
+    set_meta(cms, FILES[0], {"size": "large"})
+    settle([cms, atlas])
+    assert [value(atlas, FILES[0], name) for name in ("colour", "size")] == ["blue", "large"]
+    assert cms.query("SELECT created_at FROM did_meta") == created
+
+
 def test_a_did_that_is_added_after_the_check_is_not_overwritten(members, monkeypatch):
     atlas, cms, _ = members
     new, check = Did(SCOPE, "new"), LocalChanges.require_published
@@ -394,7 +419,8 @@ class Users:
 
         def repeat(step, pause_s):
             while not stop.wait(pause_s):
-                with suppress(*REFUSALS, OperationalError):  # such as NOWAIT; Rucio tries again
+                # Rucio's daemons try again: after NOWAIT, or if a file was detached under the judge.
+                with suppress(*REFUSALS, OperationalError, StaleDataError):
                     step()
                     self.done[step.__name__] += 1
 

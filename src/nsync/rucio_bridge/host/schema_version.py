@@ -35,7 +35,7 @@ COLUMNS = {
         "name rule_evaluation scope updated_at"
     ),
     "dataset_locks": "bytes length name rse_id scope updated_at",
-    "did_meta": "created_at meta name scope updated_at",
+    "did_meta": "created_at did_type meta name scope updated_at",
     "dids": (
         "account adler32 availability bytes campaign closed_at constituent created_at datatype did_type events"
         " expired_at guid hidden is_archive is_new is_open length lumiblocknr md5 monotonic name obsolete panda_id"

@@ -251,7 +251,9 @@ def write(session: Session, desired: Mapping[Fact, Optional[Entry]], actual: Map
         _changing(columns).run(connection, rows)
     _CHANGE_ATTACHMENTS.run(connection, files)
     add_up_events(session, eventful)
-    _PUT_JSON.run(connection, documents if holds_json(session) else ())
+    if documents and holds_json(session):
+        _REPLACE_JSON.run(connection, documents)
+        _ADD_JSON.run(connection, documents)
 
 
 def add_up_events(session: Session, files: Collection[Names]) -> None:
@@ -323,19 +325,33 @@ _CHANGE_ATTACHMENTS = BoundQuery(
 )
 _EVENTS = f"(SELECT sum(c.events) FROM {CONTENTS.name} c WHERE {same('c', *_DID)})"
 _ADD_UP_EVENTS = BoundQuery(_DID, lambda sql: sql.update(DIDS.name, f"events = {_EVENTS}, updated_at = :now", _AT_DID))
-_PUT_JSON = BoundQuery(
+_REPLACE_JSON = BoundQuery(
+    (*_DID, "kept", "gone"),
+    lambda sql: (
+        f"""
+    WITH was AS ({sql.delete(DID_META.name, _AT_DID)} RETURNING {DID_META.name}.*, s.kept, s.gone)
+    INSERT INTO {DID_META.name} (scope, name, did_type, meta, created_at, updated_at)
+    SELECT scope, name, did_type,
+        (CASE WHEN jsonb_typeof(meta) = 'object' THEN meta ELSE '{{}}' END
+            - ARRAY(SELECT jsonb_array_elements_text(CAST(gone AS jsonb)))) || CAST(kept AS jsonb),
+        created_at, :now
+    FROM was
+    """
+    ),
+)
+"""Changes some keys, by deleting each row and inserting it again.
+
+Rucio reads the JSON without a lock, and writes it back whole. After an UPDATE, a user who has
+waited for this transaction would undo its keys. This way, that user's call fails instead."""
+_ADD_JSON = BoundQuery(
     (*_DID, "kept", "gone"),
     lambda sql: (
         f"""
     INSERT INTO {DID_META.name} (scope, name, meta, created_at, updated_at)
-    SELECT s.scope, s.name,
-        (CASE WHEN jsonb_typeof(t.meta) = 'object' THEN t.meta ELSE '{{}}' END
-            - ARRAY(SELECT jsonb_array_elements_text(CAST(s.gone AS jsonb)))) || CAST(s.kept AS jsonb),
-        :now, :now
-    FROM {sql.rows} {sql.join(DID_META.name, "t", _AT_DID, is_outer=True)}
-    ON CONFLICT (scope, name) DO UPDATE SET meta = excluded.meta, updated_at = :now
+    SELECT s.scope, s.name, CAST(s.kept AS jsonb), :now, :now FROM {sql.rows}
+    ON CONFLICT (scope, name) DO NOTHING
     """
     ),
 )
-"""Changes some keys. Without a snapshot, the rows must be locked (`materialise.row_locks`)."""
+"""Adds the rows that are missing. Without a snapshot, the DIDs must be locked (`row_locks`)."""
 _DELETE_JSON = BoundQuery(_DID, lambda sql: sql.delete(DID_META.name, _AT_DID))
