@@ -419,7 +419,7 @@ class Users:
 
         def repeat(step, pause_s):
             while not stop.wait(pause_s):
-                # Rucio's daemons try again: after NOWAIT, or if a file was detached under the judge.
+                # Daemons try again: after NOWAIT, or if a file was detached under the judge.
                 with suppress(*REFUSALS, OperationalError, StaleDataError):
                     step()
                     self.done[step.__name__] += 1

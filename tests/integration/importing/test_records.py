@@ -92,6 +92,7 @@ def test_records_are_drafts_until_they_are_published_and_then_equal_at_a_peer(si
     assert "2 unchanged" in imported(atlas, records)
     assert everything(atlas) == before
 
+    assert "DOI changed" in imported(atlas, [{**records[0], "doi": "10.5072/ATLAS.2"}], code=4)
     records[0] = record(1, odd[0], file("b.root", size=11), doi="10.5072/ATLAS.1")
     for options in ((), ("--dry-run",)):
         assert "2 files removed" in imported(atlas, records, *options, code=4)

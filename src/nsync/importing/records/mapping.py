@@ -32,8 +32,9 @@ RULES = {
     "no-doi": "have a doi that is no DOI, so it stands only in their document",
     "large-document": "are too large for a document, which is without their list of files",
 }
-"""Says what each rule does. The first three are about files, and the others about records."""
-OF_FILES = tuple(RULES)[:3]
+"""Says what each rule does."""
+OF_FILES = ("renamed", "short-checksum", "no-checksum")
+"""The rules that are about files. The others are about records."""
 
 SLASH = "--"
 RECORD_ID_MAX = (1 << 31) - 1
@@ -88,7 +89,7 @@ def mapped(record: Mapping[str, Any], scope: str, where: Places, state: Optional
     files: dict[str, ImportedFile] = {}
     for one in (_file(one, scope, where, applied) for one in listed):
         same = files.setdefault(one.name, one)
-        if same[:5] != one[:5]:
+        if (same.bytes, same.adler32, same.md5) != (one.bytes, one.adler32, one.md5):
             raise BadRecord(f"it lists {one.name} twice, with different sizes or checksums")
         files[one.name] = same._replace(replicas=tuple(dict.fromkeys(same.replicas + one.replicas)))
     if not files:

@@ -54,8 +54,10 @@ def rse_at(folders: Sequence[FileAddress], name: Optional[str] = None) -> Import
         if one.scheme not in _KNOWN or not one.host:
             raise ValueError(f"no RSE is made for {one.server}; add a non-deterministic one with 'rucio rse add'")
         prefix = ("//" if one.scheme == "root" else "/") + _folder(one.path)
-        protocols.append(StorageProtocol(*one[:3], prefix, _KNOWN[one.scheme][1], None, rank, rank))
-    if len({one[:3] for one in protocols}) < len(protocols):
+        protocols.append(
+            StorageProtocol(one.scheme, one.host, one.port, prefix, _KNOWN[one.scheme][1], None, rank, rank)
+        )
+    if len({folder.server for folder in folders}) < len(folders):
         raise ValueError("an RSE has one folder at each server; name a folder that has all the files")
     return ImportedRse(name or _name(folders[0]), tuple(protocols))
 
@@ -72,7 +74,7 @@ class Places:
 
     def replica(self, address: FileAddress) -> ImportedReplica:
         """Returns the replica at the RSE with the longest prefix. Raises ValueError."""
-        for prefix, name in self._folders.get(address[:3], ()):
+        for prefix, name in self._folders.get((address.scheme, address.host, address.port), ()):
             if address.path.startswith(prefix):
                 return ImportedReplica(name, address.path[len(prefix) :])
         if not self._may_add:

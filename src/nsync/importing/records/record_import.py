@@ -36,16 +36,6 @@ SOURCE = "records"
 """Names the source of all records, whatever files they were in."""
 BATCH_RECORDS, BATCH_FILES = 200, 10_000
 """Say with how many records or files a transaction is full."""
-_LOSSES = (
-    "file removed",
-    "files removed",
-    "replica removed",
-    "replicas removed",
-    " moved",
-    "DOI removed",
-    "DOI changed",
-)
-"""Holds the endings of the importer's changes that take something from readers."""
 
 
 class RecordOptions(NamedTuple):
@@ -158,10 +148,9 @@ class RecordImport:
         trial = self._importer if is_dry else Importer(self._database, SOURCE, self._options.account, dry_run=True)
         found = {}
         for one in trial.write(suspects):
-            if lost := [text for text in one.changes if text.endswith(_LOSSES)]:
-                why = (
-                    f"it is published, and this would mean {' and '.join(lost)}; if that is right, add --allow-removals"
-                )
+            if one.losses:
+                lost = " and ".join(one.losses)
+                why = f"it is published, and this would mean {lost}; if that is right, add --allow-removals"
                 found[one.did] = ImportOutcome(one.did, REFUSED, notes=(("removal", why),))
             elif is_dry:
                 found[one.did] = one
@@ -223,7 +212,7 @@ class RecordImport:
 
     def _provide(self, rse: ImportedRse) -> None:
         before = self._known.get(rse.name)
-        if before is not None and not {one[:4] for one in before} <= {one[:4] for one in rse.protocols}:
+        if before is not None and not set(map(_address, before)) <= set(map(_address, rse.protocols)):
             raise ConfigError(
                 f"the RSE {rse.name} has {_addresses(before)}, and its files would lose that address; give it with"
                 " --storage too, or choose another name with --rse"
@@ -242,7 +231,11 @@ def _is_private(rse: LocalRse) -> bool:
 
 
 def _addresses(protocols: Sequence[StorageProtocol]) -> str:
-    return " and ".join(f"{one.scheme}://{one.hostname}:{one.port}{one.prefix}" for one in protocols)
+    return " and ".join(map(_address, protocols))
+
+
+def _address(protocol: StorageProtocol) -> str:
+    return f"{protocol.scheme}://{protocol.hostname}:{protocol.port}{protocol.prefix}"
 
 
 # ---- Finds the published datasets that have something else than their records now give them.
@@ -264,10 +257,15 @@ def shrinking(session: Session, items: Sequence[ImportedDid]) -> list[ImportedDi
     files = {item.did: {names_of(Did(one.scope, one.name)): one for one in item.files} for item in items}
     dois, found = {item.did: item.opendata and item.opendata.doi for item in items}, set()
     rows = look_up(session, _COLUMNS, _PUBLISHED, ("o.scope", "o.name"), list(map(names_of, files)))
-    for scope, name, doi, *named, rse, path in rows:
+    for scope, name, doi, file_scope, file_name, rse, path in rows:
         did = Did(external(scope), name)
-        file = files[did].get(tuple(named))
-        lacks_replica = file is not None and path is not None and (rse, path) not in (one[:2] for one in file.replicas)
-        if doi not in (None, dois[did]) or (named[0] and file is None) or lacks_replica:
+        file = files[did].get((file_scope, file_name))
+        if file is None:
+            is_lacking = file_name is not None
+        else:
+            is_lacking = path is not None and (rse, path) not in (
+                (replica.rse, replica.path) for replica in file.replicas
+            )
+        if is_lacking or doi not in (None, dois[did]):
             found.add(did)
     return [item for item in items if item.did in found]

@@ -33,8 +33,15 @@ OPEN_FILES = 200
 _Part = tuple[int, int]
 _Listed = tuple[int, str, str, Optional[str], Optional[int]]
 """Holds the number of a dataset in its batch, and the scope, name, GUID and events of a file."""
-_Sums = tuple[int, int, int]
-"""Holds the number of files, their bytes, and the sum of the hashes of their names."""
+
+
+class _Sums(NamedTuple):
+    """Sums up the listed files of a DID."""
+
+    files: int = 0
+    bytes: int = 0
+    names_hash: int = 0
+
 
 T = TypeVar("T")
 U = TypeVar("U")
@@ -179,23 +186,25 @@ class SourceReader:
                 found[index].counts += counts
                 found[index].misfits += misfits
         # Nothing can be attached to a closed dataset, so its row counts at least all that it has.
-        loose = {one: its for one, its in zip(range(len(batch)), sums) if not _is_sealed(batch[one].row, its)}
+        loose = {index: total for index, total in enumerate(sums) if not _is_sealed(batch[index].row, total)}
         if loose:
             those = [batch[index] for index in loose]
             counted = self._all(lambda one: self._calls.count(one.did), those)
-            if counted != [its[:2] for its in loose.values()] or self._listed(those, len) != [*loose.values()]:
+            if counted != [(total.files, total.bytes) for total in loose.values()] or self._listed(those, len) != [
+                *loose.values()
+            ]:
                 raise UnsureAnswer("its files do not agree with the source's count: it changes, or a list is cut")
         return found
 
     def _listed(self, batch: Sequence[PlannedDid], keep: Callable[[list[_Listed]], object]) -> list[_Sums]:
         """Hands the files to `keep`, in parts. Returns their sums for each DID."""
         places = {(one.did.scope, one.did.name): index for index, one in enumerate(batch)}
-        sums, some = [(0, 0, 0)] * len(batch), list[_Listed]()
+        sums, some = [_Sums()] * len(batch), list[_Listed]()
         for line in self._calls.files([one.did for one in batch]) if batch else ():
             index, guid = places[line["parent_scope"], line["parent_name"]], line["guid"] and line["guid"].lower()
             some.append((index, line["scope"], line["name"], guid, line["events"]))
             count, size, digest = sums[index]
-            sums[index] = count + 1, size + (line["bytes"] or 0), digest + hash(some[-1][1:3])
+            sums[index] = _Sums(count + 1, size + (line["bytes"] or 0), digest + hash((line["scope"], line["name"])))
             if len(some) == DIDS_MAX:
                 keep(some)
                 some = []
@@ -206,12 +215,12 @@ class SourceReader:
     def _described(self, spool: Spool, part: _Part) -> list[tuple[int, _Part, Counter[str], Counter[str]]]:
         """Asks for the replicas of listed files, and stores the files of each dataset."""
         listed: list[_Listed] = spool.get(part)
-        dids, storage = list(dict.fromkeys(Did(*one[1:3]) for one in listed)), self._storage
+        dids, storage = list(dict.fromkeys(Did(scope, name) for _, scope, name, _, _ in listed)), self._storage
         lines = self._replicas(dids, storage.best_schemes)
         more = self._metadata(dids) if self._choice.metadata == ALL else {}
         found = []
         for index, group in groupby(listed, key=lambda one: one[0]):
-            files, misfits = [], Counter[str]()
+            files, counts, misfits = [], Counter[str](), Counter[str]()
             for _, scope, name, guid, events in group:
                 did = Did(scope, name)
                 line = lines[did]
@@ -220,8 +229,10 @@ class SourceReader:
                 metadata = {key: value for key, value in (("guid", guid), ("events", events)) if value is not None}
                 sums = (line["bytes"], _checksum(line["adler32"], 8), _checksum(line["md5"], 32))
                 files.append((self._scopes.scope(scope), name, *sums, [*map(tuple, replicas)], more.get(did, metadata)))
-            counts = Counter(files=len(files), replicas=sum(len(one[5]) for one in files))
-            counts["nowhere"] = sum(not one[5] for one in files)
+                counts["files"] += 1
+                counts["replicas"] += len(replicas)
+                if not replicas:
+                    counts["nowhere"] += 1
             found.append((index, spool.put(files), counts, misfits))
         self._require_one_path(lines)
         self.files_read, self.sample = self.files_read + len(listed), dids[0]
@@ -300,7 +311,9 @@ def _why_it_waits(one: PlannedDid) -> str:
 
 
 def _is_sealed(row: SourceRow, sums: _Sums) -> bool:
-    return sums[0] == 1 if row.did_type == FILE else not row.is_open and (row.length, row.bytes or 0) == sums[:2]
+    if row.did_type == FILE:
+        return sums.files == 1
+    return not row.is_open and row.length == sums.files and (row.bytes or 0) == sums.bytes
 
 
 def _checksum(text: Optional[str], digits: int) -> Optional[str]:

@@ -164,10 +164,16 @@ def _columns(values: dict[str, Any]) -> dict[str, Any]:
     return {key: json.dumps(value) if key in _AMOUNTS else value for key, value in values.items()}
 
 
+_VALUES = [name for name in SourceDid._fields if name != "did"]
+
+
 def dids_of(connection: Connection, source: str) -> list[SourceDid]:
     """Returns the DIDs of a source."""
-    query = select(_DID.scope, _DID.name, *(_DID[name] for name in SourceDid._fields[1:]))
-    found = (SourceDid(Did(*row[:2]), *row[2:]) for row in connection.execute(query.where(_DID.source == source)))
+    query = select(_DID.scope, _DID.name, *(_DID[name] for name in _VALUES))
+    found = (
+        SourceDid(Did(scope, name), *values)
+        for scope, name, *values in connection.execute(query.where(_DID.source == source))
+    )
     return [one._replace(children=tuple(Did(*its) for its in json.loads(str(one.children)))) for one in found]
 
 
@@ -176,7 +182,7 @@ def put_dids(connection: Connection, source: str, dids: Collection[SourceDid]) -
     drop_dids(connection, source, [one.did for one in dids])
     rows = [
         {
-            **dict(zip(SourceDid._fields[1:], one[1:])),
+            **{name: getattr(one, name) for name in _VALUES},
             "source": source,
             "scope": one.did.scope,
             "name": one.did.name,

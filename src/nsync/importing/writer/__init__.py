@@ -5,13 +5,14 @@ An *item* is what a source gives at once: a dataset, a container, or a single fi
 its own DID and each DID in it. For each part, the importer keeps the values that it has written. A
 row that still has such a value is the importer's to change. Any other is somebody else's.
 
-    shapes.py     what a source gives, and what it gets back
-    importer.py   the transactions, and the order of the steps
-    wishes.py     turns an item into the values that each of its parts is to have
-    parts.py      stages these wishes, and reads them with Rucio's rows and what was written before
-    refusals.py   finds the items that cannot be written whole
-    merging.py    decides the values of one DID. Pure.
-    rows/         writes what differs, and removes what no item lists any more
-    dry_runs.py   remembers what a dry run would have written
-    reports.py    collects what has happened to each item
+    items.py          what a source gives, and what it gets back
+    importer.py       the transactions, the order of the steps, and dry runs
+    desired_state.py  turns an item into the values that each of its parts is to have
+    parts.py          stages these values, and reads Rucio's rows and what was written before
+    refusals.py       finds the items that cannot be written whole
+    merging.py        decides the values of one DID, without I/O
+    writing.py        writes what differs, and tells Rucio's daemons
+    prune.py          removes what no item lists any more
+    rses.py           makes the RSEs
+    reports.py        collects what has happened to each item
 """

@@ -173,7 +173,7 @@ class _Import:
                 reports[place].count("file", "corrected")
             writer.write(cases, reports)
         writer.parts.unlist(known)
-        prune.LettingGo(writer).of_items(known.values())
+        prune.Pruner(writer).remove_unlisted(known.values())
         writer.close()
         hidden = (
             report for item, report in zip(items, reports) if item.opendata and item.opendata.state == fields.SUSPENDED
@@ -223,8 +223,8 @@ class _Import:
     def remove(self, dids: Sequence[Did]) -> list[ImportOutcome]:
         writer, reports = self._writer(), self._reports(dids)
         ours = [report for report in reports.values() if report.id]
-        going = prune.LettingGo(writer)
-        going.prepare_removal(ours)
+        pruner = prune.Pruner(writer)
+        pruner.prepare_removal(ours)
         ids = [report.id for report in ours if not report.is_refused]
         writer.reports.update((report.id, report) for report in ours)
         is_ours = ITEMS.c.id.in_(ids)
@@ -233,7 +233,7 @@ class _Import:
         ).all():
             writer.reports[item].result = REMOVED
         self._tx.session.execute(update(PARTS).where(PARTS.c.item.in_(ids), PARTS.c.is_listed).values(is_listed=False))
-        going.of_items(ids)
+        pruner.remove_unlisted(ids)
         writer.close()
         self._tx.session.execute(delete(ITEMS).where(is_ours, ~exists().where(PARTS.c.item == ITEMS.c.id)))
         return [reports[did].outcome() for did in dids]
@@ -357,10 +357,11 @@ def _loaded(raw: bytes) -> Any:
 
 def _names(item: ImportedDid) -> Iterator[str]:
     """Yields what an item takes for itself: its DID, those of its files, its DOI and record id."""
-    yield ascii(item.did[1:])
-    yield from (ascii(file[:2]) for file in item.files)
-    yield from (ascii(one) for one in (item.opendata[2:] if item.opendata else ()) if one is not None)
+    yield ascii((item.did.scope, item.did.name))
+    yield from (ascii((file.scope, file.name)) for file in item.files)
+    if item.opendata is not None:
+        yield from (ascii(value) for value in (item.opendata.doi, item.opendata.record_id) if value is not None)
 
 
 def _children(item: ImportedDid) -> Iterator[str]:
-    return (ascii(child[1:]) for child in item.children)
+    return (ascii((child.scope, child.name)) for child in item.children)

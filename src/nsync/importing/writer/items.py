@@ -86,3 +86,5 @@ class ImportOutcome(NamedTuple):
     """Says what has changed, such as "3 files added"."""
     notes: tuple[tuple[str, str], ...] = ()
     """Holds a code and a sentence for why it was refused, or for each thing that was left out."""
+    losses: tuple[str, ...] = ()
+    """Those of the changes that take a file, an address or a DOI from readers."""

@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from itertools import groupby, islice
+from operator import attrgetter
 from typing import Any, NamedTuple, Optional
 
 from rucio.db.sqla.constants import DIDAvailability, ReplicaState
@@ -97,12 +98,14 @@ class PartStore:
         places of items that are left out, which may only grow."""
         if self._all is not None:
             for case in self._all:
-                case.wishes = [one for one in case.wishes if one[0] not in without]
+                case.wishes = [(place, wish) for place, wish in case.wishes if place not in without]
             yield [case for case in self._all if case.wishes]
             return
         found = streamed(self._session, _SORTED, {"without": list(without)})
-        groups = groupby(found, key=lambda row: row[:3])
-        cases = (ImportCase(Did(external(at[1]), at[2]), [_wish(row) for row in rows]) for at, rows in groups)
+        groups = groupby(found, key=attrgetter("turn", "scope", "name"))
+        cases = (
+            ImportCase(Did(external(scope), name), [_wish(row) for row in rows]) for (_, scope, name), rows in groups
+        )
         some = list(islice(cases, DIDS_MAX))
         self._all = some if len(some) < DIDS_MAX else None
         while some:
@@ -119,15 +122,18 @@ class PartStore:
         columns = f"{reader.columns}, o.state IS NOT NULL AS is_open_data, d.availability, d.created_at"
         with using_indexes(session.connection()):
             for row, _, entry in reader.entries(look_up(session, columns, reader.source, AT_DID, named)):
-                created[row[:2]] = row[-1] or datetime.min
-                for case in named[row[:2]]:
-                    case.row, case.is_lost = entry, row[-2] == DIDAvailability.LOST.value
-                    case.values = {**({fields.OPENDATA: DRAFT} if row[-3] else {}), **entry.stated()}
+                scope, name, *_, is_open_data, availability, created_at = row
+                created[scope, name] = created_at or datetime.min
+                for case in named[scope, name]:
+                    case.row, case.is_lost = entry, availability == DIDAvailability.LOST.value
+                    case.values = {fields.OPENDATA: DRAFT} if is_open_data else {}
+                    case.values.update(entry.stated())
                     if entry.closed is not None:
                         case.values[fields.CLOSED] = entry.closed
-            for row in look_up(session, f"c.scope, c.name, {RSE_ID}, c.path, c.state", "replicas c", AT_ROW, created):
-                for case in named[row[:2]]:
-                    case.values[AT + row[2]] = ((row[3] or "").lstrip("/"), _STATES[row[4]])
+            columns = f"c.scope, c.name, {RSE_ID}, c.path, c.state"
+            for scope, name, rse_id, path, state in look_up(session, columns, "replicas c", AT_ROW, created):
+                for case in named[scope, name]:
+                    case.values[AT + rse_id] = ((path or "").lstrip("/"), _STATES[state])
             for scope, name, item, since, source, raw, *flags in look_up(session, _PART, _PARTS, AT_ROW, created):
                 for case in named[scope, name] if since >= created[scope, name] else ():
                     case.parts[item] = ImportedPart(source, dict(codec.load(raw)), *flags)
@@ -157,8 +163,13 @@ class PartStore:
     def unlisted(self, items: Collection[int]) -> Iterator[dict[Did, dict[int, bool]]]:
         """Yields the DIDs that `items` list no more, some at a time. Each has the ids of these
         items, and whether they have attached it."""
-        groups = groupby(streamed(self._session, _UNLISTED, {"items": list(items)}), key=lambda row: row[:2])
-        found = ((Did(external(at[0]), at[1]), {row[2]: row[3] for row in rows}) for at, rows in groups)
+        if not items:
+            return
+        groups = groupby(streamed(self._session, _UNLISTED, {"items": list(items)}), key=attrgetter("scope", "name"))
+        found = (
+            (Did(external(scope), name), {item: is_attached for _, _, item, is_attached in rows})
+            for (scope, name), rows in groups
+        )
         while some := dict(islice(found, DIDS_MAX)):
             yield some
 
@@ -175,8 +186,9 @@ def _packed(identity: Optional[Identity], values: Values) -> bytes:
 
 
 def _wish(row: Sequence[Any]) -> tuple[int, Wish]:
-    identity, values = codec.load(row[4])
-    return row[3], Wish(identity and Identity(*identity), dict(values))
+    *_, place, packed = row
+    identity, values = codec.load(packed)
+    return place, Wish(identity and Identity(*identity), dict(values))
 
 
 _SORTED = text(

@@ -25,7 +25,7 @@ from nsync.importing.writer.desired_state import AT, MADE
 from nsync.importing.writer.items import UNCHANGED
 from nsync.importing.writer.merging import MergedValues
 from nsync.importing.writer.parts import AT_ROW, ImportCase, ImportedPart
-from nsync.importing.writer.reports import ItemReport
+from nsync.importing.writer.reports import ChangeKind, ItemReport
 from nsync.importing.writer.writing import ImportWriter
 from nsync.rucio_bridge.tables import opendata
 from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
@@ -34,77 +34,97 @@ from nsync.store.sql.queries import using_indexes
 _OWN_ROWS = {"replicas", "metadata"}
 """Names what holds a DID for `Removal`, and may be the import's own."""
 
+_Unlisted = Mapping[Did, Collection[int]]
+"""DIDs, each with the items that list it no more."""
 
-class LettingGo:
+
+class Pruner:
     """Removes rows within one transaction."""
 
     def __init__(self, writer: ImportWriter) -> None:
         self._writer, self._session, self._reports = writer, writer.tx.session, writer.reports
 
-    def of_items(self, items: Collection[int]) -> None:
-        """Removes what these items list no more: first all attachments, and then what is free."""
+    def remove_unlisted(self, items: Collection[int]) -> None:
+        """Removes what these items list no more."""
         writer = self._writer
-        for some in writer.parts.unlisted(items) if items else ():
-            links = [
-                (self._reports[item], Attachment(self._reports[item].did, did))
-                for did, its in some.items()
-                for item, is_attached in its.items()
-                if is_attached
-            ]
-            with using_indexes(writer.tx.connection):
-                there = writer.tx.rows.read([link for _, link in links])
-            writer.detach([link for _, link in links if link in there])
-            for report in (report for report, link in links if link in there):
-                report.count(report.holds, "removed")
+        # All attachments go first, since each would hold its file.
+        for unlisted in writer.parts.unlisted(items):
+            self._detach(unlisted)
         failpoint("import-detached")
+        # The keeper attaches the files that rules protect to its containers, which then hold them.
         writer.keeper.finish(f"an import of {writer.source}"[:64], int(time.time() * 1000))
-        for some in writer.parts.unlisted(items) if items else ():
-            self._let_go(some)
+        for unlisted in writer.parts.unlisted(items):
+            self._remove(unlisted)
 
-    def _let_go(self, unlisted: Mapping[Did, Collection[int]]) -> None:
-        writer = self._writer
-        cases = writer.parts.read([ImportCase(did) for did in unlisted])
-        parts: dict[tuple[Did, int], Optional[ImportedPart]] = {
-            (did, one): None for did in unlisted for one in unlisted[did]
-        }
-        cases = [
-            case for case in cases if any(case.parts[one].values for one in unlisted[case.did] if one in case.parts)
-        ]
-        free = {case.did for case in cases if not any(one.is_listed and one.values for one in case.parts.values())}
-        held = self._held([case for case in cases if case.did in free])
-        changing, results = list[ImportCase](), list[MergedValues]()
-        for case in (case for case in cases if case.did not in held):
-            found = writer.merge(case, {item: {} for item in unlisted[case.did] if item in case.parts})
-            # A DID that no item lists keeps its metadata while it stays. Open data are suspended.
-            keys = [key for key in found.changed if key.startswith(AT) or case.did not in free]
-            changing.append(case)
-            results.append(found._replace(changed={key: found.changed[key] for key in keys if key != fields.OPENDATA}))
-        writer.write_values(changing, results)
-        made = [
-            (case, result)
-            for case, result in zip(changing, results)
-            if case.did in free and any(MADE in part.values for part in case.parts.values())
-        ]
-        for case, result in made:
+    def _detach(self, unlisted: Mapping[Did, Mapping[int, bool]]) -> None:
+        reports: dict[Attachment, ItemReport] = {}
+        for did, items in unlisted.items():
+            for item, is_attached in items.items():
+                if is_attached:
+                    report = self._reports[item]
+                    reports[Attachment(report.did, did)] = report
+        with using_indexes(self._writer.tx.connection):
+            rows = self._writer.tx.rows.read(list(reports))
+        attached = [link for link in reports if link in rows]
+        self._writer.detach(attached)
+        for link in attached:
+            reports[link].count(reports[link].holds, "removed", ChangeKind.LOSS)
+
+    def _remove(self, unlisted: _Unlisted) -> None:
+        cases = []
+        for case in self._writer.parts.read([ImportCase(did) for did in unlisted]):
+            if any(case.parts[item].values for item in _dropped_by(case, unlisted)):
+                cases.append(case)
+        held = self._held([case for case in cases if _is_orphan(case)])
+        changing = [case for case in cases if case.did not in held]
+        results = [self._without_values(case, unlisted) for case in changing]
+        self._writer.write_values(changing, results)
+
+        # Only now is it known which replicas could go: a rule or a transfer may need one.
+        deletable, in_use = [], set()
+        for case, result in zip(changing, results):
+            if any(result.stated.values()):
+                in_use.add(case.did)
+            if not _is_orphan(case) or not any(MADE in part.values for part in case.parts.values()):
+                continue
             if any(key not in result.changed for key in case.values if key.startswith(AT)):
                 held[case.did] = "other replicas"
             elif _has_other_keys(case):
                 held[case.did] = "added metadata"
-        self._delete([case for case, _ in made if case.did not in held])
-        in_use = {case.did for case, result in zip(changing, results) if any(result.stated.values())}
+            else:
+                deletable.append(case)
+        self._delete(deletable)
+        self._update_parts(unlisted, cases, held, in_use)
+
+    def _without_values(self, case: ImportCase, unlisted: _Unlisted) -> MergedValues:
+        """Decides which values a DID loses with the items that have dropped it."""
+        result = self._writer.merge(case, {item: {} for item in _dropped_by(case, unlisted)})
+        changed = dict(result.changed)
+        changed.pop(fields.OPENDATA, None)  # open data are suspended instead
+        if _is_orphan(case):  # it keeps its metadata while it stays
+            changed = {key: value for key, value in changed.items() if key.startswith(AT)}
+        return result._replace(changed=changed)
+
+    def _update_parts(
+        self, unlisted: _Unlisted, cases: Sequence[ImportCase], held: Mapping[Did, str], in_use: Collection[Did]
+    ) -> None:
+        """Forgets the unlisted parts, except those that a later import must look at again."""
+        updates: dict[tuple[Did, int], Optional[ImportedPart]] = {
+            (did, item): None for did, items in unlisted.items() for item in items
+        }
         for case in cases:
-            for item in (item for item in unlisted[case.did] if item in case.parts):
+            for item in _dropped_by(case, unlisted):
                 part = case.parts[item]
-                is_suspended = case.did not in free and fields.OPENDATA in part.values
+                is_suspended = fields.OPENDATA in part.values and not _is_orphan(case)
                 if not (case.did in held or case.did in in_use or is_suspended):
                     continue
                 if part.is_attached:
-                    parts[case.did, item] = part._replace(is_attached=False)
+                    updates[case.did, item] = part._replace(is_attached=False)
                 else:
-                    del parts[case.did, item]
+                    del updates[case.did, item]  # the stored part is right as it is
                 if case.did in held and self._reports[item].result != UNCHANGED:
-                    self._reports[item].count("file", f"kept for {held[case.did]}")
-        writer.parts.write(parts)
+                    self._reports[item].count("file", f"kept for {held[case.did]}", ChangeKind.RETAINED)
+        self._writer.parts.write(updates)
 
     def _held(self, cases: Sequence[ImportCase]) -> dict[Did, str]:
         """Returns those of the DIDs that stay whole, each with what holds it."""
@@ -132,7 +152,8 @@ class LettingGo:
         links: dict[tuple[Did, int], Attachment] = {}
         for report, case in ours:
             held = holders.get(case.did, set()) - _OWN_ROWS - {"attachments"}
-            held.update(["added metadata"] if _has_other_keys(case) else [])
+            if _has_other_keys(case):
+                held.add("added metadata")
             values = dict(zip(("scope", "name"), names_of(case.did)), source=writer.source, item=report.id)
             with using_indexes(writer.tx.connection):
                 parents = self._session.execute(_PARENTS, values).all()
@@ -164,6 +185,16 @@ def suspend(writer: ImportWriter, reports: Sequence[ItemReport]) -> list[tuple[I
     for report, _ in public:
         report.change(f"set to {fields.SUSPENDED}")
     return items
+
+
+def _dropped_by(case: ImportCase, unlisted: _Unlisted) -> list[int]:
+    """Returns the items that have written a DID, and list it no more."""
+    return [item for item in unlisted[case.did] if item in case.parts]
+
+
+def _is_orphan(case: ImportCase) -> bool:
+    """Tells whether no item gives values to a DID any more."""
+    return not any(part.is_listed and part.values for part in case.parts.values())
 
 
 def _has_other_keys(case: ImportCase) -> bool:

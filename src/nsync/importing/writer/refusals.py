@@ -71,7 +71,7 @@ class Refusals:
         if not (case.row.identity.agrees(wanted) and report.id in case.parts):
             why = f"{did} is a {wanted} at the source, and a {case.row.identity} here"
             raise ItemRefused("content", f"{why}, which others use or have made; give it another name")
-        if any(new and not old for old, new in zip(case.row.identity[2:], wanted[2:])):
+        if any(new and not old for old, new in zip(_checksums(case.row.identity), _checksums(wanted))):
             report.note("checksum", f"{did} does not get its new checksum, since it is shared or others use it")
 
     def _compare(self, case: ImportCase, first: tuple[int, Wish], place: int, wish: Wish) -> None:
@@ -157,4 +157,8 @@ def _differs(case: ImportCase, wish: Wish) -> bool:
 def is_same(one: Identity, other: Identity) -> bool:
     """Tells whether two files have the same content: they are equal, or agree in a checksum that
     both have."""
-    return one == other or (one.agrees(other) and any(a and b for a, b in zip(one[2:], other[2:])))
+    return one == other or (one.agrees(other) and any(a and b for a, b in zip(_checksums(one), _checksums(other))))
+
+
+def _checksums(identity: Identity) -> tuple[Optional[bytes], Optional[bytes]]:
+    return identity.adler32, identity.md5

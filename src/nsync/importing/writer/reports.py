@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from enum import Enum, auto
 
 from nsync.core.namespace.keys import Did
 from nsync.importing.writer.items import CHANGED, CREATED, REFUSED, REMOVED, UNCHANGED, ImportOutcome
@@ -10,6 +11,14 @@ from nsync.importing.writer.items import CHANGED, CREATED, REFUSED, REMOVED, UNC
 
 class ItemRefused(Exception):
     """Says with a code and a sentence why an item cannot be written whole."""
+
+
+class ChangeKind(Enum):
+    """What a change means for the code that reads an outcome."""
+
+    ORDINARY = auto()
+    LOSS = auto()  # takes a file, an address or a DOI from readers
+    RETAINED = auto()  # a row stays although the source has dropped it
 
 
 class ItemReport:
@@ -23,7 +32,7 @@ class ItemReport:
         """Says what is in it, for people."""
         self.result = UNCHANGED
         self.files = self.bytes = 0
-        self._changes: Counter[tuple[str, str]] = Counter()
+        self._changes: Counter[tuple[str, str, ChangeKind]] = Counter()
         self._notes: dict[str, str] = {}
         self._more: Counter[str] = Counter()
 
@@ -31,15 +40,15 @@ class ItemReport:
     def is_refused(self) -> bool:
         return self.result == REFUSED
 
-    def count(self, noun: str, verb: str) -> None:
+    def count(self, noun: str, verb: str, kind: ChangeKind = ChangeKind.ORDINARY) -> None:
         """Counts one change, such as a "file" that was "added"."""
-        self._changes[noun, verb] += 1
+        self._changes[noun, verb, kind] += 1
         if self.result == UNCHANGED:
             self.result = CHANGED
 
-    def change(self, text: str) -> None:
+    def change(self, text: str, kind: ChangeKind = ChangeKind.ORDINARY) -> None:
         """Notes a change of the item itself."""
-        self.count("", text)
+        self.count("", text, kind)
 
     def note(self, code: str, sentence: str) -> None:
         """Notes what was left out. Of each code, the first one is told and the others are
@@ -56,13 +65,17 @@ class ItemReport:
 
     def outcome(self) -> ImportOutcome:
         """Returns what has happened."""
-        changes = tuple(
-            f"{number} {noun}{'' if number == 1 else 's'} {verb}" if noun else verb
-            for (noun, verb), number in self._changes.items()
-            if self.result != CREATED and (self.result != REMOVED or verb.startswith("kept"))
-        )
+        changes, losses = [], []
+        for (noun, verb, kind), number in self._changes.items():
+            if self.result == CREATED or (self.result == REMOVED and kind is not ChangeKind.RETAINED):
+                continue  # the result says it already
+            plural = "" if number == 1 else "s"
+            change = f"{number} {noun}{plural} {verb}" if noun else verb
+            changes.append(change)
+            if kind is ChangeKind.LOSS:
+                losses.append(change)
         notes = tuple(
             (code, f"{text} (and {self._more[code]} more like it)" if self._more[code] else text)
             for code, text in self._notes.items()
         )
-        return ImportOutcome(self.did, self.result, self.files, self.bytes, changes, notes)
+        return ImportOutcome(self.did, self.result, self.files, self.bytes, tuple(changes), notes, tuple(losses))

@@ -44,7 +44,9 @@ def _check(name: str, wanted: RseEntry) -> None:
     for protocol in wanted.protocols:
         if (problem := protocol_problem(protocol)) is not None:
             raise ConfigError(f"RSE {name} {problem}; import the replicas of another RSE")
-    if len({one[:3] for one in wanted.protocols}) < len(wanted.protocols):
+    if len({(protocol.scheme, protocol.hostname, protocol.port) for protocol in wanted.protocols}) < len(
+        wanted.protocols
+    ):
         raise ConfigError(f"RSE {name} would have two protocols with the same scheme, host and port; use two RSEs")
 
 

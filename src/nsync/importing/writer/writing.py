@@ -8,6 +8,7 @@ a rule on it has ended, and the reaper never deletes its bytes.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from operator import itemgetter
 from typing import Any, Optional
 
 from rucio.common.config import config_get_bool
@@ -32,7 +33,7 @@ from nsync.importing.writer.desired_state import AT, MADE, Values
 from nsync.importing.writer.items import CREATED, DRAFT
 from nsync.importing.writer.merging import MergedValues, merged, with_state
 from nsync.importing.writer.parts import AT_ROW, ImportCase, ImportedPart, PartStore
-from nsync.importing.writer.reports import ItemReport
+from nsync.importing.writer.reports import ChangeKind, ItemReport
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.keeping.keeper import Keeper
 from nsync.rucio_bridge.materialise.collections import CollectionWriter
@@ -113,14 +114,19 @@ class ImportWriter:
         """Takes the DOIs and record ids that other DIDs have out of `wishes`."""
         for column in opendata.UNIQUE_COLUMNS:
             key = column.field
-            wanting = [(case.did, *one) for case, its in zip(cases, wishes) for one in its.items() if key in one[1]]
+            wanting = [
+                (item, case.did, values)
+                for case, by_item in zip(cases, wishes)
+                for item, values in by_item.items()
+                if key in values
+            ]
             if not wanting:
                 continue
             owners = opendata.dids_with_any_case(self.tx.session, column, {values[key] for *_, values in wanting})
             for case, its in zip(cases, wishes):  # what they give up is free
                 if key in case.values and key in merged(case.values, case.parts, its, self.source).changed:
                     owners.pop(unique_name(key, case.values[key]), None)
-            for did, item, values in sorted(wanting, key=lambda one: one[1]):
+            for item, did, values in sorted(wanting, key=itemgetter(0)):  # the oldest item wins
                 if (owner := owners.setdefault(unique_name(key, values[key]), did)) != did:
                     said = f"its {_WORDS[key]} {values.pop(key)} was left out, since {owner} has it"
                     self.reports[item].note(_CODES[key], said)
@@ -212,7 +218,11 @@ class ImportWriter:
             return
         for table in ("locks", "sources"):
             rows = look_up(
-                self.tx.session, f"c.scope, c.name, {RSE_ID}", f"{table} c", AT_ROW, {at[:2] for at in going}
+                self.tx.session,
+                f"c.scope, c.name, {RSE_ID}",
+                f"{table} c",
+                AT_ROW,
+                {(scope, name) for scope, name, _ in going},
             )
             for case, result, key in [going.pop(at) for at in set(map(tuple, rows)) if at in going]:
                 del result.changed[key]
@@ -284,17 +294,29 @@ def _count(report: ItemReport, case: ImportCase, identity: Optional[Identity], i
 def _count_values(report: ItemReport, case: ImportCase, changed: Values) -> None:
     for key, value in changed.items():
         if key.startswith(AT):
-            was = case.values.get(key)
-            verb = "removed" if value is None else "added" if was is None else "moved" if was[0] != value[0] else ""
-            report.count("replica", verb or f"set to {value[1]}")
+            _count_replica(report, case.values.get(key), value)
         elif key == fields.CLOSED:
             report.change("closed" if value else "reopened")
         elif key == fields.OPENDATA:
             report.change(f"set to {value}")
         elif key in _WORDS:
-            report.change(f"{_WORDS[key]} {'removed' if value is None else 'changed'}")
+            kind = ChangeKind.LOSS if key == fields.DOI else ChangeKind.ORDINARY
+            report.change(f"{_WORDS[key]} {'removed' if value is None else 'changed'}", kind)
         else:
             report.count("metadata value", "changed")
+
+
+def _count_replica(report: ItemReport, before: Optional[tuple[str, str]], after: Optional[tuple[str, str]]) -> None:
+    if after is None:
+        report.count("replica", "removed", ChangeKind.LOSS)
+    elif before is None:
+        report.count("replica", "added")
+    else:
+        (old_path, _), (path, state) = before, after
+        if path != old_path:
+            report.count("replica", "moved", ChangeKind.LOSS)
+        else:
+            report.count("replica", f"set to {state}")
 
 
 _SIZES = text(f"SELECT {RSE_ID}, c.bytes FROM replicas c WHERE c.scope = :scope AND c.name = :name")
@@ -349,9 +371,11 @@ class DaemonMessages:
     def closed(self, collections: Collection[Did]) -> None:
         """Announces closed collections with their sizes. Subscriptions may match them again."""
         columns, names = "c.scope, c.name, c.bytes, c.length, c.events", list(map(names_of, collections))
-        rows = list(look_up(self._session, columns, "dids c", _LINK[:2], names))
-        sizes = ("bytes", "length", "events")
-        self._add(("CLOSE", Did(external(row[0]), row[1]), dict(zip(sizes, row[2:]))) for row in rows)
+        rows = list(look_up(self._session, columns, "dids c", AT_ROW, names))
+        self._add(
+            ("CLOSE", Did(external(scope), name), {"bytes": size, "length": length, "events": events})
+            for scope, name, size, length, events in rows
+        )
         if rows and config_get_bool("subscriptions", "reevaluate_dids_at_close", False, False, session=self._session):
             dids = [{"scope": InternalScope(did.scope), "name": did.name} for did in collections]
             set_new_dids(dids, True, session=self._session)
