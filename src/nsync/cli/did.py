@@ -1,5 +1,5 @@
-"""`nsync did hide`, `unhide`, `withdraw`, `withdrawn`, `kept` and `release`: take data out of this
-Rucio or out of the shared namespace, and decide about the local copies of what others took out."""
+"""The subcommands of `nsync did` that list DIDs, take them out of this Rucio or the shared
+namespace, and decide about the local copies of what others took out."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
-"""Prepares the start of a node: makes its bridge, checks its tables, and copies the charter and
-the manifests."""
+"""Opens this instance: its bridge for a node or a command, or a snapshot for a report. It checks
+the tables, and copies the charter and the manifests."""
 
 from __future__ import annotations
 

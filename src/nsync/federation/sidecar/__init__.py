@@ -1,8 +1,7 @@
 """Makes a sidecar: a small Rucio database with an ordinary node, for data that are elsewhere
 (docs/operator/sidecar.md).
 
-database_url   reads the URL of its database
-making         checks that database, and writes rucio.cfg, before Rucio is imported
+making         checks its database, and writes rucio.cfg, before Rucio is imported
 tables         makes Rucio's tables
 """
 

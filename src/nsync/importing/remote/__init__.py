@@ -10,6 +10,8 @@
     removals.py    counts what a change would take away, and decides whether it may
     rounds.py      plans, reads and writes, once
     remotes.py     runs the rounds; lists, approves and forgets sources
+    tables.py      stores the sources, and when each DID was read
+    checks.py      tells `status` of sources that fail, wait or are stale
 
 Rucio sends the status 200 before it has read its rows. So a stream that ends early looks like a
 short list, and the absence of a line never says that something is gone.

@@ -1,16 +1,15 @@
 """Finds what is wrong with an instance. Each check stands once, as a row of `table.CHECKS`.
 
-    subject.py        what a check may read, and what it yields
     installation.py   the checks of the database, the configuration and the address
     completeness.py   the checks of whether public data are whole
     federation.py     the checks of the node, its peers, its clock, its keys and the charter
     data.py           the checks of the logs and of Rucio's rows
-    sources.py        the checks of other Rucios that are imported
     storage.py        the checks of shared and foreign RSEs
     waiting.py        the checks of what is parked, and of what is kept for local needs
     table.py          the table: code, cost, words and fix of each check
-    sentence.py       the sentence with which `nsync status` begins
     outputs.py        what `status`, `doctor`, /health/ready and the metrics show of the table
+
+A capability has its own checks in its `checks.py`. `instance.checks` has the types.
 
 To add a check, write a function that takes a `Subject` and yields a `Fault` for each thing that is
 wrong. Give it a row in the table, and one in docs/operator/troubleshooting.md.

@@ -1,6 +1,9 @@
 """Tells who holds copies of public data.
 
+count       counts them in Rucio's rows, and decides what is a copy
+job         counts the datasets that are due
+checks      tells `status` of too few copies
 selection   turns what operators type into public datasets
-copy_list   lists them with their copies, and sums them up
-doubts      tells why a count may not be true now
+report      lists them with their copies, and sums them up
+staleness   tells why a count may not be true now
 """

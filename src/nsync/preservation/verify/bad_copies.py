@@ -2,7 +2,7 @@
 
 FOUND ──┬── too many ──► HELD ──consent──┐
         ├────────────────────────────────┴─► DECLARED: Rucio fetches the file
-        └──► UNREPAIRED: a condition of `declaring` is not met, and no row of Rucio has changed
+        └──► UNREPAIRED: a condition of `declare_bad` is not met, and no row of Rucio has changed
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ from nsync.core.namespace import checks
 from nsync.core.namespace.checks import BadFile, SignedCheck
 from nsync.core.namespace.keys import Did, Rse
 from nsync.core.namespace.ops import Assert, Retract, Statement, encode_op
-from nsync.preservation.copies import count as results
+from nsync.preservation.copies.count import signed_checks
 from nsync.preservation.verify import bad_copies, progress
 from nsync.preservation.verify.progress import Verified
 from nsync.rucio_bridge.database import RucioTransaction
@@ -43,7 +43,7 @@ def sign(tx: RucioTransaction, publisher: Publisher, rows: Sequence[Verified], n
     sign."""
     rses, shared = tx.rows.rses({one.rse_id for one in rows}), tx.rows.shared_rse_ids()
     facts = {one.rse_id: rses[one.rse_id].fact for one in rows if one.rse_id in shared and one.rse_id in rses}
-    before = results.signed_checks(tx, [(facts[one.rse_id], one.did) for one in rows if one.rse_id in facts])
+    before = signed_checks(tx, [(facts[one.rse_id], one.did) for one in rows if one.rse_id in facts])
     reported: dict[tuple[Did, str], int] = {}
     datasets = copies.of(tx.connection, {one.did for one in rows}).values()
     for did, rse_id, report in open_reports(tx.connection, tx.rows, datasets):

@@ -35,7 +35,7 @@ imported_part = Table(
 """Says what an item has written of itself, and of each DID in it (importing.parts)."""
 
 
-# ---- Defines the tables of the other Rucios that this instance imports (admin.importing.remote).
+# ---- Defines the tables of the other Rucios that this instance imports (importing.remote).
 # Nothing of them is published, and they hold no credential.
 
 

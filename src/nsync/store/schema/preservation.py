@@ -1,4 +1,5 @@
-"""Defines the tables of `nsync verify` (preservation.verify). Ids of RSEs have no dashes."""
+"""Defines the tables of `preservation`: verified files, counted copies and mirrors. Ids of RSEs
+have no dashes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Checks the requests of guests about RSEs and replicas (web.routes)."""
+"""Checks the requests of guests about RSEs and replicas (`routes`)."""
 
 from __future__ import annotations
 
