@@ -13,8 +13,9 @@ from sqlalchemy import Engine, text
 
 from nsync.clocks import wait_for_event
 from nsync.rucio_bridge.capture.outbox_watch import ALERT_LOOK_S, ALERT_S, LOOK_S, look_s
-from tests.support.bridge.outbox import LONG_S, SOON_S, in_thread, watched
+from tests.support.bridge.outbox import LONG_S, in_thread, watched
 from tests.support.databases.instances import Instance
+from tests.support.waiting import until
 
 
 def test_a_commit_of_rucio_wakes(federation: list[Instance]) -> None:
@@ -25,7 +26,7 @@ async def _wakes(atlas: Instance) -> None:
     async with watched(atlas.engine) as news:
         for name in ("d1", "d2", "d3"):
             await in_thread(lambda: atlas.add_did("atlas", name))  # noqa: B023
-            assert await wait_for_event(news, SOON_S), f"nobody was woken for {name}"
+            assert await news.comes(), f"nobody was woken for {name}"
             await in_thread(atlas.work)
             await asyncio.sleep(LONG_S)
             news.clear()
@@ -56,11 +57,11 @@ async def _broken(atlas: Instance, caplog: pytest.LogCaptureFixture) -> None:
     async with watched(atlas.engine) as news:
         assert not await wait_for_event(news, LONG_S)
         await in_thread(lambda: rename(atlas.engine, "nsync_outbox", "away"))
-        await asyncio.sleep(LONG_S)
-        assert not news.is_set() and "are found by the poll" in caplog.text
+        await until(lambda: "are found by the poll" in caplog.text, "the watch has failed")
+        assert not await news.comes()
         await in_thread(lambda: rename(atlas.engine, "away", "nsync_outbox"))
         await in_thread(lambda: atlas.add_did("atlas", "d1"))
-        assert await wait_for_event(news, SOON_S), "the watch works again"
+        assert await news.comes(), "the watch works again"
         assert "wake the node again" in caplog.text and caplog.text.count("are found by the poll") == 1
 
 

@@ -26,12 +26,13 @@ from nsync.rucio_bridge.drain.new_files import NewFiles
 from nsync.rucio_bridge.dry_run import dry_run
 from nsync.rucio_bridge.materialise.materialise import Materialise
 from nsync.store.sql.transactions import writing
-from tests.support.bridge.outbox import LONG_S, SOON_S, atlas, in_thread, outbox, watched
+from tests.support.bridge.outbox import LONG_S, atlas, in_thread, outbox, watched
 from tests.support.bridge.parking import accept
 from tests.support.bridge.scope_map import check_mapped_scope
 from tests.support.databases.instances import Instance, settle
 from tests.support.databases.killed_processes import at, failpoint
 from tests.support.databases.rucio_postgres import PostgresInstance
+from tests.support.waiting import until
 
 __all__ = ["atlas"]  # a fixture
 
@@ -297,7 +298,7 @@ async def _wakes(atlas: PostgresInstance) -> None:
         assert not await wait_for_event(news, LONG_S)
         for name in ("d1", "d2", "d3"):
             await in_thread(lambda: atlas.add_did("atlas", name))  # noqa: B023
-            assert await wait_for_event(news, SOON_S), f"nobody was woken for {name}"
+            assert await news.comes(), f"nobody was woken for {name}"
             await in_thread(atlas.work)
             await asyncio.sleep(2 * LOOK_S)
             news.clear()
@@ -319,7 +320,7 @@ async def _killed(atlas: PostgresInstance) -> None:
         atlas.engine.dispose()
         await asyncio.sleep(LONG_S)
         await in_thread(lambda: atlas.add_did("atlas", "d1"))
-        assert await wait_for_event(news, SOON_S)
+        assert await news.comes()
 
 
 def test_a_burst_wakes_some_five_times_a_second(atlas: PostgresInstance) -> None:
@@ -327,26 +328,26 @@ def test_a_burst_wakes_some_five_times_a_second(atlas: PostgresInstance) -> None
 
 
 async def _burst(atlas: PostgresInstance) -> None:
+    """Users write until the node was woken ten times. Load can only make that take longer."""
+    wake_ups, enough, began_s = 10, threading.Event(), time.monotonic()
     async with watched(atlas.engine) as news:
-        began, woken = time.monotonic(), 0
-        ended = threading.Event()
         with ThreadPoolExecutor(1) as users:
-            users.submit(_insert_many, atlas, ended)
-            while not ended.is_set() or not woken:
-                woken += await wait_for_event(news, LOOK_S)
-                news.clear()
-        assert 1 <= woken <= (time.monotonic() - began) / LOOK_S + 2
+            writer = users.submit(_insert_until, atlas, enough)
+            try:
+                await until(lambda: writer.done() or outbox(atlas), "the burst has begun")
+                for _ in range(wake_ups):
+                    assert await news.comes(), "the node is woken as long as the burst lasts"
+                    news.clear()
+                assert time.monotonic() - began_s >= (wake_ups - 1) * LOOK_S
+            finally:
+                enough.set()
+                writer.result()
 
 
-def _insert_many(atlas: PostgresInstance, ended: threading.Event) -> None:
-    try:
-        for i in range(100):
-            with atlas.engine.begin() as connection:
-                connection.execute(
-                    text("INSERT INTO nsync_outbox (kind, a) VALUES ('scope', :name)"), {"name": f"s{i}"}
-                )
-    finally:
-        ended.set()
+def _insert_until(atlas: PostgresInstance, enough: threading.Event) -> None:
+    while not enough.is_set():
+        with atlas.engine.begin() as connection:
+            connection.execute(text("INSERT INTO nsync_outbox (kind, a) VALUES ('scope', 'burst')"))
 
 
 # ---- a scope under another name

@@ -2,15 +2,15 @@
 names, and must show what the document shows.
 
 `...` stands for any text, and numbers of three digits or more may differ, as may times. Data need a
-moment to reach other instances, so a command is tried again until it shows what it should.
+moment to reach other instances, so each command waits until the testbed is at rest. A command that
+only reports is then repeated until it shows what it should. Any other is typed once.
 """
 
 from __future__ import annotations
 
 import re
 import shutil
-import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -19,9 +19,12 @@ import pytest
 from nsync.testbed import layout
 from nsync.testbed.instance import client_environment, reader_environment, server_environment
 from nsync.testbed.layout import Layout
+from nsync.testbed.programs.proxy import read_cut
 from tests.support.documentation import DOCUMENTS, ROOT, Step, steps
 from tests.support.programs.shells import Shell
+from tests.support.testbed_commands import query
 from tests.support.testbeds import open_directory, running
+from tests.support.waiting import COMMAND_PAUSE_S, wait_until
 
 pytestmark = [pytest.mark.servers, pytest.mark.postgres, pytest.mark.timeout(600)]
 
@@ -29,9 +32,18 @@ FIRST = ROOT / "docs/started/try_it.md"
 """The document that is played before each of the others."""
 OTHERS = [path for path in DOCUMENTS if path != FIRST and steps(path)]
 
-SHOWN_S = 60
+REST_S_MAX = 180
+"""A repair takes several rounds of Rucio's daemons."""
+REPORTS = re.compile(r"nsync (status|doctor|copies|query|peer ping|conflict list|did (list|withheld|withdrawn))\b")
+"""The commands that change nothing, and show what the background jobs of a node find out later."""
 ANSWERS = (0, 3, 4, 5)
 """The exit codes with which a command has done what it should (docs/operator/reference.md)."""
+UNFINISHED = {
+    "transfers": "SELECT 1 FROM requests",
+    "replicas to copy or repair": "SELECT 1 FROM replicas WHERE state IN ('B', 'C')",
+    "audits": "SELECT 1 FROM nsync_audit",
+    "changes to publish": "SELECT 1 FROM nsync_outbox",
+}
 
 
 class People:
@@ -55,6 +67,16 @@ class People:
             self._shells[who] = self._opened.enter_context(shell)
         return self._shells[who]
 
+    def unfinished_work(self) -> list[str]:
+        """Returns what the nodes and Rucio's daemons still have to do."""
+        instances = self._bed.instances
+        work = [f"{at.name}: {what}" for at in instances for what, sql in UNFINISHED.items() if query(at, sql)]
+        # The logs are read last, so that they have what has just left an outbox.
+        logs = [query(at, "SELECT author, applied FROM nsync_branch ORDER BY author") for at in instances]
+        if not read_cut(self._bed.partition) and any(log != logs[0] for log in logs):
+            work.append(f"the applied logs differ: {logs}")
+        return work
+
 
 @pytest.fixture(scope="module")
 def people() -> Iterator[People]:
@@ -71,12 +93,23 @@ def people() -> Iterator[People]:
 
 def play(document: Path, people: People) -> None:
     for step in steps(document):
-        until, pause_s = time.monotonic() + SHOWN_S, 0.5
-        while not does_as_shown(step, *(done := people.shell(step.who).type(step.command))):
-            where = f"{document.name}:{step.line}"
-            assert time.monotonic() < until, f"{where}: {step.command}\nended with code {done[1]}:\n{done[0]}"
-            time.sleep(pause_s)
-            pause_s = min(2 * pause_s, 4)
+        wait_until(lambda: not people.unfinished_work(), people.unfinished_work, REST_S_MAX, pause_s=0.2)
+        type_step(step, people.shell(step.who).type, f"{document.name}:{step.line}")
+
+
+def type_step(step: Step, type_command: Callable[[str], tuple[str, int]], where: str) -> None:
+    outcomes = []
+
+    def is_as_shown() -> bool:
+        seen, code = type_command(step.command)
+        outcomes.append(f"{where}: {step.command}\nended with code {code}:\n{seen}")
+        assert "Traceback" not in seen, outcomes[-1]
+        return does_as_shown(step, seen, code)
+
+    if REPORTS.match(step.command):
+        wait_until(is_as_shown, lambda: outcomes[-1], pause_s=COMMAND_PAUSE_S)
+    else:
+        assert is_as_shown(), outcomes[-1]
 
 
 def does_as_shown(step: Step, seen: str, code: int) -> bool:
@@ -112,3 +145,10 @@ def test_a_document_does_as_it_shows(document: Path, people: People) -> None:
 def test_a_difference_is_noticed(seen: str, code: int, is_as_shown: bool) -> None:
     step = Step(1, "atlas", "nsync query d1", "d1  DATASET  7063 bytes  2 files\n...\nold: 0:00:02\n")
     assert does_as_shown(step, seen, code) is is_as_shown
+
+
+def test_only_a_report_may_work_at_the_second_time() -> None:
+    outcomes = iter([("", 1), ("", 0)] * 2)
+    type_step(Step(1, "atlas", "nsync status", ""), lambda _: next(outcomes), "here")
+    with pytest.raises(AssertionError, match="ended with code 1"):
+        type_step(Step(2, "atlas", "nsync grant add cms atlas.common write", ""), lambda _: next(outcomes), "here")

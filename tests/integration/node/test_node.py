@@ -6,6 +6,7 @@ from __future__ import annotations
 import signal
 import socket
 import sqlite3
+import sys
 import time
 import urllib.request
 from collections.abc import Iterator
@@ -225,6 +226,22 @@ def test_a_node_whose_port_is_taken_says_so(bed: Federation) -> None:
 
 # ---- an unknown Rucio
 
+STEP_BEGINS = "a step of the bridge begins"
+NODE_THAT_LOGS_STEPS = f"""
+import logging
+from nsync.cli.main import main
+from nsync.rucio_bridge.bridge import Bridge
+
+work = Bridge.work
+
+def logged_work(*arguments, **options):
+    logging.getLogger("nsync").info("{STEP_BEGINS}")
+    return work(*arguments, **options)
+
+Bridge.work = logged_work
+main()
+"""
+
 
 def test_beside_an_unknown_rucio_schema_it_gossips_and_writes_no_rows(bed: Federation) -> None:
     atlas, cms = bed.site("atlas", ["atlas"]), bed.site("cms", ["cms"])
@@ -237,11 +254,14 @@ def test_beside_an_unknown_rucio_schema_it_gossips_and_writes_no_rows(bed: Feder
     what_users_changed = "SELECT count(*) FROM nsync_outbox WHERE kind <> 'rse'"
     waiting = ask(cms.path, what_users_changed)
 
-    node = cms.serve()
+    node = cms.start(program=(sys.executable, "-c", NODE_THAT_LOGS_STEPS, "serve"))
+    node.wait_for_ping()
     peer = Peer(bed, "atlas", "cms")
     assert peer.push(frames).stored == len(frames)
     wait_until(lambda: "Rucio's tables are not those of release" in node.said(), node.said)
-    time.sleep(1)  # enough for two rounds of the bridge
+    # The second step that begins from now on shows that a whole one has seen what was pushed.
+    steps = node.said().count(STEP_BEGINS)
+    wait_until(lambda: node.said().count(STEP_BEGINS) >= steps + 2, node.said)
     assert stored(cms.path) == peer.acknowledged
     assert applied(cms.path, atlas.author) == 0
     assert ask(cms.path, "SELECT count(*) FROM dids WHERE scope = 'atlas'") == [(0,)]

@@ -14,18 +14,41 @@ from nsync.rucio_bridge.capture.outbox_watch import Watch
 from tests.support.databases.instances import Instance
 from tests.support.databases.rucio_postgres import PostgresInstance
 from tests.support.programs.postgres import Server
+from tests.support.waiting import until
 
-SOON_S = 10.0
-"""The node wakes within a fraction of a second. The limit is so high for busy machines."""
+LOOKS_MAX = 8
+"""After so many jobs of its thread the watch has seen a commit, even if it had to connect again."""
 LONG_S = 1.0
 """Long enough for the watch to look several times."""
 
 
+class CountingExecutor(ThreadPoolExecutor):
+    jobs = 0
+
+    def submit(self, job, /, *arguments):
+        self.jobs += 1
+        return super().submit(job, *arguments)
+
+
+class News(asyncio.Event):
+    """The event that a watch sets when the node should wake."""
+
+    def __init__(self, executor: CountingExecutor) -> None:
+        super().__init__()
+        self._executor = executor
+
+    async def comes(self) -> bool:
+        """Tells whether the watch sets the event within its next looks, however long they take."""
+        last_job = self._executor.jobs + LOOKS_MAX
+        await until(lambda: self.is_set() or self._executor.jobs > last_job, "the watch looks")
+        return self.is_set()
+
+
 @asynccontextmanager
-async def watched(engine: Engine) -> AsyncIterator[asyncio.Event]:
-    """Watches the outbox of a database. Yields an event that is set when the node should wake."""
-    news = asyncio.Event()
-    with ThreadPoolExecutor(1) as executor:
+async def watched(engine: Engine) -> AsyncIterator[News]:
+    """Watches the outbox of a database."""
+    with CountingExecutor(1) as executor:
+        news = News(executor)
         task = asyncio.ensure_future(Watch(engine, executor, retry_s=0.2).run(news.set))
         try:
             yield news
