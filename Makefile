@@ -3,24 +3,37 @@ PYTHON ?= python3
 OLDEST_PYTHON ?= python3.9
 BIN := .venv/bin
 OLDEST := .venv/oldest
+PYTEST := $(BIN)/python -m pytest --numprocesses 2 --dist loadfile --no-loadscope-reorder -rfE
+# Folders or files below tests/, as in: make test-long PART="planted bridge/web"
+PART ?=
+TESTS = $(addprefix tests/,$(PART))
 
 # The tests start hundreds of processes. Each would compile every module again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: demo test test-oldest test-long check bench bench-quick constraints clean
+.PHONY: demo test test-system test-oldest test-long test-installation test-random check bench bench-quick constraints clean
 
 demo: .venv/testbed.stamp  ## three Rucio instances that share open data, start to end
 	$(BIN)/nsync demo
 
-test: .venv/dev.stamp  ## a fixed sample of all tests, real Rucio servers included; its last line names the programs that are missing
-	$(BIN)/python -m pytest --numprocesses 2 --dist loadfile --no-loadscope-reorder -rfE
+test: .venv/dev.stamp  ## the property suite, each promise once, and the demonstration; its last line names the programs that are missing
+	$(PYTEST) --tier=quick $(TESTS)
+
+test-system: .venv/dev.stamp  ## the other tests that each change must pass: processes, servers, sites and older releases
+	$(PYTEST) --tier=system $(TESTS)
 
 test-oldest: $(OLDEST)/stamp  ## the library and the daemon on Python 3.9, which Rucio's images have
 	$(OLDEST)/bin/python -m pytest -rfE tests/conformance tests/integration/library \
 		tests/integration/documentation/test_examples.py tests/integration/node/test_daemon.py
 
-test-long: .venv/dev.stamp  ## full numbers, random kills, mutation tests; started again it goes on after what passed at this commit
-	NSYNC_LONG=1 $(BIN)/python -m pytest --numprocesses 2 --dist loadfile --no-loadscope-reorder -rfE
+test-long: .venv/dev.stamp  ## both tiers with full numbers, and the long tests, such as planted faults; always the same cases
+	NSYNC_LONG=1 $(PYTEST) $(TESTS)
+
+test-installation: .venv/dev.stamp  ## installs from the package index: other Rucios, other Pythons, the oldest dependencies, the images
+	NSYNC_LONG=1 $(PYTEST) --tier=installation $(TESTS)
+
+test-random: .venv/dev.stamp  ## new random examples; add each one that fails as a fixed case
+	NSYNC_RANDOM=1 $(PYTEST) -m hypothesis $(TESTS)
 
 check: .venv/dev.stamp  ## the checks that every commit passes
 	$(BIN)/ruff check src tests benchmarks examples

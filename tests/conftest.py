@@ -24,7 +24,7 @@ from sqlalchemy import Engine
 from nsync.store.sql.stand_alone import create_tables, open_store
 from tests.support.programs import memcached, postgres
 
-pytest_plugins = ["tests.support.plugins.repetitions", "tests.support.plugins.whole_run"]
+pytest_plugins = ["tests.support.plugins.repetitions", "tests.support.plugins.tiers", "tests.support.plugins.whole_run"]
 
 # An `assert` in these helpers shows its values when it fails, as one in a test does.
 pytest.register_assert_rewrite(*(f"tests.support.{name}" for name in ("bridge", "network", "stores", "web")))

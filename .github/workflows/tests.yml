@@ -11,7 +11,7 @@ permissions:
 jobs:
   suite:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: ${{ github.event_name == 'schedule' && 240 || 90 }}
     strategy:
       fail-fast: false
       matrix:
@@ -32,7 +32,7 @@ jobs:
           sudo /usr/share/postgresql-common/pgdg/apt.postgresql.org.sh -y
           sudo apt-get install --yes postgresql-${{ matrix.postgresql }}
       - run: make check
-      - run: make ${{ github.event_name == 'schedule' && 'test-long' || 'test' }}
+      - run: make --keep-going ${{ github.event_name == 'schedule' && 'test-long test-installation test-random' || 'test test-system' }}
         env:
           NSYNC_PG_BIN: "/usr/lib/postgresql/${{ matrix.postgresql }}/bin"
           CI: ""  # mod_wsgi is built for one Python, so some tests are left out here; `whole` runs them

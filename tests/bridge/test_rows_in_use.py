@@ -3,7 +3,6 @@ local user (R7.1, R7.3). Rucio's own functions do that work."""
 
 import random
 import threading
-import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -100,9 +99,8 @@ def waited_for(instance, first, *then):
     """Runs a transaction of Rucio that goes on only when another one waits for it."""
 
     def finish():
-        deadline = time.monotonic() + 30
-        while not instance.query("SELECT 1 FROM pg_stat_activity WHERE :pid = ANY(pg_blocking_pids(pid))", pid=pid):
-            assert time.monotonic() < deadline, "nobody has waited"
+        blocked = "SELECT 1 FROM pg_stat_activity WHERE :pid = ANY(pg_blocking_pids(pid))"
+        wait_until(lambda: instance.query(blocked, pid=pid), "another transaction waits", pause_s=0)
         for statement in then:
             connection.execute(text(statement))
         connection.commit()

@@ -64,7 +64,7 @@ class Image:
         return re.findall(r"^rucio(?:.clients)?==.*", self.run("python3", "-m", "pip", "freeze"), re.M)
 
 
-@pytest.mark.long
+@pytest.mark.installation
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("release", ["38.6.0", "41.5.1"])
 def test_the_images_keep_their_rucio_and_have_nsync(release: str, tmp_path: Path) -> None:

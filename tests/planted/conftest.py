@@ -5,17 +5,33 @@ from pathlib import Path
 
 import pytest
 
-from tests.bridge.conftest import prepared, prepared_postgresql
+from tests.bridge.conftest import federation, prepared, prepared_postgresql, prepared_sqlite
 from tests.bridge.whole.conftest import prepared_pair
 from tests.support.bridge.held_files import Holder, holders
 from tests.support.bridge.restoring import machines
+from tests.support.databases.instances import Instance
 from tests.support.databases.prepared import Prepared
 from tests.support.web.odd_names_site import filled
 from tests.support.web.queried_server import server
 from tests.support.web.requested_server import world
 from tests.support.web.storage_site import Site
 
-__all__ = ["machines", "prepared", "prepared_pair", "prepared_postgresql", "server", "world"]
+__all__ = [
+    "federation",
+    "machines",
+    "prepared",
+    "prepared_pair",
+    "prepared_postgresql",
+    "prepared_sqlite",
+    "server",
+    "world",
+]
+
+
+@pytest.fixture
+def either(federation: list[Instance]) -> list[Instance]:
+    """Provides the instances on SQLite alone."""
+    return federation
 
 
 @pytest.fixture

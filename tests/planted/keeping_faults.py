@@ -12,7 +12,7 @@ from nsync.rucio_bridge.materialise import removals
 from nsync.rucio_bridge.materialise.parking import Parking
 from tests.planted.faults import Fault, function, method
 
-KEPT, LOGS, BACK = (f"bridge.keeping.test_{name}::test_" for name in ("kept_copies", "logs_go_on", "taking_back"))
+KEPT, LOGS, BACK = (f"bridge.keeping.test_{name}::" for name in ("kept_copies", "logs_go_on", "taking_back"))
 
 
 def _blind_to_sources(patch):
@@ -24,43 +24,43 @@ KEEPING_FAULTS = [
         Fault(
             f"the judge unlocks a file that its home {way}",
             method(Keeper, "note_detaching", lambda *_: None),
-            f"{KEPT}a_protected_copy_stays_whatever_its_home_does[{way}]",
+            f"{KEPT}test_a_protected_copy_stays_whatever_its_home_does[{way}]",
         )
         for way in ("loses", "reaps", "erases")
     ),
     Fault(
         "the undertaker erases what a locked rule has left",
         function(containers._move_lifetime, lambda *_: None),
-        f"{KEPT}a_locked_rule_still_holds_off_the_undertaker",
+        f"{KEPT}test_a_locked_rule_still_holds_off_the_undertaker",
     ),
     Fault(
         "a replica that a transfer reads parks its changeset",
         _blind_to_sources,
-        f"{KEPT}a_replica_that_a_transfer_reads_holds_back_only_its_row",
+        f"{KEPT}test_a_replica_that_a_transfer_reads_holds_back_only_its_row",
     ),
     Fault(
         "a file that is LOST here is no difference",
         method(Comparison, "_lost", lambda *_: ()),
-        f"{KEPT}a_foreign_file_that_the_necromancer_here_has_marked_lost_is_found_and_repaired",
+        f"{KEPT}test_a_foreign_file_that_the_necromancer_here_has_marked_lost_is_found_and_repaired",
     ),
     Fault(
         "an unexpected error stops the log",
         function(failures.is_passing, lambda _: True),
-        f"{LOGS}an_unexpected_error_parks_the_changeset_and_later_ones_go_on[while writing]",
+        f"{LOGS}test_an_unexpected_error_parks_the_changeset_and_later_ones_go_on[while writing]",
     ),
     Fault(
         "an RSE holds up its datasets",
         method(Parking, "leave_out", lambda _: False),
-        f"{LOGS}an_rse_that_does_not_fit_waits_alone_with_its_replicas[name_is_taken]",
+        f"{LOGS}test_an_rse_that_does_not_fit_waits_alone_with_its_replicas[name_is_taken]",
     ),
     Fault(
         "a detached file stays shared",
         method(Leaving, "_detached", lambda *_: set()),
-        f"{BACK}a_file_leaves_with_its_last_shared_collection",
+        f"{BACK}test_a_file_leaves_with_its_last_shared_collection",
     ),
     Fault(
         "a withdrawal has no effect",
         method(Sharing, "withdrawn", lambda *_: set()),
-        f"{BACK}a_grantee_cannot_bring_a_withdrawn_did_back",
+        f"{BACK}test_a_grantee_cannot_bring_a_withdrawn_did_back",
     ),
 ]

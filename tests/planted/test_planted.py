@@ -1,15 +1,17 @@
 """Tests that each planted fault is found by the test that the list names for it.
 
-Without the fault this test passes, as the rest of the suite shows.
+Only an assertion of that test counts. A time-out does not, nor does a fixture that fails, and the
+same test with the same fixtures must pass without the fault.
 """
 
 from __future__ import annotations
 
+import asyncio
 import importlib
 import inspect
+import subprocess
 from collections.abc import Callable
 from functools import partial
-from pathlib import Path
 
 import pytest
 
@@ -20,10 +22,12 @@ from tests.planted.log_faults import LOG_FAULTS
 from tests.planted.storage_faults import STORAGE_FAULTS
 from tests.planted.verify_faults import VERIFY_FAULTS
 from tests.planted.whole_faults import WHOLE_FAULTS
-from tests.support.databases.instances import Instance
-from tests.support.databases.prepared import SHARED, Prepared
+from tests.support.plugins import tiers
+from tests.support.waiting import TimedOut, wait_until
 
 ALL = [*FAULTS, *LOG_FAULTS, *GUEST_FAULTS, *WHOLE_FAULTS, *STORAGE_FAULTS, *KEEPING_FAULTS, *VERIFY_FAULTS]
+FAULT_BY_TEST = {fault.caught_by: fault for fault in ALL}
+TIME_OUTS = (TimedOut, TimeoutError, asyncio.TimeoutError, subprocess.TimeoutExpired)
 
 
 def find_test(fault: Fault) -> Callable[..., None]:
@@ -40,35 +44,58 @@ def test_a_fault_can_be_planted_and_names_its_test(fault: Fault, monkeypatch: py
     """It is cheap, and finds what a renamed function or test would break only in the long run."""
     fault.plant(monkeypatch)
     find_test(fault)
+    assert fault.caught_by.partition("::")[2].partition("[")[0] in tiers.tests_of_promises()
+
+
+def with_fixtures(test: Callable[..., None], request: pytest.FixtureRequest) -> Callable[[], None]:
+    """Makes the fixtures of a test now, and returns the test with them as arguments."""
+    return partial(test, **{name: request.getfixturevalue(name) for name in inspect.signature(test).parameters})
+
+
+def is_caught(test: Callable[[], None]) -> bool:
+    """Runs a test, and tells whether an assertion has failed. Raises any other error, and an
+    AssertionError that only reports a time-out."""
+    try:
+        test()
+    except AssertionError as error:
+        cause = error
+        while cause is not None:
+            if isinstance(cause, TIME_OUTS):
+                raise
+            cause = cause.__cause__ or cause.__context__
+        return True
+    return False
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("fault", ALL, ids=lambda fault: f"{fault.name} -> {fault.caught_by}")
 def test_a_planted_fault_is_caught(
-    fault: Fault,
-    prepared: dict[str, Path],
-    tmp_path: Path,
-    monkeypatch: pytest.MonkeyPatch,
-    request: pytest.FixtureRequest,
+    fault: Fault, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest
 ) -> None:
-    test = find_test(fault)
-    federation = [Instance(prepared[who], tmp_path, who, shared, durable=False) for who, shared in SHARED.items()]
-    given = {
-        "federation": federation,
-        "either": federation,
-        "prepared_sqlite": Prepared(prepared),
-        "monkeypatch": monkeypatch,
-        "tmp_path": tmp_path,
-    }
+    # The fixtures come first, so that none is made with the fault: later tests share some of them.
+    test = with_fixtures(find_test(fault), request)
     fault.plant(monkeypatch)
-    try:
-        with pytest.raises(AssertionError):
-            test(
-                **{
-                    name: given.get(name) or request.getfixturevalue(name)
-                    for name in inspect.signature(test).parameters
-                }
-            )
-    finally:
-        for instance in federation:
-            instance.close()
+    assert is_caught(test)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", FAULT_BY_TEST)
+def test_without_the_fault_its_test_passes(name: str, request: pytest.FixtureRequest) -> None:
+    with_fixtures(find_test(FAULT_BY_TEST[name]), request)()
+
+
+def test_a_time_out_is_no_caught_fault() -> None:
+    def times_out() -> None:
+        wait_until(lambda: False, "nothing", seconds_max=0)
+
+    def reports_a_time_out() -> None:
+        raise AssertionError("a step has failed") from TimedOut()
+
+    def fails() -> None:
+        raise AssertionError
+
+    assert is_caught(fails) and not is_caught(lambda: None)
+    with pytest.raises(TimedOut):
+        is_caught(times_out)
+    with pytest.raises(AssertionError, match="a step"):
+        is_caught(reports_a_time_out)

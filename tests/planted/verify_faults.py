@@ -7,7 +7,7 @@ from nsync.preservation.verify.local_copies import FileCopy
 from nsync.preservation.verify.scan import BadWindow
 from tests.planted.faults import Fault, function, method
 
-REPAIR = "bridge.copies.test_verify_repair::test_"
+REPAIR = "bridge.copies.test_verify_repair::"
 
 
 def _leave_it_to_the_necromancer(patch):
@@ -18,21 +18,21 @@ VERIFY_FAULTS = [
     Fault(
         "the necromancer finds a replica BAD after its source has gone",
         _leave_it_to_the_necromancer,
-        f"{REPAIR}two_holders_that_declare_at_the_same_time_lose_nothing",
+        f"{REPAIR}test_two_holders_that_declare_at_the_same_time_lose_nothing",
     ),
     Fault(
         "a replica that Rucio would not fetch again is declared bad",
         function(declare_bad.why_not_at, lambda *_: None),
-        f"{REPAIR}no_row_changes_unless_rucio_can_repair",
+        f"{REPAIR}test_no_row_changes_unless_rucio_can_repair",
     ),
     Fault(
         "a replica is declared bad although the right copy has gone",
         method(FileCopy, "is_like", lambda *_: True),
-        f"{REPAIR}the_transaction_that_declares_tests_the_conditions_again[source]",
+        f"{REPAIR}test_the_transaction_that_declares_tests_the_conditions_again[source]",
     ),
     Fault(
         "all files of a disk that is not mounted are declared bad",
         method(BadWindow, "is_too_bad", lambda *_: False),
-        f"{REPAIR}too_many_bad_files_stop_it_before_any_is_declared",
+        f"{REPAIR}test_too_many_bad_files_stop_it_before_any_is_declared",
     ),
 ]

@@ -26,7 +26,7 @@ from tests.support.importing.stock_rucio import StockRucio, tables_of
 from tests.support.nodes import Process
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.long, pytest.mark.servers, pytest.mark.postgres, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.installation, pytest.mark.servers, pytest.mark.postgres, pytest.mark.timeout(1200)]
 
 WAIT_S = 180
 SHOW = """

@@ -23,7 +23,7 @@ from tests.support.programs.venvs import ROOT, clean, fresh, run
 
 RUCIO = ("rucio==41.5.1",)
 VERSIONS = ("3.9", "3.12")
-pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]  # other Pythons run whole suites
+pytestmark = [pytest.mark.installation, pytest.mark.timeout(900)]  # other Pythons run whole suites
 
 PURE = ("tests/conformance", "tests/property/test_store.py", "tests/integration/library/test_namespace.py")
 """The tests of the library alone. The workflows run the whole suite on each version of Python."""

@@ -89,6 +89,7 @@ def kill(processes: Sequence[psutil.Process]) -> None:
     psutil.wait_procs(processes, timeout=30)
 
 
+@pytest.mark.quick
 def test_the_demonstration_ends_well(bed: Layout) -> None:
     """It comes first, because it counts everything."""
     report = demo.run(bed, 2, print)

@@ -194,10 +194,10 @@ def _read_without_an_account(at: Member) -> None:
     assert read("files", "7").startswith("root://127.0.0.1:9/")
 
 
-LONG = [pytest.param(one, True, marks=pytest.mark.long) for one in ("38.5.5", "38.6.1", *TESTED[:-1])]
+INSTALLED = [pytest.param(one, True, marks=pytest.mark.installation) for one in ("38.5.5", "38.6.1", *TESTED[:-1])]
 
 
-@pytest.mark.parametrize(("release", "with_dependencies"), [(OLDEST, False), *LONG])
+@pytest.mark.parametrize(("release", "with_dependencies"), [(OLDEST, False), *INSTALLED])
 def test_two_releases_federate(release: str, with_dependencies: bool) -> None:
     folders = {"cms": rucio_releases.installed(release, with_dependencies)}
     with federation(folders) as (atlas, cms):
@@ -260,7 +260,7 @@ def migrate(cms: Member) -> None:
     subprocess.run(command, env=server_environment(cms.instance), check=True)
 
 
-@pytest.mark.long
+@pytest.mark.installation
 @pytest.mark.parametrize("first", ["database", "package"])
 def test_rucio_is_upgraded_under_nsync(first: str) -> None:
     folders = {"cms": rucio_releases.installed(OLDEST, with_dependencies=True)}

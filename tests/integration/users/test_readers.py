@@ -58,7 +58,9 @@ def fetched_bytes(log: str, size: int) -> int:
     return sum(min(int(last or size) + 1, size) - int(first or 0) for first, last in ranges)
 
 
-@pytest.mark.parametrize("is_new", [False, pytest.param(True, marks=pytest.mark.long)], ids=["here", "new venv"])
+@pytest.mark.parametrize(
+    "is_new", [False, pytest.param(True, marks=pytest.mark.installation)], ids=["here", "new venv"]
+)
 def test_a_reader_finds_lists_cites_downloads_and_streams(bed: Layout, is_new: bool, tmp_path: Path) -> None:
     atlas, cms = bed.instances
     python = venvs.fresh(sys.executable, tmp_path / "venv", f"{venvs.ROOT}[client]") if is_new else sys.executable

@@ -47,7 +47,7 @@ def test_a_newer_release_gets_a_note(tmp_path: Path) -> None:
     assert found["release"] == "42.0.0rc1" and found["is_note"] and "is newer than" in found["problem"]
 
 
-@pytest.mark.long
+@pytest.mark.installation
 @pytest.mark.parametrize("old", ["35.9.2", "37.7.1"])
 @pytest.mark.parametrize("command", ["doctor", "status", "serve", "bridge install", "init --url https://localhost"])
 def test_a_release_without_open_data_is_refused(old: str, command: str, tmp_path: Path) -> None:
@@ -55,7 +55,7 @@ def test_a_release_without_open_data_is_refused(old: str, command: str, tmp_path
     assert done.returncode == 1 and f"Rucio {old} is installed" in done.stderr and "38 or later" in done.stderr
 
 
-@pytest.mark.long
+@pytest.mark.installation
 @pytest.mark.parametrize(
     ("installed", "fixed"), [("38.6.2", "38.6.3"), ("38.6.3", None), ("41.4.0", "41.5.0"), ("41.5.0", None)]
 )
@@ -64,7 +64,7 @@ def test_the_release_is_named_that_asks_who_may_publish(installed: str, fixed: O
     assert f"Rucio {fixed} fixes this" in said if fixed else "ok      who may publish" in said
 
 
-@pytest.mark.long
+@pytest.mark.installation
 @pytest.mark.parametrize("installed", release.TESTED[:-1])
 def test_the_commands_in_messages_exist_in_each_release(installed: str) -> None:
     program = """
