@@ -10,7 +10,7 @@ import click
 from nsync.cli import library, param_types
 from nsync.cli.options import examples
 from nsync.cli.output import Terminal, as_json
-from nsync.cli.signing import print_states, signs
+from nsync.cli.signing import print_states, signs_charter
 from nsync.core.charter import amendments
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.federation.signing import Signing
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     metavar="ID",
     help="Which one to sign, if several change the same organisation.",
 )
-@signs
+@signs_charter
 def approve(
     organisations: Sequence[str], proposal: Optional[str], signing: Signing, terminal: Terminal, json_: bool
 ) -> None:

@@ -16,9 +16,10 @@ import click
 from nsync.cli import library, param_types
 from nsync.cli.options import examples, json_option, yes_option
 from nsync.cli.output import FILE, Terminal, as_json
-from nsync.cli.signing import print_states, signs
+from nsync.cli.signing import print_states, signs_charter
 from nsync.core.charter import amendments
-from nsync.core.charter.charter import Charter, Instance, Place
+from nsync.core.charter.charter import Charter, Instance, Organisation, Place
+from nsync.core.charter.known_documents import KnownDocuments
 from nsync.federation.signing import Signing, sign_file
 from nsync.signing import SigningKey
 
@@ -58,7 +59,7 @@ def sign(path: Path, roots: Sequence[Path], yes: bool) -> None:
 
 @charter.command(epilog=examples("nsync charter expel dune"))
 @click.argument("organisation", type=param_types.NAME)
-@signs
+@signs_charter
 def expel(organisation: str, signing: Signing, terminal: Terminal, json_: bool) -> None:
     """Propose to expel ORGANISATION from the federation.
 
@@ -81,18 +82,25 @@ def show_charter(json_: bool) -> None:
     waiting = [one for one in known.proposals if known.is_of_own_line(one.document)]
     if json_:
         proposals = [{"document": one.document.plain(), "missing": list(one.missing)} for one in waiting]
-        as_json({**_content(current), "anchor": known.charter_chain()[-1].hex(), "proposals": proposals})
+        as_json({**_content(current, known), "anchor": known.charter_chain()[-1].hex(), "proposals": proposals})
         return
     click.echo(f"federation {current.name!r}, version {current.version}, id {current.federation.hex()}")
-    for one in current.organisations:
-        left = ", has left" if one.has_left else ""
-        click.echo(f"{one.name}: scopes {', '.join(one.scopes)}; DOIs {', '.join(one.dois) or 'none'}{left}")
-        for member in one.instances:
-            click.echo(f"  {member.name} at {member.url}{f', Rucio at {member.rucio}' if member.rucio else ''}")
-            for key in member.keys:
-                click.echo(f"    {key.key.hex()} {'signs' if key.ends is None else _revoked(key.ends)}")
+    for organisation in current.organisations:
+        if known.member(organisation.name) is None:
+            click.echo(f"{organisation.name}: admitted only on another line of the charter; its keys do not count here")
+        else:
+            _print_member(organisation)
     for proposal in waiting:
         click.echo(f"{amendments.title(proposal.document)} waits for signatures: {'; '.join(proposal.missing)}")
+
+
+def _print_member(member: Organisation) -> None:
+    left = ", has left" if member.has_left else ""
+    click.echo(f"{member.name}: scopes {', '.join(member.scopes)}; DOIs {', '.join(member.dois) or 'none'}{left}")
+    for instance in member.instances:
+        click.echo(f"  {instance.name} at {instance.url}{f', Rucio at {instance.rucio}' if instance.rucio else ''}")
+        for key in instance.keys:
+            click.echo(f"    {key.key.hex()} {'signs' if key.ends is None else _revoked(key.ends)}")
 
 
 def _revoked(ends: Sequence[Place]) -> str:
@@ -100,7 +108,7 @@ def _revoked(ends: Sequence[Place]) -> str:
     return f"revoked, valid up to {positions}" if ends else "revoked, and nothing that it signed is valid"
 
 
-def _content(current: Charter) -> dict[str, Any]:
+def _content(current: Charter, known: KnownDocuments) -> dict[str, Any]:
     return {
         "name": current.name,
         "version": current.version,
@@ -113,6 +121,7 @@ def _content(current: Charter) -> dict[str, Any]:
                 "scopes": list(one.scopes),
                 "dois": list(one.dois),
                 "has_left": one.has_left,
+                "on_other_line": known.member(one.name) is None,
                 "instances": [_instance(member) for member in one.instances],
             }
             for one in current.organisations

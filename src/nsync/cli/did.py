@@ -80,9 +80,8 @@ def withdraw(did: str, undo: bool, json_: bool) -> None:
     if json_:
         as_json({"did": did, "withdrawn": not undo, **result._asdict(), "open_here": list(map(str, result.open_here))})
     elif undo:
-        click.echo(
-            f"{did} is shared again" if result.shared else f"{did} is not withdrawn, and nothing PUBLIC holds it"
-        )
+        state = "is shared again" if result.shared else "will be shared when it is PUBLIC, or in a PUBLIC collection"
+        click.echo(f"the withdrawal is undone: {did} {state}")
     else:
         _print_withdrawn(did, result)
 

@@ -7,13 +7,13 @@ import click
 from nsync.cli import library
 from nsync.cli.options import examples
 from nsync.cli.output import Terminal
-from nsync.cli.signing import print_states, signs
+from nsync.cli.signing import print_states, signs_charter
 from nsync.federation.signing import Signing
 
 
 @click.command(epilog=examples("nsync leave", "nsync leave --forget"))
 @click.option("--forget", is_flag=True, help="First retract everything that this instance has published.")
-@signs
+@signs_charter
 def leave(forget: bool, signing: Signing, terminal: Terminal, json_: bool) -> None:
     """Leave the federation with this instance.
 

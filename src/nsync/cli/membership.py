@@ -16,7 +16,7 @@ from click.core import ParameterSource
 from nsync.cli import library, param_types
 from nsync.cli.options import examples, json_option
 from nsync.cli.output import FILE, Terminal, as_json
-from nsync.cli.signing import print_states, signs
+from nsync.cli.signing import print_states, signs_charter
 from nsync.core.charter.invitation import Invitation
 from nsync.federation.signing import Signing
 from nsync.rucio_bridge.host.sidecar import is_sidecar
@@ -144,7 +144,7 @@ def _describes_site(command: Callable[..., Any]) -> Callable[..., Any]:
     multiple=True,
     help="A prefix of DOIs to give up; may be repeated.",
 )
-@signs
+@signs_charter
 def init(
     federation: str,
     removed_dois: tuple[str, ...],
@@ -195,7 +195,7 @@ def invite(json_: bool) -> None:
 )
 @click.argument("invitation", type=param_types.NAME)
 @_describes_site
-@signs
+@signs_charter
 def join(
     invitation: str, serve: bool, service: bool, signing: Signing, terminal: Terminal, json_: bool, **described: Any
 ) -> None:

@@ -24,7 +24,7 @@ def signs(command: Command) -> Command:
 
     @wraps(command)
     def wrapped(*args: Any, roots: tuple[str, ...], yes: bool, **options: Any) -> None:
-        signing = Signing(roots, options.pop("export"), options.pop("imported"))
+        signing = Signing(roots, options.pop("export"), options.pop("imported"), options.pop("sign_both", False))
         if signing.export is not None and signing.imported is not None:
             raise click.UsageError("give --export first, and --import in its place when the file is signed")
         try:
@@ -48,6 +48,16 @@ def signs(command: Command) -> Command:
     ):
         wrapped = option(wrapped)
     return wrapped  # type: ignore[return-value]
+
+
+def signs_charter(command: Command) -> Command:
+    """Does what `signs` does, for a command that may sign a version of the charter."""
+    return click.option(
+        "--sign-both",
+        is_flag=True,
+        help="Sign although you have signed a competing version of the charter. First agree with all members that"
+        " nobody signs that one any more.",
+    )(signs(command))
 
 
 def print_states(states: Sequence[DocumentState], json_: bool) -> None:

@@ -16,7 +16,7 @@ from nsync.core.charter.known_documents import KnownDocuments
 from nsync.core.charter.prefixes import ListedEntry
 from nsync.errors import ConfigError
 from nsync.federation import revocations, stored
-from nsync.federation.signing import Signing, sign
+from nsync.federation.signing import Signing, check_competing, sign, signers
 from nsync.federation.stored import DocumentState
 from nsync.instance import config, names
 from nsync.instance.dialogue import Dialogue
@@ -69,9 +69,12 @@ def approve(
     for one in chosen:
         dialogue.note(str(one) if one.url is None else f"{one.entry['name']} will answer at {one.url}")
     made = [_signed_by_others(known, chosen) or amendments.charter_with(known, [one.entry for one in chosen])]
+    for name in sorted(set(organisations) - amendments.changed_in(made[0], known)):
+        dialogue.warn(f"the version that others have signed lacks {name}; approve it when that one is in effect")
     _review(known, made[0], dialogue)
+    check_competing(known, made, settings.me.organisation, signing, dialogue)
     signed = sign(known, made, signing, settings.root_key, dialogue)
-    return stored.states(stored.save(get_engine(), signed, settings.key_file), made)
+    return stored.states(stored.save(get_engine(), signed, settings.key_file, checked=known), made)
 
 
 def _review(known: KnownDocuments, charter: Document, dialogue: Dialogue) -> None:
@@ -104,8 +107,9 @@ def expel(organisation: str, signing: Signing, dialogue: Dialogue) -> list[Docum
         ends = revocations.final_ends(connection, known, organisation, dialogue)
     made = [amendments.charter_with(known, [amendments.leaving(known, organisation, ends)])]
     dialogue.note(f"Once it is expelled, {organisation} can never come back with this name or its scope prefixes.")
+    check_competing(known, made, settings.me.organisation, signing, dialogue)
     signed = sign(known, made, signing, settings.root_key, dialogue)
-    return stored.states(stored.save(engine, signed, settings.key_file), made)
+    return stored.states(stored.save(engine, signed, settings.key_file, checked=known), made)
 
 
 def _waiting(known: KnownDocuments, requests: Mapping[str, JoinRequest]) -> list[Asked]:
@@ -114,10 +118,10 @@ def _waiting(known: KnownDocuments, requests: Mapping[str, JoinRequest]) -> list
     found: dict[tuple[str, str], Asked] = {}
     for document in (one.document for one in amendments.open_proposals(known) if one.document.kind == CHARTER):
         changed, words = amendments.changed_in(document, known), prefixes.proposed_changes(document, known)
-        signers = [one.name for one in known.charter().organisations if not one.roots.isdisjoint(document.signatures)]
+        signed_by = signers(known, document)
         for entry in document.body["organisations"]:
             if entry["name"] in changed:
-                one = Asked(entry, words.get(entry["name"], ""), document.hash.hex()[:ID_DIGITS], signers=signers)
+                one = Asked(entry, words.get(entry["name"], ""), document.hash.hex()[:ID_DIGITS], signers=signed_by)
                 found[entry["name"], one.prefixes] = one
     found.update({(name, ""): Asked(one.organisation, url=one.url) for name, one in requests.items()})
     return list(found.values())

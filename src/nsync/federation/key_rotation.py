@@ -70,6 +70,10 @@ def rotate(
     if stolen or keys.fresh_file.exists() or not old:
         old = keys.replace(stolen, kept)
         if stolen:
+            dialogue.note(
+                "Branches that this database has not signed are void, unless you kept them. If one is yours, as after"
+                " a restore, 'nsync key rotate --keep SEQ:HASH' brings it back"
+            )
             return Rotation(keys.signed)
         if signing.imported is not None:
             return Rotation(keys.signed, "the old key is not revoked yet; run this command again, with --export")

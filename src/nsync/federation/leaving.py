@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
 from nsync.clocks import wall_ms
 from nsync.core.charter import amendments
 from nsync.core.charter.documents import Document
+from nsync.core.charter.known_documents import KnownDocuments
 from nsync.errors import ConfigError
 from nsync.federation import revocations, stored
 from nsync.federation.key_rotation import await_peers
-from nsync.federation.signing import Signing, sign
+from nsync.federation.signing import Signing, check_competing, sign
 from nsync.federation.stored import DocumentState
 from nsync.instance import config
 from nsync.instance.config import Settings
@@ -42,31 +43,63 @@ def leave(signing: Signing, dialogue: Dialogue, forget: bool = False) -> Departu
     entry = amendments.instance_entry(known, me.name, me.organisation)
     made: list[Document] = []
     if not all("ends" in one for one in entry["keys"]):
-        with bridge.engine.connect() as connection:
-            revocations.require_in_effect(connection, known, me.organisation)
-        if forget:
-            _require_retraction(bridge)
-        if signing.export is None and signing.imported is None:
-            signing.keys(settings.root_key)  # fails without a root key, before anything has changed
-        fate = (
-            "is retracted: it vanishes from the Rucios of the others, but stays in their logs"
-            if forget
-            else "stays with the others"
-        )
-        dialogue.note(f"What {me.name} has published {fate}.")
-        if is_last := _is_last_instance(settings):
-            dialogue.note(f"{me.organisation} can never come back with this name or its scope prefixes.")
-        dialogue.confirm(f"Leave the federation {settings.charter.name!r}?")
-        _end_log(settings, bridge, dialogue, forget)
-        with bridge.engine.connect() as connection:
-            ends = revocations.final_ends(connection, known, me.organisation, dialogue)
-        amendments.close_keys(entry, ends)
-        made.append(amendments.manifest_with(known, me.organisation, entry))
-        if is_last:
-            made.append(amendments.charter_with(known, [amendments.leaving(known, me.organisation, ends)]))
-        known = stored.save(bridge.engine, sign(known, made, signing, settings.root_key, dialogue), settings.key_file)
+        try:
+            _prepare(settings, bridge, known, signing, dialogue, forget)
+            _end_log(settings, bridge, dialogue, forget)
+            made = _last_documents(settings, bridge, known, dialogue)
+            signed = sign(known, made, signing, settings.root_key, dialogue)
+            known = stored.save(bridge.engine, signed, settings.key_file, checked=known)
+        except BaseException:  # also Ctrl-C, a "no", and an export
+            _warn_if_not_capturing(settings, bridge, dialogue)
+            raise
     stored.send(known, [one for one in settings.charter.instances if one.name != me.name and not one.is_closed])
     return Departure(me.name, stored.states(known, made))
+
+
+def _prepare(
+    settings: Settings, bridge: Bridge, known: KnownDocuments, signing: Signing, dialogue: Dialogue, forget: bool
+) -> None:
+    """Asks the operator, and raises ConfigError for each obstacle that shows before anything has
+    changed."""
+    me = settings.me
+    with bridge.engine.connect() as connection:
+        revocations.require_in_effect(connection, known, me.organisation)
+    if signing.export is None and signing.imported is None:
+        signing.keys(settings.root_key)  # fails without a root key
+    fate = "stays with the others"
+    if forget:
+        _require_retraction(bridge)
+        fate = "is retracted: it vanishes from the Rucios of the others, but stays in their logs"
+    dialogue.note(f"What {me.name} has published {fate}.")
+    if _is_last_instance(settings):
+        draft = amendments.charter_with(known, [amendments.leaving(known, me.organisation, {})])
+        check_competing(known, [draft], me.organisation, signing, dialogue)
+        dialogue.note(f"{me.organisation} can never come back with this name or its scope prefixes.")
+    dialogue.confirm(f"Leave the federation {settings.charter.name!r}?")
+    dialogue.note("waiting until every peer answers")
+    _require_peers(settings, authors=())  # the logs still grow, so they cannot be compared yet
+
+
+def _last_documents(settings: Settings, bridge: Bridge, known: KnownDocuments, dialogue: Dialogue) -> list[Document]:
+    """Returns the manifest that revokes all keys, and for a last instance the next charter."""
+    me = settings.me
+    with bridge.engine.connect() as connection:
+        ends = revocations.final_ends(connection, known, me.organisation, dialogue)
+    entry = amendments.instance_entry(known, me.name, me.organisation)
+    amendments.close_keys(entry, ends)
+    made = [amendments.manifest_with(known, me.organisation, entry)]
+    if _is_last_instance(settings):
+        made.append(amendments.charter_with(known, [amendments.leaving(known, me.organisation, ends)]))
+    return made
+
+
+def _warn_if_not_capturing(settings: Settings, bridge: Bridge, dialogue: Dialogue) -> None:
+    with bridge.engine.connect() as connection:
+        if settings.polling is None and triggers.missing(connection):
+            dialogue.warn(
+                f"{settings.me.name} has not left, but its triggers are removed, so changes in this Rucio are not"
+                " captured. To finish, run 'nsync leave' again. To stay, run 'nsync bridge install'"
+            )
 
 
 def _is_last_instance(settings: Settings) -> bool:
@@ -80,8 +113,16 @@ def _end_log(settings: Settings, bridge: Bridge, dialogue: Dialogue, forget: boo
     triggers.remove_live(bridge.engine)
     if forget:
         dialogue.note(f"retracted with {bridge.withdraw(wall_ms())} ops")
-    if (lacking := await_peers(settings, {one.author for one in settings.me.keys})) is not None:
-        raise ConfigError(f"not left yet: {lacking}. Let the node run, and run this again")
+    _require_peers(settings, {key.author for key in settings.me.keys})
+
+
+def _require_peers(settings: Settings, authors: Collection[bytes]) -> None:
+    """Raises ConfigError unless every peer answers, and has the whole logs of `authors`."""
+    if (lacking := await_peers(settings, authors)) is not None:
+        raise ConfigError(
+            f"not left yet: {lacking}. Let the node run, and run this again. If a member is gone for good, the others"
+            " expel it first: 'nsync charter expel NAME'"
+        )
 
 
 def _require_retraction(bridge: Bridge) -> None:

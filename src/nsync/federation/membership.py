@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple, Optional, TypeVar
 
 from nsync.clocks import wall_ms
-from nsync.core.charter import amendments, documents, prefixes
+from nsync.core.charter import amendments, documents, prefixes, splits
 from nsync.core.charter.charter import Organisation
 from nsync.core.charter.documents import CHARTER, Document
 from nsync.core.charter.invitation import SECRET_BYTES, Invitation
@@ -23,7 +23,7 @@ from nsync.errors import ConfigError, TransportError
 from nsync.federation import stored
 from nsync.federation.instance_files import InstanceFiles
 from nsync.federation.instance_setup import InstanceSetup, SiteOptions, Wishes, wishes
-from nsync.federation.signing import Signing, sign
+from nsync.federation.signing import Signing, check_competing, sign
 from nsync.federation.stored import DocumentState
 from nsync.instance import config, saved_charter
 from nsync.instance.config import egress_proxy
@@ -81,12 +81,13 @@ def found(
         dialogue.warn(f"the federation stays {known.charter().name!r}: --federation only names a new one")
     amended = _other_prefixes(known, site.wanted, removed_dois) if len(known) else []
     made += [*amended, *_manifest(known, site, made)]
+    check_competing(known, amended, organisation, signing, dialogue)
     site.preview(known, bool(amended))
     signed = sign(known, made, signing, site.files.root, dialogue)
     site.decide_public(known)
     site.decide_mirrors(known)
     site.install()
-    return _outcome(site, stored.save(site.engine, signed, site.files.key), made)
+    return _outcome(site, stored.save(site.engine, signed, site.files.key, checked=known), made)
 
 
 def invite() -> Invitation:
@@ -116,6 +117,7 @@ def join(invited: Invitation, given: SiteOptions, signing: Signing, dialogue: Di
     entry = _entry(own, site, signing) if is_again else site.organisation(signing)
     amended = _other_prefixes(theirs, site.wanted) if _member(theirs, entry) else []
     made = [*amended, *_manifest(own, site, [])]
+    check_competing(theirs, amended, site.wanted.organisation, signing, dialogue)
     site.preview(theirs, bool(amended))
     signed = sign(theirs, made, signing, site.files.root, dialogue)
     site.decide_public(theirs)
@@ -127,7 +129,7 @@ def join(invited: Invitation, given: SiteOptions, signing: Signing, dialogue: Di
     assert theirs.anchor is not None
     anchor = theirs.anchor._replace(organisation=site.wanted.organisation)
     known = stored.save(site.engine, [*theirs, *signed], site.files.key, anchor)
-    if known.rivals():
+    if splits.unsettled_lines(known):
         dialogue.warn("this invitation is too old to decide between the lines of the charter; ask for a new one")
     with suppress(TransportError):  # the node sends them too
         stored.send(known, [one for one in known.charter().instances if one.url == invited.url and not one.is_closed])
@@ -259,6 +261,7 @@ def _leave_own_federation(site: InstanceSetup, theirs: KnownDocuments) -> None:
 def _ask_to_join(invited: Invitation, theirs: KnownDocuments, entry: dict[str, Any], site: InstanceSetup) -> None:
     """Asks the inviting member to admit this organisation, unless it is a member already."""
     if _member(theirs, entry) is None:
+        _require_one_line(invited, theirs, theirs, entry)
         request = encode(invited.secret, JoinRequest(entry, site.wanted.url))
         asyncio.run(ask(lambda: ask_unauthenticated(invited.url, invited.pins, "join", request, egress_proxy())))
         site.dialogue.note(
@@ -272,11 +275,30 @@ def _await_admission(
 ) -> KnownDocuments:
     """Waits until enough members have approved. Returns the documents by which the organisation is
     a member."""
+    at_first = theirs
     while _member(theirs, entry) is None:
+        _require_one_line(invited, at_first, theirs, entry)
         time.sleep(POLL_S)
         with suppress(TransportError):
             theirs = _fetch(invited, site)
     return theirs
+
+
+def _require_one_line(
+    invited: Invitation, at_first: KnownDocuments, theirs: KnownDocuments, entry: dict[str, Any]
+) -> None:
+    """Raises ConfigError if another line than the one followed admits the organisation, and the
+    invitation has not decided against that admission. The inviting member may be on that line, and
+    would then never approve again."""
+    for end in theirs.lines.ends():
+        line = theirs.lines.line_to(end)
+        admission = next((hash_ for hash_ in line if theirs.lines.versions[hash_].organisation(entry["name"])), None)
+        if admission is not None and (invited.charter in line or admission not in at_first.lines.versions):
+            raise ConfigError(
+                f"the charter has split into two lines, and only one admits {entry['name']}. This invitation is too"
+                " old to decide between them. The members see 'other-charter' in 'nsync status'. When they have agreed"
+                " on a line, ask for a new invitation, and run this command with it"
+            )
 
 
 def _member(known: KnownDocuments, entry: dict[str, Any]) -> Optional[Organisation]:

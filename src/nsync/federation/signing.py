@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, NamedTuple, Optional
 
 from nsync import files
-from nsync.core.charter import amendments
+from nsync.core.charter import amendments, splits
 from nsync.core.charter.documents import CHARTER, Document, charter_body, manifest_body, plain_document
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.errors import ConfigError, NsyncError
@@ -34,6 +34,8 @@ class Signing(NamedTuple):
     """Names the files of root keys, or the public keys in hex of those that lie elsewhere."""
     export: Optional[Path] = None
     imported: Optional[Path] = None
+    sign_both: bool = False
+    """Allows a version of the charter that competes with one that the organisation has signed."""
 
     def keys(self, default: Path) -> list[SigningKey]:
         """Returns the root keys that are here. `default` is used if none is given. Raises
@@ -77,6 +79,40 @@ def sign(
             " --root ROOT_KEY', and then this command with --import in place of --export"
         )
     return _by_present_roots(known, _sign_here(known, made, signing.keys(default), dialogue))
+
+
+def check_competing(
+    known: KnownDocuments, made: Iterable[Document], organisation: str, signing: Signing, dialogue: Dialogue
+) -> None:
+    """Warns of the proposals that compete with a charter among `made`. Raises ConfigError if
+    `organisation` has signed one of them, and a second signature could split the federation.
+
+    The operator can overrule that, since votes may be so divided that no proposal gets a majority.
+    """
+    for document in made:
+        if any(stored.hash == document.hash and organisation in signers(known, stored) for stored in known):
+            continue  # the command is only repeated
+        for other in splits.competing(known, document):
+            title, signed_by = amendments.title(other), signers(known, other)
+            concerned = ", ".join(sorted(amendments.changed_in(other, known))) or "another change"
+            text = f"{' and '.join(signed_by)} signed another {title}, for {concerned}"
+            can_split = splits.changes_members(known, document) or splits.changes_members(known, other)
+            if organisation not in signed_by or not can_split:
+                dialogue.warn(f"{text}. Only one can stay in effect; agree with the members on which comes first")
+            elif signing.sign_both:
+                dialogue.warn(f"{text}. Nobody may sign that one any more, or the federation SPLITS")
+            else:
+                raise ConfigError(
+                    f"nothing is signed: {text}. If both got a majority, the federation would split. Wait until that"
+                    " one is in effect, and run this again. If it will never be, agree with all members that nobody"
+                    " signs it any more, and add --sign-both"
+                )
+
+
+def signers(known: KnownDocuments, document: Document) -> list[str]:
+    """Names the organisations of which a root key has signed `document`."""
+    members = known.charter().organisations
+    return [member.name for member in members if not member.roots.isdisjoint(document.signatures)]
 
 
 def _by_present_roots(known: KnownDocuments, signed: list[Document]) -> list[Document]:

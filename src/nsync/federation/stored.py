@@ -9,7 +9,7 @@ from typing import NamedTuple, Optional
 
 from sqlalchemy import Engine
 
-from nsync.core.charter import amendments
+from nsync.core.charter import amendments, splits
 from nsync.core.charter.charter import Charter, Instance
 from nsync.core.charter.documents import Document
 from nsync.core.charter.known_documents import KnownDocuments
@@ -42,11 +42,22 @@ def known(engine: Engine) -> KnownDocuments:
         return documents.known(connection)
 
 
-def save(engine: Engine, new: Iterable[Document], key_file: Path, anchor: Optional[Anchor] = None) -> KnownDocuments:
+def save(
+    engine: Engine,
+    new: Sequence[Document],
+    key_file: Path,
+    anchor: Optional[Anchor] = None,
+    checked: Optional[KnownDocuments] = None,
+) -> KnownDocuments:
     """Adds documents to the database and to the copy beside the key, and returns all. The node puts
-    them into effect and sends them to its peers. `anchor` replaces the stored one. Raises
-    ConfigError for a refused document."""
+    them into effect and sends them to its peers. `anchor` replaces the stored one.
+
+    Raises ConfigError for a refused document, and if a competing version of the charter has changed
+    since the caller read the documents `checked`.
+    """
     with writing(engine) as connection:
+        if checked is not None:
+            _require_same_competitors(checked, documents.known(connection), new)
         _, refused = documents.learn(connection, new)
         if refused:
             raise ConfigError("; ".join(refused))
@@ -57,6 +68,14 @@ def save(engine: Engine, new: Iterable[Document], key_file: Path, anchor: Option
     failpoint("documents-after-commit")
     saved_charter.save(found, key_file)
     return found
+
+
+def _require_same_competitors(checked: KnownDocuments, current: KnownDocuments, new: Iterable[Document]) -> None:
+    for document in new:
+        if any(other.digest not in checked.digests for other in splits.competing(current, document)):
+            raise ConfigError(
+                f"nothing is signed: another {amendments.title(document)} got a signature meanwhile; run this again"
+            )
 
 
 def send(known: KnownDocuments, peers: Iterable[Instance]) -> None:

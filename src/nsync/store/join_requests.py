@@ -64,7 +64,10 @@ def ask(connection: Connection, data: bytes, now_ms: int) -> str:
         raise NotAuthorised("the invitation is unknown here, or older than seven days")
     known = documents.known(connection)
     if known.member(name) is not None:
-        raise ConfigError(f"{name} is in the charter already; another organisation needs another name")
+        raise ConfigError(
+            f"{name} is in the charter already; another organisation needs another name. If it is yours, ask for a"
+            " new invitation"
+        )
     charter_body(charter_with(known, [request.organisation]))  # raises for a prefix that belongs to somebody
     invitation["requests"][name] = [*request]
     if len(invitation["requests"]) > REQUESTS_MAX:

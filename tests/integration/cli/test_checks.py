@@ -13,12 +13,14 @@ import pytest
 from sqlalchemy import event
 
 from nsync.clocks import wall_ms
+from nsync.core.namespace.keys import Did
 from nsync.instance.checks import LiveNode, Subject
 from nsync.instance.config import PublicSettings
 from nsync.monitoring.checks import outputs
 from nsync.monitoring.checks.table import CHECKS, Cost
 from nsync.peer_record import PeerRecord
 from nsync.rucio_bridge.capture import triggers
+from nsync.store import comparisons
 from nsync.store.peers.peer_table import PeerTable
 from nsync.testbed.layout import free_ports
 from tests.support.fixed_keys import ROOTS
@@ -82,6 +84,18 @@ def test_an_expulsion_is_not_shown_as_the_wish_of_the_member(atlas: Site) -> Non
     ROOTS["atlas"].save(atlas.home / "root.key")
     assert "can never come back" in nsync(atlas, "charter", "expel", "belle2", "--yes").stderr
     assert nsync(atlas, "approve").stdout.startswith("belle2 is to be EXPELLED, as atlas proposed")
+
+
+@pytest.mark.parametrize(("waiting", "advice"), [(0, "ask the home"), (3, "let this node catch up")])
+def test_a_node_that_is_behind_does_not_blame_the_home(atlas: Site, monkeypatch, waiting, advice) -> None:
+    verdict = comparisons.Verdict(comparisons.INCOMPLETE, comparisons.DIFFERS, "other files", "ask the home")
+    monkeypatch.setattr(comparisons, "incomplete", lambda *_: [(Did("cms", "d1"), verdict)])
+    with atlas.engine.connect() as connection:
+        subject = subject_of(atlas, connection, LiveNode("", None))
+        tally = comparisons.Tally(incomplete=((comparisons.DIFFERS, 1),))
+        subject.summary = subject.summary._replace(waiting=waiting, tally=tally)
+        (problem,) = CHECKS["incomplete"].run(subject)
+    assert f"To do: {advice}" in problem.text
 
 
 def test_readiness_repeats_nothing_that_a_check_has_found(atlas: Site) -> None:

@@ -4,6 +4,7 @@ a restore, and that an invitation decides between lines (R5.1)."""
 from __future__ import annotations
 
 import json
+import sys
 from collections.abc import Iterable
 from typing import Callable
 
@@ -11,6 +12,8 @@ import pytest
 
 from nsync.core.charter.documents import Document
 from nsync.core.charter.known_documents import KnownDocuments
+from nsync.errors import ConfigError
+from nsync.federation import stored
 from nsync.signing import SigningKey
 from nsync.store import documents
 from nsync.store.sql.transactions import writing
@@ -127,3 +130,70 @@ def test_who_joined_by_a_losing_version_is_admitted_again_only_with_approval(two
     hidden = listed("ska", key("false root"), dois=["10.5072/"])
     bring(ska, [after(known(ska).document(known(ska).anchor.version), listed("cta"), hidden, by=[root(dune)])])
     assert "CHANGES THE ROOT KEYS of ska" in ska.says("approve", "cta", "--export", str(ska.home / "to_sign.json"))
+
+
+def ask_to_join(at: NewMember, newcomer: NewMember):
+    joining = newcomer.start("join", at.invitation(), *newcomer.described)
+    wait_until(lambda: "has asked to join" in joining.said(), joining.said)
+    return joining
+
+
+def test_nobody_signs_two_versions_unawares_and_divided_votes_block_nothing(two: Two) -> None:
+    ska, dune = two.ska, two.dune
+    before = known(ska)
+    second = before.document(before.anchor.version)
+    for_lsst = after(second, listed("lsst"), by=[root(dune)])
+    bring(ska, [after(second, listed("cta"), by=[root(ska)]), for_lsst])
+    digest = known(ska).digest
+    for command in ("approve lsst", "charter expel dune", "init --scope skao.", "leave"):
+        said = ska.says(*command.split(), "--yes", code=1)
+        assert "ska signed another version 3" in said and "for cta" in said and "--sign-both" in said
+    with pytest.raises(ConfigError, match="meanwhile"):  # a command that has waited at its question
+        stored.save(ska.engine, [for_lsst.with_signature(root(ska))], ska.home / "unused.key", checked=before)
+    assert known(ska).digest == digest and "not-captured" not in reports(ska)
+
+    assert "still needs" in ska.says("approve", "cta", "--yes")
+    assert "is in effect" in ska.says("approve", "lsst", "--yes", "--sign-both")
+    assert "version 4 of the charter 'opendata' still needs" in ska.says("approve", "cta", "--yes")
+
+
+def test_both_sides_and_a_newcomer_are_told_of_a_split(two: Two, member) -> None:  # noqa: F811
+    ska, dune, cta = two.ska, two.dune, member("cta")
+    joining = ask_to_join(ska, cta)
+    second, both = known(ska).document(known(ska).anchor.version), [root(ska), root(dune)]
+    losing = after(second, listed("cta", root(cta)), listed("km3"), by=both)
+    winning = after(second, listed("lsst"), by=both)
+    longer = [winning, after(winning, by=both)]
+    with writing(ska.engine) as connection:  # one transaction, so that cta sees both lines at once
+        documents.learn(connection, [losing])
+        documents.learn(connection, longer)
+    bring(dune, [*longer, losing])
+    assert joining.ended() == 1 and "ask for a new invitation" in joining.said()
+
+    assert "follows version 3, which admits cta and admits km3" in reports(ska)
+    assert "follows version 4, which admits lsst" in reports(dune)
+    shown = dune.says("charter", "show")
+    assert "cta: admitted only on another line" in shown and "has left" not in shown
+    assert [entry["name"] for entry in charter(dune)["organisations"] if entry["on_other_line"]] == ["cta", "km3"]
+
+    cta.says("join", ska.invitation(), *cta.described)
+    assert "other-charter" not in reports(cta)
+    bring(cta, [after(longer[-1], by=both)])
+    assert "Members on that line refuse cta" in reports(cta)
+    serve(dune)
+    dune.says("join", dune.invitation())
+    assert "other-charter" not in reports(dune), "an invitation also settles a line that loses"
+
+
+def test_a_leave_that_fails_keeps_the_triggers_or_says_that_they_are_gone(two: Two) -> None:
+    ska, dune = two.ska, two.dune
+    impatient = (
+        "from nsync.federation import key_rotation; key_rotation.ANSWER_S_MAX = 0;"
+        " import runpy; runpy.run_module('nsync', run_name='__main__')"
+    )
+    failed = nodes.run([sys.executable, "-c", impatient, "leave", "--yes"], ska.environment())
+    assert "not left yet: dune" in failed.stderr and "not-captured" not in reports(ska)
+
+    serve(dune)
+    assert "its triggers are removed" in dune.says("leave", "--yes", "--export", str(dune.home / "to_sign.json"))
+    assert "unfinished 'nsync leave'" in reports(dune)

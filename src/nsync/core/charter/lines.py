@@ -124,7 +124,7 @@ class CharterLines(NamedTuple):
         """
         stays = version in self.line_to(anchor.version)
         found = self.advanced(anchor if stays else anchor._replace(version=version, declined=frozenset()))
-        declined = {end for end in self.ahead_of(found.version) if version not in self.line_to(end)}
+        declined = {end for end in self.ends() if end != found.version and version not in self.line_to(end)}
         if stays and declined <= anchor.declined:
             return found
         return found._replace(chosen_ms=max(now_ms, anchor.chosen_ms + 1), declined=found.declined | declined)

@@ -21,12 +21,23 @@ def incomplete(subject: Subject) -> Iterator[Fault]:
     tally = subject.summary.tally
     named = comparisons.incomplete(subject.connection, NAMED_MAX) if tally.faulty else []
     for did, verdict in named:
-        yield Fault(
-            f"{did} ({verdict.cause}): {verdict.text}. To do: {verdict.fix}", f"nsync did status {quote(str(did))}"
-        )
+        advice = _advice(subject, verdict)
+        yield Fault(f"{did} ({verdict.cause}): {verdict.text}. To do: {advice}", f"nsync did status {quote(str(did))}")
     if (more := tally.faulty - len(named)) > 0:
         causes = ", ".join(f"{count} {cause}" for cause, count in tally.incomplete)
         yield Fault(f"{more} more are incomplete; in all: {causes}", things=more, is_rest=True)
+
+
+def _advice(subject: Subject, verdict: comparisons.Verdict) -> str:
+    """Returns what to do. A difference is the home's fault only if all its changes are applied."""
+    here = subject.summary
+    if verdict.cause != comparisons.DIFFERS:
+        return verdict.fix
+    if here.waiting or not here.runs:
+        return "let this node catch up, and it compares again. If it does not advance, 'nsync doctor' says why"
+    if any(peer.failing_s is not None for peer in here.peers):
+        return f"first repair the exchange with the peers, since changes may be missing here; then {verdict.fix}"
+    return verdict.fix
 
 
 def incomplete_at_peers(subject: Subject) -> Iterator[Fault]:

@@ -20,8 +20,10 @@ from nsync.store.logs.damage import list_damage
 def branched_logs(subject: Subject) -> Iterator[Fault]:
     """Finds the logs that their instance has continued in several ways (R4.5)."""
     for one in subject.report.branched:
-        is_own = one.instance == subject.settings.me.name
-        yield Fault(str(one), "nsync key rotate") if is_own else Fault(str(one), who=one.instance)
+        if one.instance == subject.settings.me.name:
+            yield Fault(f"{one}. With --stolen, add --keep SEQ:HASH for each branch that is yours", "nsync key rotate")
+        else:
+            yield Fault(str(one), who=one.instance)
 
 
 def refused_logs(subject: Subject) -> Iterator[Fault]:

@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from nsync.core.charter.amendments import changed_in, open_proposals, title
+from nsync.core.charter.documents import CharterBody
 from nsync.core.charter.listed_keys import unlisted_keys
+from nsync.core.charter.splits import member_changes, unsettled_lines
 from nsync.errors import some_of
 from nsync.instance.checks import Fault, Subject
 from nsync.instance.state import PeerSummary
@@ -98,16 +100,34 @@ def old_keys(subject: Subject) -> Iterator[Fault]:
 
 
 def other_lines(subject: Subject) -> Iterator[Fault]:
-    """Finds a line of charters that would win, and that the anchor does not allow."""
-    known = documents.known(subject.connection)
-    if (rivals := known.rivals()) and not subject.has_left:
-        own, other = known.charter_chain(), known.lines.line_to(rivals[0])
-        yield Fault(
-            f"this node stays with version {len(own)} of the charter. Another line parts from it after version"
-            f" {len(set(own) & set(other))} and reaches version {len(other)}, without the consent of most members here"
-            " or without your organisation. Either two versions were signed at once, or a root key is misused. Agree"
-            " with the members on the right line, and get a new invitation from one that follows it"
+    """Finds another line of charters that members may follow, on either side of a split."""
+    known, organisation = documents.known(subject.connection), subject.settings.me.organisation
+    unsettled = unsettled_lines(known)
+    if not unsettled or subject.has_left:
+        return
+    own_line, other_line = known.charter_chain(), known.lines.line_to(unsettled[0])
+    own, other = known.lines.versions[own_line[-1]], known.lines.versions[other_line[-1]]
+    text = (
+        f"the charter has split after version {len(set(own_line) & set(other_line))}. This node follows"
+        f" {_line_text(own, other)}. The other line reaches {_line_text(other, own)}. "
+    )
+    if other.organisation(organisation) is None:
+        text += (
+            f"Members on that line refuse {organisation}, and call its key revoked. Ask the member that invited you"
+            " for a new invitation, once the members have agreed on a line. They may have to approve you again; your"
+            " keys and data stay"
         )
+    else:
+        text += (
+            "Agree with the members on one line. Each that reports this then joins with a new invitation from that"
+            " line. If the members did not sign both lines, a root key is misused"
+        )
+    yield Fault(text)
+
+
+def _line_text(end: CharterBody, other_end: CharterBody) -> str:
+    changes = member_changes(end, other_end)
+    return f"version {end.version}, which {' and '.join(changes)}" if changes else f"version {end.version}"
 
 
 def ineffective_revocations(subject: Subject) -> Iterator[Fault]:

@@ -46,7 +46,7 @@ def missing_triggers(subject: Subject) -> Iterator[Fault]:
     if missing := subject.missing_triggers:
         yield Fault(
             f"what users of this Rucio change is not captured, as {len(missing)} triggers are missing or switched off:"
-            f" {some_of(missing)}"
+            f" {some_of(missing)}. If an unfinished 'nsync leave' has removed them, run it again, or install them"
         )
 
 

@@ -113,7 +113,7 @@ _ROWS = (
                 "nothing is published, as the key here is revoked",
                 fix="nsync key rotate", doctor="keys"),
     HealthCheck("other-charter", QUICK, federation.other_lines,
-                "another line of the charter is not followed",
+                "the charter has split into two lines",
                 fix="nsync join INVITATION", doctor="documents"),
     HealthCheck("ineffective-revocation", QUICK, federation.ineffective_revocations,
                 "1 revocation is not in effect", "{} revocations are not in effect",
