@@ -204,7 +204,9 @@ class CopyLines:
             for its in one.reports[:NAMED_MAX]
         ]
         more = len(one.reports) - NAMED_MAX
-        return [*lines, *[f"  and {more} more such reports"] * (more > 0), ""]
+        if more > 0:
+            lines.append(f"  and {more} more such reports")
+        return [*lines, ""]
 
     def of_container(self, one: ContainerCopies) -> list[str]:
         """Returns a line for all datasets of a container together, and one for each holder."""
@@ -213,8 +215,11 @@ class CopyLines:
         lines = self._head(f"all of the container {one.did}", held.copies if held.files else None, amount, one.doubt)
         for holder in held.holders:
             part = "all datasets" if holder.is_whole else f"{holder.datasets} of {counted(held.datasets, 'dataset')}"
-            notes = [f"{counted(holder.bad_files, 'bad file')}"] * bool(holder.bad_files)
-            notes += [f"{counted(holder.ungranted, 'replica')} without a grant"] * bool(holder.ungranted)
+            notes = []
+            if holder.bad_files:
+                notes.append(counted(holder.bad_files, "bad file"))
+            if holder.ungranted:
+                notes.append(f"{counted(holder.ungranted, 'replica')} without a grant")
             lines.append(f"{self._holder(holder, part, held.datasets, 'dataset')}  {', '.join(notes)}".rstrip())
         return [*lines, ""]
 
@@ -222,7 +227,8 @@ class CopyLines:
         said = amount if copies is None else f"{copies_of(copies)}  {amount}"
         if doubt is None:
             return [f"{name}  {said}"]
-        return [f"{name}  not settled, last count: {said}", *[f"  {doubt.text}"] * (doubt != self._of_all)]
+        first = f"{name}  not settled, last count: {said}"
+        return [first] if doubt == self._of_all else [first, f"  {doubt.text}"]
 
     def _holder(self, one: CopyHolder, part: str, count: int, unit: str) -> str:
         """Returns the columns of a holder that has a `part` of `count` files or datasets."""

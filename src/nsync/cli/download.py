@@ -144,7 +144,7 @@ class _Report:
             print(f"{',' if self._counts else ''}\n{line}", end="", flush=True)
         else:
             known = [str(result.bytes), ", ".join(result.rses)] if self._is_preview else [result.state]
-            words = [result.did, *known, "SUSPENDED" * result.suspended, result.reason]
+            words = [result.did, *known, "SUSPENDED" if result.suspended else "", result.reason]
             print(printable("  ".join(filter(None, words))), flush=True)  # the progress bar takes over sys.stdout
         self._counts[_COUNTED[result.state]] += 1
         self._problems.update([result.problem] if result.problem else [])
@@ -160,7 +160,8 @@ class _Report:
             text += "; more files exist, which cannot be listed"
         if self._fetched_bytes:
             text += f"; {size(self._fetched_bytes)} in {seconds:.1f} s"
-        return f"{job.length} file{'s' * (job.length != 1)}, {size(job.bytes)}: {text}"
+        noun = "file" if job.length == 1 else "files"
+        return f"{job.length} {noun}, {size(job.bytes)}: {text}"
 
 
 @contextmanager

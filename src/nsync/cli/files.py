@@ -94,7 +94,9 @@ class AddressListing:
     def __init__(self, reader: Reader, schemes: Sequence[str], filter_name: Optional[str]) -> None:
         self._reader, self._schemes, self._filter_name = reader, schemes, filter_name
         self._is_wanted = name_filter(filter_name)
-        self._usual = {*SCHEMES["https"], *SCHEMES["http"], *SCHEMES["root"], *["file"] * (not reader.is_anonymous)}
+        self._usual = {*SCHEMES["https"], *SCHEMES["http"], *SCHEMES["root"]}
+        if not reader.is_anonymous:
+            self._usual.add("file")
         self.problems: list[str] = []
         """Holds what was said so far."""
 

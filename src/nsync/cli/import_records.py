@@ -143,7 +143,8 @@ def _lines(one: RecordOutcome, is_dry: bool) -> Iterator[str]:
         return
     if outcome.result != "unchanged":
         what = "; ".join(outcome.changes) if outcome.result == "changed" else counted(outcome.files, "file")
-        yield f"{outcome.did}  {'would be ' * is_dry}{outcome.result}  {what}  {' '.join(one.applied)}".rstrip()
+        result = f"would be {outcome.result}" if is_dry else outcome.result
+        yield f"{outcome.did}  {result}  {what}  {' '.join(one.applied)}".rstrip()
     yield from (f"{where}: {text}" for _, text in outcome.notes)
 
 

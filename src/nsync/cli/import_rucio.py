@@ -254,9 +254,9 @@ class _RoundPrinter:
             said = {"did": str(outcome.did), "result": outcome.result, "files": outcome.files}
             self._outcomes.append({**said, "changes": list(outcome.changes), "problems": notes})
         elif outcome.result in ("created", "changed", "removed"):
-            size = [counted(outcome.files, "file")] * bool(outcome.files)
+            size = [counted(outcome.files, "file")] if outcome.files else []
             what = [*(outcome.changes if outcome.result == "changed" else size), *(text for _, text in outcome.notes)]
-            result = "would be " * self._options.dry_run + outcome.result
+            result = f"would be {outcome.result}" if self._options.dry_run else outcome.result
             click.echo(printable(f"{outcome.did}  {result}  {'; '.join(what)}".rstrip()))
         else:
             self._once(f"{outcome.did}  {outcome.result}  {'; '.join(text for _, text in outcome.notes)}")
@@ -270,9 +270,10 @@ class _RoundPrinter:
         options = self._options
         results = [f"{report.results[one]} {one}" for one in _RESULTS if report.results[one]]
         if results or report.error is None:
-            results += [f"{report.read_before} read before"] * bool(report.read_before)
+            if report.read_before:
+                results.append(f"{report.read_before} read before")
             read = f"{counted(report.files, 'file')} and {counted(report.replicas, 'replica')}"
-            dry = "; a dry run, nothing is written" * options.dry_run
+            dry = "; a dry run, nothing is written" if options.dry_run else ""
             yield f"{options.source}: {', '.join(results) or 'nothing'}, with {read}{dry}"
         if report.nowhere:
             yield f"Warning: {counted(report.nowhere, 'file')} without a replica at --rse {options.choice.rse}"
@@ -280,7 +281,7 @@ class _RoundPrinter:
             yield f"Without a state at the source, and drafts here: {report.drafts}. To publish them, add --publish."
         if any(report.waiting):
             way = f": if the source is right, run 'nsync import source approve {options.source}'"
-            yield f"The removal of {report.waiting} needs your consent{way * (not options.dry_run)}"
+            yield f"The removal of {report.waiting} needs your consent{'' if options.dry_run else way}"
         if report.error is not None or report.is_empty:
             yield f"Error: {report.error or report.problem}"
 

@@ -29,7 +29,9 @@ def list_(json_: bool) -> None:
     for one in found:
         lines = [f"{one.name}  {one.url}", one.said(now_ms), one.problem]
         waits = f"the removal of {one.waiting} {'waits for consent' if one.waits else 'is approved'}"
-        click.echo("\n  ".join(map(printable, filter(None, [*lines, waits * any(one.waiting)]))))
+        if any(one.waiting):
+            lines.append(waits)
+        click.echo("\n  ".join(map(printable, filter(None, lines))))
     if not found:
         click.echo("No other Rucio is imported.")
 

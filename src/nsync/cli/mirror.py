@@ -156,7 +156,8 @@ def _state(report: MirrorReport) -> str:
 
 def _print(report: MirrorReport) -> None:
     its, (taken, copied, _) = report.mirror, report.amounts
-    click.echo(f"{its.name}: {its.choice}, at {its.rse_expression}{', the rarest first' * its.is_rare_first}")
+    order = ", the rarest first" if its.is_rare_first else ""
+    click.echo(f"{its.name}: {its.choice}, at {its.rse_expression}{order}")
     click.echo(
         f"  {_state(report) + ':':9}{copied.datasets} of {counted(taken.datasets, 'dataset')}, {copied.files} of"
         f" {counted(taken.files, 'file')}, {size(copied.bytes)} of {size(taken.bytes)}"

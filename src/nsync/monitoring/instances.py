@@ -7,7 +7,6 @@ does not run.
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Mapping
 from typing import NamedTuple
 
@@ -54,7 +53,9 @@ def rows(me: str, here: InstanceSummary, to_do: Mapping[str, int]) -> list[Insta
 
 
 def _to_do(count: int) -> Cell:
-    return Cell(f"{count} problem{'s' * (count > 1)}", BAD) if count else Cell("nothing", UNKNOWN)
+    if not count:
+        return Cell("nothing", UNKNOWN)
+    return Cell("1 problem" if count == 1 else f"{count} problems", BAD)
 
 
 # ---- this instance
@@ -64,7 +65,7 @@ def _own_changes(here: InstanceSummary) -> Cell:
     if stop := next((one for one in here.problems if one.code in _STOP_CHANGES), None):
         return Cell(CHECKS[stop.code].words(stop.things), BAD)
     if here.waiting:
-        return Cell(f"{here.waiting} wait{'s' * (here.waiting == 1)}", WAITS)
+        return Cell("1 waits" if here.waiting == 1 else f"{here.waiting} wait", WAITS)
     return Cell("up to date", GOOD) if _is_connected(here) else _NOT_KNOWN
 
 
@@ -72,8 +73,12 @@ def _own_data(here: InstanceSummary) -> Cell:
     lacks = headline.not_complete(here)
     if lacks == headline.NOT_ALL_COMPLETE:
         parked = sum(one.things for one in here.problems if one.code == "parked")
-        counts = Counter({INCOMPLETE: here.tally.faulty, f"fact{'s' * (parked > 1)} parked": parked})
-        return Cell(", ".join(f"{count} {what}" for what, count in (+counts).items()) or lacks, BAD)
+        faults = []
+        if here.tally.faulty:
+            faults.append(f"{here.tally.faulty} {INCOMPLETE}")
+        if parked:
+            faults.append("1 fact parked" if parked == 1 else f"{parked} facts parked")
+        return Cell(", ".join(faults) or lacks, BAD)
     if here.is_behind and _is_connected(here):
         return Cell("comparing" if here.tally.due and not here.waiting else headline.CATCHING_UP, WAITS)
     if here.waiting or lacks is not None:
@@ -110,4 +115,6 @@ def _peer_data(here: InstanceSummary, peer: PeerSummary) -> Cell:
     if state != INCOMPLETE:
         return _complete(here) if state == COMPLETE else Cell(state, WAITS)
     counted = [f"{peer.compared.incomplete} incomplete"] if peer.compared and peer.compared.incomplete else []
-    return Cell(", ".join([*counted, *["data parked"] * (peer.parked is not None)]), BAD)
+    if peer.parked is not None:
+        counted.append("data parked")
+    return Cell(", ".join(counted), BAD)

@@ -33,7 +33,8 @@ _PLAIN = re.compile(r"[A-Za-z0-9._:/-]+")
 def as_bibtex(citation: Citation) -> str:
     """Returns a citation as one entry of BibTeX, of the type that all styles know."""
     names = [_name(one) for one in citation.creators[:BIBTEX_AUTHORS_MAX]]
-    names += ["others"] * (len(citation.creators) > len(names))
+    if len(citation.creators) > len(names):
+        names.append("others")
     notes = [citation.version and f"Version {citation.version}", f"Rucio DID {citation.did}"]
     fields = {
         "author": " and ".join(names),
@@ -43,7 +44,7 @@ def as_bibtex(citation: Citation) -> str:
         # Styles read these two unescaped. The link holds any DOI, percent-encoded.
         "doi": citation.doi if re.fullmatch(r"[A-Za-z0-9._:/;()+-]+", citation.doi) else "",
         "url": citation.doi and doi.url(citation.doi),
-        "note": _escaped(". ".join(filter(None, notes + [SUSPENDED] * citation.is_suspended))),
+        "note": _escaped(". ".join(filter(None, [*notes, SUSPENDED] if citation.is_suspended else notes))),
     }
     lines = "".join(f"  {name} = {{{value}}},\n" for name, value in fields.items() if value)
     return f"@misc{{{_key(citation)},\n{lines}}}"

@@ -97,7 +97,9 @@ def as_text(citation: Citation) -> str:
     words = [part if part[-1] in ".?!" else f"{part}." for part in parts if part]
     if citation.doi or citation.title:
         words.append(doi.url(citation.doi) if citation.doi else f"Rucio DID {citation.did}")
-    return " ".join(words + [f"[{SUSPENDED}]"] * citation.is_suspended)
+    if citation.is_suspended:
+        words.append(f"[{SUSPENDED}]")
+    return " ".join(words)
 
 
 def _licence(keys: RecordKeys) -> tuple[str, str]:

@@ -20,12 +20,12 @@ def as_datacite(citation: Citation) -> dict[str, Any]:
     """Returns the attributes of a DOI, as DataCite's REST API takes them."""
     rights = _said(rights=citation.licence, rightsUri=citation.licence_url)
     others = {"Rucio DID": citation.did, "Record ID": citation.record_id}
-    texts = {"Abstract": citation.abstract, "Other": SUSPENDED * citation.is_suspended}
+    texts = {"Abstract": citation.abstract, "Other": SUSPENDED if citation.is_suspended else ""}
     return _said(
         doi=citation.doi if re.match(r"10\.[0-9]{4,9}/", citation.doi) else "",
         creators=[_creator(one) for one in citation.creators] or [{"name": UNAVAILABLE}],
         titles=[{"title": citation.title or UNAVAILABLE}]
-        + [{"title": citation.subtitle, "titleType": "AlternativeTitle"}] * bool(citation.subtitle),
+        + ([{"title": citation.subtitle, "titleType": "AlternativeTitle"}] if citation.subtitle else []),
         publisher={"name": citation.publisher or UNAVAILABLE},
         publicationYear=citation.year or UNKNOWN_YEAR,
         types=_said(resourceTypeGeneral=_TYPES.get(citation.kind.lower(), "Other"), resourceType=citation.kind),
@@ -36,8 +36,8 @@ def as_datacite(citation: Citation) -> dict[str, Any]:
             for kind, value in others.items()
             if value is not None
         ],
-        sizes=[f"{citation.size} bytes"] * (citation.size is not None),
-        rightsList=[rights] * bool(rights),
+        sizes=[f"{citation.size} bytes"] if citation.size is not None else [],
+        rightsList=[rights] if rights else [],
         descriptions=[{"description": text, "descriptionType": kind} for kind, text in texts.items() if text],
         schemaVersion="http://datacite.org/schema/kernel-4",
     )
@@ -47,9 +47,9 @@ def _creator(creator: Creator) -> dict[str, Any]:
     orcid = {"nameIdentifier": creator.orcid, "nameIdentifierScheme": "ORCID", "schemeUri": "https://orcid.org"}
     return _said(
         name=creator.name,
-        nameType="Organizational" if creator.is_collaboration else "Personal" * creator.is_person,
+        nameType="Organizational" if creator.is_collaboration else ("Personal" if creator.is_person else ""),
         **dict(zip(("familyName", "givenName"), creator.family_and_given)),
-        nameIdentifiers=[orcid] * bool(creator.orcid),
+        nameIdentifiers=[orcid] if creator.orcid else [],
         affiliation=[{"name": one} for one in creator.affiliations],
     )
 

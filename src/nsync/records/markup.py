@@ -92,7 +92,8 @@ def plain(found: tuple[Paragraph, ...]) -> str:
 
 
 def _printable(text: str, chars_max: int) -> str:
-    return _UNPRINTABLE.sub("\ufffd", text[:chars_max]) + CUT * (len(text) > chars_max)
+    ending = CUT if len(text) > chars_max else ""
+    return _UNPRINTABLE.sub("\ufffd", text[:chars_max]) + ending
 
 
 def _only_markup(found: re.Match[str]) -> str:
@@ -126,7 +127,7 @@ class _ParagraphParser(HTMLParser):
         elif tag in _SIGNS:
             self.handle_data(_SIGNS[tag])
         elif tag in _CELLS:
-            self.handle_data(" | " * self._is_in_row)
+            self.handle_data(" | " if self._is_in_row else "")
             self._is_in_row = True
 
     def handle_endtag(self, tag: str) -> None:

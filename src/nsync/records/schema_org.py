@@ -39,6 +39,8 @@ def as_schema_org(citation: Citation, url: str, downloads: list[dict[str, Any]])
 
 
 def _creator(creator: Creator) -> dict[str, Any]:
-    kind = "Organization" if creator.is_collaboration else "Person" * creator.is_person
+    kind = "Person" if creator.is_person else ""
+    if creator.is_collaboration:
+        kind = "Organization"
     said = {"@type": kind, "name": creator.name, "sameAs": creator.orcid}
     return {key: value for key, value in said.items() if value}

@@ -70,7 +70,7 @@ def did(query: Mapping[str, str]) -> dict[str, Any]:
         "opendata": _opendata(found.opendata) if found.shown else ("not shown", "unknown"),
         "instances": texts.did_table(found)._asdict(),
         "here": "\n".join(texts.did_lines(found)),
-        "statements": [*map(texts.statement, log.statements), *["older statements are left out"] * log.cut],
+        "statements": [*map(texts.statement, log.statements), *(["older statements are left out"] if log.cut else [])],
     }
 
 
@@ -124,9 +124,14 @@ def _case(case: Case, me: str) -> dict[str, Any]:
         f"{'it' if name == case.subject else name} is incomplete {_places(instances, me)}"
         for name, instances in case.incomplete.items()
     ]
-    more = [f"and so are {len(effects) - EFFECTS_MAX} more"] * (len(effects) > EFFECTS_MAX)
-    lines = [*case.lines, *[("result", "; ".join([*effects[:EFFECTS_MAX], *more]))] * bool(effects)]
-    lines += [("also", f"{case.alike} more like it")] * bool(case.alike)
+    named = list(effects[:EFFECTS_MAX])
+    if len(effects) > EFFECTS_MAX:
+        named.append(f"and so are {len(effects) - EFFECTS_MAX} more")
+    lines = list(case.lines)
+    if named:
+        lines.append(("result", "; ".join(named)))
+    if case.alike:
+        lines.append(("also", f"{case.alike} more like it"))
     return {"subject": case.subject, "is_did": case.is_did, "lines": lines, "command": case.command}
 
 

@@ -94,7 +94,7 @@ def _extended(prefixes: Iterable[str], more: Iterable[str], compared: Callable[[
 
 def _in_words(before: ListedEntry, after: ListedEntry) -> str:
     return " and ".join(
-        f"{verb} the {what} prefix{'es' * (len(those) > 1)} {', '.join(sorted(those))}"
+        f"{verb} the {what} {'prefixes' if len(those) > 1 else 'prefix'} {', '.join(sorted(those))}"
         for what, old, new in zip(("scope", "DOI"), _prefixes(before), _prefixes(after))
         for verb, those in (("add", new - old), ("remove", old - new))
         if those

@@ -142,7 +142,8 @@ def _file(listed: Any, scope: str, where: Places, applied: dict[str, list[str]])
     except ValueError as error:
         raise BadRecord(f"its file {fields.show(_SECRETS.sub('…', uri))} {error}") from error
     name = file_name(address.path)
-    for code in filter(None, (rule, "renamed" * (name != address.path.replace("/", SLASH)))):
+    renamed = "" if name == address.path.replace("/", SLASH) else "renamed"
+    for code in filter(None, (rule, renamed)):
         applied.setdefault(code, []).append(f"{address.path} as {name}" if code == "renamed" else address.path)
     return ImportedFile(scope, name, size, checksums.get("adler32"), checksums.get("md5"), (replica,))
 
@@ -160,7 +161,8 @@ def _checksums(listed: Any) -> tuple[dict[str, str], str]:
         raise ValueError(f"has a checksum of the unknown kind {fields.show(written)}; Rucio holds adler32 and md5")
     if not re.fullmatch(f"[0-9a-f]{{{1 if kind == 'adler32' else 32},{_DIGITS[kind]}}}", digits):
         raise ValueError(f"has the checksum {fields.show(listed)}; {kind} has {_DIGITS[kind]} hexadecimal digits")
-    return {kind: digits.zfill(_DIGITS[kind])}, "short-checksum" * (len(digits) < _DIGITS[kind] or kind != written)
+    is_corrected = len(digits) < _DIGITS[kind] or kind != written
+    return {kind: digits.zfill(_DIGITS[kind])}, "short-checksum" if is_corrected else ""
 
 
 def _whole(value: Any) -> Optional[int]:

@@ -124,7 +124,8 @@ class RucioCalls:
 
     def children(self, did: Did, ever: bool = False) -> set[Did]:
         """Returns the content of a container; with `ever`, what was detached from it."""
-        return set(map(did_of, self.connection.lines(f"/dids/{_path(did)}/dids{'/history' * ever}")))
+        listing = "dids/history" if ever else "dids"
+        return set(map(did_of, self.connection.lines(f"/dids/{_path(did)}/{listing}")))
 
     def files(self, dids: Sequence[Did]) -> Iterator[Any]:
         """Yields a line for each file of these datasets. Rucio reads each in one statement."""

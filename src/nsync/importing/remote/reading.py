@@ -302,12 +302,12 @@ def _why_it_waits(one: PlannedDid) -> str:
     """Says why a DID is not written now. What is attached to open data is not public before they
     are closed again (R6.5), and an open dataset may be half of one."""
     if one.state in (PUBLIC, SUSPENDED):
-        return "it was opened again at the source, and waits until it is closed" * one.row.is_open
+        return "it was opened again at the source, and waits until it is closed" if one.row.is_open else ""
     if not one.is_marked or one.row.did_type == FILE:
         return ""
     if one.row.did_type == CONTAINER:
-        return "it holds an open dataset, and waits until that is closed" * (not one.is_finished)
-    return "it is open at the source, and waits until it is closed" * one.row.is_open
+        return "it holds an open dataset, and waits until that is closed" if not one.is_finished else ""
+    return "it is open at the source, and waits until it is closed" if one.row.is_open else ""
 
 
 def _is_sealed(row: SourceRow, sums: _Sums) -> bool:

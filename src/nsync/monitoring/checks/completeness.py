@@ -61,7 +61,8 @@ def erased(subject: Subject) -> Iterator[Fault]:
             " wanted that, a daemon did it: put what is left of it into a new collection, and protect that with a rule"
         )
     if (more := len(found) - NAMED_MAX) > 0:
-        text = f"{'at least ' * (len(found) == losses.ERASED_MAX)}{more} more were erased; the node's log names them"
+        at_least = "at least " if len(found) == losses.ERASED_MAX else ""
+        text = f"{at_least}{more} more were erased; the node's log names them"
         yield Fault(text, things=more, is_rest=True)
 
 
@@ -80,7 +81,8 @@ def _withheld(subject: Subject, codes: Collection[str]) -> Iterator[Fault]:
     named = list(islice(withheld.listing(subject.connection, codes, NAMED_MAX), NAMED_MAX)) if count else []
     yield from (Fault(f"{one}. To do: {one.fix}") for one in named)
     if (more := count - len(named)) > 0:
-        yield Fault(f"{'at least ' * (count == withheld.COUNT_MAX)}{more} more are withheld", things=more, is_rest=True)
+        at_least = "at least " if count == withheld.COUNT_MAX else ""
+        yield Fault(f"{at_least}{more} more are withheld", things=more, is_rest=True)
 
 
 def old_members(subject: Subject) -> Iterator[Fault]:

@@ -58,7 +58,10 @@ def together(datasets: Iterable[PublicDataset]) -> HeldTogether:
     count = files = size = 0
     found: dict[str, CopyHolder] = {}
     for dataset in datasets:
-        count, files, size = count + bool(dataset.files), files + dataset.files, size + dataset.bytes
+        files += dataset.files
+        size += dataset.bytes
+        if dataset.files:
+            count += 1
         for one in (holder_of(its, dataset.files) for its in dataset.holdings):
             found[one.organisation] = _added(found[one.organisation], one) if one.organisation in found else one
     holders = (one._replace(is_whole=one.datasets == count) for one in found.values())

@@ -102,13 +102,13 @@ class FileDoor(NamedTuple):
 
     def stat(self, pfn: str, algorithm: Optional[str] = None, size: int = 0) -> FileFacts:
         """Returns the size of a file. A file system has no checksums."""
-        with self._asking(pfn) as path:
+        with self._pool(pfn) as path:
             found = path.stat()
         return FileFacts(found.st_size if stat.S_ISREG(found.st_mode) else None, {})
 
     def read(self, pfn: str) -> Generator[bytes, None, None]:
         """Yields all bytes of a file: those on the disk, and not those in the kernel's cache."""
-        with self._asking(pfn) as path:
+        with self._pool(pfn) as path:
             if not stat.S_ISREG(path.stat().st_mode):  # a pipe would never end
                 raise StorageDown(f"{self.rse}: {path} is not a regular file")
             with path.open("rb", buffering=0) as file:
@@ -118,7 +118,7 @@ class FileDoor(NamedTuple):
                     yield chunk
 
     @contextmanager
-    def _asking(self, pfn: str) -> Iterator[Path]:
+    def _pool(self, pfn: str) -> Iterator[Path]:
         path = Path("/", "".join(pfn.split("/", 3)[3:]).lstrip("/"))
         try:
             try:
@@ -370,7 +370,8 @@ def _is_page(reading: _Reading, facts: FileFacts) -> bool:
 
 def _directory(pfn: str, prefixes: Sequence[str]) -> Optional[str]:
     """Returns the address of the longest prefix in which a file lies; None if it lies in none."""
-    patterns = (rf"[^/]*//[^/]*/+{re.escape(prefix.strip('/'))}{'/' * bool(prefix.strip('/'))}" for prefix in prefixes)
+    folders = (f"{prefix.strip('/')}/".lstrip("/") for prefix in prefixes)
+    patterns = (rf"[^/]*//[^/]*/+{re.escape(folder)}" for folder in folders)
     return max((found[0] for one in patterns if (found := re.match(one, pfn))), key=len, default=None)
 
 

@@ -37,7 +37,7 @@ class _Ended(Exception):
     """Ends the reading of a file when the run ends."""
 
 
-class Asking:
+class ProbePool:
     """Runs the probes of one run in its threads. `tick` is called while `answer` waits."""
 
     def __init__(

@@ -23,7 +23,7 @@ from nsync.preservation.verify import bad_copies, declare_bad, local_copies, pro
 from nsync.preservation.verify.bad_copies import DECLARED, UNREPAIRED, BadCopy
 from nsync.preservation.verify.local_copies import NEVER_ASKED, FileCopy
 from nsync.preservation.verify.probe import Probed
-from nsync.preservation.verify.probe_pool import FINDINGS, TICK_S, Asking
+from nsync.preservation.verify.probe_pool import FINDINGS, TICK_S, ProbePool
 from nsync.preservation.verify.request import BadReplicaReport, VerifyWatcher
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.host import release
@@ -64,12 +64,12 @@ class Repairer:
     def __init__(
         self,
         database: RucioDatabase,
-        asking: Asking,
+        pool: ProbePool,
         watcher: VerifyWatcher,
         now_ms: Callable[[], int],
         tick: Callable[[], None],
     ) -> None:
-        self._database, self._asking, self._watcher, self._now_ms, self._tick = database, asking, watcher, now_ms, tick
+        self._database, self._pool, self._watcher, self._now_ms, self._tick = database, pool, watcher, now_ms, tick
         self._was_refused = False
         """Tells whether the last declaration has waited in vain. Then the next does not wait."""
 
@@ -114,7 +114,7 @@ class Repairer:
 
     def _settle(self, at: LocalRse, own: FileCopy, before: BadCopy, others: list[_Other]) -> _Steps:
         """Settles one replica. It yields each question to a storage, and is sent the answer."""
-        found = yield self._asking.ask(at, own, must_read=True)
+        found = yield self._pool.ask(at, own, must_read=True)
         if found is None or found.outcome not in FINDINGS:
             if found is not None and found.outcome == probe.RIGHT:
                 with self._database.writing_rucio() as tx:
@@ -133,7 +133,7 @@ class Repairer:
     def _follow_up(self, at: LocalRse, own: FileCopy, before: BadCopy, others: list[_Other]) -> _Steps:
         """Reads all copies again after Rucio's transfer has failed. What was found before the
         declaration holds no more."""
-        found = yield self._asking.ask(at, own, must_read=True)
+        found = yield self._pool.ask(at, own, must_read=True)
         answers: dict[str, Optional[Probed]] = {}
         is_right = found is not None and found.outcome == probe.RIGHT
         good = None if is_right else (yield from self._right_one(others, answers))
@@ -161,7 +161,7 @@ class Repairer:
     ) -> Generator[Future[Optional[Probed]], Optional[Probed], Optional[_Other]]:
         """Reads one replica after another, and returns the first right one. It fills `answers`."""
         for other in (one for one in others if local_copies.never_asked(one.rse) is None):
-            answers[other.rse.id] = answer = yield self._asking.ask(other.rse, other.copy, must_read=True)
+            answers[other.rse.id] = answer = yield self._pool.ask(other.rse, other.copy, must_read=True)
             if answer is not None and answer.outcome == probe.RIGHT:
                 return other
         return None
@@ -174,7 +174,7 @@ class Repairer:
                 told.append(f"{rse.name} was not asked: {NEVER_ASKED[never]}")
             elif (answer := answers.get(rse.id)) is not None and answer.outcome in FINDINGS:
                 told.append(f"at {rse.name} it is {FINDINGS[answer.outcome]} too")
-            elif (failure := answer or self._asking.halts.get(rse.id)) is not None:
+            elif (failure := answer or self._pool.halts.get(rse.id)) is not None:
                 told.append(failure.text)
         none = f"no other copy was found right ({some_of(told)})" if told else "this Rucio knows no other copy"
         return f"{none}; put a right file in its place, or make a right copy readable, and run 'nsync verify'"

@@ -24,7 +24,7 @@ from nsync.preservation.verify.credentials import StorageAccess, operator_access
 from nsync.preservation.verify.local_copies import NEVER_ASKED
 from nsync.preservation.verify.plan import Job, VerifyScope
 from nsync.preservation.verify.probe import Prober
-from nsync.preservation.verify.probe_pool import Asking, Halt
+from nsync.preservation.verify.probe_pool import Halt, ProbePool
 from nsync.preservation.verify.progress import CheckProgress, OpenRun, Verified
 from nsync.preservation.verify.repair import report_of
 from nsync.preservation.verify.request import BadReplicaReport, Unchecked, VerifyReport, VerifyRequest, VerifyWatcher
@@ -186,30 +186,30 @@ class Verification:
         with (
             Prober(wanted.by_reading, self._access) as chosen,
             Prober(True, self._access) as reading,
-            closing(Asking((chosen, reading), database.me.name, wanted, self._tick)) as asking,
+            closing(ProbePool((chosen, reading), database.me.name, wanted, self._tick)) as pool,
         ):
             self._halts = {key: one for key, one in self._halts.items() if one[0] > self._after_ms(HALTED_MS)}
-            asking.halts.update({key: halt for key, (_, halt) in self._halts.items()})
+            pool.halts.update({key: halt for key, (_, halt) in self._halts.items()})
             scan, reports = (
-                Scan(database, asking, wanted, self._watcher, self._now_ms, self._tick),
+                Scan(database, pool, wanted, self._watcher, self._now_ms, self._tick),
                 suspects.reports(database, scope),
             )
             scan.run(suspects.pages_of_reports(database, scope, set(reports) - self._answered))
             self._answered = set(reports)
             before_ms = max(self._started_ms, self._after_ms(UNREPAIRED_MS))
-            scan.run(suspects.pages_of_known(database, scope, scan.repairer, asking.halts, before_ms))
-            sums = self._check_datasets(scope, scan, asking, reports)
+            scan.run(suspects.pages_of_known(database, scope, scan.repairer, pool.halts, before_ms))
+            sums = self._check_datasets(scope, scan, pool, reports)
             scan.end()
-        self._halts = {key: (self._now_ms(), halt) for key, halt in asking.halts.items()} | self._halts
+        self._halts = {key: (self._now_ms(), halt) for key, halt in pool.halts.items()} | self._halts
         self._sign(only_done=False)
-        stops = [halt.text for halt in asking.halts.values() if halt.cause == request.STOPPED]
+        stops = [halt.text for halt in pool.halts.values() if halt.cause == request.STOPPED]
         count, bad = self._bad(scope)
         unchecked = tuple(sorted(sums.unchecked.values()))
         numbers = (sums.files, sums.bytes, sums.files - sums.bad, sums.by_checksum)
         return VerifyReport(*numbers, count, bad, unchecked, "; ".join(stops) or None)
 
     def _check_datasets(
-        self, scope: VerifyScope, scan: Scan, asking: Asking, reports: list[suspects.OpenReport]
+        self, scope: VerifyScope, scan: Scan, pool: ProbePool, reports: list[suspects.OpenReport]
     ) -> _Sums:
         reported: dict[tuple[Did, str], int] = {}
         for did, rse_id, one in reports:
@@ -218,7 +218,7 @@ class Verification:
         while True:
             sums, began = _Sums(), time.monotonic()
             listed = plan.all_jobs(self._database, scope, not self._wanted.rses, self._tick)
-            jobs = plan.first(self._due(listed, sums, asking, reported, round_ms), reported)
+            jobs = plan.first(self._due(listed, sums, pool, reported, round_ms), reported)
             self._planning_s = time.monotonic() - began
             until_ms = self._now_ms() + max(ROUND_MS, 1000 * self._planning_s / PLANNING_SHARE)
             done = [job.resumed or CheckProgress(0) for job in jobs]
@@ -232,7 +232,7 @@ class Verification:
             if is_endless or len(jobs) < plan.JOBS_MAX:
                 break
         for job in jobs:
-            sums.add(job, scan.checks.get((job.did, job.rse.id), job.resumed), asking.halts.get(job.rse.id))
+            sums.add(job, scan.checks.get((job.did, job.rse.id), job.resumed), pool.halts.get(job.rse.id))
         if self._wanted.names and not (is_endless or jobs or sums.files or sums.unchecked):
             self._end()
             raise ConfigError(
@@ -241,7 +241,7 @@ class Verification:
         return sums
 
     def _due(
-        self, jobs: Iterator[Job], sums: _Sums, asking: Asking, reported: dict[tuple[Did, str], int], round_ms: int
+        self, jobs: Iterator[Job], sums: _Sums, pool: ProbePool, reported: dict[tuple[Did, str], int], round_ms: int
     ) -> Iterator[Job]:
         """Yields the jobs that are to be done, and adds up the others."""
         is_once = self._wanted.every_s is None
@@ -252,8 +252,8 @@ class Verification:
             elif check is not None and check.is_done:
                 if is_once:
                     sums.add(job, check)
-            elif job.rse.id in asking.halts:
-                sums.add(job, check, asking.halts[job.rse.id])
+            elif job.rse.id in pool.halts:
+                sums.add(job, check, pool.halts[job.rse.id])
             else:
                 yield job._replace(resumed=check)
 

@@ -19,7 +19,7 @@ from nsync.preservation.verify.bad_copies import BadCopy
 from nsync.preservation.verify.local_copies import FileCopy
 from nsync.preservation.verify.plan import Job
 from nsync.preservation.verify.probe import Probed
-from nsync.preservation.verify.probe_pool import CAUSES, FINDINGS, Asking, Halt
+from nsync.preservation.verify.probe_pool import CAUSES, FINDINGS, Halt, ProbePool
 from nsync.preservation.verify.progress import CheckProgress
 from nsync.preservation.verify.repair import Repairer
 from nsync.preservation.verify.request import VerifyRequest, VerifyWatcher
@@ -56,15 +56,15 @@ class Scan:
     def __init__(
         self,
         database: RucioDatabase,
-        asking: Asking,
+        pool: ProbePool,
         wanted: VerifyRequest,
         watcher: VerifyWatcher,
         now_ms: Callable[[], int],
         tick: Callable[[], None],
     ) -> None:
-        self._database, self._asking, self._wanted, self._watcher = database, asking, wanted, watcher
+        self._database, self._pool, self._wanted, self._watcher = database, pool, wanted, watcher
         self._now_ms, self._tick = now_ms, tick
-        self.repairer = Repairer(database, asking, watcher, now_ms, tick)
+        self.repairer = Repairer(database, pool, watcher, now_ms, tick)
         self._windows: dict[str, tuple[LocalRse, BadWindow]] = {}
         self._consents: set[str] = set()
         self._cut: set[str] = set()
@@ -80,7 +80,7 @@ class Scan:
         for job in jobs:
             after, is_last = job.resumed and job.resumed.after, False
             self._began[job.did, job.rse.id] = self._now_ms()
-            while not is_last and job.rse.id not in self._asking.halts:
+            while not is_last and job.rse.id not in self._pool.halts:
                 if is_over():
                     return
                 with self._database.reading() as tx:
@@ -90,28 +90,28 @@ class Scan:
 
     def run(self, pages: Iterable[Page]) -> None:
         """Checks and stores pages."""
-        flying: deque[tuple[Page, dict[Did, Future[Optional[Probed]]]]] = deque()
+        pending: deque[tuple[Page, dict[Did, Future[Optional[Probed]]]]] = deque()
         ahead_max = AHEAD_PER_THREAD * self._wanted.threads
         for page in pages:
-            flying.append((page, self._ask(page)))
-            while sum(max(1, len(asked)) for _, asked in flying) - max(1, len(flying[0][1])) >= ahead_max:
-                self._finish(*flying.popleft())
-        while flying:
-            self._finish(*flying.popleft())
+            pending.append((page, self._ask(page)))
+            while sum(max(1, len(asked)) for _, asked in pending) - max(1, len(pending[0][1])) >= ahead_max:
+                self._finish(*pending.popleft())
+        while pending:
+            self._finish(*pending.popleft())
 
     def _ask(self, page: Page) -> dict[Did, Future[Optional[Probed]]]:
         advance: Callable[[int], object] = int if page.job is None else self._watcher.advanced
         advance(sum(one.bytes for one in page.copies if one.did in page.known))
         wanted = (one for one in page.copies if one.is_available and one.did not in page.known)
-        return {one.did: self._asking.ask(page.rse, one, page.job is None, advance) for one in wanted}
+        return {one.did: self._pool.ask(page.rse, one, page.job is None, advance) for one in wanted}
 
     # ---- storing
 
     def _finish(self, page: Page, asked: dict[Did, Future[Optional[Probed]]]) -> None:
-        answers = {did: self._asking.answer(one) for did, one in reversed(asked.items())}
+        answers = {did: self._pool.answer(one) for did, one in reversed(asked.items())}
         if page.rse.id in self._cut:
             return
-        halt = self._asking.halts.get(page.rse.id)
+        halt = self._pool.halts.get(page.rse.id)
         if halt is not None and (answered := _until_the_last_answer(page, answers)) != page.copies:
             page = page._replace(copies=answered, is_last=False)
             self._cut.add(page.rse.id)
@@ -160,18 +160,18 @@ class Scan:
         for copy in page.copies:
             found = outcomes.get(copy.did)
             if copy.did in judged or copy.did in page.known:
-                by_checksum = check.by_checksum or bool(
-                    judged.get(copy.did) and found and found.method == checks.BY_CHECKSUM
-                )
-                counts = (check.files + 1, check.bytes + copy.bytes, check.bad + (not judged.get(copy.did)))
-                check = check._replace(files=counts[0], bytes=counts[1], bad=counts[2], by_checksum=by_checksum)
+                check = check._replace(files=check.files + 1, bytes=check.bytes + copy.bytes)
+                if not judged.get(copy.did):
+                    check = check._replace(bad=check.bad + 1)
+                elif found is not None and found.method == checks.BY_CHECKSUM:
+                    check = check._replace(by_checksum=True)
             elif found is not None and copy.did not in gone:
-                is_changed = found.outcome in FINDINGS
-                check = check.without(
-                    *((request.CHANGED, _CHANGED) if is_changed else (CAUSES[found.outcome], found.text))
-                )
+                if found.outcome in FINDINGS:
+                    check = check.without(request.CHANGED, _CHANGED)
+                else:
+                    check = check.without(CAUSES[found.outcome], found.text)
             elif found is None and copy.is_available:
-                check = check.without(*self._asking.halts[job.rse.id])
+                check = check.without(*self._pool.halts[job.rse.id])
         check = check._replace(after=page.copies[-1].did if page.copies else check.after, is_done=page.is_last)
         trouble = halt.text if halt else next((one.text for one in check.left_out), None)
         progress.save(tx.connection, job.did, job.rse.id, check, trouble, self._now_ms())
@@ -199,11 +199,12 @@ class Scan:
             self.repairer.repair(rse, window.bad)
 
     def _stop(self, rse: LocalRse, window: BadWindow, text: str) -> None:
+        options = "--read --yes" if self._wanted.by_reading else "--yes"
         why = (
             f"{text}, so they are not declared bad. If the storage is in order and they are really lost, run"
-            f" 'nsync verify --rse {rse.name}{' --read' * self._wanted.by_reading} --yes'"
+            f" 'nsync verify --rse {rse.name} {options}'"
         )
-        self._asking.halts[rse.id] = Halt(request.STOPPED, why)
+        self._pool.halts[rse.id] = Halt(request.STOPPED, why)
         self._cut.add(rse.id)
         del self._windows[rse.id]
         with self._database.writing_rucio() as tx:

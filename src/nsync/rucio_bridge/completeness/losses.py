@@ -68,7 +68,9 @@ def lost(session: Session, counts: Mapping[Did, int]) -> dict[Did, int]:
             shorter[did] = (length or 0) - counts[did]
         for scope, name, is_lost in look_up(session, f"d.scope, d.name, {_IS_LOST}", _SINCE_CLOSED, at, names):
             did = Did(external(scope), name)
-            marked[did] = marked.get(did, 0) + bool(is_lost)
+            marked.setdefault(did, 0)
+            if is_lost:
+                marked[did] += 1
     found = {did: max(shorter.get(did, 0), marked.get(did, 0)) for did in counts}
     return {did: count for did, count in found.items() if count > 0}
 

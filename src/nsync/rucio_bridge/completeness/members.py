@@ -70,6 +70,8 @@ def files(tx: RucioTransaction, dids: Collection[Did], rse_ids: Collection[str])
 
 def _readable(rse_ids: Collection[str], for_others: bool = False) -> str:
     rses = ", ".join(f"'{one}'" for one in sorted(rse_ids)) or "NULL"
-    archive = f"{_IS_SHARED} = 1 AND " * for_others + _READABLE.format(file="z", rses=rses)
+    archive = _READABLE.format(file="z", rses=rses)
+    if for_others:
+        archive = f"{_IS_SHARED} = 1 AND {archive}"
     in_archive = _IN_ARCHIVE.format(readable=archive)
     return f"coalesce({_READABLE.format(file='d', rses=rses)}, {in_archive})"

@@ -133,7 +133,9 @@ def parse_arguments(arguments: Mapping[str, str]) -> Groups:
     while found := _GROUP.match(inner, end):
         pairs = re.findall(_PAIR, found[0])
         groups.append([_condition(_unquoted(key), "=", _unquoted(value)) for key, value in pairs])
-        end = found.end() + 2 * inner.startswith(", ", found.end())
+        end = found.end()
+        if inner.startswith(", ", end):
+            end += len(", ")
     if end != len(inner):
         raise DIDFilterSyntaxError("the filter is no list of conditions")
     return _checked(groups)

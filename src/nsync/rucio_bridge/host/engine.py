@@ -74,7 +74,10 @@ def _lift_time_limit(connection: Connection) -> None:
     if single_statements.is_single(connection):
         return
     has_both = (connection.dialect.server_version_info or ()) >= (17,)
-    connection.exec_driver_sql("SET LOCAL statement_timeout = 0" + has_both * "; SET LOCAL transaction_timeout = 0")
+    sql = "SET LOCAL statement_timeout = 0"
+    if has_both:
+        sql += "; SET LOCAL transaction_timeout = 0"
+    connection.exec_driver_sql(sql)
 
 
 def _wrong_driver(name: str) -> str:

@@ -76,7 +76,8 @@ class OutboxReader:
         values = {**group._asdict(), "scope": external(group.local_scope), "until": self._until, "at": rse_id or ""}
         names, last = OF_FILES if group.rse_id is None else OF_REPLICAS, None
         is_small = group.size <= FEW_ROWS  # to plan it and to open a cursor takes longer than to run it
-        query = direct.prepared(self._query(group) + f" {BY_KEY}" * is_small)
+        suffix = f" {BY_KEY}" if is_small else ""
+        query = direct.prepared(self._query(group) + suffix)
         with self._connection.execute(query, values, execution_options={"stream_results": not is_small}) as found:
             for self._part in found.partitions(PART_FILES):
                 # A file can be named twice. If a part ends in between, the drain reads it again.

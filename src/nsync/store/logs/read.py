@@ -174,7 +174,10 @@ def _segments(
             if known_until is not None and place.seq <= known_until:
                 break
             there = find(place)
-            shared = [0] * (place == BEGINNING) if there is None else [_last_common_seq(path, path_to(by_id, there))]
+            if there is None:
+                shared = [0] if place == BEGINNING else []
+            else:
+                shared = [_last_common_seq(path, path_to(by_id, there))]
             known_until = max([*shared, known_until] if known_until is not None else shared, default=None)
         if known_until is not None:  # otherwise the peer gave no position that is stored here
             rows = list(_path_after(connection, path, known_until, ANSWER_SEGMENTS_MAX))

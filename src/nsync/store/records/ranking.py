@@ -80,8 +80,8 @@ def page(
 def _has(connection: Connection, place: str, words: Sequence[QueryWord]) -> ColumnElement[bool]:
     """Returns the condition that a record has all words. A word has only letters and digits."""
     if connection.dialect.name == "postgresql":
-        asked = " & ".join(f"'{word.text}'{':*' * word.is_prefix}" for word in words)
+        asked = " & ".join(f"'{word.text}':*" if word.is_prefix else f"'{word.text}'" for word in words)
         return _ROW[place].bool_op("@@")(func.to_tsquery(literal_column("'english'"), asked))
     meant = [word for word in words if word.text not in _STOP_WORDS] or words
-    asked = " ".join(f'"{word.text}"{"*" * word.is_prefix}' for word in meant)
+    asked = " ".join(f'"{word.text}"*' if word.is_prefix else f'"{word.text}"' for word in meant)
     return _ROW.id.in_(select(column("rowid")).select_from(table(WORDS)).where(column(place).bool_op("MATCH")(asked)))

@@ -112,7 +112,11 @@ class UploadRegistration:
         if not found.allowed:
             what = _ACTIONS[action].format(rse=upload.rse, dataset=f"{upload.scope}:{upload.dataset}")
             why = f" ({found.message})" if found.message else ""
-            other = ", or choose another RSE, or store the files elsewhere with --instance" * (action == "add_replicas")
+            other = (
+                ", or choose another RSE, or store the files elsewhere with --instance"
+                if action == "add_replicas"
+                else ""
+            )
             raise AccessDenied(
                 f"account {upload.issuer} has no permission to {what}{why}; ask the operator of this Rucio for"
                 f" {action}{other}"
