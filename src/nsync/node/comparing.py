@@ -116,7 +116,7 @@ class Comparing:
 
         def read() -> bool:
             with single_statements.connect(self._bridge.engine) as connection:
-                return comparisons.tally(connection) == self._tally and not copies.next_due(connection, 1)
+                return comparisons.tally(connection) == self._tally and not copies.has_due(connection)
 
         return await asyncio.get_running_loop().run_in_executor(self._reader, read)
 

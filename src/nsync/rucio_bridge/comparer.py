@@ -19,6 +19,7 @@ from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.store import comparisons
 from nsync.store.comparisons import COMPLETE, INCOMPLETE, Verdict
+from nsync.store.due import COMPARISONS, DueRow
 from nsync.store.sql import query_cache
 from nsync.store.transaction import Applied
 
@@ -34,7 +35,7 @@ class Compared(NamedTuple):
     """Holds the result for a collection, and the state of its row when it was read."""
 
     did: Did
-    version: comparisons.Version
+    row: DueRow
     result: Inspected
 
 
@@ -42,7 +43,7 @@ def read_due(database: RucioDatabase) -> list[Compared]:
     """Compares the collections that have waited longest. It writes nothing."""
     found, began = [], time.monotonic()
     with database.reading() as tx:
-        due = comparisons.next_due(tx.connection, COLLECTIONS_MAX)
+        due = {row.did: row for row in COMPARISONS.take(tx.connection, COLLECTIONS_MAX)}
         if not due or not database.is_known(tx):
             return []
         query_cache.allow(tx.connection)
@@ -57,8 +58,8 @@ def record(tx: RucioTransaction, publisher: Publisher, results: Sequence[Compare
     """Stores results, and publishes the inventories that have changed. What users have changed is
     published first, which marks its collections."""
     published, ops = publisher.publish(tx, now_ms), []
-    before = comparisons.last_causes(tx.connection, [one.did for one in results])
-    saved = comparisons.save(tx.connection, {one.did: (one.version, one.result.verdict) for one in results}, now_ms)
+    before = comparisons.last_causes(tx.connection, [compared.did for compared in results])
+    saved = COMPARISONS.save(tx.connection, {compared.row: compared.result.verdict for compared in results}, now_ms)
     for did, _, (verdict, inventory) in results:
         if did in saved:
             _tell(did, before.get(did, ""), verdict)

@@ -10,17 +10,16 @@ import json
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any, NamedTuple, Optional
 
-from sqlalchemy import ColumnElement, Connection, Row, delete, func, select, tuple_, update
+from sqlalchemy import ColumnElement, Connection, Row, delete, func, select, tuple_
 
 from nsync.core.charter.charter import Charter
 from nsync.core.namespace import checks, fields
 from nsync.core.namespace.checks import BadFile, SignedCheck
 from nsync.core.namespace.keys import Did
-from nsync.store import schema
+from nsync.store import due, schema
+from nsync.store.due import DueRow
 from nsync.store.sql import named_values
-from nsync.store.sql.bound_rows import BoundQuery, same
 from nsync.store.sql.bulk_insert import bulk_insert
-from nsync.store.sql.long_keys import name_column
 from nsync.store.sql.queries import chunks
 
 DISK, TAPE, MIXED = "disk", "tape", "mixed"
@@ -28,28 +27,8 @@ DISK, TAPE, MIXED = "disk", "tape", "mixed"
 PAGE_ROWS = 1000
 """Says how many datasets are in memory at once."""
 
-_BASIS = "basis of the counts"
 _ROW, _IN = schema.dataset.c, schema.dataset_in.c
 _HAS_FILES = _ROW.type != fields.CONTAINER
-_ADD = BoundQuery(
-    ("scope", "name", "type", "digest", "home"),
-    lambda sql: (
-        "INSERT INTO nsync_dataset"  # noqa: S608 - constants
-        " (scope, name, type, digest, home, due, counted_ms, files, bytes, copies, holdings)"
-        f" SELECT s.*, 1, 0, 0, 0, 0, '[]' FROM {sql.rows} WHERE TRUE ON CONFLICT DO NOTHING"
-    ),
-)
-_KEY = ("scope", "name")
-_MARK = BoundQuery(_KEY, lambda sql: sql.update(schema.dataset.name, "due = due + 1", same("t", *_KEY), _KEY))
-_COUNT = ("type", "home", "files bigint", "bytes bigint", "copies bigint", "holdings", "reports")
-_COUNTED = (
-    "due = CASE WHEN due = s.was_due AND counted_ms = s.was_ms THEN 0 ELSE 1 END, counted_ms = :ms, "
-    + ", ".join(f"{name} = s.{name}" for name in (one.split()[0] for one in _COUNT))
-)
-_SAVE = BoundQuery(
-    (*_KEY, "was_due bigint", "was_ms bigint", *_COUNT),
-    lambda sql: sql.update(schema.dataset.name, _COUNTED, same("t", *_KEY), _KEY),
-)
 
 
 class RseHolding(NamedTuple):
@@ -127,15 +106,6 @@ class CopyTally(NamedTuple):
     """Holds the last counts of the datasets that have files."""
 
 
-class DueRow(NamedTuple):
-    """Names what is to be counted, with the state of its row."""
-
-    did: Did
-    did_type: str
-    due: int
-    counted_ms: int
-
-
 # ---- reading
 
 
@@ -151,15 +121,17 @@ def each(
     """Yields datasets by name, or by their number of copies. `fewer_than` leaves out those without
     files, and those that were never counted."""
     where = [column == value for column, value in ((_ROW.home, home), (_ROW.scope, scope)) if value is not None]
-    where += [] if fewer_than is None else [_ROW.copies < fewer_than, _ROW.files > 0]
-    where += [] if after is None else [tuple_(_ROW.scope, _ROW.name) > tuple_(*after[1:])]
+    if fewer_than is not None:
+        where += [_ROW.copies < fewer_than, _ROW.files > 0]
+    if after is not None:
+        where.append(tuple_(_ROW.scope, _ROW.name) > (after.scope, after.name))
     return _paged(connection, where, rare_first)
 
 
 def of(connection: Connection, dids: Collection[Did]) -> dict[Did, PublicDataset]:
     """Returns those of `dids` that are public datasets."""
-    queries = (select(schema.dataset).where(named, _HAS_FILES) for named in _among(dids))
-    return {one.did: one for query in queries for one in map(_dataset, connection.execute(query))}
+    queries = (select(schema.dataset).where(named, _HAS_FILES) for named in due.COUNTS.among(dids))
+    return {dataset.did: dataset for query in queries for dataset in map(_dataset, connection.execute(query))}
 
 
 def within(connection: Connection, root: Did) -> Iterator[PublicDataset]:
@@ -177,7 +149,7 @@ def tally(connection: Connection, home: Optional[str] = None) -> CopyTally:
     where = [] if home is None else [_ROW.home == home]
     sums = select(_ROW.copies, func.count(), func.sum(_ROW.files), func.sum(_ROW.bytes)).where(_ROW.files > 0, *where)
     rows = connection.execute(sums.group_by(_ROW.copies).order_by(_ROW.copies))
-    by_copies = {row[0]: CopyCount(*map(int, row[1:])) for row in rows}
+    by_copies = {copies: CopyCount(datasets, int(files), int(size)) for copies, datasets, files, size in rows}
     return CopyTally(connection.execute(select(func.count()).where(_ROW.due > 0, *where)).scalar_one(), by_copies)
 
 
@@ -189,15 +161,13 @@ def reported(connection: Connection, most: int) -> list[PublicDataset]:
 
 def due_among(connection: Connection, dids: Collection[Did]) -> set[Did]:
     """Returns those of these datasets and containers that have changed since they were counted."""
-    queries = (select(_ROW.scope, _ROW.name).where(named, _ROW.due > 0) for named in _among(dids))
+    queries = (select(_ROW.scope, _ROW.name).where(named, _ROW.due > 0) for named in due.COUNTS.among(dids))
     return {Did(*row) for query in queries for row in connection.execute(query)}
 
 
-def next_due(connection: Connection, most: int) -> list[DueRow]:
-    """Returns the datasets and containers that have waited longest."""
-    query = select(_ROW.scope, _ROW.name, _ROW.type, _ROW.due, _ROW.counted_ms).where(_ROW.due > 0)
-    rows = connection.execute(query.order_by(_ROW.counted_ms).limit(most))
-    return [DueRow(Did(*row[:2]), *row[2:]) for row in rows]
+def has_due(connection: Connection) -> bool:
+    """Tells whether any dataset or container waits to be counted."""
+    return bool(due.COUNTS.take(connection, 1))
 
 
 def in_containers(connection: Connection, dids: Collection[Did]) -> set[Did]:
@@ -210,7 +180,7 @@ def in_containers(connection: Connection, dids: Collection[Did]) -> set[Did]:
 def basis(connection: Connection) -> bytes:
     """Returns the digest of the RSEs, grants and members by which the node counts; empty if it has
     to begin again."""
-    return named_values.read(connection, _BASIS) or b""
+    return named_values.read(connection, due.COUNT_BASIS) or b""
 
 
 def has_any(connection: Connection) -> bool:
@@ -221,43 +191,10 @@ def has_any(connection: Connection) -> bool:
 # ---- writing
 
 
-def add(connection: Connection, charter: Charter, types: Mapping[Did, str]) -> None:
-    """Adds those of these DIDs that are new. They are due."""
-    rows = [
-        (did.scope, did.name, kind, checks.digest_of(did), home.name)
-        for did, kind in types.items()
-        if (home := charter.home(did.scope)) is not None and name_column(did.name) is not None
-    ]
-    _ADD.run(connection, rows)
-
-
-def mark_due(connection: Connection, dids: Collection[Did]) -> None:
-    """Notes that something in these datasets or containers has changed."""
-    _MARK.run(connection, {did[1:] for did in dids})
-
-
-def mark_checked(connection: Connection, keys: Iterable[Any]) -> None:
-    """Notes the results of checks among these keys of statements."""
-    _mark_digests(connection, set(filter(None, map(checks.digest_in, keys))))
-
-
-def begin_again(connection: Connection, basis: bytes = b"") -> None:
-    """Notes a change that can concern any dataset. Without a `basis`, the node also looks for
-    public data that have no row."""
-    _mark(connection)
-    named_values.write(connection, _BASIS, basis)
-
-
-def save(connection: Connection, counts: Mapping[DueRow, PublicDataset], now_ms: int) -> None:
-    """Stores counts. A dataset that has changed since it was read stays due, behind the others."""
-    _SAVE.run(connection, [_values(row, one) for row, one in counts.items()], ms=now_ms)
-
-
-def remove(connection: Connection, row: DueRow, now_ms: int) -> None:
-    """Forgets what is not public any more. If it has changed since it was read, it stays due."""
-    (named,) = _among([row.did])
-    if not connection.execute(delete(schema.dataset).where(named, _ROW.due == row.due)).rowcount:
-        connection.execute(update(schema.dataset).where(named).values(counted_ms=now_ms))
+def save(connection: Connection, counts: Mapping[DueRow, Optional[PublicDataset]], now_ms: int) -> None:
+    """Stores counts. None stands for what is not public any more."""
+    results = {row: None if dataset is None else _result(dataset) for row, dataset in counts.items()}
+    due.COUNTS.save(connection, results, now_ms)
 
 
 def link(connection: Connection, charter: Charter, container: Did, datasets: Collection[Did]) -> None:
@@ -268,26 +205,14 @@ def link(connection: Connection, charter: Charter, container: Did, datasets: Col
     gone = before.keys() - by_digest.keys()
     for some in chunks(gone):
         connection.execute(delete(schema.dataset_in).where(_IN.container == digest, _IN.dataset.in_(some)))
-    new = [(digest, one) for one in by_digest.keys() - before.keys()]
+    new = [(digest, member) for member in by_digest.keys() - before.keys()]
     bulk_insert(connection, schema.dataset_in.name, ("container", "dataset"), new)
-    _mark_digests(connection, gone)
-    add(connection, charter, {did: fields.DATASET for one, did in by_digest.items() if before.get(one) is None})
+    due.recount(connection, gone)
+    without_row = [did for member, did in by_digest.items() if before.get(member) is None]
+    due.add_to_counts(connection, charter, dict.fromkeys(without_row, fields.DATASET))
 
 
 # ---- rows
-
-
-def _mark(connection: Connection, *where: ColumnElement[bool]) -> None:
-    connection.execute(update(schema.dataset).where(*where).values(due=_ROW.due + 1))
-
-
-def _mark_digests(connection: Connection, digests: Collection[str]) -> None:
-    for some in chunks(digests):
-        _mark(connection, _ROW.digest.in_(some))
-
-
-def _among(dids: Collection[Did]) -> Iterator[ColumnElement[bool]]:
-    return (tuple_(_ROW.scope, _ROW.name).in_([did[1:] for did in some]) for some in chunks(dids))
 
 
 def _paged(connection: Connection, where: list[ColumnElement[bool]], rare_first: bool) -> Iterator[PublicDataset]:
@@ -300,13 +225,15 @@ def _paged(connection: Connection, where: list[ColumnElement[bool]], rare_first:
         rows = connection.execute(query.where(is_later)).all() if len(rows) == PAGE_ROWS else []
 
 
-def _values(row: DueRow, one: PublicDataset) -> tuple[Any, ...]:
-    count = (one.did_type, one.home, one.files, one.bytes, one.copies, json.dumps(one.holdings))
-    return (*row.did[1:], row.due, row.counted_ms, *count, json.dumps(one.reports) if one.reports else None)
+def _result(dataset: PublicDataset) -> tuple[Any, ...]:
+    """Returns the values for the columns that `due.COUNTS` saves."""
+    holdings = json.dumps(dataset.holdings)
+    reports = json.dumps(dataset.reports) if dataset.reports else None
+    return dataset.did_type, dataset.home, dataset.files, dataset.bytes, dataset.copies, holdings, reports
 
 
 def _dataset(row: Row[Any]) -> PublicDataset:
-    holdings = tuple(Holding._make((*one[:-1], tuple(map(_at_rse, one[-1])))) for one in json.loads(row.holdings))
+    holdings = tuple(map(_holding, json.loads(row.holdings)))
     reports = tuple(map(DamageReport._make, json.loads(row.reports or "[]")))
     numbers = (row.files, row.bytes, row.copies)
     return PublicDataset(
@@ -314,8 +241,22 @@ def _dataset(row: Row[Any]) -> PublicDataset:
     )
 
 
-def _at_rse(parts: list[Any]) -> RseHolding:
-    if (check := parts[-1]) is None:
-        return RseHolding._make(parts)
-    bad = tuple(BadFile._make((*one[:-1], tuple(map(tuple, one[-1])))) for one in check[-1])
-    return RseHolding._make((*parts[:-1], SignedCheck._make((*check[:-1], bad))))
+# JSON has made a list of each named tuple. These functions turn the lists back, level by level.
+
+
+def _holding(values: Iterable[Any]) -> Holding:
+    holding = Holding._make(values)
+    return holding._replace(rses=tuple(map(_rse_holding, holding.rses)))
+
+
+def _rse_holding(values: Iterable[Any]) -> RseHolding:
+    holding = RseHolding._make(values)
+    if holding.check is None:
+        return holding
+    check = SignedCheck._make(holding.check)
+    return holding._replace(check=check._replace(bad=tuple(map(_bad_file, check.bad))))
+
+
+def _bad_file(values: Iterable[Any]) -> BadFile:
+    *plain, pairs = values
+    return BadFile._make((*plain, tuple(map(tuple, pairs))))

@@ -16,8 +16,9 @@ from nsync.core.namespace.keys import Did
 from nsync.preservation.copies.count import Counting
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.tables import opendata
-from nsync.store import copies
-from nsync.store.copies import DueRow, PublicDataset
+from nsync.store import copies, due
+from nsync.store.copies import PublicDataset
+from nsync.store.due import DueRow
 from nsync.store.sql import query_cache
 from nsync.store.sql.queries import chunks
 from nsync.store.sql.transactions import retried
@@ -53,7 +54,7 @@ def read_due(database: RucioDatabase) -> Optional[Recount]:
         if (basis := _basis(tx, counting)) != before:
             return found._replace(basis=basis)
         query_cache.allow(tx.connection)
-        for part in chunks(copies.next_due(tx.connection, DATASETS_MAX), PART_DATASETS):
+        for part in chunks(due.COUNTS.take(tx.connection, DATASETS_MAX), PART_DATASETS):
             _read(tx, counting, list(part), found)
             if time.monotonic() - began > READ_S_MAX:
                 break
@@ -65,14 +66,13 @@ def record(database: RucioDatabase, found: Recount, now_ms: int) -> None:
     """Stores what `read_due` has found."""
     with database.writing_rucio() as tx:
         if found.basis is not None:
-            copies.begin_again(tx.connection, found.basis)
-            copies.add(tx.connection, tx.charter, opendata.public_dids(tx.connection))
+            due.recount_all(tx.connection, found.basis)
+            due.add_to_counts(tx.connection, tx.charter, opendata.public_dids(tx.connection))
         for row in found.gone:
             if row.did_type == fields.CONTAINER:
                 copies.link(tx.connection, tx.charter, row.did, ())
-            copies.remove(tx.connection, row, now_ms)
         listed = {row: PublicDataset(row.did, fields.CONTAINER, _home(tx, row.did)) for row in found.containers}
-        copies.save(tx.connection, {**found.datasets, **listed}, now_ms)
+        copies.save(tx.connection, {**found.datasets, **listed, **dict.fromkeys(found.gone)}, now_ms)
         for row, datasets in found.containers.items():
             copies.link(tx.connection, tx.charter, row.did, datasets)
 

@@ -5,21 +5,16 @@ from __future__ import annotations
 from functools import cached_property
 from typing import NamedTuple, Optional
 
-from sqlalchemy import select
-
 from nsync.core.namespace.keys import Did
 from nsync.errors import some_of
 from nsync.instance.checks import Subject
 from nsync.instance.config import PublicSettings
 from nsync.preservation.copies import job, sums
 from nsync.rucio_bridge.capture import audit
-from nsync.rucio_bridge.capture.captured_tables import RANGE, RSE
-from nsync.rucio_bridge.capture.outbox_facts import facts_in
-from nsync.rucio_bridge.completeness.due import DueCollections
-from nsync.rucio_bridge.completeness.verdicts import OUTBOX_MAX
+from nsync.rucio_bridge.completeness.verdicts import concerned_by_outbox
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
-from nsync.store import copies, schema
+from nsync.store import copies
 from nsync.store.copies import PublicDataset
 from nsync.wording import age
 
@@ -112,12 +107,10 @@ class Doubts:
     def _captured(self) -> Optional[set[Did]]:
         """Returns the DIDs in the outbox, the datasets that it concerns, and the collections that
         wait for an audit; None for any."""
-        box = schema.outbox.c
-        rows = self._tx.session.execute(select(box.kind, box.a, box.b, box.c, box.d).limit(OUTBOX_MAX)).all()
         roots = audit.waiting_roots(self._tx.connection)
-        if roots is None or len(rows) == OUTBOX_MAX or any(row.kind in (RSE, RANGE) for row in rows):
+        if roots is None:
             return None
-        due, facts = DueCollections(self._tx), facts_in(self._tx, rows)
-        due.add(facts)
-        dids = (fact for fact in facts if isinstance(fact, Did))
-        return due.datasets.union(dids, self._tx.rows.collections_below(roots, set))
+        concerned = concerned_by_outbox(self._tx)
+        if concerned is None:
+            return None
+        return concerned.datasets.union(self._tx.rows.collections_below(roots, set))

@@ -108,7 +108,7 @@ class Mirroring:
 
     def _plan(self, mirror: Mirror) -> Optional[MirrorPlan]:
         with self._database.reading() as tx:
-            self._is_behind |= bool(copies.next_due(tx.connection, 1))
+            self._is_behind |= copies.has_due(tx.connection)
             planned = plan.plan(tx, mirror, plan.chosen_datasets(tx, mirror.choice))
         return planned if planned.after != planned.before else None
 

@@ -18,8 +18,9 @@ from nsync.rucio_bridge.tables import opendata, scope_names
 from nsync.rucio_bridge.tables.lookup import KEYS_MAX, Names, internal
 from nsync.rucio_bridge.tables.rows import Rows
 from nsync.rucio_bridge.tables.rse_names import ORIGIN
-from nsync.store import comparisons, copies, schema
+from nsync.store import comparisons, schema
 from nsync.store.catalogue.changes import ChangedEntries
+from nsync.store.due import COMPARISONS, COUNTS, add_to_counts, recount_all
 from nsync.store.sql import named_values
 from nsync.store.sql.bound_rows import BoundQuery, KeyedSql, has_row, same
 from nsync.store.sql.queries import chunks
@@ -99,10 +100,10 @@ class DueCollections:
     def mark(self) -> None:
         """Marks all that was found."""
         connection = self._tx.connection
-        comparisons.mark_due(connection, self.found)
+        COMPARISONS.mark(connection, self.found)
         comparisons.add(connection, [did for did, kind in self._public.items() if kind != fields.FILE])
-        copies.mark_due(connection, self.datasets)
-        copies.add(connection, self._tx.charter, self._public)
+        COUNTS.mark(connection, self.datasets)
+        add_to_counts(connection, self._tx.charter, self._public)
 
 
 def is_compared(entry: Optional[Entry]) -> bool:
@@ -120,7 +121,7 @@ def keeper_of(charter: Charter, did: Did, entry: DidEntry) -> Optional[str]:
 def mark_all(tx: RucioTransaction) -> None:
     """Marks all collections that are PUBLIC in this Rucio or in the catalogue."""
     comparisons.mark_all_due(tx.connection)
-    copies.begin_again(tx.connection)
+    recount_all(tx.connection)
     comparisons.add(
         tx.connection, [did for did, kind in opendata.public_dids(tx.connection).items() if kind != fields.FILE]
     )

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import cached_property
-from typing import Optional
+from typing import NamedTuple, Optional
 
 from sqlalchemy import select
 
@@ -28,6 +28,28 @@ OUTBOX_MAX = 10_000
 """Says how many captured changes are read. With more, no result is valid."""
 
 
+class Concerned(NamedTuple):
+    """What the node will mark as due when it reads the outbox. Stored results about it are old."""
+
+    collections: set[Did]
+    """Of those that are compared."""
+    datasets: set[Did]
+    """Of those that are counted, and each DID that the outbox names: it may have become public."""
+
+
+def concerned_by_outbox(tx: RucioTransaction) -> Optional[Concerned]:
+    """Returns what the captured changes concern; None if that can be anything."""
+    box = schema.outbox.c
+    rows = tx.session.execute(select(box.kind, box.a, box.b, box.c, box.d).limit(OUTBOX_MAX)).all()
+    if len(rows) == OUTBOX_MAX or any(row.kind in (RSE, RANGE) for row in rows):
+        return None
+    facts = facts_in(tx, rows)
+    due = DueCollections(tx)
+    due.add(facts)
+    named = {fact for fact in facts if isinstance(fact, Did)}
+    return Concerned(due.found, due.datasets | named)
+
+
 class CurrentVerdicts:
     """Answers within one snapshot of the database (`did_list.Verdicts`)."""
 
@@ -45,13 +67,8 @@ class CurrentVerdicts:
     @cached_property
     def _changed(self) -> Optional[set[Did]]:
         """Returns the public collections that the outbox concerns; None for all."""
-        box = schema.outbox.c
-        rows = self._tx.session.execute(select(box.kind, box.a, box.b, box.c, box.d).limit(OUTBOX_MAX)).all()
-        if len(rows) == OUTBOX_MAX or any(row.kind in (RSE, RANGE) for row in rows):
-            return None
-        due = DueCollections(self._tx, datasets_too=False)
-        due.add(facts_in(self._tx, rows))
-        return due.found
+        concerned = concerned_by_outbox(self._tx)
+        return None if concerned is None else concerned.collections
 
     def _of_files(self, entries: Mapping[Did, DidEntry]) -> dict[Did, Verdict]:
         if not entries:

@@ -30,7 +30,8 @@ from nsync.rucio_bridge.materialise.parking import FACTS, Parking
 from nsync.rucio_bridge.materialise.prerequisites import Prerequisites
 from nsync.rucio_bridge.parked import Batch
 from nsync.rucio_bridge.runs import writing
-from nsync.store import comparisons, copies, withdrawn, withheld
+from nsync.store import comparisons, withdrawn, withheld
+from nsync.store.due import recount_all
 from nsync.store.sql.transactions import StaleSnapshot, is_conflict, is_key_violation
 
 IN_USE = "Rucio was using the rows; the node writes them within a minute"
@@ -94,7 +95,7 @@ class Materialise:
         self.parking.park_unread(why, self.is_captured)
         self.parking.report()
         comparisons.mark_all_due(self.tx.connection)
-        copies.begin_again(self.tx.connection)
+        recount_all(self.tx.connection)
         self.catalogue.changes.clear()
 
     def _follow_up(self, holders: Collection[Fact], drafts: Collection[Fact]) -> None:
