@@ -15,7 +15,7 @@ from nsync.cli.output import stream_json, warn
 from nsync.client.reader.shapes import printable
 from nsync.preservation.copies import holders
 from nsync.preservation.copies.holders import CopyHolder
-from nsync.store.copies import MIXED, RseHolding
+from nsync.preservation.copies.tables import MIXED, RseHolding
 from nsync.wording import age, copies_of, counted, size
 
 if TYPE_CHECKING:

@@ -21,6 +21,7 @@ from nsync.core.namespace.keys import Did
 from nsync.errors import CharterChanged
 from nsync.node.pace import Pace
 from nsync.preservation.copies import job
+from nsync.preservation.copies import tables as copies
 from nsync.rucio_bridge import failures, parked
 from nsync.rucio_bridge.bridge import Bridge, WorkReport
 from nsync.rucio_bridge.capture import audit
@@ -28,7 +29,7 @@ from nsync.rucio_bridge.comparer import COLLECTIONS_MAX
 from nsync.rucio_bridge.storage import listing_cache
 from nsync.rucio_bridge.tables.scope_names import swapped
 from nsync.rucio_bridge.worker import IDLE
-from nsync.store import comparisons, copies
+from nsync.store import comparisons
 from nsync.store.logs import progress
 from nsync.store.sql import single_statements
 from nsync.store.sql.transactions import reading

@@ -8,7 +8,7 @@ Each table of results is also the queue of its job:
            due, behind the others, so a busy collection holds up no other one.
 
 Taking writes nothing, so nothing is lost when a node is killed. What the results mean is left to
-`store.comparisons` and `store.copies`.
+`store.comparisons` and `preservation.copies.tables`.
 """
 
 from __future__ import annotations

@@ -16,9 +16,9 @@ from nsync.core.namespace.checks import BadFile, SignedCheck
 from nsync.core.namespace.keys import Did, Rse
 from nsync.core.namespace.ops import Assert, Grant, Retract, encode_grant, encode_op, encode_revoke
 from nsync.preservation.copies import count, job
+from nsync.preservation.copies import tables as copies
+from nsync.preservation.copies.tables import CopyCount, DamageReport
 from nsync.rucio_bridge.capture import granted_scopes
-from nsync.store import copies
-from nsync.store.copies import CopyCount, DamageReport
 from tests.support.bridge import storage
 from tests.support.bridge.curating import PUBLIC, key, settle_and_compare
 from tests.support.databases.instances import REFUSALS, ROOT, settle

@@ -7,9 +7,10 @@ import pytest
 
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
-from nsync.store import comparisons, copies
+from nsync.preservation.copies import tables as copies
+from nsync.preservation.copies.tables import Holding, PublicDataset, RseHolding
+from nsync.store import comparisons
 from nsync.store.comparisons import COMPLETE, HIDDEN, INCOMPLETE, IS_DUE, Verdict
-from nsync.store.copies import Holding, PublicDataset, RseHolding
 from nsync.store.due import COMPARISONS, COUNTS, add_to_counts
 from nsync.store.sql.stand_alone import create_tables, open_store
 from nsync.store.sql.transactions import writing

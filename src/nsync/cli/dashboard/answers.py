@@ -156,7 +156,7 @@ def _decisions(problems: Problems) -> list[tuple[str, str]]:
 if TYPE_CHECKING:
     from nsync.instance.config import PublicSettings
     from nsync.preservation.copies.report import CopySpread
-    from nsync.preservation.copies.sums import CopySum
+    from nsync.preservation.copies.tables import CopySum
 
 KINDS = {"none": "no copy", "one": "1 copy", "two": "2 copies", "more": "3 or more", "open": "not settled"}
 """Gives the label of each part of a bar, by its class in the style sheet."""

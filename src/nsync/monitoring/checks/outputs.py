@@ -20,7 +20,7 @@ from nsync.instance.checks import Needs, Subject
 from nsync.instance.state import Problem, StatusReport
 from nsync.monitoring.checks.table import Cost, HealthCheck, run_checks
 from nsync.preservation.copies import checks
-from nsync.preservation.copies import sums as copy_sums
+from nsync.preservation.copies import tables as copies
 from nsync.rucio_bridge.host import release
 from nsync.signing import verify
 from nsync.store import comparisons, documents
@@ -72,7 +72,7 @@ def set_gauges(subject: Subject) -> None:
         (comparisons.NOT_COMPARED, comparisons.UNSTATED): tally.unstated,
         **{(comparisons.INCOMPLETE, cause): count for cause, count in incomplete.items()},
     }
-    sums = copy_sums.by_home(subject.connection)
+    sums = copies.by_home(subject.connection)
     metrics.FOUND.datasets = {
         (one.home, "unsettled" if one.copies is None else str(one.copies)): one.datasets for one in sums
     }

@@ -2,6 +2,7 @@
 
 count       counts them in Rucio's rows, and decides what is a copy
 job         counts the datasets that are due
+tables      stores the counts, and reads them
 checks      tells `status` of too few copies
 selection   turns what operators type into public datasets
 report      lists them with their copies, and sums them up

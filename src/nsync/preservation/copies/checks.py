@@ -12,8 +12,8 @@ from shlex import quote
 from nsync.instance.checks import NAMED_MAX, Fault, Subject
 from nsync.instance.config import PublicSettings
 from nsync.preservation.copies import holders
-from nsync.store import copies
-from nsync.store.copies import PublicDataset
+from nsync.preservation.copies import tables as copies
+from nsync.preservation.copies.tables import PublicDataset
 from nsync.wording import copies_of, counted
 
 

@@ -19,13 +19,13 @@ from nsync.core.charter.charter import Instance
 from nsync.core.namespace import checks, fields, storage
 from nsync.core.namespace.checks import SignedCheck
 from nsync.core.namespace.keys import Did, Rse
+from nsync.preservation.copies.tables import DISK, MIXED, TAPE, DamageReport, Holding, PublicDataset, RseHolding
 from nsync.rucio_bridge.completeness.due import readable_rses
 from nsync.rucio_bridge.tables.in_namespace import is_shared_sql
 from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
 from nsync.rucio_bridge.tables.rows import Rows
 from nsync.rucio_bridge.tables.rse_rows import own_entry
 from nsync.store.catalogue.catalogue import Catalogue
-from nsync.store.copies import DISK, MIXED, TAPE, DamageReport, Holding, PublicDataset, RseHolding
 from nsync.store.sql.queries import using_indexes
 from nsync.store.transaction import Transaction
 

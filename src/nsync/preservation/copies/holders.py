@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from datetime import datetime, timezone
 from typing import Any, NamedTuple, Optional
 
-from nsync.store.copies import MIXED, Holding, PublicDataset, RseHolding
+from nsync.preservation.copies.tables import MIXED, Holding, PublicDataset, RseHolding
 
 
 class CopyHolder(NamedTuple):

@@ -13,11 +13,12 @@ from typing import NamedTuple, Optional
 
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
+from nsync.preservation.copies import tables as copies
 from nsync.preservation.copies.count import Counting
+from nsync.preservation.copies.tables import PublicDataset
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.tables import opendata
-from nsync.store import copies, due
-from nsync.store.copies import PublicDataset
+from nsync.store import due
 from nsync.store.due import DueRow
 from nsync.store.sql import query_cache
 from nsync.store.sql.queries import chunks

@@ -17,13 +17,11 @@ from nsync.instance import config, names
 from nsync.instance.config import PublicSettings
 from nsync.instance.open import snapshot
 from nsync.preservation.copies import holders, selection
-from nsync.preservation.copies import sums as copy_sums
+from nsync.preservation.copies import tables as copies
 from nsync.preservation.copies.holders import HeldTogether
 from nsync.preservation.copies.staleness import Doubt, Doubts
-from nsync.preservation.copies.sums import CopySum
+from nsync.preservation.copies.tables import CopySum, PublicDataset
 from nsync.rucio_bridge.database import RucioTransaction
-from nsync.store import copies
-from nsync.store.copies import PublicDataset
 
 
 class CopyFilter(NamedTuple):
@@ -131,4 +129,4 @@ def spread(tx: RucioTransaction, doubts: Doubts) -> CopySpread:
     """Sums up all public datasets by their home and their number of copies."""
     changed = copies.of(tx.connection, doubts.changed)
     unlisted = [] if doubts.of_all else [*filter(None, [doubts.of_list(None)])]
-    return CopySpread(copy_sums.by_home(tx.connection, changed), doubts.of_all, [*unlisted, *doubts.remarks])
+    return CopySpread(copies.by_home(tx.connection, changed), doubts.of_all, [*unlisted, *doubts.remarks])

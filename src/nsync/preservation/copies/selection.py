@@ -26,12 +26,13 @@ from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError, some_of
 from nsync.instance import names
 from nsync.instance.names import no_doi, with_doi
+from nsync.preservation.copies import tables as copies
 from nsync.preservation.copies.count import Counting
+from nsync.preservation.copies.tables import PublicDataset
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables import scope_names
 from nsync.rucio_bridge.tables.lookup import look_up
-from nsync.store import copies, schema
-from nsync.store.copies import PublicDataset
+from nsync.store import schema
 from nsync.store.sql.name_patterns import matches
 from nsync.store.sql.queries import chunks
 

@@ -9,13 +9,13 @@ from nsync.core.namespace.keys import Did
 from nsync.errors import some_of
 from nsync.instance.checks import Subject
 from nsync.instance.config import PublicSettings
-from nsync.preservation.copies import job, sums
+from nsync.preservation.copies import job
+from nsync.preservation.copies import tables as copies
+from nsync.preservation.copies.tables import PublicDataset
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.completeness.verdicts import concerned_by_outbox
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
-from nsync.store import copies
-from nsync.store.copies import PublicDataset
 from nsync.wording import age
 
 NEW, INCOMPLETE, OLD, CHANGED = "new", "incomplete", "old", "changed"
@@ -54,10 +54,10 @@ class Doubts:
         tx, changed = self._tx, list(map(names_of, self.changed))
         rows = look_up(tx.session, "o.scope, o.name, o.state = 'P'", "dids_opendata o", ("o.scope", "o.name"), changed)
         public = [Did(external(scope), name) for scope, name, is_public in rows if is_public]
-        is_behind = not copies.basis(tx.connection) or sums.has_due_containers(tx.connection, home)
+        is_behind = not copies.basis(tx.connection) or copies.has_due_containers(tx.connection, home)
         if is_behind or len(copies.of(tx.connection, public)) < len(public):
             return "the node has yet to look for new public datasets"
-        homes = {did: tx.charter.home(did.scope) for did in sums.unlisted(tx.connection)}
+        homes = {did: tx.charter.home(did.scope) for did in copies.unlisted(tx.connection)}
         absent = [str(did) for did, its in homes.items() if home in (None, its and its.name)]
         return f"this Rucio lacks {some_of(absent)}; 'nsync did list' says why" if absent else None
 
@@ -101,7 +101,7 @@ class Doubts:
 
     @cached_property
     def _incomplete(self) -> dict[Did, tuple[Did, str]]:
-        return sums.incomplete(self._tx.connection)
+        return copies.incomplete(self._tx.connection)
 
     @cached_property
     def _captured(self) -> Optional[set[Did]]:

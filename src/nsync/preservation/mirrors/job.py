@@ -21,11 +21,11 @@ from sqlalchemy.exc import DBAPIError
 from nsync.clocks import wait_for_event
 from nsync.core.namespace.keys import Did
 from nsync.errors import CharterChanged, ConfigError
+from nsync.preservation.copies import tables as copies
 from nsync.preservation.mirrors import plan, rules, tables
 from nsync.preservation.mirrors.plan import MirrorPlan
 from nsync.preservation.mirrors.tables import Mirror
 from nsync.rucio_bridge.database import RucioDatabase
-from nsync.store import copies
 from nsync.store.sql import single_statements
 from nsync.store.sql.transactions import retried
 

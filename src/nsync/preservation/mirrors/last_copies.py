@@ -15,12 +15,12 @@ from sqlalchemy import bindparam, select, text
 
 from nsync.core.charter.charter import organisation_of
 from nsync.core.namespace.keys import Did, Rse
+from nsync.preservation.copies import tables as copies
 from nsync.preservation.mirrors import tables
 from nsync.preservation.mirrors.tables import MIRRORED, RULED, MirroredDataset
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables.lookup import ROWS, external
 from nsync.rucio_bridge.tables.rows import RSES
-from nsync.store import copies
 from nsync.store.sql.queries import using_indexes
 
 

@@ -20,6 +20,8 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.preservation.copies import count as counting
+from nsync.preservation.copies import tables as copies
+from nsync.preservation.copies.tables import PublicDataset
 from nsync.preservation.mirrors import tables
 from nsync.preservation.mirrors.tables import (
     DELETED,
@@ -37,8 +39,7 @@ from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables import scope_names
 from nsync.rucio_bridge.tables.lookup import ROWS, external, internal
 from nsync.rucio_bridge.tables.metadata import DIDS, holds_json
-from nsync.store import copies, schema
-from nsync.store.copies import PublicDataset
+from nsync.store import schema
 from nsync.store.sql.queries import using_indexes
 
 _Datasets = dict[Did, MirroredDataset]

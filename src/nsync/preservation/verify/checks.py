@@ -14,12 +14,12 @@ from sqlalchemy.orm import Session
 from nsync.core.namespace.keys import Did
 from nsync.errors import some_of
 from nsync.instance.checks import Fault, Subject
+from nsync.preservation.copies import tables as copies
 from nsync.preservation.verify import bad_copies, local_copies, progress, signed_results
 from nsync.preservation.verify.bad_copies import DECLARED, FOUND, HELD, UNREPAIRED, BadCopy
 from nsync.preservation.verify.local_copies import FileCopy
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables import scope_names
-from nsync.store import copies
 from nsync.wording import age
 
 READ_MAX = 1000

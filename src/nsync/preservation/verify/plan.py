@@ -13,6 +13,7 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.preservation.copies import selection
+from nsync.preservation.copies import tables as copies
 from nsync.preservation.copies.selection import NamedData
 from nsync.preservation.verify import local_copies, progress
 from nsync.preservation.verify.local_copies import Share
@@ -20,7 +21,7 @@ from nsync.preservation.verify.progress import CheckProgress, Verified
 from nsync.preservation.verify.request import VerifyRequest
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.tables.rse_rows import LocalRse
-from nsync.store import copies, schema
+from nsync.store import schema
 from nsync.wording import choices
 
 JOBS_MAX = 100_000

@@ -12,14 +12,14 @@ from nsync.core.namespace import checks
 from nsync.core.namespace.checks import BadFile, SignedCheck
 from nsync.core.namespace.keys import Did, Rse
 from nsync.core.namespace.ops import Assert, Retract, Statement, encode_op
+from nsync.preservation.copies import tables as copies
 from nsync.preservation.copies.count import signed_checks
+from nsync.preservation.copies.tables import DamageReport, PublicDataset
 from nsync.preservation.verify import bad_copies, progress
 from nsync.preservation.verify.progress import Verified
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.tables.rows import Rows
-from nsync.store import copies
-from nsync.store.copies import DamageReport, PublicDataset
 
 AGAIN_MS = 30 * 86_400_000
 """Says after how long an unchanged result is signed again. The logs never shrink."""

@@ -8,6 +8,8 @@ from itertools import groupby
 from typing import Optional
 
 from nsync.core.namespace.keys import Did
+from nsync.preservation.copies import tables as copies
+from nsync.preservation.copies.tables import DamageReport
 from nsync.preservation.verify import bad_copies, local_copies, progress, signed_results
 from nsync.preservation.verify.bad_copies import DECLARED, UNREPAIRED, BadCopy
 from nsync.preservation.verify.plan import VerifyScope
@@ -15,8 +17,6 @@ from nsync.preservation.verify.repair import Repairer
 from nsync.preservation.verify.scan import PAGE_FILES, Page
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.tables.rse_rows import LocalRse
-from nsync.store import copies
-from nsync.store.copies import DamageReport
 from nsync.store.sql.queries import chunks
 
 REPORTED_MAX = 200

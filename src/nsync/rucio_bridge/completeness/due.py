@@ -49,7 +49,7 @@ class DueCollections:
 
     @property
     def datasets(self) -> set[Did]:
-        """Returns the same of what `store.copies` counts."""
+        """Returns the same of what `preservation.copies.tables` counts."""
         self._read()
         return self._datasets
 

@@ -56,7 +56,7 @@ verify_run = Table(
 """Holds the runs that have not ended, each by the digest of what it was asked for."""
 
 
-# ---- Defines the tables of the counted copies (store.copies). Scopes have their common names.
+# ---- Defines the tables of the counted copies. Scopes have their common names.
 
 
 dataset = Table(

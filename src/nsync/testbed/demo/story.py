@@ -25,9 +25,9 @@ from sqlalchemy import Engine, create_engine, func, select, text
 
 from nsync import exit_codes
 from nsync.core.namespace.keys import Did
+from nsync.preservation.copies import tables as copies
 from nsync.producer.profiles import Release, profile_of
 from nsync.producer.release import Made, ReleaseOrder, make, prepare
-from nsync.store import copies
 from nsync.store.schema import conflict
 from nsync.testbed import control, stock
 from nsync.testbed.demo.waiting import PUBLIC, DemoFailed, ReleaseWatch, agree, open_files, wait

@@ -13,11 +13,12 @@ from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attribute, Did
 from nsync.preservation.copies import holders
+from nsync.preservation.copies import tables as copies
 from nsync.preservation.copies.count import Counting
+from nsync.preservation.copies.tables import PublicDataset
 from nsync.rucio_bridge.completeness import losses
 from nsync.rucio_bridge.tables.lookup import external
-from nsync.store import comparisons, copies, schema
-from nsync.store.copies import PublicDataset
+from nsync.store import comparisons, schema
 from nsync.store.peers import running_nodes
 from nsync.web.public.files import FILES_BELOW
 from nsync.web.public.storage import open_rses
