@@ -181,6 +181,8 @@ paths:
       operationId: list_public_instances
       summary: Lists the members, whose servers a reader can ask when this one is down.
       security: []
+      parameters:
+        - {name: scope, in: query, schema: {type: string}, description: 'Limits `changes_pending` to the home of this scope, if it has one. Release 0.3.0 refuses it.'}
       responses:
         '200':
           description: The instances.
@@ -270,6 +272,8 @@ paths:
       operationId: list_instances
       summary: Lists the instances of the federation.
       security: []
+      parameters:
+        - {name: scope, in: query, schema: {type: string}, description: 'Asks for `changes_pending` of the home of this scope, or with `*` of all instances. It needs a token.'}
       responses:
         '200':
           description: The instances.
@@ -289,6 +293,7 @@ paths:
                     rucio: {type: string, nullable: true, description: The address of its Rucio server.}
                     me: {type: boolean, description: Whether it is this instance.}
                     account: {type: string, description: The account that users of this instance have at others.}
+                    changes_pending: {type: boolean, description: 'As in `/nsync/public/instances`. It comes only with `scope`.'}
         default: {$ref: '#/components/responses/error'}
   /nsync/at/{instance}/{account}/token:
     parameters: &login

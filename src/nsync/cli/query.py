@@ -24,10 +24,10 @@ from nsync.cli import param_types, query_text
 from nsync.cli.options import examples, from_option, json_option
 from nsync.cli.output import fail, stream_json, warn
 from nsync.cli.selection import SelectingCommand
-from nsync.client.reader import DataNotFound, Reader, WrongRequest, printable
+from nsync.client.reader import Reader, printable
+from nsync.client.reader.errors import MembersBehind
 from nsync.client.reader.wanted import RECORD_ID_MAX
 from nsync.core.namespace.fields import NAME_CHARS_MAX
-from nsync.errors import TransportError
 from nsync.records import doi as dois
 from nsync.wording import age
 
@@ -133,14 +133,15 @@ def query(
     from what it has received.
 
     Exit codes: 0 done, also if nothing was found; 1 failed; 2 wrong usage; 5 an instance did not
-    answer.
+    answer, or its newest changes may be missing.
     """
     terms = _split(QueryTerms((text or "").strip(), filters, pattern, scope, did_type, doi, record_id))
     instance = ",".join(instances) or None
     _check(terms, show, url, instance)
     with closing(_Asker(Reader(url), instance)) as asker:
-        found = asker.search(terms) if show is None else asker.show(terms, show)
-        states: Mapping[str, Mapping[str, Any]] = getattr(found, "instances", {})
+        found = asker.ask(terms, show)
+        states: dict[str, dict[str, Any]] = getattr(found, "instances", {})
+        found = asker.noting_doubt(found, states)
         lines = _Counted(map(query_text.with_sorted_replicas, islice(found, limit)))
         if json_:
             stream_json({"instances": states}, "dids", lines)
@@ -148,11 +149,14 @@ def query(
             query_text.print_dids(lines, show)
         if lines.count == limit and next(found, None) is not None:
             _note(f"there are more than these {limit}; raise --limit to see them")
-        problems = {name: one["problem"] for name, one in states.items() if "problem" in one}
+        problems = {name: state["problem"] for name, state in states.items() if "problem" in state}
         if not lines.count and not problems:
             _note(f"it has no {show}" if show else f"nothing found: {asker.why_nothing(terms)}")
         elif terms.did_type == "file" and show is None and asker.finds_records(terms):
             _note(_ONLY_RECORDS)
+    if asker.doubt:
+        _note(f"the result may be incomplete: {asker.doubt}")
+        raise SystemExit(exit_codes.UNREACHABLE)
     if states and not instance and not json_:
         _note(f"age of the data: {_ages(states)}")
     for name, problem in problems.items():
@@ -200,6 +204,8 @@ class _Asker:
 
     def __init__(self, reader: Reader, instance: Optional[str]) -> None:
         self._reader, self._instance = reader, instance
+        self.doubt: Optional[MembersBehind] = None
+        """Why there may be more results than were found."""
 
     @cached_property
     def _account(self) -> NsyncClient:
@@ -225,14 +231,37 @@ class _Asker:
         """Tells whether only records are searched."""
         return self._reader.is_anonymous or bool(terms.text) or terms.record_id is not None
 
+    def ask(self, terms: QueryTerms, part: Optional[str]) -> _Lines:
+        """Yields the results of the command."""
+        is_for_reader = self._reader.is_anonymous or (part is None and self.finds_records(terms))
+        if is_for_reader or self._instance:
+            return self.show(terms, part) if part else self.search(terms)
+        client = self._account  # it says if rucio.cfg is missing
+
+        from rucio.common.exception import DataIdentifierNotFound
+
+        from nsync.client.reader.account import OwnBacklog
+
+        self.doubt = OwnBacklog(client).doubt(terms.scope)
+        try:
+            return self.show(terms, part) if part else self.search(terms)
+        except DataIdentifierNotFound:
+            if self.doubt:
+                raise self.doubt from None
+            raise
+
+    def noting_doubt(self, lines: _Lines, states: dict[str, dict[str, Any]]) -> _Lines:
+        """Yields the lines. Then each instance whose changes they may lack gets a problem."""
+        try:
+            yield from lines
+        except MembersBehind as doubt:
+            self.doubt = doubt
+        if self.doubt:
+            for name in sorted(self.doubt.pending):
+                states.setdefault(name, {})["problem"] = "its newest changes may be missing"
+
     def search(self, terms: QueryTerms) -> _Lines:
         """Yields what matches all terms."""
-        if self._reader.is_anonymous and (terms.doi or terms.record_id is not None):
-            try:  # it turns to the home, if only that has the record
-                self._reader.resolve(terms.doi or str(terms.record_id), as_doi=bool(terms.doi))
-            except (DataNotFound, WrongRequest) as error:
-                if isinstance(error, TransportError):
-                    raise
         if self.finds_records(terms):
             return self._reader.search(**terms._asdict())
         doi = terms.doi and (dois.parse(terms.doi) or terms.doi.strip())  # release 0.2.0 reads no other form

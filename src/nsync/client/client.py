@@ -111,6 +111,10 @@ class NsyncClient(Patient, BaseClient):  # type: ignore[misc]  # Rucio has no ty
         target = UploadTarget(rse, scope, self.vo, partial(self._storage_token, rse), server)
         run(target, find(paths, on_skipped), report, progress)
 
+    def _list_pending(self, scope: str) -> list[dict[str, Any]]:
+        """Lists the instances with `changes_pending` for a scope, or with "" for all scopes."""
+        return list(self._checked(self._get(f"{self.host}/nsync/instances", {"scope": scope or "*"})).json())
+
     def _storage_token(self, rse: str) -> Optional[str]:
         """Returns the token that the storage of an RSE may get, if any (client.credentials)."""
         if not is_for_storage(self.auth_token):

@@ -53,7 +53,7 @@ def blueprint() -> Blueprint:
     made.teardown_app_request(turns.end)
     made.after_request(_rucio_headers)
     made.register_blueprint(public.blueprint())
-    made.add_url_rule("/instances", view_func=login.instances)
+    made.add_url_rule("/instances", view_func=views.answered(login.instances))
     made.add_url_rule(f"/at/<instance>/<account>/auth/<any({', '.join(METHODS)}):method>", view_func=login.log_in)
     made.add_url_rule("/at/<instance>/<account>/token", view_func=login.exchange)
     made.add_url_rule("/records", view_func=public.find_records)

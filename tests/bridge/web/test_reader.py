@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import io
 import json
+import time
 from datetime import datetime, timedelta
 from itertools import count
 
@@ -19,7 +20,9 @@ from werkzeug import Request, Response
 from nsync.client import DataNotFound, NsyncClient, Reader, WrongRequest
 from nsync.client.filesystem import NsyncFileSystem
 from nsync.client.reader import did_of, replicas, suspension
-from nsync.errors import NsyncError
+from nsync.errors import NsyncError, TransportError
+from nsync.store.peers import running_nodes
+from tests.support import cli
 from tests.support.databases.instances import ROOT, Instance
 from tests.support.databases.rucio_postgres import PostgresInstance
 from tests.support.web.guest_server import application, guest_token, listening, serving
@@ -48,6 +51,11 @@ def url(template_database, postgres_server, rucio_on_postgres, tmp_path_factory)
     cms.close()
 
 
+def tell_of_node(ended=False):
+    node = running_nodes.NodeRecord(running_nodes.this_process(), int(time.time() * 1000), ended=ended)
+    running_nodes.write(get_engine(), node)
+
+
 @pytest.fixture
 def reader(request, url, tmp_path, monkeypatch):
     """Provides a reader of the own user, or of whom the test names."""
@@ -59,6 +67,7 @@ def reader(request, url, tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
     monkeypatch.setattr(replicas, "FILES_AT_ONCE", 7)
     monkeypatch.delenv("NSYNC_FROM", raising=False)
+    tell_of_node()
     with Reader(url if who == "anonymous" else None) as made:
         yield made
 
@@ -150,6 +159,21 @@ def test_no_file_is_absent_while_the_database_stalls(fs, monkeypatch):
     assert fs.exists(file)
     for absent in (f"{OPEN}:no/.zarray", "no such:n!ame", f"{OPEN}:{'x' * 600}", "no such:n!*"):
         assert not fs.exists(absent) and fs.glob(absent) == []
+
+
+@pytest.mark.parametrize("reader", ["anonymous", "guest", "user"], indirect=True)
+def test_only_answers_about_own_scopes_are_final_while_the_node_is_down(reader, monkeypatch):
+    monkeypatch.setattr("nsync.client.reader.backlog.CATCH_UP_S", 0)
+    tell_of_node(ended=True)
+    for what in ("cms.open:new", "cms.open:*", "10.5072/new"):
+        with pytest.raises(TransportError, match=r"may lack changes of .*cms"):
+            reader.resolve(what)
+    assert reader.resolve(f"{OPEN}:*") and list(reader.files(WORLD.dids[WHOLE].doi))
+    with pytest.raises(DataNotFound):
+        reader.resolve(f"{OPEN}:none")
+    source = ["--from", reader.url] if reader.url else []
+    assert [cli.run("query", pattern, *source).returncode for pattern in ("*", f"{OPEN}:*")] == [5, 0]
+    assert "may lack" in cli.run("query", "cms.open:new", "--show", "did", *source).stderr
 
 
 class FailingProxy:

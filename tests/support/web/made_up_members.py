@@ -112,7 +112,8 @@ class MadeUpServer(ThreadingHTTPServer):
         did = f"{asked.get('scope')}:{asked.get('name')}"
         if route == "instances":
             listed = [{"name": m.name, "rucio": m.url, "me": m is self} for m in self.members]
-            return Said(body={route: [{**one, "changes_pending": one["name"] in self.behind} for one in listed]})
+            behind = self.behind & {"atlas"} if "scope" in asked else self.behind
+            return Said(body={route: [{**one, "changes_pending": one["name"] in behind} for one in listed]})
         if route == "records":
             return self._page(route, [one for one in self.records.values() if _matches(one, asked)], asked)
         if route == "record":
@@ -196,6 +197,7 @@ def made_up() -> Iterator[MadeUpFederation]:
 def members(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> Iterator[MadeUpFederation]:
     """Provides a federation, for a reader with an empty home."""
     monkeypatch.setenv("HOME", str(tmp_path_factory.mktemp("home")))
+    monkeypatch.setattr("nsync.client.reader.backlog.CATCH_UP_S", 0)
     for name in ("XDG_CACHE_HOME", "NSYNC_FROM"):
         monkeypatch.delenv(name, raising=False)
     with made_up() as federation:

@@ -23,7 +23,8 @@ from rucio.common.exception import (
 
 from nsync.client.client import NoSuchPath, NsyncClient, lines_of
 from nsync.client.reader import pages, shapes
-from nsync.client.reader.errors import DataNotFound, WrongRequest
+from nsync.client.reader.backlog import Backlog, accept_if_closed, lacks, partial_list
+from nsync.client.reader.errors import DataNotFound, MembersBehind, WrongRequest
 from nsync.client.reader.public import named, query_of, search_for
 from nsync.client.reader.replicas import ReplicaLister
 from nsync.client.reader.requesting import sentence_of
@@ -33,6 +34,25 @@ from nsync.errors import ProtocolError
 from nsync.rucio_bridge.host import release
 
 
+class OwnBacklog(Backlog):
+    """Watches the user's own server. With an account, no other member can answer in its place."""
+
+    def __init__(self, client: NsyncClient) -> None:
+        super().__init__(client._list_pending)
+        self._host = client.host
+
+    def doubt(self, scope: Optional[str]) -> Optional[MembersBehind]:
+        """Returns an error if the server is behind in a scope. Call it before the question: changes
+        that are applied after an answer do not make it whole."""
+        if not (pending := self.pending(scope)):
+            return None
+        return MembersBehind(
+            f"{self._host} {lacks(pending)}, so there may be data that it does not show; try again later, or ask"
+            " another member for public data with --from URL or NSYNC_FROM",
+            pending,
+        )
+
+
 class AccountSource:
     """Answers a `Reader` that works with the user's account. It raises Rucio's errors for the login
     and the connection."""
@@ -40,42 +60,36 @@ class AccountSource:
     def __init__(self) -> None:
         self._client = NsyncClient()
         self._replicas = ReplicaLister(self._client)
+        self._backlog = OwnBacklog(self._client)
 
     def search(self, asked: Json) -> Iterator[Json]:
         """Yields the records that match."""
         query_of(asked)
-        try:
-            first = self._ask("records", asked)
-        except NoSuchPath:
-            raise NoSuchPath(
-                f"{self._client.host} has nsync 0.2.0, which cannot search records; ask a newer member with --from URL"
-            ) from None
-        return pages.items(first, "records", lambda after: self._ask("records", {**asked, "after": after}))
+        doubt = self._backlog.doubt(asked.get("scope"))
+        found = self._search(asked)
+        return found if doubt is None else partial_list(found, doubt)
 
     def find(self, wanted: WantedData) -> list[str]:
         """Returns the DIDs that a pattern, a DOI or a record id names, also private ones."""
-        if wanted.kind is WantedKind.PATTERN:
-            scope, name = wanted.text.split(":", 1)
-            path = f"{self._client.host}/dids/{quote(scope, safe='')}/dids/search"
-            with _as_wrong_request():
-                answer = self._client._read(path, {"type": "all", "filters": repr([{"name": name}])})
-            return sorted(f"{scope}:{one}" for one in lines_of(answer))
-        if wanted.kind is WantedKind.RECORD_ID:
-            return list(map(did_of, self.search(search_for(wanted))))
-        with suppress(NoSuchPath):
-            if found := list(map(did_of, self.search(search_for(wanted)))):
-                return found
-        return list(map(did_of, self._client.list_dids(doi=wanted.text)))  # also a draft
+        is_pattern = wanted.kind is WantedKind.PATTERN
+        doubt = self._backlog.doubt(search_for(wanted).get("scope"))
+        found = self._find(wanted)
+        if doubt and (is_pattern or not found):
+            raise doubt
+        return found
 
     def record(self, did: str) -> Json:
         """Returns the record of any DID that the user may see."""
-        with suppress(NoSuchPath, DataIdentifierNotFound):
-            return self._ask("record", named(did))
+        doubt = self._backlog.doubt(named(did)["scope"])
         try:
-            with _as_wrong_request():
-                return self._from_rucio(did)
-        except DataIdentifierNotFound:
-            raise DataNotFound(f"there is no DID {did} at {self._client.host}, or you may not see it") from None
+            record = self._record(did)
+        except DataNotFound:
+            if doubt:
+                raise doubt from None
+            raise
+        if doubt and record["did_type"] != "FILE":
+            accept_if_closed(record, doubt)
+        return record
 
     def files(self, did: str) -> Iterator[Json]:
         """Yields the files of a DID that exists, each once, by scope and name."""
@@ -89,6 +103,38 @@ class AccountSource:
     def close(self) -> None:
         """Closes the connections."""
         self._client.session.close()
+
+    def _search(self, asked: Json) -> Iterator[Json]:
+        try:
+            first = self._ask("records", asked)
+        except NoSuchPath:
+            raise NoSuchPath(
+                f"{self._client.host} has nsync 0.2.0, which cannot search records; ask a newer member with --from URL"
+            ) from None
+        return pages.items(first, "records", lambda after: self._ask("records", {**asked, "after": after}))
+
+    def _find(self, wanted: WantedData) -> list[str]:
+        if wanted.kind is WantedKind.PATTERN:
+            scope, name = wanted.text.split(":", 1)
+            path = f"{self._client.host}/dids/{quote(scope, safe='')}/dids/search"
+            with _as_wrong_request():
+                answer = self._client._read(path, {"type": "all", "filters": repr([{"name": name}])})
+            return sorted(f"{scope}:{match}" for match in lines_of(answer))
+        if wanted.kind is WantedKind.RECORD_ID:
+            return list(map(did_of, self._search(search_for(wanted))))
+        with suppress(NoSuchPath):
+            if found := list(map(did_of, self._search(search_for(wanted)))):
+                return found
+        return list(map(did_of, self._client.list_dids(doi=wanted.text)))  # also a draft
+
+    def _record(self, did: str) -> Json:
+        with suppress(NoSuchPath, DataIdentifierNotFound):
+            return self._ask("record", named(did))
+        try:
+            with _as_wrong_request():
+                return self._from_rucio(did)
+        except DataIdentifierNotFound:
+            raise DataNotFound(f"there is no DID {did} at {self._client.host}, or you may not see it") from None
 
     def _ask(self, route: str, asked: Json) -> Json:
         with _as_wrong_request():

@@ -20,7 +20,12 @@ class TookTooLong(TransportError, WrongRequest):
 
 
 class MembersBehind(TransportError):
-    """Reports data that may exist: a member fails, and those that answer lack its changes."""
+    """Reports data that may exist: the members that answer may lack changes of others."""
+
+    def __init__(self, text: str, pending: frozenset[str] = frozenset()) -> None:
+        super().__init__(text)
+        self.pending = pending
+        """The names of the instances whose changes may be missing, if they are known."""
 
 
 class DataSuspended(NsyncError):

@@ -5,9 +5,8 @@ does not answer, or answers nonsense        the next one is asked, and stays the
 is busy                                     a short wait; the others; longer waits
 calls the request wrong                     that is the answer
 does not have the data                      only their home may say otherwise (`ask_home`)
-
-A member that lacks changes of one that fails does not answer in its place: neither that data are
-absent, nor with a list whose length cannot be checked.
+may lack changes of the home (`backlog`)    its list or its "not found" is not final: the home and
+                                            the others are asked, or MembersBehind is raised
 """
 
 from __future__ import annotations
@@ -18,10 +17,12 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import NamedTuple, Optional
 from urllib.parse import parse_qsl, urlencode
 
 from nsync.client.reader import known_members
+from nsync.client.reader.backlog import Backlog, lacks
 from nsync.client.reader.errors import DataNotFound, MembersBehind, TookTooLong, WrongRequest
 from nsync.client.reader.requesting import MemberFailed, MemberTimedOut, Requester, awaited
 from nsync.client.reader.shapes import Json
@@ -30,6 +31,8 @@ from nsync.errors import TransportError
 SILENT_S = 120
 """Says how long a member that was waited for in vain is not asked for missing data. One pattern of
 `nsync://` can ask for several names that do not exist."""
+
+_SILENT = "gave no answer just now"
 
 log = logging.getLogger("nsync.client")
 
@@ -47,6 +50,14 @@ class ReaderWaits(NamedTuple):
     """Limits the wait while all members are busy, as when many jobs start together."""
 
 
+class _MemberLags(MemberFailed):
+    """Reports a member that answers, but whose list may be too short."""
+
+    def __init__(self, pending: frozenset[str]) -> None:
+        super().__init__(lacks(pending))
+        self.pending = pending
+
+
 class Members:
     """Asks the public routes of any member of a federation. Threads can share it."""
 
@@ -56,35 +67,43 @@ class Members:
         """Holds the addresses, the first choice first. It is replaced, and never changed."""
         self._names: Optional[dict[str, str]] = None
         """Holds the name of the member at each address, once a member has told them."""
+        self._instances: frozenset[str] = frozenset()
+        """The names of all instances, also of those without an address."""
         self._silent_until: dict[str, float] = {}
-        self._left: set[str] = set()
-        """Holds the members that were left after a failure, and have not answered since."""
+        self._backlogs: dict[str, Backlog] = {}
         self._thread = threading.local()
         """Holds in `member` who has answered this thread last."""
 
     def ask(self, route: str, query: str, is_known: bool = False, must_be_whole: bool = False) -> Json:
         """Returns the first usable answer. If the data are `is_known` to exist, a member that lacks
-        them is passed over too. So is one that may lack a part of a list that `must_be_whole`."""
+        them is passed over too. So is one that may lack a part of an answer that `must_be_whole`;
+        MembersBehind says that only such members answer."""
         failures: dict[str, MemberFailed] = {}
         end = time.monotonic() + self._waits.all_busy_s
         while True:
             for member in self._untried(failures):
-                if failures and member != (last := next(reversed(failures))):
+                if failures:
+                    last = next(reversed(failures))
                     log.warning("%s %s; going on with %s", last, failures[last], member)
                 try:
                     if must_be_whole:
-                        self._check_substitute(member)
+                        self._check_current(member, _scope_in(query), is_substitute=bool(_lacked(failures)))
                     return self._ask_one(member, route, query, is_known)
                 except MemberFailed as failure:
                     failures[member] = failure
-                    self._left.add(member)
-            busy = {member: one.retry_s for member, one in failures.items() if one.retry_s is not None}
+            busy = {member: failure.retry_s for member, failure in failures.items() if failure.retry_s is not None}
             if not busy or time.monotonic() + min(busy.values()) >= end:
-                is_slow = any(isinstance(failure, MemberTimedOut) for failure in failures.values())
-                raise (TookTooLong if is_slow else TransportError)(_none_answers(failures))
+                raise _no_answer(failures)
             log.warning("%s is busy, and no other member answers; waiting", next(iter(busy)))
             _pause(min(busy.values()))
-            failures = {member: one for member, one in failures.items() if member not in busy}
+            failures = {member: failure for member, failure in failures.items() if member not in busy}
+
+    def was_current(self, scope: str) -> bool:
+        """Tells whether the member that answered last is known to have all changes in a scope."""
+        try:
+            return not self._backlog(self._thread.member).pending(scope, may_wait=False)
+        except MemberFailed:
+            return False
 
     def ask_home(self, route: str, query: str, records_in: Callable[[Json], list[Json]]) -> Optional[Json]:
         """Asks the other members for what the current one lacks. Returns the answer of the records'
@@ -95,21 +114,23 @@ class Members:
         and MembersBehind if it cannot be told.
         """
         first, now = getattr(self._thread, "member", self._order[0]), time.monotonic()
-        order = [one for one in self._order if one != first]
-        failures = {one: "gave no answer just now" for one in order if self._silent_until.get(one, now) > now}
-        others, end = [one for one in order if one not in failures], now + self._waits.glance_s
+        others = [member for member in self._order if member != first]
+        failures = {member: _SILENT for member in others if self._is_silent(member)}
+        requests = {
+            member: self._requester.start(member, route, query, self._waits.glance_s)
+            for member in others
+            if member not in failures
+        }
+        end = now + self._waits.glance_s
         having: dict[str, set[str]] = {}
-        for member, started in [
-            (one, self._requester.start(one, route, query, self._waits.glance_s)) for one in others
-        ]:
+        for member, request in requests.items():
             try:
-                answer = awaited(started, max(0, end - time.monotonic()))
+                answer = awaited(request, max(0, end - time.monotonic()))
             except DataNotFound:
                 continue
             except (MemberFailed, WrongRequest) as error:
                 failures[member] = str(error)
-                if time.monotonic() - now >= self._waits.glance_s / 2:
-                    self._silent_until[member] = time.monotonic() + SILENT_S
+                self._note_failure(member, now)
                 continue
             homes = {record["home"] for record in records_in(answer)}
             if self._organisation(member) in homes:
@@ -118,7 +139,7 @@ class Members:
                 return answer
             if homes:
                 having[member] = homes
-        lacking = [first, *(one for one in others if one not in failures and one not in having)]
+        lacking = [first, *(member for member in others if member not in failures and member not in having)]
         for member, homes in having.items():
             if homes.issubset(map(self._organisation, lacking)):
                 raise DataNotFound(f"{member} shows these data, but their home does not: they were just withdrawn")
@@ -126,8 +147,7 @@ class Members:
                 f"{member} shows these data, {first} does not, and their home does not answer: they are new, or were"
                 " just withdrawn; try again later"
             )
-        if failures:
-            self._check_absence(lacking, failures, dict(parse_qsl(query)).get("scope"))
+        self._check_absence(lacking, failures, _scope_in(query))
         return None
 
     def close(self) -> None:
@@ -135,41 +155,58 @@ class Members:
         self._requester.close()
 
     def _untried(self, failures: Mapping[str, MemberFailed]) -> Iterator[str]:
-        """Yields the members without a failure, also those that are learnt meanwhile."""
-        while member := next((one for one in self._order if one not in failures), None):
-            yield member
+        """Yields the members without a failure, also those that are learnt meanwhile. Those whose
+        changes another one lacks come first."""
+        while untried := [member for member in self._order if member not in failures]:
+            names, lacked = self._names or {}, _lacked(failures)
+            yield next((member for member in untried if names.get(member) in lacked), untried[0])
 
     def _check_absence(self, lacking: Sequence[str], failures: Mapping[str, str], scope: Optional[str]) -> None:
-        """Raises MembersBehind if the data may be among the changes of a failed member that none of
-        the `lacking` ones has. So a member that is gone for good keeps nobody from reading."""
-        unheard = list(failures)
+        """Raises MembersBehind if the data may be among changes that none of the `lacking` members
+        has. So a member that is gone for good keeps nobody from reading."""
+        names = self._names or {}
+        unheard = self._instances - {names.get(member) for member in lacking}
         for member in lacking:
-            with suppress(MemberFailed):
-                unheard = self._pending_at(member, unheard, self._waits.all_busy_s)
-        if unheard and scope:  # only the home of a scope publishes in it
-            for record in self.ask("records", urlencode({"scope": scope, "limit": 1}))["records"]:
-                unheard = [one for one in unheard if self._organisation(one) in (record["home"], "")]
+            if unheard:
+                # No wait: what the member applies now was not in its answer.
+                with suppress(MemberFailed):
+                    unheard &= self._backlog(member).pending(scope, may_wait=False)
         if unheard:
+            causes = "".join(f". {member} {cause}" for member, cause in failures.items())
             raise MembersBehind(
-                f"it is not known whether these data exist; try again later. {lacking[0]} does not show them, but may"
-                f" lack changes of {unheard[0]}, which {failures[unheard[0]]}"
+                f"it is not known whether these data exist; try again later. {lacking[0]} does not show them, but"
+                f" {lacks(unheard)}{causes}",
+                unheard,
             )
 
-    def _check_substitute(self, member: str) -> None:
-        """Raises MemberFailed if a member is asked in place of one whose changes it lacks."""
-        if member != self._given[0] and (
-            pending := self._pending_at(member, sorted(self._left - {member}), self._waits.one_busy_s)
-        ):
-            raise MemberFailed(f"may lack changes of {pending[0]}; to take its list all the same, name it first")
+    def _check_current(self, member: str, scope: Optional[str], is_substitute: bool) -> None:
+        """Raises MemberFailed unless a member has all changes in a scope. After one member that
+        lags, its substitutes are not waited for, since the waits would add up."""
+        if is_substitute and self._is_silent(member):
+            raise MemberFailed(_SILENT)
+        asked_s = time.monotonic()
+        try:
+            pending = self._backlog(member).pending(scope, may_wait=not is_substitute)
+        except MemberFailed:
+            self._note_failure(member, asked_s)
+            raise
+        if pending:
+            raise _MemberLags(pending)
 
-    def _pending_at(self, member: str, others: list[str], busy_s: float) -> list[str]:
-        """Returns those of `others` whose changes a member may lack. Release 0.3.0 names none."""
-        if not others:
-            return []
-        instances = self._get(member, "instances", "", busy_s)["instances"]
-        pending = {one["name"] for one in instances if one.get("changes_pending")}
-        names = self._names or {}
-        return [other for other in others if (names[other] in pending if other in names else pending)]
+    def _backlog(self, member: str) -> Backlog:
+        return self._backlogs.setdefault(member, Backlog(partial(self._list_instances, member)))
+
+    def _list_instances(self, member: str, scope: str) -> list[Json]:
+        query = urlencode({"scope": scope}) if scope else ""
+        return list(self._get(member, "instances", query, self._waits.one_busy_s)["instances"])
+
+    def _is_silent(self, member: str) -> bool:
+        return self._silent_until.get(member, 0) > time.monotonic()
+
+    def _note_failure(self, member: str, asked_s: float) -> None:
+        """Remembers a member whose failure took long."""
+        if time.monotonic() - asked_s >= self._waits.glance_s / 2:
+            self._silent_until[member] = time.monotonic() + SILENT_S
 
     def _organisation(self, member: str) -> str:
         return (self._names or {}).get(member, "").partition("-")[0]
@@ -191,32 +228,40 @@ class Members:
         while True:
             try:
                 if self._names is None:
-                    self._learn(member)
-                return self._requester.get(member, route, query, self._waits.answer_s)
+                    instances = self._learn(member)
+                    if route == "instances" and not query:
+                        return instances
+                wait_s = self._waits.glance_s if route == "instances" else self._waits.answer_s
+                return self._requester.get(member, route, query, wait_s)
             except MemberFailed as failure:
                 if failure.retry_s is None or time.monotonic() + failure.retry_s >= end:
                     raise
                 _pause(failure.retry_s)
 
-    def _learn(self, member: str) -> None:
+    def _learn(self, member: str) -> Json:
+        """Asks a member for the addresses of the others, and returns its answer."""
         names = {}
-        for one in self._requester.get(member, "instances", "", self._waits.glance_s)["instances"]:
-            for url in known_members.usable([one["rucio"]], self._given):
-                names[url] = one["name"]
-            if one["me"]:
-                names[member] = one["name"]
+        answer = self._requester.get(member, "instances", "", self._waits.glance_s)
+        instances = answer["instances"]
+        for instance in instances:
+            for url in known_members.usable([instance["rucio"]], self._given):
+                names[url] = instance["name"]
+            if instance["me"]:
+                names[member] = instance["name"]
         named = {name for url, name in names.items() if url in self._given}
         others = [url for url, name in names.items() if name not in named][: known_members.MEMBERS_MAX]
         for given in self._given:
             if given == member or member not in self._given:
                 known_members.remember(given, others)
+        self._instances = frozenset(instance["name"] for instance in instances)
         random.shuffle(others)  # the readers of a member that is down do not all go to the same one
         self._order, self._names = list(dict.fromkeys([member, *self._given, *others])), names
+        self._backlog(member).note(instances)
+        return answer
 
     def _prefer(self, member: str) -> None:
-        self._order = [member, *(one for one in self._order if one != member)]
+        self._order = [member, *(other for other in self._order if other != member)]
         self._thread.member = member
-        self._left.discard(member)
 
 
 def _pause(retry_s: float) -> None:
@@ -224,8 +269,21 @@ def _pause(retry_s: float) -> None:
     time.sleep(max(retry_s, 0.1) * (1 + random.random() / 2))  # noqa: S311 - no secret
 
 
-def _none_answers(failures: Mapping[str, MemberFailed]) -> str:
+def _scope_in(query: str) -> Optional[str]:
+    return dict(parse_qsl(query)).get("scope")
+
+
+def _lacked(failures: Mapping[str, MemberFailed]) -> frozenset[str]:
+    """Returns the instances whose changes the first member that lags may lack."""
+    return next((failure.pending for failure in failures.values() if isinstance(failure, _MemberLags)), frozenset())
+
+
+def _no_answer(failures: Mapping[str, MemberFailed]) -> TransportError:
     causes = ". ".join(f"{member} {failure}" for member, failure in failures.items())
+    if pending := _lacked(failures):
+        return MembersBehind(f"no member is sure to have all data; try again later. {causes}", pending)
+    is_slow = any(isinstance(failure, MemberTimedOut) for failure in failures.values())
+    kind = TookTooLong if is_slow else TransportError
     if len(failures) == 1:
-        return f"{causes}. No other member is known; check the address, or name another member's"
-    return f"no member answers; try again later. {causes}"
+        return kind(f"{causes}. No other member is known; check the address, or name another member's")
+    return kind(f"no member answers; try again later. {causes}")

@@ -7,7 +7,8 @@ from typing import Any
 from urllib.parse import urlencode
 
 from nsync.client.reader import pages
-from nsync.client.reader.errors import DataNotFound, InvalidName
+from nsync.client.reader.backlog import accept_if_closed, partial_list
+from nsync.client.reader.errors import DataNotFound, InvalidName, MembersBehind
 from nsync.client.reader.members import Members
 from nsync.client.reader.shapes import Json, did_of
 from nsync.client.reader.wanted import WantedData, WantedKind
@@ -44,26 +45,36 @@ class PublicSource:
 
     def search(self, asked: Json) -> Iterator[Json]:
         """Yields the records that match."""
-        names_one = asked.get("doi") or asked.get("record_id") is not None
-        return self._listed("records", query_of(asked), must_be_whole=not names_one)
+        query = query_of(asked)
+        if asked.get("doi") or asked.get("record_id") is not None:  # one record is all that there is
+            try:
+                return iter(self._found(query, must_be_whole=False))
+            except DataNotFound:  # it was just withdrawn
+                return iter(())
+        try:
+            return self._listed("records", query, must_be_whole=True)
+        except MembersBehind as doubt:
+            return partial_list(self._listed("records", query), doubt)
 
     def find(self, wanted: WantedData) -> list[str]:
         """Returns the records that a pattern, a DOI or a record id names."""
-        asked = {**search_for(wanted), "limit": 1000}
-        found = list(self.search(asked))
-        if not found and self._members.ask_home("records", query_of(asked), lambda page: page["records"]):
-            found = list(self.search(asked))
-        return list(map(did_of, found))
+        query = query_of({**search_for(wanted), "limit": 1000})
+        return list(map(did_of, self._found(query, must_be_whole=wanted.kind is WantedKind.PATTERN)))
 
     def record(self, did: str) -> Json:
-        """Returns the record of a DID."""
-        query = query_of(named(did))
+        """Returns the record of a DID. That of a collection says how many files a list must have,
+        so it comes from a member that has all changes."""
         try:
-            return self._members.ask("record", query)
-        except DataNotFound:
-            if found := self._members.ask_home("record", query, lambda record: [record]):
-                return found
-        raise DataNotFound(f"{did} is not among the public data: it does not exist, is private, or was withdrawn")
+            record = self._any_record(did)
+        except MembersBehind:  # this waits for a member that is only busy
+            return self._any_record(did, must_be_whole=True)
+        if record["did_type"] == "FILE" or self._members.was_current(record["scope"]):
+            return record
+        try:
+            return self._any_record(did, must_be_whole=True)
+        except MembersBehind as doubt:
+            accept_if_closed(record, doubt)
+            return record
 
     def files(self, did: str) -> Iterator[Json]:
         """Yields the files of a DID that exists."""
@@ -76,6 +87,21 @@ class PublicSource:
     def close(self) -> None:
         """Closes the connections."""
         self._members.close()
+
+    def _found(self, query: str, must_be_whole: bool) -> list[Json]:
+        found = list(self._listed("records", query, must_be_whole=must_be_whole))
+        if not found and self._members.ask_home("records", query, lambda page: page["records"]):
+            return list(self._listed("records", query, must_be_whole=must_be_whole))
+        return found
+
+    def _any_record(self, did: str, must_be_whole: bool = False) -> Json:
+        query = query_of(named(did))
+        try:
+            return self._members.ask("record", query, must_be_whole=must_be_whole)
+        except DataNotFound:
+            if found := self._members.ask_home("record", query, lambda record: [record]):
+                return found
+        raise DataNotFound(f"{did} is not among the public data: it does not exist, is private, or was withdrawn")
 
     def _listed(self, route: str, query: str, is_known: bool = False, must_be_whole: bool = False) -> Iterator[Json]:
         def following(after: str) -> Json:

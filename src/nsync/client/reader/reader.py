@@ -63,7 +63,10 @@ class Reader:
         doi: Optional[str] = None,
         record_id: Optional[int] = None,
     ) -> Iterator[Json]:
-        """Yields the summary of each record that matches all that is given, the best first."""
+        """Yields the summary of each record that matches all that is given, the best first.
+
+        Raises TransportError after the last one if there may be more, since members are behind.
+        """
         asked = {"text": text, "filters": filters, "name": name, "scope": scope, "type": did_type, "doi": doi}
         given = {key: wanted.checked(value) for key, value in asked.items() if value}
         return self._source.search({**given, "record_id": record_id})

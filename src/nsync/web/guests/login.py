@@ -8,6 +8,7 @@ can log in as they always do, and only this instance sees a password or a certif
 from __future__ import annotations
 
 import logging
+import time
 from datetime import datetime, timezone
 from hashlib import blake2b
 from typing import Optional
@@ -25,10 +26,11 @@ from nsync.errors import ConfigError
 from nsync.rucio_bridge.host.engine import searching_schema
 from nsync.store.sql import named_values
 from nsync.web.guests import tokens
-from nsync.web.guests.accounts import account_of, host, reading
+from nsync.web.guests.accounts import account_of, host, logged_in, reading
 from nsync.web.guests.request_filter import refusal, try_again
 from nsync.web.inner import ask_rucio
 from nsync.web.limits.shares import OverLimit
+from nsync.web.public.instances import pending_for_user
 from nsync.web.query import other_instances
 from nsync.web.query.other_instances import Received
 
@@ -60,19 +62,24 @@ def instances() -> flask.Response:
     """Lists the instances of the federation for `nsync login`.
 
     Each one has the address of its Rucio server, and the account as which users of this instance
-    act there. A header tells the servers of others which tokens this one reads.
+    act there. A header tells the servers of others which tokens this one reads. A user who is
+    logged in and names a `scope` is also told whose changes in it may be missing here.
     """
-    try:
-        with reading() as session:
-            charter, me, _ = host(session.connection())
-    except ConfigError as error:
-        return refusal(503, RucioException(str(error)))
-    answer: flask.Response = flask.jsonify(
-        [
-            {"name": one.name, "rucio": one.rucio, "me": one.name == me.name, "account": account_of(me.name)}
-            for one in charter.instances
-        ]
-    )
+    scope = flask.request.args.get("scope")
+    if scope:
+        logged_in(flask.request.headers.get(TOKEN, ""))
+    with reading() as session:
+        connection, now_ms = session.connection(), time.time_ns() // 1_000_000
+        charter, me, _ = host(connection)
+        pending = pending_for_user(connection, charter, scope, now_ms) if scope else set()
+    listed = []
+    for instance in charter.instances:
+        is_me = instance.name == me.name
+        entry = {"name": instance.name, "rucio": instance.rucio, "me": is_me, "account": account_of(me.name)}
+        if scope:
+            entry["changes_pending"] = instance.name in pending and not is_me
+        listed.append(entry)
+    answer: flask.Response = flask.jsonify(listed)
     answer.headers[FORMS] = f"{JWT}, {OPAQUE}"
     return answer
 

@@ -132,6 +132,44 @@ def test_a_member_that_is_behind_does_not_answer_for_a_home_that_fails(bed: Made
     assert not is_right
 
 
+@pytest.mark.parametrize("use", USES)
+def test_a_member_that_is_behind_is_not_believed_when_it_is_named_first(bed, use, monkeypatch):
+    monkeypatch.setenv("NSYNC_FROM", bed.cms.url)
+    for member in (bed.cms, bed.ska):
+        member.behind, member.records = {"atlas"}, {did: member.records[did] for did in ("s:d2", "s:e")}
+    assert succeeds(use)
+    bed.atlas.stop()
+    assert not succeeds(use)
+
+
+def test_the_files_of_a_collection_come_from_a_member_that_has_all_changes(bed, monkeypatch, caplog):
+    monkeypatch.setenv("NSYNC_FROM", bed.cms.url)
+    bed.cms.behind = bed.ska.behind = {"atlas"}
+    bed.cms.records["s:d"] = {**bed.cms.records["s:d"], "length": 1, "did_type": "CONTAINER"}
+    bed.cms.files["s:d"] = bed.cms.files["s:d"][:1]
+    assert succeeds("open_files")
+    bed.atlas.stop()
+    assert not succeeds("open_files")
+    assert names("files", "s:d2") == ["e"] and "s:d2 is read from a member that may lack" in caplog.text
+
+
+def test_a_search_that_may_be_incomplete_gives_its_results_and_says_so(bed):
+    bed.atlas.behind, bed.cms.behind, bed.ska.behind = {"cms"}, {"ska"}, {"cms"}
+    done = cli.run("query", "--json")
+    answer = json.loads(done.stdout)
+    assert done.returncode == 5 and len(answer["dids"]) == 2 and "problem" in answer["instances"]["cms"]
+    assert printed("dids", "query", "s:*") == ["d", "d2"], "only the home of the scope counts"
+
+
+def test_a_busy_member_answers_though_it_always_lacks_some_change(bed, monkeypatch):
+    def write(route, asked):
+        bed.atlas.behind = {"ska"} if bed.atlas.behind == {"cms"} else {"cms"}
+
+    monkeypatch.setattr("nsync.client.reader.backlog.CATCH_UP_S", 30)
+    bed.atlas.fault = write
+    assert succeeds("search") and not bed.cms.requests and not bed.ska.requests
+
+
 def test_absence_is_told_while_the_failed_member_cannot_have_the_data(bed: MadeUpFederation) -> None:
     fs = NsyncFileSystem()
     bed.ska.fault, bed.atlas.behind, bed.cms.behind = lambda route, asked: Said(500), {"ska"}, {"ska"}

@@ -1,0 +1,94 @@
+"""Tells whose changes a member may lack, so that its lists and its "not found" are not final.
+
+In a busy federation each member lacks some change most of the time, each for a moment. So only the
+home of the scope counts, and only if its changes are pending at every look during a short wait.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable, Iterator
+from typing import NamedTuple, Optional
+
+from nsync.client.reader.errors import MembersBehind
+from nsync.client.reader.shapes import Json, did_of, printable
+
+CATCH_UP_S = 3
+"""The wait for a member to apply what it knows of. A small change takes less than a second."""
+POLL_S = 0.3
+"""The pause between two looks. By default a reader may send ten requests in a second."""
+FRESH_S = 2
+"""How long a look is used, so that opening many files does not double the requests."""
+LAGGING_S = 30
+"""How long a member that did not catch up is not waited for again."""
+
+log = logging.getLogger("nsync.client")
+
+
+class _Look(NamedTuple):
+    pending: frozenset[str]
+    at_s: float
+
+
+class Backlog:
+    """Watches one member. `list_instances` asks it about a scope, or with "" about all scopes."""
+
+    def __init__(self, list_instances: Callable[[str], list[Json]]) -> None:
+        self._list_instances = list_instances
+        self._looks: dict[str, _Look] = {}
+        self._lagging_until: dict[str, float] = {}
+
+    def note(self, instances: list[Json]) -> None:
+        """Takes an answer about all scopes that the member has just given."""
+        self._looks[""] = _Look(_pending_in(instances), time.monotonic())
+
+    def pending(self, scope: Optional[str], may_wait: bool = True) -> frozenset[str]:
+        """Returns the instances whose changes in `scope` the member may lack."""
+        # All scopes come first: release 0.3.0 names nobody, and would refuse a scope.
+        if not self._look(""):
+            return frozenset()
+        scope = scope or ""
+        pending = self._look(scope)
+        if pending and may_wait and time.monotonic() >= self._lagging_until.get(scope, 0):
+            return self._wait(scope, pending)
+        return pending
+
+    def _look(self, scope: str) -> frozenset[str]:
+        look = self._looks.get(scope)
+        if look is None or time.monotonic() - look.at_s >= FRESH_S:
+            look = self._looks[scope] = _Look(_pending_in(self._list_instances(scope)), time.monotonic())
+        return look.pending
+
+    def _wait(self, scope: str, pending: frozenset[str]) -> frozenset[str]:
+        end = time.monotonic() + CATCH_UP_S
+        while pending and time.monotonic() < end:
+            time.sleep(POLL_S)
+            pending &= _pending_in(self._list_instances(scope))  # later changes are newer than the question
+        self._looks[scope] = _Look(pending, time.monotonic())
+        if pending:
+            self._lagging_until[scope] = time.monotonic() + LAGGING_S
+        return pending
+
+
+def lacks(pending: frozenset[str]) -> str:
+    """Returns what is said of a member that is behind."""
+    return printable(f"may lack changes of {', '.join(sorted(pending))}")
+
+
+def accept_if_closed(record: Json, doubt: MembersBehind) -> None:
+    """Raises `doubt` about a collection, unless it is a PUBLIC dataset. Rucio publishes only closed
+    ones, so a member that shows the state has all files with which it was published."""
+    if record["did_type"] != "DATASET" or record["state"] != "PUBLIC" or record["within"]:
+        raise doubt
+    log.warning("%s is read from a member that %s", printable(did_of(record)), lacks(doubt.pending))
+
+
+def partial_list(items: Iterator[Json], doubt: MembersBehind) -> Iterator[Json]:
+    """Yields what a member that is behind has found, and then raises `doubt`."""
+    yield from items
+    raise doubt
+
+
+def _pending_in(instances: list[Json]) -> frozenset[str]:
+    return frozenset(instance["name"] for instance in instances if instance.get("changes_pending"))
