@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from itertools import chain, groupby, islice
+from operator import attrgetter
 from typing import TYPE_CHECKING, Optional
 
 import click
@@ -143,7 +144,9 @@ def kept(did: Optional[str], json_: bool) -> None:
 
 
 def _print_kept(found: Iterable[KeptFile]) -> None:
-    for (rule, account, rule_did, dataset), files in groupby(found, lambda one: one[1:5]):
+    for (rule, account, rule_did, dataset), files in groupby(
+        found, attrgetter("rule", "account", "rule_did", "dataset")
+    ):
         click.echo(f"rule {rule} of {account}, made for {rule_did}, keeps in {dataset}:")
         for one in files:
             why = f"taken out of {one.taken_from} by changeset {one.changeset} at {time_of(Stamp(one.since_ms, 0))}"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
 from datetime import datetime
+from operator import attrgetter
 from typing import NamedTuple, Optional
 
 from nsync.clocks import wall_ms
@@ -111,7 +112,8 @@ def _about_replicas(revoked: Grant, others: Sequence[ListedGrant]) -> Iterator[s
     if "replica" not in revoked.verbs:
         return
     to, scope = revoked.to, revoked.scope
-    left = [one for one in others if one.recorded.grant[:2] == (to, scope) and "replica" in one.recorded.grant.verbs]
+    alike = [other for other in others if other.recorded.grant.to == to and other.recorded.grant.scope == scope]
+    left = [other for other in alike if "replica" in other.recorded.grant.verbs]
     for one in left:
         kept = f", which [nsync] mirrors at {one.kept_by} keeps" if one.kept_by else ""
         yield f"{to} may still state replicas in {scope}, by the grant {one.recorded.name}{kept}."
@@ -139,7 +141,7 @@ def not_renewed(grants: Sequence[ListedGrant]) -> list[Grant]:
     named = {one.name for one in mirror_grants.named(option, settings.charter, settings.me) if not one.is_closed}
     own = [one for one in grants if one.home == settings.me.organisation and one.recorded.grant.to in named]
     in_force = {one.recorded.grant for one in own if not one.recorded.revocations}
-    return sorted({one.recorded.grant for one in own if one.is_refused} - in_force, key=lambda one: one[:2])
+    return sorted({one.recorded.grant for one in own if one.is_refused} - in_force, key=attrgetter("to", "scope"))
 
 
 def _listed(tx: Transaction, organisation: str) -> Iterator[ListedGrant]:

@@ -14,10 +14,10 @@ from typing import Optional
 
 from sqlalchemy import Connection, delete, insert, select
 
-from nsync.core.catalogue.entries import DidEntry, Entry
+from nsync.core.catalogue.entries import DidEntry, Entry, changeable_values, row_values
 from nsync.core.catalogue.readings import SlotReader
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Attribute, Did, Fact
+from nsync.core.namespace.keys import Attribute, Did, Fact, did_of
 from nsync.crdt import Slot, maximal
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.database import RucioTransaction
@@ -106,7 +106,7 @@ class ChangedFields:
             if isinstance(was, DidEntry):
                 found[did] |= different_fields(entry, was)
             if did not in unwritten and (was is None or did in waiting) and different_fields(entry, row):
-                unknown.append(Did(*did[1:]))
+                unknown.append(did_of(did))
         for did, about in self._tx.catalogue.about(unknown).items() if unknown else ():
             entry, row = both[did]
             found[did] |= {field for field in row.stated() if was_stated(about, did, field)} | entry.stated().keys()
@@ -186,14 +186,14 @@ def _has_value(reader: SlotReader, key: Attribute, slots: list[Slot]) -> bool:
 
 def different_fields(one: DidEntry, other: DidEntry) -> set[str]:
     """Returns the fields of a row in which two entries differ."""
-    if one[2:11] == other[2:11]:
+    if changeable_values(one) == changeable_values(other):
         return set()
     return {field for field, _ in one.stated().items() ^ other.stated().items()}
 
 
 def has_same_row(was: Optional[Entry], entry: Optional[Entry]) -> bool:
     """Tells whether a DID has changed only in what no row holds, such as its inventory."""
-    return isinstance(was, DidEntry) and isinstance(entry, DidEntry) and was[:11] == entry[:11]
+    return isinstance(was, DidEntry) and isinstance(entry, DidEntry) and row_values(was) == row_values(entry)
 
 
 def _target(entry: Optional[Entry], row: Entry, names: Collection[str]) -> DidEntry:

@@ -28,7 +28,7 @@ def among(connection: Connection, dids: Collection[Did]) -> set[Did]:
     """Returns those of `dids` that are withdrawn."""
     found: set[Did] = set()
     for some in chunks(dids) if dids and has_any(connection) else ():
-        named = tuple_(_ROW.scope, _ROW.name).in_([did[1:] for did in some])
+        named = tuple_(_ROW.scope, _ROW.name).in_([did.names for did in some])
         found.update(Did(*row) for row in connection.execute(select(_ROW.scope, _ROW.name).where(named)))
     return found
 

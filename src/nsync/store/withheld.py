@@ -127,7 +127,7 @@ def in_collection(connection: Connection, did: Did, most: int) -> list[Withheld]
 def add(connection: Connection, found: Iterable[Withheld]) -> None:
     """Adds rows."""
     names = ("key", "whole", "field", "code", "reason")
-    if rows := [dict(zip(names, (*key_columns(one.fact), *one[1:]))) for one in found]:
+    if rows := [dict(zip(names, (*key_columns(row.fact), row.field, row.code, row.reason))) for row in found]:
         connection.execute(insert(schema.withheld), rows)
 
 

@@ -239,7 +239,7 @@ class _Attachments:
 def _by_parent(edges: Collection[Attachment]) -> dict[Did, list[Attachment]]:
     found: dict[tuple[str, str], list[Attachment]] = {}
     for edge in edges:
-        found.setdefault(edge[1:3], []).append(edge)  # the parent's scope and name
+        found.setdefault(edge.parent_names, []).append(edge)
     return {Did(*parent): its for parent, its in found.items()}
 
 

@@ -90,7 +90,7 @@ class _Facts:
     def __init__(self, facts: Iterable[Fact]) -> None:
         by_tag: dict[int, list[Any]] = {}
         for fact in set(facts):
-            by_tag.setdefault(fact[0], []).append(fact)
+            by_tag.setdefault(fact.tag, []).append(fact)
         self.scopes: list[Scope] = by_tag.get(fields.SCOPE, [])
         self.dids: list[Did] = by_tag.get(fields.DID, [])
         self.attachments: list[Attachment] = by_tag.get(fields.ATTACHMENT, [])
@@ -182,7 +182,7 @@ class _Derivation:
                 continue
             statements = slots.get(attachable_key(scope.scope), ())
             marks = collections.marks(self.reader, statements)
-            entry = ScopeEntry(home, tuple(mark.dot[:2] for mark in marks))
+            entry = ScopeEntry(home, tuple((mark.dot.author, mark.dot.seq) for mark in marks))
             resolve = f"the home of {scope} states again whether it is attachable"
             conflicts = (
                 self.reader.value_conflicts(

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from datetime import datetime, timezone
+from operator import attrgetter
 from typing import Any, NamedTuple, Optional, Union
 
 from nsync.core.namespace import fields
@@ -52,20 +53,28 @@ class DidEntry(NamedTuple):
         """Returns the value of each field that a row of Rucio stands for, and that has one. A flag
         that is false is no value."""
         found = {field: value for field, value in self.meta if value is not False}
-        own = zip(self._fields[_STATED], tuple(self)[_STATED])
+        own = zip(_STATED, _stated_values(self))
         found.update((field, value) for field, value in own if value is not None and value is not False)
         return found
 
     def with_values(self, values: Mapping[str, Any]) -> DidEntry:
         """Returns this entry with other values for some fields; None takes a value away."""
-        own = {field: value for field, value in values.items() if field in self._fields[_STATED]}
+        own = {field: value for field, value in values.items() if field in _STATED}
         own.update({flag: bool(own[flag]) for flag in own if isinstance(getattr(self, flag), bool)})
         meta = {**dict(self.meta), **{field: value for field, value in values.items() if field not in own}}
         return self._replace(meta=tuple(sorted(pair for pair in meta.items() if pair[1] is not None)), **own)
 
 
-_STATED = slice(2, 10)
-"""Holds the fields of a DidEntry from `closed` to `obsolete`. They have the names of their keys."""
+_STATED = ("closed", "opendata", "doi", "record", "opendata_meta", "monotonic", "hidden", "obsolete")
+"""The fields of a DidEntry that have the names of their keys."""
+_stated_values = attrgetter(*_STATED)
+
+# These return groups of the fields of a DidEntry, so that millions of entries are compared quickly.
+state_values = attrgetter("closed", "opendata", "doi", "record")
+metadata_values = attrgetter("opendata_meta", "monotonic", "hidden", "obsolete", "meta")
+changeable_values = attrgetter(*_STATED, "meta")
+row_values = attrgetter("identity", "origin", *_STATED, "meta")
+values_without_inventory = attrgetter(*(name for name in DidEntry._fields if name != "inventory"))
 
 
 class AttachmentEntry(NamedTuple):

@@ -118,7 +118,7 @@ class _Explaining:
         self.entry = entries.get(fact_of(key))
         effective = [statement.slot for statement in self.statements if statement.ruling.effective]
         self.slots = sorted(latest_per_instance(effective, reader.past, self._same), key=lambda slot: slot.order)
-        self.register_rule = _REGISTERS.get((key[2], key[1])) if isinstance(key, Attribute) else None
+        self.register_rule = _REGISTERS.get((key.fact_tag, key.field)) if isinstance(key, Attribute) else None
         self.standing_slots = (
             [slot for slot in self.slots if not slot.retract]
             if self.register_rule

@@ -50,7 +50,7 @@ def slots_of(state: State, reader: SlotReader, wanted: Collection[Key]) -> Mappi
     heads = {
         Attribute(key.fact, large_values.large_field(key.field)): key
         for key in wanted
-        if isinstance(key, Attribute) and key[2] == fields.DID and large_values.can_be_large(key.field)
+        if isinstance(key, Attribute) and key.fact_tag == fields.DID and large_values.can_be_large(key.field)
     }
     found = dict(state.slots([*wanted, *heads]))
     dids = {Did(*head[3:]) for head in heads if found.pop(head, None)}

@@ -106,7 +106,9 @@ def body_hash(ops: Sequence[bytes]) -> bytes:
 
 def encode_header(header: Header) -> bytes:
     """Returns the canonical bytes of `header`."""
-    return codec.encode((*header[:6], tuple(header.stamp), tuple(tuple(dep) for dep in header.deps), *header[8:]))
+    place = (header.federation, header.author, header.first, header.n, header.prev)
+    deps = tuple(tuple(dep) for dep in header.deps)
+    return codec.encode((header.format, *place, tuple(header.stamp), deps, header.body, header.commit))
 
 
 def decode_header(raw: bytes) -> Header:

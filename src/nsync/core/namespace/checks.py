@@ -76,10 +76,12 @@ def digest_in(key: Any) -> Optional[str]:
 
 def result_value(result: SignedCheck) -> tuple[Any, ...]:
     """Returns the value to assert. It names as many bad files as fit."""
-    head, named = tuple(result[:-1]), []
+    counts = (result.files, result.bytes, result.bad_files, result.undeclared)
+    head = (result.scope, result.name, result.checked_ms, result.method, *counts)
+    named = []
     room = VALUE_BYTES_MAX - len(codec.pack(head))
-    for one in sorted(result.bad, key=lambda one: (one.declared, not one.also_bad))[:BAD_MAX]:
-        wire = (*one[:-1], tuple(map(tuple, one.also_bad)))
+    for file in sorted(result.bad, key=lambda file: (file.declared, not file.also_bad))[:BAD_MAX]:
+        wire = (file.scope, file.name, file.finding, file.declared, tuple(map(tuple, file.also_bad)))
         if (room := room - len(codec.pack(wire))) < 0:
             break
         named.append(wire)

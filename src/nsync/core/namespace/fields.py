@@ -105,7 +105,8 @@ class Identity(NamedTuple):
 
     def agrees(self, other: Identity) -> bool:
         """Tells whether both can be the same content: they are equal wherever both have a value."""
-        return self.type == other.type and all(a is None or b is None or a == b for a, b in zip(self[1:], other[1:]))
+        pairs = ((self.size, other.size), (self.adler32, other.adler32), (self.md5, other.md5))
+        return self.type == other.type and all(a is None or b is None or a == b for a, b in pairs)
 
     def __str__(self) -> str:
         parts = {"F": "file", "D": "dataset", "C": "container"}[self.type]
@@ -126,6 +127,10 @@ class Inventory(NamedTuple):
     """Holds the digest of the shared fields of the collection and of all that is in it."""
     lacks: str = ""
     """Says why the home cannot share all of it, as a code; empty if it can."""
+
+    def agrees(self, other: Inventory) -> bool:
+        """Tells whether both sum up the same rows, whatever they lack."""
+        return self.files == other.files and self.content == other.content and self.metadata == other.metadata
 
 
 def inventory_in(value: Any) -> Optional[Inventory]:

@@ -48,18 +48,22 @@ _new = tuple.__new__
 """Makes a key from its wire form, in half the time that the call of its class takes."""
 
 
+def _part(index: Union[int, slice]) -> Any:
+    return property(itemgetter(index))
+
+
 class _Key(Wire):
     __slots__ = ()
+    tag: int = _part(0)
+    """The kind of the key, such as `fields.DID`."""
+    names: Wire = _part(slice(1, None))
+    """All that follows the tag, as a plain tuple. For a DID, this is its scope and its name."""
 
     def __repr__(self) -> str:
-        return f"{type(self).__name__}{self[1:]}"
+        return f"{type(self).__name__}{self.names}"
 
     def __reduce__(self) -> Any:
         return key_of, (tuple(self),)
-
-
-def _part(index: int) -> Any:
-    return property(itemgetter(index))
 
 
 class Scope(_Key):
@@ -93,6 +97,8 @@ class Attachment(_Key):
     """States that `child` is in `parent`."""
 
     __slots__ = ()
+    parent_names: Wire = _part(slice(1, 3))
+    """The same as `parent.names`, but faster."""
 
     def __new__(cls, parent: Did, child: Did) -> Attachment:
         return _new(cls, (fields.ATTACHMENT, *parent[1:], *child[1:]))
@@ -114,6 +120,8 @@ class Constituent(_Key):
     `child`."""
 
     __slots__ = ()
+    parent_names: Wire = _part(slice(1, 3))
+    """The same as `archive.names`, but faster."""
 
     def __new__(cls, archive: Did, child: Did) -> Constituent:
         return _new(cls, (fields.CONSTITUENT, *archive[1:], *child[1:]))
@@ -173,6 +181,7 @@ class Attribute(_Key):
 
     __slots__ = ()
     field: str = _part(1)
+    fact_tag: int = _part(2)
 
     def __new__(cls, fact: Fact, field: str) -> Attribute:
         return _new(cls, (fields.ATTRIBUTE, field, *fact))
@@ -228,6 +237,25 @@ def ends_of(key: Key) -> tuple[Union[Did, Rse], ...]:
     if isinstance(key, Constituent):
         return (key.archive, key.child)
     return (key.did, key.rse) if isinstance(key, Replica) else ()
+
+
+def did_of(fact: Wire) -> Did:
+    """Returns the DID with which a fact begins: the DID itself, the parent of an attachment, the
+    archive of a constituent, or the file of a replica. Scopes and RSEs have none."""
+    return _new(Did, (fields.DID, fact[1], fact[2]))
+
+
+def child_of(link: Wire) -> Did:
+    """Returns the child of an attachment or a constituent."""
+    return _new(Did, (fields.DID, link[3], link[4]))
+
+
+def scopes_in(fact: Wire) -> tuple[str, ...]:
+    """Returns all scopes that a fact names."""
+    tag = fact[0]
+    if tag == fields.ATTACHMENT or tag == fields.CONSTITUENT:
+        return (fact[1], fact[3])
+    return () if tag == fields.RSE else (fact[1],)
 
 
 def anchor_of(key: Wire) -> Union[Did, Rse, Scope]:

@@ -19,7 +19,7 @@ from typing import Any, NamedTuple, Optional
 
 from nsync.core.namespace import codec, fields
 from nsync.core.namespace.fields import check_text, require
-from nsync.core.namespace.keys import SCOPE_CHARS_MAX, Wire, check_key
+from nsync.core.namespace.keys import SCOPE_CHARS_MAX, Did, Rse, Wire, check_key
 from nsync.errors import RejectedSegment
 
 SHEET_KIND = 5
@@ -66,6 +66,11 @@ class Holder(NamedTuple):
     scope: str
     name: str
 
+    @property
+    def did(self) -> Did:
+        """Returns the key of the collection or archive."""
+        return Did(self.scope, self.name)
+
 
 class Location(NamedTuple):
     """Names an RSE where all files of a sheet are."""
@@ -74,6 +79,11 @@ class Location(NamedTuple):
     rse: str
     paths: Optional[Sequence[str]]
     """Holds the path of each file; None if all paths follow from the names (`hashed_paths`)."""
+
+    @property
+    def key(self) -> Rse:
+        """Returns the key of the RSE."""
+        return Rse(self.instance, self.rse)
 
 
 class Sheet(NamedTuple):

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from hashlib import sha256
+from operator import attrgetter
 from typing import Any, NamedTuple, Optional
 
 from nsync.core.namespace import codec, fields
@@ -50,7 +51,7 @@ class StorageProtocol(NamedTuple):
 
 def in_order(protocols: Iterable[StorageProtocol]) -> tuple[StorageProtocol, ...]:
     """Sorts protocols by their key in Rucio. The order of a database depends on its locale."""
-    return tuple(sorted(protocols, key=lambda one: one[:3]))
+    return tuple(sorted(protocols, key=attrgetter("scheme", "hostname", "port")))
 
 
 def from_outside(protocols: Iterable[StorageProtocol]) -> tuple[StorageProtocol, ...]:
@@ -86,7 +87,9 @@ def shown_storage(
         size = len(StorageProtocol._fields)
         found, attributes = [StorageProtocol(*one[:size]) for one in stated[1]], stated[2]
     else:
-        found = [StorageProtocol(*one[:5], one.lan or None, one.wan or None, one.tpc or None) for one in protocols]
+        found = [
+            StorageProtocol(*_endpoint(old), old.lan or None, old.wan or None, old.tpc or None) for old in protocols
+        ]
     return from_outside(one for one in found if one.scheme != "srm" or one.web_service_path is not None), attributes
 
 
@@ -129,6 +132,10 @@ def _digest(protocols: Sequence[Protocol]) -> bytes:
     return sha256(codec.encode(tuple(map(tuple, protocols)))).digest()[:DIGEST_BYTES]
 
 
+def _endpoint(protocol: Protocol | StorageProtocol) -> tuple[str, str, int, str, str]:
+    return (protocol.scheme, protocol.hostname, protocol.port, protocol.prefix, protocol.impl)
+
+
 def _for_release(protocols: Sequence[StorageProtocol]) -> tuple[Protocol, ...]:
     plain = [
         one
@@ -136,7 +143,7 @@ def _for_release(protocols: Sequence[StorageProtocol]) -> tuple[Protocol, ...]:
         if one.wan is not None and one.scheme != "srm" and not one.web_service_path and one.user is None
     ]
     lan, wan, tpc = (_from_one([getattr(one, name) for one in plain]) for name in ("lan", "wan", "tpc"))
-    return tuple(Protocol(*one[:5], lan[i], wan[i], tpc[i]) for i, one in enumerate(plain))
+    return tuple(Protocol(*_endpoint(protocol), lan[i], wan[i], tpc[i]) for i, protocol in enumerate(plain))
 
 
 def _from_one(priorities: Sequence[Optional[int]]) -> list[int]:

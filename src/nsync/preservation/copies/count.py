@@ -78,7 +78,8 @@ class Counting:
     def grants(self) -> list[tuple[str, str, str]]:
         """Returns the instance, scope and prefix of each grant of `replica` that is not revoked."""
         given = (one for home in self._charter.organisations for one in self._catalogue.branches.grants_of(home))
-        return sorted(one.grant[:3] for one in given if REPLICA in one.grant.verbs and not one.revocations)
+        in_force = [recorded.grant for recorded in given if not recorded.revocations]
+        return sorted((grant.to, grant.scope, grant.prefix) for grant in in_force if REPLICA in grant.verbs)
 
     def states(self, dids: Collection[Did]) -> dict[Did, tuple[str, bool]]:
         """Returns those of `dids` that are shared and not SUSPENDED, each with its type and
@@ -355,6 +356,6 @@ def signed_in(catalogue: Catalogue, pairs: Collection[tuple[Rse, Did]]) -> dict[
     for key, (rse, did) in wanted.items():
         slot = reader.value(key, slots.get(key, ()))
         result = None if slot is None else checks.result_in(slot.value)
-        if result is not None and (result.scope, result.name) == did[1:]:
+        if result is not None and (result.scope, result.name) == did.names:
             found[rse, did] = result
     return found

@@ -158,7 +158,7 @@ def _states(tx: RucioTransaction, dids: Collection[Did], held: Mapping[Did, set[
 
 
 def _own_states(tx: RucioTransaction, dids: Collection[Did]) -> dict[Did, str]:
-    keys = [did[1:] for did in dids]
+    keys = [did.names for did in dids]
     rows = look_up(tx.session, "c.scope, c.name, c.state", f"{schema.record.name} c", ("c.scope", "c.name"), keys)
     return {Did(scope, name): state for scope, name, state in rows}
 

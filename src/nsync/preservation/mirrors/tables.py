@@ -151,7 +151,7 @@ def replace(
         is_same = (MIRRORED[column] == bindparam(column) for column in ("scope", "name", "state"))
         keys = [{"scope": one.did.scope, "name": one.did.name, "state": one.state} for one in old]
         connection.execute(delete(schema.mirrored).where(MIRRORED.mirror == name, *is_same), keys)
-    if rows := [dict(zip(MIRRORED.keys(), (name, one.did.scope, one.did.name, *one[1:]))) for one in new]:
+    if rows := [dict(zip(MIRRORED.keys(), (name, *did.names, *columns))) for did, *columns in new]:
         dialect = postgresql if connection.dialect.name == "postgresql" else sqlite
         connection.execute(dialect.insert(schema.mirrored).on_conflict_do_nothing(), rows)
 

@@ -81,7 +81,9 @@ class FileCopy(NamedTuple):
 
     def is_like(self, other: Optional[FileCopy]) -> bool:
         """Tells whether this replica is in use, and was not changed until `other` was read."""
-        return self.is_available and other is not None and self[:-2] == other[:-2]
+        if not self.is_available or other is None:
+            return False
+        return self == other._replace(pfns=self.pfns, prefixes=self.prefixes)
 
 
 class Share(NamedTuple):

@@ -128,7 +128,7 @@ def forget_what_is_not_public(connection: Connection) -> None:
 def changed(connection: Connection, after: Optional[Verified], most: int) -> list[Verified]:
     """Returns the next rows whose results are to be signed again."""
     key = (_ROW.scope, _ROW.name, _ROW.rse_id)
-    later = [] if after is None else [tuple_(*key) > tuple_(*after.did[1:], after.rse_id)]  # type: ignore[arg-type]
+    later = [] if after is None else [tuple_(*key) > tuple_(*after.did.names, after.rse_id)]  # type: ignore[arg-type]
     query = select(schema.verified).where(text("is_changed"), *later).order_by(*key).limit(most)
     return list(map(_verified, connection.execute(query)))
 
@@ -166,7 +166,7 @@ def _at(did: Did, rse_id: str) -> tuple[ColumnElement[bool], ...]:
 
 
 def _among(dids: Collection[Did]) -> Iterator[ColumnElement[bool]]:
-    return (tuple_(_ROW.scope, _ROW.name).in_([did[1:] for did in some]) for some in chunks(dids))
+    return (tuple_(_ROW.scope, _ROW.name).in_([did.names for did in some]) for some in chunks(dids))
 
 
 def _verified(row: Row[Any]) -> Verified:

@@ -96,9 +96,9 @@ def outbox_row(fact: Fact, instance: str, rses: Mapping[str, str]) -> Optional[O
     if isinstance(fact, Scope):
         return (SCOPE, fact.scope, None, None, None)
     if isinstance(fact, Did):
-        return (DID, *fact[1:], None, None)
+        return (DID, *fact.names, None, None)
     if isinstance(fact, (Attachment, Constituent)):
-        return (ATTACHMENT if isinstance(fact, Attachment) else CONSTITUENT, *fact[1:])
+        return (ATTACHMENT if isinstance(fact, Attachment) else CONSTITUENT, *fact.names)
     rse = fact.rse if isinstance(fact, Replica) else fact
     if rse.instance != instance:
         return None

@@ -8,10 +8,10 @@ from typing import Optional
 
 from sqlalchemy import select, text
 
-from nsync.core.catalogue.entries import DidEntry, Entry
+from nsync.core.catalogue.entries import DidEntry, Entry, values_without_inventory
 from nsync.core.charter.charter import Charter
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Constituent, Did, Fact, Replica, Rse, Scope
+from nsync.core.namespace.keys import Constituent, Did, Fact, Replica, Rse, Scope, child_of, did_of
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.tables import opendata, scope_names
@@ -57,17 +57,17 @@ class DueCollections:
         """Adds the collections that `facts` concern. Those among `entries` that are PUBLIC may be
         new."""
         self._public.update(
-            (Did(*did[1:]), entry.identity.type)
+            (did_of(did), entry.identity.type)
             for did, entry in (entries or {}).items()
             if isinstance(entry, DidEntry) and entry.opendata == fields.PUBLIC
         )
         for fact in facts:
             if isinstance(fact, Replica):
-                self._waiting[fact[1:3]] = True
+                self._waiting[did_of(fact).names] = True
             elif not isinstance(fact, (Scope, Rse)):
-                self._waiting.setdefault(fact[1:3], False)  # an attachment begins with its parent
+                self._waiting.setdefault(did_of(fact).names, False)  # an attachment begins with its parent
                 if isinstance(fact, Constituent):
-                    self._waiting.setdefault(fact[3:5], False)
+                    self._waiting.setdefault(child_of(fact).names, False)
         if len(self._waiting) >= KEYS_MAX:
             self._read()
 
@@ -91,7 +91,11 @@ class DueCollections:
         tx, others = self._tx, set(part)
         for did, was in part.before.items():
             entry = part[did]
-            if isinstance(did, Did) and isinstance(entry, DidEntry) and was[:-1] == entry[:-1]:
+            if (
+                isinstance(did, Did)
+                and isinstance(entry, DidEntry)
+                and values_without_inventory(was) == values_without_inventory(entry)
+            ):
                 others.remove(did)
                 if entry.inventory is None or keeper_of(tx.charter, did, entry) != tx.me.name:
                     self._found.add(did)

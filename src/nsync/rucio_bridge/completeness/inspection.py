@@ -12,6 +12,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from functools import cached_property
 from hashlib import blake2b
 from itertools import chain, islice
+from operator import attrgetter
 from typing import Any, NamedTuple, Optional
 
 from sqlalchemy import select
@@ -121,9 +122,9 @@ class _Inspection:
             return self._at_home(held)
         self._find_parked_links()
         stated = self.stated
-        if stated is not None and held[:3] != stated[:3] and not stated.lacks and not self._is_explained:
+        if stated is not None and not held.agrees(stated) and not stated.lacks and not self._is_explained:
             held = self._explained(held, stated)
-        if stated is not None and stated.lacks and (held[:3] != stated[:3] or stated.lacks == codes.LOST):
+        if stated is not None and stated.lacks and (not held.agrees(stated) or stated.lacks == codes.LOST):
             self.causes.add_of_home(stated.lacks)
         text = f"{self.home} has not stated yet what it holds in it; with nsync 0.2.0 it never does"
         unstated = Verdict(NOT_COMPARED, UNSTATED, text, "", held.files)
@@ -132,7 +133,7 @@ class _Inspection:
         )
 
     def _at_home(self, held: Inventory) -> Inspected:
-        own = {did: self.counts[did[1:]] for did in self.collections if self._is_own(did)}
+        own = {did: self.counts[did.names] for did in self.collections if self._is_own(did)}
         for did, count in sorted(losses.lost(self.tx.session, own).items()):
             self.causes.add(codes.LOST, f"{did} has lost {count} of its DIDs since it was closed")
         self._find_parked_links()
@@ -153,7 +154,7 @@ class _Inspection:
             return held
         self.causes = Causes(self.root.did, self.home)
         held = self._pass(thorough=True)
-        if held[:3] != stated[:3] and not self._is_explained:
+        if not held.agrees(stated) and not self._is_explained:
             what = "files" if held.content != stated.content else "metadata"
             # The home may not know yet that a rule has overruled it.
             overruled = min(self.tx.catalogue.conflicts(self.collections), default=self.root.did)
@@ -180,7 +181,7 @@ class _Inspection:
                 if link is not None:
                     content += _digest((link, identity))
                     files += identity.type == fields.FILE
-                    self.counts[link[1:3]] += 1
+                    self.counts[link.parent_names] += 1
                 if values:
                     metadata += _digest((did, sorted(values.items())))
                 if not is_readable:
@@ -246,14 +247,15 @@ def _absent(fact: Fact, waits: Optional[str], is_hidden: bool = False) -> tuple[
 
 def _values(entry: DidEntry) -> dict[str, Any]:
     """Returns the fields that are compared. A reopening changes no data."""
-    if entry[3:11] == _NOTHING:
+    if _compared_values(entry) == _NOTHING:
         return {}
     values = entry.stated()
     values.pop(fields.CLOSED, None)
     return values
 
 
-_NOTHING = (None, None, None, None, False, False, False, ())
+_compared_values = attrgetter("opendata", "doi", "record", "opendata_meta", "monotonic", "hidden", "obsolete", "meta")
+_NOTHING = _compared_values(DidEntry(Identity(fields.FILE), "", None, None, None))
 
 
 def _digest(value: Any) -> int:

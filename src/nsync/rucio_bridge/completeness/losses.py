@@ -79,7 +79,7 @@ def note_erased(connection: Connection, dids: Collection[Did], now_ms: int) -> N
     """Notes that the rows of these PUBLIC collections are gone."""
     if dids:
         newest = {**_stored(connection), **dict.fromkeys(dids, now_ms)}
-        kept = sorted((ms, *did[1:]) for did, ms in newest.items())[-ERASED_MAX:]
+        kept = sorted((ms, *did.names) for did, ms in newest.items())[-ERASED_MAX:]
         named_values.write(connection, _ERASED, json.dumps(kept).encode())
 
 

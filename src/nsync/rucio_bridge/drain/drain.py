@@ -23,7 +23,18 @@ from sqlalchemy.orm import Session
 
 from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.namespace import codec, fields, keys
-from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, Key, Replica, ends_of
+from nsync.core.namespace.keys import (
+    Attachment,
+    Attribute,
+    Constituent,
+    Did,
+    Fact,
+    Key,
+    Replica,
+    child_of,
+    did_of,
+    ends_of,
+)
 from nsync.core.namespace.ops import Retract, Statement
 from nsync.rucio_bridge.capture.captured_tables import CLOSURE, DID
 from nsync.rucio_bridge.capture.outbox_facts import facts_in
@@ -129,7 +140,7 @@ class Capture:
         """Returns the late attachments of the captured collections, which may be closed now."""
         if withheld.REOPENED not in self._withheld.codes:
             return set()
-        links = {one.fact: Did(*one.fact[1:3]) for one in withheld.listing(self.tx.connection, [withheld.REOPENED])}
+        links = {row.fact: did_of(row.fact) for row in withheld.listing(self.tx.connection, [withheld.REOPENED])}
         parents = captured.among(set(links.values()))
         return {link for link, parent in links.items() if parent in parents}
 
@@ -240,9 +251,9 @@ class Leaving:
         """Returns what others lack because of a withdrawal, of these rows that are not shared: DIDs
         that are PUBLIC here, and what shared collections hold here."""
         gone = self._sharing.withdrawn(named_dids(rows))
-        links = {fact: Did(*fact[1:3]) for fact in rows if isinstance(fact, (Attachment, Constituent))}
+        links = {fact: did_of(fact) for fact in rows if isinstance(fact, (Attachment, Constituent))}
         out = self.among(set(links.values()))
-        lacking = [link for link, parent in links.items() if parent not in out and Did(*link[3:]) in gone]
+        lacking = [link for link, parent in links.items() if parent not in out and child_of(link) in gone]
         public = [did for did in gone if is_public(rows.get(did))]
         return [Withheld(fact, "", WITHDRAWN, "the operator has withdrawn it") for fact in (*public, *lacking)]
 

@@ -19,11 +19,12 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
+from operator import attrgetter
 from typing import Any, NamedTuple, Optional
 
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Did, Fact, Wire, anchor_of, key_of
+from nsync.core.namespace.keys import Did, Fact, Wire, anchor_of, did_of, key_of
 from nsync.core.namespace.large_values import TEXT_COLUMNS
 from nsync.core.namespace.ops import Assert, Statement
 from nsync.core.namespace.sheets import FILES_MAX, Holder, Location, Sheet, encode_sheet, hashed_paths, make_sheet
@@ -213,7 +214,7 @@ class NewFiles:
         special = {name for table in (OPEN, DID_META, ARCHIVES) for (name,) in part.read(table)}
         if self._withholds:
             packed = [Did(part.scope, name) for name, position in part.positions.items() if position is not None]
-            special.update(str(one.fact[2]) for one in withheld.of(self.tx.connection, packed))
+            special.update(did_of(row.fact).name for row in withheld.of(self.tx.connection, packed))
         if special:
             rows = [row for row in rows if row[0] not in special]
         names, *columns = zip(*rows) if rows else ((),)
@@ -295,7 +296,7 @@ class NewFiles:
             hashed = tuple(hashed_paths(scope, names)) if known else ()
             paths = tuple(known.get(name, path) for name, path in zip(names, hashed))
             found.append(Location(local.fact.instance, local.fact.rse, None if paths == hashed else paths))
-        return sorted(found, key=lambda location: location[:2])
+        return sorted(found, key=attrgetter("instance", "rse"))
 
 
 def _samples(sheet: Sheet) -> dict[Wire, Statement]:

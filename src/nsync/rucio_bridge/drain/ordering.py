@@ -11,7 +11,7 @@ from enum import IntEnum
 
 from nsync.core.catalogue.opendata import UNIQUE_FIELDS
 from nsync.core.namespace import fields, keys, large_values
-from nsync.core.namespace.keys import Attribute, Did, Key
+from nsync.core.namespace.keys import Attribute, Did, Key, did_of
 from nsync.core.namespace.ops import STATEMENTS_MAX, Retract, Statement, encode_op
 from nsync.errors import RejectedSegment
 from nsync.rucio_bridge.drain.withholding import is_small
@@ -69,7 +69,7 @@ def _in_parts(statement: Statement) -> list[Statement]:
     key = statement.key
     if isinstance(statement, Retract) or not isinstance(key, Attribute) or is_small(statement):
         return [statement]
-    return large_values.statements(Did(*key.fact[1:]), key.field, statement.value)
+    return large_values.statements(did_of(key.fact), key.field, statement.value)
 
 
 def group_of(key: Key) -> tuple[Phase, Key]:

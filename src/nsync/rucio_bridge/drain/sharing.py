@@ -11,7 +11,7 @@ from sqlalchemy import select
 
 from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Rse, Scope, ends_of
+from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Rse, Scope, did_of, ends_of
 from nsync.core.namespace.ops import Assert
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drain.new_files import NewFiles
@@ -102,7 +102,7 @@ class Sharing:
             opened |= {did for did, row in rows.items() if is_public(row)} - public
             self._find_late({did for did, row in rows.items() if row.opendata is not None and row.closed is False})
             links = (fact for fact in part if isinstance(fact, (Attachment, Constituent)) and fact not in self.late)
-            fresh = {link: Did(*link[1:3]) for link in links if link.child not in shown}
+            fresh = {link: did_of(link) for link in links if link.child not in shown}
             within = self._in_public(set(fresh.values()), shown)
             # The outbox also names what was detached.
             there = self.rows.read([link for link, parent in fresh.items() if parent in within])

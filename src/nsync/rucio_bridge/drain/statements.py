@@ -16,7 +16,7 @@ from nsync.core.catalogue import identity
 from nsync.core.catalogue.entries import DidEntry, Entry, ReplicaEntry, RseEntry
 from nsync.core.catalogue.readings import SlotReader, close_key
 from nsync.core.namespace import fields, keys
-from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, Key, Replica, Rse, Scope
+from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, Key, Replica, Rse, Scope, did_of
 from nsync.core.namespace.ops import Assert, Retract, Statement
 from nsync.crdt import Slot
 from nsync.rucio_bridge import parked
@@ -104,7 +104,7 @@ class StatementMaker:
         refused = {s.key: one for s in statements if (one := withholding.refusal(s)) is not None}
         changed: dict[Fact, dict[str, Any]] = {}
         for s in statements:
-            if isinstance(s.key, Attribute) and s.key[2] == fields.DID and s.key not in refused:
+            if isinstance(s.key, Attribute) and s.key.fact_tag == fields.DID and s.key not in refused:
                 changed.setdefault(s.key.fact, {})[s.key.field] = s.value if isinstance(s, Assert) else None
         for did, values in changed.items():
             was = shown.get(did)
@@ -222,7 +222,9 @@ class StatementMaker:
         """
         charter = self.charter
         foreign = [
-            fact for fact in facts if not isinstance(fact, (Scope, Rse)) and not charter.is_home(self.me, str(fact[1]))
+            fact
+            for fact in facts
+            if not isinstance(fact, (Scope, Rse)) and not charter.is_home(self.me, did_of(fact).scope)
         ]
         fields_of = {
             fact: stated_values(rows.get(fact)).keys() | stated_values(shown.get(fact)).keys()
@@ -280,7 +282,7 @@ class StatementMaker:
         for fact, entry in definitions.items():
             if isinstance(fact, Rse) and isinstance(entry, RseEntry):
                 found += definition(fact, entry)
-        opened = [Did(*key[3:]) for key in asserted if key[:2] == (fields.ATTRIBUTE, fields.OPENDATA)]
+        opened = [did_of(key.fact) for key in asserted if isinstance(key, Attribute) and key.field == fields.OPENDATA]
         closed = {did for did, row in parents.items() if row.closed}
         found += [
             Assert(close_key(did), value)

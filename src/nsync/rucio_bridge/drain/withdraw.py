@@ -8,7 +8,7 @@ from sqlalchemy import select, tuple_
 
 from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Did, Fact, Rse, Scope, fact_of
+from nsync.core.namespace.keys import Did, Fact, Rse, Scope, fact_of, scope_of
 from nsync.core.namespace.ops import Retract
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drain.ordering import ops_of
@@ -48,7 +48,7 @@ def next_withdrawal(tx: RucioTransaction, after: tuple[str, str]) -> Withdrawal:
 def _is_own(tx: RucioTransaction, fact: Fact, entry: Entry) -> bool:
     if isinstance(fact, Rse):
         return fact.instance == tx.me.name
-    if not tx.charter.is_home(tx.me, str(fact[1])):
+    if not tx.charter.is_home(tx.me, scope_of(fact) or ""):
         return False
     if isinstance(entry, DidEntry):
         return entry.origin == tx.me.name

@@ -32,7 +32,7 @@ from typing import Any, NamedTuple, Optional
 
 from sqlalchemy import func, select
 
-from nsync.core.catalogue.entries import DidEntry, Entry, ReplicaEntry, RseEntry
+from nsync.core.catalogue.entries import DidEntry, Entry, ReplicaEntry, RseEntry, state_values
 from nsync.core.catalogue.readings import SlotReader, shown
 from nsync.core.charter.permissions import owner_of
 from nsync.core.namespace import fields
@@ -387,17 +387,21 @@ def compare_fields(entry: Entry, row: Entry) -> list[Field]:
             if one != other and one is not None and other is not None
         ]
         plain = (fields.CLOSED, fields.OPENDATA, fields.DOI, fields.RECORD)
-        found += [Field(name, one, other) for name, one, other in zip(plain, entry[2:6], row[2:6]) if one != other]
+        found += [
+            Field(name, one, other)
+            for name, one, other in zip(plain, state_values(entry), state_values(row))
+            if one != other
+        ]
         ours = metadata.stated_fields(entry)
         return found + [Field(name, ours.get(name), value) for name, value in metadata.differences(row, entry).items()]
     if isinstance(entry, RseEntry) and isinstance(row, RseEntry):
         protocols = row.protocols if release.same_protocols(entry.protocols, row.protocols) else entry.protocols
         wanted = shared_attributes(dict(entry.attributes))
         both = ((fields.PROTOCOLS, protocols, row.protocols), (fields.ATTRIBUTES, wanted, row.attributes))
-        return [Field(*one) for one in both if one[1] != one[2]]
+        return [Field(name, shared, here) for name, shared, here in both if shared != here]
     if isinstance(entry, ReplicaEntry) and isinstance(row, ReplicaEntry):
         values = (("path", entry.path, row.path), (fields.STATE, entry.state, row.state))
-        return [Field(*one) for one in values if one[1] != one[2]]
+        return [Field(name, shared, here) for name, shared, here in values if shared != here]
     return []
 
 

@@ -20,7 +20,7 @@ from sqlalchemy.orm import Session
 
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Did, Rse
+from nsync.core.namespace.keys import Did, Rse, did_of
 from nsync.core.namespace.sheets import Holder, Location, Sheet, hashed_paths
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.database import RucioTransaction
@@ -101,7 +101,7 @@ class _FileRows:
             self._ranges = NameRanges(tx.session, internal(scope), [sheet.names for sheet in sheets])
             self._plain, self._columns = self._read_files()
             self._held = self._read_links({holder for sheet in sheets for holder in sheet.holders})
-            self._replicas = self._read_replicas({Rse(*place[:2]) for sheet in sheets for place in sheet.places})
+            self._replicas = self._read_replicas({place.key for sheet in sheets for place in sheet.places})
 
     # ---- comparing
 
@@ -120,7 +120,7 @@ class _FileRows:
 
     def _doubtful_at(self, sheet: Sheet, place: Location) -> list[str]:
         """Returns the files that lack an available replica with their size and path at one RSE."""
-        names, rse, rows = sheet.names, Rse(*place[:2]), self._tx.rows
+        names, rse, rows = sheet.names, place.key, self._tx.rows
         local = rows.rse_of(rse)
         if local is None:
             return list(names)
@@ -152,7 +152,7 @@ class _FileRows:
         if self._private & columns.keys() and parked.has_any(self._tx.session):
             # A parked DID is counted if its row differs, also in a private value.
             waiting = parked.among(self._tx.session, [Did(self._scope, name) for name in plain])
-            plain.difference_update(key[2] for key in waiting)
+            plain.difference_update(did_of(key).name for key in waiting)
         return plain, columns
 
     def _read_links(self, holders: Collection[Holder]) -> dict[Holder, set[str]]:

@@ -18,7 +18,7 @@ from rucio.db.sqla.constants import ReplicaState
 from sqlalchemy import Row, select, text
 
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replica, Rse
+from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replica, Rse, scope_of
 from nsync.core.namespace.sheets import Sheet
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drift.packed_rows import LINKS, sheets_of
@@ -55,13 +55,13 @@ def _of_shown(rows: str) -> str:
 
 def group_of(fact: Fact, rse_ids: Mapping[Rse, str]) -> RowGroup:
     """Returns the group in which the row of `fact` is counted."""
-    return fact[0], rse_ids.get(fact.rse, "") if isinstance(fact, Replica) else str(fact[1])
+    return fact.tag, rse_ids.get(fact.rse, "") if isinstance(fact, Replica) else scope_of(fact) or ""
 
 
 def groups_of(sheet: Sheet, rse_ids: Mapping[Rse, str]) -> list[RowGroup]:
     """Returns the group of each row that one file of `sheet` has."""
     links = [(holder.kind, holder.scope) for holder in sheet.holders]
-    replicas = [(fields.REPLICA, rse_ids.get(Rse(*place[:2]), "")) for place in sheet.places]
+    replicas = [(fields.REPLICA, rse_ids.get(place.key, "")) for place in sheet.places]
     return [(fields.DID, sheet.scope), *links, *replicas]
 
 
@@ -178,7 +178,7 @@ class UnexpectedRows:
             shown = {
                 (scope, name)
                 for scope, sheet in sheets
-                if any(place[:2] == (rse.instance, rse.rse) for place in sheet.places)
+                if any(place.key == rse for place in sheet.places)
                 for name in sheet.names
             }
             return [Replica(Did(external(row[0]), row[1]), rse) for row in rows if row[:2] not in shown]

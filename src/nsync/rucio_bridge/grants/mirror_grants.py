@@ -60,7 +60,11 @@ def grant_for(instance: str, scope: str) -> Grant:
 
 def of(tx: Transaction, organisation: str) -> list[MirrorGrant]:
     """Returns the mirror grants of an organisation, revoked ones included."""
-    grants = [one for one in granted_scopes.grants_of(tx, organisation) if one.grant == grant_for(*one.grant[:2])]
+    grants = [
+        one
+        for one in granted_scopes.grants_of(tx, organisation)
+        if one.grant == grant_for(one.grant.to, one.grant.scope)
+    ]
     marked = {
         (mark.position.branch, mark.position.seq + 1)
         for scope in {one.grant.scope for one in grants}

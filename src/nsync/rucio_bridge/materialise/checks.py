@@ -20,7 +20,7 @@ from sqlalchemy import bindparam, select
 from nsync.core.catalogue.entries import DidEntry, Entry, RseEntry
 from nsync.core.charter.charter import Charter, organisation_of
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Did, Fact, Rse
+from nsync.core.namespace.keys import Did, Fact, Rse, scopes_in
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.host import release
@@ -73,7 +73,7 @@ class EntryChecks:
         differ from their rows."""
         ask: Optional[Callable[[Any, Any], Optional[str]]] = {
             fields.SCOPE: lambda fact, entry: (
-                _scope_reason(fact[1]) or (None if fact in actual else self._owner_reason(fact[1]))
+                _scope_reason(fact.scope) or (None if fact in actual else self._owner_reason(fact.scope))
             ),
             fields.DID: lambda fact, entry: self._did_reason(fact, entry, actual.get(fact)),
             fields.RSE: self._rse_reason,
@@ -94,11 +94,11 @@ class EntryChecks:
         Nothing in such a scope is written, removed, or taken for the foreign data, even if the rows
         agree.
         """
-        scopes = {fact[index] for fact in facts for index in _SCOPES[fact[0]]}
+        scopes = {scope for fact in facts for scope in scopes_in(fact)}
         reasons = {scope: self._private(scope) for scope in scopes}
         if not any(reasons.values()):
             return {}
-        named = [(fact, reasons[fact[index]]) for fact in facts for index in _SCOPES[fact[0]]]
+        named = [(fact, reasons[scope]) for fact in facts for scope in scopes_in(fact)]
         return {fact: reason for fact, reason in named if reason is not None}
 
     def _private(self, scope: str) -> Optional[str]:
@@ -150,10 +150,10 @@ class EntryChecks:
         return OwnStorage(self.rows)
 
     def _did_reason(self, did: Did, entry: DidEntry, row: Optional[Entry]) -> Optional[str]:
-        reasons = [reason for reason in (_scope_reason(did[1]), _name_reason(did[2])) if reason is not None]
+        reasons = [reason for reason in (_scope_reason(did.scope), _name_reason(did.name)) if reason is not None]
         if reasons:
             return "; ".join(reasons)
-        reason = self._account_reason(entry.origin) or self._owner_reason(did[1]) if row is None else None
+        reason = self._account_reason(entry.origin) or self._owner_reason(did.scope) if row is None else None
         if reason is not None:
             return reason
         if isinstance(row, DidEntry) and not row.identity.agrees(entry.identity):
@@ -186,7 +186,7 @@ class EntryChecks:
         local = self.rows.rse_of(fact)
         wrong = _rse_name_misfit(rse_name(fact)) if local is None else None
         if wrong is not None:
-            return f"{wrong}; {_NAME_RSE.format(*fact[1:])}"
+            return f"{wrong}; {_NAME_RSE.format(fact.instance, fact.rse)}"
         wrong = next(filter(None, map(protocol_problem, entry.protocols)), None)
         if wrong is not None:
             return f"{fact} {wrong}; {fact.instance} must change it"
@@ -197,17 +197,6 @@ class EntryChecks:
         if taken is not None and local is None:
             return f"an RSE called {rse_name(fact)!r} exists here and is not {fact.instance}'s; rename it"
         return None
-
-
-_SCOPES = {
-    fields.SCOPE: (1,),
-    fields.DID: (1,),
-    fields.ATTACHMENT: (1, 3),
-    fields.CONSTITUENT: (1, 3),
-    fields.RSE: (),
-    fields.REPLICA: (1,),
-}
-"""Says where the scopes are in a fact of each kind."""
 
 
 def _scope_reason(scope: str) -> Optional[str]:

@@ -134,8 +134,8 @@ def sums_by_rse(replicas: Sequence[Any]) -> dict[str, tuple[int, int]]:
 def _did_row(did: Did, entry: DidEntry, account: str, used: Sequence[str]) -> tuple[Any, ...]:
     kind, size, adler32, md5 = entry.identity
     row = (
-        internal(did[1]),
-        did[2],
+        internal(did.scope),
+        did.name,
         account,
         kind,
         adler32.hex() if adler32 is not None else None,

@@ -20,7 +20,7 @@ from rucio.core.rse_counter import decrease
 from rucio.db.sqla import models
 from rucio.db.sqla.constants import DIDReEvaluation, OpenDataDIDState, ReplicaState
 
-from nsync.core.namespace.keys import Attachment, Did, Fact, Key, Replica, ends_of
+from nsync.core.namespace.keys import Attachment, Did, Fact, Key, Replica, child_of, did_of, ends_of
 from nsync.crdt import Slot
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.keeping.containers import KEPT_SCOPE
@@ -70,7 +70,7 @@ class Removal:
         for fact in replicas:
             local = self.rows.rse_of(fact.rse)
             if local is not None and fact.rse.instance != self.instance:
-                named[internal(fact[1]), fact[2], local.id] = fact
+                named[internal(fact.did.scope), fact.did.name, local.id] = fact
         if not named:
             return {}
         found = look_up(
@@ -101,13 +101,13 @@ class Removal:
         `is_captured`: those of a DID that this instance has just taken out of the namespace stay
         too (R7.10).
         """
-        ends = {link: ends_of(link) for link in gone if is_home(self.charter, self.instance, Did(*link[1:3]))}
+        ends = {link: ends_of(link) for link in gone if is_home(self.charter, self.instance, did_of(link))}
         here = self.rows.read(ends).keys()
         left = self.retracted({end for link in here for end in ends[link]} if is_captured else ())
         stated = {link for link, last in self._last_statements(here).items() if not last.retract}
-        own = {child for link in stated if is_home(self.charter, self.instance, child := Did(*link[3:]))}
+        own = {child for link in stated if is_home(self.charter, self.instance, child := child_of(link))}
         deleted = self.removable(own - self.catalogue.entries(own).keys())
-        stated = {link for link in stated if Did(*link[3:]) not in deleted}
+        stated = {link for link in stated if child_of(link) not in deleted}
         return {link for link in here if link in stated or not left.isdisjoint(ends[link])}
 
     def retracted(self, facts: Collection[Fact]) -> set[Key]:

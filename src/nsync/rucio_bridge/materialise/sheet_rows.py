@@ -19,7 +19,7 @@ from sqlalchemy import ColumnElement, DateTime, false, func, insert, literal, nu
 
 from nsync.core.catalogue.entries import Entry, stated_entries
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Constituent, Did, Fact, Rse
+from nsync.core.namespace.keys import Constituent, Did, Fact
 from nsync.core.namespace.sheets import Sheet, extremes, hashed_paths
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.host.naming_rules import accepts_names
@@ -68,7 +68,7 @@ class SheetRows:
     def _add_part(self, part: Sequence[SheetFiles]) -> bool:
         groups: dict[tuple[Any, ...], list[Sheet]] = defaultdict(list)
         for sheet, origin in map(self.packed.read_sheet, part):
-            groups[(origin, sheet.scope, *(location[:2] for location in sheet.places))].append(sheet)
+            groups[(origin, sheet.scope, *(location.key for location in sheet.places))].append(sheet)
         return all(self._add(sheets, origin) for (origin, *_), sheets in groups.items())
 
     def _add(self, sheets: Sequence[Sheet], origin: str) -> bool:
@@ -97,9 +97,9 @@ class SheetRows:
     def _fits(self, sheets: Sequence[Sheet], samples: Mapping[Fact, Entry]) -> bool:
         """Tells whether all rows can be added, as far as that can be known before."""
         types = {fields.ATTACHMENT: fields.DATASET, fields.CONSTITUENT: fields.FILE}
-        wanted = {(Did(*holder[1:]), types[holder.kind]) for sheet in sheets for holder in sheet.holders}
+        wanted = {(holder.did, types[holder.kind]) for sheet in sheets for holder in sheet.holders}
         holders = {did for did, _ in wanted}
-        rses = [Rse(*location[:2]) for location in sheets[0].places]
+        rses = [location.key for location in sheets[0].places]
         return not (
             self.checks.in_private_scopes([*samples, *holders])
             or self.checks.reasons(fields.DID, samples, {})
@@ -162,7 +162,7 @@ class SheetRows:
         self.inserts.written["attachments"] += self._insert(CONTENTS, values, parent.sheet == FILES.c.sheet)
 
     def _insert_replicas(self, sheets: Sequence[Sheet], stated: _Values, rse_index: int) -> None:
-        local = self.rows.rse_of(Rse(*sheets[0].places[rse_index][:2]))
+        local = self.rows.rse_of(sheets[0].places[rse_index].key)
         assert local is not None, "it was there when the sheets were found to fit"
         values = {
             **{field: stated[field] for field in _OF_REPLICAS},

@@ -9,6 +9,7 @@ from typing import Callable, NamedTuple
 from sqlalchemy.orm import Session
 
 from nsync.core.namespace import fields
+from nsync.core.namespace.keys import scope_of
 from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
 from nsync.rucio_bridge import parked
@@ -142,7 +143,7 @@ def publish_again(tx: RucioTransaction, batch: str) -> int:
     """Captures what of `batch` left the namespace, stays in this Rucio, and belongs to this
     organisation (R5.7). Returns how many facts that are. Raises ConfigError if there are none."""
     kept = (one.fact for one in parked.kept(tx.session) if one.batch == batch)
-    own = [fact for fact in kept if tx.charter.is_home(tx.me, str(fact[1]))]
+    own = [fact for fact in kept if tx.charter.is_home(tx.me, scope_of(fact) or "")]
     if not own:
         raise ConfigError(f"nothing of {batch!r} was made here and left the namespace; 'nsync diff' lists what did")
     parked.release(tx.session, own)

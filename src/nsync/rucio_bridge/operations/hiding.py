@@ -6,7 +6,7 @@ nothing is published: what is parked is never published as removed.
 
 from __future__ import annotations
 
-from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replica
+from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replica, did_of
 from nsync.errors import ConfigError
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.completeness.due import DueCollections
@@ -56,4 +56,4 @@ def _links(tx: RucioTransaction, removal: Removal, did: Did) -> set[Fact]:
     links: set[Fact] = {link for link in tx.rows.links_to([did]) if not isinstance(link, Replica)}
     links.update(removal.foreign_replicas([did]))
     shown = tx.catalogue.entries(links)
-    return {link for link in shown if isinstance(link, Replica) or not is_home(tx.charter, tx.me.name, Did(*link[1:3]))}
+    return {link for link in shown if isinstance(link, Replica) or not is_home(tx.charter, tx.me.name, did_of(link))}

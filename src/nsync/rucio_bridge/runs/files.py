@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
-from nsync.core.namespace.keys import Did
+from nsync.core.namespace.keys import Did, did_of
 from nsync.core.namespace.runs import RunTopic
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.database import RucioTransaction
@@ -23,7 +23,7 @@ def special(tx: RucioTransaction, topic: RunTopic, names: Sequence[str]) -> set[
     facts = dids if topic.rse is None else [*dids, *topic.facts(names)]
     found = {*withdrawn.among(tx.connection, dids), *parked.among(tx.session, facts if has_parked else ())}
     found.update(one.fact for one in withheld.of(tx.connection, facts if withholds else ()))
-    return {str(fact[2]) for fact in found}
+    return {did_of(fact).name for fact in found}
 
 
 def holders(tx: RucioTransaction, topic: RunTopic, names: Collection[str]) -> set[Did]:

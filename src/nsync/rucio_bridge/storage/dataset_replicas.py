@@ -18,7 +18,7 @@ from rucio.db.sqla import models
 from sqlalchemy import Connection, select, text
 
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Did
+from nsync.core.namespace.keys import Did, did_of
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables.lookup import KEYS_MAX, Names, external, look_up, names_of
 from nsync.rucio_bridge.tables.rse_names import ORIGIN
@@ -60,12 +60,12 @@ def update(tx: RucioTransaction, filled: Collection[Did]) -> None:
 def _changed(tx: RucioTransaction) -> Iterator[set[Did]]:
     changes = tx.catalogue.changes
     for part in changes.parts(fields.DID):
-        gone = [names_of(Did(*did[1:])) for did, entry in part.items() if entry is None]
+        gone = [names_of(did_of(did)) for did, entry in part.items() if entry is None]
         yield _dids(look_up(tx.session, "c.scope, c.name", "collection_replicas c", ("c.scope", "c.name"), gone))
     for part in changes.parts(fields.ATTACHMENT):
-        yield {Did(*link[1:3]) for link in part}
+        yield {did_of(link) for link in part}
     for part in changes.parts(fields.REPLICA):
-        yield holding(tx, {Did(*replica[1:3]) for replica in part if replica[3] != tx.me.name})
+        yield holding(tx, {Did(scope, name) for _, scope, name, instance, _ in part if instance != tx.me.name})
 
 
 def holding(tx: RucioTransaction, dids: Collection[Did]) -> set[Did]:
@@ -121,7 +121,7 @@ def _noted(connection: Connection) -> set[Did]:
 
 
 def _note_large(connection: Connection, dids: Collection[Did]) -> None:
-    named_values.write(connection, _LARGE, json.dumps(sorted(did[1:] for did in dids)).encode())
+    named_values.write(connection, _LARGE, json.dumps(sorted(did.names for did in dids)).encode())
 
 
 def _shown(tx: RucioTransaction, dids: Collection[Did]) -> set[Did]:

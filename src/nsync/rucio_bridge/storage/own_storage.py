@@ -70,7 +70,7 @@ class OwnStorage:
                 own[row.rse] += _areas(protocol_of(row))
         for name, areas in own.items():
             # A host of an RSE may also serve the prefixes of its other protocols.
-            for host, port in {(_MOUNTED, 0), *(area[:2] for area in areas)}:
+            for host, port in {(_MOUNTED, 0), *((area.host, area.port) for area in areas)}:
                 self._own[host].update((_StorageArea(host, port, area.path), name) for area in areas)
 
     def problem(self, protocol: StorageProtocol) -> Optional[str]:

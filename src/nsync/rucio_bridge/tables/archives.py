@@ -34,7 +34,9 @@ def mark(session: Session, dids: Collection[Names]) -> None:
 
 def remove(session: Session, constituents: Collection[Constituent]) -> None:
     """Moves constituents to Rucio's history. The marks stay, as in Rucio."""
-    rows = [(internal(one[1]), one[2], internal(one[3]), one[4]) for one in constituents]
+    rows = [
+        (internal(scope), name, internal(child_scope), child) for _, scope, name, child_scope, child in constituents
+    ]
     _REMEMBER.run(session.connection(), rows)
     _REMOVE.run(session.connection(), rows)
 

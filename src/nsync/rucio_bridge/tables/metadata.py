@@ -19,7 +19,7 @@ from rucio.db.sqla import models
 from sqlalchemy import Boolean, Integer, String, text
 from sqlalchemy.orm import Session
 
-from nsync.core.catalogue.entries import DidEntry, Entry
+from nsync.core.catalogue.entries import DidEntry, Entry, metadata_values
 from nsync.core.catalogue.state import DidStatements
 from nsync.core.namespace import fields, keys
 from nsync.core.namespace.canonical_json import written
@@ -157,7 +157,7 @@ def stated_fields(entry: DidEntry) -> dict[str, Any]:
 def differences(one: DidEntry, other: DidEntry) -> dict[str, Any]:
     """Returns the fields of `stated_fields` in which `one` differs from `other`, with the values of
     `one`, or None where it has none."""
-    if one[6:11] == other[6:11]:
+    if metadata_values(one) == metadata_values(other):
         return {}
     ours, theirs = stated_fields(one), stated_fields(other)
     skips_json = isinstance(one, NoJsonEntry) or isinstance(other, NoJsonEntry)

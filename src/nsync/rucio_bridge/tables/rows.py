@@ -22,9 +22,10 @@ from nsync.core.catalogue.entries import (
     ReplicaEntry,
     RseEntry,
     ScopeEntry,
+    state_values,
 )
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replica, Rse, Scope
+from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replica, Rse, Scope, did_of
 from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.tables import metadata, rse_rows
 from nsync.rucio_bridge.tables.archives import ARCHIVES
@@ -221,7 +222,7 @@ class Rows:
     def _edges(
         self, table: Table, kind: type[Edge], entry: Entry, facts: Collection[Edge]
     ) -> Iterable[tuple[Fact, Entry]]:
-        wanted = [(internal(fact[1]), fact[2], internal(fact[3]), fact[4]) for fact in facts]
+        wanted = [(internal(scope), name, internal(child_scope), child) for _, scope, name, child_scope, child in facts]
         for row in look_up_once(self.session, (Search(_EDGE, f"{table.name} c", (*_PARENT, *_CHILD)),), wanted):
             yield _edge(kind, row), entry
 
@@ -312,7 +313,7 @@ class Rows:
         while frontier:
             level = set()
             for link in self._links(_CHILD, frontier):
-                parent = Did(*link[1:3])
+                parent = did_of(link)
                 if parent not in held:
                     level.add(parent)
                 held.setdefault(parent, set()).add(link.child)
@@ -349,7 +350,11 @@ def matches(entry: Optional[Entry], row: Optional[Entry]) -> bool:
     if entry is None or row is None:
         return entry is row
     if isinstance(entry, DidEntry) and isinstance(row, DidEntry):
-        return row.identity.agrees(entry.identity) and row[2:6] == entry[2:6] and not metadata.differences(entry, row)
+        return (
+            row.identity.agrees(entry.identity)
+            and state_values(row) == state_values(entry)
+            and not metadata.differences(entry, row)
+        )
     if isinstance(entry, RseEntry) and isinstance(row, RseEntry):
         is_same = release.same_protocols(entry.protocols, row.protocols)
         return is_same and shared_attributes(dict(entry.attributes)) == row.attributes

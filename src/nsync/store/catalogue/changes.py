@@ -106,7 +106,7 @@ class Changes:
 
     def add(self, facts: Iterable[Fact], list_: Optional[int] = None) -> None:
         """Adds `facts` to the lists of their kinds, or all of them to `list_`."""
-        self._append([(fact[0] if list_ is None else list_, *long_keys.key_columns(fact), None) for fact in facts])
+        self._append([(fact.tag if list_ is None else list_, *long_keys.key_columns(fact), None) for fact in facts])
 
     def put(self, facts: Sequence[ChangedFact]) -> None:
         """Adds facts in their stored form, each with its list. Call it whenever entries have

@@ -67,7 +67,7 @@ class DidNames:
             self._forget()
             unread = dids
         self._positions.update(dict.fromkeys(unread))
-        named = [did[1:] for did in unread if name_column(did[2]) is not None]
+        named = [did.names for did in unread if name_column(did.name) is not None]
         self._new.update(Did(*names) for names in named)
         for scope, name, branch, seq in _POSITIONS.rows(self.connection, named):
             did = Did(scope, name)
@@ -136,7 +136,7 @@ class DidNames:
         Adds the rows of `named`, which statements name too."""
         dids = {*types, *named}
         self._new -= dids
-        rows = [(did[1], did[2], types.get(did)) for did in dids if name_column(did[2]) is not None]
+        rows = [(did.scope, did.name, types.get(did)) for did in dids if name_column(did.name) is not None]
         if _ADD.run(self.connection, rows) == len(rows):
             return
         for type_ in set(types.values()):
@@ -152,7 +152,7 @@ class DidNames:
         """Yields conditions for the rows of `dids`, each with the scope that it is about."""
         by_scope: dict[str, list[str]] = {}
         for did in dids:
-            by_scope.setdefault(did[1], []).append(did[2])
+            by_scope.setdefault(did.scope, []).append(did.name)
         for scope, names in by_scope.items():
             for some in chunks(names):
                 if self.connection.dialect.name == "postgresql":

@@ -149,7 +149,7 @@ class CatalogueTables:
             self.connection, _ENTRIES, "entries", [one[0] for one in differ], lambda _: derived.entries
         )
         return [
-            (fact[0], key, whole, codec.pack(before[fact]) if fact[0] == fields.DID and fact in before else None)
+            (fact.tag, key, whole, codec.pack(before[fact]) if fact.tag == fields.DID and fact in before else None)
             for fact, key, whole in differ
         ]
 
@@ -158,12 +158,12 @@ class CatalogueTables:
         keyed = sorted(((*long_keys.key_columns(fact), fact, one) for fact, one in entries.items()), key=_first)
         self._insert(keyed)
         if self._has_copy:
-            rows = [(fact[0], key, whole, codec.pack(entry)) for key, whole, fact, entry in keyed]
+            rows = [(fact.tag, key, whole, codec.pack(entry)) for key, whole, fact, entry in keyed]
             bulk_insert(self.connection, "nsync_was", ("kind", "key", "whole", "entry"), rows, skip_known=True)
 
     def _insert(self, entries: Iterable[tuple[bytes, Optional[bytes], Fact, Entry]]) -> None:
         rows = [
-            (key, whole, fact[0], fact[1] if fact[0] == fields.SCOPE else None, codec.pack(entry))
+            (key, whole, fact.tag, fact[1] if fact.tag == fields.SCOPE else None, codec.pack(entry))
             for key, whole, fact, entry in entries
         ]
         bulk_insert(self.connection, schema.entry.name, ("key", "whole", "kind", "scope", "entry"), rows)

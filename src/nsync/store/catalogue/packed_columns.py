@@ -10,7 +10,6 @@ from itertools import chain
 from typing import Any, Optional
 
 from nsync.core.log.branches import LogPosition
-from nsync.core.namespace.keys import Rse
 from nsync.core.namespace.runs import RunTopic
 from nsync.core.namespace.sheets import Location, Sheet, hashed_paths, make_sheet
 from nsync.store.catalogue.run_index import RunIndex
@@ -86,7 +85,7 @@ def _stated(sheet: Sheet, topic: RunTopic) -> Sequence[Any]:
     if topic.column is not None:
         return sheet.columns.get(topic.column) or [sheet.same.get(topic.column)] * len(sheet.names)
     for place in sheet.places:
-        if topic.rse is not None and place[:2] == topic.rse[1:]:
+        if topic.rse is not None and place.key == topic.rse:
             return place.paths or hashed_paths(sheet.scope, sheet.names)
     return [None] * len(sheet.names)
 
@@ -94,7 +93,7 @@ def _stated(sheet: Sheet, topic: RunTopic) -> Sequence[Any]:
 def _with_changes(sheet: Sheet, changed: Mapping[RunTopic, Sequence[Any]]) -> Iterator[Sheet]:
     """Yields the sheets that show the files of `sheet` with other values for some topics."""
     topics = [RunTopic(sheet.scope, column=field) for field in (*sheet.same, *sheet.columns)]
-    topics += [RunTopic(sheet.scope, rse=Rse(*place[:2])) for place in sheet.places]
+    topics += [RunTopic(sheet.scope, rse=place.key) for place in sheet.places]
     values = {**{topic: _stated(sheet, topic) for topic in topics if topic not in changed}, **changed}
     groups: dict[Any, list[int]] = defaultdict(list)
     for index, lacks in enumerate(zip(*([value is None for value in column] for column in changed.values()))):

@@ -80,7 +80,7 @@ class PackedFiles:
         """Yields what runs have stated about these packed files, of each file the oldest first."""
         by_scope: dict[str, dict[str, LogPosition]] = defaultdict(dict)
         for did, position in files.items():
-            by_scope[did[1]][did[2]] = position
+            by_scope[did.scope][did.name] = position
         for scope, its in by_scope.items():
             for op in self._statements.runs.ops(its, scope):
                 if waiting_too or not op.waits:

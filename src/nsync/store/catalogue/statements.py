@@ -248,7 +248,7 @@ class Statements:
             query = select(_ABOUT.branch, _ABOUT.seq, _ABOUT.key).where(_ABOUT.node == node, _ABOUT.branch == branch)
             unseen = self._connection.execute(query.where(_ABOUT.seq + _ABOUT.key > seen.get(branch, 0)))
             rows.update((row.branch, row.seq, row.key) for row in unseen)
-        return {fact for fact in self._links_in(rows) if fact[0] == fields.ATTACHMENT and fact.parent == parent}
+        return {fact for fact in self._links_in(rows) if fact.tag == fields.ATTACHMENT and fact.parent == parent}
 
     def _links_in(self, rows: Iterable[tuple[int, int, int]]) -> Iterator[Any]:
         """Yields the attachments, constituents and replicas in the ops that rows of the index name.

@@ -228,7 +228,7 @@ class _BranchCheck:
                 continue
             if header.first > self.tip.seq + 1:
                 yield self._damage(header.first - 1, reason)
-            elif (header.first - 1, header.prev) != self.tip[:2]:
+            elif (header.first - 1, header.prev) != (self.tip.seq, self.tip.hash):
                 reason = reason or "it does not continue the segment before it"
                 continue
             reason = ""

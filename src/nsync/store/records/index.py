@@ -84,7 +84,7 @@ def _indexed(did: Did, entry: Optional[Entry]) -> Optional[DidEntry]:
 
 
 def _delete(connection: Connection, dids: Collection[Did]) -> None:
-    _DELETE.run(connection, [did[1:] for did in dids])
+    _DELETE.run(connection, [did.names for did in dids])
     if dids and connection.dialect.name == "sqlite":
         connection.execute(_DELETE_WORDS, [{"id": id_of(did)} for did in dids])
 

@@ -69,7 +69,7 @@ def page(
         wanted = [_has(connection, RANKS[rank], words)] if words else []
         wanted += [~_has(connection, RANKS[rank - 1], words)] if rank else []
         if rank == after.rank and after.name:
-            wanted.append(tuple_(*order) > tuple_(*map(literal, after[-len(order) :])))
+            wanted.append(tuple_(*order) > tuple_(*map(literal, (getattr(after, column.name) for column in order))))
         found += [(rank, row) for row in connection.execute(query.where(*wanted).limit(limit + 1 - len(found)))]
         if len(found) > limit:
             rank, last = found[limit - 1]

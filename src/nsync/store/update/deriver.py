@@ -83,7 +83,7 @@ class Deriver:
             yield from self._derive_changed()
         not_shown = sheet_check.not_shown() if sheets else ()
         for sheet in sheets:
-            if sheet[:2] in not_shown:
+            if (sheet.branch, sheet.first) in not_shown:
                 self._single_files.append(sheet)
                 self.changed_keys.update(key for op in self.catalogue.packed.ops_of(sheet) for key in op.values)
             else:
@@ -117,7 +117,7 @@ class Deriver:
         before = self.entries([fact for fact in known if fact not in derived.before])
         before.update((fact, entry) for fact, entry in derived.before.items() if entry is not None)
         changed = [fact for fact in known if derived.entries[fact] != before.get(fact)]
-        self._note_hidden([fact for fact in changed if derived.entries[fact] is None and fact[0] in _LINKS])
+        self._note_hidden([fact for fact in changed if derived.entries[fact] is None and fact.tag in _LINKS])
         self._unpack(changed, before)
         return self.catalogue.tables.update(derived, before, self.catalogue.conflicts(known))
 
@@ -134,7 +134,7 @@ class Deriver:
         away."""
         catalogue, added = (
             self.catalogue,
-            {fact for fact in changed if fact[0] == fields.REPLICA and fact not in before},
+            {fact for fact in changed if fact.tag == fields.REPLICA and fact not in before},
         )
         moved = {anchor_of(fact) for fact in changed if fact in before}
         in_runs = catalogue.packed.in_runs(catalogue.names.packed(map(anchor_of, added)))
@@ -228,13 +228,16 @@ class SheetCheck:
         _, _, stamp, sheet = self._catalogue.statements.reader.sheet_with(position)
         file = Did(sheet.scope, sheet.names[files.indexes[-1]])
         slot = Slot(branches.dot(position), stamp, False, True, branches.segment_at(position))
-        edges = {Attachment(Did(*one[1:]), file): slot for one in sheet.holders if one.kind == fields.ATTACHMENT}
+        edges = {Attachment(holder.did, file): slot for holder in sheet.holders if holder.kind == fields.ATTACHMENT}
         author = branches.charter.by_author(slot.dot.author)
         is_valid = author is not None and all(branches.charter.is_home(author, key[1]) for key in (file, *edges))
         if not (is_valid and branches.counts(position)):
             return _Sample(files, position, {})  # a kind of its own
         archives = tuple(one for one in sheet.holders if one.kind == fields.CONSTITUENT)
-        rses, stated = tuple(place[:2] for place in sheet.places), frozenset((*sheet.same, *sheet.columns))
+        rses, stated = (
+            tuple((place.instance, place.rse) for place in sheet.places),
+            frozenset((*sheet.same, *sheet.columns)),
+        )
         return _Sample(files, (files.branch, sheet.scope, archives, rses, stated), edges)
 
     def note(self, derived: Derived) -> None:
