@@ -189,6 +189,8 @@ def test_sheets_that_are_written_together_keep_what_each_says(
     """A field can differ within a sheet, differ between sheets, or be missing in one."""
     atlas, cms, _ = either
     monkeypatch.setattr(sheet_rows, "PART_SHEETS", together)
+    for limit in ("FILES_MIN", "COUNTED_FILES_MIN"):  # tests/planted runs this test without small_sheets
+        monkeypatch.setattr(new_files, limit, 2)
     atlas.add_files("atlas", ["a1", "a2", "b1", "b2", "c1", "c2", "z.zip"])
     atlas.add_files("atlas.shared", ["s1", "s2"], size=7, adler32="000000ff")
     atlas.edit(

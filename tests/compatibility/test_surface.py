@@ -19,6 +19,8 @@ from nsync import daemon, exit_codes
 from tests.compatibility import curating, declared, make, observed
 from tests.support import json_page
 
+pytestmark = pytest.mark.quick
+
 ROOT = Path(__file__).parents[2]
 
 
@@ -62,6 +64,7 @@ def test_the_manual_names_the_commands_of_each_exit_code() -> None:
     assert {(name, code) for name, code in in_help - documented if code > exit_codes.USAGE} == set()
 
 
+@pytest.mark.system
 def test_what_operators_and_their_programs_read_holds(template_database: Path, tmp_path: Path) -> None:
     lines = observed.operators(template_database, tmp_path)
     assert missing("operators", lines) == []
@@ -69,6 +72,7 @@ def test_what_operators_and_their_programs_read_holds(template_database: Path, t
 
 
 @pytest.mark.servers
+@pytest.mark.system
 def test_what_users_and_their_programs_read_holds(tmp_path: Path) -> None:
     lines = set(observed.users(tmp_path))
     assert missing("users", lines) == []

@@ -49,6 +49,8 @@ from tests.support.databases.killed_processes import (
 from tests.support.fixed_keys import AUTHOR
 from tests.support.plugins.repetitions import times
 
+pytestmark = pytest.mark.system
+
 RECEIVE = (
     "receive-verified",
     "intake-headers-written",

@@ -18,6 +18,8 @@ from tests.support import cli
 from tests.support.bridge.remote import RemoteSite, cut, protocol
 from tests.support.databases.instances import ROOT, everything
 
+pytestmark = pytest.mark.system
+
 GUID = "0123456789abcdef0123456789abcdef"
 BY_SCOPE = ("--select", "scope")
 
@@ -35,6 +37,7 @@ def add_rule(site: RemoteSite, name: str) -> str:
         return str(rule.add_rule(dids, ROOT, 1, site.rse, "DATASET", None, None, False, None, session=session)[0])
 
 
+@pytest.mark.quick
 def test_public_data_reach_a_peer_with_the_addresses_of_the_source(
     site: RemoteSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
