@@ -20,7 +20,7 @@ import logging
 import signal
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import AbstractAsyncContextManager, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import cache
 from importlib import import_module
@@ -144,24 +144,20 @@ class _Daemon:
     async def _work_once(self) -> list[SyncReport]:
         while True:
             try:
-                node = _node(self.settings)
-                async with _beside_node(self.settings, once=True):
-                    return await node.run_once()
+                return await _node(self.settings).run_once()
             except CharterChanged as error:
                 await self._use_new_charter(error)
 
     async def run(self) -> list[SyncReport]:
         self._bind_to_loop()
-        self._on((signal.SIGTERM, signal.SIGINT), self.stop)
-        self._on((signal.SIGHUP,), self._begin_reload)
+        self._on_signals((signal.SIGTERM, signal.SIGINT), self.stop)
+        self._on_signals((signal.SIGHUP,), self._begin_reload)
         watching = asyncio.ensure_future(self._watch_key())
         try:
             while not self._is_over:
                 self._stop_node.clear()
                 try:
-                    node = _node(self.settings)
-                    async with _beside_node(self.settings, once=False):
-                        await node.run(self._stop_node)
+                    await _node(self.settings).run(self._stop_node)
                 except CharterChanged as error:
                     await self._use_new_charter(error)
         finally:
@@ -171,20 +167,21 @@ class _Daemon:
     async def _watch_key(self) -> None:
         """Reads the settings again whenever the key file has been replaced."""
         path = self.settings.key_file
-        seen = _written_ns(path)
+        seen_ns = _written_ns(path)
         while True:
             await asyncio.sleep(KEY_CHECK_S)
-            if (now := _written_ns(path)) not in (seen, None):
-                seen = now
+            written_ns = _written_ns(path)
+            if written_ns is not None and written_ns != seen_ns:
+                seen_ns = written_ns
                 LOG.info("%s has changed", path)
                 self._begin_reload()
 
-    def _on(self, numbers: tuple[int, ...], do: Callable[[], None]) -> None:
-        """Calls `do` when one of the signals `numbers` arrives. Python allows this only in the main
+    def _on_signals(self, numbers: tuple[int, ...], handler: Callable[[], None]) -> None:
+        """Calls `handler` when one of these signals arrives. Python allows this only in the main
         thread. In other threads, the caller handles signals."""
         if threading.current_thread() is threading.main_thread():
             for number in numbers:
-                asyncio.get_running_loop().add_signal_handler(number, do)
+                asyncio.get_running_loop().add_signal_handler(number, handler)
 
     async def _use_new_charter(self, error: CharterChanged) -> None:
         """Reads the settings again, now with the charter that is in effect."""
@@ -198,7 +195,8 @@ class _Daemon:
     # ---- new settings
 
     def _begin_reload(self) -> None:
-        self._reloads.add(task := asyncio.get_running_loop().create_task(self._reload()))
+        task = asyncio.get_running_loop().create_task(self._reload())
+        self._reloads.add(task)  # the loop keeps only a weak reference
         task.add_done_callback(self._reloads.discard)
 
     def _read_again(self) -> Settings:
@@ -209,7 +207,7 @@ class _Daemon:
 
     async def _reload(self) -> None:
         try:
-            found = await asyncio.get_running_loop().run_in_executor(None, self._read_again)
+            new_settings = await asyncio.get_running_loop().run_in_executor(None, self._read_again)
         except Exception as error:
             LOG.error(
                 "the new settings cannot be read, so the node keeps the old ones: %s",
@@ -218,7 +216,7 @@ class _Daemon:
             )
             return
         LOG.info("the node restarts with new settings")
-        self.settings = found
+        self.settings = new_settings
         self._stop_node.set()
 
 
@@ -228,12 +226,6 @@ def _written_ns(path: Path) -> Optional[int]:
         return path.stat().st_mtime_ns
     except OSError:
         return None
-
-
-def _beside_node(settings: Settings, once: bool) -> AbstractAsyncContextManager[None]:
-    from nsync.node.sidecar.duties import beside_node
-
-    return beside_node(settings, once)
 
 
 def _node(settings: Settings) -> Node:

@@ -1,1 +1,10 @@
-"""Runs the node of one instance."""
+"""Runs the node of one instance.
+
+node        puts the parts together, and lists the background jobs
+working     publishes and applies changesets
+pace        decides when it may publish again
+comparing   compares public collections, and tells peers the result
+observing   shows others how the node is doing
+outage      keeps the log short while the database does not answer
+sidecar/    does the work of Rucio's server and daemons, where there are none
+"""

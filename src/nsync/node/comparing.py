@@ -7,23 +7,22 @@ import asyncio
 import logging
 import math
 import time
-from collections.abc import Awaitable, Callable, Iterator, Sequence
-from concurrent.futures import Executor
+from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Optional
 
 from sqlalchemy import Connection
 
-from nsync.clocks import wait_for_event, wall_ms
+from nsync.clocks import wall_ms
 from nsync.core.charter.charter import Charter
 from nsync.core.log.heads import EXAMPLES_MAX, PeerWord, heads_digest
 from nsync.core.namespace.keys import Did
-from nsync.errors import CharterChanged
-from nsync.node.pace import Pace
-from nsync.preservation.copies import job
+from nsync.instance.jobs import Job, JobThreads, OnError, Pause
+from nsync.node.working import Working
+from nsync.preservation.copies import job as counting
 from nsync.preservation.copies import tables as copies
 from nsync.rucio_bridge import failures, parked
-from nsync.rucio_bridge.bridge import Bridge, WorkReport
+from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.comparer import COLLECTIONS_MAX
 from nsync.rucio_bridge.storage import listing_cache
@@ -50,17 +49,19 @@ REASON_CHARS_MAX = 300
 _FOR_AUTHORS = ("must change it", "must correct the replica", "the schema here must allow it")
 """Says how the reasons end that ask the author to act."""
 
-RunJob = Callable[[Callable[[], WorkReport]], Awaitable[WorkReport]]
-"""Runs a job in the thread that writes."""
-
 
 class Comparing:
-    """Compares what is due. The rows are read in a thread of their own, so that a large collection
-    holds up no changeset."""
+    """Compares and counts what is due. Both are one job, so that together they take at most half of
+    the time. The rows are read without a lock, so a large collection holds up no changeset."""
 
-    def __init__(self, bridge: Bridge, gossip: Gossip, reader: Executor, run_job: RunJob, pace: Pace) -> None:
-        self._bridge, self._gossip, self._reader, self._run_job = bridge, gossip, reader, run_job
-        self._pace = pace
+    def __init__(self, bridge: Bridge, gossip: Gossip, threads: JobThreads, working: Working) -> None:
+        self._bridge = bridge
+        self._gossip = gossip
+        self._threads = threads
+        self._working = working
+        self._pace = working.pace
+        self._has_worked = False
+        """Whether the last round has compared or counted something."""
         self._changed = asyncio.Event()
         self._cache_fails = False
         self._is_behind = False
@@ -69,6 +70,12 @@ class Comparing:
         """Holds the results that peers were told of."""
         self._holds_until_s = -math.inf
         """Says until when the last round holds, unless the results have changed."""
+
+    def job(self) -> Job:
+        """Returns the job. It signs inventories, so it begins after the peers are met."""
+        text = f"public collections were not compared or counted; this is tried again in {LOOK_S:g} s"
+        on_error = OnError(text, Pause(LOOK_S, LOOK_S, QUIET_S), logging.ERROR, self._note_failure)
+        return Job(self._step, on_error, self._changed, begins_after=self._working.meet_peers, once=self.catch_up)
 
     def note_change(self) -> None:
         """Notes that the tables have changed, perhaps by another process."""
@@ -80,34 +87,42 @@ class Comparing:
             self._gossip.word = self._gossip.word._replace(pending=1)
         self._changed.set()
 
-    async def run(self) -> None:
-        """Compares until it is cancelled. It takes at most half of the time."""
-        compared_before = False
-        while True:
-            await self._wait_while_busy()
-            began, compared = time.monotonic(), False
-            try:
-                if compared_before or self._changed.is_set() or not await self._still_holds():
-                    self._holds_until_s, self._is_behind = began + HOLDS_S_MAX, False
-                    compared = await self.step() | await self.count()
-            except CharterChanged:
-                raise
-            except Exception:  # the collections stay due, so nothing is called complete
-                LOG.exception("public collections were not compared or counted; this is tried again in %g s", LOOK_S)
-                self._gossip.word = None
-                await asyncio.sleep(LOOK_S)
-            if not compared:
-                await wait_for_event(self._changed, LOOK_S)
-            await asyncio.sleep(time.monotonic() - began if compared else QUIET_S)
-            compared_before = compared
+    async def catch_up(self) -> None:
+        """Compares and counts what is due now. What changes meanwhile is left for the next run."""
+        for _ in range(await self._threads.run(self._count_due)):
+            if not await self._compare_some():
+                break
+        while await self._count_some():
+            pass
+
+    async def _step(self) -> Pause:
+        await self._wait_while_busy()
+        began_s = time.monotonic()
+        if self._has_worked or self._changed.is_set() or not await self._still_holds():
+            self._holds_until_s = began_s + HOLDS_S_MAX
+            self._is_behind = False
+            has_compared = await self._compare_some()
+            has_counted = await self._count_some()
+            self._has_worked = has_compared or has_counted
+        if self._has_worked:
+            return Pause(rest_s=time.monotonic() - began_s)
+        return Pause(wait_s=LOOK_S, settle_s=QUIET_S)
+
+    def _note_failure(self, _: Exception) -> None:
+        """Tells peers nothing any more. The collections stay due, so nothing is called complete."""
+        self._gossip.word = None
+        self._has_worked = False
 
     async def _wait_while_busy(self) -> None:
         """Waits while users write steadily, or changesets wait. Many inventories then share one
         changeset."""
-        began = now = time.monotonic()
-        while not self._is_behind and (wait_s := min(began + self._pace.patience_s - now, self._pace.busy_s(now))) > 0:
+        began_s = time.monotonic()
+        while not self._is_behind:
+            now_s = time.monotonic()
+            wait_s = min(self._pace.busy_s(now_s), began_s + self._pace.patience_s - now_s)
+            if wait_s <= 0:
+                return
             await asyncio.sleep(wait_s)
-            now = time.monotonic()
 
     async def _still_holds(self) -> bool:
         """Tells by two statements whether a round would find nothing new."""
@@ -119,38 +134,45 @@ class Comparing:
             with single_statements.connect(self._bridge.engine) as connection:
                 return comparisons.tally(connection) == self._tally and not copies.has_due(connection)
 
-        return await asyncio.get_running_loop().run_in_executor(self._reader, read)
+        return await self._threads.run(read)
 
-    async def step(self) -> bool:
+    async def _compare_some(self) -> bool:
         """Compares some collections. Tells whether there were any."""
-        loop, bridge = asyncio.get_running_loop(), self._bridge
-        results = await loop.run_in_executor(self._reader, bridge.read_due)
-        began = time.monotonic()
-        worked = await self._run_job(partial(bridge.record_compared, results, wall_ms())) if results else IDLE
-        if worked.published:
-            self._pace.charge(time.monotonic() - began, time.monotonic())
+        results = await self._threads.run(self._bridge.read_due)
+        worked = IDLE
+        if results:
+            began_s = time.monotonic()
+            worked = await self._working.transact(partial(self._bridge.record_compared, results, wall_ms()))
+            if worked.published:
+                self._pace.charge(time.monotonic() - began_s, time.monotonic())
         if listing_cache.is_in_use():
-            await loop.run_in_executor(self._reader, self._refresh_listings, [one.did for one in results])
-        was_changed = self._changed.is_set()
-        self._changed.clear()
-        word = await loop.run_in_executor(self._reader, self._read_word)
-        self._gossip.word = word._replace(pending=word.pending or int(self._changed.is_set()))
-        if was_changed and word.pending:
-            self._changed.set()
-        self._is_behind |= word.pending >= COLLECTIONS_MAX
+            await self._threads.run(self._refresh_listings, [result.did for result in results])
+        await self._tell_peers()
         return not worked.idle
 
-    async def count(self) -> bool:
+    async def _tell_peers(self) -> None:
+        was_changed = self._changed.is_set()
+        self._changed.clear()  # before the reading, so that a change during it is noticed
+        word = await self._threads.run(self._read_word)
+        self._gossip.word = word
+        is_outdated = self._changed.is_set()
+        if is_outdated or (was_changed and word.pending):
+            self.wake()
+        if word.pending >= COLLECTIONS_MAX:
+            self._is_behind = True
+
+    async def _count_some(self) -> bool:
         """Counts the copies of some datasets. Tells whether there were any."""
-        database = self._bridge.database
-        found = await asyncio.get_running_loop().run_in_executor(self._reader, job.read_due, database)
-        self._is_behind |= found is not None and len(found.datasets) >= job.DATASETS_MAX
+        recount = await counting.count_some(self._bridge.database, self._threads)
+        if recount is None:
+            return False
+        if len(recount.datasets) >= counting.DATASETS_MAX:
+            self._is_behind = True
+        return True
 
-        def record(counts: job.Recount) -> WorkReport:
-            job.record(database, counts, wall_ms())
-            return IDLE
-
-        return found is not None and (await self._run_job(partial(record, found))).idle
+    def _count_due(self) -> int:
+        with self._bridge.engine.connect() as connection:
+            return comparisons.tally(connection).due
 
     def _refresh_listings(self, dids: Sequence[Did]) -> None:
         try:
@@ -176,7 +198,7 @@ def word_of(connection: Connection, charter: Charter, tally: Optional[comparison
     examples = comparisons.incomplete(connection, EXAMPLES_MAX) if tally.faulty else ()
     return PeerWord(
         applied=heads_digest(Transaction(connection, charter).stored_heads()),
-        pending=tally.due or int(is_busy),
+        pending=max(tally.due, 1) if is_busy else tally.due,
         uncompared=tally.unstated + tally.hidden,
         incomplete=tally.faulty,
         examples=tuple((str(did), verdict.cause) for did, verdict in examples),

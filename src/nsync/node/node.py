@@ -1,75 +1,52 @@
 """Runs one instance: the API for peers, the gossip and the bridge, in one asyncio process. Only
 this module knows all parts.
 
-Database calls never run on the event loop. One thread writes, and others read for peers. On SQLite
-Rucio needs the same write lock, so it is left free for at least as long as it was held.
+`Node._jobs` lists the background jobs, and `instance.jobs` runs them. Database calls never run on
+the event loop: one thread writes, and others read.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-import math
 import random
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
-from functools import partial
-from typing import Callable, Optional, TypeVar
+from contextlib import asynccontextmanager, contextmanager, suppress
+from typing import Optional
 
 from sqlalchemy.exc import DBAPIError
 
 from nsync import metrics
-from nsync.clocks import wait_for_event, wall_ms
-from nsync.errors import CharterChanged, ConfigError
+from nsync.errors import ConfigError
+from nsync.instance import jobs
 from nsync.instance.config import Settings
+from nsync.instance.jobs import Job, JobThreads
 from nsync.instance.open import bridge_of, check_installed, prepare_documents
-from nsync.node import upkeep
 from nsync.node.comparing import Comparing
 from nsync.node.observing import Observing
-from nsync.node.outage import OutageLog
-from nsync.node.pace import Pace
-from nsync.node.presence import Presence
+from nsync.node.sidecar import queues
+from nsync.node.working import Working
 from nsync.preservation.mirrors.job import Mirroring
 from nsync.rucio_bridge.bridge import WorkReport
 from nsync.rucio_bridge.capture.outbox_watch import Watch
-from nsync.rucio_bridge.failures import RowsInUse
-from nsync.rucio_bridge.host import database_metrics
-from nsync.rucio_bridge.worker import HOLD_MS_MAX, PAUSED, Turn
-from nsync.store import comparisons
+from nsync.rucio_bridge.host.sidecar import is_sidecar
 from nsync.store.peers.peer_table import PeerTable
 from nsync.transport.gossip import Gossip, SyncReport
 from nsync.transport.http.client import over_http
 from nsync.transport.http.gossip_server import server_of
 from nsync.transport.http.health import Health
 from nsync.transport.http.listener import Listener
-from nsync.transport.peer_state import clock_problem
 from nsync.transport.peer_table_writer import PeerTableWriter
 from nsync.transport.ports import AsyncLog
 
 LOG = logging.getLogger(__name__)
 
-RETRY_PARKED_S = 30.0
-"""Says how often parked facts are tried again. This is how long an operator waits at most after
-removing the cause."""
-FAILED_PAUSE_S = 5.0
-"""Says how long the node waits after a database error before it tries again."""
-SEND_S = 0.03
-"""Says how long it leaves the interpreter to the gossip after it has published."""
-PEERS_SHARE = 0.1
-"""Says for which part of a step a node that is behind then leaves PostgreSQL's write lock free. The
-pushes of peers have waited for it."""
-
-MEET_S_MAX = 5.0
-"""Says how long a starting node waits for its peers before it signs."""
-
 APPLY_S = 0.2
 """Says how often a node that runs once applies what an exchange has brought so far."""
 AUDIT_WAIT_S = 10.0
 """Limits how long a node that runs once waits for open transactions, such as autovacuum's."""
-
-T = TypeVar("T")
 
 
 class Node:
@@ -78,136 +55,160 @@ class Node:
     def __init__(self, settings: Settings) -> None:
         self.settings = settings
         self.bridge = bridge_of(settings)
-        self._writer = ThreadPoolExecutor(1, "nsync-write", self.bridge.database.writers.claim)
-        self._reader = ThreadPoolExecutor(2, "nsync-peers")
+        engine = self.bridge.engine
+
+        self._threads = JobThreads(self.bridge.database.writers.claim)
+        # Requests from outside have threads of their own, so that no flood of them holds up a job.
+        self._peer_reader = ThreadPoolExecutor(2, "nsync-peers")
         self._receiver = ThreadPoolExecutor(2, "nsync-receive")
         self._status_reader = ThreadPoolExecutor(1, "nsync-look")
-        self._watcher = ThreadPoolExecutor(1, "nsync-watch")
-        self._comparer = ThreadPoolExecutor(1, "nsync-compare")
-        self._planner = ThreadPoolExecutor(1, "nsync-mirror")
-        self._mirroring = Mirroring(self.bridge.database, self._planner, self._writer)
-        where = f"{settings.me.name} at {settings.host}:{settings.port}"
-        self._presence = Presence(self.bridge.engine, self._status_reader, where)
-        self._outage = OutageLog()
-        self._wake = asyncio.Event()
-        self._watch = Watch(
-            self.bridge.engine, self._watcher, glance_s=settings.sleep_time_s, has_triggers=not settings.polling
-        )
-        self._pace = Pace()
-        self._upkeep_s = -math.inf
-        """Says when the small jobs are due again."""
+        self._watcher = ThreadPoolExecutor(1, "nsync-watch")  # it keeps a connection open
+
         self.gossip = Gossip(
             settings.charter,
             settings.me,
-            AsyncLog(self.bridge.peer_log, self._reader, self._wake.set, storing=self._receiver),
+            AsyncLog(self.bridge.peer_log, self._peer_reader, self._note_segments, storing=self._receiver),
             over_http(settings.charter, settings.me, settings.key, settings.source_address, settings.egress),
             random.Random(),  # noqa: S311 - jitter, not a secret
             settings.gossip_interval_s,
         )
-        self._comparing = Comparing(self.bridge, self.gossip, self._comparer, self._run_job, self._pace)
-        self._observing = Observing(settings, self.bridge.engine, self.gossip, self._presence, self._status_reader)
         metrics.PEER_FAILURES.clear()  # a peer may have left while the node restarted
         self.peer_table_writer = PeerTableWriter(
-            self.gossip, PeerTable(self.bridge.engine), self._status_reader, self._writer, settings.gossip_interval_s
+            self.gossip, PeerTable(engine), self._status_reader, self._threads.writer, settings.gossip_interval_s
         )
+        self._watch = Watch(engine, self._watcher, glance_s=settings.sleep_time_s, has_triggers=not settings.polling)
+
+        self._observing = Observing(settings, engine, self.gossip, self._threads, self._status_reader)
+        self._working = Working(settings, self.bridge, self.gossip, self._threads, self._watch, self._observing)
+        self._comparing = Comparing(self.bridge, self.gossip, self._threads, self._working)
+        self._mirroring = Mirroring(self.bridge.database, self._threads)
+        self._working.listeners.append(self._note_work)
+
+    # ---- the jobs, and what wakes them
+
+    def _jobs(self) -> list[Job]:
+        """Lists the background jobs. `--run-once` does them in this order: mirrors need the counts,
+        and all that writes fills Rucio's queues."""
+        listed = [
+            self._working.job(),  # publishes and applies changesets, and does the upkeep
+            self._comparing.job(),  # compares public collections, and counts their copies
+            self._mirroring.job(),  # makes the rules of mirrors
+            self._observing.heartbeat_job(),  # shows Rucio that the node runs
+            self._observing.record_job(),  # shows the same to `nsync status`
+            self._observing.progress_job(),  # logs how far it has caught up
+        ]
+        if self.settings.metrics is not None:
+            listed.append(self._observing.metrics_job())  # runs the checks for Prometheus
+        if is_sidecar():
+            listed.append(queues.job(self.bridge.engine, self._threads))  # empties Rucio's queues
+        return listed
+
+    def _note_segments(self) -> None:
+        self._working.wake()
+
+    def _note_changed_tables(self) -> None:
+        self._working.wake()
+        self._comparing.note_change()
+
+    def _note_work(self, worked: WorkReport) -> None:
+        if worked.held_ms or worked.applied:
+            self._comparing.wake()
+        if worked.applied or worked.released:
+            self._mirroring.wake()
+
+    # ---- running until it is stopped
 
     async def run(self, stop: asyncio.Event) -> None:
         """Runs until `stop` is set."""
         with self._shutting_down():
-            await self._prepare()
-            with self._outage.in_force():
-                await self._serve(stop)
+            await self._check_sidecar()
+            async with self._answering_readers():
+                await self._prepare()
+                with self._observing.outage_log.in_force():
+                    await self._serve(stop)
         LOG.info("%s stopped", self.settings.me.name)
 
     async def _serve(self, stop: asyncio.Event) -> None:
-        me, gossip = self.settings.me, self.gossip
-        app = server_of(gossip).app()
-        Health(self._observing.problems).add_to(app)
-        listener = Listener(app, behind_proxy=me.url.startswith("https:") and self.settings.tls is None)
+        listener = await self._listen()
+        work: list[Awaitable[object]] = [
+            self.gossip.run(),
+            self.peer_table_writer.run(),
+            *(jobs.repeat(job) for job in self._jobs()),
+            self._watch.run(self._working.wake, self._note_changed_tables),
+            stop.wait(),
+        ]
         try:
-            port = await listener.start(self.settings.host, self.settings.port, self.settings.tls)
-        except OSError as error:
-            where = f"{self.settings.host}:{self.settings.port}"
-            raise ConfigError(f"[nsync] listen = {where}: {error.strerror}; does a node run here already?") from error
-        if self.settings.metrics is not None:
-            metrics.serve(*self.settings.metrics)
-        LOG.info(
-            "%s listens on %s:%d for the federation %r",
-            self.settings.me.name,
-            self.settings.host,
-            port,
-            self.settings.charter.name,
-        )
-        work = (self.gossip.run(), self._keep_working(), self.peer_table_writer.run(), self._observing.tell_progress())
-        background = [self._presence.keep_beating(), self._presence.keep_noted(), self._keep_comparing()]
-        background += [self._mirroring.run(), self._watch.run(self._wake.set, self._note_change)]
-        if self.settings.metrics is not None:
-            background.append(self._observing.keep_checked())
-        tasks = [asyncio.ensure_future(one) for one in (*work, *background)]
-        stopping = asyncio.ensure_future(stop.wait())
-        try:
-            done, _ = await asyncio.wait([*tasks, stopping], return_when=asyncio.FIRST_COMPLETED)
-            for task in done - {stopping}:
-                task.result()
+            async with jobs.in_background(work) as tasks:
+                ended, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+                for task in ended:
+                    task.result()  # raises the error that has ended it
         finally:
-            for task in (*tasks, stopping):
-                task.cancel()
-            await asyncio.gather(*tasks, stopping, return_exceptions=True)
             await listener.stop()
             with suppress(DBAPIError):
                 await self.peer_table_writer.write()
-                self._presence.note_running(ended=True)
+                self._observing.write_record(ended=True)
+
+    async def _listen(self) -> Listener:
+        """Opens the ports for peers and for the metrics. Raises ConfigError."""
+        settings, me = self.settings, self.settings.me
+        app = server_of(self.gossip).app()
+        Health(self._observing.problems).add_to(app)
+        listener = Listener(app, behind_proxy=me.url.startswith("https:") and settings.tls is None)
+        try:
+            port = await listener.start(settings.host, settings.port, settings.tls)
+        except OSError as error:
+            where = f"{settings.host}:{settings.port}"
+            raise ConfigError(f"[nsync] listen = {where}: {error.strerror}; does a node run here already?") from error
+        if settings.metrics is not None:
+            metrics.serve(*settings.metrics)
+        LOG.info("%s listens on %s:%d for the federation %r", me.name, settings.host, port, settings.charter.name)
+        return listener
+
+    @asynccontextmanager
+    async def _answering_readers(self) -> AsyncIterator[None]:
+        """Lets a sidecar answer readers until the end of the block. Raises ConfigError."""
+        port = self.settings.readers
+        if port is None or not is_sidecar():
+            yield
+            return
+        from nsync.node.sidecar import readers  # it loads Rucio's web modules
+
+        is_proxied = port.tls is None and (self.settings.me.rucio or "").startswith("https:")
+        async with readers.serving(port, is_proxied):
+            yield
+
+    # ---- running once
 
     async def run_once(self) -> list[SyncReport]:
         """Exchanges with every peer, publishes, applies what came, and exchanges again. Returns how
         the exchanges went."""
         with self._shutting_down():
-            background: list[asyncio.Future[None]] = []
-            try:
-                await self._prepare()
-                background = [
-                    asyncio.ensure_future(one)
-                    for one in (self._observing.tell_progress(), self._presence.keep_beating())
-                ]
+            await self._check_sidecar()
+            await self._prepare()
+            async with jobs.in_background(jobs.repeat(job) for job in self._jobs() if job.repeats_in_run_once):
                 return await self._once()
-            finally:
-                for task in background:
-                    task.cancel()
-                await asyncio.gather(*background, return_exceptions=True)
 
     async def _once(self) -> list[SyncReport]:
-        before = await self.gossip.sync_once()  # first: a restored database gets its own log back from the peers
-        await self._work_until_idle()
+        reports = await self.gossip.sync_once()  # first: a restored database gets its own log back from the peers
+        await self._working.until_idle()
         held_up = await self._await_audit()
-        await self._compare_all()
-        reports = await self._drain(before)
-        await self._run_job(lambda: self.bridge.retry_parked(wall_ms()))
-        await self._compare_all()
-        await self._mirroring.step()
+        await self._comparing.catch_up()  # it states the inventories, which the next exchange sends
+        reports = await self._drain(reports)
+        await jobs.run_once(self._jobs())
         await self.peer_table_writer.write()
-        if held_up and (held_up := await self._write(self.bridge.held_up_audit)):
+        if held_up:
+            held_up = await self._threads.write(self.bridge.held_up_audit)  # it may have been done since
+        if held_up:
             raise ConfigError(f"not everything is published and applied; run this again. An audit waits: {held_up}")
         return reports
 
     async def _await_audit(self) -> Optional[str]:
         """Waits while open transactions hold up an audit. Describes it if they last too long."""
         end = time.monotonic() + AUDIT_WAIT_S
-        while (held_up := await self._write(self.bridge.held_up_audit)) and time.monotonic() < end:
+        while (held_up := await self._threads.write(self.bridge.held_up_audit)) and time.monotonic() < end:
             await asyncio.sleep(APPLY_S)
-            await self._work_until_idle()
+            await self._working.until_idle()
         return held_up
-
-    async def _compare_all(self) -> None:
-        """Compares and counts what is due now. What changes meanwhile is left for the next run."""
-        for _ in range(await self._write(self._count_due)):
-            if not await self._comparing.step():
-                break
-        while await self._comparing.count():
-            pass
-
-    def _count_due(self) -> int:
-        with self.bridge.engine.connect() as connection:
-            return comparisons.tally(connection).due
 
     async def _drain(self, reports: Sequence[SyncReport]) -> list[SyncReport]:
         """Exchanges until everything that the peers have reported is here, or until a round brings
@@ -216,36 +217,41 @@ class Node:
         The peers may report more from round to round, and what they report need not exist.
         """
         while True:
-            after, applied = await self._exchange_and_apply()
+            latest, has_applied = await self._exchange_and_apply()
             reports = [
-                SyncReport(two.peer, one.pulled + two.pulled, one.pushed + two.pushed, two.error)
-                for one, two in zip(reports, after)
+                SyncReport(new.peer, total.pulled + new.pulled, total.pushed + new.pushed, new.error)
+                for total, new in zip(reports, latest)
             ]
-            brought = applied or any(report.pulled for report in after)
-            if not (brought and await self.gossip.count_missing_ops()):
+            has_progressed = has_applied or any(report.pulled for report in latest)
+            if not has_progressed or not await self.gossip.count_missing_ops():
                 return list(reports)
 
     async def _exchange_and_apply(self) -> tuple[list[SyncReport], bool]:
         """Exchanges once with every peer, and applies changesets at the same time, because only a
         limited number of segments may wait. Returns the reports, and whether something was
         applied."""
-        exchanging = asyncio.ensure_future(self.gossip.sync_once())
-        applied = ended = False
-        try:
-            while not ended:
-                ended = bool((await asyncio.wait({exchanging}, timeout=APPLY_S))[0])
-                applied |= await self._work_until_idle()
-            return exchanging.result(), applied
-        finally:
-            exchanging.cancel()
-            await asyncio.gather(exchanging, return_exceptions=True)
+        has_applied = False
+        async with jobs.in_background([self.gossip.sync_once()]) as (exchange,):
+            while True:
+                ended, _ = await asyncio.wait({exchange}, timeout=APPLY_S)
+                if await self._working.until_idle():  # also after its end, for the last segments
+                    has_applied = True
+                if ended:
+                    return exchange.result(), has_applied
+
+    # ---- start and end
+
+    async def _check_sidecar(self) -> None:
+        """Raises ConfigError if this is a sidecar, and the database is not its own."""
+        if is_sidecar():
+            await self._threads.run(queues.empty_some, self.bridge.engine)
 
     async def _prepare(self) -> None:
-        await self._write(lambda: check_installed(self.bridge, triggered=self.settings.polling is None))
-        await self._write(lambda: prepare_documents(self.bridge, self.settings.key_file))
-        await self._write(lambda: self.bridge.map_scopes(self.settings.scope_map))
-        await self._write(lambda: self.bridge.share(self.settings.shared_scopes))
-        await self._write(partial(upkeep.run, self.bridge.database, self.settings))
+        await self._threads.write(lambda: check_installed(self.bridge, triggered=self.settings.polling is None))
+        await self._threads.write(lambda: prepare_documents(self.bridge, self.settings.key_file))
+        await self._threads.write(lambda: self.bridge.map_scopes(self.settings.scope_map))
+        await self._threads.write(lambda: self.bridge.share(self.settings.shared_scopes))
+        await self._threads.write(self._working.check_token_key_and_partitions)
         await self.peer_table_writer.restore()
 
     @contextmanager
@@ -255,125 +261,9 @@ class Node:
         try:
             yield
         finally:
-            readers = (self._watcher, self._status_reader, self._reader, self._comparer, self._planner)
-            for executor in (*readers, self._receiver, self._writer):
+            for executor in (self._watcher, self._status_reader, self._peer_reader, self._receiver):
                 executor.shutdown(cancel_futures=True)
-            self._presence.close()
+            self._threads.close()
+            self._observing.end_heartbeat()  # after the threads, so that no beat follows it
             self.bridge.database.writers.close()
             self.bridge.engine.dispose()
-
-    async def _keep_working(self) -> None:
-        if self.gossip.status():
-            await wait_for_event(self.gossip.all_met, MEET_S_MAX)  # their clocks show whether the local one is right
-        publish_only = False
-        while True:
-            self._wake.clear()
-            try:
-                turn = Turn.PAUSED if self._pace.wait_s(time.monotonic()) else Turn.LONG
-                with self._pace.stepping(time.monotonic()):
-                    worked = await self._run_job(partial(self.bridge.work, wall_ms(), publish_only, turn))
-                if worked.found_captured and worked is not PAUSED:
-                    others = {one.author for one in worked.applied} - {self.bridge.me.author}
-                    self._pace.charge(worked.held_ms / 1000, time.monotonic(), len(others))
-                await asyncio.sleep(SEND_S if worked.published else 0)
-                await self._run_job(lambda: self.bridge.update_grants(self.settings.shared_scopes, wall_ms()))
-                if time.monotonic() >= self._upkeep_s:
-                    await self._keep_up()
-            except CharterChanged:
-                raise  # the whole node restarts
-            except Exception as error:  # rolled back; the gossip continues, and so do publications of local users
-                known = isinstance(error, (DBAPIError, RowsInUse))
-                LOG.error(
-                    "a transaction was rolled back and is tried again in %g s: %s",
-                    FAILED_PAUSE_S,
-                    error,
-                    exc_info=not known,
-                )
-                database_metrics.FAILED_TRANSACTIONS.inc()
-                self._presence.note_failure(str(error))
-                await asyncio.sleep(FAILED_PAUSE_S)
-                publish_only = not publish_only
-                continue
-            publish_only, self._pace.is_behind = False, worked.is_behind
-            self._presence.note_failure("")
-            self._outage.end()
-            await self._leave_lock_free(worked)
-            if worked is PAUSED:
-                await asyncio.sleep(self._pace.wait_s(time.monotonic()))
-            elif all(one.author == self.bridge.me.author for one in worked.applied):  # all captured rows are published
-                await self._wait_for_work()
-
-    async def _keep_up(self) -> None:
-        self._upkeep_s = time.monotonic() + RETRY_PARKED_S
-        await self._run_job(lambda: self.bridge.retry_parked(wall_ms(), HOLD_MS_MAX))
-        database_metrics.PARKED_FACTS.set(await self._write(self.bridge.count_parked))
-        await self._write(partial(upkeep.run, self.bridge.database, self.settings))
-        await self._write(partial(upkeep.end_left_uploads, self.bridge.database))
-
-    async def _leave_lock_free(self, worked: WorkReport) -> None:
-        if self.bridge.engine.dialect.name == "sqlite":
-            await asyncio.sleep(worked.held_ms / 1000)
-        elif worked.is_behind:
-            await asyncio.sleep(worked.held_ms / 1000 * PEERS_SHARE)
-
-    def _note_change(self) -> None:
-        self._wake.set()
-        self._comparing.note_change()
-
-    async def _keep_comparing(self) -> None:
-        if self.gossip.status():
-            await wait_for_event(self.gossip.all_met, MEET_S_MAX)  # it signs, too
-        await self._comparing.run()
-
-    def _record_work(self, worked: WorkReport) -> None:
-        if worked.held_ms or worked.applied:
-            self._comparing.wake()
-        if worked.applied or worked.released:
-            self._mirroring.wake()
-        if worked.held_ms:
-            database_metrics.WRITE_LOCK_SECONDS.observe(worked.held_ms / 1000)
-        database_metrics.PUBLISHED_OPS.inc(worked.published)
-        self._record_peers()
-        if worked.published:
-            LOG.info("published %d ops", worked.published)
-            self.gossip.wake()
-        if worked.applied:
-            self.gossip.applied()
-        for applied in worked.applied:
-            name = self.bridge.charter.name_of(applied.author)
-            LOG.info("applied %s %d-%d: %d entries changed", name, applied.first, applied.last, applied.changed)
-            database_metrics.APPLIED_CHANGESETS.labels(author=name).inc()
-            database_metrics.CHANGED_ENTRIES.labels(author=name).inc(applied.changed)
-            database_metrics.VOID_STATEMENTS.labels(author=name).inc(applied.void)
-
-    def _record_peers(self) -> None:
-        for peer in self.gossip.status():
-            metrics.PEER_FAILURES.labels(peer.name).set(peer.failures)
-
-    async def _wait_for_work(self) -> None:
-        """Waits until segments arrive, or the watch reports a change. Every sleep_time it checks
-        whether something else is due, or the watch fails."""
-        while not await wait_for_event(self._wake, self.settings.sleep_time_s):
-            if not (self._watch.is_calm and self.bridge.can_rest(wall_ms()) and time.monotonic() < self._upkeep_s):
-                return
-            self._record_peers()
-
-    async def _work_until_idle(self) -> bool:
-        """Works until there is nothing left to do. Tells whether something was applied."""
-        applied = False
-        while True:
-            worked = await self._run_job(lambda: self.bridge.work(wall_ms(), turn=Turn.LONG))
-            applied |= bool(worked.applied)
-            granted = await self._run_job(lambda: self.bridge.update_grants(self.settings.shared_scopes, wall_ms()))
-            if worked.idle and granted.idle:
-                return applied
-            await self._leave_lock_free(worked)
-
-    async def _run_job(self, job: Callable[[], WorkReport]) -> WorkReport:
-        self.bridge.publisher.held_back = clock_problem(self.gossip.clock_ahead_ms())
-        worked = await self._write(job)
-        self._record_work(worked)
-        return worked
-
-    async def _write(self, job: Callable[[], T]) -> T:
-        return await asyncio.get_running_loop().run_in_executor(self._writer, job)

@@ -60,7 +60,12 @@ class Pace:
         when others write too, each early changeset costs them time that they need to keep up.
         """
         is_steady = now_s - took_s < self._until_s
-        longest_s = min(math.inf if others else 2 * self._interval_s, INTERVAL_S_MAX) if is_steady else 0
+        if not is_steady:
+            longest_s = INTERVAL_S_MIN
+        elif others:
+            longest_s = INTERVAL_S_MAX
+        else:
+            longest_s = min(2 * self._interval_s, INTERVAL_S_MAX)
         wanted_s = max(took_s * STEP_TIMES, INTERVAL_S_MIN * (1 + others))
         self._interval_s = max(INTERVAL_S_MIN, min(wanted_s, longest_s))
         self._until_s = min(max(self._until_s, now_s) + self._interval_s, now_s + CREDIT_S + INTERVAL_S_MAX)
@@ -81,4 +86,5 @@ class Pace:
         """Returns how long comparisons and inventories must wait at least. Half of the credit is
         kept for users, and changesets that wait come first."""
         is_at_work = self.is_behind or self._is_in_steady_step
-        return max(INTERVAL_S_MIN * is_at_work, self._until_s - CREDIT_S / 2 - now_s)
+        shortest_s = INTERVAL_S_MIN if is_at_work else 0.0
+        return max(shortest_s, self._until_s - CREDIT_S / 2 - now_s)

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from typing import Any
 
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
 from nsync.instance.dialogue import Dialogue
+from nsync.instance.jobs import JobThreads
 from nsync.preservation.mirrors import manage
 from nsync.preservation.mirrors.job import Mirroring
 from nsync.preservation.mirrors.manage import AddedMirror, MirrorHost, MirrorReport, MirrorRequest, RemovedMirror
@@ -60,8 +61,8 @@ def run_node(at: Instance, instances: Sequence[Instance] = ()) -> None:
     """Lets all instances exchange and count, and then the node of `at` look at its mirrors."""
 
     async def steps() -> None:
-        with ThreadPoolExecutor(1) as thread:
-            mirroring = Mirroring(at.bridge.database, thread, thread)
+        with closing(JobThreads()) as threads:
+            mirroring = Mirroring(at.bridge.database, threads)
             await mirroring.step()
             await mirroring.step()
 

@@ -57,7 +57,7 @@ PRELOADED = {
     "database": (
         *(f"nsync.cli.{name}" for name in ("serve", "status", "bridge", "conflict", "diff", "peer", "provenance")),
         *("nsync.cli.membership", "nsync.cli.grant", "nsync.node.node", "nsync.transport.http.listener"),
-        *("nsync.rucio_bridge.bridge", "nsync.node.presence", "rich.table"),
+        *("nsync.rucio_bridge.bridge", "rich.table"),
     ),
     "metadata": (
         *("gunicorn.workers.gthread", "nsync.web.server"),

@@ -6,7 +6,9 @@ rows. Only the changes of the RSEs' counters mean something. They are added up a
 
 from __future__ import annotations
 
+import asyncio
 import re
+from functools import partial
 
 from rucio.core.rse_counter import update_rse_counter
 from rucio.db.sqla import models
@@ -14,8 +16,11 @@ from sqlalchemy import Engine, select
 from sqlalchemy.orm import Session
 
 from nsync.errors import ConfigError
+from nsync.instance.jobs import Job, JobThreads, OnError, Pause
 from nsync.rucio_bridge.host import sidecar
 
+EMPTY_EVERY_S = 10.0
+"""How often the queues are emptied. It costs one short statement for each table."""
 ROWS_MAX = 50_000
 """Limits the rows of one table that a transaction deletes, so that the node can stop soon."""
 
@@ -24,10 +29,24 @@ _QUEUE = re.compile(r"(updated|deleted)_\w+|\w+_(history|hist_recent|events)|mes
 """Matches the names that Rucio gives such tables, so also those of a later release."""
 
 EMPTIED = sorted(
-    one.name
-    for one in models.BASE.metadata.tables.values()
-    if _QUEUE.fullmatch(one.name) and one is not _COUNTERS.__table__
+    table.name
+    for table in models.BASE.metadata.tables.values()
+    if _QUEUE.fullmatch(table.name) and table is not _COUNTERS.__table__
 )
+
+
+def job(engine: Engine, threads: JobThreads) -> Job:
+    """Returns the job that keeps the queues empty."""
+    pause = Pause(EMPTY_EVERY_S)
+
+    async def step() -> Pause:
+        while await threads.run(empty_some, engine):
+            pass
+        return pause
+
+    on_error = OnError("Rucio's queues are not emptied, until this is over", pause)
+    first_pause = partial(asyncio.sleep, EMPTY_EVERY_S)  # the node has emptied them at its start
+    return Job(step, on_error, begins_after=first_pause, once=step, repeats_in_run_once=True)
 
 
 def empty_some(engine: Engine) -> bool:
@@ -45,4 +64,5 @@ def empty_some(engine: Engine) -> bool:
         for rse_id in session.scalars(select(_COUNTERS.rse_id).distinct()).all():
             update_rse_counter(rse_id, session=session)
         delete = "DELETE FROM {0} WHERE ctid = ANY (ARRAY (SELECT ctid FROM {0} LIMIT {1}))"
-        return ROWS_MAX in [connection.exec_driver_sql(delete.format(name, ROWS_MAX)).rowcount for name in EMPTIED]
+        deleted = [connection.exec_driver_sql(delete.format(name, ROWS_MAX)).rowcount for name in EMPTIED]
+        return ROWS_MAX in deleted

@@ -11,8 +11,10 @@ import time
 from hashlib import blake2b
 from typing import NamedTuple, Optional
 
+from nsync.clocks import wall_ms
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
+from nsync.instance.jobs import JobThreads
 from nsync.preservation.copies import tables as copies
 from nsync.preservation.copies.count import Counting
 from nsync.preservation.copies.tables import PublicDataset
@@ -42,6 +44,14 @@ class Recount(NamedTuple):
     """Holds what is not public any more."""
     basis: Optional[bytes] = None
     """Holds the digest of the RSEs, grants and members, if it has changed."""
+
+
+async def count_some(database: RucioDatabase, threads: JobThreads) -> Optional[Recount]:
+    """Does one round for the node, and returns what it has stored; None if nothing was due."""
+    found = await threads.run(read_due, database)
+    if found is not None:
+        await threads.write(lambda: record(database, found, wall_ms()))
+    return found
 
 
 def read_due(database: RucioDatabase) -> Optional[Recount]:
@@ -107,8 +117,8 @@ def _read(tx: RucioTransaction, counting: Counting, rows: list[DueRow], found: R
 
 
 def _basis(tx: RucioTransaction, counting: Counting) -> bytes:
-    members = sorted((one.name, one.organisation, one.is_closed) for one in tx.charter.instances)
-    homes = sorted((one.name, sorted(one.scopes)) for one in tx.charter.organisations)
+    members = sorted((member.name, member.organisation, member.is_closed) for member in tx.charter.instances)
+    homes = sorted((home.name, sorted(home.scopes)) for home in tx.charter.organisations)
     return blake2b(repr((sorted(counting.rses.items()), counting.grants, members, homes)).encode()).digest()[:16]
 
 

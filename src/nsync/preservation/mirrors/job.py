@@ -12,15 +12,10 @@ import math
 import random
 import time
 from collections import deque
-from collections.abc import Awaitable
-from concurrent.futures import Executor
 from typing import Any, Callable, Optional, TypeVar
 
-from sqlalchemy.exc import DBAPIError
-
-from nsync.clocks import wait_for_event
 from nsync.core.namespace.keys import Did
-from nsync.errors import CharterChanged, ConfigError
+from nsync.instance.jobs import Job, JobThreads, OnError, Pause
 from nsync.preservation.copies import tables as copies
 from nsync.preservation.mirrors import plan, rules, tables
 from nsync.preservation.mirrors.plan import MirrorPlan
@@ -49,41 +44,60 @@ T = TypeVar("T")
 class Mirroring:
     """Keeps the mirrors of one instance up to date."""
 
-    def __init__(self, database: RucioDatabase, reader: Executor, writer: Executor) -> None:
-        self._database, self._reader, self._writer = database, reader, writer
+    def __init__(self, database: RucioDatabase, threads: JobThreads) -> None:
+        self._database = database
+        self._threads = threads
         self._changed = asyncio.Event()
         self._seen: dict[str, Mirror] = {}
         self._is_behind = False
         """Tells whether the last round has seen datasets that were not counted yet."""
         self._retried_s = self._planned_s = -math.inf
         self._read_s = 0.0
+        """How long this round has read."""
+
+    def job(self) -> Job:
+        """Returns the job."""
+        return Job(self.step, self._on_error("the mirrors"), self._changed, once=self.step)
 
     def wake(self) -> None:
         """Notes that a changeset has taken effect."""
         self._changed.set()
 
-    async def run(self) -> None:
-        """Works until it is cancelled."""
-        while True:
-            await self.step()
-            await asyncio.sleep(max(QUIET_S, REST_FACTOR * self._read_s))
-            if not self._is_behind:
-                await wait_for_event(self._changed, LOOK_S)
-
-    async def step(self) -> None:
-        """Brings all mirrors up to date, if something may have changed. An error is logged, and
-        holds up no other mirror."""
+    async def step(self) -> Pause:
+        """Brings all mirrors up to date, if something may have changed. An error of one mirror is
+        logged, and holds up no other one."""
         now_s = time.monotonic()
-        is_woken = self._changed.is_set() or self._is_behind or now_s > self._planned_s + PLAN_S
+        plans_all = self._changed.is_set() or self._is_behind or now_s > self._planned_s + PLAN_S
+        if plans_all:
+            self._planned_s = now_s
         is_retry = now_s > self._retried_s + RETRY_S
+        if is_retry:
+            self._retried_s = now_s
         self._changed.clear()
-        self._read_s, self._is_behind = 0.0, False
-        self._retried_s = now_s if is_retry else self._retried_s
-        self._planned_s = now_s if is_woken else self._planned_s
-        seen, self._seen = self._seen, await self._logged(self._read(self._mirrors), "the mirrors") or {}
-        for name, mirror in list(self._seen.items()):
-            if (may_differ := is_woken or mirror != seen.get(name)) or is_retry:
-                await self._logged(self._update(mirror, may_differ, is_retry), f"mirror {name}")
+        self._is_behind = False
+        self._read_s = 0.0
+
+        seen_before = self._seen
+        self._seen = {}  # if the reading fails, the next round takes each mirror for new
+        mirrors = await self._read(self._mirrors)
+        for mirror in mirrors:
+            self._seen[mirror.name] = mirror
+            may_differ = plans_all or mirror != seen_before.get(mirror.name)
+            if may_differ or is_retry:
+                try:
+                    await self._update(mirror, may_differ, is_retry)
+                except Exception as error:
+                    self._on_error(f"mirror {mirror.name}").handle(error)
+
+        return Pause(rest_s=max(QUIET_S, REST_FACTOR * self._read_s), wait_s=0 if self._is_behind else LOOK_S)
+
+    def _on_error(self, what: str) -> OnError:
+        text = f"{what}: not brought up to date, and tried again later"
+        return OnError(text, Pause(QUIET_S, LOOK_S), logging.ERROR, self._plan_soon)
+
+    def _plan_soon(self, _: Exception) -> None:
+        """Brings the next plan forward, to RETRY_S from now at the latest."""
+        self._planned_s = min(self._planned_s, time.monotonic() + RETRY_S - PLAN_S)
 
     async def _update(self, mirror: Mirror, may_differ: bool, is_retry: bool) -> None:
         if not await self._read(self._is_known):
@@ -91,16 +105,17 @@ class Mirroring:
             return
         if may_differ and (planned := await self._read(self._plan, mirror)) is not None:
             await self._write(self._store, planned)
-        dids, made = await self._read(self._wanted, mirror, is_retry), 0
+        dids = await self._read(self._wanted, mirror, is_retry)
+        made = 0
         while dids:
             made += await self._write(rules.make_some, self._database, mirror, dids)
         if made:
             LOG.info("mirror %s: made %d rules", mirror.name, made)
             self._is_behind = True  # refused rules may be wanted again
 
-    def _mirrors(self) -> dict[str, Mirror]:
+    def _mirrors(self) -> list[Mirror]:
         with single_statements.connect(self._database.engine) as connection:
-            return {name: one for name, one in tables.mirrors(connection).items() if not one.is_ending}
+            return [mirror for mirror in tables.mirrors(connection).values() if not mirror.is_ending]
 
     def _is_known(self) -> bool:
         with self._database.quick_read() as tx:
@@ -108,7 +123,8 @@ class Mirroring:
 
     def _plan(self, mirror: Mirror) -> Optional[MirrorPlan]:
         with self._database.reading() as tx:
-            self._is_behind |= copies.has_due(tx.connection)
+            if copies.has_due(tx.connection):
+                self._is_behind = True
             planned = plan.plan(tx, mirror, plan.chosen_datasets(tx, mirror.choice))
         return planned if planned.after != planned.before else None
 
@@ -121,30 +137,19 @@ class Mirroring:
         with self._database.quick_read() as tx:
             return rules.wanted(tx.connection, mirror, random.Random() if is_retry else None)  # noqa: S311 - a sample
 
-    async def _read(self, job: Callable[..., T], *arguments: Any) -> T:
+    async def _read(self, call: Callable[..., T], *arguments: Any) -> T:
         began = time.monotonic()
-        found = await asyncio.get_running_loop().run_in_executor(self._reader, job, *arguments)
+        found = await self._threads.run(call, *arguments)
         self._read_s += time.monotonic() - began
         return found
 
-    async def _write(self, job: Callable[..., T], *arguments: Any) -> T:
+    async def _write(self, call: Callable[..., T], *arguments: Any) -> T:
         """Runs a transaction, and then leaves the write lock free for as long as it took."""
 
         def timed() -> tuple[T, float]:
             began = time.monotonic()
-            return job(*arguments), time.monotonic() - began
+            return call(*arguments), time.monotonic() - began
 
-        found, took_s = await asyncio.get_running_loop().run_in_executor(self._writer, timed)
+        found, took_s = await self._threads.write(timed)
         await asyncio.sleep(took_s)
         return found
-
-    async def _logged(self, work: Awaitable[T], what: str) -> Optional[T]:
-        try:
-            return await work
-        except CharterChanged:
-            raise
-        except Exception as error:
-            is_bug = not isinstance(error, (DBAPIError, ConfigError))
-            LOG.error("%s: not brought up to date, and tried again later: %s", what, error, exc_info=is_bug)
-            self._planned_s = min(self._planned_s, time.monotonic() + RETRY_S - PLAN_S)
-            return None

@@ -49,7 +49,7 @@ class VerifyScope(NamedTuple):
         return self.is_all or not self.named.keys().isdisjoint(datasets)
 
 
-class Job(NamedTuple):
+class VerifyJob(NamedTuple):
     """Describes the check of one dataset at one RSE."""
 
     did: Did
@@ -84,11 +84,11 @@ def _unlisted(tx: RucioTransaction) -> list[NamedData]:
     return found
 
 
-def first(jobs: Iterator[Job], reported: Collection[tuple[Did, str]]) -> list[Job]:
+def first(jobs: Iterator[VerifyJob], reported: Collection[tuple[Did, str]]) -> list[VerifyJob]:
     """Returns the most urgent jobs: what others report, what was interrupted, and then what has
     waited longest."""
 
-    def urgency(job: Job) -> tuple[bool, bool, int, Did, str]:
+    def urgency(job: VerifyJob) -> tuple[bool, bool, int, Did, str]:
         was_interrupted = job.resumed is not None and job.stored.trouble is None
         return (job.did, job.rse.id) not in reported, not was_interrupted, job.stored.tried_ms, job.did, job.rse.name
 
@@ -97,7 +97,7 @@ def first(jobs: Iterator[Job], reported: Collection[tuple[Did, str]]) -> list[Jo
 
 def all_jobs(
     database: RucioDatabase, scope: VerifyScope, is_every_rse: bool, tick: Callable[[], None]
-) -> Iterator[Job]:
+) -> Iterator[VerifyJob]:
     """Yields a job for each dataset and RSE that has some of it. On the way it notes the stored
     results that no longer hold."""
     for listed in _datasets(database, scope):
@@ -109,7 +109,7 @@ def all_jobs(
             for did, at in shares.items():
                 did_type = listed.pop(did)
                 for rse_id in at.keys() & scope.rses.keys():
-                    yield Job(
+                    yield VerifyJob(
                         did, did_type, scope.rses[rse_id], at[rse_id], stored[did].get(rse_id, Verified(did, rse_id))
                     )
             tick()

@@ -22,7 +22,7 @@ from nsync.instance.open import bridge_of
 from nsync.preservation.verify import local_copies, plan, progress, request, signed_results, suspects
 from nsync.preservation.verify.credentials import StorageAccess, operator_access
 from nsync.preservation.verify.local_copies import NEVER_ASKED
-from nsync.preservation.verify.plan import Job, VerifyScope
+from nsync.preservation.verify.plan import VerifyJob, VerifyScope
 from nsync.preservation.verify.probe import Prober
 from nsync.preservation.verify.probe_pool import Halt, ProbePool
 from nsync.preservation.verify.progress import CheckProgress, OpenRun, Verified
@@ -80,7 +80,7 @@ class _Sums:
         self.by_checksum = False
         self.unchecked: dict[tuple[str, str], Unchecked] = {}
 
-    def add(self, job: Job, check: Optional[CheckProgress], halt: Optional[Halt] = None) -> None:
+    def add(self, job: VerifyJob, check: Optional[CheckProgress], halt: Optional[Halt] = None) -> None:
         """Adds one check. `halt` says why its rest was not checked."""
         check = check or CheckProgress(0)
         self.files, self.bytes, self.bad = self.files + check.files, self.bytes + check.bytes, self.bad + check.bad
@@ -241,8 +241,13 @@ class Verification:
         return sums
 
     def _due(
-        self, jobs: Iterator[Job], sums: _Sums, pool: ProbePool, reported: dict[tuple[Did, str], int], round_ms: int
-    ) -> Iterator[Job]:
+        self,
+        jobs: Iterator[VerifyJob],
+        sums: _Sums,
+        pool: ProbePool,
+        reported: dict[tuple[Did, str], int],
+        round_ms: int,
+    ) -> Iterator[VerifyJob]:
         """Yields the jobs that are to be done, and adds up the others."""
         is_once = self._wanted.every_s is None
         for job in jobs:

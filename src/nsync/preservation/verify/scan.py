@@ -17,7 +17,7 @@ from nsync.failpoints import failpoint
 from nsync.preservation.verify import bad_copies, local_copies, probe, progress, request
 from nsync.preservation.verify.bad_copies import BadCopy
 from nsync.preservation.verify.local_copies import FileCopy
-from nsync.preservation.verify.plan import Job
+from nsync.preservation.verify.plan import VerifyJob
 from nsync.preservation.verify.probe import Probed
 from nsync.preservation.verify.probe_pool import CAUSES, FINDINGS, Halt, ProbePool
 from nsync.preservation.verify.progress import CheckProgress
@@ -42,7 +42,7 @@ class Page(NamedTuple):
     copies: Sequence[FileCopy]
     known: frozenset[Did] = frozenset()
     """Holds those that are known to be bad. They are not asked for again."""
-    job: Optional[Job] = None
+    job: Optional[VerifyJob] = None
     """None for single files that are suspect. These are read, whatever the operator has chosen."""
     is_last: bool = True
 
@@ -75,7 +75,7 @@ class Scan:
 
     # ---- reading and asking
 
-    def pages_of(self, jobs: Iterable[Job], is_over: Callable[[], bool]) -> Iterator[Page]:
+    def pages_of(self, jobs: Iterable[VerifyJob], is_over: Callable[[], bool]) -> Iterator[Page]:
         """Yields the pages of these jobs until `is_over`."""
         for job in jobs:
             after, is_last = job.resumed and job.resumed.after, False
@@ -149,7 +149,7 @@ class Scan:
         self,
         tx: RucioTransaction,
         page: Page,
-        job: Job,
+        job: VerifyJob,
         outcomes: dict[Did, Probed],
         judged: dict[Did, bool],
         gone: set[Did],
@@ -215,7 +215,7 @@ class Scan:
             bad_copies.store(tx, rse.id, held)
 
 
-def _next_page(tx: RucioTransaction, job: Job, after: Optional[Did]) -> Page:
+def _next_page(tx: RucioTransaction, job: VerifyJob, after: Optional[Did]) -> Page:
     files = local_copies.page(tx, job.did, job.did_type, job.rse.id, after, PAGE_FILES + 1)
     rows, copies, size = local_copies.of_files(tx.session, files[:PAGE_FILES]), list[FileCopy](), 0
     found = [rows[job.rse.id, did] for did in files[:PAGE_FILES] if (job.rse.id, did) in rows]

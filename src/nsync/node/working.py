@@ -1,0 +1,223 @@
+"""Runs the main job of a node: it publishes what users have changed, and applies what peers send.
+
+Twice a minute, a step ends with the upkeep. The upkeep writes like the rest of the step, so it runs
+only after a step that has worked, and its failure shows in `nsync status` in the same way.
+
+On SQLite Rucio needs the same write lock, so it is left free for at least as long as it was held.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import time
+from functools import partial
+from typing import Callable
+
+from sqlalchemy import exists, or_, select
+
+from nsync import metrics
+from nsync.clocks import wait_for_event, wall_ms
+from nsync.instance.config import Settings
+from nsync.instance.jobs import Job, JobThreads, OnError, Pause
+from nsync.node.observing import Observing
+from nsync.node.pace import Pace
+from nsync.rucio_bridge.bridge import Bridge, WorkReport
+from nsync.rucio_bridge.capture import partitions
+from nsync.rucio_bridge.capture.outbox_watch import Watch
+from nsync.rucio_bridge.host import database_metrics
+from nsync.rucio_bridge.tables import left_uploads
+from nsync.rucio_bridge.worker import HOLD_MS_MAX, PAUSED, Turn
+from nsync.store import schema, token_key
+from nsync.store.sql import single_statements
+from nsync.transport.gossip import Gossip
+from nsync.transport.peer_state import clock_problem
+
+LOG = logging.getLogger(__name__)
+
+UPKEEP_S = 30.0
+"""How often the upkeep runs. This is how long an operator waits at most after removing the cause of
+a parked fact."""
+FAILED_PAUSE_S = 5.0
+"""Says how long the node waits after a database error before it tries again."""
+SEND_S = 0.03
+"""Says how long it leaves the interpreter to the gossip after it has published."""
+PEERS_SHARE = 0.1
+"""Says for which part of a step a node that is behind then leaves PostgreSQL's write lock free. The
+pushes of peers have waited for it."""
+
+MEET_S_MAX = 5.0
+"""Says how long a starting node waits for its peers before it signs."""
+
+
+class Working:
+    """Decides when the bridge works, and tells the other parts of the node what it has done."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        bridge: Bridge,
+        gossip: Gossip,
+        threads: JobThreads,
+        watch: Watch,
+        observing: Observing,
+    ) -> None:
+        self._settings = settings
+        self._bridge = bridge
+        self._gossip = gossip
+        self._threads = threads
+        self._watch = watch
+        self._observing = observing
+        self.pace = Pace()
+        self.listeners: list[Callable[[WorkReport], None]] = []
+        """They get the report of each transaction."""
+        self._woken = asyncio.Event()
+        self._publish_only = False
+        self._next_upkeep_s = -math.inf
+
+    def job(self) -> Job:
+        """Returns the job."""
+        text = f"a transaction was rolled back and is tried again in {FAILED_PAUSE_S:g} s"
+        on_error = OnError(text, Pause(FAILED_PAUSE_S), logging.ERROR, self._note_failure)
+        return Job(self._step, on_error, begins_after=self.meet_peers, once=self._retry_all_parked)
+
+    def wake(self) -> None:
+        """Notes that segments have arrived, or that the database has changed."""
+        self._woken.set()
+
+    async def meet_peers(self) -> None:
+        """Waits for the peers before anything is signed. Their clocks show whether the local one is
+        right."""
+        if self._gossip.status():
+            await wait_for_event(self._gossip.all_met, MEET_S_MAX)
+
+    async def transact(self, transaction: Callable[[], WorkReport]) -> WorkReport:
+        """Runs a transaction of the bridge that may sign or apply changesets."""
+        self._bridge.publisher.held_back = clock_problem(self._gossip.clock_ahead_ms())
+        worked = await self._threads.write(transaction)
+        for listener in self.listeners:
+            listener(worked)
+        self._record(worked)
+        return worked
+
+    async def until_idle(self) -> bool:
+        """Works until there is nothing left to do. Tells whether something was applied."""
+        has_applied = False
+        while True:
+            worked = await self.transact(lambda: self._bridge.work(wall_ms(), turn=Turn.LONG))
+            if worked.applied:
+                has_applied = True
+            granted = await self._update_grants()
+            if worked.idle and granted.idle:
+                return has_applied
+            await self._leave_lock_free(worked)
+
+    # ---- one step
+
+    async def _step(self) -> Pause:
+        self._woken.clear()  # first, so that a change during the step leads to another one
+        worked = await self._publish_and_apply()
+        await asyncio.sleep(SEND_S if worked.published else 0)
+        await self._update_grants()
+        if time.monotonic() >= self._next_upkeep_s:
+            await self._upkeep()
+
+        self._publish_only = False
+        self.pace.is_behind = worked.is_behind
+        self._observing.note_success()
+
+        await self._leave_lock_free(worked)
+        if worked is PAUSED:
+            return Pause(self.pace.wait_s(time.monotonic()))
+        if not self._other_authors(worked):  # all captured rows are published
+            await self._wait_for_work()
+        return Pause()
+
+    async def _publish_and_apply(self) -> WorkReport:
+        turn = Turn.PAUSED if self.pace.wait_s(time.monotonic()) else Turn.LONG
+        with self.pace.stepping(time.monotonic()):
+            worked = await self.transact(partial(self._bridge.work, wall_ms(), self._publish_only, turn))
+        if worked.found_captured and worked is not PAUSED:
+            self.pace.charge(worked.held_ms / 1000, time.monotonic(), self._other_authors(worked))
+        return worked
+
+    def _other_authors(self, worked: WorkReport) -> int:
+        """Counts the others whose changesets were applied."""
+        return len({applied.author for applied in worked.applied} - {self._bridge.me.author})
+
+    async def _update_grants(self) -> WorkReport:
+        return await self.transact(lambda: self._bridge.update_grants(self._settings.shared_scopes, wall_ms()))
+
+    async def _leave_lock_free(self, worked: WorkReport) -> None:
+        if self._bridge.engine.dialect.name == "sqlite":
+            await asyncio.sleep(worked.held_ms / 1000)
+        elif worked.is_behind:
+            await asyncio.sleep(worked.held_ms / 1000 * PEERS_SHARE)
+
+    async def _wait_for_work(self) -> None:
+        """Waits until segments arrive, or the watch reports a change. Every sleep_time it checks
+        whether something else is due, or the watch fails."""
+        while not await wait_for_event(self._woken, self._settings.sleep_time_s):
+            can_rest = self._watch.is_calm and self._bridge.can_rest(wall_ms())
+            if not can_rest or time.monotonic() >= self._next_upkeep_s:
+                return
+            self._record_peers()
+
+    def _note_failure(self, error: Exception) -> None:
+        database_metrics.FAILED_TRANSACTIONS.inc()
+        self._observing.note_failure(str(error))
+        # Every other attempt applies nothing, so a changeset that fails holds up no local user.
+        self._publish_only = not self._publish_only
+
+    # ---- upkeep
+
+    async def _upkeep(self) -> None:
+        self._next_upkeep_s = time.monotonic() + UPKEEP_S  # first, so that its failure does not fail each step
+        await self.transact(lambda: self._bridge.retry_parked(wall_ms(), HOLD_MS_MAX))
+        database_metrics.PARKED_FACTS.set(await self._threads.write(self._bridge.count_parked))
+        await self._threads.write(self.check_token_key_and_partitions)
+        await self._threads.write(self._end_left_uploads)
+
+    async def _retry_all_parked(self) -> None:
+        await self.transact(lambda: self._bridge.retry_parked(wall_ms()))
+
+    def check_token_key_and_partitions(self) -> None:
+        """Renews the key with which Rucio's servers sign tokens, twice a day. Requests an audit if
+        a partition of one of Rucio's tables is gone."""
+        with self._bridge.database.writing() as tx:
+            token_key.renew(tx.connection, self._settings.me.author, self._settings.key.sign, wall_ms() // 1000)
+            partitions.audit_if_gone(tx.connection)
+
+    def _end_left_uploads(self) -> None:
+        """Ends the uploads that were begun and never finished."""
+        expired = [exists().where(table.c.until_ms < wall_ms()) for table in (schema.upload, schema.upload_part)]
+        with single_statements.connect(self._bridge.engine) as connection:
+            if not connection.execute(select(or_(*expired))).scalar():
+                return
+        with self._bridge.database.writing() as tx:
+            if count := left_uploads.end(tx.session, wall_ms()):
+                LOG.warning("%d files were never uploaded whole; Rucio's dark reaper deletes what is left", count)
+
+    # ---- the log, the metrics and the gossip
+
+    def _record(self, worked: WorkReport) -> None:
+        if worked.held_ms:
+            database_metrics.WRITE_LOCK_SECONDS.observe(worked.held_ms / 1000)
+        database_metrics.PUBLISHED_OPS.inc(worked.published)
+        self._record_peers()
+        if worked.published:
+            LOG.info("published %d ops", worked.published)
+            self._gossip.wake()
+        if worked.applied:
+            self._gossip.applied()
+        for applied in worked.applied:
+            name = self._bridge.charter.name_of(applied.author)
+            LOG.info("applied %s %d-%d: %d entries changed", name, applied.first, applied.last, applied.changed)
+            database_metrics.APPLIED_CHANGESETS.labels(author=name).inc()
+            database_metrics.CHANGED_ENTRIES.labels(author=name).inc(applied.changed)
+            database_metrics.VOID_STATEMENTS.labels(author=name).inc(applied.void)
+
+    def _record_peers(self) -> None:
+        for peer in self._gossip.status():
+            metrics.PEER_FAILURES.labels(peer.name).set(peer.failures)
