@@ -14,7 +14,8 @@ from nsync.cli import library, param_types
 from nsync.cli.options import examples, json_option, yes_option
 from nsync.cli.output import as_json, fail, stream_json, warn
 from nsync.instance.dialogue import Dialogue
-from nsync.rucio_bridge.parked import REST, ParkedFact
+from nsync.rucio_bridge.parked import Batch, ParkedFact
+from nsync.store.parked_codes import BatchKind
 
 if TYPE_CHECKING:
     from nsync.curation.conflicts import OpenConflict, Unresolved
@@ -119,7 +120,8 @@ def accept(batch: str, partial: bool, dry_run: bool, yes: bool, json_: bool) -> 
         )
     found, question = library.decisions.preview_accept(batch), _Question(yes)
     if not json_:
-        click.echo(f"{found.written} facts of {batch} are written, {len(found.rest)} stay parked as '{batch}{REST}':")
+        name = Batch(batch, BatchKind.PARTIAL).name
+        click.echo(f"{found.written} facts of {batch} are written, {len(found.rest)} stay parked as '{name}':")
         causes = [one for one in found.rest if one.is_cause]
         _print_parked(sorted(causes, key=lambda one: one.reason), all_=False)
         _print_waiting(len(found.rest) - len(causes))

@@ -29,7 +29,7 @@ from nsync.client.reader.errors import MembersBehind
 from nsync.client.reader.wanted import RECORD_ID_MAX
 from nsync.core.namespace.fields import NAME_CHARS_MAX
 from nsync.records import doi as dois
-from nsync.wording import age
+from nsync.wording import NO_ANSWER_IN, age
 
 if TYPE_CHECKING:
     from nsync.client.client import NsyncClient
@@ -160,7 +160,7 @@ def query(
     if states and not instance and not json_:
         _note(f"age of the data: {_ages(states)}")
     for name, problem in problems.items():
-        is_slow = show in ("files", "replicas") and str(problem).startswith("no answer in")
+        is_slow = show in ("files", "replicas") and str(problem).startswith(NO_ANSWER_IN)
         _note(f"{name} did not answer: {problem}{'; for many files, use nsync files' if is_slow else ''}")
     if problems:
         raise SystemExit(exit_codes.UNREACHABLE)

@@ -30,6 +30,7 @@ from nsync.rucio_bridge.tables.rows import Rows
 from nsync.store import schema
 from nsync.store.catalogue.changes import PART_FACTS
 from nsync.store.logs import progress
+from nsync.store.parked_codes import BatchKind
 from nsync.store.sql.long_keys import key_in
 from nsync.store.sql.queries import chunks
 from nsync.store.sql.transactions import reading
@@ -207,7 +208,7 @@ class Unresolved:
 
     def causes_by_reason(self) -> Iterator[ParkedFact]:
         """Yields the facts that this Rucio cannot take, in the order of their reasons."""
-        return (one for one in parked.by_reason(self._tx.session, causes=True) if not one.batch.endswith(parked.LEFT))
+        return (row for row in parked.by_reason(self._tx.session, causes=True) if row.kind is not BatchKind.KEPT)
 
     def waiting_by_reason(self) -> Iterator[ParkedFact]:
         """Yields the facts that only wait for others, in the order of their reasons."""
@@ -225,7 +226,7 @@ class Unresolved:
     @property
     def has_unwritten(self) -> bool:
         """Tells whether any batch waits to be written."""
-        return not all(batch.endswith(parked.LEFT) for batch in self._all_batches)
+        return any(batch.kind is not BatchKind.KEPT for batch in self._all_batches.values())
 
     # ---- in detail
 
@@ -252,13 +253,13 @@ class Unresolved:
         for one in parked.listing(session, batch):
             kinds[type(one.fact).__name__.lower()] += 1
             stay += one.fact in causes or not causes.isdisjoint(ends_of(one.fact))
-        if batch == parked.changeset_name(batch):
+        if summary.kind is BatchKind.WHOLE:
             would = (
                 f"'nsync conflict accept \"{batch}\" --partial' would write about {summary.facts - stay} and leave"
                 f" {stay}; --dry-run shows which"
             )
         else:
-            would = parked.why_not_accepted(batch, summary.facts)
+            would = parked.why_not_accepted(batch, summary.kind)
         return BatchReport(dict(sorted(kinds.items())), _time(summary.since_ms), would)
 
     def unknown_name(self) -> Optional[str]:
@@ -284,9 +285,16 @@ def unresolved(name: Optional[str] = None) -> Iterator[Unresolved]:
         yield Unresolved(RucioTransaction(session, settings.charter, settings.me), name)
 
 
-def fact_json(one: ParkedFact) -> dict[str, Any]:
+def fact_json(row: ParkedFact) -> dict[str, Any]:
     """Returns a parked fact as `--json` prints it."""
-    return {**one._asdict(), "fact": str(one.fact), "since": _time(one.since_ms)}
+    return {
+        "fact": str(row.fact),
+        "batch": row.batch,
+        "reason": row.reason,
+        "is_cause": row.is_cause,
+        "since_ms": row.since_ms,
+        "since": _time(row.since_ms),
+    }
 
 
 def _row(row: Optional[Entry], shown: Optional[Entry]) -> str:

@@ -17,9 +17,11 @@ from nsync.core.catalogue.entries import DidEntry
 from nsync.core.charter.charter import Charter
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
+from nsync.rucio_bridge.parked import Batch
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.comparisons import COMPLETE, INCOMPLETE, NOT_COMPARED, Verdict
+from nsync.store.parked_codes import BatchKind
 from nsync.store.sql.long_keys import key_column
 from nsync.store.sql.queries import is_among
 from nsync.store.transaction import Transaction
@@ -103,7 +105,7 @@ def described(connection: Connection, charter: Charter, wanted: Sequence[Did], v
     return list(_listed(charter, entries, parked_batches(connection, wanted), verdicts))
 
 
-def parked_batches(connection: Connection, wanted: Sequence[Did]) -> dict[Did, str]:
+def parked_batches(connection: Connection, wanted: Sequence[Did]) -> dict[Did, Batch]:
     """Returns the batch of each of a few DIDs that is parked."""
     keys = sorted(map(key_column, wanted))
     return _batches(connection, is_among(connection, _PARKED.key, keys)) if keys else {}
@@ -114,7 +116,9 @@ def can_be_stored(text: str) -> bool:
     return re.search("[\0\ud800-\udfff]", text) is None
 
 
-def _pages(catalogue: Catalogue, scope: str, wanted: DidFilter) -> Iterator[tuple[dict[Did, DidEntry], dict[Did, str]]]:
+def _pages(
+    catalogue: Catalogue, scope: str, wanted: DidFilter
+) -> Iterator[tuple[dict[Did, DidEntry], dict[Did, Batch]]]:
     """Yields the wanted DIDs of one scope with their entries, and the batch of each one that is
     parked."""
     kinds = _DID.type.is_not(None) if wanted.everything else _DID.type.in_(("C", "D"))
@@ -132,18 +136,18 @@ def _pages(catalogue: Catalogue, scope: str, wanted: DidFilter) -> Iterator[tupl
         )
 
 
-def _batches(connection: Connection, condition: ColumnElement[bool]) -> dict[Did, str]:
-    rows = connection.execute(select(_PARKED.scope, _PARKED.name, _PARKED.batch).where(condition))
-    return {Did(scope, name): batch for scope, name, batch in rows}
+def _batches(connection: Connection, condition: ColumnElement[bool]) -> dict[Did, Batch]:
+    rows = connection.execute(select(_PARKED.scope, _PARKED.name, _PARKED.batch, _PARKED.kind).where(condition))
+    return {Did(scope, name): Batch.stored(batch, BatchKind(kind)) for scope, name, batch, kind in rows}
 
 
 def _listed(
-    charter: Charter, entries: Mapping[Did, DidEntry], batches: Mapping[Did, str], verdicts: Verdicts
+    charter: Charter, entries: Mapping[Did, DidEntry], batches: Mapping[Did, Batch], verdicts: Verdicts
 ) -> Iterator[ListedDid]:
     found = verdicts(entries)
     for did, entry in entries.items():
         verdict, batch, home = found.get(did, _UNCHECKED), batches.get(did), charter.home(did.scope)
-        here = verdict.state if batch is None else HIDDEN if batch.startswith(schema.HIDDEN) else PARKED
+        here = verdict.state if batch is None else HIDDEN if batch.kind is BatchKind.HIDDEN else PARKED
         name, kind = None if home is None else home.name, TYPES[entry.identity.type]
         yield ListedDid(did, kind, entry.opendata, name, entry.origin, here, verdict.cause, verdict.text)
 

@@ -173,6 +173,7 @@ def _peers(
             or peer_progress(connection, log.branches, authors, record.heads).state != "behind"
         )
         word = record.compared
+        parked, parked_code = (None, "") if word is None else word.parked_of(me.name)
         since_ms = record.since_ms if record.failures else None
         yield PeerSummary(
             record.name,
@@ -183,7 +184,8 @@ def _peers(
             unreached=record.unreached,
             is_old=record.version == "",
             compared=word if word is not None and word.applied == digest and not word.pending else None,
-            parked=next((one for one in (word.parked if word else ()) if one[0].startswith(f"{me.name} ")), None),
+            parked=parked,
+            parked_code=parked_code,
         )
 
 
@@ -229,6 +231,8 @@ class PeerSummary(NamedTuple):
     """Says what it has found, if it has applied the same logs as this instance and compared all."""
     parked: Optional[tuple[str, str]] = None
     """Holds the newest batch of this instance that it has parked, with the reason."""
+    parked_code: str = ""
+    """The code of that reason; empty if the peer has sent none."""
 
 
 class InstanceSummary(NamedTuple):

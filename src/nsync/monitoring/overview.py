@@ -27,10 +27,11 @@ from nsync.preservation.copies import report as copy_list
 from nsync.preservation.copies.report import CopySpread
 from nsync.preservation.copies.staleness import Doubts
 from nsync.rucio_bridge import parked
-from nsync.rucio_bridge.completeness.causes import FIX_UNREADABLE_HERE
+from nsync.rucio_bridge.completeness.causes import FIX_UNREADABLE_HERE, first_reason
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.store import comparisons, schema, withheld
 from nsync.store.comparisons import Verdict
+from nsync.store.parked_codes import ReasonCode
 from nsync.store.sql.long_keys import key_in
 
 
@@ -85,7 +86,7 @@ CAUSES = {
 must act at which it is incomplete."""
 
 _PARKED = schema.parked.c
-_IS_A_CAUSE = _PARKED.is_cause & ~_PARKED.batch.endswith(parked.LEFT) & ~_PARKED.batch.startswith(schema.HIDDEN)
+
 """Selects the facts that this Rucio cannot take, without those that are kept or hidden."""
 
 _CAUSE_OF_CHECK = {"outside-prefixes": comparisons.WITHHELD}
@@ -202,10 +203,10 @@ class _Grouping:
 
     def _parked(self) -> None:
         command = CHECKS["parked"].fix
-        query = select(schema.parked).where(_IS_A_CAUSE).order_by(_PARKED.since_ms, _PARKED.batch, _PARKED.key)
+        query = select(schema.parked).where(parked.DOES_NOT_FIT).order_by(_PARKED.since_ms, _PARKED.batch, _PARKED.key)
         rows = self.tx.connection.execute(query.limit(READ_MAX + 1)).all() if self.counts["parked"] else []
         for row in rows[:READ_MAX]:
-            who = waiting.who_can_unpark(row.batch, row.reason, self.me)
+            who = waiting.who_can_unpark(row.batch, ReasonCode(row.code), self.me)
             kind = ProblemKind("parked", who, "Parked: this Rucio cannot take it", command)
             case = _case(key_in(row), [("reason", row.reason), ("changeset", row.batch)])
             self._add(kind, case, row.reason, row.reason, row.batch)
@@ -231,7 +232,7 @@ class _Grouping:
         batches = did_list.parked_batches(self.tx.connection, [did for did, _ in found])
         for did, verdict in found:
             self.covered.add("incomplete")
-            self._incomplete(did, self.me, verdict, batches.get(did, ""))
+            self._incomplete(did, self.me, verdict, batches[did].name if did in batches else "")
         self._leave_out(self.counts["incomplete"] - len(found), "incomplete here", CHECKS["incomplete"].fix)
 
     def _incomplete_at_peers(self) -> None:
@@ -249,7 +250,7 @@ class _Grouping:
         instance must act. If there is none, it becomes a case."""
         words, is_for_home = CAUSES.get(verdict.cause, (verdict.cause, False))
         home = home_instances(self.tx.charter, did.scope) if is_for_home and verdict.fix != FIX_UNREADABLE_HERE else []
-        who, marks = tuple(home or [instance]), (str(did), _first_reason(verdict), verdict.fix, batch)
+        who, marks = tuple(home or [instance]), (str(did), first_reason(verdict), verdict.fix, batch)
         causes = [self.causes.get((verdict.cause, mark)) for mark in marks if mark and (home or instance == self.me)]
         case = next(filter(None, [*causes, *(self.tasks.get((name, str(did))) for name in who)]), None)
         if case is None:
@@ -272,10 +273,6 @@ class _Grouping:
         for (code, who), its in by_kind.items():
             cases = {one.text: Case("", [("", one.text)], command=one.command) for one in its}
             self.groups[ProblemKind(code, who, CHECKS[code].words(sum(one.things for one in its)))] = cases
-
-
-def _first_reason(verdict: Verdict) -> str:
-    return verdict.text.removeprefix("parked: ").partition(" (and ")[0]
 
 
 def _case(key: Key, lines: Sequence[tuple[str, str]]) -> Case:

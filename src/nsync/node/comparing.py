@@ -7,7 +7,7 @@ import asyncio
 import logging
 import math
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from functools import partial
 from typing import Optional
 
@@ -21,7 +21,7 @@ from nsync.instance.jobs import Job, JobThreads, OnError, Pause
 from nsync.node.working import Working
 from nsync.preservation.copies import job as counting
 from nsync.preservation.copies import tables as copies
-from nsync.rucio_bridge import failures, parked
+from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.comparer import COLLECTIONS_MAX
@@ -30,6 +30,7 @@ from nsync.rucio_bridge.tables.scope_names import swapped
 from nsync.rucio_bridge.worker import IDLE
 from nsync.store import comparisons
 from nsync.store.logs import progress
+from nsync.store.parked_codes import POLICIES
 from nsync.store.sql import single_statements
 from nsync.store.sql.transactions import reading
 from nsync.store.transaction import Transaction
@@ -46,8 +47,6 @@ HOLDS_S_MAX = 300.0
 
 REASON_CHARS_MAX = 300
 """Says how much of the reason of a parked batch a peer is told."""
-_FOR_AUTHORS = ("must change it", "must correct the replica", "the schema here must allow it")
-"""Says how the reasons end that ask the author to act."""
 
 
 class Comparing:
@@ -196,21 +195,21 @@ def word_of(connection: Connection, charter: Charter, tally: Optional[comparison
     tally = tally or comparisons.tally(connection)
     is_busy = progress.has_work(connection) or bool(audit.pending(connection))
     examples = comparisons.incomplete(connection, EXAMPLES_MAX) if tally.faulty else ()
+    causes = _newest_parked(connection, charter)
     return PeerWord(
         applied=heads_digest(Transaction(connection, charter).stored_heads()),
         pending=max(tally.due, 1) if is_busy else tally.due,
         uncompared=tally.unstated + tally.hidden,
         incomplete=tally.faulty,
         examples=tuple((str(did), verdict.cause) for did, verdict in examples),
-        parked=tuple(_parked(connection, charter)),
+        parked=tuple((cause.changeset, cause.reason_for_peers[:REASON_CHARS_MAX]) for cause in causes),
+        parked_codes=tuple((cause.changeset, cause.code.value) for cause in causes if POLICIES[cause.code].is_public),
     )
 
 
-def _parked(connection: Connection, charter: Charter) -> Iterator[tuple[str, str]]:
-    """Yields the newest parked batch of each instance. Most reasons name private things of this
-    Rucio, so only errors, and what the author must change, are told."""
-    names = [one.name for one in charter.instances] if parked.newest_cause(connection) is not None else []
-    for one in filter(None, (parked.newest_cause(connection, name) for name in names)):
-        is_told = one.reason.startswith((failures.REFUSED, failures.UNEXPECTED)) or one.reason.endswith(_FOR_AUTHORS)
-        reason = one.reason if is_told else f"{one.fact} does not fit into that Rucio"
-        yield parked.changeset_name(one.batch), reason[:REASON_CHARS_MAX]
+def _newest_parked(connection: Connection, charter: Charter) -> list[parked.ParkedFact]:
+    """Returns for each instance the newest of its facts that do not fit here."""
+    if parked.newest_cause(connection) is None:
+        return []
+    causes = (parked.newest_cause(connection, instance.name) for instance in charter.instances)
+    return [cause for cause in causes if cause is not None]

@@ -241,26 +241,30 @@ class Bridge:
         After `ms_max` it stops. The next call goes on from there.
         """
         with self.database.quick_read() as tx:
-            names = parked.batches(tx.session) + [RECORD_IDS] * bool(without_their_number(tx.connection))
-            names += [KEEPINGS] * bool(containers.keepings(tx.connection))
+            batches = parked.batches(tx.session)
+            if without_their_number(tx.connection):
+                batches.append(parked.Batch(RECORD_IDS))
+            if containers.keepings(tx.connection):
+                batches.append(parked.Batch(KEEPINGS))
         began, released = time.monotonic(), 0
         mine: list[Applied] = []
-        for name in sorted(names, key=lambda name: (name <= self._retried, name)):
+        for batch in sorted(batches, key=lambda batch: (batch.name <= self._retried, batch.name)):
             if (time.monotonic() - began) * 1000 > ms_max:
                 break
-            self._retried = name
-            published, is_released = self._retry(name, now_ms)
+            self._retried = batch.name
+            published, is_released = self._retry(batch, now_ms)
             mine += published
-            released += is_released
-        return WorkReport(count_ops(mine), tuple(mine), (time.monotonic() - began) * 1000 if names else 0.0, released)
+            if is_released:
+                released += 1
+        return WorkReport(count_ops(mine), tuple(mine), (time.monotonic() - began) * 1000 if batches else 0.0, released)
 
     @retried
-    def _retry(self, name: str, now_ms: int) -> tuple[Sequence[Applied], bool]:
+    def _retry(self, batch: parked.Batch, now_ms: int) -> tuple[Sequence[Applied], bool]:
         with self.database.writing_rucio() as tx:
-            if not self.database.is_known(tx) or not self._commands.is_worth_a_retry(tx, name, now_ms):
+            if not self.database.is_known(tx) or not self._commands.is_worth_a_retry(tx, batch, now_ms):
                 return (), False
             mine = self.publisher.publish(tx, now_ms)
-        return mine, self.publisher.merge(lambda tx: self._commands.retry(tx, name, now_ms), now_ms, mine)
+        return mine, self.publisher.merge(lambda tx: self._commands.retry(tx, batch, now_ms), now_ms, mine)
 
     # ---- what an operator asks for (`operations.commands`)
 

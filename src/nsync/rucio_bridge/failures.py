@@ -14,13 +14,11 @@ from sqlalchemy import exc
 
 from nsync.core.namespace.keys import Fact
 from nsync.errors import CharterChanged, DamagedSegment, NsyncError
+from nsync.store.parked_codes import Reason, ReasonCode
 from nsync.store.sql.transactions import StaleSnapshot, is_conflict, is_lock_timeout
 
 REASON_CHARS_MAX = 500
 """Says how much of the text of an error goes into a reason."""
-
-REFUSED, UNEXPECTED = "Rucio refused the rows", "an unexpected error ended the writing of the rows"
-"""Says how the reasons for errors begin."""
 
 
 class RowsInUse(NsyncError):
@@ -72,12 +70,13 @@ def first_line(error: BaseException) -> str:
     return text if text.isprintable() else ascii(text)
 
 
-def reason_for(error: BaseException) -> str:
+def reason_for(error: BaseException) -> Reason:
     """Returns the reason with which an error parks."""
     text = first_line(error)
     if isinstance(error, (exc.DBAPIError, OverflowError, RucioException)):
-        return f"{REFUSED}: {text}"
-    return f"{UNEXPECTED}: {type(error).__name__}: {text}; please report it, with the log of the node"
+        return Reason(ReasonCode.ERROR, f"Rucio refused the rows: {text}")
+    text = f"an unexpected error ended the writing of the rows: {type(error).__name__}: {text}"
+    return Reason(ReasonCode.ERROR, f"{text}; please report it, with the log of the node")
 
 
 def _is_unavailable(error: BaseException) -> bool:

@@ -9,79 +9,78 @@ partially, each of its facts waits alone, and holds up only the facts that depen
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from enum import Enum
 from typing import Any, NamedTuple, Optional
 
 from sqlalchemy import ColumnElement, Connection, Row, case, delete, func, insert, select, update
 from sqlalchemy.orm import Session
 
-from nsync.core.namespace.keys import Attachment, Attribute, Did, Fact, Key, key_bytes
+from nsync.core.namespace.keys import Attachment, Attribute, Did, Fact, Key, Rse, key_bytes
 from nsync.errors import ConfigError
 from nsync.store import schema
 from nsync.store.catalogue.changes import PART_FACTS, Changes
+from nsync.store.parked_codes import POLICIES, BatchKind, Reason, ReasonCode
 from nsync.store.sql import query_cache
 from nsync.store.sql.long_keys import key_column, key_columns, key_in, name_column, prefix_bytes
 from nsync.store.sql.queries import chunks, is_among
 
 _PARKED = schema.parked.c
-_IS_HIDDEN = _PARKED.batch.startswith(schema.HIDDEN) & _PARKED.is_cause
+_IS_KEPT = _PARKED.kind == BatchKind.KEPT.value
+_IN_HIDDEN_BATCH = _PARKED.kind == BatchKind.HIDDEN.value
+_IS_HIDDEN = _IN_HIDDEN_BATCH & _PARKED.is_cause
+_WAITS_ALONE = (_PARKED.kind == BatchKind.PARTIAL.value) | _IN_HIDDEN_BATCH
+DOES_NOT_FIT: ColumnElement[bool] = _PARKED.is_cause & ~_IS_KEPT & ~_IN_HIDDEN_BATCH
+"""The condition for facts that have a reason of their own, and are neither hidden nor kept."""
+
 BATCH_CHARS_MAX = 100
 """Says how much of the name of a hidden DID is in the name of its batch, which has 128
 characters."""
 
-LEFT = " left"
-"""Ends the name of a batch of facts that left the namespace and stay in this Rucio. They wait apart
-from the rest of their changeset."""
-REST = " rest"
-"""Ends the name of a batch that was accepted partially."""
+_AFFIXES = {
+    BatchKind.WHOLE: ("", ""),
+    BatchKind.PARTIAL: ("", " rest"),
+    BatchKind.KEPT: ("", " left"),
+    BatchKind.HIDDEN: ("hidden: ", " rest"),
+}
+"""What stands before and after the changeset in the name of a batch. Names are stored and typed
+into commands, so these never change."""
+_OF_RSE = " RSE "
 
-
-HIDDEN_REASON = "the operator hides it here; 'nsync did unhide' shows it again"
-
-
-class BatchKind(Enum):
-    """Says how the facts of a batch wait. The value ends the name of the batch."""
-
-    KEPT = LEFT
-    """They left the namespace, and stay until nothing here needs them."""
-    PARTIAL = REST
-    """Each one waits alone."""
-    WHOLE = ""
-    """They are written together, or not at all."""
+_HIDDEN = Reason(ReasonCode.HIDDEN, "the operator hides it here; 'nsync did unhide' shows it again")
 
 
 class Batch(NamedTuple):
     """Identifies a batch. The table and the commands have its `name`."""
 
     changeset: str
-    """Holds the name of the changeset, or of what else has changed the entries."""
-    kind: BatchKind
+    """The name of the changeset, or of what else has changed the entries."""
+    kind: BatchKind = BatchKind.WHOLE
 
     @classmethod
-    def named(cls, name: str) -> Batch:
-        """Returns the batch with this name."""
-        kind = next(kind for kind in BatchKind if name.endswith(kind.value))
-        return cls(name.removesuffix(kind.value), kind)
+    def stored(cls, name: str, kind: BatchKind) -> Batch:
+        """Returns the batch that has this name and kind in the table."""
+        prefix, suffix = _AFFIXES[kind]
+        return cls(name.removeprefix(prefix).removesuffix(suffix), kind)
 
     @property
     def name(self) -> str:
         """Returns the name as it is stored and printed."""
-        return self.changeset + self.kind.value
+        prefix, suffix = _AFFIXES[self.kind]
+        return prefix + self.changeset + suffix
 
     def as_kind(self, kind: BatchKind) -> Batch:
         """Returns another batch of the same changeset."""
         return self._replace(kind=kind)
 
 
-def changeset_name(batch: str) -> str:
-    """Returns the name of the changeset that a batch belongs to."""
-    return Batch.named(batch).changeset
+def batch_of_rse(rse: Rse) -> Batch:
+    """Returns the batch in which a foreign RSE waits with its replicas. Like the name of a
+    changeset, its name begins with that of the instance."""
+    return Batch(f"{rse.instance}{_OF_RSE}{rse.rse}"[:BATCH_CHARS_MAX], BatchKind.PARTIAL)
 
 
-def batch_of_rse(rse: Fact) -> str:
-    """Returns the name of the batch in which a foreign RSE waits with its replicas. Like that of a
-    changeset, it begins with the name of the instance."""
-    return f"{rse[1]} RSE {rse[2]}"[:BATCH_CHARS_MAX] + REST
+def waits_for(fact: Fact, which: str) -> Reason:
+    """Returns the reason of a fact that only waits for `fact`. `which` says why that one waits."""
+    return Reason(ReasonCode.WAITS, f"waits for {fact}, which {which}")
 
 
 class ParkedFact(NamedTuple):
@@ -93,6 +92,18 @@ class ParkedFact(NamedTuple):
     is_cause: bool
     """Tells whether the fact itself does not fit. Otherwise it only waits for another fact."""
     since_ms: int
+    code: ReasonCode
+    kind: BatchKind
+
+    @property
+    def changeset(self) -> str:
+        """Returns the name of the changeset that its batch belongs to."""
+        return Batch.stored(self.batch, self.kind).changeset
+
+    @property
+    def reason_for_peers(self) -> str:
+        """Returns the reason as far as other instances may know it."""
+        return self.reason if POLICIES[self.code].is_public else f"{self.fact} does not fit into that Rucio"
 
 
 class ParkedBatch(NamedTuple):
@@ -102,6 +113,7 @@ class ParkedBatch(NamedTuple):
     causes: int
     """Says how many of the facts do not fit themselves."""
     since_ms: int
+    kind: BatchKind
 
 
 def among(session: Session, wanted: Collection[Key], had_row: tuple[bool, ...] = (True, False)) -> set[Key]:
@@ -119,23 +131,25 @@ def among(session: Session, wanted: Collection[Key], had_row: tuple[bool, ...] =
 
 
 def reasons(connection: Connection, wanted: Collection[Fact]) -> dict[Fact, str]:
-    """Returns the reasons of those of `wanted` that are parked."""
-    found: dict[Fact, str] = {}
+    """Returns the text of the reason for those of `wanted` that are parked."""
+    return {fact: reason.text for fact, reason in coded_reasons(connection, wanted).items()}
+
+
+def coded_reasons(connection: Connection, wanted: Collection[Fact], *only: ColumnElement[bool]) -> dict[Fact, Reason]:
+    """Returns the reasons of those of `wanted` that are parked, and meet the conditions `only`."""
+    found: dict[Fact, Reason] = {}
     for chunk in chunks(sorted(map(key_column, wanted))):
-        rows = connection.execute(
-            select(_PARKED.key, _PARKED.whole, _PARKED.reason).where(is_among(connection, _PARKED.key, chunk))
-        )
-        found.update({_fact(row): row.reason for row in rows})
+        query = select(_PARKED.key, _PARKED.whole, _PARKED.code, _PARKED.reason)
+        for row in connection.execute(query.where(is_among(connection, _PARKED.key, chunk), *only)):
+            found[_fact(row)] = Reason(ReasonCode(row.code), row.reason)
     return found
 
 
-def hidden(session: Session, wanted: Collection[Did]) -> dict[Fact, str]:
+def hidden(session: Session, wanted: Collection[Did]) -> dict[Fact, Reason]:
     """Returns those of `wanted` that the operator hides, with the reason."""
-    found: dict[Fact, str] = {}
-    for chunk in chunks(sorted(map(key_column, wanted)) if wanted and hides_any(session) else ()):
-        rows = session.execute(select(_PARKED.key, _PARKED.whole).where(_among(session, chunk), _IS_HIDDEN))
-        found.update((_fact(row), HIDDEN_REASON) for row in rows)
-    return found
+    if not wanted or not hides_any(session):
+        return {}
+    return coded_reasons(session.connection(), wanted, _IS_HIDDEN)
 
 
 def hides_any(session: Session) -> bool:
@@ -167,15 +181,25 @@ def waiting_alone(session: Session, wanted: Collection[Fact]) -> set[Fact]:
     """Returns those of `wanted` that are parked alone, since their batch was accepted partially."""
     found: set[Fact] = set()
     for chunk in chunks(sorted(map(key_column, wanted))):
-        query = select(_PARKED.key, _PARKED.whole).where(_among(session, chunk), _PARKED.batch.endswith(REST))
+        query = select(_PARKED.key, _PARKED.whole).where(_among(session, chunk), _WAITS_ALONE)
         found |= set(map(_fact, session.execute(query)))
     return found
 
 
-def batches(session: Session) -> list[str]:
-    """Returns the names of all batches that are tried again, so not what the operator hides."""
-    names = select(_PARKED.batch).where(~_PARKED.batch.startswith(schema.HIDDEN)).distinct()
-    return list(session.execute(names.order_by(_PARKED.batch)).scalars())
+def batches(session: Session) -> list[Batch]:
+    """Returns all batches that are tried again, so not what the operator hides."""
+    query = select(_PARKED.batch, _PARKED.kind).where(~_IN_HIDDEN_BATCH).distinct().order_by(_PARKED.batch)
+    return [Batch.stored(name, BatchKind(kind)) for name, kind in session.execute(query)]
+
+
+def waiting_rse(session: Session, batch: Batch) -> Optional[ParkedFact]:
+    """Returns the RSE whose batch this is, if nothing else in it has a reason of its own."""
+    if _OF_RSE not in batch.changeset:  # this only saves the query
+        return None
+    causes = list(listing(session, batch.name, causes=True))
+    if len(causes) == 1 and isinstance(rse := causes[0].fact, Rse) and batch_of_rse(rse) == batch:
+        return causes[0]
+    return None
 
 
 def list_batch(session: Session, batch: str, changes: Changes) -> int:
@@ -200,34 +224,34 @@ def listing(session: Session, batch: Optional[str] = None, causes: Optional[bool
 def first_attachment(connection: Connection, parent: Did) -> Optional[ParkedFact]:
     """Returns one of the parked attachments to `parent`; None if there is none."""
     low = key_column(Attachment(parent, parent))[: prefix_bytes(parent)]
-    is_in = (_PARKED.key >= low) & (_PARKED.key < low + b"\xff") & ~_PARKED.batch.endswith(LEFT)
+    is_in = (_PARKED.key >= low) & (_PARKED.key < low + b"\xff") & ~_IS_KEPT
     row = connection.execute(select(schema.parked).where(is_in).order_by(_PARKED.key).limit(1)).first()
-    return None if row is None else ParkedFact(_fact(row), row.batch, row.reason, row.is_cause, row.since_ms)
+    return None if row is None else _parked_fact(row)
 
 
 def kept(session: Session) -> Iterator[ParkedFact]:
     """Yields the facts that left the namespace and stay in this Rucio, the oldest first."""
-    return _listing(session, _PARKED.batch.endswith(LEFT))
+    return _listing(session, _IS_KEPT)
 
 
 def count_kept(connection: Connection) -> int:
     """Returns how many facts left the namespace and stay in this Rucio."""
-    return connection.execute(select(func.count()).where(_PARKED.batch.endswith(LEFT))).scalar_one()
+    return connection.execute(select(func.count()).where(_IS_KEPT)).scalar_one()
 
 
 def newest_cause(connection: Connection, instance: Optional[str] = None) -> Optional[ParkedFact]:
     """Returns the fact that was parked last for a reason of its own, of all changesets or of those
     of `instance`. It leaves out what is hidden, and what only stays."""
-    wanted = [_PARKED.is_cause, ~_PARKED.batch.endswith(LEFT), ~_PARKED.batch.startswith(schema.HIDDEN)]
+    wanted = [DOES_NOT_FIT]
     wanted += [] if instance is None else [_PARKED.batch.startswith(f"{instance} ", autoescape=True)]
     query = select(schema.parked).where(*wanted).order_by(_PARKED.since_ms.desc(), _PARKED.key).limit(1)
     row = connection.execute(query).first()
-    return None if row is None else ParkedFact(_fact(row), row.batch, row.reason, row.is_cause, row.since_ms)
+    return None if row is None else _parked_fact(row)
 
 
 def first_kept(connection: Connection, most: int) -> list[str]:
     """Returns the reasons of the first facts that left the namespace and stay in this Rucio."""
-    query = select(_PARKED.reason).where(_PARKED.batch.endswith(LEFT)).order_by(_PARKED.key).limit(most)
+    query = select(_PARKED.reason).where(_IS_KEPT).order_by(_PARKED.key).limit(most)
     return list(connection.execute(query).scalars())
 
 
@@ -242,23 +266,23 @@ def _listing(
 ) -> Iterator[ParkedFact]:
     query = select(schema.parked).where(*wanted).order_by(*first, _PARKED.since_ms, _PARKED.batch, _PARKED.key)
     for row in session.execute(query.execution_options(yield_per=PART_FACTS)):
-        yield ParkedFact(_fact(row), row.batch, row.reason, row.is_cause, row.since_ms)
+        yield _parked_fact(row)
 
 
 def summary(session: Session) -> dict[str, ParkedBatch]:
     """Returns all batches by name, the oldest first."""
     since = func.min(_PARKED.since_ms)
-    query = select(_PARKED.batch, func.count(), func.sum(case((_PARKED.is_cause, 1), else_=0)), since).group_by(
-        _PARKED.batch
-    )
-    return {batch: ParkedBatch(*rest) for batch, *rest in session.execute(query.order_by(since, _PARKED.batch))}
+    cause_count = func.sum(case((_PARKED.is_cause, 1), else_=0))
+    query = select(_PARKED.batch, func.count(), cause_count, since, func.min(_PARKED.kind)).group_by(_PARKED.batch)
+    rows = session.execute(query.order_by(since, _PARKED.batch))
+    return {name: ParkedBatch(facts, causes, since_ms, BatchKind(kind)) for name, facts, causes, since_ms, kind in rows}
 
 
 def park(
     session: Session,
-    batch: str,
+    batch: Batch,
     facts: Collection[Fact],
-    problems: Mapping[Fact, str],
+    problems: Mapping[Fact, Reason],
     now_ms: int,
     had_row: Collection[Fact] = (),
     waiting: Collection[Fact] = (),
@@ -268,34 +292,27 @@ def park(
     `problems` says why facts do not fit; the other facts wait for the first of these. Those in
     `waiting` only wait for another fact.
     """
-    first = min(problems, key=key_bytes)
-    texts = {fact: problems.get(fact, f"waits for {first}, which came with it") for fact in facts}
-    if texts == reasons(session.connection(), facts):
+    with_the_first = waits_for(min(problems, key=key_bytes), "came with it")
+    reason_of = {fact: problems.get(fact, with_the_first) for fact in facts}
+    if reason_of == coded_reasons(session.connection(), facts):
         return False
-    _put(session, batch, texts, now_ms, had_row, problems.keys() - set(waiting))
+    _put(session, batch, reason_of, now_ms, had_row, problems.keys() - set(waiting))
     return True
 
 
 def park_each(
     session: Session,
-    batch: str,
-    problems: Mapping[Fact, str],
+    batch: Batch,
+    problems: Mapping[Fact, Reason],
     now_ms: int,
     had_row: Collection[Fact] = (),
     waiting: Collection[Fact] = (),
 ) -> bool:
     """Parks each fact alone, for its own reason. Tells whether anything is new in that."""
-    known = reasons(session.connection(), waiting_alone(session, problems))
+    known = coded_reasons(session.connection(), waiting_alone(session, problems))
     changed = {fact: reason for fact, reason in problems.items() if known.get(fact) != reason}
     if changed:
-        _put(
-            session,
-            Batch.named(batch).as_kind(BatchKind.PARTIAL).name,
-            changed,
-            now_ms,
-            had_row,
-            changed.keys() - set(waiting),
-        )
+        _put(session, batch.as_kind(BatchKind.PARTIAL), changed, now_ms, had_row, changed.keys() - set(waiting))
     return bool(changed)
 
 
@@ -303,18 +320,19 @@ def accept(session: Session, batch: str) -> int:
     """Accepts `batch` partially: each of its facts waits alone from now on, and the next retry
     writes those that fit. Returns how many there are. Raises ConfigError if there is nothing to
     accept."""
-    facts = count(session, batch)
-    if not facts or Batch.named(batch).kind is not BatchKind.WHOLE:
-        raise ConfigError(why_not_accepted(batch, facts))
-    session.execute(
-        update(schema.parked).where(_PARKED.batch == batch).values(batch=Batch(batch, BatchKind.PARTIAL).name)
-    )
-    return facts
+    query = select(func.count(), func.min(_PARKED.kind)).where(_PARKED.batch == batch)
+    facts, kind = session.execute(query).tuples().one()
+    if not facts:
+        raise ConfigError(f"nothing is parked as {batch!r}; 'nsync conflict list' has the names of what is")
+    if BatchKind(kind) is not BatchKind.WHOLE:
+        raise ConfigError(why_not_accepted(batch, BatchKind(kind)))
+    _make_partial(session, Batch(batch))
+    return int(facts)
 
 
 def hide(session: Session, did: Did, links: Collection[Fact], now_ms: int) -> None:
     """Parks `did` until `unhide`, with the attachments, constituents and replicas that need it."""
-    reasons = {did: HIDDEN_REASON, **{link: f"waits for {did}, which is hidden here" for link in links}}
+    reasons = {did: _HIDDEN, **dict.fromkeys(links, waits_for(did, "is hidden here"))}
     _put(session, _hiding_batch(did), reasons, now_ms, (), {did})
 
 
@@ -322,21 +340,23 @@ def unhide(session: Session, did: Did) -> bool:
     """Lets the next retry write `did` and what needs it. Tells whether it was hidden."""
     if not hidden(session, [did]):
         return False
-    batch = _hiding_batch(did)
-    shown = update(schema.parked).where(_PARKED.batch == batch)
-    session.execute(shown.values(batch=batch.removeprefix(schema.HIDDEN)))
+    _make_partial(session, _hiding_batch(did))
     return True
 
 
-def _hiding_batch(did: Did) -> str:
-    return f"{schema.HIDDEN}{str(did)[:BATCH_CHARS_MAX]}{REST}"
+def _hiding_batch(did: Did) -> Batch:
+    return Batch(str(did)[:BATCH_CHARS_MAX], BatchKind.HIDDEN)
 
 
-def why_not_accepted(batch: str, count: int) -> str:
-    """Says why `batch` cannot be accepted partially."""
-    if not count:
-        return f"nothing is parked as {batch!r}; 'nsync conflict list' has the names of what is"
-    if Batch.named(batch).kind is BatchKind.PARTIAL:
+def _make_partial(session: Session, batch: Batch) -> None:
+    partial = batch.as_kind(BatchKind.PARTIAL)
+    rows = update(schema.parked).where(_PARKED.batch == batch.name)
+    session.execute(rows.values(batch=partial.name, kind=partial.kind.value))
+
+
+def why_not_accepted(batch: str, kind: BatchKind) -> str:
+    """Says why a batch that does not wait as a whole cannot be accepted partially."""
+    if kind is not BatchKind.KEPT:
         return f"{batch!r} is accepted already: the node writes what fits, every 30 s"
     return (
         f"{batch!r} left the shared namespace and stays here until nothing here needs it any more (see its reasons);"
@@ -346,25 +366,27 @@ def why_not_accepted(batch: str, count: int) -> str:
 
 def _put(
     session: Session,
-    batch: str,
-    texts: Mapping[Fact, str],
+    batch: Batch,
+    reason_of: Mapping[Fact, Reason],
     now_ms: int,
     had_row: Collection[Fact],
     causes: Collection[Fact],
 ) -> None:
-    release(session, texts.keys())
+    release(session, reason_of.keys())
     rows = [
         {
             **dict(zip(("key", "whole"), key_columns(fact))),
             "scope": fact.scope if isinstance(fact, Did) else None,
             "name": name_column(fact.name) if isinstance(fact, Did) else None,
-            "batch": batch,
-            "reason": texts[fact],
+            "batch": batch.name,
+            "kind": batch.kind.value,
+            "reason": reason_of[fact].text,
+            "code": reason_of[fact].code.value,
             "is_cause": fact in causes,
             "since_ms": now_ms,
             "had_row": fact in had_row,
         }
-        for fact in sorted(texts, key=key_bytes)
+        for fact in sorted(reason_of, key=key_bytes)
     ]
     session.execute(insert(schema.parked), rows)
 
@@ -381,6 +403,11 @@ def _is_empty(session: Session) -> bool:
 
 def _among(session: Session, keys: Sequence[bytes]) -> ColumnElement[bool]:
     return is_among(session.connection(), _PARKED.key, keys)
+
+
+def _parked_fact(row: Row[Any]) -> ParkedFact:
+    code, kind = ReasonCode(row.code), BatchKind(row.kind)
+    return ParkedFact(_fact(row), row.batch, row.reason, row.is_cause, row.since_ms, code, kind)
 
 
 def _fact(row: Row[Any]) -> Fact:

@@ -9,6 +9,8 @@ from nsync.rucio_bridge.capture import polling, triggers
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.host import rows_release
 from nsync.rucio_bridge.materialise.materialise import Materialise
+from nsync.rucio_bridge.parked import Batch
+from nsync.store.parked_codes import BatchKind, Reason
 from nsync.store.sql.transactions import StaleSnapshot
 
 LOG = logging.getLogger(__name__)
@@ -24,25 +26,34 @@ class RowWriter:
         self._clashed: set[str] = set()
         """Holds the batches whose rows met rows that Rucio had committed since their transaction
         began. They are tried again."""
-        self._failed: dict[str, str] = {}
+        self._failed: dict[str, Reason] = {}
         """Holds the batches that could not even be parked, with the reasons. The next try parks
         them without reading a row."""
 
-    def write(self, tx: RucioTransaction, batch: str, now_ms: int, is_captured: bool = False) -> bool:
+    def write(
+        self,
+        tx: RucioTransaction,
+        changeset: str,
+        now_ms: int,
+        is_captured: bool = False,
+        kind: BatchKind = BatchKind.WHOLE,
+    ) -> bool:
         """Writes the rows of all changed entries, and tells whether all of them are written.
 
         `is_captured`: the changes were just read from the rows here. Raises StaleSnapshot, once for
         each batch, if rows that Rucio committed since this transaction began may prevent it, or if
-        an error has made this transaction useless.
+        an error has made this transaction useless. `kind` is that of a parked batch which is tried
+        again.
         """
         rows_release.note_writing(tx.connection)
+        batch = Batch(changeset, kind).name
         sees_all = batch in self._clashed
-        materialise = Materialise(tx, self._is_new, sees_all, is_captured)
+        materialise = Materialise(tx, self._is_new, sees_all, is_captured, kind=kind)
         with triggers.not_captured(tx.connection):
             try:
                 if (why := self._failed.pop(batch, None)) is not None:
-                    materialise.park_unread(batch, now_ms, why)
-                is_whole = why is None and materialise.run(batch, now_ms)
+                    materialise.park_unread(changeset, now_ms, why)
+                is_whole = why is None and materialise.run(changeset, now_ms)
             except StaleSnapshot:
                 self._clashed.add(batch)
                 raise

@@ -14,6 +14,7 @@ from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.drift import repair
 from nsync.rucio_bridge.drift.compare import OUTRULED, PARKED, UNHEARD, UNPUBLISHED, Comparison, compare_fields
 from nsync.rucio_bridge.tables.rows import matches
+from nsync.store.parked_codes import Reason, ReasonCode
 from tests.support.bridge.drift import diff, repair_all
 from tests.support.databases.filled import (
     AT_CMS,
@@ -249,7 +250,13 @@ def test_what_is_parked_is_counted_and_is_no_drift(cms: Instance) -> None:
     cms.edit(f"UPDATE dids SET project = 'p' {AT} 'd1'")
     with cms.sessions.begin() as session:
         (fact,) = [one.fact for one in diff(cms).differences]
-        parked.park(session, "some changeset", [fact], {fact: "it does not fit"}, cms.now_ms)
+        parked.park(
+            session,
+            parked.Batch("some changeset"),
+            [fact],
+            {fact: Reason(ReasonCode.LOCAL, "it does not fit")},
+            cms.now_ms,
+        )
     found = diff(cms)
     assert found.differences == [] and found.counts[PARKED] == 1
 
@@ -352,7 +359,13 @@ def test_of_private_rows_nothing_is_told_and_of_parked_ones_only_how_many(federa
     assert diff(cms).drifts == {("atlas:d1", "project")}
     (fact,) = [one.fact for one in diff(cms).differences]
     with cms.sessions.begin() as session:
-        parked.park(session, "some changeset", [fact], {fact: "it does not fit"}, cms.now_ms)
+        parked.park(
+            session,
+            parked.Batch("some changeset"),
+            [fact],
+            {fact: Reason(ReasonCode.LOCAL, "it does not fit")},
+            cms.now_ms,
+        )
     assert diff(cms).differences == [] and diff(cms).counts[PARKED] == 1
 
 

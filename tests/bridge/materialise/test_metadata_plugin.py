@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from nsync.rucio_bridge import parked
+from nsync.store.parked_codes import Reason, ReasonCode
 from tests.support.databases.instances import Instance
 from tests.support.databases.rucio_process import ask
 from tests.support.fixed_keys import charter_document
@@ -63,7 +64,9 @@ def test_rucios_core_tells_where_a_did_comes_from_and_nothing_can_be_set(cms: In
     cms.bridge.adopt(charter_document(), cms.now_ms)
     with cms.session() as session:
         fact = next(fact for fact in cms.catalogue() if str(fact) == "atlas:d1.f0")
-        parked.park(session, "some changeset", [fact], {fact: "it does not fit"}, 1)
+        parked.park(
+            session, parked.Batch("some changeset"), [fact], {fact: Reason(ReasonCode.LOCAL, "it does not fit")}, 1
+        )
     found = asked(cms, tmp_path)
     version = found["open"].pop("nsync_version")
     assert version.startswith("atlas ") and version.split()[1].isdecimal()

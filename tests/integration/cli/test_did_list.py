@@ -32,8 +32,8 @@ def store(store_url: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Namespace
         yield opened
 
 
-def park(store: Namespace, *facts: Fact, batch: str = "atlas 1-2") -> None:
-    other = {"batch": batch, "reason": "no room", "is_cause": True, "since_ms": 1, "had_row": False}
+def park(store: Namespace, *facts: Fact, batch: str = "atlas 1-2", kind: str = "whole") -> None:
+    other = {"batch": batch, "kind": kind, "reason": "no room", "is_cause": True, "since_ms": 1, "had_row": False}
     with store.log.engine.begin() as connection:
         rows = [
             {
@@ -57,7 +57,7 @@ def test_open_data_are_listed_with_what_is_missing_here(store: Namespace) -> Non
     shared = [dataset("atlas.x:d"), file("atlas:f", 1), *(attach(name, "atlas:f") for name in names)]
     store.publish(Assert(Did("atlas", "-"), dataset("atlas:-").value), *map(dataset, names), *shared, *public)
     park(store, Did("atlas", "d1"), Attachment(Did("atlas", "d2"), Did("atlas", "f")))
-    park(store, Did("atlas", "d3"), batch="hidden: atlas:d3 rest")
+    park(store, Did("atlas", "d3"), batch="hidden: atlas:d3 rest", kind="hidden")
 
     found = listed(store, DidFilter())
     assert found == {"atlas:d0": COMPLETE, "atlas:d1": PARKED, "atlas:d2": INCOMPLETE, "atlas:d3": HIDDEN}

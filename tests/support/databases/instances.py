@@ -37,6 +37,7 @@ from nsync.rucio_bridge.tables.rows import Rows
 from nsync.signing import verify
 from nsync.store import migrations, schema
 from nsync.store.catalogue.catalogue import Catalogue
+from nsync.store.parked_codes import POLICIES, ReasonCode, code_from_peer
 from nsync.store.sql.queries import chunks
 from nsync.store.sql.transactions import begin_writing, writing
 from nsync.store.transaction import Transaction
@@ -223,7 +224,11 @@ class Instance:
     def parked(self) -> dict[Fact, str]:
         """Returns the facts that are parked here, with the reasons."""
         with self.sessions() as session:
-            return {waiting.fact: waiting.reason for waiting in parked.listing(session)}
+            rows = list(parked.listing(session))
+        for row in rows:
+            expected = row.code if POLICIES[row.code].author_acts else ReasonCode.LOCAL
+            assert code_from_peer("", row.reason) is expected, "a released peer would misread this reason"
+        return {row.fact: row.reason for row in rows}
 
     def written(self, facts: Collection[Fact]) -> dict[Fact, Entry]:
         """Returns the rows of `facts` in Rucio, as entries."""

@@ -6,7 +6,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterable, Sequence
 from enum import IntEnum
-from typing import NamedTuple
+from typing import NamedTuple, Optional
 
 from nsync.core.charter.charter import ID_BYTES, Place
 from nsync.core.log.segment import NO_HASH
@@ -111,6 +111,15 @@ class PeerWord(NamedTuple):
     parked: tuple[tuple[str, str], ...] = ()
     """For each instance of which it has parked something: the name of the newest batch, which
     begins with that of the instance, and the reason as far as others may know it."""
+    parked_codes: tuple[tuple[str, str], ...] = ()
+    """The names of these batches, each with the code of its reason. Older nodes send none."""
+
+    def parked_of(self, instance: str) -> tuple[Optional[tuple[str, str]], str]:
+        """Returns the item of `parked` that concerns `instance`, if any, and its code or ""."""
+        for batch, reason in self.parked:
+            if batch.startswith(f"{instance} "):
+                return (batch, reason), dict(self.parked_codes).get(batch, "")
+        return None, ""
 
 
 def heads_digest(heads: Iterable[Head]) -> bytes:

@@ -3,25 +3,25 @@ although it has left the shared namespace (R5.7, R5.8, R7.6)."""
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterator
 from shlex import quote
 
 from nsync.instance.checks import NAMED_MAX, Fault, Subject
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.keeping.kept_copies import COUNT_MAX, KeptGroup
-
-_FOR_BOTH = re.compile(r"(else \S+ must change it|or the schema here must allow it)$")
-_FOR_THE_AUTHOR = re.compile(r"(must change it|must correct the replica)$")
+from nsync.store.parked_codes import POLICIES, ReasonCode, code_from_peer
 
 
-def who_can_unpark(batch: str, reason: str, instance: str) -> tuple[str, ...]:
+def who_can_unpark(batch: str, code: ReasonCode, instance: str) -> tuple[str, ...]:
     """Returns who can remove the reason for which `instance` has parked a batch: that instance, the
-    author of the batch, or either. The end of the reason says so (materialise/checks.py)."""
-    author = batch.partition(" ")[0]
-    if _FOR_BOTH.search(reason):
-        return tuple(sorted({instance, author}))
-    return (author,) if _FOR_THE_AUTHOR.search(reason) else (instance,)
+    author of the batch, or either."""
+    who = set()
+    if POLICIES[code].operator_acts:
+        who.add(instance)
+    if POLICIES[code].author_acts:
+        author, _, _ = batch.partition(" ")
+        who.add(author)
+    return tuple(sorted(who))
 
 
 def parked_facts(subject: Subject) -> Iterator[Fault]:
@@ -29,7 +29,7 @@ def parked_facts(subject: Subject) -> Iterator[Fault]:
     total = subject.report.found.parked
     if total and (count := total - parked.count_kept(subject.connection)) > 0:
         cause = parked.newest_cause(subject.connection)
-        why = "" if cause is None else f". Last parked: {parked.changeset_name(cause.batch)}: {cause.reason}"
+        why = "" if cause is None else f". Last parked: {cause.changeset}: {cause.reason}"
         yield Fault(f"this Rucio cannot take {count} of the shared facts{why}", things=count)
 
 
@@ -38,8 +38,10 @@ def parked_at_peers(subject: Subject) -> Iterator[Fault]:
     for peer in subject.summary.peers if subject.summary.runs else ():
         if peer.parked is not None:
             batch, reason = peer.parked
-            text = f"{peer.name} has parked {batch}{': ' * bool(reason)}{reason}. There may be more; ask there"
-            yield Fault(text, who=peer.name if who_can_unpark(batch, reason, peer.name) == (peer.name,) else "")
+            what = f"{batch}: {reason}" if reason else batch
+            author_acts = POLICIES[code_from_peer(peer.parked_code, reason)].author_acts
+            text = f"{peer.name} has parked {what}. There may be more; ask there"
+            yield Fault(text, who="" if author_acts else peer.name)
 
 
 def kept_rows(subject: Subject) -> Iterator[Fault]:
@@ -70,12 +72,13 @@ def kept_copies(subject: Subject) -> Iterator[Fault]:
 def _kept(subject: Subject, count_of: Callable[[KeptGroup], int], advice: str) -> Iterator[Fault]:
     groups = [group for group in subject.kept if count_of(group)]
     for group in groups[:NAMED_MAX]:
-        one, count = group.example, count_of(group)
-        others = f" and {'at least ' * (count == COUNT_MAX)}{count - 1} more" if count > 1 else ""
+        file, count = group.example, count_of(group)
+        at_least = "at least " if count == COUNT_MAX else ""
+        others = f" and {at_least}{count - 1} more" if count > 1 else ""
         yield Fault(
-            f"rule {one.rule} of {one.account} keeps {one.did}{others} at {', '.join(one.rses) or 'no RSE'}, which"
-            f" changeset {one.changeset} took out of {one.taken_from}. {advice}",
-            f"nsync did kept {quote(one.rule_did)}",
+            f"rule {file.rule} of {file.account} keeps {file.did}{others} at {', '.join(file.rses) or 'no RSE'}, which"
+            f" changeset {file.changeset} took out of {file.taken_from}. {advice}",
+            f"nsync did kept {quote(file.rule_did)}",
             count,
         )
     if rest := groups[NAMED_MAX:]:

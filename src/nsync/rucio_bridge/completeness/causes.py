@@ -64,6 +64,10 @@ def fix_of_unreadable(tx: RucioTransaction, did: Did) -> str:
     return FIX_UNREADABLE_HERE if is_offered else ""
 
 
+# `first_reason` finds these again in the text of a stored verdict.
+_PARKED, _MORE = "parked: ", " (and "
+
+
 class Example(NamedTuple):
     """Describes the first case of a cause."""
 
@@ -100,9 +104,14 @@ class Causes:
         """Returns the verdict; None if there is no cause."""
         if not self.found:
             return None
-        more = {cause: f" (and {count - 1} more)" if count > 1 else "" for cause, count in self._counts.items()}
+        more = {cause: f"{_MORE}{count - 1} more)" if count > 1 else "" for cause, count in self._counts.items()}
         text = "; ".join(f"{self._examples[cause].text}{more[cause]}" for cause in self.found)
         return Verdict(INCOMPLETE, self.found[0], text, self._examples[self.found[0]].fix, files)
+
+
+def first_reason(verdict: Verdict) -> str:
+    """Returns the first example of a verdict, as the list of parked or withheld facts has it."""
+    return verdict.text.removeprefix(_PARKED).partition(_MORE)[0]
 
 
 class Troubles:
@@ -154,7 +163,7 @@ class Troubles:
         """Adds a difference, with the list that knows more about it."""
         reasons, conflicts = self._parked, self._conflicts
         if fact in reasons:
-            causes.add(codes.PARKED, f"parked: {reasons[fact]}")
+            causes.add(codes.PARKED, f"{_PARKED}{reasons[fact]}")
         elif fact in conflicts:
             causes.add(codes.CONFLICT, f"{text}: {conflicts[fact][0].rule}", conflicts[fact][0].resolve)
         else:

@@ -32,6 +32,7 @@ from nsync.rucio_bridge.tables.metadata import NoJsonEntry, agree
 from nsync.store import comparisons as codes
 from nsync.store import schema, withheld
 from nsync.store.comparisons import COMPLETE, NOT_COMPARED, UNSTATED, Verdict
+from nsync.store.parked_codes import BatchKind, Reason, ReasonCode
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.queries import FEW_ROWS, chunks
 
@@ -84,7 +85,7 @@ class Inspector:
         causes = Causes(root, keeper or tx.me.name)
         if not isinstance(entry, DidEntry) or not is_compared(entry):
             return Inspected(self._only_here(root, causes))
-        waits = parked.reasons(tx.connection, [root]).get(root)
+        waits = parked.coded_reasons(tx.connection, [root]).get(root)
         if row is None or (waits is not None and not parked.among(tx.session, [root], had_row=(True,))):
             causes.add(*_absent(root, waits))
             return Inspected(causes.verdict(0))
@@ -165,7 +166,8 @@ class _Inspection:
     def _find_parked_links(self) -> None:
         for did in sorted(self.collections) if self.suspects != set() else ():
             if (first := parked.first_attachment(self.tx.connection, did)) is not None:
-                self.causes.add(*_absent(first.fact, first.reason, first.batch.startswith(schema.HIDDEN)))
+                reason = Reason(first.code, first.reason)
+                self.causes.add(*_absent(first.fact, reason, is_hidden=first.kind is BatchKind.HIDDEN))
 
     # ---- one pass over the rows
 
@@ -236,13 +238,13 @@ class _Inspection:
         return row.identity, {field: value for field, value in values.items() if value is not None}
 
 
-def _absent(fact: Fact, waits: Optional[str], is_hidden: bool = False) -> tuple[str, str]:
+def _absent(fact: Fact, waits: Optional[Reason], is_hidden: bool = False) -> tuple[str, str]:
     """Returns the cause and the text for a fact that has no row."""
     if waits is None:
         return codes.REMOVED, f"{fact} was removed from this Rucio"
-    if is_hidden or waits == parked.HIDDEN_REASON:
+    if is_hidden or waits.code is ReasonCode.HIDDEN:
         return codes.HIDDEN, f"{fact.child if isinstance(fact, Attachment) else fact} is hidden here"
-    return codes.PARKED, f"{fact} is parked: {waits}"
+    return codes.PARKED, f"{fact} is parked: {waits.text}"
 
 
 def _values(entry: DidEntry) -> dict[str, Any]:

@@ -42,6 +42,7 @@ from nsync.rucio_bridge.tables import archives, metadata, opendata
 from nsync.rucio_bridge.tables.private_values import OF_DRAFTS
 from nsync.rucio_bridge.tables.staging import Stage
 from nsync.store.catalogue.changes import PART_FACTS, ChangedEntries
+from nsync.store.parked_codes import Reason, ReasonCode
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.queries import using_indexes
 
@@ -198,7 +199,8 @@ class Attempt:
                 if failures.is_passing(error):
                     raise
                 self.rows.forget_rses()
-                self.parking.refuse({rse: f"{failures.reason_for(error)} ({rse})"})
+                reason = failures.reason_for(error)
+                self.parking.refuse({rse: Reason(reason.code, f"{reason.text} ({rse})")})
 
     def _dids(self, wanted: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]) -> None:
         entries = {did: entry for did, entry in wanted.items() if isinstance(did, Did) and isinstance(entry, DidEntry)}
@@ -276,10 +278,11 @@ class Attempt:
         entries = self.catalogue.entries(missing)
         self.parking.refuse(self.checks.reasons(fields.RSE, entries, {}))
         own = {rse for rse in missing if rse.instance == self.instance}
-        self.parking.refuse({rse: f"{rse} is not in this Rucio" for rse in missing - entries.keys() - own})
-        self.parking.refuse(
-            {rse: f"{rse} had replicas that come back, and is not in this Rucio any more; add it again" for rse in own}
-        )
+        for rse in missing - entries.keys() - own:
+            self.parking.refuse({rse: Reason(ReasonCode.LOCAL, f"{rse} is not in this Rucio")})
+        for rse in own:
+            text = f"{rse} had replicas that come back, and is not in this Rucio any more; add it again"
+            self.parking.refuse({rse: Reason(ReasonCode.LOCAL, text)})
         if self.parking.reasons:
             return False
         self._create(entries, {})
@@ -321,7 +324,7 @@ class Attempt:
             shown = {did: entry for did, entry in self.changed.later(part, rows).items() if isinstance(entry, DidEntry)}
             self.parking.refuse(self.checks.taken_names(shown, fields.DOI))
             for did, reason in self.checks.taken_names(shown, fields.RECORD).items():
-                self.changed.note(did, {fields.RECORD: reason})  # it costs the number, not the DID
+                self.changed.note(did, {fields.RECORD: reason.text})  # it costs the number, not the DID
                 shown[did] = shown[did]._replace(record=None)
             if not self.parking.reasons:
                 opendata.write(self.session, shown, rows)

@@ -1,7 +1,8 @@
 """Checks whether entries fit this Rucio (R7.6). Each reason says what is wrong and what resolves
 it.
 
-What does not fit is parked. It is never dropped, and it never replaces a local row.
+What does not fit is parked. It is never dropped, and it never replaces a local row. The code of a
+reason decides whether peers may read its text (store.parked_codes).
 """
 
 from __future__ import annotations
@@ -34,6 +35,7 @@ from nsync.rucio_bridge.tables.rows import SCOPES
 from nsync.rucio_bridge.tables.rse_names import rse_name
 from nsync.rucio_bridge.tables.scope_names import swapped
 from nsync.store import schema
+from nsync.store.parked_codes import Reason, ReasonCode
 from nsync.store.sql.watch import BY_KEY
 
 RSE_NAME_CHARS_MAX = 255
@@ -68,26 +70,25 @@ class EntryChecks:
         """Forgets what was found here, since the rollback of a savepoint may have removed it."""
         self.seen_scopes, self.seen_accounts = set(), set()
 
-    def reasons(self, kind: int, wanted: Mapping[Fact, Entry], actual: Mapping[Fact, Entry]) -> dict[Fact, str]:
+    def reasons(self, kind: int, wanted: Mapping[Fact, Entry], actual: Mapping[Fact, Entry]) -> dict[Fact, Reason]:
         """Returns why facts of one kind cannot be written here. `wanted` has the entries that
         differ from their rows."""
-        ask: Optional[Callable[[Any, Any], Optional[str]]] = {
-            fields.SCOPE: lambda fact, entry: (
-                _scope_reason(fact.scope) or (None if fact in actual else self._owner_reason(fact.scope))
-            ),
+        checks: dict[int, Callable[[Any, Any], Optional[Reason]]] = {
+            fields.SCOPE: lambda fact, entry: self._scope_reason(fact.scope, exists=fact in actual),
             fields.DID: lambda fact, entry: self._did_reason(fact, entry, actual.get(fact)),
             fields.RSE: self._rse_reason,
             fields.REPLICA: lambda fact, entry: _path_reason(entry.path),
-        }.get(kind)
-        found = {fact: ask(fact, entry) for fact, entry in wanted.items()} if ask is not None else {}
-        hidden = parked.hidden(self.session, [one for one in wanted if isinstance(one, Did)])
-        return {**{fact: reason for fact, reason in found.items() if reason is not None}, **hidden}
+        }
+        found = {}
+        if (check := checks.get(kind)) is not None:
+            found = {fact: reason for fact, entry in wanted.items() if (reason := check(fact, entry)) is not None}
+        return found | parked.hidden(self.session, [fact for fact in wanted if isinstance(fact, Did)])
 
     def hides_any(self) -> bool:
         """Tells whether the operator hides any DID here."""
         return parked.hides_any(self.session)
 
-    def in_private_scopes(self, facts: Collection[Fact]) -> dict[Fact, str]:
+    def in_private_scopes(self, facts: Collection[Fact]) -> dict[Fact, Reason]:
         """Returns those of `facts` that touch a private scope of this Rucio with the name of a
         foreign one, with the reason.
 
@@ -99,7 +100,7 @@ class EntryChecks:
         if not any(reasons.values()):
             return {}
         named = [(fact, reasons[scope]) for fact in facts for scope in scopes_in(fact)]
-        return {fact: reason for fact, reason in named if reason is not None}
+        return {fact: Reason(ReasonCode.LOCAL, text) for fact, text in named if text is not None}
 
     def _private(self, scope: str) -> Optional[str]:
         if scope not in self._asked:
@@ -123,14 +124,14 @@ class EntryChecks:
             f" {scope}:OTHER' in rucio.cfg"
         )
 
-    def _owner_reason(self, scope: str) -> Optional[str]:
+    def _owner_problem(self, scope: str) -> Optional[str]:
         """Says why the account of the scope's home cannot own the scope here."""
         if scope not in self._owners:
             home = self.charter.home(scope)
-            self._owners[scope] = self._account_reason(home.name) if home is not None else None
+            self._owners[scope] = self._account_problem(home.name) if home is not None else None
         return self._owners[scope]
 
-    def _account_reason(self, instance: str) -> Optional[str]:
+    def _account_problem(self, instance: str) -> Optional[str]:
         """Says why the account for the data of `instance` cannot own them. A suspended account can:
         nobody acts with it."""
         if instance not in self._accounts:
@@ -149,30 +150,40 @@ class EntryChecks:
     def _own_storage(self) -> OwnStorage:
         return OwnStorage(self.rows)
 
-    def _did_reason(self, did: Did, entry: DidEntry, row: Optional[Entry]) -> Optional[str]:
-        reasons = [reason for reason in (_scope_reason(did.scope), _name_reason(did.name)) if reason is not None]
-        if reasons:
-            return "; ".join(reasons)
-        reason = self._account_reason(entry.origin) or self._owner_reason(did.scope) if row is None else None
-        if reason is not None:
-            return reason
-        if isinstance(row, DidEntry) and not row.identity.agrees(entry.identity):
-            return (
-                f"{did} exists here as {row.identity}, and is {entry.identity} in the shared namespace (first at"
-                f" {entry.origin}); erase the local one, or keep it and leave this parked"
-            )
-        reason = metadata.metadata_problem(entry) if entry.meta else None
-        return f"{did}: {reason}; its home must change it" if reason is not None else None
+    def _scope_reason(self, scope: str, exists: bool) -> Optional[Reason]:
+        problem = _scope_problem(scope)
+        if problem is None and not exists:
+            problem = self._owner_problem(scope)
+        return None if problem is None else Reason(ReasonCode.LOCAL, problem)
 
-    def taken_names(self, wanted: Mapping[Fact, Entry], field: str) -> dict[Fact, str]:
+    def _did_reason(self, did: Did, entry: DidEntry, row: Optional[Entry]) -> Optional[Reason]:
+        of_scope, of_name = _scope_problem(did.scope), _did_name_problem(did.name)
+        if of_name is not None:
+            return Reason(ReasonCode.BAD_NAME, of_name if of_scope is None else f"{of_scope}; {of_name}")
+        if of_scope is not None:
+            return Reason(ReasonCode.LOCAL, of_scope)
+        if row is None and (problem := self._account_problem(entry.origin) or self._owner_problem(did.scope)):
+            return Reason(ReasonCode.LOCAL, problem)
+        if isinstance(row, DidEntry) and not row.identity.agrees(entry.identity):
+            return Reason(
+                ReasonCode.LOCAL,
+                f"{did} exists here as {row.identity}, and is {entry.identity} in the shared namespace (first at"
+                f" {entry.origin}); erase the local one, or keep it and leave this parked",
+            )
+        if entry.meta and (problem := metadata.metadata_problem(entry)):
+            return Reason(ReasonCode.BAD_VALUE, f"{did}: {problem}; its home must change it")
+        return None
+
+    def taken_names(self, wanted: Mapping[Fact, Entry], field: str) -> dict[Fact, Reason]:
         """Returns the DIDs whose DOI or record id, as `field` says, another DID has here. Call it
         after all names that change in this transaction are released."""
         asked = {getattr(e, field): fact for fact, e in wanted.items() if getattr(e, field, None) is not None}
         what = "DOI" if field == fields.DOI else "record id"
         return {
-            asked[value]: (
+            asked[value]: Reason(
+                ReasonCode.LOCAL,
                 f"{what} {value} is {asked[value]} in the shared namespace, and belongs to {bearer} here; "
-                f"give {bearer} another {what}"
+                f"give {bearer} another {what}",
             )
             for column in UNIQUE_COLUMNS
             if column.field == field
@@ -180,26 +191,29 @@ class EntryChecks:
             if bearer != asked[value]
         }
 
-    def _rse_reason(self, fact: Rse, entry: RseEntry) -> Optional[str]:
+    def _rse_reason(self, fact: Rse, entry: RseEntry) -> Optional[Reason]:
         if fact.instance == self.instance:
             return None
         local = self.rows.rse_of(fact)
         wrong = _rse_name_misfit(rse_name(fact)) if local is None else None
         if wrong is not None:
-            return f"{wrong}; {_NAME_RSE.format(fact.instance, fact.rse)}"
+            return Reason(ReasonCode.LOCAL, f"{wrong}; {_NAME_RSE.format(fact.instance, fact.rse)}")
         wrong = next(filter(None, map(protocol_problem, entry.protocols)), None)
         if wrong is not None:
-            return f"{fact} {wrong}; {fact.instance} must change it"
+            return Reason(ReasonCode.BAD_VALUE, f"{fact} {wrong}; {fact.instance} must change it")
         wrong = next(filter(None, map(self._own_storage.problem, entry.protocols)), None)
         if wrong is not None:
-            return f"{fact} {wrong}; else {fact.instance} must change it"
+            return Reason(ReasonCode.OWN_STORAGE, f"{fact} {wrong}; else {fact.instance} must change it")
         taken = self.session.execute(select(models.RSE.id).where(models.RSE.rse == rse_name(fact))).first()
         if taken is not None and local is None:
-            return f"an RSE called {rse_name(fact)!r} exists here and is not {fact.instance}'s; rename it"
+            return Reason(
+                ReasonCode.LOCAL,
+                f"an RSE called {rse_name(fact)!r} exists here and is not {fact.instance}'s; rename it",
+            )
         return None
 
 
-def _scope_reason(scope: str) -> Optional[str]:
+def _scope_problem(scope: str) -> Optional[str]:
     wrong = _scope_misfit(swapped(scope))
     if wrong is None:
         return None
@@ -209,7 +223,7 @@ def _scope_reason(scope: str) -> Optional[str]:
     )
 
 
-def _name_reason(name: str) -> Optional[str]:
+def _did_name_problem(name: str) -> Optional[str]:
     wrong = name_problem("name", name)
     return (
         f"{wrong}; its home must publish it under another name, or the schema here must allow it"
@@ -236,9 +250,12 @@ def is_path_below(path: str) -> bool:
     return _NOT_BELOW.search(path) is None and ("%" not in path or ".." not in unquote(path).split("/"))
 
 
-def _path_reason(path: str) -> Optional[str]:
+def _path_reason(path: str) -> Optional[Reason]:
     if not is_path_below(path):
-        return f"path {path!r} does not lie below its RSE's prefix; its instance must correct the replica"
+        return Reason(
+            ReasonCode.BAD_VALUE,
+            f"path {path!r} does not lie below its RSE's prefix; its instance must correct the replica",
+        )
     return None
 
 

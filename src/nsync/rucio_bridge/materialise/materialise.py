@@ -32,9 +32,10 @@ from nsync.rucio_bridge.parked import Batch
 from nsync.rucio_bridge.runs import writing
 from nsync.store import comparisons, withdrawn, withheld
 from nsync.store.due import recount_all
+from nsync.store.parked_codes import BatchKind, Reason, ReasonCode
 from nsync.store.sql.transactions import StaleSnapshot, is_conflict, is_key_violation
 
-IN_USE = "Rucio was using the rows; the node writes them within a minute"
+IN_USE = Reason(ReasonCode.LOCAL, "Rucio was using the rows; the node writes them within a minute")
 
 
 class Materialise:
@@ -47,6 +48,7 @@ class Materialise:
         sees_all: bool = True,
         is_captured: bool = False,
         repairs: Optional[RowTarget] = None,
+        kind: BatchKind = BatchKind.WHOLE,
     ) -> None:
         """Prepares to write within `tx`.
 
@@ -56,8 +58,10 @@ class Materialise:
           to park
         - `is_captured`: the changes were just read from the rows here, so no row comes back or goes
         - `repairs`: what each row is to be. Without it, only the fields that changed are written.
+        - `kind`: that of the parked batch which is tried again
         """
         self.tx, self.catalogue = tx, tx.catalogue
+        self.kind = kind
         self.is_new = is_new
         self.sees_all = sees_all
         self.is_captured = is_captured
@@ -67,10 +71,10 @@ class Materialise:
         self.to_read_again: set[Fact] = set()
         """Says what the next drain must read, after `run`."""
 
-    def run(self, batch: str, now_ms: int) -> bool:
+    def run(self, changeset: str, now_ms: int) -> bool:
         """Writes what changed (`Catalogue.changes`), or parks it. Tells whether all of it is
         written. Raises StaleSnapshot and RowsInUse."""
-        self.parking = Parking(self.tx, self.checks, self.changed, Batch.named(batch), now_ms)
+        self.parking = Parking(self.tx, self.checks, self.changed, Batch(changeset, self.kind), now_ms)
         of_runs = writing.sort_out(self.tx, self.is_captured, self.checks.in_private_scopes)
         self.parking.join_batches()
         is_settled, drafts = False, set[Fact]()
@@ -88,9 +92,9 @@ class Materialise:
         self.catalogue.changes.clear()
         return self.parking.is_whole
 
-    def park_unread(self, batch: str, now_ms: int, why: str) -> None:
+    def park_unread(self, changeset: str, now_ms: int, why: Reason) -> None:
         """Parks all that changed without reading a row, after `run` has failed even to park it."""
-        self.parking = Parking(self.tx, self.checks, self.changed, Batch.named(batch), now_ms)
+        self.parking = Parking(self.tx, self.checks, self.changed, Batch(changeset, self.kind), now_ms)
         self._take_sheets_apart()
         self.parking.park_unread(why, self.is_captured)
         self.parking.report()
@@ -134,7 +138,7 @@ class Materialise:
             why = IN_USE if is_in_use else failures.reason_for(error)
             if not self.sees_all and (is_in_use or is_key_violation(error)):
                 raise StaleSnapshot(
-                    f"changeset {self.parking.batch.name} met rows that were committed since it was begun: {why}"
+                    f"changeset {self.parking.batch.name} met rows that were committed since it was begun: {why.text}"
                 ) from error
             self.parking.park_failed(why)
         return True

@@ -23,10 +23,11 @@ from nsync.rucio_bridge.changed_fields import ChangedFields, RowTargets
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.materialise.checks import EntryChecks
 from nsync.rucio_bridge.materialise.removals import Removal
-from nsync.rucio_bridge.parked import Batch, BatchKind
+from nsync.rucio_bridge.parked import Batch
 from nsync.rucio_bridge.tables import opendata
 from nsync.rucio_bridge.tables.staging import Stage
 from nsync.store.catalogue.changes import ChangedEntries
+from nsync.store.parked_codes import BatchKind, Reason, ReasonCode
 
 LOG = logging.getLogger(__name__)
 
@@ -55,7 +56,7 @@ class Parking:
         self._of_users: set[Fact] = set()
         """Holds the facts that left, and whose rows local users made. A fact may be listed again
         after it was released."""
-        self._waiting_alone: dict[Fact, str] = {}
+        self._waiting_alone: dict[Fact, Reason] = {}
         """Holds the facts that wait alone, with their reasons."""
         self._dependants: set[Fact] = set()
         """Holds the facts that would fit, but wait for another one."""
@@ -68,7 +69,7 @@ class Parking:
 
     def begin(self) -> None:
         """Prepares each try."""
-        self.reasons: dict[Fact, str] = {}
+        self.reasons: dict[Fact, Reason] = {}
         """Holds the facts that do not fit in this try."""
         self._missing_ends: set[Fact] = set()
         """Holds the DIDs and RSEs that refused facts need, and that this Rucio lacks."""
@@ -124,7 +125,7 @@ class Parking:
 
     # ---- what does not fit, and what stays
 
-    def refuse(self, reasons: Mapping[Fact, str]) -> None:
+    def refuse(self, reasons: Mapping[Fact, Reason]) -> None:
         """Notes facts that do not fit."""
         for fact, reason in reasons.items():
             if len(self.reasons) >= (ALONE_MAX if self.batch.kind is BatchKind.PARTIAL else REASONS_MAX):
@@ -138,14 +139,15 @@ class Parking:
             missing = next(need for need in ends_of(fact) if need not in here)
             self._missing_ends.add(missing)
             self._dependants.add(fact)
-            self.refuse({fact: f"waits for {missing}, which is not in this Rucio"})
+            self.refuse({fact: parked.waits_for(missing, "is not in this Rucio")})
 
     def keep(self, kept: Mapping[Any, str], gone: Collection[Fact]) -> None:
         """Records which of the facts that left the namespace stay here."""
         self.release([fact for fact in gone if fact not in kept])
         if kept:
             self._has_kept = True
-            self._park(kept, kept, self.batch.as_kind(BatchKind.KEPT), kept)
+            reasons = {fact: Reason(ReasonCode.LOCAL, text) for fact, text in kept.items()}
+            self._park(kept, reasons, self.batch.as_kind(BatchKind.KEPT), kept)
 
     def leave_out(self) -> bool:
         """Tells whether all refused facts may wait alone. If so, the next try leaves them out."""
@@ -192,34 +194,36 @@ class Parking:
         private = self.checks.in_private_scopes(dids)
         self._suspend({did: targets[did] for did in dids if did in targets and did not in private}, actual)
 
-    def _why_alone(self, fact: Fact) -> Optional[str]:
+    def _why_alone(self, fact: Fact) -> Optional[Reason]:
         if fact in self._waiting_alone:
             return self._waiting_alone[fact]
         end = self._end_without_row(fact)
-        return None if end is None else f"waits for {end}, which does not fit here"
+        return None if end is None else parked.waits_for(end, "does not fit here")
 
     def _end_without_row(self, fact: Fact) -> Optional[Fact]:
         return next((end for end in ends_of(fact) if end in self._without_row), None)
 
-    def _park_each(self, reasons: Mapping[Fact, str], had_row: Collection[Fact]) -> None:
+    def _park_each(self, reasons: Mapping[Fact, Reason], had_row: Collection[Fact]) -> None:
         """Parks facts alone. An RSE and its replicas have a batch of their own."""
-        batches: dict[str, dict[Fact, str]] = {}
+        batches: dict[Batch, dict[Fact, Reason]] = {}
         for fact, reason in reasons.items():
             cause = self._end_without_row(fact) or fact
-            is_rse = isinstance(cause, Rse) and cause.instance != self._instance
-            batches.setdefault(parked.batch_of_rse(cause) if is_rse else self.batch.name, {})[fact] = reason
+            batch = self.batch
+            if isinstance(cause, Rse) and cause.instance != self._instance:
+                batch = parked.batch_of_rse(cause)
+            batches.setdefault(batch, {})[fact] = reason
         for batch, its in batches.items():
             waiting = {fact for fact in its if fact in self._dependants or self._end_without_row(fact) is not None}
             if parked.park_each(self.session, batch, its, self.now_ms, had_row, waiting):
                 self._new_count += len(its)
-                self._new_reasons.update(sorted(set(its.values()))[:3])
+                self._new_reasons.update(sorted({reason.text for reason in its.values()})[:3])
 
     def release(self, facts: Collection[Fact]) -> None:
         """Removes `facts` from the parked ones."""
         if self._has_parked:
             parked.release(self.session, facts)
 
-    def park_failed(self, why: str) -> None:
+    def park_failed(self, why: Reason) -> None:
         """Parks all that differs, because of the error that is being handled. The log gets its
         traceback once."""
         self.reasons = {self._first(): why}
@@ -227,7 +231,7 @@ class Parking:
         if self._new_count:
             LOG.exception("changeset %s cannot be written here", self.batch.name)
 
-    def park_unread(self, why: str, is_captured: bool) -> None:
+    def park_unread(self, why: Reason, is_captured: bool) -> None:
         """Parks all changed facts. It assumes that those which others removed have rows, and that
         the others have none unless they were just captured. So no removal is published for a
         missing row, and no row is removed for an own withdrawal."""
@@ -273,7 +277,7 @@ class Parking:
         gone = set(self.were_here([fact for fact, entry in targets.items() if entry is None]))
         if self._is_captured:  # a retry would take an own withdrawal for the word of another
             gone -= self._removal.retracted([fact for fact in gone if isinstance(fact, Did)])
-            gone -= self._removal.own_links([one for one in gone if isinstance(one, (Attachment, Constituent))], True)
+            gone -= self._removal.own_links([key for key in gone if isinstance(key, (Attachment, Constituent))], True)
         return {fact: entry for fact, entry in targets.items() if entry is not None or fact in gone}
 
     def _suspend(self, targets: RowTargets, actual: Mapping[Fact, Entry]) -> list[Did]:
@@ -287,11 +291,11 @@ class Parking:
         return dids
 
     def _park(
-        self, facts: Collection[Fact], reasons: Mapping[Any, str], batch: Batch, had_row: Collection[Fact] = ()
+        self, facts: Collection[Fact], reasons: Mapping[Fact, Reason], batch: Batch, had_row: Collection[Fact] = ()
     ) -> None:
-        if facts and parked.park(self.session, batch.name, facts, reasons, self.now_ms, had_row, self._dependants):
+        if facts and parked.park(self.session, batch, facts, reasons, self.now_ms, had_row, self._dependants):
             self._new_count += len(facts)
-            self._new_reasons.update(reasons.values())
+            self._new_reasons.update(reason.text for reason in reasons.values())
 
 
 def _state(entry: Optional[Entry]) -> Optional[str]:

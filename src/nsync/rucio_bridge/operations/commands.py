@@ -21,10 +21,11 @@ from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.keeping import containers
 from nsync.rucio_bridge.materialise import prerequisites
 from nsync.rucio_bridge.materialise.checks import EntryChecks
-from nsync.rucio_bridge.parked import Batch, BatchKind
+from nsync.rucio_bridge.parked import Batch
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.rucio_bridge.tables import scope_names
+from nsync.store.parked_codes import BatchKind, Reason
 from nsync.store.transaction import Applied
 
 RECORD_IDS = "record ids"
@@ -103,38 +104,38 @@ class Commands:
         due.mark_all(tx)
         return moved
 
-    def is_worth_a_retry(self, tx: RucioTransaction, name: str, now_ms: int) -> bool:
+    def is_worth_a_retry(self, tx: RucioTransaction, batch: Batch, now_ms: int) -> bool:
         """Tells whether a parked batch is to be tried now."""
-        return name == KEEPINGS or not (_waits_for_its_rse(tx, name) or self._rests(tx, name, now_ms))
+        return batch.name == KEEPINGS or not (_waits_for_its_rse(tx, batch) or self._rests(tx, batch, now_ms))
 
-    def retry(self, tx: RucioTransaction, name: str, now_ms: int) -> bool:
+    def retry(self, tx: RucioTransaction, batch: Batch, now_ms: int) -> bool:
         """Tries to write a parked batch. Tells whether it is not parked any more."""
-        if name == KEEPINGS:
+        if batch.name == KEEPINGS:
             containers.tidy(tx.session)
             return False
-        if not _list_batch(tx, name):
-            return name != RECORD_IDS
-        released = self._writer.write(tx, name, now_ms)
-        if released and name != RECORD_IDS:
+        if not _list_batch(tx, batch.name):
+            return batch.name != RECORD_IDS
+        released = self._writer.write(tx, batch.changeset, now_ms, kind=batch.kind)
+        if released and batch.name != RECORD_IDS:
             granted_scopes.audit_unparked(tx)
         failpoint("retry-before-commit")
         return released
 
-    def _rests(self, tx: RucioTransaction, name: str, now_ms: int) -> bool:
+    def _rests(self, tx: RucioTransaction, batch: Batch, now_ms: int) -> bool:
         """Tells whether a large batch of rows that only stay is left alone this time. It may stay
         for years, and nobody waits for it."""
-        if now_ms < self._rests_until.get(name, 0):
+        if now_ms < self._rests_until.get(batch.name, 0):
             return True
-        count = parked.count(tx.session, name) if Batch.named(name).kind is BatchKind.KEPT else 0
+        count = parked.count(tx.session, batch.name) if batch.kind is BatchKind.KEPT else 0
         if count > KEPT_ROWS_MAX:
-            self._rests_until[name] = now_ms + count * REST_MS
+            self._rests_until[batch.name] = now_ms + count * REST_MS
         return False
 
     def accept(self, tx: RucioTransaction, batch: str, now_ms: int) -> Accepted:
         """Accepts `batch` partially, and writes what fits."""
         count, name = parked.accept(tx.session, batch), Batch(batch, BatchKind.PARTIAL).name
         before = parked.list_batch(tx.session, name, tx.catalogue.changes)
-        self._writer.write(tx, name, now_ms)
+        self._writer.write(tx, batch, now_ms, kind=BatchKind.PARTIAL)
         rest = tuple(parked.listing(tx.session, name))
         return Accepted(min(count, before - len(rest)), rest)
 
@@ -151,14 +152,14 @@ def publish_again(tx: RucioTransaction, batch: str) -> int:
     return len(own)
 
 
-def _waits_for_its_rse(tx: RucioTransaction, name: str) -> bool:
+def _waits_for_its_rse(tx: RucioTransaction, batch: Batch) -> bool:
     """Tells whether this is the batch of an RSE that does not fit for the same reason as before.
     Then its replicas need not be read."""
-    causes = list(parked.listing(tx.session, name, causes=True)) if " RSE " in name else []
-    if len(causes) != 1 or parked.batch_of_rse(causes[0].fact) != name:
+    rse = parked.waiting_rse(tx.session, batch)
+    if rse is None:
         return False
-    entries = tx.catalogue.entries([causes[0].fact])
-    return EntryChecks(tx).reasons(fields.RSE, entries, {}) == {causes[0].fact: causes[0].reason}
+    entries = tx.catalogue.entries([rse.fact])
+    return EntryChecks(tx).reasons(fields.RSE, entries, {}) == {rse.fact: Reason(rse.code, rse.reason)}
 
 
 def _list_batch(tx: RucioTransaction, name: str) -> int:

@@ -16,12 +16,13 @@ from nsync.crdt.clock import Stamp
 from nsync.peer_record import PeerRecord
 from nsync.store import schema
 from nsync.store.logs.branches import BranchRow
+from nsync.store.parked_codes import BatchKind
 from nsync.store.sql.long_keys import key_in
 from nsync.store.transaction import Transaction
 
 _BRANCH, _OP = schema.branch.c, schema.op.c
 
-_PARKED_BY_NSYNC = select(schema.parked.c.key).where(~schema.parked.c.batch.startswith(schema.HIDDEN)).subquery()
+_PARKED_BY_NSYNC = select(schema.parked.c.key).where(schema.parked.c.kind != BatchKind.HIDDEN.value).subquery()
 """Says what this Rucio cannot take, without what its operator hides."""
 
 

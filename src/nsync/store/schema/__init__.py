@@ -10,7 +10,6 @@ A *branch* is one line of a log. A log has one branch, unless a database was res
 """
 
 from nsync.store.schema.bridge import (
-    HIDDEN,
     audit,
     comparison,
     expired,
@@ -39,7 +38,6 @@ from nsync.store.schema.records import record
 TABLES = tuple(metadata.tables)
 
 __all__ = [
-    "HIDDEN",
     "TABLES",
     "about",
     "audit",

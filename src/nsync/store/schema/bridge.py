@@ -112,6 +112,8 @@ parked = Table(
     Column("had_row", Boolean, nullable=False),
     Column("scope", by_bytes(255)),
     Column("name", by_bytes(1024)),
+    Column("kind", String(16), nullable=False, server_default="whole"),
+    Column("code", String(32), nullable=False, server_default="local"),
     Index("nsync_parked_batch", "batch"),
     Index("nsync_parked_did", "scope", "name", **partial_index("name IS NOT NULL")),
     sqlite_with_rowid=False,
@@ -119,12 +121,9 @@ parked = Table(
 """Holds the facts whose entries are not materialised here, by batch (R7.6, rucio_bridge.parked).
 
 `is_cause` is set if the fact has a reason of its own, and does not only wait for another one.
-`had_row` is set if Rucio had a row for it. `scope` and `name` are filled for DIDs.
+`had_row` is set if Rucio had a row for it. `scope` and `name` are filled for DIDs. `kind` is that
+of the batch, and `code` that of the reason (store.parked_codes).
 """
-
-HIDDEN = "hidden: "
-"""Begins the name of the batch of a DID that the operator hides here. No changeset has such a
-name."""
 
 unwritten = Table(
     "nsync_unwritten",

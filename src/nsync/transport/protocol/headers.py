@@ -40,13 +40,15 @@ def decode_version(text: str) -> str:
 def encode_word(word: PeerWord) -> str:
     """Returns the header for `word`, in printable ASCII. An example that does not fit is left out;
     the numbers still count it."""
-    said = word._replace(examples=(), parked=())
+    said = word._replace(examples=(), parked=(), parked_codes=())
     for batch, _ in word.parked:  # first all names, then the reasons that there is room for
         said = _if_it_fits(said._replace(parked=(*said.parked, (batch, ""))), said)
     for place, one in enumerate(word.parked[: len(said.parked)]):
         said = _if_it_fits(said._replace(parked=(*said.parked[:place], one, *said.parked[place + 1 :])), said)
     for example in (one for one in word.examples[:EXAMPLES_MAX] if _is_example(list(one))):
         said = _if_it_fits(said._replace(examples=(*said.examples, example)), said)
+    for code in word.parked_codes:  # last, so that they take no room from what older nodes read
+        said = _if_it_fits(said._replace(parked_codes=(*said.parked_codes, code)), said)
     return _json(said)
 
 
@@ -67,12 +69,13 @@ def decode_word(text: str) -> Optional[PeerWord]:
         return None
     examples = tuple((_printable(did), cause) for did, cause in found["examples"])
     parked = tuple((_printable(batch), _printable(reason)) for batch, reason in found.get("parked", ()))
+    codes = tuple((_printable(batch), code) for batch, code in found.get("parked_codes", ()))
     pending, uncompared, incomplete = (found[name] for name in _COUNTS)
-    return PeerWord(bytes.fromhex(found["applied"]), pending, uncompared, incomplete, examples, parked)
+    return PeerWord(bytes.fromhex(found["applied"]), pending, uncompared, incomplete, examples, parked, codes)
 
 
 def _json(word: PeerWord) -> str:
-    said = {name: value for name, value in word._asdict().items() if name != "parked" or value}
+    said = {name: value for name, value in word._asdict().items() if name not in ("parked", "parked_codes") or value}
     return json.dumps({**said, "applied": word.applied.hex()}, separators=(",", ":"))
 
 
@@ -86,6 +89,8 @@ def _is_word(found: Any) -> bool:
         and all(map(_is_example, found["examples"]))
         and isinstance(found.get("parked", []), list)
         and all(map(_is_pair, found.get("parked", ())))
+        and isinstance(found.get("parked_codes", []), list)
+        and all(map(_is_example, found.get("parked_codes", ())))
     )
 
 

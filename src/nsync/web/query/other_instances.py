@@ -24,6 +24,7 @@ from nsync.web.inner import ANSWER_BYTES_MAX
 from nsync.web.limits import turns
 from nsync.web.limits.silence import SilentServers
 from nsync.web.query.replies import Reply, read_lines
+from nsync.wording import NO_ANSWER_IN
 
 ANSWER_S_MAX = 4.0
 """Says how long an answer may take, from the first connection to its last byte."""
@@ -172,7 +173,7 @@ async def _ask(http: aiohttp.ClientSession, question: Question) -> tuple[Receive
     try:
         received = await asyncio.wait_for(question.asking(get), ANSWER_S_MAX)
     except asyncio.TimeoutError:
-        received = Received(problem=f"no answer in {ANSWER_S_MAX:.0f} s")
+        received = Received(problem=f"{NO_ANSWER_IN} {ANSWER_S_MAX:.0f} s")
     except ConfigError as error:
         received = Received(problem=f"tell your operator: {error}")
     except (aiohttp.ClientError, OSError) as error:

@@ -80,3 +80,11 @@ def test_the_digest_of_heads_does_not_depend_on_their_order() -> None:
     a, b = Head(b"a" * 16, 7, b"h" * 16), Head(b"b" * 16, 9, b"i" * 16)
     assert heads_digest([a, b]) == heads_digest(iter((b, a))) != heads_digest([a, b._replace(seq=10)])
     assert len(heads_digest([])) == 16
+
+
+def test_the_codes_of_parked_batches_travel_beside_what_released_nodes_read() -> None:
+    word = WORD._replace(parked=(("cms 1-2", "why"),), parked_codes=(("cms 1-2", "error"),))
+    assert decode_word(encode_word(word)) == word
+    assert json.loads(encode_word(word))["parked"] == [["cms 1-2", "why"]]
+    assert decode_word(changed(parked=[["cms 1-2", "why"]])) == word._replace(parked_codes=())
+    assert decode_word(changed(parked_codes=[["cms 1-2", 5]])) is None

@@ -1,0 +1,88 @@
+"""Defines the codes in the table of parked facts: why a fact waits, and how its batch waits (R7.6).
+
+Programs compare these codes. The text of a reason and the name of a batch are for people. The
+values are stored, and those of `ReasonCode` are also sent to peers, so they never change.
+"""
+
+from __future__ import annotations
+
+import re
+from enum import Enum
+from typing import NamedTuple
+
+
+class BatchKind(Enum):
+    """Says how the facts of a batch wait."""
+
+    WHOLE = "whole"
+    """They are written together, or not at all."""
+    PARTIAL = "partial"
+    """Each one waits alone."""
+    KEPT = "kept"
+    """They left the namespace, and stay until nothing here needs them."""
+    HIDDEN = "hidden"
+    """The operator hides a DID. Each fact waits alone, and the batch is not tried again."""
+
+
+class ReasonCode(Enum):
+    """Says why a fact is parked."""
+
+    LOCAL = "local"
+    """A row or a setting of this Rucio is in the way, or still needs the row."""
+    WAITS = "waits"
+    """It waits for another fact."""
+    HIDDEN = "hidden"
+    """The operator hides it."""
+    ERROR = "error"
+    """An error ended the writing of the rows."""
+    BAD_VALUE = "bad-value"
+    """Rucio cannot take the metadata, the protocol or the path that was stated."""
+    BAD_NAME = "bad-name"
+    """The schema of this Rucio does not allow the name of the DID."""
+    OWN_STORAGE = "own-storage"
+    """A foreign RSE could reach the storage of this site."""
+
+
+class ReasonPolicy(NamedTuple):
+    """Says whether peers may read the text of a reason, and who can remove the reason."""
+
+    is_public: bool
+    operator_acts: bool
+    author_acts: bool
+
+
+# A text that is not public may name private accounts, scopes and DIDs.
+POLICIES = {
+    ReasonCode.LOCAL: ReasonPolicy(is_public=False, operator_acts=True, author_acts=False),
+    ReasonCode.WAITS: ReasonPolicy(is_public=False, operator_acts=True, author_acts=False),
+    ReasonCode.HIDDEN: ReasonPolicy(is_public=False, operator_acts=True, author_acts=False),
+    ReasonCode.ERROR: ReasonPolicy(is_public=True, operator_acts=True, author_acts=False),
+    ReasonCode.BAD_VALUE: ReasonPolicy(is_public=True, operator_acts=False, author_acts=True),
+    ReasonCode.BAD_NAME: ReasonPolicy(is_public=True, operator_acts=True, author_acts=True),
+    ReasonCode.OWN_STORAGE: ReasonPolicy(is_public=True, operator_acts=True, author_acts=True),
+}
+
+
+class Reason(NamedTuple):
+    """Says why a fact is parked. The text also says what resolves it."""
+
+    code: ReasonCode
+    text: str
+
+
+# Nodes up to commit 7a2bc27c send no code, and read none. They tell by these endings whether the
+# author can act, so the texts of these three codes must keep them.
+_RELEASED_ENDINGS = {
+    ReasonCode.OWN_STORAGE: re.compile(r"else \S+ must change it$"),
+    ReasonCode.BAD_NAME: re.compile(r"or the schema here must allow it$"),
+    ReasonCode.BAD_VALUE: re.compile(r"(must change it|must correct the replica)$"),
+}
+
+
+def code_from_peer(sent_code: str, text: str) -> ReasonCode:
+    """Returns the code of a reason that a peer reports. The text decides only if the peer has sent
+    no code, or one that this release does not know."""
+    try:
+        return ReasonCode(sent_code)
+    except ValueError:
+        return next((code for code, ending in _RELEASED_ENDINGS.items() if ending.search(text)), ReasonCode.LOCAL)
