@@ -13,13 +13,13 @@ from sqlalchemy import event, text
 
 from nsync.clocks import wall_ms
 from nsync.instance.checks import Subject
+from nsync.monitoring.checks import anonymous_read
 from nsync.monitoring.checks.table import CHECKS
 from nsync.preservation.copies import job
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.capture.polling import Poller, PollingSettings
 from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.rucio_bridge.grants import upkeep
-from nsync.rucio_bridge.storage import anonymous_read
 from nsync.store.sql.transactions import writing
 from tests.support.bridge.curating import settle_and_compare, status
 from tests.support.bridge.held_copies import settings_of

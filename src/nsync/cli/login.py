@@ -57,12 +57,12 @@ def log_in(instance: str) -> dict[str, Optional[str]]:
     from rucio.client import Client
     from rucio.common.config import Config
 
-    from nsync.client.retry import Patient
+    from nsync.client.retry import Retrying
 
-    class PatientClient(Patient, Client):  # type: ignore[misc]  # Rucio has no types
+    class RetryingClient(Retrying, Client):  # type: ignore[misc]  # Rucio has no types
         """Waits while the server is busy."""
 
-    return _log_in(PatientClient(), Path(Config().configfile).resolve(), instance)
+    return _log_in(RetryingClient(), Path(Config().configfile).resolve(), instance)
 
 
 def _return_to_own_configuration() -> dict[str, Optional[str]]:

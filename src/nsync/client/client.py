@@ -15,7 +15,7 @@ from rucio.common.exception import RucioException
 
 from nsync.client.credentials import is_for_storage
 from nsync.client.reader.errors import WrongRequest
-from nsync.client.retry import Patient
+from nsync.client.retry import Retrying
 from nsync.client.upload import OnStored, OnUploadStep, UploadTarget, run
 from nsync.client.upload_files import OnSkipped, find
 from nsync.client.upload_requests import UploadRequests
@@ -39,7 +39,7 @@ class NoSuchPath(ConfigError):
     """Reports a server that answers and has nsync, but lacks one path, as release 0.2.0 does."""
 
 
-class NsyncClient(Patient, BaseClient):  # type: ignore[misc]  # Rucio has no types
+class NsyncClient(Retrying, BaseClient):  # type: ignore[misc]  # Rucio has no types
     """Queries the Rucio server in the user's configuration, with the verbs of Rucio's own client.
 
     `instance` is the name of an instance, several names with commas, or "all". Without it, the

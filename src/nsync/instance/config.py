@@ -22,12 +22,12 @@ from nsync.core.charter.charter import Charter, Instance
 from nsync.errors import ConfigError
 from nsync.instance import mirrors_option, options, saved_charter, server_limits
 from nsync.instance.options import PORT_MAX, SECTION
+from nsync.net import DIRECT, EgressProxy, read_proxy
 from nsync.rucio_bridge.capture.polling import PollingSettings
 from nsync.rucio_bridge.storage.settings import DISTANCE, StorageSettings
 from nsync.signing import SigningKey
 from nsync.store import documents, migrations
 from nsync.transport.http import tls
-from nsync.transport.http.egress import DIRECT, EgressProxy, read_proxy
 
 KEY_CHECK_S = 2.0
 """Says how often the node looks whether its key file was replaced ('nsync key rotate')."""

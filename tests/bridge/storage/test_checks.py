@@ -14,8 +14,7 @@ from rucio.core.config import set as set_config
 
 from nsync.instance import config
 from nsync.instance.checks import Fault, Subject
-from nsync.monitoring.checks import storage
-from nsync.rucio_bridge.storage import anonymous_read
+from nsync.monitoring.checks import anonymous_read, storage
 from nsync.rucio_bridge.storage.settings import StorageSettings
 from tests.support.bridge.storage import add_rse, changing, copy, protocol, restart, set_attribute, subject_of
 from tests.support.databases.instances import Instance, settle
@@ -127,4 +126,4 @@ def test_doctor_reads_without_credentials(
     assert "redirects to 'localhost', which was not called" in away
     assert f"CLOSED: http://127.0.0.1:{port}/closed/atlas/" in closed and closed.endswith("answers 403")
     assert "not tried, since it has only file" in disk and "SILENT" in silence and "does not answer" in silence
-    assert set(Storage.headers_seen) == {"host", "accept-encoding", "range"}
+    assert set(Storage.headers_seen) == {"host", "accept-encoding", "range", "user-agent"}

@@ -14,6 +14,7 @@ from subprocess import CompletedProcess
 from typing import Any
 
 import pytest
+from requests.utils import DEFAULT_CA_BUNDLE_PATH
 from rucio.common.config import get_config
 from rucio.common.exception import MissingDependency
 from rucio.common.types import InternalScope
@@ -23,8 +24,8 @@ from rucio.core.rse import add_rse_attribute, get_rse_id, update_rse
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 from rucio.rse import rsemanager
 
+from nsync import net
 from nsync.client.download import traces
-from nsync.client.storage import https
 from tests.support import cli
 from tests.support.databases.instances import ROOT
 from tests.support.web.recording_storage import protocol
@@ -232,7 +233,7 @@ def test_an_archive_is_fetched_once_for_its_files(site: Site) -> None:
 
 
 def test_named_authorities_are_not_bypassed_by_rucios_protocol(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv(https.AUTHORITIES, https.DEFAULT_CA_BUNDLE_PATH)
+    monkeypatch.setenv(net.STORAGE_CA, DEFAULT_CA_BUNDLE_PATH)
     before = len(site.dav.requests)
     done = download("account", f"{SCOPE}:a.root")
     assert done.returncode == 1 and "cannot be verified" in done.stdout and len(site.dav.requests) == before

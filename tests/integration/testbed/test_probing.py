@@ -16,8 +16,10 @@ from pathlib import Path
 from typing import Any, NamedTuple, Optional
 
 import pytest
+from requests.utils import DEFAULT_CA_BUNDLE_PATH
 
-from nsync.client.storage import X509Files, https, xrootd
+from nsync import net
+from nsync.client.storage import X509Files, xrootd
 from nsync.preservation.verify.credentials import StorageAccess
 from nsync.preservation.verify.probe import DAMAGED, DOWN, MISSING, REFUSED, RIGHT, Probed, Prober
 from tests.sites import servers
@@ -118,9 +120,9 @@ def test_a_server_that_has_ended_is_down(base: str, served: Served, monkeypatch:
 
 def test_nginx_is_read_with_a_certificate(served: Served, monkeypatch: pytest.MonkeyPatch) -> None:
     base, x509 = f"davs://{served.nginx}", X509Files(str(served.tls.host), str(served.tls.key))
-    monkeypatch.setenv(https.AUTHORITIES, str(served.tls.authority))
+    monkeypatch.setenv(net.STORAGE_CA, str(served.tls.authority))
     assert outcomes(base, x509=x509) == outcomes(base, x509=x509, by="md5", by_reading=True) == EXPECTED
     assert [probe(f"{base}/{path}/f", x509=x509).outcome for path in ("page", "other")] == [DOWN, DOWN]
     assert set(outcomes(base).values()) == {DOWN}, "nginx answers 400 without a certificate"
-    monkeypatch.setenv(https.AUTHORITIES, https.DEFAULT_CA_BUNDLE_PATH)
+    monkeypatch.setenv(net.STORAGE_CA, DEFAULT_CA_BUNDLE_PATH)
     assert set(outcomes(base, x509=x509).values()) == {REFUSED}

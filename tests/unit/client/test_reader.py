@@ -18,6 +18,8 @@ from nsync.client.reader import known_members
 from nsync.client.reader.addresses import base_urls
 from nsync.client.reader.members import Members, ReaderWaits
 from nsync.errors import ProtocolError, TransportError
+from nsync.monitoring.checks.anonymous_read import ask_server
+from nsync.net import DIRECT
 from tests.support.plugins import left_out
 from tests.support.web.made_up_members import (  # noqa: F401 - a fixture
     MadeUpFederation,
@@ -144,8 +146,8 @@ FAULTS = {
     "answers with no JSON": Said(body=b"[" * 100_000),
     "answers with JSON that is not nsync's": Said(body={"files": [{"scope": 1}], "instances": 3}),
     "is busy": Said(429, headers={"Retry-After": "3600"}),
-    "redirects in a circle": Said(302, headers={"Location": "files"}),
-    "redirects to file:///data": Said(302, headers={"Location": "file:///data"}),
+    "redirects more than 5 times": Said(302, headers={"Location": "files"}),
+    "redirects to 'file:///data'": Said(302, headers={"Location": "file:///data"}),
 }
 
 
@@ -294,6 +296,8 @@ def test_tls_is_verified_and_never_given_up(bed: MadeUpFederation, tmp_path: Pat
         subprocess.run([openssl, "rehash", tmp_path / "grid"], check=True, capture_output=True)
         monkeypatch.setenv("X509_CERT_DIR", str(tmp_path / "grid"))
         assert names(secure.url) == NAMES
+        secure.members.append(secure)
+        assert ask_server(secure.url, DIRECT).instance == "dune", "doctor trusts what readers trust"
         secure.fault = lambda route, asked: Said(302, headers={"Location": bed.cms.url}) if route == "files" else None
         with pytest.raises(TransportError, match="which is not https"):
             names(secure.url)

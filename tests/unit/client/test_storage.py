@@ -12,7 +12,9 @@ from pathlib import Path
 from typing import Any, Optional
 
 import pytest
+from requests.utils import DEFAULT_CA_BUNDLE_PATH
 
+from nsync import net
 from nsync.client.storage import (
     AccessRefused,
     FileAbsent,
@@ -180,13 +182,13 @@ def test_named_authorities_are_strict(
     try:
         monkeypatch.setenv("SSL_CERT_FILE", str(certificate))  # as if the system trusted it
         assert read(pfn) == b"f" and caplog.records == []
-        monkeypatch.setenv(https.AUTHORITIES, https.DEFAULT_CA_BUNDLE_PATH)
+        monkeypatch.setenv(net.STORAGE_CA, DEFAULT_CA_BUNDLE_PATH)
         with pytest.raises(ReplicaFailed, match="cannot be verified"):
             read(pfn)
-        monkeypatch.setenv(https.AUTHORITIES, str(tmp_path / "none.pem"))
+        monkeypatch.setenv(net.STORAGE_CA, str(tmp_path / "none.pem"))
         with pytest.raises(ConfigError, match="should name a file or folder"):
             read(pfn)
-        monkeypatch.setenv(https.AUTHORITIES, str(certificate))
+        monkeypatch.setenv(net.STORAGE_CA, str(certificate))
         assert read(pfn) == b"f"
         with pytest.raises(ReplicaFailed, match="'localhost' doesn't match"):
             read(pfn.replace("127.0.0.1", "localhost"))

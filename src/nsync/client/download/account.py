@@ -32,6 +32,7 @@ from rucio.common.config import config_get
 from rucio.common.exception import RucioException, SourceNotFound
 from rucio.rse import rsemanager
 
+from nsync import net
 from nsync.client.client import NsyncClient, lines_of
 from nsync.client.credentials import allow_anonymous, token_hidden
 from nsync.client.download import disk
@@ -97,7 +98,7 @@ class AccountSources(ReplicaSources):
             return [lambda start: self._from_archive(replica)]
         pfn, impl = replica["pfn"], self._preferred_impl(replica)
         own = list(super().ways(replica)) if can_read(pfn) else []
-        if scheme_of(pfn) in https.SCHEMES and os.environ.get(https.AUTHORITIES):
+        if scheme_of(pfn) in https.SCHEMES and os.environ.get(net.STORAGE_CA):
             return own  # Rucio's protocols verify no certificate
         rucios: list[ReplicaWay] = [partial(self._by_rucio, replica, impl)]
         return own + rucios if scheme_of(pfn) in https.SCHEMES and "?" not in pfn and not impl else rucios + own

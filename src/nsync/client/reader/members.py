@@ -27,6 +27,7 @@ from nsync.client.reader.errors import DataNotFound, MembersBehind, TookTooLong,
 from nsync.client.reader.requesting import MemberFailed, MemberTimedOut, Requester, awaited
 from nsync.client.reader.shapes import Json
 from nsync.errors import TransportError
+from nsync.net import HttpPolicy
 
 SILENT_S = 120
 """Says how long a member that was waited for in vain is not asked for missing data. One pattern of
@@ -46,7 +47,7 @@ class ReaderWaits(NamedTuple):
     """Limits the wait for a list of members, and for the other members when one lacks data."""
     one_busy_s: float = 3
     """Limits the wait for a busy member before the others are asked."""
-    all_busy_s: float = 120
+    all_busy_s: float = HttpPolicy.MEMBER.wait_s_max
     """Limits the wait while all members are busy, as when many jobs start together."""
 
 

@@ -4,33 +4,27 @@ from __future__ import annotations
 
 import json
 import os
-import re
 import ssl
 import threading
-import time
 from concurrent.futures import Future
 from concurrent.futures import TimeoutError as NotDone
-from contextlib import suppress
-from email.utils import parsedate_to_datetime
 from functools import cached_property
 from typing import Any, Optional
-from urllib.parse import urljoin
 
 import requests  # type: ignore[import-untyped]
 from requests.adapters import HTTPAdapter  # type: ignore[import-untyped]
 from urllib3.util.ssl_match_hostname import CertificateError  # type: ignore[import-untyped]
 
-from nsync import __version__
+from nsync import net
 from nsync.client.reader import shapes
 from nsync.client.reader.errors import DataNotFound, WrongRequest
 from nsync.client.reader.shapes import Json, printable
+from nsync.net import HttpPolicy
 
 CONNECT_S_MAX = 5
 """Limits the wait for a connection. It allows for two lost packets."""
 ANSWER_BYTES_MAX = 64 * 2**20
 """Limits an answer. A page of 1000 files with ten replicas each has 3 MB."""
-REDIRECTS_MAX = 5
-"""Limits the redirections of a request. More are a loop."""
 SENTENCE_CHARS_MAX = 600
 """Limits the text of a server's error that is shown."""
 
@@ -48,11 +42,16 @@ class MemberTimedOut(MemberFailed):
     """Reports that a member has ended a query: its database stalls, or the query is too large."""
 
 
+class MemberNotPublic(MemberFailed):
+    """Reports that nsync itself refuses readers there, and not a web server in front of it."""
+
+
 class Requester:
     """Sends requests without any credential, from any thread, over connections that it keeps."""
 
-    def __init__(self) -> None:
-        self._session, self._pid = _AnonymousSession(), os.getpid()
+    def __init__(self, policy: HttpPolicy = HttpPolicy.MEMBER, egress: net.EgressProxy = net.DIRECT) -> None:
+        self._policy, self._egress = policy, egress
+        self._session, self._pid = _AnonymousSession(self._policy), os.getpid()
 
     def start(self, member: str, route: str, query: str, wait_s: float) -> Future[Json]:
         """Sends a request from a thread of its own.
@@ -61,7 +60,7 @@ class Requester:
         comes byte by byte. The thread does not keep the program from ending.
         """
         if self._pid != os.getpid():  # the connections are the parent's
-            self._session, self._pid = _AnonymousSession(), os.getpid()
+            self._session, self._pid = _AnonymousSession(self._policy), os.getpid()
         answer: Future[Json] = Future()
 
         def run() -> None:
@@ -82,17 +81,21 @@ class Requester:
         self._session.close()
 
     def _get(self, url: str, route: str, wait_s: float) -> Json:
+        chain = net.RedirectChain(self._policy, url)
+        timeout = (CONNECT_S_MAX, wait_s + 1)
         try:
-            for _ in range(REDIRECTS_MAX):
-                with self._session.get(url, stream=True, timeout=(CONNECT_S_MAX, wait_s + 1)) as answer:
+            while True:
+                proxies = net.requests_proxies(self._policy, chain.url, self._egress)
+                with self._session.get(chain.url, stream=True, timeout=timeout, proxies=proxies) as answer:
                     if not answer.is_redirect:
-                        return _understood(answer, _body(answer), route)
-                    url = _redirected(url, answer.headers["Location"])
+                        return _understood(answer, route)
+                    chain.follow(answer.headers["Location"])
+        except net.AnswerRefused as error:
+            raise MemberFailed(str(error)) from error
         except requests.exceptions.ChunkedEncodingError as error:
             raise MemberFailed("breaks off its answer") from error
         except (OSError, ValueError) as error:
-            raise MemberFailed(_cause(error)) from error
-        raise MemberFailed("redirects in a circle")
+            raise MemberFailed(_why_unreachable(error)) from error
 
 
 def awaited(answer: Future[Json], wait_s: float) -> Json:
@@ -104,24 +107,27 @@ def awaited(answer: Future[Json], wait_s: float) -> Json:
 
 
 class _AnonymousSession(requests.Session):  # type: ignore[misc]  # requests has no types
-    def __init__(self) -> None:
+    def __init__(self, policy: HttpPolicy) -> None:
         super().__init__()
         self.auth = lambda request: request  # otherwise requests sends a password from ~/.netrc
-        self.headers.update({"User-Agent": f"nsync/{__version__}", "Accept": "application/json"})
-        self.mount("https://", _VerifyingAdapter())
+        self.headers.update({"User-Agent": net.USER_AGENT, "Accept": "application/json"})
+        self.mount("https://", _VerifyingAdapter(policy))
 
     def get_redirect_target(self, answer: Any) -> None:
         """Leaves redirections to the caller."""
 
 
 class _VerifyingAdapter(HTTPAdapter):  # type: ignore[misc]  # requests has no types
-    """Trusts the authorities of the system and of the grid, beside those that requests trusts."""
+    """Trusts the authorities of a policy, beside those that requests trusts."""
+
+    def __init__(self, policy: HttpPolicy) -> None:
+        super().__init__()
+        self._policy = policy
 
     @cached_property
     def _context(self) -> ssl.SSLContext:
-        context = ssl.create_default_context()
+        context = net.tls_context(self._policy)
         context.check_hostname = False  # urllib3 compares the name itself, also an IP address
-        context.load_verify_locations(capath=os.environ.get("X509_CERT_DIR") or "/etc/grid-security/certificates")
         return context
 
     def cert_verify(self, conn: Any, *args: Any, **options: Any) -> None:
@@ -129,24 +135,9 @@ class _VerifyingAdapter(HTTPAdapter):  # type: ignore[misc]  # requests has no t
         conn.conn_kw["ssl_context"] = self._context
 
 
-def _redirected(url: str, location: str) -> str:
-    target = urljoin(url, location)
-    if not target.startswith(("https://", url.partition(":")[0] + "://")):
-        raise MemberFailed(f"redirects to {printable(target[:200])}, which is not https")
-    return target
-
-
-def _body(answer: Any) -> bytearray:
-    body = bytearray()
+def _understood(answer: Any, route: str) -> Json:
     answer.raw.enforce_content_length = True  # the default only since urllib3 2
-    for chunk in answer.iter_content(2**16):
-        body += chunk
-        if len(body) > ANSWER_BYTES_MAX:
-            raise MemberFailed(f"answers with more than {ANSWER_BYTES_MAX // 2**20} MiB")
-    return body
-
-
-def _understood(answer: Any, body: bytearray, route: str) -> Json:
+    body = net.read_body(answer.iter_content(net.CHUNK_BYTES), ANSWER_BYTES_MAX)
     try:
         value = json.loads(body)
     except (ValueError, RecursionError):
@@ -177,7 +168,10 @@ def _refusal(answer: Any, said: Json, route: str) -> Exception:
     if status == 404:
         return MemberFailed("has no public routes: it is no Rucio server with nsync 0.3 or later")
     if status == 429 or (status == 503 and "Retry-After" in answer.headers):
-        return MemberFailed("is busy", _retry_s(answer.headers.get("Retry-After", "")))
+        retry_s = net.retry_after_s(answer.headers)
+        return MemberFailed("is busy", 1.0 if retry_s is None else retry_s)
+    if status == 403 and kind:
+        return MemberNotPublic(f"refuses with 403: {sentence}")
     return MemberFailed(f"{'refuses' if status in (401, 403) else 'fails'} with {status}: {sentence}")
 
 
@@ -186,19 +180,9 @@ def sentence_of(message: str) -> str:
     return printable(" ".join(message.split("Details: ", 1)[-1].split())[:SENTENCE_CHARS_MAX])
 
 
-def _retry_s(text: str) -> float:
-    if re.fullmatch("[0-9]{1,9}", text):
-        return float(text)
-    with suppress(ValueError, TypeError, OverflowError):
-        return max(0.0, parsedate_to_datetime(text).timestamp() - time.time())
-    return 1.0
-
-
-def _cause(error: BaseException) -> str:
-    """Returns the innermost cause. requests wraps it three times."""
-    is_proxy = isinstance(error, requests.exceptions.ProxyError)
-    while not isinstance(error, ssl.SSLError) and (inner := error.__cause__ or error.__context__) is not None:
-        error = inner
+def _why_unreachable(wrapped: BaseException) -> str:
+    """Says what has failed, and what the user can do about it."""
+    error = net.root_cause(wrapped)
     if isinstance(error, ssl.SSLCertVerificationError):
         return (
             f"has a certificate that is not trusted ({error.verify_message}); if its authority is missing here, set"
@@ -210,5 +194,7 @@ def _cause(error: BaseException) -> str:
         return "cannot be verified, since the file in REQUESTS_CA_BUNDLE holds no certificate"
     if isinstance(error, ssl.SSLError):
         return f"does not speak TLS ({error.reason}); if it has no certificate, write http:// before its name"
-    text = printable(str(getattr(error, "strerror", None) or error)[:SENTENCE_CHARS_MAX])
-    return f"cannot be reached{' through the proxy' * is_proxy}: {text}"
+    text = printable(net.cause_text(error)[:SENTENCE_CHARS_MAX])
+    if isinstance(wrapped, requests.exceptions.ProxyError):
+        return f"cannot be reached through the proxy: {text}"
+    return f"cannot be reached: {text}"

@@ -19,36 +19,28 @@ import warnings
 from collections.abc import Generator
 from contextlib import closing, suppress
 from functools import cache
-from pathlib import Path
 from typing import Any, Callable, Optional
-from urllib.parse import unquote, urljoin, urlsplit
+from urllib.parse import unquote, urlsplit
 
 import urllib3  # type: ignore[import-untyped]
-from requests.utils import DEFAULT_CA_BUNDLE_PATH, get_environ_proxies, select_proxy  # type: ignore[import-untyped]
 from urllib3 import exceptions
 from urllib3.util.ssl_match_hostname import CertificateError  # type: ignore[import-untyped]
 
-from nsync import __version__
+from nsync import net
 from nsync.client.storage.facts import FileFacts, X509Files, checksum_wait_s, digests_in
 from nsync.client.storage.failures import AccessRefused, FileAbsent, ReplicaFailed, StorageDown, origin
-from nsync.errors import ConfigError
+from nsync.net import HttpPolicy
 from nsync.records.pfn import WEB_SCHEMES
 
 SCHEMES = frozenset(WEB_SCHEMES)
-AUTHORITIES = "NSYNC_STORAGE_CA"
-"""Names the variable with a file or folder of the only authorities to trust."""
 CHUNK_BYTES = 1 << 18
 """Limits one read. It fits the processor's cache, and a slow line still shows progress."""
 CONNECT_S = 10
 """Limits the wait for a connection: three lost packets."""
 SILENCE_S = 60
 """Limits the wait for the next byte. Busy storage queues a request for a while."""
-REDIRECTS_MAX = 10
-"""Limits the redirects of a request. A federation of storages needs three."""
 TRIES_MAX = 3
 """Limits the tries without a new byte. A server may close a kept connection at any time."""
-RETRY_AFTER_S_MAX = 10
-"""Limits the wait that a busy storage can ask for. After it, another replica is the better way."""
 CONNECTIONS_MAX = 64
 """Limits the kept connections to one host: one for each thread of the widest download."""
 SMALL_BODY_BYTES = 1 << 16
@@ -70,10 +62,17 @@ class _Interrupted(StorageDown):
 class Connections:
     """Keeps the connections to storages. `check_host` raises for a host that must not be asked."""
 
-    def __init__(self, x509: Optional[X509Files], check_host: Callable[[str], None], is_strict: bool) -> None:
+    def __init__(
+        self,
+        x509: Optional[X509Files],
+        check_host: Callable[[str], None],
+        is_strict: bool,
+        policy: HttpPolicy = HttpPolicy.STORAGE,
+    ) -> None:
+        self._policy = policy
         self._check_host, self._is_strict, self._lock = check_host, is_strict, threading.Lock()
-        self._tls = cache(lambda verifies: _tls(verifies, x509))
-        self._proxy_for = cache(lambda host: select_proxy(host, get_environ_proxies(host)))
+        self._tls = cache(lambda verifies: _tls(policy, verifies, x509))
+        self._proxy_for = cache(lambda host: net.proxy_for(policy, host))
         self._managers: dict[tuple[Optional[str], bool], Any] = {}
         self._unverified: set[str] = set()
 
@@ -110,6 +109,12 @@ class Connections:
             return self._stat_once(url, token, algorithm, size)
         except _Interrupted as error:
             raise StorageDown(str(error)) from error
+
+    def first_byte_status(self, url: str, wait_s: float) -> int:
+        """Asks once for the first byte of a file, without a token. Returns the HTTP status."""
+        answer = self._follow("GET", url, None, {"Range": "bytes=0-0"}, wait_s)
+        _release(answer)
+        return int(answer.status)
 
     def _stat_once(self, url: str, token: Optional[str], algorithm: Optional[str], size: int) -> FileFacts:
         wanted = {"Want-Digest": algorithm} if algorithm else {}
@@ -154,21 +159,21 @@ class Connections:
 
     def _follow(self, method: str, url: str, token: Optional[str], more: dict[str, str], wait_s: float) -> Any:
         """Returns the answer after all redirects. Only the first host gets the token."""
-        first, headers = origin(url), {"User-Agent": f"nsync/{__version__}", "Accept-Encoding": "identity", **more}
-        for _ in range(REDIRECTS_MAX + 1):
-            token = token if origin(url) == first else None
-            login = {"Authorization": f"Bearer {token}"} if token else {}
-            answer = self._ask(method, url, {**headers, **login}, wait_s)
+        headers = {"User-Agent": net.USER_AGENT, "Accept-Encoding": "identity", **more}
+        if token:
+            headers["Authorization"] = f"Bearer {token}"
+        first, chain = origin(url), net.RedirectChain(self._policy, url)
+        while True:
+            answer = self._ask(method, chain.url, dict(headers), wait_s)
             if not (location := answer.get_redirect_location()):
                 return answer
             _release(answer)
-            if not re.match(r"(?i)https?://|(?![a-z][a-z0-9+.-]*:)", location):
-                raise ReplicaFailed(f"{first} redirects to {location!r}, which is not followed")
             try:
-                url = urljoin(url, location)
-            except ValueError:
-                raise ReplicaFailed(f"{first} redirects to {location!r}, which is no address") from None
-        raise ReplicaFailed(f"{first} redirects more than {REDIRECTS_MAX} times")
+                chain.follow(location)
+            except net.AnswerRefused as error:
+                raise ReplicaFailed(f"{first} {error}") from None
+            if origin(chain.url) != first:
+                headers.pop("Authorization", None)  # for good, also if a later redirect leads back
 
     def _ask(self, method: str, url: str, headers: dict[str, str], wait_s: float) -> Any:
         host = origin(url)
@@ -179,13 +184,13 @@ class Connections:
                 method,
                 url,
                 headers=headers,
-                timeout=urllib3.Timeout(connect=CONNECT_S, read=wait_s),
+                timeout=urllib3.Timeout(connect=min(CONNECT_S, wait_s), read=wait_s),
                 redirect=False,
                 preload_content=False,
                 decode_content=False,
             )
         except (exceptions.HTTPError, OSError, ValueError) as error:
-            cause = _cause(error)
+            cause = net.root_cause(error)
             if not (verifies and isinstance(cause, (ssl.SSLCertVerificationError, CertificateError))):
                 raise _failure(host, error) from error
             self._distrust(host, getattr(cause, "verify_message", str(cause)))
@@ -193,14 +198,14 @@ class Connections:
 
     def _distrust(self, host: str, why: str) -> None:
         text = f"the certificate of {host} cannot be verified ({why})"
-        if os.environ.get(AUTHORITIES):
-            raise AccessRefused(f"{text} with the authorities in {AUTHORITIES}")
+        if os.environ.get(net.STORAGE_CA):
+            raise AccessRefused(f"{text} with the authorities in {net.STORAGE_CA}")
         if self._is_strict and not _is_loopback(host):
             raise AccessRefused(f"{text}; put its authority into the folder X509_CERT_DIR")
         with self._lock:
             if host not in self._unverified:
-                if not self._is_strict:
-                    _log.warning(f"{text}; it is read all the same. Set {AUTHORITIES} to refuse such storage.")
+                if self._policy is HttpPolicy.STORAGE and not self._is_strict:
+                    _log.warning(f"{text}; it is read all the same. Set {net.STORAGE_CA} to refuse such storage.")
                 peer = re.escape(urlsplit(self._proxy_for(host) or host).hostname or "")
                 warnings.filterwarnings("ignore", f"Unverified HTTPS request is being made to host '{peer}'")
                 self._unverified.add(host)
@@ -234,20 +239,11 @@ def _new_manager(proxy: Optional[str], tls: ssl.SSLContext) -> Any:
     return urllib3.ProxyManager(proxy, proxy_headers=urllib3.make_headers(proxy_basic_auth=login), **options)
 
 
-def _tls(verifies: bool, x509: Optional[X509Files]) -> ssl.SSLContext:
-    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+def _tls(policy: HttpPolicy, verifies: bool, x509: Optional[X509Files]) -> ssl.SSLContext:
+    tls = net.tls_context(policy) if verifies else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     tls.check_hostname = False  # urllib3 compares the name itself, also an IP address
     if not verifies:
         tls.verify_mode = ssl.CERT_NONE
-    elif named := os.environ.get(AUTHORITIES):
-        try:
-            tls.load_verify_locations(**{"capath" if Path(named).is_dir() else "cafile": named})
-        except OSError as error:
-            raise ConfigError(f"{AUTHORITIES} should name a file or folder of certificates; {named}: {error}") from None
-    else:
-        system = ssl.get_default_verify_paths()
-        tls.load_verify_locations(system.cafile or DEFAULT_CA_BUNDLE_PATH, system.capath)
-        tls.load_verify_locations(capath=os.environ.get("X509_CERT_DIR") or "/etc/grid-security/certificates")
     if x509:
         try:
             tls.load_cert_chain(x509.certificate, x509.key, password="")
@@ -278,8 +274,8 @@ def _is_other(answer: Any, told_size: Optional[int], file_size: int) -> bool:
 def _refusal(answer: Any, host: str) -> ReplicaFailed:
     """Returns the failure for a status. It first waits for a storage that is busy."""
     if answer.status in _BUSY:
-        wait = answer.headers.get("Retry-After", "")
-        time.sleep(min(int(wait), RETRY_AFTER_S_MAX) if re.fullmatch(r"[0-9]{1,9}", wait) else 0.2)
+        wait_s = net.retry_after_s(answer.headers)
+        time.sleep(0.2 if wait_s is None else min(wait_s, HttpPolicy.STORAGE.wait_s_max))
         return _Interrupted(f"{host} is out of service or too busy (HTTP {answer.status})")
     kind, text = _STATUS.get(answer.status, (ReplicaFailed, "it answers with an error"))
     return kind(f"{text} (HTTP {answer.status} from {host})")
@@ -293,16 +289,9 @@ def _release(answer: Any) -> None:
     answer.release_conn()
 
 
-def _cause(error: BaseException) -> BaseException:
-    """Returns the innermost error. urllib3 wraps it once or twice."""
-    inner = next((one for one in error.args if isinstance(one, BaseException)), None)
-    inner = inner or (error.__context__ if isinstance(error, exceptions.HTTPError) else None)
-    return _cause(inner) if inner else error
-
-
 def _failure(host: str, error: BaseException) -> ReplicaFailed:
-    cause = _cause(error)
-    why = getattr(cause, "strerror", None) or str(cause)
+    cause = net.root_cause(error)
+    why = net.cause_text(error)
     if isinstance(error, (exceptions.TimeoutError, exceptions.ProxyError)):  # also a refused connection
         return StorageDown(f"{host} does not answer ({why})")
     if isinstance(error, ValueError):

@@ -13,14 +13,13 @@ from typing import Any, NamedTuple, Optional, TypeVar
 
 import requests  # type: ignore[import-untyped]
 
-from nsync import __version__
+from nsync import net
 from nsync.errors import ConfigError, NsyncError
 from nsync.importing.remote.login import SourceLogin, secret_in
+from nsync.net import HttpPolicy
 
 PAUSES_S = (0.2, 1.0, 3.0)
 """Holds the pause before each repetition of a call. What lasts longer waits for the next round."""
-RETRY_AFTER_S_MAX = 60
-"""Limits how long all requests rest when the source asks for it."""
 CONNECT_S_MAX = 20
 """Limits the time to open a connection. A host that takes longer is down."""
 LINE_BYTES_MAX = 16 << 20
@@ -32,7 +31,7 @@ MESSAGE_CHARS_MAX = 600
 
 _POSTS = ("/dids/bulkmeta", "/dids/bulkfiles", "/replicas/list", "/locks/bulk_locks_for_dids")
 """Lists the only paths that get another method than GET. They only read."""
-_PIECE_BYTES = 1 << 16
+_POLICY = HttpPolicy.IMPORT_SOURCE
 
 T = TypeVar("T")
 
@@ -77,7 +76,7 @@ class SourceConnection:
         self._all = [requests.Session() for _ in range(limits.parallel)]
         self._free: LifoQueue[requests.Session] = LifoQueue()
         for session in self._all:
-            session.headers["User-Agent"] = f"nsync/{__version__}"
+            session.headers["User-Agent"] = net.USER_AGENT
             self._free.put(session)
         self._token: Optional[str] = None
         self._login_lock, self._turn_lock = threading.Lock(), threading.Lock()
@@ -116,7 +115,7 @@ class SourceConnection:
         send no request before it has taken them."""
         with self._answer(path, query, body, "application/x-json-stream") as response:
             rest, needed = b"", set(keys.split())
-            for piece in response.iter_content(_PIECE_BYTES):
+            for piece in response.iter_content(net.CHUNK_BYTES):
                 *whole, rest = (rest + piece).split(b"\n")
                 if len(rest) > LINE_BYTES_MAX:
                     raise SourceError(f"{path} has sent a line of more than {LINE_BYTES_MAX} bytes")
@@ -141,7 +140,10 @@ class SourceConnection:
                         raise self._error(response, path)
                 refused = token
         except requests.RequestException as error:
-            raise UnsureAnswer(f"no whole answer to {path}: {_cause(error)}") from error
+            text = f"no whole answer to {path}: {net.cause_text(error)}"
+            if isinstance(error, requests.exceptions.SSLError):
+                text += "; if the source has an authority of its own, give --ca"
+            raise UnsureAnswer(text) from error
         finally:
             self._free.put(session)
 
@@ -161,7 +163,8 @@ class SourceConnection:
             verify=True if login.ca is None else str(login.ca),
             timeout=(min(CONNECT_S_MAX, self.limits.silence_s), self.limits.silence_s),
             stream=True,
-            allow_redirects=False,
+            allow_redirects=_POLICY.follows_redirects,
+            proxies=net.requests_proxies(_POLICY, url),
             **more,
         )
 
@@ -197,14 +200,14 @@ class SourceConnection:
     def _error(self, response: requests.Response, path: str) -> NsyncError:
         status, kind, message = response.status_code, "", response.headers.get("Location", response.reason)
         with suppress(SourceError, ValueError, KeyError, TypeError):
-            said = json.loads(_body(response, _PIECE_BYTES))
+            said = json.loads(_body(response, net.CHUNK_BYTES))
             kind, message = str(said["ExceptionClass"]), str(said["ExceptionMessage"])
         text = " ".join(f"{path} answers {status} {kind} {message}"[:MESSAGE_CHARS_MAX].split())
         if status == 401 and self.login.token_file and kind != "AccessDenied":
             return ConfigError(f"{self.url} refuses the token in {self.login.token_file}; write a new one there")
-        if (wait_s := response.headers.get("Retry-After", "")).isdecimal():
+        if (wait_s := net.retry_after_s(response.headers)) is not None:
             with self._turn_lock:
-                self._turn_s = max(self._turn_s, time.monotonic() + min(int(wait_s[:9]), RETRY_AFTER_S_MAX))
+                self._turn_s = max(self._turn_s, time.monotonic() + min(wait_s, _POLICY.wait_s_max))
         may_pass = status >= 500 or status in (408, 429) or (status == 401 and path.startswith("/"))
         is_name = kind == "InvalidObject"  # some views answer a name against their schema with 500
         return UnsureAnswer(text) if may_pass and not is_name else SourceRefusal(text, status, kind, message)
@@ -222,12 +225,10 @@ def _header(text: str) -> bytes:
 
 
 def _body(response: requests.Response, bytes_max: int) -> bytearray:
-    found = bytearray()
-    for piece in response.iter_content(_PIECE_BYTES):
-        found += piece
-        if len(found) > bytes_max:
-            raise SourceError(f"{response.url} has sent more than {bytes_max} bytes")
-    return found
+    try:
+        return net.read_body(response.iter_content(net.CHUNK_BYTES), bytes_max)
+    except net.AnswerRefused as error:
+        raise SourceError(f"{response.url} {error}") from None
 
 
 def _parsed(text: bytes | bytearray, path: str, keys: set[str]) -> Any:
@@ -238,11 +239,3 @@ def _parsed(text: bytes | bytearray, path: str, keys: set[str]) -> Any:
     if keys and not (isinstance(found, dict) and found.keys() >= keys):
         raise UnsureAnswer(f"the answer to {path} is not Rucio's: it should have {', '.join(sorted(keys))}")
     return found
-
-
-def _cause(error: BaseException) -> str:
-    """Returns the innermost cause. requests wraps it in three others."""
-    hint = "; if the source has an authority of its own, give --ca" * isinstance(error, requests.exceptions.SSLError)
-    while (inner := error.__cause__ or error.__context__) is not None:
-        error = inner
-    return f"{getattr(error, 'strerror', None) or error}{hint}"

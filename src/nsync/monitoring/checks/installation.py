@@ -13,7 +13,7 @@ from rucio.common.config import config_get_list
 from nsync.errors import ConfigError, NsyncError, some_of
 from nsync.instance import config
 from nsync.instance.checks import Fault, Subject
-from nsync.monitoring.checks import public_routes
+from nsync.monitoring.checks import anonymous_read
 from nsync.rucio_bridge.capture import partitions, triggers
 from nsync.rucio_bridge.host.sidecar import is_sidecar
 from nsync.store.sql import pooler
@@ -210,7 +210,7 @@ def _api(option: str) -> list[str]:
     return [str(one).strip() for one in config_get_list("api", option, raise_exception=False, default=[])]
 
 
-def _public_answer(subject: Subject) -> Optional[public_routes.PublicAnswer]:
+def _public_answer(subject: Subject) -> Optional[anonymous_read.PublicAnswer]:
     """Returns what a reader gets at the published address of this Rucio's server, if it has one."""
     url = subject.settings.me.rucio
-    return None if url is None else public_routes.ask(url, config.egress_proxy())
+    return None if url is None else anonymous_read.ask_server(url, config.egress_proxy())

@@ -15,9 +15,10 @@ from nsync.core.namespace import storage
 from nsync.errors import ConfigError
 from nsync.instance import config
 from nsync.instance.checks import Fault, Subject
+from nsync.monitoring.checks import anonymous_read
 from nsync.rucio_bridge.capture import shared_rses
 from nsync.rucio_bridge.host import release
-from nsync.rucio_bridge.storage import anonymous_read, offers
+from nsync.rucio_bridge.storage import offers
 from nsync.rucio_bridge.tables import rse_rows
 from nsync.rucio_bridge.tables.rows import RSE_ID, RSES, Rows
 from nsync.rucio_bridge.tables.rse_rows import LocalRse

@@ -29,8 +29,8 @@ from nsync.clocks import monotonic_ms, wall_ms
 from nsync.core.charter.charter import Charter, Instance
 from nsync.core.log.heads import Head, Receipt
 from nsync.errors import ConfigError, NotAuthorised, NsyncError, ProtocolError, TransportError
+from nsync.net import DIRECT, EgressProxy
 from nsync.transport.http.answers import IDLE_S_MAX, FrameBatch, read_body, read_frames
-from nsync.transport.http.egress import DIRECT, EgressProxy
 from nsync.transport.http.tls import client_context, why_not_called
 from nsync.transport.peer_state import CLOCK_HEADER, Meter
 from nsync.transport.ports import OnBatch

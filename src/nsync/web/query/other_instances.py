@@ -9,24 +9,28 @@ from __future__ import annotations
 
 import asyncio
 import random
+import ssl
 import time
 from collections.abc import Awaitable, Coroutine, Mapping
+from functools import cache
 from typing import Any, Callable, NamedTuple, Optional, TypeVar
 
 import aiohttp
 from yarl import URL
 
+from nsync import net
 from nsync.errors import ConfigError
 from nsync.instance import server_limits
 from nsync.transport.http.client import connection_problem
-from nsync.transport.http.egress import read_proxy
 from nsync.web.inner import ANSWER_BYTES_MAX
 from nsync.web.limits import turns
 from nsync.web.limits.silence import SilentServers
 from nsync.web.query.replies import Reply, read_lines
 from nsync.wording import NO_ANSWER_IN
 
-ANSWER_S_MAX = 4.0
+_POLICY = net.HttpPolicy.OTHER_INSTANCE
+
+ANSWER_S_MAX = _POLICY.wait_s_max
 """Says how long an answer may take, from the first connection to its last byte."""
 SLOW_S = 1.0
 """Holds an instance that fails later than this counts as silent. A quick failure holds no
@@ -65,10 +69,9 @@ class Received(NamedTuple):
         return self.status == 404 and self.is_of_rucio
 
     @property
-    def wait_s(self) -> Optional[int]:
+    def wait_s(self) -> Optional[float]:
         """Returns after how many seconds a busy server wants to be asked again."""
-        text = self.headers.get("Retry-After", "")
-        return int(text[:9]) if self.status in (429, 503) and text.isascii() and text.isdecimal() else None
+        return net.retry_after_s(self.headers) if self.status in (429, 503) else None
 
 
 Get = Callable[[str], Awaitable[Received]]
@@ -110,9 +113,9 @@ def reply_in(received: Received) -> Reply:
 
 
 def _call(questions: Mapping[str, Question]) -> dict[str, Received]:
-    problems = {name: _silent.problem(one.server) for name, one in questions.items()}
+    problems = {name: _silent.problem(question.server) for name, question in questions.items()}
     answers = {name: Received(problem=problem) for name, problem in problems.items() if problem is not None}
-    asked = {name: one for name, one in questions.items() if name not in answers}
+    asked = {name: question for name, question in questions.items() if name not in answers}
     if asked:
         with turns.question():
             timed = _run(_ask_all(asked))
@@ -145,8 +148,14 @@ def _run(asking: Coroutine[Any, Any, _T]) -> _T:
         loop.close()  # unlike asyncio.run, it does not wait for a name server that hangs
 
 
+@cache
+def _tls() -> ssl.SSLContext:
+    return net.tls_context(_POLICY)
+
+
 def _session() -> aiohttp.ClientSession:
     return aiohttp.ClientSession(
+        connector=aiohttp.TCPConnector(ssl=_tls()),
         cookie_jar=aiohttp.DummyCookieJar(),
         auto_decompress=False,  # a short answer could become a very long one
     )
@@ -185,16 +194,19 @@ async def _ask(http: aiohttp.ClientSession, question: Question) -> tuple[Receive
 
 async def _get(http: aiohttp.ClientSession, url: str, token: str) -> Received:
     headers = {"Accept-Encoding": "identity", WANTS_MARKS: "true", **({"X-Rucio-Auth-Token": token} if token else {})}
-    proxy = read_proxy(server_limits.text_of).for_url(url)
-    async with http.get(URL(url, encoded=True), headers=headers, allow_redirects=False, proxy=proxy) as response:
+    proxy = net.proxy_for(_POLICY, url, net.read_proxy(server_limits.text_of))
+    async with http.get(
+        URL(url, encoded=True), headers=headers, allow_redirects=_POLICY.follows_redirects, proxy=proxy
+    ) as response:
         if response.status != 200:
             said = response.headers.get("ExceptionMessage", response.reason or "")[:PROBLEM_CHARS_MAX]
             return Received(response.status, f"HTTP {response.status}: {said}", response.headers)
         body = bytearray()
-        async for chunk in response.content.iter_chunked(1 << 16):
-            body += chunk
-            if len(body) > ANSWER_BYTES_MAX:
-                return Received(200, f"its answer has more than {ANSWER_BYTES_MAX >> 20} MiB; query it with 'rucio'")
+        try:
+            async for chunk in response.content.iter_chunked(net.CHUNK_BYTES):
+                net.extend_body(body, chunk, ANSWER_BYTES_MAX)
+        except net.AnswerRefused:
+            return Received(200, f"its answer has more than {ANSWER_BYTES_MAX >> 20} MiB; query it with 'rucio'")
         return Received(200, None, response.headers, bytes(body), "next" in response.links)
 
 
