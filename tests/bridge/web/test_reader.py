@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import io
 import json
-import time
 from datetime import datetime, timedelta
 from itertools import count
 
@@ -21,11 +20,10 @@ from nsync.client import DataNotFound, NsyncClient, Reader, WrongRequest
 from nsync.client.filesystem import NsyncFileSystem
 from nsync.client.reader import did_of, replicas, suspension
 from nsync.errors import NsyncError, TransportError
-from nsync.store.peers import running_nodes
 from tests.support import cli
 from tests.support.databases.instances import ROOT, Instance
 from tests.support.databases.rucio_postgres import PostgresInstance
-from tests.support.web.guest_server import application, guest_token, listening, serving
+from tests.support.web.guest_server import application, guest_token, listening, serving, tell_of_node
 from tests.support.web.made_up_members import FAILURES
 from tests.support.web.public_world import OPEN, World
 
@@ -51,11 +49,6 @@ def url(template_database, postgres_server, rucio_on_postgres, tmp_path_factory)
             yield address
         atlas.close()
     cms.close()
-
-
-def tell_of_node(ended=False):
-    node = running_nodes.NodeRecord(running_nodes.this_process(), int(time.time() * 1000), ended=ended)
-    running_nodes.write(get_engine(), node)
 
 
 @pytest.fixture

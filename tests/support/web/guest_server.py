@@ -21,6 +21,7 @@ from werkzeug.test import TestResponse
 from nsync.instance.server_limits import NUMBER_MAX, ServerLimits
 from nsync.signing import SigningKey
 from nsync.store import documents, token_key
+from nsync.store.peers import running_nodes
 from nsync.store.sql.transactions import writing
 from nsync.store.token_key import LIFETIME_S, TokenKey
 from nsync.web.guests import accounts, tokens
@@ -63,9 +64,17 @@ def serving(instance: Instance, limits: ServerLimits = NO_LIMITS) -> Iterator[Fl
         rucio_session._ENGINE, rucio_session._MAKER = before
 
 
+def tell_of_node(ended: bool = False) -> None:
+    """Lets the server believe that its node runs. Otherwise readers take no list as final."""
+    tomorrow_ms = int((time.time() + 86400) * 1000)
+    node = running_nodes.NodeRecord(running_nodes.this_process(), tomorrow_ms, ended=ended)
+    running_nodes.write(rucio_session.get_engine(), node)
+
+
 @contextmanager
 def listening() -> Iterator[str]:
     """Lets the server that is `serving` answer on the loopback address. Yields its URL."""
+    tell_of_node()
     http = make_server("127.0.0.1", 0, application(), threaded=True)
     thread = threading.Thread(target=http.serve_forever, args=(0.02,))
     thread.start()
