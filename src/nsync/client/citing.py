@@ -21,7 +21,7 @@ def cite(what: Union[str, int], reader: Optional[Reader] = None) -> list[Citatio
     for record in reader.records(what):
         if record["state"] is None:
             raise DataNotFound(printable(f"{did_of(record)} is not open data, and is in no record; cite one that is"))
-        for one in record["within"] or [record]:
-            if did_of(one) not in found:
-                found[did_of(one)] = Citation.of(reader.record(one))
+        for cited in record["within"] or [record]:
+            if did_of(cited) not in found:
+                found[did_of(cited)] = Citation.of(reader.record(cited))
     return list(found.values())

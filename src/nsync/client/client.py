@@ -121,7 +121,7 @@ class NsyncClient(Retrying, BaseClient):  # type: ignore[misc]  # Rucio has no t
             return None
         origin = self._read(f"{self.host}/rses/{quote(rse, safe='')}/attr/").json().get(ORIGIN)
         if origin is not None:
-            own = {organisation_of(one["name"]) for one in self.list_instances() if one["me"]}
+            own = {organisation_of(instance["name"]) for instance in self.list_instances() if instance["me"]}
             if organisation_of(str(origin)) not in own:
                 return None
         return str(self.auth_token)
@@ -178,7 +178,7 @@ class Found(Iterator[dict[str, Any]]):
     def problems(self) -> dict[str, str]:
         """Returns the instances that have not answered, with the reason. It is complete after the
         last line."""
-        return {name: one["problem"] for name, one in self.instances.items() if "problem" in one}
+        return {name: state["problem"] for name, state in self.instances.items() if "problem" in state}
 
     def _rest(self, client: NsyncClient, answer: Any) -> Iterator[dict[str, Any]]:
         while "next" in answer.links:

@@ -92,7 +92,7 @@ def _path(file: WantedFile, level: int) -> str:
         inner = [*_parts(scope), *inner]
     elif file.collection is not None and level == _AS_RUCIO and name.startswith("/"):
         inner = []
-    return "/".join([*(_short(one, FOLDER_BYTES_MAX) for one in (*folder, *inner)), _short(last, FILE_BYTES_MAX)])
+    return "/".join([*(_short(part, FOLDER_BYTES_MAX) for part in (*folder, *inner)), _short(last, FILE_BYTES_MAX)])
 
 
 def _parts(name: str) -> list[str]:

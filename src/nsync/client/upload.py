@@ -63,7 +63,7 @@ def run(target: UploadTarget, found: Sequence[FileToUpload], report: OnStored, p
         advance(0)
         return advance
 
-    files = [{"scope": target.scope, "name": one.name, "bytes": one.bytes} for one in found]
+    files = [{"scope": target.scope, "name": file.name, "bytes": file.bytes} for file in found]
     target.server.check(files, step("checking"))
     settings = _settings(target)
     on_read = step("reading")
@@ -136,7 +136,7 @@ def _send(target: UploadTarget, settings: dict[str, Any], token: Optional[str], 
                 problems.update(_upload(settings, [file], options))
         if there := [file for file in left if isinstance(problems.get(_did(file)), FileReplicaAlreadyExists)]:
             replacing = {**options, "delete_existing": True}
-            problems = {did: one for did, one in problems.items() if did not in map(_did, there)}
+            problems = {did: problem for did, problem in problems.items() if did not in map(_did, there)}
             problems.update(_upload(settings, _left_over(target, settings, token, there), replacing))
         left = [file for file in left if _did(file) in problems]
         if not left:

@@ -79,8 +79,8 @@ def find(paths: Iterable[Union[str, Path]], on_skipped: Optional[OnSkipped]) -> 
             if len(found) > FILES_MAX:
                 raise UploadRefused(f"these are more than {FILES_MAX} files; split them into several uploads")
     if on_skipped is not None:
-        for one in unfit:
-            on_skipped(*one)
+        for entry in unfit:
+            on_skipped(*entry)
     elif unfit:
         listed = some_of([f"{path!r} ({kind})" for path, kind in unfit])
         raise UploadRefused(f"Rucio cannot hold {listed}; --skip uploads the rest")
@@ -111,6 +111,6 @@ def _walk(top: str, unfit: list[tuple[str, str]]) -> Iterator[FileToUpload]:
         elif is_link and path != top:  # it may lead in a circle, or to a whole other disk
             unfit.append((path, "link to a folder"))
         elif inner := sorted(os.listdir(path), reverse=True):
-            waiting += [(os.path.join(path, one), f"{name}/{one}") for one in inner]
+            waiting += [(os.path.join(path, child), f"{name}/{child}") for child in inner]
         else:
             unfit.append((path, "empty folder"))

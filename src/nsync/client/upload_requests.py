@@ -94,7 +94,7 @@ def _parts(files: DescribedFiles) -> list[DescribedFiles]:
 
 
 def _missing(answer: Mapping[str, Any]) -> set[str]:
-    return {f"{one['scope']}:{one['name']}" for one in answer.get("missing", ())}
+    return {f"{file['scope']}:{file['name']}" for file in answer.get("missing", ())}
 
 
 def _last_line(content: bytes) -> dict[str, Any]:

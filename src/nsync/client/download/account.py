@@ -86,7 +86,7 @@ class AccountSources(ReplicaSources):
             pfns = {pfn: its for line in lines_of(answer) for pfn, its in line["pfns"].items()}
         return [
             {"rse": its["rse"], "pfn": pfn, "member": listed if its["client_extract"] else None}
-            for pfn, its in sorted(pfns.items(), key=lambda one: one[1]["priority"])
+            for pfn, its in sorted(pfns.items(), key=lambda item: item[1]["priority"])
             if its["type"] != "TAPE"
         ]
 
@@ -125,7 +125,9 @@ class AccountSources(ReplicaSources):
         if self._preferred:
             with suppress(RucioException), self._lock:  # reading the replica reports it
                 protocols = rsemanager.get_rse_info(replica["rse"], vo=self._client.vo)["protocols"]
-                offered = {one["impl"] for one in protocols if one["scheme"] == scheme_of(replica["pfn"])}
+                offered = {
+                    protocol["impl"] for protocol in protocols if protocol["scheme"] == scheme_of(replica["pfn"])
+                }
                 return next((impl for impl in self._preferred if impl in offered), None)
         return None
 

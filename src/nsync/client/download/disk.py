@@ -72,7 +72,7 @@ def install(source: Path, path: Path) -> Optional[Path]:
     if os.path.lexists(path):
         stem = os.fsencode(path.name)[: FILE_BYTES_MAX - len(".old")].decode(errors="ignore")
         names = (path.with_name(f"{stem}.old{number or ''}") for number in count())
-        path.rename(kept := next(one for one in names if not os.path.lexists(one)))
+        path.rename(kept := next(name for name in names if not os.path.lexists(name)))
     shutil.move(source, path)
     return kept
 

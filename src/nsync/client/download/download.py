@@ -97,7 +97,7 @@ class Download:
         done: SimpleQueue[Union[FileResult, BaseException]] = SimpleQueue()
         stop, warned = threading.Event(), set[str]()
 
-        def one(file: PlannedFile) -> FileResult:
+        def handle(file: PlannedFile) -> FileResult:
             told = 0
 
             def reached(count: int) -> None:
@@ -115,7 +115,7 @@ class Download:
         def run() -> None:
             try:
                 while (file := todo.get()) is not None and not stop.is_set():
-                    done.put(one(file))
+                    done.put(handle(file))
             except BaseException as error:
                 done.put(error)
 
@@ -156,6 +156,6 @@ def download_files(
         Download(reader, list(map(str, what)), Path(directory), is_wanted, allow_suspended) as download,
     ):
         found = list(download.fetch(parallel))
-    if (missing := [one for one in found if one.problem]) or download.incomplete:
+    if (missing := [result for result in found if result.problem]) or download.incomplete:
         raise FilesMissing(missing, download.incomplete)
-    return sorted(path for one in found for path in one.paths)
+    return sorted(path for result in found for path in result.paths)

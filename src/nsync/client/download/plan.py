@@ -101,8 +101,8 @@ class DownloadPlan:
 def _records(reader: Reader, what: Sequence[str], allow_suspended: bool) -> list[Json]:
     """Returns each record once, without its texts, which can be large."""
     found: dict[str, Json] = {}
-    for one in what:
-        for record in reader.records(one):
+    for named in what:
+        for record in reader.records(named):
             if did_of(record) not in found:
                 check_suspension(record, allow_suspended)
                 found[did_of(record)] = {**record, "document": None, "metadata": {}, "copies": []}

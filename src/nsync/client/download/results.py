@@ -35,7 +35,7 @@ class FilesMissing(NsyncError):
     """Reports a download after which not all files are here. The others are."""
 
     def __init__(self, missing: Sequence[FileResult], incomplete: Sequence[str]) -> None:
-        files = [f"missing: {some_of([f'{one.did} ({one.reason})' for one in missing])}"] if missing else []
+        files = [f"missing: {some_of([f'{result.did} ({result.reason})' for result in missing])}"] if missing else []
         super().__init__("; ".join([*files, *incomplete]))
         self.missing, self.incomplete = missing, incomplete
 

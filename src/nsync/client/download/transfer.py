@@ -74,7 +74,7 @@ class FileTransfer:
                     f"{self._folder} has no more room ({error.strerror}); make some, and the same command goes on"
                 ) from error
             state, problem, self._notes = results.FAILED, "local", [f"{self._paths[0]}: {error.strerror or error}"]
-        rses, reason = tuple(one["rse"] for one in self._replicas), printable("; ".join(self._notes)) or None
+        rses, reason = tuple(replica["rse"] for replica in self._replicas), printable("; ".join(self._notes)) or None
         listed = self._listed
         return FileResult(
             did_of(listed), state, listed["bytes"], rses, self._paths, self._file.suspended, problem, reason
@@ -119,13 +119,15 @@ class FileTransfer:
     def _readable(self) -> list[Json]:
         """Returns the replicas that this machine has a way to. Raises NotFetched for none."""
         self._replicas = self._sources.replicas(self._listed)
-        whys = [self._sources.why_unreadable(one) for one in self._replicas]
-        if readable := [one for one, why in zip(self._replicas, whys) if why is None]:
+        whys = [self._sources.why_unreadable(replica) for replica in self._replicas]
+        if readable := [replica for replica, why in zip(self._replicas, whys) if why is None]:
             return readable
         if not self._replicas:
             problem = self._listed["problem"] or "no-replica"
             raise NotFetched(problem, why_unreadable({"problem": problem}), results.FILE_NOT_FOUND)
-        raise NotFetched("no-protocol", "; ".join(f"{one['rse']}: {why}" for one, why in zip(self._replicas, whys)))
+        raise NotFetched(
+            "no-protocol", "; ".join(f"{replica['rse']}: {why}" for replica, why in zip(self._replicas, whys))
+        )
 
     def _from_replicas(self, replicas: Sequence[Json], part: PartFile) -> Path:
         """Returns a temporary file with the right bytes."""

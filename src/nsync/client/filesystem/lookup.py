@@ -137,7 +137,7 @@ class PathLookup:
             if _MAGIC.search(head) and (dids := self._dids_like(head)):
                 with _known_to_exist():
                     found = list(map(self._named, dids))
-                return [file for one in found for file in self._matching(one, rest)] if rest else found
+                return [file for known in found for file in self._matching(known, rest)] if rest else found
         raise DataNotFound(
             printable(f"no data match {pattern}, and it does not begin with a dataset, DOI or record id")
         )
@@ -244,7 +244,7 @@ def _name(file: KnownFile) -> str:
 
 
 def _known(file: Json) -> KnownFile:
-    replicas = tuple((one["rse"], one["pfn"]) for one in file["replicas"])
+    replicas = tuple((replica["rse"], replica["pfn"]) for replica in file["replicas"])
     problem = None if replicas else why_unreadable(file)
     return KnownFile(did_of(file), file["bytes"], file["adler32"], file["md5"], replicas, problem, time.monotonic())
 

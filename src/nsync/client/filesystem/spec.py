@@ -87,7 +87,7 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
     def _strip_protocol(cls, path: Any) -> Any:
         """Returns a path without `nsync://`. It keeps slashes at the end, which a name can have."""
         if isinstance(path, list):
-            return [cls._strip_protocol(one) for one in path]
+            return [cls._strip_protocol(item) for item in path]
         return stringify_path(path).removeprefix("nsync://")
 
     # ---- listing
@@ -184,8 +184,11 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
         Unlike fsspec, it raises an error unless told to return it: uproot and the block cache would
         take the error for bytes.
         """
-        each = [list(one) if isinstance(one, (list, tuple)) else [one] * len(paths) for one in (starts, ends)]
-        if not isinstance(paths, list) or any(len(one) != len(paths) for one in each):
+        each = [
+            list(offsets) if isinstance(offsets, (list, tuple)) else [offsets] * len(paths)
+            for offsets in (starts, ends)
+        ]
+        if not isinstance(paths, list) or any(len(offsets) != len(paths) for offsets in each):
             raise ValueError("paths should be a list, with as many starts and ends")
 
         def fetch(path: str, start: Optional[int], end: Optional[int]) -> Union[bytes, Exception]:
@@ -307,7 +310,7 @@ def _tokens() -> Callable[[str], Optional[str]]:
 
 
 def _shown(found: Sequence[Known], detail: bool) -> Union[dict[str, Json], list[str]]:
-    infos = dict(sorted({one["name"]: one for one in (known.info() for known in found)}.items()))
+    infos = dict(sorted({info["name"]: info for info in (known.info() for known in found)}.items()))
     return infos if detail else list(infos)
 
 

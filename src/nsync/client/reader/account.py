@@ -97,8 +97,13 @@ class AccountSource:
 
     def content(self, did: str) -> Iterator[Json]:
         """Yields what is directly in a collection that exists."""
-        for one in self._client.list_content(**named(did)):
-            yield {"scope": one["scope"], "name": one["name"], "did_type": one["type"], "bytes": one.get("bytes")}
+        for child in self._client.list_content(**named(did)):
+            yield {
+                "scope": child["scope"],
+                "name": child["name"],
+                "did_type": child["type"],
+                "bytes": child.get("bytes"),
+            }
 
     def close(self) -> None:
         """Closes the connections."""
@@ -152,7 +157,7 @@ class AccountSource:
             url = f"{self._client.host}/dids/{'/'.join(map(quote_plus, did.split(':', 1)))}/files"
             answer = self._client._send_request(url, stream=True, **release.http_method("GET"))
             listed = lines_of(self._client._checked(answer))
-        each = {did_of(one): (one["scope"], one["name"], one["bytes"] or 0, one["adler32"]) for one in listed}
+        each = {did_of(file): (file["scope"], file["name"], file["bytes"] or 0, file["adler32"]) for file in listed}
         return sorted(each.values())
 
     def _from_rucio(self, did: str) -> Json:

@@ -33,4 +33,6 @@ def base_url(text: str) -> str:
 def base_urls(text: str) -> list[str]:
     """Returns the addresses in a list with commas. A link's query can have commas of its own."""
     each = re.split(r",\s*(?=<?https?://)" if "?" in text else ",", text)
-    return list(dict.fromkeys(base_url(one) for one in [one for one in each if one.strip()] or [text]))
+    return list(
+        dict.fromkeys(base_url(address) for address in [address for address in each if address.strip()] or [text])
+    )

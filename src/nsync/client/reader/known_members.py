@@ -31,8 +31,8 @@ def usable(named: Iterable[object], given: Sequence[str]) -> list[str]:
     for text in named:
         with suppress(WrongRequest):
             found.append(base_url(text if isinstance(text, str) else ""))
-    needs_tls = any(one.startswith("https://") for one in given)
-    return [one for one in dict.fromkeys(found) if one.startswith("https://") or not needs_tls][:MEMBERS_MAX]
+    needs_tls = any(url.startswith("https://") for url in given)
+    return [url for url in dict.fromkeys(found) if url.startswith("https://") or not needs_tls][:MEMBERS_MAX]
 
 
 def recall(given: Sequence[str]) -> list[str]:

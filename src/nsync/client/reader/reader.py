@@ -105,7 +105,7 @@ class Reader:
         Raises TransportError after the last file if the record has another number of them.
         """
         each = [what] if isinstance(what, (str, int, dict)) else what
-        records = [record for one in each for record in self.records(one)]
+        records = [record for named in each for record in self.records(named)]
         for record in records:
             if record["incomplete"] is not None:
                 on_incomplete(printable(f"{did_of(record)} is incomplete: {record['incomplete']}"))

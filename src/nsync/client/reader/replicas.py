@@ -39,10 +39,10 @@ class ReplicaLister:
         routes. The replicas of the user's own instance come first."""
         for start in range(0, len(files), FILES_AT_ONCE):
             batch = files[start : start + FILES_AT_ONCE]
-            part = [dict(zip(("scope", "name", "bytes", "adler32"), one)) for one in batch]
+            part = [dict(zip(("scope", "name", "bytes", "adler32"), row)) for row in batch]
             readable = self._ask(part, ignore_availability=False)
-            replicas = {did: self._best_first(one) for did, one in readable.items()}
-            known = self._ask([one for one in part if not replicas.get(did_of(one))], all_states=True)
+            replicas = {did: self._best_first(file) for did, file in readable.items()}
+            known = self._ask([file for file in part if not replicas.get(did_of(file))], all_states=True)
             for file in part:
                 said, its = readable.get(did_of(file), {}), replicas.get(did_of(file), [])
                 problem = None if its else self._problem(said, known.get(did_of(file), {}))
@@ -52,25 +52,29 @@ class ReplicaLister:
     def _ask(self, files: Sequence[Json], **options: bool) -> dict[str, Json]:
         if not files:
             return {}
-        asked: Json = {"dids": [{"scope": one["scope"], "name": one["name"]} for one in files]}
+        asked: Json = {"dids": [{"scope": file["scope"], "name": file["name"]} for file in files]}
         asked.update({"ignore_availability": True, "all_states": False, "resolve_archives": True, **options})
         if site := next(filter(None, map(os.environ.get, _SITE_VARIABLES)), None):
             asked["client_location"] = {"site": site}
         url, post = f"{self._client.host}/replicas/list", release.http_method("POST")
         answer = self._client._checked(self._client._send_request(url, data=json.dumps(asked), **post))
-        return {did_of(one): one for one in lines_of(answer)}
+        return {did_of(file): file for file in lines_of(answer)}
 
     def _best_first(self, file: Json) -> list[Json]:
         me, origins = self._origins
-        on_disk = {pfn: one for pfn, one in file["pfns"].items() if one["domain"] != "zip" and not self._is_tape(one)}
+        on_disk = {
+            pfn: replica
+            for pfn, replica in file["pfns"].items()
+            if replica["domain"] != "zip" and not self._is_tape(replica)
+        }
         order = sorted(on_disk, key=lambda pfn: (on_disk[pfn]["rse"] in origins, on_disk[pfn]["priority"]))
         return [{"rse": (rse := on_disk[pfn]["rse"]), "instance": origins.get(rse, me), "pfn": pfn} for pfn in order]
 
     def _problem(self, readable: Json, known: Json) -> str:
         """Returns why a file cannot be read, from its available replicas and from all."""
-        if any(not self._is_tape(one) for one in readable.get("pfns", {}).values()):
+        if any(not self._is_tape(replica) for replica in readable.get("pfns", {}).values()):
             return "archive"
-        tapes = {one["rse"] for one in known.get("pfns", {}).values() if self._is_tape(one)} | self._tapes
+        tapes = {replica["rse"] for replica in known.get("pfns", {}).values() if self._is_tape(replica)} | self._tapes
         states = known.get("states", {})
         if any(state == "AVAILABLE" for rse, state in states.items() if rse not in tapes):
             return "storage-down"
@@ -89,12 +93,12 @@ class ReplicaLister:
     @cached_property
     def _origins(self) -> tuple[Optional[str], dict[str, str]]:
         """Returns the name of the user's instance, and the instance of each RSE of the others."""
-        names = {one["name"]: one["me"] for one in self._client.list_instances()}
+        names = {instance["name"]: instance["me"] for instance in self._client.list_instances()}
         origins = {rse: name for name, is_me in names.items() if not is_me for rse in self._rses(f"{ORIGIN}={name}")}
         return next((name for name, is_me in names.items() if is_me), None), origins
 
     def _rses(self, expression: str) -> list[str]:
         with suppress(InvalidRSEExpression):  # there are none
             answer = self._client._read(f"{self._client.host}/rses/", {"expression": expression})
-            return [one["rse"] for one in lines_of(answer)]
+            return [rse["rse"] for rse in lines_of(answer)]
         return []

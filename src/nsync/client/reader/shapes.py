@@ -69,9 +69,9 @@ def _is_plain(value: Any, types: tuple[Any, ...]) -> bool:
     return not isinstance(value, int) or value >= 0
 
 
-def did_of(one: Json) -> str:
+def did_of(item: Json) -> str:
     """Returns SCOPE:NAME of a record or a file."""
-    return f"{one['scope']}:{one['name']}"
+    return f"{item['scope']}:{item['name']}"
 
 
 def printable(text: str) -> str:
