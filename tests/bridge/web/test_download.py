@@ -25,7 +25,7 @@ from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 from rucio.rse import rsemanager
 
 from nsync import net
-from nsync.client.download import traces
+from nsync.client.download.account import TraceSender
 from tests.support import cli
 from tests.support.databases.instances import ROOT
 from tests.support.web.recording_storage import protocol
@@ -167,7 +167,7 @@ def test_each_empty_or_wrong_request_gets_its_cause(who: str) -> None:
 def test_rucio_gets_valid_traces(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Rucio's module for traces wants a configuration, so it checks them in another process."""
     sent: list[dict[str, Any]] = []
-    monkeypatch.setattr(traces.TraceSender, "_send", lambda self, session, more: sent.extend(more))
+    monkeypatch.setattr(TraceSender, "_send", lambda self, session, more: sent.extend(more))
     download("account", f"{SCOPE}:partly")
     states = {(one["dataset"], one["filename"], one["clientState"], one.get("remoteSite")) for one in sent}
     assert states == {
@@ -184,13 +184,13 @@ def test_rucio_gets_valid_traces(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 
 
 def test_traces_that_are_lost_are_told(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(traces.TraceSender, "_send", _to(f"https://127.0.0.1:{site.dav.port}/traces/"))
+    monkeypatch.setattr(TraceSender, "_send", _to(f"https://127.0.0.1:{site.dav.port}/traces/"))
     done = download("account", f"{SCOPE}:whole")
     assert done.returncode == 0 and done.stderr.count("Rucio gets no more traces") == 1
 
 
-def _to(url: str, send: Any = traces.TraceSender._send) -> Any:
-    def changed(self: traces.TraceSender, *arguments: Any) -> None:
+def _to(url: str, send: Any = TraceSender._send) -> Any:
+    def changed(self: TraceSender, *arguments: Any) -> None:
         self._url = url
         send(self, *arguments)
 

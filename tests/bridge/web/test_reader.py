@@ -18,7 +18,7 @@ from werkzeug import Request, Response
 
 from nsync.client import DataNotFound, NsyncClient, Reader, WrongRequest
 from nsync.client.filesystem import NsyncFileSystem
-from nsync.client.reader import did_of, replicas, suspension
+from nsync.client.reader import account, did_of, suspension
 from nsync.errors import NsyncError, TransportError
 from tests.support import cli
 from tests.support.databases.instances import ROOT, Instance
@@ -60,7 +60,7 @@ def reader(request, url, tmp_path, monkeypatch):
     for name, value in {**options, "account": "guest-cms" if who == "guest" else "root"}.items():
         monkeypatch.setitem(get_config()["client"], name, value)
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
-    monkeypatch.setattr(replicas, "FILES_AT_ONCE", 7)
+    monkeypatch.setattr(account, "FILES_AT_ONCE", 7)
     monkeypatch.delenv("NSYNC_FROM", raising=False)
     tell_of_node()
     with Reader(url if who == "anonymous" else None) as made:
@@ -206,7 +206,7 @@ def test_each_failure_at_each_request_of_an_account_gives_the_right_result_or_an
         "pattern": lambda: reader.resolve(f"{OPEN}:*"),
         "draft": lambda: list(reader.records(text(draft))),
     }[use]
-    monkeypatch.setattr(replicas, "FILES_AT_ONCE", 1000)
+    monkeypatch.setattr(account, "FILES_AT_ONCE", 1000)
     monkeypatch.setattr(application(), "wsgi_app", proxy := FailingProxy(application().wsgi_app))
     assert (right := run())
     for at in range(next(proxy.numbers)):

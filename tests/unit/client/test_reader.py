@@ -14,9 +14,8 @@ from typing import Any
 import pytest
 
 from nsync.client import DataNotFound, Reader, WrongRequest
-from nsync.client.reader import known_members
 from nsync.client.reader.addresses import base_urls
-from nsync.client.reader.members import Members, ReaderWaits
+from nsync.client.reader.members import Members, ReaderWaits, recall_members
 from nsync.errors import ProtocolError, TransportError
 from nsync.monitoring.checks.anonymous_read import ask_server
 from nsync.net import DIRECT
@@ -192,7 +191,7 @@ def test_a_damaged_cache_does_no_harm(bed: MadeUpFederation, damage: Any) -> Non
         path.write_bytes(damage)
     assert names(bed.cms.url) == NAMES
     assert list(path.parent.iterdir()) == [path]
-    assert len(known_members.recall([bed.cms.url])) == (0 if damage is None else 2)
+    assert len(recall_members([bed.cms.url])) == (0 if damage is None else 2)
 
 
 def test_a_home_that_cannot_be_written_does_no_harm(bed: MadeUpFederation, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -15,6 +15,7 @@ import logging
 import os
 import re
 import shutil
+import socket
 import tarfile
 import threading
 import time
@@ -25,12 +26,15 @@ from collections.abc import Sequence
 from contextlib import ExitStack, closing, suppress
 from functools import cache, partial
 from pathlib import Path
+from queue import Empty, Queue
 from tempfile import TemporaryDirectory
 from typing import IO, Any, Optional
 
+import requests  # type: ignore[import-untyped]
 from rucio.common.config import config_get
 from rucio.common.exception import RucioException, SourceNotFound
 from rucio.rse import rsemanager
+from rucio.version import version_string
 
 from nsync import net
 from nsync.client.client import NsyncClient, lines_of
@@ -38,7 +42,6 @@ from nsync.client.credentials import allow_anonymous, token_hidden
 from nsync.client.download import disk
 from nsync.client.download.results import FileResult
 from nsync.client.download.sources import ReplicaSources, ReplicaWay
-from nsync.client.download.traces import TraceSender
 from nsync.client.reader.shapes import Json
 from nsync.client.storage import ReplicaFailed, StorageClient, StorageDown, can_read, https, xrootd
 from nsync.client.storage.outages import Outages
@@ -230,3 +233,87 @@ def _debug(level: int, text: object, *values: object, **options: Any) -> None:
 
 def _line(error: Exception) -> str:
     return " ".join(str(error).split())[:300] or type(error).__name__
+
+
+# ---- traces, from which Rucio learns what data are in use
+#
+# Rucio's client opens a connection for each trace. These go many at a time, from a thread of their
+# own. Their keys are those of rucio/client/downloadclient.py.
+
+TRACES_AT_ONCE = 50
+"""Limits the traces of one request, so that it holds a thread of the server only briefly."""
+TRACES_WAITING_MAX = 10_000
+"""Limits the traces in memory. With more, the download waits for the server."""
+TRACE_ANSWER_S = 10
+"""Limits the wait for the server, and for the last traces at the end."""
+_SITE_VARIABLES = ("SITE_NAME", "ATLAS_SITE_NAME", "OSG_SITE_NAME")
+
+
+class TraceSender:
+    """Sends traces to the server of a client of Rucio. After a failure it warns, and sends none."""
+
+    def __init__(self, client: Any) -> None:
+        self._url, self._authorities = f"{client.trace_host}/traces/", client.ca_cert
+        self._common = {
+            "eventType": "download",
+            "eventVersion": f"api_{version_string()}",
+            "uuid": uuid.uuid4().hex,
+            "account": client.account,
+            "hostname": socket.gethostname(),
+            "localSite": next(filter(None, map(os.environ.get, _SITE_VARIABLES)), "ROAMING"),
+            **({} if client.vo == "def" else {"vo": client.vo}),
+        }
+        self._waiting: Queue[Optional[Json]] = Queue(TRACES_WAITING_MAX)
+        self._has_failed = False
+        self._thread = threading.Thread(target=self._run, daemon=True)
+        self._thread.start()
+
+    def add(self, result: FileResult, collection: Optional[str], replica: Optional[Json], began_s: float) -> None:
+        """Notes the trace of a file."""
+        trace = {
+            **dict(zip(("scope", "filename"), result.did.split(":", 1))),
+            **dict(zip(("datasetScope", "dataset"), (collection or result.did).split(":", 1))),
+            **({"remoteSite": replica["rse"], "protocol": scheme_of(replica["pfn"])} if replica else {}),
+            "filesize": result.bytes,
+            "clientState": result.state,
+            "stateReason": result.reason if result.problem else "OK",
+            "transferStart": began_s,
+            "transferEnd": time.time(),
+        }
+        self._waiting.put({**self._common, **trace})
+
+    def close(self) -> None:
+        """Sends the last traces."""
+        self._waiting.put(None)
+        self._thread.join(TRACE_ANSWER_S)
+        if self._thread.is_alive():
+            log.warning(f"{self._url} is too slow to take all traces of this download; the files are not affected")
+
+    def _run(self) -> None:
+        with requests.Session() as session:
+            traces: list[Json] = []
+            is_open = True
+            while is_open:
+                try:
+                    if trace := self._waiting.get(timeout=TRACE_ANSWER_S):
+                        traces.append(trace)
+                        if len(traces) < TRACES_AT_ONCE:
+                            continue
+                    is_open = trace is not None
+                except Empty:
+                    pass
+                if traces and not self._has_failed:
+                    self._send(session, traces)
+                traces = []
+
+    def _send(self, session: Any, traces: list[Json]) -> None:
+        try:
+            answer = session.post(
+                self._url, json.dumps(traces), timeout=TRACE_ANSWER_S, verify=self._authorities or True
+            )
+            if answer.status_code != 404:  # a server need not take traces
+                answer.raise_for_status()
+            self._has_failed = answer.status_code == 404
+        except OSError as error:
+            self._has_failed = True
+            log.warning(f"Rucio gets no more traces of this download ({error}); the files are not affected")

@@ -11,17 +11,22 @@ may lack changes of the home (`backlog`)    its list or its "not found" is not f
 
 from __future__ import annotations
 
+import hashlib
+import json
 import logging
+import os
 import random
+import tempfile
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
 from typing import NamedTuple, Optional
 from urllib.parse import parse_qsl, urlencode
 
-from nsync.client.reader import known_members
+from nsync.client.reader.addresses import base_url
 from nsync.client.reader.backlog import Backlog, lacks
 from nsync.client.reader.errors import DataNotFound, MembersBehind, TookTooLong, WrongRequest
 from nsync.client.reader.requesting import MemberFailed, MemberTimedOut, Requester, awaited
@@ -64,7 +69,7 @@ class Members:
 
     def __init__(self, given: Sequence[str], waits: ReaderWaits = ReaderWaits()) -> None:  # noqa: B008 - a value
         self._given, self._waits, self._requester = list(given), waits, Requester()
-        self._order = list(dict.fromkeys([*given, *known_members.recall(given)]))
+        self._order = list(dict.fromkeys([*given, *recall_members(given)]))
         """Holds the addresses, the first choice first. It is replaced, and never changed."""
         self._names: Optional[dict[str, str]] = None
         """Holds the name of the member at each address, once a member has told them."""
@@ -245,15 +250,15 @@ class Members:
         answer = self._requester.get(member, "instances", "", self._waits.glance_s)
         instances = answer["instances"]
         for instance in instances:
-            for url in known_members.usable([instance["rucio"]], self._given):
+            for url in _usable_addresses([instance["rucio"]], self._given):
                 names[url] = instance["name"]
             if instance["me"]:
                 names[member] = instance["name"]
         named = {name for url, name in names.items() if url in self._given}
-        others = [url for url, name in names.items() if name not in named][: known_members.MEMBERS_MAX]
+        others = [url for url, name in names.items() if name not in named][:MEMBERS_MAX]
         for given in self._given:
             if given == member or member not in self._given:
-                known_members.remember(given, others)
+                _remember_members(given, others)
         self._instances = frozenset(instance["name"] for instance in instances)
         random.shuffle(others)  # the readers of a member that is down do not all go to the same one
         self._order, self._names = list(dict.fromkeys([member, *self._given, *others])), names
@@ -288,3 +293,58 @@ def _no_answer(failures: Mapping[str, MemberFailed]) -> TransportError:
     if len(failures) == 1:
         return kind(f"{causes}. No other member is known; check the address, or name another member's")
     return kind(f"no member answers; try again later. {causes}")
+
+
+# ---- the addresses of members, kept in the user's cache directory
+#
+# A file that cannot be read or written is no error: then only the members that the user names are
+# known at the start.
+
+MEMBERS_MAX = 100
+"""Limits the addresses that are taken from a server. Each may be tried."""
+
+_NO_FILE = (OSError, RuntimeError, KeyError)
+"""Holds what is raised for a file, and for a user without a home directory."""
+
+
+def _usable_addresses(named: Iterable[object], given: Sequence[str]) -> list[str]:
+    """Returns those of the `named` addresses that are valid. One without TLS is valid only if the
+    user has `given` none with TLS."""
+    found = []
+    for text in named:
+        with suppress(WrongRequest):
+            found.append(base_url(text if isinstance(text, str) else ""))
+    needs_tls = any(url.startswith("https://") for url in given)
+    return [url for url in dict.fromkeys(found) if url.startswith("https://") or not needs_tls][:MEMBERS_MAX]
+
+
+def recall_members(given: Sequence[str]) -> list[str]:
+    """Returns the addresses that were learnt from the `given` members."""
+    named = []
+    for member in given:
+        with suppress(*_NO_FILE, ValueError):
+            stored = json.loads(_cache_file(member).read_bytes())
+            named += stored if isinstance(stored, list) else []
+    return _usable_addresses(named, given)
+
+
+def _remember_members(member: str, others: Sequence[str]) -> None:
+    """Stores the addresses to try when `member` is down. Others see all of them or none."""
+    with suppress(*_NO_FILE):
+        path, text = _cache_file(member), json.dumps(others).encode()
+        if path.is_file() and path.read_bytes() == text:
+            return
+        path.parent.mkdir(parents=True, exist_ok=True)
+        descriptor, draft = tempfile.mkstemp(dir=path.parent)
+        try:
+            with os.fdopen(descriptor, "wb") as file:
+                file.write(text)
+            Path(draft).replace(path)
+        finally:
+            Path(draft).unlink(missing_ok=True)
+
+
+def _cache_file(member: str) -> Path:
+    cache = Path(os.environ.get("XDG_CACHE_HOME", ""))
+    folder = cache if cache.is_absolute() else Path.home() / ".cache"
+    return folder / "nsync" / "members" / f"{hashlib.sha256(member.encode()).hexdigest()[:32]}.json"
