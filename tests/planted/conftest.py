@@ -11,21 +11,15 @@ from tests.support.bridge.held_files import Holder, holders
 from tests.support.bridge.restoring import machines
 from tests.support.databases.instances import Instance
 from tests.support.databases.prepared import Prepared
+from tests.support.web import queried_server, requested_server
 from tests.support.web.odd_names_site import filled
-from tests.support.web.queried_server import server
-from tests.support.web.requested_server import world
 from tests.support.web.storage_site import Site
 
-__all__ = [
-    "federation",
-    "machines",
-    "prepared",
-    "prepared_pair",
-    "prepared_postgresql",
-    "prepared_sqlite",
-    "server",
-    "world",
-]
+__all__ = ["federation", "machines", "prepared", "prepared_pair", "prepared_postgresql", "prepared_sqlite"]
+
+# Each test gets its own, because what one fault has written would fail the test of the next.
+server = pytest.fixture(queried_server.server.__wrapped__)
+world = pytest.fixture(requested_server.world.__wrapped__)
 
 
 @pytest.fixture

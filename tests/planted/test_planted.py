@@ -72,7 +72,7 @@ def is_caught(test: Callable[[], None]) -> bool:
 def test_a_planted_fault_is_caught(
     fault: Fault, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest
 ) -> None:
-    # The fixtures come first, so that none is made with the fault: later tests share some of them.
+    # The fixtures come first, so that none is made with the fault.
     test = with_fixtures(find_test(fault), request)
     fault.plant(monkeypatch)
     assert is_caught(test)
