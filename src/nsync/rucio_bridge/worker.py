@@ -1,8 +1,10 @@
 """Does one step of the node's work, in the order that loses no change of a local user (R7.1).
 
-New versions of the charter and the manifests come first. Then one transaction publishes what users
-did, and goes on with an audit. It reads a snapshot. A second one applies the changesets of others,
-and acknowledges those of grantees. It has no snapshot, so Rucio's own work does not disturb it.
+1. It reads what is due, without a lock. Most steps end here.
+2. New versions of the charter and the manifests take effect.
+3. One transaction publishes what users did, and goes on with an audit. It reads a snapshot.
+4. A second one applies the changesets of others, and acknowledges those of grantees. It has no
+   snapshot, so Rucio's own work does not disturb it (ADR 34).
 
 While users write all the time, each step must publish before it applies. So a step that has
 published applies many changesets. Otherwise members would make them faster than they apply them.
@@ -29,36 +31,33 @@ from nsync.rucio_bridge.applier import Applier
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.failures import RowsInUse
-from nsync.rucio_bridge.host import release, rows_release
-from nsync.rucio_bridge.operations import release_change
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.row_writer import RowWriter
-from nsync.rucio_bridge.storage import dataset_replicas, released_rows
+from nsync.rucio_bridge.storage import dataset_replicas
+from nsync.rucio_bridge.upgrades import UpgradeMoment, Upgrader
 from nsync.store import comparisons, documents, schema
-from nsync.store.catalogue import rules_version
 from nsync.store.catalogue.acknowledgements import owes_acknowledgement
 from nsync.store.peer_log import PeerLog, require_charter
-from nsync.store.records import index as record_index
 from nsync.store.sql import direct, query_cache
 from nsync.store.sql.transactions import retried, retry_conflicts
-from nsync.store.transaction import Applied, Transaction
+from nsync.store.transaction import Applied
 
 LOG = logging.getLogger(__name__)
 
 STUCK_MS = 2000
-"""Says how long to leave segments alone that wait for others or for the clock, while nothing new
+"""How long to leave segments alone that wait for others or for the clock, while nothing new
 comes."""
 REST_MS_MAX = 60_000
-"""Says how long an idle node relies on its watch of the database, and makes no step."""
+"""How long an idle node relies on its watch of the database, and makes no step."""
 
 HOLD_MS_MAX = 100
-"""Says how long a run of changesets may hold SQLite's only write lock. One large changeset may hold
+"""How long a run of changesets may hold SQLite's only write lock. One large changeset may hold
 it longer."""
 POSTGRESQL_HOLD_MS_MAX = 500
-"""Says how long a node applies changesets in one transaction on PostgreSQL. There the write lock
+"""How long a node applies changesets in one transaction on PostgreSQL. There the write lock
 keeps only nsync waiting."""
 CHANGESETS_PER_MEMBER = 5
-"""Says how many changesets for each member a node applies in a step that has published: as many as
+"""How many changesets for each member a node applies in a step that has published: as many as
 one publishes at once before it begins to gather changes."""
 PUBLISHED_HOLD_MS_MAX = {"sqlite": 5000, "postgresql": 15_000}
 """Limits how long it holds the write lock for these. Others give up waiting after 30 s. If
@@ -90,20 +89,20 @@ class WorkReport(NamedTuple):
     """Says what one call has done."""
 
     published: int
-    """Says how many ops this instance has published."""
+    """How many ops this instance has published."""
     applied: tuple[Applied, ...]
-    """Holds the changesets that took effect, this instance's own included."""
+    """The changesets that took effect, this instance's own included."""
     held_ms: float
-    """Says how long the write lock was held."""
+    """How long the write lock was held."""
     released: int = 0
-    """Says how many batches are not parked any more."""
+    """How many batches are not parked any more."""
     audited: bool = False
-    """Tells whether a part of an audit or of the comparisons was done, or of a sweep that goes
+    """Whether a part of an audit or of the comparisons was done, or of a sweep that goes
     on."""
     found_captured: bool = False
-    """Tells whether the step began with rows in the outbox."""
+    """Whether the step began with rows in the outbox."""
     is_behind: bool = False
-    """Tells whether the time of the step was over before all changesets were applied."""
+    """Whether the time of the step was over before all changesets were applied."""
 
     @property
     def idle(self) -> bool:
@@ -119,7 +118,7 @@ class _Stuck(NamedTuple):
     """Notes that no waiting segment could be applied."""
 
     newest: int
-    """Holds the arrival number of the newest segment at that time."""
+    """The arrival number of the newest segment at that time."""
     until_ms: int
     """Until when the segments are left alone, unless a newer one arrives."""
 
@@ -146,29 +145,26 @@ class Worker:
         self.database, self.peer_log, self.publisher = database, peer_log, publisher
         self._applier, self._writer = applier, writer
         self._large_datasets = dataset_replicas.LargeDatasets()
-        self._may_be_outdated = True
-        """Notes that an earlier nsync may have derived the catalogue, or rows may be written by
-        it or beside another release of Rucio."""
+        self._upgrader = Upgrader(writer)
         self._may_owe = True
         """Whether statements of grantees may be applied and not acknowledged."""
         self._stuck = _Stuck(0, 0)
         self._retry_documents_at = 0
-        """Says when (ms) to try again to apply new documents."""
+        """When (ms) to try again to apply new documents."""
         self._resting_ms = range(0)
-        """Holds the times at which the last step has seen nothing due."""
+        """The times at which the last step has seen nothing due."""
 
     def can_rest(self, now_ms: int) -> bool:
         """Tells whether a step would do nothing, unless the tables have changed since the last."""
-        poll = self.publisher.poll
-        return now_ms in self._resting_ms and not (poll is not None and poll.is_due(now_ms))
+        return now_ms in self._resting_ms and not self._is_sweep_due(now_ms)
 
     def step(self, now_ms: int, publish_only: bool, turn: Turn) -> WorkReport:
         """Does what is due (`Bridge.work`). It takes the write lock only if there is something to
         do."""
         self._resting_ms = range(0)
         due = self._read_due(now_ms)
-        has_documents = due.has_newer_documents and now_ms >= self._retry_documents_at
-        if has_documents:
+        # Documents come first, since they decide which statements are valid.
+        if due.has_newer_documents and now_ms >= self._retry_documents_at:
             if not self.apply_documents(now_ms):
                 self._retry_documents_at = now_ms + STUCK_MS
             due = due._replace(publishes=True, applies=True)
@@ -179,6 +175,7 @@ class Worker:
                 self._resting_ms = range(now_ms, now_ms + REST_MS_MAX)
             return IDLE
         try:
+            # Publishing comes before applying, so that the merge rules see the changes of users.
             report = self._publish(now_ms) if due.publishes else IDLE
             if due.applies and not publish_only:
                 report = self._apply(report, now_ms, due.newest, turn)
@@ -187,33 +184,40 @@ class Worker:
             self.peer_log.record_damage(error)  # it is applied once a peer has brought it again
             return IDLE
 
+    # ---- what is due
+
     def _read_due(self, now_ms: int) -> _Due:
-        poll, later_ms = self.publisher.poll, now_ms + REST_MS_MAX
+        soon_ms = now_ms + REST_MS_MAX
         with self.database.quick_read() as tx:
             query_cache.allow(tx.connection)
             require_charter(tx.connection, self.database.charter)
             ((newest, has_captured),) = direct.rows(tx.connection, _WAITING)
-            has_newer = documents.has_newer(tx.connection)
-            self._may_be_outdated = self._may_be_outdated and _is_outdated(tx)
-            # A node beside Rucio 38 may write on this database at any time.
-            is_outdated = self._may_be_outdated or (
-                release.keeps_record_ids() and rows_release.is_another(tx.connection)
-            )
-            publishes = has_captured or is_outdated or (poll is not None and poll.is_due(now_ms))
-            audits_soon = not publishes and self._is_audit_due(tx, later_ms)
-            is_stuck = newest == 0 or (newest == self._stuck.newest and now_ms < self._stuck.until_ms)
-            self._may_owe = self._may_owe and owes_acknowledgement(tx.catalogue, tx.me)
-            acknowledges = self._may_owe and self.publisher.may_sign()
+            has_newer_documents = documents.has_newer(tx.connection)
+
+            publishes = self._upgrader.is_due(tx.connection) or has_captured or self._is_sweep_due(now_ms)
+            audits_soon = not publishes and self._is_audit_due(tx, soon_ms)
+            if audits_soon:
+                publishes = self._is_audit_due(tx, now_ms)
+
+            acknowledges = self._is_acknowledgement_due(tx)
             counts = self._large_datasets.are_due(tx.connection, now_ms, is_busy=has_captured)
-            counts_soon = self._large_datasets.are_due(tx.connection, later_ms)
-            return _Due(
-                newest,
-                has_captured,
-                has_newer,
-                publishes=publishes or (audits_soon and self._is_audit_due(tx, now_ms)),
-                applies=not is_stuck or acknowledges or counts,
-                can_rest=not (newest or has_newer or audits_soon or counts_soon),
-            )
+            counts_soon = self._large_datasets.are_due(tx.connection, soon_ms)
+        applies = self._has_segments_to_try(newest, now_ms) or acknowledges or counts
+        can_rest = not (newest or has_newer_documents or audits_soon or counts_soon)
+        return _Due(newest, has_captured, has_newer_documents, publishes, applies, can_rest)
+
+    def _has_segments_to_try(self, newest: int, now_ms: int) -> bool:
+        if newest == 0:
+            return False
+        return newest != self._stuck.newest or now_ms >= self._stuck.until_ms
+
+    def _is_acknowledgement_due(self, tx: RucioTransaction) -> bool:
+        if self._may_owe:
+            self._may_owe = owes_acknowledgement(tx.catalogue, tx.me)
+        return self._may_owe and self.publisher.may_sign()
+
+    def _is_sweep_due(self, now_ms: int) -> bool:
+        return self.publisher.poll is not None and self.publisher.poll.is_due(now_ms)
 
     def _is_audit_due(self, tx: RucioTransaction, now_ms: int) -> bool:
         is_requested = audit.reason_to_run(tx.connection, now_ms) is not None
@@ -223,27 +227,28 @@ class Worker:
 
     @retried
     def _publish(self, now_ms: int) -> WorkReport:
+        """Runs the first transaction."""
         poll = self.publisher.poll
         with self.database.writing_rucio() as tx:
             if not self.database.is_known(tx, goes_on=False):
                 return IDLE
             began = time.monotonic()
             failpoint("work-locked")
-            if release_change.list_again(tx, self._may_be_outdated, poll is not None):
-                self._writer.write(tx, release_change.BATCH, now_ms)
-            sweeps = poll is not None and poll.is_due(now_ms) and self.publisher.may_sign()
-            goes_on = poll is not None and sweeps and poll.sweep(tx, now_ms)
+            self._upgrader.run(tx, UpgradeMoment.BEFORE_PUBLISHING, now_ms, is_polled=poll is not None)
+            # Where there are no triggers, a sweep fills the outbox.
+            sweeper = poll if self._is_sweep_due(now_ms) and self.publisher.may_sign() else None
+            sweep_goes_on = False
+            if sweeper is not None:
+                sweep_goes_on = sweeper.sweep(tx, now_ms)
             mine = self.publisher.publish(tx, now_ms)
-            if self._may_be_outdated and tx.upgrade():
-                self._writer.write(tx, "newer rules", now_ms)
-            if self._may_be_outdated and released_rows.list_again(tx):
-                self._writer.write(tx, released_rows.BATCH, now_ms)
+            self._upgrader.run(tx, UpgradeMoment.AFTER_PUBLISHING, now_ms, is_polled=poll is not None)
+            # The audit comes last, so that the outbox has only the names that it puts there.
             audited = self.publisher.audit(tx, now_ms, mine)
             failpoint("work-before-commit")
         failpoint("work-after-commit")
-        if poll is not None and sweeps:
-            poll.finish_part(now_ms, goes_on)
-        return WorkReport(count_ops(mine), tuple(mine), _ms_since(began), audited=goes_on or audited)
+        if sweeper is not None:  # only after the COMMIT, so that a failed part is swept again
+            sweeper.finish_part(now_ms, sweep_goes_on)
+        return WorkReport(count_ops(mine), tuple(mine), _ms_since(began), audited=sweep_goes_on or audited)
 
     # ---- what others published
 
@@ -258,9 +263,7 @@ class Worker:
                 self._applier.postpone(error, now_ms + int(published.held_ms + _ms_since(began)))
             raise
         finally:
-            if self._applier.unreported:
-                with suppress(DBAPIError), self.database.writing() as tx:  # else after the next try
-                    self._applier.report_failures(tx)
+            self._report_failures()
         failpoint("work-after-commit")
         if not done.applied and self.database.unknown_schema is None:
             self._stuck = _Stuck(newest, now_ms + STUCK_MS)
@@ -271,30 +274,45 @@ class Worker:
             audited=published.audited,
         )
 
+    def _report_failures(self) -> None:
+        """Stores which changesets fail repeatedly. That needs a transaction of its own, since
+        theirs was rolled back. If it fails too, they are stored after the next try."""
+        if self._applier.unreported:
+            with suppress(DBAPIError), self.database.writing() as tx:
+                self._applier.report_failures(tx)
+
     def _apply_some(self, tx: RucioTransaction, now_ms: int, turn: Turn, has_published: bool) -> WorkReport:
-        """Applies changesets until there are no more, or the turn is over. It applies at least one
-        if there is one."""
+        """Does the work of the second transaction."""
         if not self.database.is_known(tx, goes_on=False):
             return IDLE
         began = time.monotonic()
         failpoint("work-locked")
-        theirs: list[Applied] = []
-        is_behind = False
-        applied = self._applier.apply_one(tx, now_ms)
-        while applied is not None:
-            theirs.append(applied)
-            if not any(branch.applied < branch.last and not branch.refused for branch in tx.branches.by_id.values()):
-                break
-            if _ms_since(began) >= _hold_ms_max(tx, turn, has_published, len(theirs)):
-                is_behind = True
-                break
-            applied = _unless_in_use(tx, lambda: self._applier.apply_one(tx, now_ms))
+        theirs, is_behind = self._apply_changesets(tx, now_ms, turn, has_published, began)
+        # After them, so that one acknowledgement has them all in its past.
         mine = self._acknowledge(tx, now_ms, has_applied=bool(theirs))
-        if not theirs or (has_published and not is_behind):  # under steady writes, each step applies some
+        # Counting waits for a step that applies nothing. Under steady writes there is no such step.
+        if not theirs or (has_published and not is_behind):
             self._large_datasets.count(tx, now_ms, is_busy=has_published)
         failpoint("work-before-commit")
         is_behind = is_behind and turn is not Turn.SHORT
         return WorkReport(count_ops(mine), (*mine, *theirs), _ms_since(began), is_behind=is_behind)
+
+    def _apply_changesets(
+        self, tx: RucioTransaction, now_ms: int, turn: Turn, has_published: bool, began: float
+    ) -> tuple[list[Applied], bool]:
+        """Applies changesets until there are no more, or the turn is over, but at least one if
+        there is one. Returns them, and whether the turn was over first."""
+        theirs: list[Applied] = []
+        # If the rows of the first one are in use, the whole transaction is repeated.
+        applied = self._applier.apply_one(tx, now_ms)
+        while applied is not None:
+            theirs.append(applied)
+            if not _has_unapplied(tx):
+                break
+            if _ms_since(began) >= _hold_ms_max(tx, turn, has_published, len(theirs)):
+                return theirs, True
+            applied = _unless_in_use(tx, lambda: self._applier.apply_one(tx, now_ms))
+        return theirs, False
 
     def _acknowledge(self, tx: RucioTransaction, now_ms: int, has_applied: bool) -> list[Applied]:
         if not owes_acknowledgement(tx.catalogue, tx.me):
@@ -313,32 +331,36 @@ class Worker:
         return self.publisher.merge(partial(self._adopt, now_ms=now_ms), now_ms, [], changes_charter=True)
 
     def _adopt(self, tx: RucioTransaction, now_ms: int) -> bool:
-        held = documents.in_effect(tx.connection)
-        if held is not None and not self.database.is_known(tx):
+        previous = documents.in_effect(tx.connection)
+        if previous is not None and not self.database.is_known(tx):
             return False
         charter = documents.put_in_effect(tx.connection, self.database.me.organisation)
-        if held is None or held.hash == charter.hash:
+        if previous is None or previous.hash == charter.hash:
             return True
-        if not self._can_publish_before(held, charter):
+        if not self._can_publish_before(previous, charter):
             tx.merging = None  # a revocation must not wait
-        tx.branches.use_charter(held)  # as the rows were written
+        tx.branches.use_charter(previous)  # as the rows were written
         tx.adopt(charter)
         self._writer.write(tx, f"charter version {charter.version}", now_ms)
-        if _prefixes(held, self.database.me) != _prefixes(charter, self.database.me):
+        if _prefixes(previous, self.database.me) != _prefixes(charter, self.database.me):
             audit.request(tx.connection, "the prefixes of scopes have changed")
-        if held.instances != charter.instances:  # another one may state an inventory
+        if previous.instances != charter.instances:  # another one may state an inventory
             comparisons.mark_all_due(tx.connection, complete_too=False)
         LOG.info(
             "version %d of the charter is in effect, with the newest manifest of each organisation", charter.version
         )
         return True
 
-    def _can_publish_before(self, held: Charter, charter: Charter) -> bool:
-        """Tells whether this process can sign under `held` what stays valid under `charter`."""
+    def _can_publish_before(self, previous: Charter, charter: Charter) -> bool:
+        """Tells whether this process can sign under `previous` what stays valid under `charter`."""
         me = charter.by_name(self.database.me.name)
         signer = None if me is None else me.with_key(self.database.me.key)
         stays_valid = signer is not None and not signer.is_closed
-        return stays_valid and held.hash == self.database.charter.hash and self.publisher.may_sign()
+        return stays_valid and previous.hash == self.database.charter.hash and self.publisher.may_sign()
+
+
+def _has_unapplied(tx: RucioTransaction) -> bool:
+    return any(branch.applied < branch.last and not branch.refused for branch in tx.branches.by_id.values())
 
 
 def _unless_in_use(tx: RucioTransaction, write: Callable[[], T]) -> Optional[T]:
@@ -369,11 +391,6 @@ def _ms_since(began: float) -> float:
     return (time.monotonic() - began) * 1000
 
 
-def _is_outdated(tx: Transaction) -> bool:
-    checks = (rules_version.is_outdated, record_index.is_behind, released_rows.may_exist, rows_release.is_another)
-    return any(finds(tx.connection) for finds in checks)
-
-
 def _prefixes(charter: Charter, me: Instance) -> Collection[str]:
     organisation = charter.organisation(me.organisation)
     return () if organisation is None else set(organisation.scopes)
@@ -381,4 +398,4 @@ def _prefixes(charter: Charter, me: Instance) -> Collection[str]:
 
 def count_ops(published: Sequence[Applied]) -> int:
     """Returns how many ops these changesets have."""
-    return sum(one.last - one.first + 1 for one in published)
+    return sum(changeset.last - changeset.first + 1 for changeset in published)

@@ -32,14 +32,10 @@ BATCH = "another release of Rucio"
 """Names what is written again, in reasons and in the table of parked facts."""
 
 
-def list_again(tx: RucioTransaction, is_starting: bool, is_polled: bool) -> bool:
+def list_again(tx: RucioTransaction, is_polled: bool) -> bool:
     """Adds the facts whose rows depend on the release to the changes of the catalogue, which the
-    caller must write. Tells whether the release is another one.
-
-    Beside Rucio 38 only a node that `is_starting` does so. Otherwise an old and a new node of one
-    database would undo each other's work for ever.
-    """
-    if not (is_starting or release.keeps_record_ids()) or not rows_release.is_another(tx.connection):
+    caller must write. Tells whether the release is another one."""
+    if not rows_release.is_another(tx.connection):
         return False
     rows_release.note_adapted(tx.connection)
     tx.catalogue.changes.add(
