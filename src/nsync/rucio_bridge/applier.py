@@ -16,7 +16,7 @@ from nsync.store.transaction import Applied
 LOG = logging.getLogger(__name__)
 
 SKIP_MS = 60_000
-"""Says how long an author is skipped after its changeset failed for an unknown reason. An error
+"""How long an author is skipped after its changeset failed for an unknown reason. An error
 while rows are written is none: it parks the changeset."""
 
 IN_USE_SKIP_MS = 15_000
@@ -34,7 +34,7 @@ class Applier:
     def __init__(self, writer: RowWriter) -> None:
         self._writer = writer
         self._skipped_until: dict[bytes, int] = {}
-        """Holds the authors whose next changeset failed, and until when (ms) they are skipped."""
+        """The authors whose next changeset failed, and until when (ms) they are skipped."""
         self._failures: Counter[bytes] = Counter()
         self._last_failed: Optional[bytes] = None
         self.unreported: dict[bytes, str] = {}
@@ -70,7 +70,7 @@ class Applier:
     def _count_failure(self, author: bytes, error: Exception, now_ms: int) -> None:
         self._failures[author] += 1
         self._last_failed = author
-        if not failures.is_passing(error):  # it stops nobody else's
+        if not failures.is_passing(error):  # so that the changesets of other authors go on
             self._skipped_until[author] = now_ms + SKIP_MS
         if self._failures[author] >= FAILURES_MIN:
             self.unreported[author] = failures.first_line(error)
@@ -80,7 +80,8 @@ class Applier:
         applied = None
         # What has failed comes first: only for the first changeset is a transaction repeated.
         if failed := self._failures.keys() - skipped:
-            applied = tx.apply_next(now_ms, {branch.author for branch in tx.branches.by_id.values()} - failed)
+            authors = {branch.author for branch in tx.branches.by_id.values()}
+            applied = tx.apply_next(now_ms, authors - failed)
         if applied is None:
             applied = tx.apply_next(now_ms, skipped)
         if applied is None:

@@ -32,7 +32,7 @@ DOES_NOT_FIT: ColumnElement[bool] = _PARKED.is_cause & ~_IS_KEPT & ~_IN_HIDDEN_B
 """The condition for facts that have a reason of their own, and are neither hidden nor kept."""
 
 BATCH_CHARS_MAX = 100
-"""Says how much of the name of a hidden DID is in the name of its batch, which has 128
+"""How much of the name of a hidden DID is in the name of its batch, which has 128
 characters."""
 
 _AFFIXES = {
@@ -90,7 +90,7 @@ class ParkedFact(NamedTuple):
     batch: str
     reason: str
     is_cause: bool
-    """Tells whether the fact itself does not fit. Otherwise it only waits for another fact."""
+    """Whether the fact itself does not fit. Otherwise it only waits for another fact."""
     since_ms: int
     code: ReasonCode
     kind: BatchKind
@@ -111,7 +111,7 @@ class ParkedBatch(NamedTuple):
 
     facts: int
     causes: int
-    """Says how many of the facts do not fit themselves."""
+    """How many of the facts do not fit themselves."""
     since_ms: int
     kind: BatchKind
 

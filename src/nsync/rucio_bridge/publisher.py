@@ -70,11 +70,11 @@ class Publisher:
         """Finds changed rows where there are no triggers."""
         self.audit_interval_ms = int(audit_interval_s * 1000)
         self.held_back: Optional[str] = None
-        """Says why nothing may be signed for now; the node sets it (R3.7)."""
-        self._silent: Optional[str] = None
-        """Says why nothing is signed, as last logged."""
-        self._misselects: Optional[str] = None
-        """Says what is wrong with the expression for RSEs, as last logged."""
+        """Why nothing may be signed for now; the node sets it (R3.7)."""
+        self._why_not_signing: Optional[str] = None
+        """Why nothing is signed, as last logged."""
+        self._expression_problem: Optional[str] = None
+        """What is wrong with the expression for RSEs, as last logged."""
 
     # ---- what may be signed
 
@@ -84,18 +84,21 @@ class Publisher:
         reason, me = self.held_back, self._database.me
         if me.is_closed or self._database.charter.key_of(me.author) is None:
             reason = "the key of this instance is revoked, or no manifest lists it ('nsync charter show')"
-        if reason is not None and reason != self._silent:
+        if reason is not None and reason != self._why_not_signing:
             LOG.error("nothing more is published here: %s", reason)
-        elif reason is None and self._silent is not None:
+        elif reason is None and self._why_not_signing is not None:
             LOG.info("what users do is published again")
-        self._silent = reason
+        self._why_not_signing = reason
         return reason is None
+
+    def _require_may_sign(self) -> None:
+        if not self.may_sign():
+            raise ConfigError(f"nothing is signed: {self._why_not_signing}")
 
     def publish_ops(self, tx: RucioTransaction, ops: Sequence[bytes], now_ms: int) -> Applied:
         """Publishes grants and revocations, which no row of Rucio stands for. Raises ConfigError if
         this instance may not sign."""
-        if not self.may_sign():
-            raise ConfigError(f"nothing is signed: {self._silent}")
+        self._require_may_sign()
         return self._publish(tx, ops, now_ms)[0]
 
     def withdraw(
@@ -103,8 +106,7 @@ class Publisher:
     ) -> tuple[int, Optional[tuple[str, str]]]:
         """Retracts the next part of what this instance has published. Its rows in Rucio stay.
         Returns how many ops that took, and where the next part begins."""
-        if not self.may_sign():
-            raise ConfigError(f"nothing is signed: {self._silent}")
+        self._require_may_sign()
         part = next_withdrawal(tx, after)
         self._publish(tx, part.ops, now_ms, is_captured=True)
         return len(part.ops), part.until
@@ -119,6 +121,7 @@ class Publisher:
     def _publish(
         self, tx: RucioTransaction, ops: Iterable[bytes], now_ms: int, is_captured: bool = False, catalogue: bool = True
     ) -> list[Applied]:
+        """Signs and applies `ops`, and writes the rows that change by them."""
         published = []
         for applied in tx.publish_all(ops, tx.me.author, self._sign, now_ms, catalogue):
             failpoint("publish-logged")
@@ -139,6 +142,7 @@ class Publisher:
         """
         if not self.may_sign() or outbox_is_empty(tx.session):
             return []
+        # The settings come before the drain, since they decide what it shares.
         self.keep_private(tx)
         if shared_rses.is_renewal_requested(tx.connection):
             self.renew_shared_rses(tx)
@@ -152,7 +156,7 @@ class Publisher:
         published = self._publish(tx, drained.ops, now_ms, is_captured=True, catalogue=catalogue)
         capture.forget(drained.until)
         losses.note_erased(tx.connection, capture.erased, now_ms)
-        if has_misfits:
+        if has_misfits:  # after `forget`: this request is for the next drain
             shared_rses.request_renewal(tx.connection)
         if published and self.poll is None and tx.connection.dialect.name == "postgresql":
             audit.request_for_dids(tx.connection, capture.sharing.opened_unseen)
@@ -176,6 +180,7 @@ class Publisher:
                 if not tries_left or self.held_back is not None:
                     raise
                 facts = {*found.facts, *examined}
+            # Only now that the transaction is rolled back, since a drain needs a snapshot.
             published, examined = self._examine(facts, now_ms)
             mine += published
         raise AssertionError("it returns or raises")
@@ -198,9 +203,9 @@ class Publisher:
         transfers.connect(tx.session)
         tx.rows.forget_rses()
         wrong = shared_rses.renew(tx.rows, self._rse_expression)
-        if wrong is not None and wrong != self._misselects:
+        if wrong is not None and wrong != self._expression_problem:
             LOG.warning("%s", wrong)
-        self._misselects = wrong
+        self._expression_problem = wrong
         tx.rows.forget_rses()
         due.note_rses(tx)
 
@@ -234,12 +239,13 @@ class Publisher:
         )
         if audit.ended_ms(tx.connection) != ended:
             self._after_full_audit(tx)
-        mine += self.publish(tx, now_ms, named_by=named_by) if done else []
+        if done:
+            mine += self.publish(tx, now_ms, named_by=named_by)
         return done
 
     def _after_full_audit(self, tx: RucioTransaction) -> None:
         """Captures again what an audit does not name: what is withheld, and foreign rows."""
         listed = withheld.listing(tx.connection)
-        while part := {one.fact for one in islice(listed, self._audit_rows)}:
+        while part := {row.fact for row in islice(listed, self._audit_rows)}:
             polling.capture_again(tx.connection, part, tx.me.name)
         due.mark_all(tx)

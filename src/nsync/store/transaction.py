@@ -67,7 +67,7 @@ class Transaction:
         self._waiting = WaitingChangesets(connection, self.branches)
         self._catalogue: Optional[Catalogue] = None
         self.applying: Optional[bytes] = None
-        """Holds the author of the changeset that is being applied, for the caller to use after an
+        """The author of the changeset that is being applied, for the caller to use after an
         error."""
 
     @property
@@ -158,11 +158,8 @@ class Transaction:
         for changeset in self._waiting.complete():
             reason = self._waiting.waits_for(changeset, now_ms)
             if reason is not None:
-                author, first, last = (
-                    changeset.branch.author,
-                    changeset.segments[0][1].first,
-                    changeset.segments[-1][1].last,
-                )
+                author = changeset.branch.author
+                first, last = _span(changeset)
                 found[author] = f"changeset {self.charter.name_of(author)} {first}-{last} {reason}"
         return found
 
@@ -178,8 +175,8 @@ class Transaction:
         self.catalogue.changes.clear()
         void = Updater(self.catalogue).apply(changeset, deps, catalogue)
         failpoint("log-catalogue-shown")
-        author, (_, first), (_, last) = changeset.branch.author, changeset.segments[0], changeset.segments[-1]
-        return Applied(AuthorId(author), first.first, last.last, len(self.catalogue.changes), void)
+        first, last = _span(changeset)
+        return Applied(AuthorId(changeset.branch.author), first, last, len(self.catalogue.changes), void)
 
     def name_of(self, applied: Applied) -> str:
         """Returns the name of a changeset in texts and in the parked table."""
@@ -251,10 +248,12 @@ class Transaction:
 
         It continues what this database signed last, even if the same log has other branches (R4.5).
         """
-        held = self.branches.own_branch(author)
-        own = self.branches.by_id[held] if held is not None else None
-        tip = Tip(own.last, own.hash, Stamp(own.stamp_ms, own.stamp_logical), 0) if own is not None else EMPTY
-        end = LogPosition(own.id, own.last) if own is not None else None
+        own_branch = self.branches.own_branch(author)
+        tip, end = EMPTY, None
+        if own_branch is not None:
+            own = self.branches.by_id[own_branch]
+            tip = Tip(own.last, own.hash, Stamp(own.stamp_ms, own.stamp_logical), open_segments=0)
+            end = LogPosition(own.id, own.last)
         segments = build_changeset(
             ops,
             federation=self.charter.federation,
@@ -268,7 +267,7 @@ class Transaction:
         for segment in segments:
             branch = segment_writer.add(segment)
         segment_writer.flush()
-        if branch != held:
+        if branch != own_branch:
             self.branches.set_own_branch(author, branch)
         failpoint("publish-signed")
         (mine,) = (changeset for changeset in self._waiting.complete() if changeset.branch.id == branch)
@@ -293,9 +292,10 @@ class Transaction:
         before = self.branches.closure([end] if end is not None else [])
         fresh = {
             id: head
-            for id, b in self.heads().items()
-            if (head := b.head) and not has_seen(before, LogPosition(id, b.applied))
+            for id, branch in self.heads().items()
+            if (head := branch.head) and not has_seen(before, LogPosition(id, branch.applied))
         }
+        # A head need not be named if another one has seen it.
         pasts = {id: self.branches.closure([LogPosition(id, head.seq)]) for id, head in fresh.items()}
         covered = {
             id
@@ -304,6 +304,12 @@ class Transaction:
             if other != id and past.get(id, 0) >= head.seq
         }
         return sorted(head for id, head in fresh.items() if id not in covered)[:DEPS_MAX]
+
+
+def _span(changeset: StoredChangeset) -> tuple[int, int]:
+    """Returns the numbers of the first and the last op of a changeset."""
+    headers = [header for _, header in changeset.segments]
+    return headers[0].first, headers[-1].last
 
 
 __all__ = ["Applied", "Transaction", "decode_batch"]

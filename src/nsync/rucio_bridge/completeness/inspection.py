@@ -37,9 +37,9 @@ from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.queries import FEW_ROWS, chunks
 
 PART_MEMBERS = 1000
-"""Says how many DIDs are in memory at once."""
+"""How many DIDs are in memory at once."""
 SUSPECTS_MAX = 50_000
-"""Says how many rows of each list of troubles are read. With more, every DID is compared with the
+"""How many rows of each list of troubles are read. With more, every DID is compared with the
 catalogue."""
 
 
@@ -49,7 +49,7 @@ class Inspected(NamedTuple):
     verdict: Optional[Verdict]
     """None if it is not public any more."""
     inventory: Optional[Inventory] = None
-    """Says what this instance has to state; None if nothing."""
+    """What this instance has to state; None if nothing."""
 
 
 class Inspector:
@@ -92,8 +92,8 @@ class Inspector:
         return _Inspection(self, Member(None, root, row), entry, keeper).run()
 
     def _only_here(self, root: Did, causes: Causes) -> Optional[Verdict]:
-        for one in withheld.of(self.tx.connection, [root]):
-            causes.add(codes.WITHHELD, str(one), one.fix)
+        for withholding in withheld.of(self.tx.connection, [root]):
+            causes.add(codes.WITHHELD, str(withholding), withholding.fix)
         if not causes.found and (waits := parked.reasons(self.tx.connection, [root]).get(root)) is not None:
             causes.add(codes.PARKED, f"{root} is PUBLIC in this Rucio, and not in the shared namespace: {waits}")
         if not causes.found:
@@ -115,25 +115,28 @@ class _Inspection:
         self.collections = {root.did} if is_dataset else self.tx.rows.collections_below([root.did], set)
         self.causes = Causes(root.did, self.home)
         self.counts: Counter[tuple[str, ...]] = Counter()
-        """Says how many DIDs each collection holds, by its scope and name."""
+        """How many DIDs each collection holds, by its scope and name."""
 
     def run(self) -> Inspected:
-        held = self._pass(thorough=False)
-        if self.is_keeper:
-            return self._at_home(held)
-        self._find_parked_links()
+        held = self._sum_up(thorough=False)
+        return self._at_home(held) if self.is_keeper else self._elsewhere(held)
+
+    def _elsewhere(self, held: Inventory) -> Inspected:
+        """Compares the sums with those that the home has stated."""
+        self._find_parked_links()  # first, since a known cause saves the thorough pass
         stated = self.stated
-        if stated is not None and not held.agrees(stated) and not stated.lacks and not self._is_explained:
+        if stated is None:
+            text = f"{self.home} has not stated yet what it holds in it; with nsync 0.2.0 it never does"
+            return Inspected(self.causes.verdict(held.files) or Verdict(NOT_COMPARED, UNSTATED, text, "", held.files))
+        if stated.lacks:
+            if not held.agrees(stated) or stated.lacks == codes.LOST:
+                self.causes.add_of_home(stated.lacks)
+        elif not held.agrees(stated) and not self._is_explained:
             held = self._explained(held, stated)
-        if stated is not None and stated.lacks and (not held.agrees(stated) or stated.lacks == codes.LOST):
-            self.causes.add_of_home(stated.lacks)
-        text = f"{self.home} has not stated yet what it holds in it; with nsync 0.2.0 it never does"
-        unstated = Verdict(NOT_COMPARED, UNSTATED, text, "", held.files)
-        return Inspected(
-            self.causes.verdict(held.files) or (Verdict(COMPLETE, files=held.files) if stated else unstated)
-        )
+        return Inspected(self.causes.verdict(held.files) or Verdict(COMPLETE, files=held.files))
 
     def _at_home(self, held: Inventory) -> Inspected:
+        """Looks for losses, and returns the inventory to state if it has changed."""
         own = {did: self.counts[did.names] for did in self.collections if self._is_own(did)}
         for did, count in sorted(losses.lost(self.tx.session, own).items()):
             self.causes.add(codes.LOST, f"{did} has lost {count} of its DIDs since it was closed")
@@ -154,7 +157,7 @@ class _Inspection:
             )
             return held
         self.causes = Causes(self.root.did, self.home)
-        held = self._pass(thorough=True)
+        held = self._sum_up(thorough=True)
         if not held.agrees(stated) and not self._is_explained:
             what = "files" if held.content != stated.content else "metadata"
             # The home may not know yet that a rule has overruled it.
@@ -164,25 +167,28 @@ class _Inspection:
         return held
 
     def _find_parked_links(self) -> None:
-        for did in sorted(self.collections) if self.suspects != set() else ():
+        if self.suspects == set():  # None means that all DIDs are suspects
+            return
+        for did in sorted(self.collections):
             if (first := parked.first_attachment(self.tx.connection, did)) is not None:
                 reason = Reason(first.code, first.reason)
                 self.causes.add(*_absent(first.fact, reason, is_hidden=first.kind is BatchKind.HIDDEN))
 
     # ---- one pass over the rows
 
-    def _pass(self, thorough: bool) -> Inventory:
+    def _sum_up(self, thorough: bool) -> Inventory:
         """Sums up the rows. `thorough`: each of them is compared with the catalogue."""
         files = content = metadata = 0
         self.counts.clear()
         for part in _parts(chain([self.root], members(self.tx, self.collections, self.rse_ids, self.is_keeper))):
-            doubtful = [one for one in part if thorough or self._is_doubtful(one)]
+            doubtful = [member for member in part if thorough or self._is_doubtful(member)]
             shared = self._as_shared(doubtful) if doubtful else {}
             for link, did, row, is_readable in part:
                 identity, values = shared.get(did) or (row.identity, _values(row))
                 if link is not None:
                     content += _digest((link, identity))
-                    files += identity.type == fields.FILE
+                    if identity.type == fields.FILE:
+                        files += 1
                     self.counts[link.parent_names] += 1
                 if values:
                     metadata += _digest((did, sorted(values.items())))
@@ -198,16 +204,16 @@ class _Inspection:
     def _is_own(self, did: Did) -> bool:
         return self.is_keeper and self.tx.charter.is_home(self.tx.me, did.scope)
 
-    def _is_doubtful(self, one: Member) -> bool:
+    def _is_doubtful(self, member: Member) -> bool:
         """Tells whether the row may have more, or something else, than what is shared."""
-        if self.suspects is None or one.did in self.suspects or one.row.closed is not None:
+        if self.suspects is None or member.did in self.suspects or member.row.closed is not None:
             return True
-        return self.is_keeper and (not self._is_own(one.did) or bool(self.tx.private.public_values(one.row)))
+        return self.is_keeper and (not self._is_own(member.did) or bool(self.tx.private.public_values(member.row)))
 
     def _as_shared(self, doubtful: Sequence[Member]) -> dict[Did, tuple[Identity, dict[str, Any]]]:
         """Returns the identity and the shared values of each row, and notes where they are not
         those of the catalogue."""
-        facts: set[Fact] = {fact for one in doubtful for fact in (one.did, one.link) if fact is not None}
+        facts: set[Fact] = {fact for member in doubtful for fact in (member.did, member.link) if fact is not None}
         entries, troubles = self.tx.catalogue.entries(facts), Troubles(self.tx, facts)
         found = {}
         for link, did, row, _ in doubtful:
@@ -217,8 +223,10 @@ class _Inspection:
             if isinstance(entry, DidEntry):
                 found[did] = identity, values = self._shared_values(did, row, entry)
                 wanted = _values(entry)
-                wrong = [f for f in sorted(wanted.keys() | values.keys()) if not agree(f, wanted.get(f), values.get(f))]
-                wrong += [] if identity == entry.identity else ["size or checksum"]
+                names = sorted(wanted.keys() | values.keys())
+                wrong = [field for field in names if not agree(field, wanted.get(field), values.get(field))]
+                if identity != entry.identity:
+                    wrong.append("size or checksum")
                 if wrong and not troubles.is_withheld(self.causes, did):
                     troubles.add_fields(self.causes, did, wrong, isinstance(row, NoJsonEntry))
         return found

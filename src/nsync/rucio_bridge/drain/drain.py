@@ -89,9 +89,9 @@ class Capture:
         self._withheld = WithheldList(tx.connection)
         self._due = DueCollections(tx)
         self._restated = DueCollections(tx, datasets_too=False)
-        """Holds the public collections whose inventory is outdated by this changeset."""
+        """The public collections whose inventory is outdated by this changeset."""
         self.erased: set[Did] = set()
-        """Holds the PUBLIC collections whose rows are gone."""
+        """The PUBLIC collections whose rows are gone."""
 
     def drain(self, named_by: NamedBy = NamedBy.CAPTURE) -> Optional[Drained]:
         """Returns ops for all that has changed; None if the outbox is empty. Call `forget` once
@@ -99,31 +99,24 @@ class Capture:
         until = _newest_id(self.session)
         if until is None:
             return None
+
+        # Runs and sheets take their files first. Only the rest is read fact by fact.
         runs = RunFinder(self.tx)
         # An audit names a file for its links and replicas too; a run compares only columns.
         runs.take_captured(until, with_columns=named_by is NamedBy.CAPTURE)
         new_files = self.sharing.new_files = NewFiles(self.tx, self.sharing.scopes, bool(self._withheld.codes))
-        captured, again = FactSet(), set[Fact]()
-        for rows in new_files.take_captured(until, self.sharing.in_public):
-            again |= facts_in(self.tx, ((DID, *row[1:]) for row in rows if row[0] == CLOSURE))
-            captured.update(facts_in(self.tx, rows))
-        captured.update(again | new_files.holders | self._waiting_for_a_close(captured))
-        shared = self.sharing.shared(captured, again)
-        self._leaving.add_to(shared)
-        runs.finish(shared)
-        self._pass_private(captured, shared)
-        # The ops about files wait compressed. All other statements come before or after them.
-        compressed, others = [], dict[Key, Statement]()
-        for facts in shared.parts():
-            of_files, rest = self._statements(facts)
-            compressed.append(zstandard.compress(codec.pack(tuple(ops_of(of_files)))))
-            others.update((s.key, s) for s in rest)
+        shared = self._shared_facts(until, new_files, runs)
+        single_file_ops, others = self._compare(shared)
+
+        # Only now is it known which collections this changeset changes.
         self._restated.add(new_files.holders | runs.restated)
-        samples = [*new_files.samples, *runs.samples.values()]
-        others.update((s.key, s) for s in (*self._maker.context(samples), *self._outdated_inventories()))
+        context = self._maker.context([*new_files.samples, *runs.samples.values()])
+        for statement in (*context, *self._outdated_inventories()):
+            others[statement.key] = statement
         self._due.add(new_files.holders | new_files.compared_in | runs.holders | runs.restated)
-        single = (op for part in compressed for op in codec.load(zstandard.decompress(part)))
-        ops = iter(ops_of(others.values(), chain(single, new_files.ops, runs.ops()), self.sharing.late))
+
+        file_ops = chain(single_file_ops, new_files.ops, runs.ops())
+        ops = iter(ops_of(others.values(), file_ops, self.sharing.late))
         first = list(islice(ops, 1))
         # Everything is due at the end of a full audit. If each part marked what it has found equal,
         # a container would be compared once for each part of its files.
@@ -135,6 +128,31 @@ class Capture:
         """Deletes the rows of the outbox up to `until`: they are published. Rows that others have
         committed since this transaction began stay, whatever their ids are."""
         direct.run(self.tx.connection, _PUBLISHED, {"until": until})
+
+    def _shared_facts(self, until: int, new_files: NewFiles, runs: RunFinder) -> FactSet:
+        """Returns the facts to compare one by one: what the outbox names and is shared, and what
+        becomes shared or leaves with it."""
+        captured, with_content = FactSet(), set[Fact]()
+        for rows in new_files.take_captured(until, self.sharing.in_public):
+            with_content |= facts_in(self.tx, ((DID, *names) for kind, *names in rows if kind == CLOSURE))
+            captured.update(facts_in(self.tx, rows))
+        captured.update(with_content | new_files.holders | self._waiting_for_a_close(captured))
+        shared = self.sharing.shared(captured, with_content)
+        self._leaving.add_to(shared)
+        runs.finish(shared)
+        self._pass_private(captured, shared)
+        return shared
+
+    def _compare(self, shared: FactSet) -> tuple[Iterator[bytes], dict[Key, Statement]]:
+        """Compares rows and catalogue. Returns the ops about files, and all other statements, which
+        come before or after them. The ops wait compressed, since there can be millions."""
+        compressed, others = [], dict[Key, Statement]()
+        for facts in shared.parts():
+            of_files, rest = self._statements(facts)
+            compressed.append(zstandard.compress(codec.pack(tuple(ops_of(of_files)))))
+            others.update((statement.key, statement) for statement in rest)
+        file_ops = (op for part in compressed for op in codec.load(zstandard.decompress(part)))
+        return file_ops, others
 
     def _waiting_for_a_close(self, captured: FactSet) -> set[Fact]:
         """Returns the late attachments of the captured collections, which may be closed now."""
@@ -161,21 +179,30 @@ class Capture:
         staying = {fact: rows.pop(fact) for fact in self._leaving.among(rows)}
         found, left_out = self._maker.about(facts, rows, shown, self.sharing.late)
         self._withheld.replace(facts, [*left_out, *self._leaving.withheld(staying)])
-        self._restated.add({fact for s in found if not isinstance(fact := keys.fact_of(s.key), Replica)})
-        gone = [s.key for s in found if isinstance(s, Retract)]
-        if detached := [key for key in gone if isinstance(key, Attachment)]:
-            losses.note_detached(self.tx, detached)
-        for did in (key for key in gone if isinstance(key, Did)):
-            if is_public(shown.get(did)) and did not in staying:
-                LOG.warning("%s was PUBLIC and is gone from this Rucio, so it leaves the shared namespace", did)
-                self.erased.update([did] if is_compared(shown[did]) else ())
+        stated = {keys.fact_of(statement.key) for statement in found}
+        self._restated.add(fact for fact in stated if not isinstance(fact, Replica))
+        self._note_losses([statement.key for statement in found if isinstance(statement, Retract)], shown, staying)
+
         entries = {**shown, **rows}.items()
         files = {(Phase.DIDS, did) for did, entry in entries if isinstance(entry, DidEntry) and entry.closed is None}
         of_files, others = list[Statement](), list[Statement]()
         for statement in (*found, *self._maker.context(found)):
             is_of_a_file = group_of(statement.key) in files and statement.key not in self.sharing.late
-            (of_files if is_of_a_file else others).append(statement)
+            if is_of_a_file:
+                of_files.append(statement)
+            else:
+                others.append(statement)
         return of_files, others
+
+    def _note_losses(self, retracted: Sequence[Key], shown: Mapping[Fact, Entry], staying: Collection[Fact]) -> None:
+        """Notes what was detached, and the PUBLIC DIDs whose rows are gone."""
+        if detached := [key for key in retracted if isinstance(key, Attachment)]:
+            losses.note_detached(self.tx, detached)
+        for key in retracted:
+            if isinstance(key, Did) and is_public(shown.get(key)) and key not in staying:
+                LOG.warning("%s was PUBLIC and is gone from this Rucio, so it leaves the shared namespace", key)
+                if is_compared(shown[key]):
+                    self.erased.add(key)
 
     def _outdated_inventories(self) -> list[Statement]:
         """Retracts the inventories of collections whose content this changeset changes. Otherwise
@@ -235,7 +262,8 @@ class Leaving:
                 shared.update({*leaving, *self._stated_links(leaving)})
                 for link in self._links(_PARENT, leaving):
                     shared.update([link])
-                    below.update([link.child] if self._may_leave(link.child) else ())
+                    if self._may_leave(link.child):
+                        below.update([link.child])
             level = below
 
     def among(self, facts: Collection[Fact]) -> set[Fact]:
@@ -266,11 +294,11 @@ class Leaving:
     def _detached(self, facts: Collection[Fact]) -> set[Did]:
         """Returns the children of those links that the catalogue shows, that have no row, and that
         this instance may take back."""
-        links = [one for one in facts if isinstance(one, (Attachment, Constituent)) and self._may_leave(one.child)]
+        links = [fact for fact in facts if isinstance(fact, (Attachment, Constituent)) and self._may_leave(fact.child)]
         shown = self._tx.catalogue.entries(links) if links else {}
         gone = shown.keys() - self._tx.rows.read(shown).keys()
         allowed = self._tx.catalogue.allowed_statements(self._tx.me, map(Retract, gone))
-        return {one.key.child for one in allowed if isinstance(one.key, (Attachment, Constituent))}
+        return {retract.key.child for retract in allowed if isinstance(retract.key, (Attachment, Constituent))}
 
     def _unheld(self, dids: set[Did], shared: FactSet) -> set[Did]:
         """Returns those of `dids` that are no open data themselves, and that nothing shared holds.
@@ -296,5 +324,6 @@ class Leaving:
         """Yields the attachments and constituents in Rucio that have one of `dids` at this end."""
         names, columns = list(map(names_of, dids)), ", ".join((*_PARENT, *_CHILD))
         for kind, table in ((Attachment, CONTENTS), (Constituent, ARCHIVES)):
-            for row in look_up(self._tx.session, columns, f"{table.name} c", end, names, many=True):
-                yield kind(Did(external(row[0]), row[1]), Did(external(row[2]), row[3]))
+            rows = look_up(self._tx.session, columns, f"{table.name} c", end, names, many=True)
+            for scope, name, child_scope, child_name in rows:
+                yield kind(Did(external(scope), name), Did(external(child_scope), child_name))

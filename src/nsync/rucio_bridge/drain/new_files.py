@@ -8,7 +8,7 @@ SQL statement is sent for a single sheet or collection. All other files, and arc
 fact by fact (`drain`).
 
 An audit names files that were published long ago. If they are packed, their rows are read in the
-same way, and compared with their sheets (`packed_audit`). If they agree, there is nothing to
+same way, and compared with their sheets (`unchanged_files`). If they agree, there is nothing to
 publish.
 
 `sheet_files` lists all these files, so that `drain` can leave them out.
@@ -24,7 +24,7 @@ from typing import Any, NamedTuple, Optional
 
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Did, Fact, Wire, anchor_of, did_of, key_of
+from nsync.core.namespace.keys import Attribute, Did, Fact, Replica, Wire, anchor_of, did_of, key_of
 from nsync.core.namespace.large_values import TEXT_COLUMNS
 from nsync.core.namespace.ops import Assert, Statement
 from nsync.core.namespace.sheets import FILES_MAX, Holder, Location, Sheet, encode_sheet, hashed_paths, make_sheet
@@ -42,10 +42,10 @@ from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.queries import chunks, using_indexes
 
 FILES_MIN = 32
-"""Says how many new files of one scope a drain must have to make sheets. For fewer of them, single
+"""How many new files of one scope a drain must have to make sheets. For fewer of them, single
 facts cost less."""
 COUNTED_FILES_MIN = 500
-"""Says from how many files on it is cheaper to count the content of a dataset than to look up each
+"""From how many files on it is cheaper to count the content of a dataset than to look up each
 file of it."""
 
 
@@ -56,7 +56,7 @@ class _SheetGroup(NamedTuple):
     """Holds their shared collections and archives."""
     rse_ids: tuple[str, ...]
     is_new: bool
-    """Tells whether they are new. Otherwise they are packed."""
+    """Whether they are new. Otherwise they are packed."""
 
 
 class NewFiles:
@@ -66,22 +66,22 @@ class NewFiles:
         """Prepares one drain. `withholds` says whether anything is withheld here."""
         self._withholds = withholds
         self.compared_in: set[Fact] = set()
-        """Holds the collections and archives of the packed files that agree with their sheets."""
+        """The collections and archives of the packed files that agree with their sheets."""
         self.tx, self.session, self.rows = tx, tx.session, tx.rows
         self._shared_scopes = shared_scopes
         self._opening: set[Did] = set()
         """Collections that begin to be shared, since something PUBLIC holds them."""
         self.ops: list[bytes] = []
-        """Holds the sheets."""
+        """The sheets."""
         self._captured_ops = 0
-        """Says how many of them `take_captured` has made."""
+        """How many of them `take_captured` has made."""
         self.holders: set[Fact] = set()
-        """Holds the collections and archives of the files in sheets."""
+        """The collections and archives of the files in sheets."""
         self._attached: Counter[Did] = Counter()
-        """Says how many files of each dataset are in sheets."""
+        """How many files of each dataset are in sheets."""
         self._samples: dict[Wire, Statement] = {}
         self._paths: dict[str, dict[str, str]] = {}
-        """Holds the paths that may not be those of `hash`, by RSE and file, of the last part."""
+        """The paths that may not be those of `hash`, by RSE and file, of the last part."""
         self._unoffered: set[str] = set()
         """Holds its files with a replica at a shared RSE that no sheet would name. Beside the sheet
         of a packed one, that replica may still be shown."""
@@ -105,8 +105,10 @@ class NewFiles:
                     between, takes_new = (after or "", last or ""), scope in self._shared_scopes
                     self._take(self.candidates.add_captured(scope, until, between, takes_new))
             self.candidates.end_captured()
-            for scope in (scope for scope, are_attached, *_ in scopes if are_attached):
-                named = set() if scope in self._shared_scopes else self.candidates.captured_parents(scope, until)
+            for scope, are_attached, _, _ in scopes:
+                if not are_attached or scope in self._shared_scopes:
+                    continue
+                named = self.candidates.captured_parents(scope, until)
                 if named and (parents := in_public(named)):
                     self._take(self.candidates.add_attached(scope, until, parents))
         self._captured_ops = len(self.ops)
@@ -167,10 +169,11 @@ class NewFiles:
                 sheet = make_sheet(part.scope, group.holders, locations, its_names, its_columns)
                 if not group.is_new:
                     packed.append(sheet)
-                    self.compared_in.update(Did(holder.scope, holder.name) for holder in group.holders)
+                    self.compared_in.update(holder.did for holder in group.holders)
                 elif self._add(sheet):
                     done.update(its_names)
-        part.keep_only(done | set(unchanged_files(packed, part.positions, self.tx)) - self._unoffered)
+        unchanged = set(unchanged_files(packed, part.positions, self.tx)) - self._unoffered
+        part.keep_only(done | unchanged)
 
     def _groups(
         self, part: FilePart, names: Sequence[str], columns: Mapping[str, Sequence[Any]]
@@ -186,7 +189,11 @@ class NewFiles:
         groups: dict[Any, list[int]] = defaultdict(list)
         for index, key in enumerate(keys):
             groups[key].append(index)
-        return [(_SheetGroup(*key[:3]), indexes) for key, indexes in groups.items() if key[0] is not None]
+        return [
+            (_SheetGroup(its_holders, its_rse_ids, is_new), indexes)
+            for (its_holders, its_rse_ids, is_new, *_), indexes in groups.items()
+            if its_holders is not None
+        ]
 
     def _add(self, sheet: Sheet) -> bool:
         """Adds the bytes of a sheet, if this instance may state what is in it, and peers accept
@@ -199,8 +206,8 @@ class NewFiles:
         except RejectedSegment:
             return False  # `drain` finds out which file it is
         self._samples.update(samples)
-        self.holders.update(Did(holder.scope, holder.name) for holder in sheet.holders)
-        datasets = (Did(holder.scope, holder.name) for holder in sheet.holders if holder.kind == fields.ATTACHMENT)
+        self.holders.update(holder.did for holder in sheet.holders)
+        datasets = (holder.did for holder in sheet.holders if holder.kind == fields.ATTACHMENT)
         self._attached.update(dict.fromkeys(datasets, len(sheet.names)))
         return True
 
@@ -236,12 +243,15 @@ class NewFiles:
                 if name in part.positions:
                     content[kind, in_scope, in_name].append(name)
         by_holder = {Holder(kind, external(scope), name): names for (kind, scope, name), names in content.items()}
-        sharing = self._sharing({Did(holder.scope, holder.name) for holder in by_holder})
+        sharing = self._sharing({holder.did for holder in by_holder})
         for holder, names in sorted(by_holder.items()):
-            shared, this_one = sharing[Did(holder.scope, holder.name)], (holder,)
-            for name in names if shared is not False else ():
-                before = found.get(name, ())
-                found[name] = before + this_one if shared and before is not None else None
+            is_shared, this_holder = sharing[holder.did], (holder,)
+            if is_shared is None:
+                found.update(dict.fromkeys(names, None))
+            elif is_shared:
+                for name in names:
+                    if (before := found.get(name, ())) is not None:
+                        found[name] = before + this_holder
         return found
 
     def _sharing(self, dids: set[Did]) -> dict[Did, Optional[bool]]:
@@ -303,10 +313,17 @@ def _samples(sheet: Sheet) -> dict[Wire, Statement]:
     """Returns what a sheet states about its first file, by the scope, holder or RSE that is named.
     Its fields are left out: the home of a file may state them all."""
     found: dict[Wire, Statement] = {}
-    for key, value in sheet.statements(0).items():
-        if key[0] != fields.ATTRIBUTE:
-            named = key[:2] if key[0] == fields.DID else (key[0], *key[3:]) if key[0] == fields.REPLICA else key[:3]
-            found[named] = Assert(key_of(key), fields.typed(key, value))
+    for wire, value in sheet.statements(0).items():
+        key = key_of(wire)
+        if isinstance(key, Attribute):
+            continue
+        if isinstance(key, Did):
+            named: Wire = (key.scope,)
+        elif isinstance(key, Replica):
+            named = key.rse
+        else:
+            named = did_of(key)
+        found[key.tag, named] = Assert(key, fields.typed(wire, value))
     return found
 
 
@@ -337,18 +354,27 @@ def unchanged_files(
 ) -> Iterator[str]:
     """Yields those files in `rows` of which the catalogue shows the same, apart from the replicas
     of other instances. They are of one scope, and `positions` has the op of each."""
-    places = {name: (number, index) for number, one in enumerate(rows) for index, name in enumerate(one.names)}
+    places = {name: (number, index) for number, sheet in enumerate(rows) for index, name in enumerate(sheet.names)}
     files = {name: position for name in places if (position := positions[name]) is not None}
-    for sheet in tx.catalogue.packed.columns(rows[0].scope, files).sheets() if files else ():
+    if not files:
+        return
+    for sheet in tx.catalogue.packed.columns(rows[0].scope, files).sheets():
         shown = sheet._replace(places=tuple(place for place in sheet.places if place.instance == tx.me.name))
-        if shown == rows[places[shown.names[0]][0]]:
+        number, _ = places[shown.names[0]]
+        if shown == rows[number]:
             yield from shown.names
             continue
         pairs: dict[int, list[tuple[int, int]]] = defaultdict(list)
-        for j, (number, i) in enumerate(map(places.__getitem__, shown.names)):
-            pairs[number].append((i, j))
-        for number, its in pairs.items():
-            one, (in_rows, in_shown) = rows[number], zip(*its)
-            if one.only(in_rows) != shown.only(in_shown):
-                its = [(i, j) for i, j in its if one.statements(i) == shown.statements(j)]
-            yield from (one.names[i] for i, _ in its)
+        for shown_index, name in enumerate(shown.names):
+            number, row_index = places[name]
+            pairs[number].append((row_index, shown_index))
+        for number, indexes in pairs.items():
+            yield from _equal_files(rows[number], shown, indexes)
+
+
+def _equal_files(rows: Sheet, shown: Sheet, indexes: Sequence[tuple[int, int]]) -> list[str]:
+    """Returns the files of which two sheets say the same. `indexes` has their places in both."""
+    in_rows, in_shown = zip(*indexes)
+    if rows.only(in_rows) == shown.only(in_shown):
+        return [rows.names[index] for index in in_rows]
+    return [rows.names[index] for index, other in indexes if rows.statements(index) == shown.statements(other)]

@@ -32,7 +32,7 @@ from nsync.rucio_bridge.materialise.checks import is_home
 from nsync.rucio_bridge.materialise.collections import CollectionWriter
 from nsync.rucio_bridge.materialise.inserts import Inserts
 from nsync.rucio_bridge.materialise.local_changes import LocalChanges
-from nsync.rucio_bridge.materialise.parking import FACTS, Parking
+from nsync.rucio_bridge.materialise.parking import Parking
 from nsync.rucio_bridge.materialise.prerequisites import Prerequisites
 from nsync.rucio_bridge.materialise.removals import Removal, made_here
 from nsync.rucio_bridge.materialise.sheet_rows import SheetRows
@@ -93,10 +93,10 @@ class Attempt:
         self.removal = Removal(tx, stage)
         self.keeper = Keeper(tx, stage)
         self.published_drafts: set[Fact] = set()
-        """Holds the drafts here that others have made open data."""
+        """The drafts here that others have made open data."""
         self._of_runs = of_runs
         self._added: dict[Fact, DidEntry] = {}
-        """Holds the rows of up to PART_FACTS DIDs that this try has added, and that are still to be
+        """The rows of up to PART_FACTS DIDs that this try has added, and that are still to be
         closed or to become open data. They need not be read."""
         self.checks.forget_seen()
         self.rows.forget_rses()
@@ -122,35 +122,56 @@ class Attempt:
         return bool(+self.inserts.written or +self.removal.removed)
 
     def _write(self) -> None:
-        """Writes in foreign-key order: what others refer to comes first and goes last."""
+        """Writes in foreign-key order: what others refer to comes first and goes last. Once a fact
+        is refused, the later steps only look for more reasons."""
         if not writing.write_columns(self.tx):
             raise DoesNotFit
-        for kind in FACTS:
-            in_runs = writing.replicas(self.tx) if kind == fields.REPLICA else ()
-            for part in chain(in_runs, self.catalogue.changes.parts(kind)):
-                self._write_part(kind, part)
-            if kind == fields.DID:
-                self._write_sheets()
-                failpoint("rows-dids")
-            if kind == fields.ATTACHMENT and not self.parking.reasons:
-                self.keeper.finish(self.parking.batch.changeset, self.parking.now_ms)
-            if kind == fields.CONSTITUENT:
-                failpoint("rows-contents")
+        self._write_kind(fields.SCOPE)
+        self._write_kind(fields.RSE)
+        self._write_kind(fields.DID)
+        self._write_sheets()
+        failpoint("rows-dids")
+
+        self._write_kind(fields.ATTACHMENT)
+        if not self.parking.reasons:  # after all attachments, since a file may only have moved
+            self.keeper.finish(self.parking.batch.changeset, self.parking.now_ms)
+        self._write_kind(fields.CONSTITUENT)
+        failpoint("rows-contents")
+
+        self._write_kind(fields.REPLICA, in_runs=writing.replicas(self.tx))
         failpoint("rows-replicas")
+
+        # Both sum up the content, so it must be complete.
         self._close()
-        if not self.parking.reasons and not self.is_captured:
-            has_replicas = any(run.topic.rse for run in self.catalogue.changes.runs)
-            dataset_replicas.update(self.tx, self.sheet_rows.datasets | (self._of_runs if has_replicas else set()))
+        self._update_dataset_replicas()
         failpoint("rows-closed")
-        self._open_data()
+
+        self._write_open_data()
         failpoint("rows-open-data")
+        self._remove_dids()
+        failpoint("rows-removed")
+
+    def _write_kind(self, kind: int, in_runs: Iterable[ChangedEntries] = ()) -> None:
+        for part in chain(in_runs, self.catalogue.changes.parts(kind)):
+            self._write_part(kind, part)
+
+    def _update_dataset_replicas(self) -> None:
+        if self.parking.reasons or self.is_captured:
+            return
+        datasets = set(self.sheet_rows.datasets)
+        if any(run.topic.rse for run in self.catalogue.changes.runs):
+            datasets |= self._of_runs
+        dataset_replicas.update(self.tx, datasets)
+
+    def _remove_dids(self) -> None:
+        """Removes the DIDs that left the namespace, and records those that must stay."""
         for part in self._listed(_Later.GONE):
-            dids = [did for did in part if isinstance(did, Did)]
+            dids = _of(Did, part)
             leaving = self.removal.removable(dids) - self.removal.retracted(dids if self.is_captured else ())
             metadata.delete_json(self.session, self.catalogue.about, leaving)
             own = {} if self.is_captured else made_here(self._read(set(dids) - leaving))
-            self.parking.keep({**self.removal.dids(leaving), **own}, dids)
-        failpoint("rows-removed")
+            still_needed = self.removal.dids(leaving)
+            self.parking.keep({**still_needed, **own}, dids)
 
     def _write_sheets(self) -> None:
         """Writes the new files that came in sheets."""
@@ -160,6 +181,7 @@ class Attempt:
 
     @collector_paused()
     def _write_part(self, kind: int, part: ChangedEntries) -> None:
+        """Compares one part with its rows, checks what differs, and writes it if all fits."""
         self.parking.take_out_alone(part)
         private = self.checks.in_private_scopes(part.keys())
         self.parking.refuse({fact: reason for fact, reason in private.items() if part[fact] is not None})
@@ -181,7 +203,7 @@ class Attempt:
             self.changed.note_written(part)
         _WRITERS[kind](self, wanted, gone, actual)
 
-    def _prerequisites(
+    def _write_prerequisites(
         self, wanted: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]
     ) -> None:
         self._create(wanted, actual)
@@ -202,7 +224,7 @@ class Attempt:
                 reason = failures.reason_for(error)
                 self.parking.refuse({rse: Reason(reason.code, f"{reason.text} ({rse})")})
 
-    def _dids(self, wanted: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]) -> None:
+    def _write_dids(self, wanted: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]) -> None:
         entries = {did: entry for did, entry in wanted.items() if isinstance(did, Did) and isinstance(entry, DidEntry)}
         new = {did: entry for did, entry in entries.items() if did not in actual}
         self.prerequisites.create({did: entry for did, entry in new.items()}, {})
@@ -216,6 +238,10 @@ class Attempt:
         )
         changes.add(opendata.changed(wanted, gone, actual), _Later.OPEN_DATA.value)
         changes.add(gone, _Later.GONE.value)
+        self._remember_added(new, actual)
+
+    def _remember_added(self, new: Mapping[Did, DidEntry], actual: Collection[Fact]) -> None:
+        """Keeps the new rows as they were inserted: open, and no open data yet."""
         later = ((did, entry) for did, entry in new.items() if entry.closed is not None or entry.opendata is not None)
         for did, entry in islice(later, max(0, PART_FACTS - len(self._added))):
             self._added[did] = DidEntry(entry.identity, "", None if entry.closed is None else False, None, None)
@@ -231,7 +257,9 @@ class Attempt:
         with using_indexes(self.session.connection()):  # else a small table is read whole for each fact
             return self.rows.read(facts)
 
-    def _attachments(self, wanted: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]) -> None:
+    def _write_attachments(
+        self, wanted: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]
+    ) -> None:
         leaving = _of(Attachment, self._leaving(gone))
         self.collections.changed({link.parent for link in (*leaving, *_of(Attachment, wanted))})
         self.keeper.note_detaching(leaving)
@@ -246,17 +274,20 @@ class Attempt:
         self.parking.keep({} if self.is_captured else made_here(staying), gone)
         return [link for link in gone if link not in staying]
 
-    def _constituents(self, wanted: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]) -> None:
+    def _write_constituents(
+        self, wanted: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]
+    ) -> None:
         archives.remove(self.session, _of(Constituent, self._leaving(gone)))
         added = _of(Constituent, wanted)
-        here = self._read({end for one in added for end in (one.archive, one.child)})
-        self.parking.refuse_missing(
-            next((one for one in added if one.archive not in here or one.child not in here), None)
-        )
+        here = self._read({end for link in added for end in (link.archive, link.child)})
+        lacking = (link for link in added if link.archive not in here or link.child not in here)
+        self.parking.refuse_missing(next(lacking, None))
         if not self.parking.reasons:
             self.inserts.constituents(added)
 
-    def _replicas(self, wanted: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]) -> None:
+    def _write_replicas(
+        self, wanted: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]
+    ) -> None:
         self.parking.keep(self.removal.replicas(_of(Replica, gone)), gone)
         by_rse: dict[Rse, dict[Replica, ReplicaEntry]] = {}
         for replica, entry in wanted.items():
@@ -265,9 +296,12 @@ class Attempt:
         rses = {rse for rse in by_rse if not (self.is_captured and rse.instance == self.instance)}
         if self._has_rses(rses):
             here = {(rse.instance, rse.rse): local for rse in rses if (local := self.rows.rse_of(rse)) is not None}
-            for mine in (False, True):
-                some = {r: e for rse in rses if (rse.instance == self.instance) is mine for r, e in by_rse[rse].items()}
-                self.parking.refuse_missing(self.inserts.replicas(some, here, mine))
+            for is_own in (False, True):
+                replicas: dict[Replica, ReplicaEntry] = {}
+                for rse in rses:
+                    if (rse.instance == self.instance) == is_own:
+                        replicas.update(by_rse[rse])
+                self.parking.refuse_missing(self.inserts.replicas(replicas, here, is_own))
 
     def _has_rses(self, rses: set[Rse]) -> bool:
         """Tells whether these RSEs are here. Makes those that are missing."""
@@ -296,11 +330,11 @@ class Attempt:
             wanted = self.changed.later(part, rows).items()
             entries = {did: entry for did, entry in wanted if isinstance(did, Did) and isinstance(entry, DidEntry)}
             opening = {did for did, entry in entries.items() if not entry.closed and did in rows and rows[did].closed}
-            opening -= self._closed_by_me(opening) if opening else set()
+            closing = [did for did, entry in entries.items() if entry.closed and did in rows and not rows[did].closed]
+            if opening:
+                opening -= self._closed_by_me(opening)
             self.collections.set_open(opening, True)
-            self.collections.set_open(
-                [did for did, entry in entries.items() if entry.closed and did in rows and not rows[did].closed], False
-            )
+            self.collections.set_open(closing, False)
         if not self.parking.reasons:
             self.collections.recount()
 
@@ -312,7 +346,7 @@ class Attempt:
         wanted = [key(did) for did in dids for key in (close_key, open_data_key)]
         return {key.fact for key in self.catalogue.waiting_statements(me, wanted) if isinstance(key, Attribute)}
 
-    def _open_data(self) -> None:
+    def _write_open_data(self) -> None:
         """Writes open data. All DOIs and record ids that change are released before any is
         written."""
         for part in self._listed(_Later.OPEN_DATA):
@@ -345,12 +379,12 @@ class Attempt:
 
 
 _WRITERS = {
-    fields.SCOPE: Attempt._prerequisites,
-    fields.RSE: Attempt._prerequisites,
-    fields.DID: Attempt._dids,
-    fields.ATTACHMENT: Attempt._attachments,
-    fields.CONSTITUENT: Attempt._constituents,
-    fields.REPLICA: Attempt._replicas,
+    fields.SCOPE: Attempt._write_prerequisites,
+    fields.RSE: Attempt._write_prerequisites,
+    fields.DID: Attempt._write_dids,
+    fields.ATTACHMENT: Attempt._write_attachments,
+    fields.CONSTITUENT: Attempt._write_constituents,
+    fields.REPLICA: Attempt._write_replicas,
 }
 
 _COMPARED_IN_SQL = (fields.ATTACHMENT, fields.REPLICA)
@@ -360,7 +394,7 @@ nobody needs to read them before."""
 
 def _ends_a_draft(row: Entry, entry: DidEntry) -> bool:
     """Tells whether a row with values that have waited becomes open data."""
-    is_draft = isinstance(row, DidEntry) and row.opendata is None and any(getattr(row, one) for one in OF_DRAFTS)
+    is_draft = isinstance(row, DidEntry) and row.opendata is None and any(getattr(row, field) for field in OF_DRAFTS)
     return is_draft and entry.opendata is not None
 
 

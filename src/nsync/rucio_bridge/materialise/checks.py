@@ -62,9 +62,9 @@ class EntryChecks:
         self._accounts: dict[str, Optional[str]] = {}
         self._owners: dict[str, Optional[str]] = {}
         self.seen_scopes: set[str] = set()
-        """Holds the foreign scopes that a check has found here."""
+        """The foreign scopes that a check has found here."""
         self.seen_accounts: set[str] = set()
-        """Holds the instances whose accounts a check has found here, and not deleted."""
+        """The instances whose accounts a check has found here, and not deleted."""
 
     def forget_seen(self) -> None:
         """Forgets what was found here, since the rollback of a savepoint may have removed it."""

@@ -69,7 +69,7 @@ class Materialise:
         self.prerequisites = Prerequisites(tx, self.checks)
         self.changed = ChangedFields(tx, is_captured, repairs)
         self.to_read_again: set[Fact] = set()
-        """Says what the next drain must read, after `run`."""
+        """What the next drain must read, after `run`."""
 
     def run(self, changeset: str, now_ms: int) -> bool:
         """Writes what changed (`Catalogue.changes`), or parks it. Tells whether all of it is
@@ -79,7 +79,8 @@ class Materialise:
         self.parking.join_batches()
         is_settled, drafts = False, set[Fact]()
         while not is_settled:
-            # Before each try, since one that fails may list more facts.
+            # Before each try, since one that fails may list more facts. The locks come first, so
+            # that no user changes a row between the check and the write (ADR 34).
             row_locks.lock_changed(self.tx)
             LocalChanges(self.tx).require_published()
             attempt = Attempt(self.tx, self.parking, self.prerequisites, self.is_new, self.is_captured, of_runs)
@@ -89,7 +90,7 @@ class Materialise:
         is_news = not self.is_captured or attempt.has_changed_rows  # otherwise the drain has followed it up
         if is_news and not self.parking.is_as_before:
             self._follow_up(of_runs | attempt.sheet_rows.holders, drafts)
-        self.catalogue.changes.clear()
+        self.catalogue.changes.clear()  # last, since the follow-up reads them
         return self.parking.is_whole
 
     def park_unread(self, changeset: str, now_ms: int, why: Reason) -> None:
@@ -111,7 +112,8 @@ class Materialise:
         withholds, again = bool(withheld.codes(self.tx.connection)), set(drafts)
         for part in (part for kind in FACTS for part in changes.parts(kind)):
             due.add_changed(part)
-            again.update(one.fact for one in (withheld.of(self.tx.connection, part) if withholds else ()))
+            if withholds:
+                again.update(row.fact for row in withheld.of(self.tx.connection, part))
             shown = [did for did, entry in part.items() if isinstance(did, Did) and entry is not None]
             again.update(withdrawn.among(self.tx.connection, shown))
         due.mark()

@@ -32,13 +32,13 @@ from nsync.store.parked_codes import BatchKind, Reason, ReasonCode
 LOG = logging.getLogger(__name__)
 
 REASONS_MAX = 1000
-"""Says how many facts of one call get a reason of their own. The others wait with them."""
+"""How many facts of one call get a reason of their own. The others wait with them."""
 ALONE_MAX = 100_000
-"""Says how many facts of one call can wait alone. If more do not fit, nothing is written. Each
+"""How many facts of one call can wait alone. If more do not fit, nothing is written. Each
 takes some 500 bytes of memory."""
 
 FACTS = (fields.SCOPE, fields.RSE, fields.DID, fields.ATTACHMENT, fields.CONSTITUENT, fields.REPLICA)
-"""Holds the lists of changes in the order in which they are written: what others refer to comes
+"""The lists of changes in the order in which they are written: what others refer to comes
 first."""
 
 
@@ -54,25 +54,25 @@ class Parking:
         self._has_parked, self._is_captured = changed.has_parked, changed.is_captured
         self._removal = Removal(tx, Stage(tx.session))
         self._of_users: set[Fact] = set()
-        """Holds the facts that left, and whose rows local users made. A fact may be listed again
+        """The facts that left, and whose rows local users made. A fact may be listed again
         after it was released."""
         self._waiting_alone: dict[Fact, Reason] = {}
-        """Holds the facts that wait alone, with their reasons."""
+        """The facts that wait alone, with their reasons."""
         self._dependants: set[Fact] = set()
-        """Holds the facts that would fit, but wait for another one."""
+        """The facts that would fit, but wait for another one."""
         self._without_row: set[Fact] = set()
-        """Holds the waiting facts that have no row here. What depends on them can have none
+        """The waiting facts that have no row here. What depends on them can have none
         either."""
         self._parked_before = parked.count(tx.session, batch.name) if self._has_parked else 0
-        """Says how many facts of the batch were parked before."""
+        """How many facts of the batch were parked before."""
         self.begin()
 
     def begin(self) -> None:
         """Prepares each try."""
         self.reasons: dict[Fact, Reason] = {}
-        """Holds the facts that do not fit in this try."""
+        """The facts that do not fit in this try."""
         self._missing_ends: set[Fact] = set()
-        """Holds the DIDs and RSEs that refused facts need, and that this Rucio lacks."""
+        """The DIDs and RSEs that refused facts need, and that this Rucio lacks."""
         self._has_kept = False
         self._new_count, self._new_reasons = 0, set[str]()
 
