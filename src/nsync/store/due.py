@@ -113,7 +113,7 @@ class DueQueue:
 
 
 def _keys(dids: Iterable[Did]) -> list[tuple[str, str]]:
-    return [(did.scope, did.name) for did in dids]
+    return [did.names for did in dids]
 
 
 COMPARISONS = DueQueue(

@@ -38,10 +38,10 @@ class Doubts:
     def __init__(self, tx: RucioTransaction, settings: PublicSettings, now_ms: int) -> None:
         self._tx, self._subject = tx, Subject(tx.connection, now_ms, settings)
 
-    def of(self, one: PublicDataset) -> Optional[Doubt]:
+    def of(self, dataset: PublicDataset) -> Optional[Doubt]:
         """Returns the most serious doubt about a dataset; None if it is settled."""
-        is_new = not one.counted_ms and one.did not in self._incomplete
-        return _NEW if is_new else self._about(one.did, one.is_due)
+        is_new = not dataset.counted_ms and dataset.did not in self._incomplete
+        return _NEW if is_new else self._about(dataset.did, dataset.is_due)
 
     def of_container(self, did: Did) -> Optional[Doubt]:
         """Returns a doubt about which datasets a container has."""
@@ -86,12 +86,16 @@ class Doubts:
         """Returns what this instance may not have heard of. No count can be newer than that."""
         report = self._subject.report
         silent = [
-            f"{one.name} {'yet' if one.failing_s is None else f'for {age(one.failing_s)}'}"
-            for one in report.summary.peers
-            if report.summary.runs and (one.failing_s is not None or not one.answers)
+            f"{peer.name} {'yet' if peer.failing_s is None else f'for {age(peer.failing_s)}'}"
+            for peer in report.summary.peers
+            if report.summary.runs and (peer.failing_s is not None or not peer.answers)
         ]
-        unheard = [f"no exchange with {some_of(silent)}, so copies there may have changed"] * bool(silent)
-        return unheard + ["this instance is still catching up with the others"] * bool(report.progress.behind)
+        remarks = []
+        if silent:
+            remarks.append(f"no exchange with {some_of(silent)}, so copies there may have changed")
+        if report.progress.behind:
+            remarks.append("this instance is still catching up with the others")
+        return remarks
 
     def _about(self, did: Did, is_due: bool) -> Optional[Doubt]:
         if found := self._incomplete.get(did):

@@ -233,14 +233,18 @@ def has_due_containers(connection: Connection, home: Optional[str]) -> bool:
 def incomplete(connection: Connection) -> dict[Did, tuple[Did, str]]:
     """Returns each collection that is incomplete here, and each dataset in a container that is:
     with the incomplete one, and the cause."""
-    rows = (row for query in (_in_incomplete(), _INCOMPLETE) for row in connection.execute(query))
-    return {Did(*row[:2]): (Did(*row[-3:-1]), row[-1]) for row in rows}
+    found = {}
+    for scope, name, container_scope, container_name, cause in connection.execute(_in_incomplete()):
+        found[Did(scope, name)] = (Did(container_scope, container_name), cause)
+    for scope, name, cause in connection.execute(_INCOMPLETE):  # second, so that its own cause is named
+        found[Did(scope, name)] = (Did(scope, name), cause)
+    return found
 
 
 def unlisted(connection: Connection) -> list[Did]:
     """Returns the PUBLIC collections that are not counted, as this Rucio has no row of them."""
     query = _INCOMPLETE.where(~exists().where(_IS_SAME))
-    return [Did(*row[:2]) for row in connection.execute(query.order_by(_COMPARED.scope, _COMPARED.name))]
+    return [Did(row.scope, row.name) for row in connection.execute(query.order_by(_COMPARED.scope, _COMPARED.name))]
 
 
 def _in_incomplete() -> Select[Any]:

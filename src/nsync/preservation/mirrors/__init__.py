@@ -9,9 +9,12 @@ rules, each with the row that names it. So any process may go on where another o
 Each mirror has rules of its own, and only `nsync mirror remove` ends them. Nothing that another
 instance says does.
 
-    stored.py       the mirrors and their datasets
+    manage.py       what `nsync mirror` does: list, add and remove
+    job.py          what the node does for data that come later
+    checks.py       what `nsync status` says
+    tables.py       the mirrors and their datasets
     targets.py      the RSEs and the quota of a mirror
-    planning.py     what fits into the budget
+    plan.py         which datasets are chosen, and what fits into the budget
     rules.py        makes and ends the rules
     last_copies.py  what the federation would lose with a mirror
     progress.py     how far a mirror is, and what is wrong with it

@@ -103,19 +103,19 @@ def _no_way(tx: RucioTransaction, lock: Row[Any]) -> Optional[RuleCause]:
     there = there.where(REPLICAS.c.state == ReplicaState.AVAILABLE, RSES.c.availability_read, ~RSES.c.deleted)
     ids = tx.session.execute(there.order_by(RSES.c.rse)).scalars().all()
     rses = tx.rows.rses([*ids, lock.rse_id])
-    target, sources = rses[lock.rse_id], [rses[one] for one in ids]
+    target, sources = rses[lock.rse_id], [rses[rse_id] for rse_id in ids]
     if not sources:
         text = f"no RSE that is open for reading has {_file(lock)}"
         return RuleCause("no-source", text, "ask its home to share an RSE that has the file")
     if not target.attributes.get(RseAttr.FTS):
         fix = f"run 'rucio rse attribute set {target.name} --key fts --value URL'"
         return RuleCause("no-fts", f"{target.name} has no attribute fts", fix)
-    names = some_of([one.name for one in sources])
-    if not (sources := [one for one in sources if one.attributes.get(RseAttr.FTS)]):
+    names = some_of([source.name for source in sources])
+    if not (sources := [source for source in sources if source.attributes.get(RseAttr.FTS)]):
         fix = "set '[nsync] fts' in rucio.cfg, and restart the node"
         return RuleCause("no-fts", f"the sources ({names}) have no attribute fts", fix)
     near = select(_DISTANCES.c.src_rse_id).where(_DISTANCES.c.dest_rse_id == target.id, _DISTANCES.c.distance >= 0)
-    if {one.id for one in sources}.isdisjoint(tx.session.execute(near).scalars()):
+    if {source.id for source in sources}.isdisjoint(tx.session.execute(near).scalars()):
         fix = f"run 'rucio rse distance set {sources[0].name} {target.name} --distance 10'"
         return RuleCause("no-distance", f"no source ({names}) has a distance to {target.name}", fix)
     return None

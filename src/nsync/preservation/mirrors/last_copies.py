@@ -40,8 +40,8 @@ class MirrorLoss(NamedTuple):
 def loss(tx: RucioTransaction, name: str) -> MirrorLoss:
     """Returns what would lose its protection with the mirror `name`."""
     readable = set(tx.session.execute(select(RSES.c.id).where(RSES.c.availability_read, ~RSES.c.deleted)).scalars())
-    others = {one.name for one in tx.charter.instances if one.name != tx.me.name}
-    sources = {one.id: one.fact for one in tx.rows.all_rses() if one.id in readable and one.fact.instance in others}
+    others = {instance.name for instance in tx.charter.instances if instance.name != tx.me.name}
+    sources = {rse.id: rse.fact for rse in tx.rows.all_rses() if rse.id in readable and rse.fact.instance in others}
     counts: Counter[int] = Counter()
     examples: dict[int, Did] = {}
     with using_indexes(tx.connection):
@@ -59,17 +59,17 @@ def _holders(
     doubtful = _doubtful(tx, row.did)
     values = {"mirror": name, "rule": row.rule_id, "unlocks": row.is_made_locked}
     with tx.connection.execute(_COPIES, values) as rows:
-        for (scope, file), replicas in groupby(rows, lambda one: one[:2]):
-            at = {sources[one.rse_id] for one in replicas if one.rse_id in sources} - doubtful
-            yield Did(external(scope), file), len({organisation_of(one.instance) for one in at})
+        for (scope, file), replicas in groupby(rows, lambda replica: (replica.scope, replica.name)):
+            rses = {sources[replica.rse_id] for replica in replicas if replica.rse_id in sources} - doubtful
+            yield Did(external(scope), file), len({organisation_of(rse.instance) for rse in rses})
 
 
 def _doubtful(tx: RucioTransaction, did: Did) -> set[Rse]:
     """Returns the RSEs whose rows of a dataset may be wrong: a check has found bad files that are
     not declared, or their instance has no grant to say that one is gone."""
     counted = copies.of(tx.connection, [did]).values()
-    at = (rse for one in counted for holding in one.holdings for rse in holding.rses)
-    return {Rse(one.instance, one.rse) for one in at if one.ungranted or (one.check and one.check.undeclared)}
+    rses = (rse for dataset in counted for holding in dataset.holdings for rse in holding.rses)
+    return {Rse(rse.instance, rse.rse) for rse in rses if rse.ungranted or (rse.check and rse.check.undeclared)}
 
 
 _COPIES = (

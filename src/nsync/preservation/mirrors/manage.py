@@ -1,4 +1,9 @@
-"""Adds a mirror, or changes one: checks what was typed, shows what it would copy, and asks."""
+"""Does what `nsync mirror` does.
+
+reports   tells how far each mirror is, and what is wrong with it
+add       checks what was typed, shows what it would copy, asks, and makes the rules
+remove    ends the rules, unless the federation would lose more than the operator allows
+"""
 
 from __future__ import annotations
 
@@ -6,7 +11,6 @@ import math
 import re
 import time
 from collections.abc import Mapping
-from itertools import count
 from typing import NamedTuple, Optional
 
 from rucio.common.schema import get_schema_value
@@ -40,6 +44,68 @@ SILENT_RULES_MAX = 50
 """Says how many rules are made without a word. They take a few seconds."""
 STEM_CHARS_MAX = 48
 """Says how much of a DID a name takes that is made from it."""
+
+NO_NODE = MirrorProblem(
+    "node-down", "the node does not run, so later data get no rules", "start it with 'nsync serve'", is_note=True
+)
+
+
+class MirrorHost(NamedTuple):
+    """Holds the instance that has the mirrors."""
+
+    database: RucioDatabase
+    shared_expression: str
+    """Holds `[nsync] rse_expression`."""
+
+
+def here() -> MirrorHost:
+    """Returns the instance that rucio.cfg names. Raises ConfigError."""
+    settings = config.read_public()
+    return MirrorHost(RucioDatabase(get_engine(), settings.charter, settings.me), settings.rse_expression)
+
+
+# ---- reporting
+
+
+class MirrorReport(NamedTuple):
+    """Holds all that `nsync mirror list` shows of one mirror."""
+
+    mirror: Mirror
+    amounts: MirrorAmounts
+    problems: list[MirrorProblem]
+
+
+def reports(host: MirrorHost, name: Optional[str] = None) -> list[MirrorReport]:
+    """Reports one mirror, or all. Raises ConfigError."""
+    with host.database.reading() as tx:
+        mirrors = tables.mirrors(tx.connection).values() if name is None else [mirror_named(tx.connection, name)]
+        return [report(tx, mirror, host.shared_expression) for mirror in mirrors]
+
+
+def report(tx: RucioTransaction, mirror: Mirror, shared_expression: str) -> MirrorReport:
+    """Reports a mirror within a snapshot."""
+    taken = tables.datasets(tx.connection, mirror.name, progress.IS_TAKEN, progress.IS_PUBLIC)
+    problems = progress.problems(tx, mirror, utc_now()) + progress.bad_files(tx, mirror)
+    problems += visibility.problems(tx, mirror, (row.did for row in taken), shared_expression, wall_ms())
+    if not node_runs(tx.connection):
+        problems.append(NO_NODE)
+    problems = [problem._replace(fix=worded(problem.fix)) for problem in problems]
+    return MirrorReport(mirror, progress.amounts(tx, mirror), problems)
+
+
+def mirror_named(connection: Connection, name: str) -> Mirror:
+    """Returns the mirror `name`. Raises ConfigError."""
+    if name not in (known := tables.mirrors(connection)):
+        raise ConfigError(f"there is no mirror {name!r}; this instance has {choices(name, known)}")
+    return known[name]
+
+
+def node_runs(connection: Connection) -> bool:
+    """Tells whether a node works on this database."""
+    return any(node.runs(wall_ms()) for node in running_nodes.load(connection))
+
+
+# ---- adding and changing
 
 
 class MirrorRequest(NamedTuple):
@@ -79,15 +145,14 @@ def add(host: MirrorHost, request: MirrorRequest, dialogue: Dialogue) -> AddedMi
     _await_listing(database)
     with database.reading() as tx:
         planned = _plan(tx, request)
-        is_new, added = not planned.mirror.revision, len(planned.added)
-        if added or planned.mirror != tables.mirrors(tx.connection).get(planned.mirror.name):
+        is_new = not planned.mirror.revision
+        added = len(planned.added)
+        is_change = added > 0 or planned.mirror != tables.mirrors(tx.connection).get(planned.mirror.name)
+        if is_change:
             _show(tx, planned, shared_expression, dialogue)
-            question = f"{'Add' if is_new else 'Change'} mirror {planned.mirror.name}?"
-        else:
-            question = None
-    if question is not None:
-        dialogue.confirm(question)
-    while not _store(database, planned):
+    if is_change:  # asked outside the snapshot, since the answer may take long
+        dialogue.confirm(f"{'Add' if is_new else 'Change'} mirror {planned.mirror.name}?")
+    while not _store(database, planned):  # somebody has stored another plan in the meantime
         with database.reading() as tx:
             planned = _plan(tx, request)
     failpoint("mirror-stored")
@@ -124,7 +189,7 @@ def _make_rules(database: RucioDatabase, mirror: Mirror, dialogue: Dialogue) -> 
         time.sleep(time.monotonic() - began if dids else 0)
 
 
-# ---- what was typed
+# ---- adding: what was typed
 
 
 def _plan(tx: RucioTransaction, request: MirrorRequest) -> MirrorPlan:
@@ -137,7 +202,7 @@ def _plan(tx: RucioTransaction, request: MirrorRequest) -> MirrorPlan:
     if not mirror.revision and planned.after and not planned.added:
         raise ConfigError(
             f"no dataset fits into {size(mirror.budget or 0)}: the smallest has"
-            f" {size(min(one.cost for one in planned.after.values()))}; raise --budget"
+            f" {size(min(row.cost for row in planned.after.values()))}; raise --budget"
         )
     return planned
 
@@ -168,12 +233,16 @@ def _mirror(tx: RucioTransaction, request: MirrorRequest) -> Mirror:
 def _existing(known: Mapping[str, Mirror], request: MirrorRequest, choice: Optional[MirrorChoice]) -> Optional[Mirror]:
     """Returns the mirror that has the name, or without a name the same data at the same RSEs."""
     if request.name is None:
-        is_meant = (choice, request.rse_expression)
-        return next((one for one in known.values() if (one.choice, one.rse_expression) == is_meant), None)
+        for mirror in known.values():
+            if mirror.choice == choice and mirror.rse_expression == request.rse_expression:
+                return mirror
+        return None
     found = known.get(request.name)
-    if found and (
-        choice not in (None, MirrorChoice(), found.choice) or request.rse_expression not in (None, found.rse_expression)
-    ):
+    if found is None:
+        return None
+    has_other_data = choice not in (None, MirrorChoice(), found.choice)
+    has_other_rses = request.rse_expression not in (None, found.rse_expression)
+    if has_other_data or has_other_rses:
         raise ConfigError(
             f"mirror {found.name} is for {found.choice} at {found.rse_expression}, which cannot be changed; choose"
             " another --name"
@@ -189,12 +258,13 @@ def _choice(tx: RucioTransaction, request: MirrorRequest) -> Optional[MirrorChoi
     if scope is not None:
         if unknown := names.no_scope(tx.connection, tx.charter, scope):
             raise ConfigError(unknown)
-        home = tx.charter.home(scope := selection.common_scope(tx, scope))
+        scope = selection.common_scope(tx, scope)
+        home = tx.charter.home(scope)
         if home is None:
             raise ConfigError(f"scope {scope} is outside the prefixes of all members, so it has no public data")
         if organisation not in (None, home.name):
             raise ConfigError(f"scope {scope} belongs to {home.name}, not to {organisation}; leave out --organisation")
-    dids = tuple(sorted({one.did for one in selection.resolve(tx, request.data)}))
+    dids = tuple(sorted({named.did for named in selection.resolve(tx, request.data)}))
     choice = MirrorChoice(dids, organisation, scope, request.filter)
     return choice if choice != MirrorChoice() or request.is_rare_first else None
 
@@ -202,29 +272,35 @@ def _choice(tx: RucioTransaction, request: MirrorRequest) -> Optional[MirrorChoi
 def _free_name(choice: MirrorChoice, known: Mapping[str, Mirror]) -> str:
     stem = choice.dids[0].name if choice.dids else choice.scope or choice.organisation or choice.filter or "rare"
     stem = re.sub("[^A-Za-z0-9._]+", "-", stem)[:STEM_CHARS_MAX].strip("-._") or "mirror"
-    return next(name for number in count(1) if (name := stem if number == 1 else f"{stem}-{number}") not in known)
+    name, number = stem, 1
+    while name in known:
+        number += 1
+        name = f"{stem}-{number}"
+    return name
 
 
-# ---- what it would do
+# ---- adding: what it would do
 
 
 def _show(tx: RucioTransaction, planned: MirrorPlan, shared_expression: str, dialogue: Dialogue) -> None:
     """Tells the operator what he is about to agree to. Raises ConfigError if it cannot work."""
     mirror, added = planned.mirror, planned.added
     rses = targets.rses(tx, mirror.rse_expression)
-    quota, amount = targets.quota_left(tx, mirror, rses), progress.amount_of(added)
-    is_unlisted, more = plan.is_unlisted(tx), targets.more_quota(mirror.account, rses[0].name)
+    quota = targets.quota_left(tx, mirror, rses)
+    amount = progress.amount_of(added)
+    is_unlisted = plan.is_unlisted(tx)
+    command = targets.more_quota(mirror.account, rses[0].name)
     if not quota and not mirror.revision:
         raise ConfigError(
             f"the account {mirror.account} has no quota left at {mirror.rse_expression}; name another one with"
-            f" --account, or run '{more}'"
+            f" --account, or run '{command}'"
         )
     if mirror.choice.dids and not planned.after and not is_unlisted:
         raise ConfigError(f"no public dataset belongs to {mirror.choice}; leave out what narrows it")
     dialogue.note(f"mirror {mirror.name}: {mirror.choice}")
-    dialogue.note(f"  to copy:  {amount}, to {', '.join(one.name for one in rses)}, by rules of {mirror.account}")
+    dialogue.note(f"  to copy:  {amount}, to {', '.join(rse.name for rse in rses)}, by rules of {mirror.account}")
     if mirror.budget is not None:
-        left = progress.amount_of([one for one in planned.after.values() if one.state == LEFT_OUT])
+        left = progress.amount_of([row for row in planned.after.values() if row.state == LEFT_OUT])
         dialogue.note(f"  budget:   {size(mirror.budget)}{f', which leaves out {left}' if left.datasets else ''}")
     elif not mirror.choice.dids:
         dialogue.note("  budget:   none, so all later data are copied too")
@@ -233,70 +309,12 @@ def _show(tx: RucioTransaction, planned: MirrorPlan, shared_expression: str, dia
     elif not planned.after:
         dialogue.warn("no public data match now, so only later ones are copied; check it with 'nsync query'")
     if amount.bytes > quota:
-        dialogue.warn(f"the account {mirror.account} has only {size(int(quota))} of quota left there; run '{more}'")
-    for one in visibility.problems(tx, mirror, (one.did for one in added), shared_expression, wall_ms()):
-        dialogue.warn(f"{one.text}; {worded(one.fix)}")
+        dialogue.warn(f"the account {mirror.account} has only {size(int(quota))} of quota left there; run '{command}'")
+    for problem in visibility.problems(tx, mirror, (row.did for row in added), shared_expression, wall_ms()):
+        dialogue.warn(f"{problem.text}; {worded(problem.fix)}")
 
 
-# ---- Reports the progress of mirrors, and what is wrong with them.
-
-
-NO_NODE = MirrorProblem(
-    "node-down", "the node does not run, so later data get no rules", "start it with 'nsync serve'", is_note=True
-)
-
-
-class MirrorHost(NamedTuple):
-    """Holds the instance that has the mirrors."""
-
-    database: RucioDatabase
-    shared_expression: str
-    """Holds `[nsync] rse_expression`."""
-
-
-class MirrorReport(NamedTuple):
-    """Holds all that `nsync mirror list` shows of one mirror."""
-
-    mirror: Mirror
-    amounts: MirrorAmounts
-    problems: list[MirrorProblem]
-
-
-def here() -> MirrorHost:
-    """Returns the instance that rucio.cfg names. Raises ConfigError."""
-    settings = config.read_public()
-    return MirrorHost(RucioDatabase(get_engine(), settings.charter, settings.me), settings.rse_expression)
-
-
-def reports(host: MirrorHost, name: Optional[str] = None) -> list[MirrorReport]:
-    """Reports one mirror, or all. Raises ConfigError."""
-    with host.database.reading() as tx:
-        mirrors = tables.mirrors(tx.connection).values() if name is None else [mirror_named(tx.connection, name)]
-        return [report(tx, one, host.shared_expression) for one in mirrors]
-
-
-def report(tx: RucioTransaction, mirror: Mirror, shared_expression: str) -> MirrorReport:
-    """Reports a mirror within a snapshot."""
-    taken = tables.datasets(tx.connection, mirror.name, progress.IS_TAKEN, progress.IS_PUBLIC)
-    problems = progress.problems(tx, mirror, utc_now()) + progress.bad_files(tx, mirror)
-    problems += visibility.problems(tx, mirror, (one.did for one in taken), shared_expression, wall_ms())
-    problems += [NO_NODE] * (not node_runs(tx.connection))
-    return MirrorReport(mirror, progress.amounts(tx, mirror), [one._replace(fix=worded(one.fix)) for one in problems])
-
-
-def mirror_named(connection: Connection, name: str) -> Mirror:
-    """Returns the mirror `name`. Raises ConfigError."""
-    if name not in (known := tables.mirrors(connection)):
-        raise ConfigError(f"there is no mirror {name!r}; this instance has {choices(name, known)}")
-    return known[name]
-
-
-def node_runs(connection: Connection) -> bool:
-    """Tells whether a node works on this database."""
-    return any(one.runs(wall_ms()) for one in running_nodes.load(connection))
-
-
-# ---- Removes a mirror, unless the federation would lose more with it than the operator allows.
+# ---- removing
 
 
 class RemovedMirror(NamedTuple):

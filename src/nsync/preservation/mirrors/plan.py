@@ -1,4 +1,8 @@
-"""Decides which datasets a mirror takes. It only reads.
+"""Decides which datasets a mirror takes.
+
+    chosen_datasets   finds the public datasets that the operator's choice means now
+    plan              decides which of them fit into the budget; like the first, it only reads
+    store             writes the plan, unless another one was stored in the meantime
 
 A dataset is taken whole or not at all, and what is taken stays. A file counts once against the
 budget, also if several datasets of the mirror hold it. Only the files of new or changed datasets
@@ -43,6 +47,7 @@ from nsync.store import schema
 from nsync.store.sql.queries import using_indexes
 
 _Datasets = dict[Did, MirroredDataset]
+_PUBLIC = schema.dataset.c
 
 
 class MirrorPlan(NamedTuple):
@@ -55,154 +60,34 @@ class MirrorPlan(NamedTuple):
     @property
     def added(self) -> list[MirroredDataset]:
         """Returns the datasets that are taken now, and were not before."""
-        return [one for did, one in self.after.items() if one.is_taken and not self.before.get(did, _NONE).is_taken]
+        return [row for did, row in self.after.items() if row.is_taken and not _is_taken(self.before, did)]
 
 
-_NONE = MirroredDataset(Did("", ""), LEFT_OUT, 0, 0)
+def _is_taken(rows: _Datasets, did: Did) -> bool:
+    return did in rows and rows[did].is_taken
 
 
-def plan(tx: RucioTransaction, mirror: Mirror, chosen: Iterable[PublicDataset], anew: bool = False) -> MirrorPlan:
-    """Plans a mirror for the datasets that it chooses now. `anew`: the operator asks again, so
-    rules that were deleted or refused are wanted once more."""
-    before = {one.did: one for one in tables.datasets(tx.connection, mirror.name)}
-    public = {one.did: one._replace(holdings=(), reports=()) for one in chosen}
-    with using_indexes(tx.connection):
-        after = {one.did: one for one in _followed(tx, mirror, before, public) if one.is_taken or not anew}
-        is_freed = any(one.is_taken and not after.get(did, _NONE).is_taken for did, one in before.items())
-        taken = _taken(tx, after, is_freed)
-        room = math.inf if mirror.budget is None else mirror.budget - sum(after[did].cost for did in taken)
-        for one in _in_order(tx, mirror, [one for did, one in public.items() if did not in after]):
-            row = before.get(one.did, _NONE)
-            if anew or is_freed or row.cost <= room or row is _NONE or _has_changed(row, one):
-                row = _measured(tx, one.did, taken)
-            after[one.did] = row._replace(state=WANTED if row.cost <= max(room, 0) else LEFT_OUT)
-            if after[one.did].is_taken:
-                taken.add(one.did)
-                room -= row.cost
-    return MirrorPlan(mirror, before, {did: one._replace(why="") for did, one in after.items()} if anew else after)
-
-
-def store(tx: RucioTransaction, planned: MirrorPlan) -> bool:
-    """Stores a plan with its mirror. Returns False, and stores nothing, if another plan has been
-    stored since this one was read."""
-    mirror, before, after = planned
-    if not tables.save(tx.connection, mirror):
-        return False
-    old = [one for did, one in before.items() if after.get(did) != one]
-    tables.replace(tx.connection, mirror.name, old, (one for did, one in after.items() if before.get(did) != one))
-    return True
-
-
-def _followed(
-    tx: RucioTransaction, mirror: Mirror, rows: _Datasets, public: dict[Did, PublicDataset]
-) -> Iterator[MirroredDataset]:
-    """Yields the rows that stay, with what has become of their rules and sizes."""
-    counts = RULES.c.locks_ok_cnt + RULES.c.locks_replicating_cnt + RULES.c.locks_stuck_cnt
-    query = select(MIRRORED.rule_id, counts, RULES.c.state).join(RULES, RULES.c.id == MIRRORED.rule_id)
-    found = tx.connection.execute(query.where(MIRRORED.mirror == mirror.name))
-    locks = {rule: None if state == RuleState.INJECT else count for rule, count, state in found}
-    for did, row in rows.items():
-        if row.state == RULED and row.rule_id in locks:
-            has_grown = did in public and public[did].bytes > row.bytes
-            yield _resized(tx, row) if has_grown or locks[row.rule_id] not in (None, row.files) else row
-        elif row.state in (RULED, DELETED):
-            yield row._replace(state=DELETED)
-        elif row.state == WANTED and did in public and not _has_changed(row, public[did]):
-            yield row
-
-
-def _has_changed(row: MirroredDataset, now: PublicDataset) -> bool:
-    return not now.is_due and (row.files, row.bytes) != (now.files, now.bytes)
-
-
-def _resized(tx: RucioTransaction, row: MirroredDataset) -> MirroredDataset:
-    """Returns a row with the size of its rule. That locks also the files that it keeps after the
-    home has taken them out, and gets new ones only when the judge has seen them."""
-    sums = select(func.count(), func.coalesce(func.sum(LOCKS.c.bytes), 0)).where(LOCKS.c.rule_id == row.rule_id)
-    files, size = (int(max(pair)) for pair in zip(tx.connection.execute(sums).one(), _size(tx, row.did)))
-    return row._replace(
-        files=files, bytes=size, shared_files=min(row.shared_files, files), shared_bytes=min(row.shared_bytes, size)
-    )
-
-
-def _taken(tx: RucioTransaction, rows: _Datasets, is_freed: bool) -> set[Did]:
-    """Returns the datasets that count against the budget. If one has gone, the others pay for the
-    files that they shared with it."""
-    taken = {did for did, one in rows.items() if one.is_taken and not (is_freed and one.shared_files)}
-    for did in [did for did, one in rows.items() if one.is_taken and did not in taken]:
-        files, size = _shared(tx, did, taken)
-        rows[did] = rows[did]._replace(shared_files=files, shared_bytes=size)
-        taken.add(did)
-    return taken
-
-
-def _in_order(tx: RucioTransaction, mirror: Mirror, new: list[PublicDataset]) -> list[PublicDataset]:
-    """Sorts datasets by name, or the rarest first. What nobody holds whole comes last: it would
-    take room, and may never arrive."""
-
-    def holders(one: PublicDataset) -> float:
-        counts = [one] if one.counted_ms else counting.count(tx.session, tx.catalogue, tx.me, one.did)
-        return sum(its.copies for its in counts) or math.inf
-
-    return sorted(new, key=lambda one: (holders(one) if mirror.is_rare_first else 0, one.did))
-
-
-def _measured(tx: RucioTransaction, did: Did, taken: Collection[Did]) -> MirroredDataset:
-    return MirroredDataset(did, WANTED, *_size(tx, did), *_shared(tx, did, taken))
-
-
-def _size(tx: RucioTransaction, did: Did) -> tuple[int, int]:
-    files, size = tx.connection.execute(_SIZE, {"scope": internal(did.scope), "name": did.name}).one()
-    return files, int(size)
-
-
-def _shared(tx: RucioTransaction, did: Did, taken: Collection[Did]) -> tuple[int, int]:
-    """Returns how many files and bytes of a dataset are in one of `taken` too."""
-    files = size = 0
-    if taken:
-        with tx.connection.execute(_HOLDERS, {"scope": internal(did.scope), "name": did.name}) as rows:
-            for (*_, length), holders in groupby(rows, lambda row: row[:3]):
-                if any(Did(external(row[3]), row[4]) in taken for row in holders):
-                    files, size = files + 1, size + (length or 0)
-    return files, size
-
-
-FILES = """
-    (SELECT child_scope AS scope, child_name AS name, bytes FROM contents WHERE scope = :scope AND name = :name
-     UNION ALL
-     SELECT scope, name, bytes FROM dids WHERE scope = :scope AND name = :name AND CAST(did_type AS VARCHAR(1)) = 'F')
-    """
-"""Holds the files of the dataset `:scope`:`:name`, or the file itself."""
-_SIZE = text(f"SELECT count(*), coalesce(sum(bytes), 0) FROM {FILES} f")
-_HOLDERS = text(
-    f"""
-    SELECT f.scope, f.name, f.bytes, o.scope, o.name FROM {FILES} f
-    JOIN contents o ON o.child_scope = f.scope AND o.child_name = f.name AND (o.scope <> :scope OR o.name <> :name)
-    UNION ALL
-    SELECT f.scope, f.name, f.bytes, o.scope, o.name FROM {FILES} f
-    JOIN dids_opendata o ON o.scope = f.scope AND o.name = f.name
-    ORDER BY 1, 2
-    """
-).execution_options(yield_per=ROWS)
-"""Finds for each of these files the other datasets that hold it, and itself if it is open data."""
-
-
-# ---- Finds the public datasets that a mirror chooses now.
-
-
-_PUBLIC = schema.dataset.c
+# ---- choosing
 
 
 def chosen_datasets(tx: RucioTransaction, choice: MirrorChoice) -> Iterator[PublicDataset]:
     """Yields the datasets, some perhaps twice. Those of this organisation are among them only if
     the choice names it, or one of its scopes or DIDs. Raises ConfigError for a wrong filter."""
     is_named = choice.dids or choice.organisation or choice.scope
-    found = {one.did for one in _within(tx, _matching(tx, choice.filter))} if choice.filter else None
-    every = copies.each(tx.connection, home=choice.organisation, scope=choice.scope)
-    for one in _within(tx, choice.dids) if choice.dids else every:
-        is_inside = choice.organisation in (None, one.home) and choice.scope in (None, one.did.scope)
-        if is_inside and (is_named or one.home != tx.me.organisation) and (found is None or one.did in found):
-            yield one
+    matching = None
+    if choice.filter:
+        matching = {dataset.did for dataset in _within(tx, _matching(tx, choice.filter))}
+    if choice.dids:
+        candidates = _within(tx, choice.dids)
+    else:
+        candidates = copies.each(tx.connection, home=choice.organisation, scope=choice.scope)
+    for dataset in candidates:
+        if choice.organisation not in (None, dataset.home) or choice.scope not in (None, dataset.did.scope):
+            continue
+        if dataset.home == tx.me.organisation and not is_named:
+            continue
+        if matching is None or dataset.did in matching:
+            yield dataset
 
 
 def is_unlisted(tx: RucioTransaction) -> bool:
@@ -239,3 +124,152 @@ def _matching(tx: RucioTransaction, text: str) -> list[Did]:
     except (DIDFilterSyntaxError, UnsupportedOperation) as error:
         raise ConfigError(f"the filter {text!r} is wrong: {' '.join(map(str, error.args))}") from error
     return [Did(*row) for row in tx.connection.execute(query.where(wanted))]
+
+
+# ---- planning
+
+
+def plan(tx: RucioTransaction, mirror: Mirror, chosen: Iterable[PublicDataset], anew: bool = False) -> MirrorPlan:
+    """Plans a mirror for the datasets that it chooses now. `anew`: the operator asks again, so
+    rules that were deleted or refused are wanted once more."""
+    before = {row.did: row for row in tables.datasets(tx.connection, mirror.name)}
+    public = {dataset.did: dataset._replace(holdings=(), reports=()) for dataset in chosen}  # less memory
+    with using_indexes(tx.connection):
+        # What is taken stays, so it is the first to count against the budget.
+        after = {row.did: row for row in _followed(tx, mirror, before, public) if row.is_taken or not anew}
+        is_freed = any(row.is_taken and not _is_taken(after, did) for did, row in before.items())
+        taken = _taken(tx, after, is_freed)
+        room = math.inf if mirror.budget is None else mirror.budget - sum(after[did].cost for did in taken)
+
+        candidates = [dataset for did, dataset in public.items() if did not in after]
+        for dataset in _in_order(tx, mirror, candidates):
+            row = before.get(dataset.did)
+            # The files of a dataset that was left out are read again only if it may fit now.
+            if row is None or anew or is_freed or row.cost <= room or _has_changed(row, dataset):
+                row = _measured(tx, dataset.did, taken)
+            if row.cost <= max(room, 0):
+                after[dataset.did] = row._replace(state=WANTED)
+                taken.add(dataset.did)
+                room -= row.cost
+            else:
+                after[dataset.did] = row._replace(state=LEFT_OUT)
+    if anew:
+        after = {did: row._replace(why="") for did, row in after.items()}
+    return MirrorPlan(mirror, before, after)
+
+
+def _followed(
+    tx: RucioTransaction, mirror: Mirror, rows: _Datasets, public: dict[Did, PublicDataset]
+) -> Iterator[MirroredDataset]:
+    """Yields the rows that stay, with what has become of their rules and sizes."""
+    counts = RULES.c.locks_ok_cnt + RULES.c.locks_replicating_cnt + RULES.c.locks_stuck_cnt
+    query = select(MIRRORED.rule_id, counts, RULES.c.state).join(RULES, RULES.c.id == MIRRORED.rule_id)
+    found = tx.connection.execute(query.where(MIRRORED.mirror == mirror.name))
+    locks = {rule: None if state == RuleState.INJECT else count for rule, count, state in found}
+    for did, row in rows.items():
+        if row.state == RULED and row.rule_id in locks:
+            has_grown = did in public and public[did].bytes > row.bytes
+            yield _resized(tx, row) if has_grown or locks[row.rule_id] not in (None, row.files) else row
+        elif row.state in (RULED, DELETED):
+            yield row._replace(state=DELETED)
+        elif row.state == WANTED and did in public and not _has_changed(row, public[did]):
+            yield row
+
+
+def _has_changed(row: MirroredDataset, now: PublicDataset) -> bool:
+    return not now.is_due and (row.files, row.bytes) != (now.files, now.bytes)
+
+
+def _resized(tx: RucioTransaction, row: MirroredDataset) -> MirroredDataset:
+    """Returns a row with the size of its rule. That locks also the files that it keeps after the
+    home has taken them out, and gets new ones only when the judge has seen them."""
+    sums = select(func.count(), func.coalesce(func.sum(LOCKS.c.bytes), 0)).where(LOCKS.c.rule_id == row.rule_id)
+    locked_files, locked_bytes = tx.connection.execute(sums).one()
+    listed_files, listed_bytes = _size(tx, row.did)
+    files = max(locked_files, listed_files)
+    size = max(int(locked_bytes), listed_bytes)
+    return row._replace(
+        files=files, bytes=size, shared_files=min(row.shared_files, files), shared_bytes=min(row.shared_bytes, size)
+    )
+
+
+def _taken(tx: RucioTransaction, rows: _Datasets, is_freed: bool) -> set[Did]:
+    """Returns the datasets that count against the budget. If one has gone, the others pay for the
+    files that they shared with it."""
+    taken = {did for did, row in rows.items() if row.is_taken and not (is_freed and row.shared_files)}
+    for did in [did for did, row in rows.items() if row.is_taken and did not in taken]:
+        files, size = _shared(tx, did, taken)
+        rows[did] = rows[did]._replace(shared_files=files, shared_bytes=size)
+        taken.add(did)
+    return taken
+
+
+def _in_order(tx: RucioTransaction, mirror: Mirror, new: list[PublicDataset]) -> list[PublicDataset]:
+    """Sorts datasets by name, or the rarest first. What nobody holds whole comes last: it would
+    take room, and may never arrive."""
+
+    def holders(dataset: PublicDataset) -> float:
+        counts = [dataset] if dataset.counted_ms else counting.count(tx.session, tx.catalogue, tx.me, dataset.did)
+        return sum(count.copies for count in counts) or math.inf
+
+    return sorted(new, key=lambda dataset: (holders(dataset) if mirror.is_rare_first else 0, dataset.did))
+
+
+# ---- planning: the size of a dataset
+
+
+def _measured(tx: RucioTransaction, did: Did, taken: Collection[Did]) -> MirroredDataset:
+    return MirroredDataset(did, WANTED, *_size(tx, did), *_shared(tx, did, taken))
+
+
+def _size(tx: RucioTransaction, did: Did) -> tuple[int, int]:
+    files, size = tx.connection.execute(_SIZE, {"scope": internal(did.scope), "name": did.name}).one()
+    return files, int(size)
+
+
+def _shared(tx: RucioTransaction, did: Did, taken: Collection[Did]) -> tuple[int, int]:
+    """Returns how many files and bytes of a dataset are in one of `taken` too."""
+    files = size = 0
+    if taken:
+        with tx.connection.execute(_HOLDERS, {"scope": internal(did.scope), "name": did.name}) as rows:
+            for (_, _, length), holders in groupby(rows, lambda row: (row.scope, row.name, row.bytes)):
+                if any(Did(external(row.holder_scope), row.holder_name) in taken for row in holders):
+                    files += 1
+                    size += length or 0
+    return files, size
+
+
+FILES = """
+    (SELECT child_scope AS scope, child_name AS name, bytes FROM contents WHERE scope = :scope AND name = :name
+     UNION ALL
+     SELECT scope, name, bytes FROM dids WHERE scope = :scope AND name = :name AND CAST(did_type AS VARCHAR(1)) = 'F')
+    """
+"""Holds the files of the dataset `:scope`:`:name`, or the file itself."""
+_SIZE = text(f"SELECT count(*), coalesce(sum(bytes), 0) FROM {FILES} f")
+_HOLDERS = text(
+    f"""
+    SELECT f.scope AS scope, f.name AS name, f.bytes AS bytes, o.scope AS holder_scope, o.name AS holder_name
+    FROM {FILES} f
+    JOIN contents o ON o.child_scope = f.scope AND o.child_name = f.name AND (o.scope <> :scope OR o.name <> :name)
+    UNION ALL
+    SELECT f.scope, f.name, f.bytes, o.scope, o.name FROM {FILES} f
+    JOIN dids_opendata o ON o.scope = f.scope AND o.name = f.name
+    ORDER BY 1, 2
+    """
+).execution_options(yield_per=ROWS)
+"""Finds for each of these files the other datasets that hold it, and itself if it is open data."""
+
+
+# ---- storing
+
+
+def store(tx: RucioTransaction, planned: MirrorPlan) -> bool:
+    """Stores a plan with its mirror. Returns False, and stores nothing, if another plan has been
+    stored since this one was read."""
+    mirror, before, after = planned
+    if not tables.save(tx.connection, mirror):
+        return False
+    old = [row for did, row in before.items() if after.get(did) != row]
+    new = [row for did, row in after.items() if before.get(did) != row]
+    tables.replace(tx.connection, mirror.name, old, new)
+    return True

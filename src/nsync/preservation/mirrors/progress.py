@@ -77,7 +77,7 @@ class MirrorAmounts(NamedTuple):
 
 def amount_of(rows: Sequence[MirroredDataset]) -> MirrorAmount:
     """Sums up rows."""
-    return MirrorAmount(len(rows), sum(one.files - one.shared_files for one in rows), sum(one.cost for one in rows))
+    return MirrorAmount(len(rows), sum(row.files - row.shared_files for row in rows), sum(row.cost for row in rows))
 
 
 def amounts(tx: RucioTransaction, mirror: Mirror) -> MirrorAmounts:
@@ -86,9 +86,9 @@ def amounts(tx: RucioTransaction, mirror: Mirror) -> MirrorAmounts:
     datasets, files, length = _sum(tx, mirror, is_done)
     for row in tables.datasets(tx.connection, mirror.name, _IS_RULED, ~is_done):
         here = select(func.count(), func.coalesce(func.sum(LOCKS.c.bytes), 0)).where(LOCKS.c.rule_id == row.rule_id)
-        its_files, its_bytes = tx.connection.execute(here.where(LOCKS.c.state == LockState.OK)).one()
-        files += max(0, min(its_files, row.files) - row.shared_files)
-        length += max(0, min(int(its_bytes), row.bytes) - row.shared_bytes)
+        copied_files, copied_bytes = tx.connection.execute(here.where(LOCKS.c.state == LockState.OK)).one()
+        files += max(0, min(copied_files, row.files) - row.shared_files)
+        length += max(0, min(int(copied_bytes), row.bytes) - row.shared_bytes)
     copied = MirrorAmount(datasets, files, length)
     return MirrorAmounts(_sum(tx, mirror, IS_TAKEN), copied, _sum(tx, mirror, MIRRORED.state == LEFT_OUT))
 
@@ -102,11 +102,14 @@ def problems(tx: RucioTransaction, mirror: Mirror, now: datetime) -> list[Mirror
 
 def bad_files(tx: RucioTransaction, mirror: Mirror) -> list[MirrorProblem]:
     """Reports the files that `nsync verify` has found bad, and that Rucio takes for copied."""
-    count, scope, name = tx.connection.execute(_BAD_FILES, {"mirror": mirror.name}).first() or (0, "", "")
+    row = tx.connection.execute(_BAD_FILES, {"mirror": mirror.name}).first()
+    if row is None:
+        return []
+    count, scope, name = row
     found = (
         f"{counted(count, 'copied file')} {'is' if count == 1 else 'are'} missing or damaged, such as {scope}:{name}"
     )
-    return [MirrorProblem("bad-file", found, "'nsync verify' says why it is not repaired")] * bool(count)
+    return [MirrorProblem("bad-file", found, "'nsync verify' says why it is not repaired")]
 
 
 def _held_up(tx: RucioTransaction, mirror: Mirror, now: datetime) -> Iterator[MirrorProblem]:
@@ -117,23 +120,26 @@ def _held_up(tx: RucioTransaction, mirror: Mirror, now: datetime) -> Iterator[Mi
         for rule in tx.connection.execute(unfinished.where(kind)).all():
             if (cause := causes.cause(tx, rule, now)) is not None:
                 found[cause.code].append((rule.dataset, cause))
-    for code, its in found.items():
-        yield MirrorProblem(code, f"{some_of([name for name, _ in its], 1)}: {its[0][1].text}", its[0][1].fix)
-    if (more := tx.connection.execute(_with_rules(mirror, func.count()).where(_IS_STUCK)).scalar_one()) > EXAMINED_MAX:
-        text = f"{more} rules are stuck in all, and {EXAMINED_MAX} of them were examined"
+    for code, held_up in found.items():
+        datasets = [dataset for dataset, _ in held_up]
+        _, first_cause = held_up[0]
+        yield MirrorProblem(code, f"{some_of(datasets, 1)}: {first_cause.text}", first_cause.fix)
+    stuck = tx.connection.execute(_with_rules(mirror, func.count()).where(_IS_STUCK)).scalar_one()
+    if stuck > EXAMINED_MAX:
+        text = f"{stuck} rules are stuck in all, and {EXAMINED_MAX} of them were examined"
         yield MirrorProblem("stuck", text, f"'rucio rule list --account {mirror.account}' shows them")
 
 
 def _refused(tx: RucioTransaction, mirror: Mirror) -> Iterator[MirrorProblem]:
     whys = select(MIRRORED.why).where(MIRRORED.mirror == mirror.name, MIRRORED.why != "").distinct()
     for why in tx.connection.execute(whys.order_by(MIRRORED.why).limit(EXAMINED_MAX)).scalars().all():
-        is_quota = why == rules.NO_QUOTA
-        yield MirrorProblem(
-            "quota" if is_quota else "refused",
-            f"no rule for {_named(tx, mirror, MIRRORED.why == why)}: {why}"
-            + f" for {mirror.account} at {mirror.rse_expression}" * is_quota,
-            f"run '{targets.more_quota(mirror.account)}'; " * is_quota + "the node tries again each minute",
-        )
+        text = f"no rule for {_named(tx, mirror, MIRRORED.why == why)}: {why}"
+        fix = "the node tries again each minute"
+        if why == rules.NO_QUOTA:
+            text += f" for {mirror.account} at {mirror.rse_expression}"
+            yield MirrorProblem("quota", text, f"run '{targets.more_quota(mirror.account)}'; {fix}")
+        else:
+            yield MirrorProblem("refused", text, fix)
 
 
 def _of_budget(tx: RucioTransaction, mirror: Mirror) -> Iterator[MirrorProblem]:
@@ -172,11 +178,14 @@ def _with_rules(mirror: Mirror, *columns: Any) -> Select[Any]:
 def _sum(tx: RucioTransaction, mirror: Mirror, where: ColumnElement[bool]) -> MirrorAmount:
     own = (MIRRORED.files - MIRRORED.shared_files, MIRRORED.bytes - MIRRORED.shared_bytes)
     query = select(func.count(), *map(func.sum, own)).where(MIRRORED.mirror == mirror.name, where)
-    return MirrorAmount._make(int(one or 0) for one in tx.connection.execute(query).one())
+    return MirrorAmount._make(int(total or 0) for total in tx.connection.execute(query).one())
 
 
 def _named(tx: RucioTransaction, mirror: Mirror, where: ColumnElement[bool]) -> str:
     """Names the first such dataset, and counts the others; empty if there is none."""
     first = tables.datasets(tx.connection, mirror.name, where, most=1)
-    more = _sum(tx, mirror, where).datasets - 1 if first else 0
-    return "".join(str(one.did) for one in first) + f" and {more} more" * bool(more)
+    if not first:
+        return ""
+    name = str(first[0].did)
+    more = _sum(tx, mirror, where).datasets - 1
+    return f"{name} and {more} more" if more else name

@@ -6,7 +6,6 @@ import logging
 import random
 import time
 from collections import deque
-from itertools import count
 from typing import NamedTuple, Optional
 
 from rucio.common import exception
@@ -63,16 +62,18 @@ def wanted(connection: Connection, mirror: Mirror, retry: Optional[random.Random
     query = query.where(MIRRORED.mirror == mirror.name, MIRRORED.state == WANTED)
     rarity = (public.copies == 0, public.copies) if mirror.is_rare_first else ()
     rows = connection.execute(query.order_by(*rarity, MIRRORED.scope, MIRRORED.name)).all()
-    refused = [row for row in rows if row[2]]
-    again = retry.sample(refused, min(len(refused), RETRIED_MAX)) if retry else []
-    return deque(Did(*row[:2]) for row in (*(row for row in rows if not row[2]), *again))
+    dids = deque(Did(scope, name) for scope, name, is_refused in rows if not is_refused)
+    if retry is not None:
+        refused = [Did(scope, name) for scope, name, is_refused in rows if is_refused]
+        dids.extend(retry.sample(refused, min(len(refused), RETRIED_MAX)))
+    return dids
 
 
 def make_some(database: RucioDatabase, mirror: Mirror, dids: deque[Did]) -> int:
     """Makes the rules for the first of `dids` in one transaction, and takes these out. Returns how
     many rules it has made."""
     done, made = _make_some(database, mirror, dids)
-    for _ in range(done):
+    for _ in range(done):  # only after the commit, since the transaction may be repeated
         dids.popleft()
     return made
 
@@ -89,8 +90,9 @@ def _make_some(database: RucioDatabase, mirror: Mirror, dids: deque[Did]) -> tup
             for row in tables.datasets(tx.connection, mirror.name, tables.is_row(dids[done]), MIRRORED.state == WANTED):
                 new = row._replace(why=refusal) if refusal else _with_rule(tx, mirror, row)
                 tables.replace(tx.connection, mirror.name, [row], [new])
-                made += new.state == RULED
-                if row.why and not new.why:
+                if new.state == RULED:
+                    made += 1
+                if row.why and not new.why:  # the cause is gone, so all that it has held up are wanted again
                     is_refused = (MIRRORED.mirror == mirror.name) & (MIRRORED.why == row.why)
                     tx.connection.execute(update(schema.mirrored).where(is_refused).values(why=""))
             done += 1
@@ -149,7 +151,10 @@ def _unused_expression(tx: RucioTransaction, mirror: Mirror, scope: InternalScop
     """
     there = select(RULES.c.rse_expression).where(RULES.c.scope == scope, RULES.c.name == name)
     used = set(tx.session.execute(there.where(RULES.c.account == InternalAccount(mirror.account))).scalars())
-    return next(one for depth in count() if (one := f"{'(' * depth}{mirror.rse_expression}{')' * depth}") not in used)
+    expression = mirror.rse_expression
+    while expression in used:
+        expression = f"({expression})"
+    return expression
 
 
 def _debug(_level: int, text: str, *values: object, **_: object) -> None:
@@ -179,7 +184,8 @@ def _end_some(database: RucioDatabase, name: str) -> Optional[EndedRules]:
             tables.forget(tx.connection, name)
             return None
         tables.save(tx.connection, mirror._replace(is_ending=True))
-        until, ended, locked = time.monotonic() + HOLD_MS_MAX / 1000, 0, []
+        until = time.monotonic() + HOLD_MS_MAX / 1000
+        ended, locked = 0, []
         for row in rows:
             found = tx.session.execute(select(RULES.c.id, RULES.c.locked).where(RULES.c.id == row.rule_id)).first()
             if found is not None and found.locked and not row.is_made_locked:

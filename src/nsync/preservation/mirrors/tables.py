@@ -32,8 +32,15 @@ class MirrorChoice(NamedTuple):
 
     def __str__(self) -> str:
         whose = f"scope {self.scope}" if self.scope else self.organisation
-        what = some_of([*map(str, self.dids)]) + f" in {whose}" * bool(whose) if self.dids else None
-        return (what or f"the public data of {whose or 'all others'}") + f" with {self.filter}" * bool(self.filter)
+        if self.dids:
+            text = some_of([str(did) for did in self.dids])
+            if whose:
+                text += f" in {whose}"
+        else:
+            text = f"the public data of {whose or 'all others'}"
+        if self.filter:
+            text += f" with {self.filter}"
+        return text
 
 
 class Mirror(NamedTuple):
@@ -130,12 +137,7 @@ def datasets(
 ) -> list[MirroredDataset]:
     """Returns datasets of a mirror, by name."""
     query = select(schema.mirrored).where(MIRRORED.mirror == name, *where).order_by(MIRRORED.scope, MIRRORED.name)
-    return list(map(dataset_of, connection.execute(query.limit(most))))
-
-
-def dataset_of(row: Row[Any]) -> MirroredDataset:
-    """Reads the first columns of a row, which are those of the table."""
-    return MirroredDataset._make((Did(*row[1:3]), *row[3 : len(MIRRORED)]))
+    return list(map(_dataset, connection.execute(query.limit(most))))
 
 
 def is_row(did: Did) -> ColumnElement[bool]:
@@ -149,14 +151,31 @@ def replace(
     """Replaces rows. One that has got another state since it was read stays as it is."""
     if old:
         is_same = (MIRRORED[column] == bindparam(column) for column in ("scope", "name", "state"))
-        keys = [{"scope": one.did.scope, "name": one.did.name, "state": one.state} for one in old]
+        keys = [{"scope": row.did.scope, "name": row.did.name, "state": row.state} for row in old]
         connection.execute(delete(schema.mirrored).where(MIRRORED.mirror == name, *is_same), keys)
-    if rows := [dict(zip(MIRRORED.keys(), (name, *did.names, *columns))) for did, *columns in new]:
+    if rows := [_columns(name, dataset) for dataset in new]:
         dialect = postgresql if connection.dialect.name == "postgresql" else sqlite
         connection.execute(dialect.insert(schema.mirrored).on_conflict_do_nothing(), rows)
 
 
+# ---- rows, whose columns have the names of the fields
+
+
 def _mirror(row: Row[Any]) -> Mirror:
-    choice = json.loads(row.choice)
-    dids = tuple(Did(*one) for one in choice.pop("dids"))
-    return Mirror._make((row.name, MirrorChoice(dids, **choice), *row[2:]))
+    columns = row._asdict()
+    choice = json.loads(columns.pop("choice"))
+    dids = tuple(Did(scope, name) for scope, name in choice.pop("dids"))
+    return Mirror(choice=MirrorChoice(dids, **choice), **columns)
+
+
+def _dataset(row: Row[Any]) -> MirroredDataset:
+    columns = row._asdict()
+    del columns["mirror"]
+    did = Did(columns.pop("scope"), columns.pop("name"))
+    return MirroredDataset(did, **columns)
+
+
+def _columns(mirror_name: str, dataset: MirroredDataset) -> dict[str, Any]:
+    columns = dataset._asdict()
+    did = columns.pop("did")
+    return {"mirror": mirror_name, "scope": did.scope, "name": did.name, **columns}

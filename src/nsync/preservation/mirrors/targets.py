@@ -34,21 +34,21 @@ def rses(tx: RucioTransaction, expression: str) -> list[LocalRse]:
         raise ConfigError(
             f"{expression!r} is no RSE expression; write the name of an RSE, or attributes as 'tier=1&type=DATADISK'"
         ) from error
-    every = sorted((one for one in tx.rows.all_rses() if not one.deleted), key=lambda one: one.name)
-    own = [one.name for one in every if one.fact.instance == tx.me.name]
-    is_open = set(tx.session.execute(select(RSES.c.id).where(RSES.c.availability_write == true())).scalars())
-    selected = [one for one in every if one.id in ids]
-    found = [one for one in selected if one.id in is_open]
-    if not any(one.name in own for one in selected):
+    every = sorted((rse for rse in tx.rows.all_rses() if not rse.deleted), key=lambda rse: rse.name)
+    own = [rse.name for rse in every if rse.fact.instance == tx.me.name]
+    writable_ids = set(tx.session.execute(select(RSES.c.id).where(RSES.c.availability_write == true())).scalars())
+    selected = [rse for rse in every if rse.id in ids]
+    found = [rse for rse in selected if rse.id in writable_ids]
+    if not any(rse.name in own for rse in selected):
         what = f"only RSEs of other instances ({some_of(sorted(ids.values()))})" if selected else "no RSE"
         raise ConfigError(f"{expression!r} selects {what}; this instance has {choices(expression, own)}")
-    if foreign := [one.name for one in found if one.name not in own]:
+    if foreign := [rse.name for rse in found if rse.name not in own]:
         raise ConfigError(
             f"{expression!r} selects {some_of(foreign)} of another instance, and somebody has opened that for writing;"
             f" select only your own RSEs, or run 'rucio rse update {foreign[0]} --key availability_write --value False'"
         )
     if not found:
-        closed = [one.name for one in selected if one.name in own]
+        closed = [rse.name for rse in selected if rse.name in own]
         raise ConfigError(
             f"{some_of(closed)} cannot be written to; select another RSE, or run"
             f" 'rucio rse update {closed[0]} --key availability_write --value True'"
@@ -60,19 +60,19 @@ def quota_left(tx: RucioTransaction, mirror: Mirror, at: list[LocalRse]) -> floa
     """Returns how many more bytes Rucio allows the account at these RSEs. Raises ConfigError if it
     has no such account."""
     active = select(models.Account.account).where(models.Account.status == AccountStatus.ACTIVE)
-    known = [one.external for one in tx.session.execute(active).scalars()]
+    known = [account.external for account in tx.session.execute(active).scalars()]
     if mirror.account not in known:
         raise ConfigError(
             f"there is no active account {mirror.account!r} here; name the owner of the rules with"
             f" --account{hint(mirror.account, map(str, known))}"
         )
-    described = [get_rse(one.id, session=tx.session) for one in at]
+    described = [get_rse(rse.id, session=tx.session) for rse in at]
     try:
         selector = RSESelector(InternalAccount(mirror.account), described, None, 1, session=tx.session)
     except InsufficientAccountLimit:
         return 0.0
     return float(
-        sum(min(one["quota_left"], *one.get("global_quota_left", {}).values(), math.inf) for one in selector.rses)
+        sum(min(rse["quota_left"], *rse.get("global_quota_left", {}).values(), math.inf) for rse in selector.rses)
     )
 
 
