@@ -48,7 +48,7 @@ class Pause(NamedTuple):
     """This part lets changes gather, since more often follow the one that woke the job."""
 
 
-class OnError(NamedTuple):
+class ErrorPolicy(NamedTuple):
     """What happens when a step fails. The job goes on, and so do all others. Only CharterChanged
     ends it, since the whole node must then restart."""
 
@@ -76,7 +76,7 @@ class Job(NamedTuple):
     """One kind of background work."""
 
     step: Callable[[], Awaitable[Pause]]
-    on_error: OnError
+    on_error: ErrorPolicy
     woken: Optional[asyncio.Event] = None
     """Ends `Pause.wait_s`. The step must clear it, before it reads what has changed. On Python 3.9,
     an event must be made in the running loop."""

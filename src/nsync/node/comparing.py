@@ -17,7 +17,7 @@ from nsync.clocks import wall_ms
 from nsync.core.charter.charter import Charter
 from nsync.core.log.heads import EXAMPLES_MAX, PeerWord, heads_digest
 from nsync.core.namespace.keys import Did
-from nsync.instance.jobs import Job, JobThreads, OnError, Pause
+from nsync.instance.jobs import ErrorPolicy, Job, JobThreads, Pause
 from nsync.node.working import Working
 from nsync.preservation.copies import job as counting
 from nsync.preservation.copies import tables as copies
@@ -73,7 +73,7 @@ class Comparing:
     def job(self) -> Job:
         """Returns the job. It signs inventories, so it begins after the peers are met."""
         text = f"public collections were not compared or counted; this is tried again in {LOOK_S:g} s"
-        on_error = OnError(text, Pause(LOOK_S, LOOK_S, QUIET_S), logging.ERROR, self._note_failure)
+        on_error = ErrorPolicy(text, Pause(LOOK_S, LOOK_S, QUIET_S), logging.ERROR, self._note_failure)
         return Job(self._step, on_error, self._changed, begins_after=self._working.meet_peers, once=self.catch_up)
 
     def note_change(self) -> None:

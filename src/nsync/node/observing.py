@@ -27,7 +27,7 @@ from nsync.clocks import wall_ms
 from nsync.core.log.heads import Head
 from nsync.instance.checks import LiveNode, Subject
 from nsync.instance.config import PublicSettings, Settings
-from nsync.instance.jobs import Job, JobThreads, OnError, Pause
+from nsync.instance.jobs import ErrorPolicy, Job, JobThreads, Pause
 from nsync.monitoring.checks import outputs
 from nsync.node.outage import OutageLog
 from nsync.store.logs import progress
@@ -85,7 +85,7 @@ class Observing:
             await self._threads.run(self._beat)
             return pause
 
-        on_error = OnError("no heartbeat of this node is in Rucio's table, until this is over", pause)
+        on_error = ErrorPolicy("no heartbeat of this node is in Rucio's table, until this is over", pause)
         return Job(step, on_error, repeats_in_run_once=True)
 
     def _beat(self) -> None:
@@ -117,7 +117,7 @@ class Observing:
             await self._in_status_thread(self.write_record)
             return pause
 
-        return Job(step, OnError("nobody can see that this node runs", pause, logging.DEBUG), self._failure_changed)
+        return Job(step, ErrorPolicy("nobody can see that this node runs", pause, logging.DEBUG), self._failure_changed)
 
     def write_record(self, ended: bool = False) -> None:
         """Writes the record in the nsync tables."""
@@ -145,7 +145,7 @@ class Observing:
                 await self._log_progress()
             return pause
 
-        on_error = OnError("the progress of this node is not logged", pause, logging.ERROR)
+        on_error = ErrorPolicy("the progress of this node is not logged", pause, logging.ERROR)
         return Job(step, on_error, begins_after=partial(asyncio.sleep, PROGRESS_S), repeats_in_run_once=True)
 
     async def _log_progress(self) -> None:
@@ -181,7 +181,9 @@ class Observing:
             await self._check(outputs.set_gauges)
             return pause
 
-        return Job(step, OnError("the checks for the metrics cannot run", pause, note=lambda _: metrics.FOUND.clear()))
+        return Job(
+            step, ErrorPolicy("the checks for the metrics cannot run", pause, note=lambda _: metrics.FOUND.clear())
+        )
 
     async def _check(self, output: Callable[[Subject], T]) -> T:
         """Runs the checks of one output, with what this node knows about itself."""

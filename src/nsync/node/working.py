@@ -20,7 +20,7 @@ from sqlalchemy import exists, or_, select
 from nsync import metrics
 from nsync.clocks import wait_for_event, wall_ms
 from nsync.instance.config import Settings
-from nsync.instance.jobs import Job, JobThreads, OnError, Pause
+from nsync.instance.jobs import ErrorPolicy, Job, JobThreads, Pause
 from nsync.node.observing import Observing
 from nsync.node.pace import Pace
 from nsync.rucio_bridge.bridge import Bridge, WorkReport
@@ -79,7 +79,7 @@ class Working:
     def job(self) -> Job:
         """Returns the job."""
         text = f"a transaction was rolled back and is tried again in {FAILED_PAUSE_S:g} s"
-        on_error = OnError(text, Pause(FAILED_PAUSE_S), logging.ERROR, self._note_failure)
+        on_error = ErrorPolicy(text, Pause(FAILED_PAUSE_S), logging.ERROR, self._note_failure)
         return Job(self._step, on_error, begins_after=self.meet_peers, once=self._retry_all_parked)
 
     def wake(self) -> None:

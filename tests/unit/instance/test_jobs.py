@@ -9,10 +9,10 @@ import pytest
 
 from nsync.errors import CharterChanged, ConfigError
 from nsync.instance import jobs
-from nsync.instance.jobs import Job, JobThreads, OnError, Pause
+from nsync.instance.jobs import ErrorPolicy, Job, JobThreads, Pause
 from tests.support.simulator import virtual
 
-ON_ERROR = OnError("not done", Pause(7))
+ON_ERROR = ErrorPolicy("not done", Pause(7))
 
 
 def times_of_steps(outcomes, on_error=ON_ERROR, woken_s=None):

@@ -16,7 +16,7 @@ from sqlalchemy import Engine, select
 from sqlalchemy.orm import Session
 
 from nsync.errors import ConfigError
-from nsync.instance.jobs import Job, JobThreads, OnError, Pause
+from nsync.instance.jobs import ErrorPolicy, Job, JobThreads, Pause
 from nsync.rucio_bridge.host import sidecar
 
 EMPTY_EVERY_S = 10.0
@@ -44,7 +44,7 @@ def job(engine: Engine, threads: JobThreads) -> Job:
             pass
         return pause
 
-    on_error = OnError("Rucio's queues are not emptied, until this is over", pause)
+    on_error = ErrorPolicy("Rucio's queues are not emptied, until this is over", pause)
     first_pause = partial(asyncio.sleep, EMPTY_EVERY_S)  # the node has emptied them at its start
     return Job(step, on_error, begins_after=first_pause, once=step, repeats_in_run_once=True)
 

@@ -15,7 +15,7 @@ from collections import deque
 from typing import Any, Callable, Optional, TypeVar
 
 from nsync.core.namespace.keys import Did
-from nsync.instance.jobs import Job, JobThreads, OnError, Pause
+from nsync.instance.jobs import ErrorPolicy, Job, JobThreads, Pause
 from nsync.preservation.copies import tables as copies
 from nsync.preservation.mirrors import plan, rules, tables
 from nsync.preservation.mirrors.plan import MirrorPlan
@@ -91,9 +91,9 @@ class Mirroring:
 
         return Pause(rest_s=max(QUIET_S, REST_FACTOR * self._read_s), wait_s=0 if self._is_behind else LOOK_S)
 
-    def _on_error(self, what: str) -> OnError:
+    def _on_error(self, what: str) -> ErrorPolicy:
         text = f"{what}: not brought up to date, and tried again later"
-        return OnError(text, Pause(QUIET_S, LOOK_S), logging.ERROR, self._plan_soon)
+        return ErrorPolicy(text, Pause(QUIET_S, LOOK_S), logging.ERROR, self._plan_soon)
 
     def _plan_soon(self, _: Exception) -> None:
         """Brings the next plan forward, to RETRY_S from now at the latest."""
