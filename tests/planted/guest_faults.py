@@ -11,11 +11,12 @@ import pytest
 
 from nsync.client import NsyncClient, credentials, upload
 from nsync.core.charter.permissions import RecordedGrant
+from nsync.rucio_bridge.tables import visibility
+from nsync.rucio_bridge.tables.visibility import Visibility
 from nsync.web import did_paths as names
 from nsync.web.guests import login, response_filter, routes, storage_requests, tokens, writes
 from nsync.web.guests.rights import Rights
 from nsync.web.limits import turns
-from nsync.web.public import view
 from nsync.web.query import replies
 from nsync.web.uploads import registration
 from tests.planted.faults import Fault, function, method, wrapped
@@ -33,6 +34,7 @@ HOME_TOKEN = f"{STORAGE}::test_a_home_token_reaches_only_the_storage_of_its_orga
 NO_PROXY = f"{STORAGE}::test_a_user_without_a_proxy_reads_foreign_storage_anonymously"
 FORMS = f"{STORAGE}::test_a_token_is_opaque_if_the_host_last_said_that_it_reads_it"
 READER = "bridge.web.test_public_access::test_a_reader_sees_neither_a_shared_scope_nor_a_suspended_part"
+PARKED = "bridge.test_visibility::test_a_private_dataset_is_not_taken_for_the_parked_record_of_its_name"
 LIMITS = "bridge.web.test_limits"
 NO_LAN = f"{PROTOCOLS}::test_no_route_tells_the_lan_or_a_secret"
 
@@ -152,8 +154,9 @@ GUEST_FAULTS = [
         function(names.route_exactly, lambda: None),
         "bridge.web.test_names::test_the_request_filter_checks_the_did_that_rucio_shows",
     ),
-    Fault("a reader sees SUSPENDED parts", method(view.PublicView, "shows", lambda *_: "1 = 1"), READER),
-    Fault("a reader sees every shared DID", method(view.PublicView, "state", lambda *_, **__: "'PUBLIC'"), READER),
+    Fault("a reader sees SUSPENDED parts", method(Visibility, "shows_sql", lambda *_: "1 = 1"), READER),
+    Fault("a reader sees every shared DID", method(Visibility, "state_sql", lambda *_, **__: "'PUBLIC'"), READER),
+    Fault("a parked DID counts as shared", function(visibility._is_parked_sql, lambda alias: "(1 = 0)"), PARKED),
     Fault("a guest sees every DID", method(Rights, "seen", lambda self, dids, by_grants=True: set(dids)), READS),
     Fault("a guest sees who owns a DID", method(response_filter, "PRIVATE_COLUMNS", frozenset()), READS),
     Fault("a guest sees private parents", function(response_filter._without_private, lambda one, *_: one), READS),

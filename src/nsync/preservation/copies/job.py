@@ -104,8 +104,10 @@ def has_old_basis(tx: RucioTransaction) -> bool:
 
 def _read(tx: RucioTransaction, counting: Counting, rows: list[DueRow], found: Recount) -> None:
     dids = [row.did for row in rows]
-    states, linked = counting.states(dids), copies.in_containers(tx.connection, dids)
-    types = {did: kind for did, (kind, is_public) in states.items() if is_public or did in linked}
+    states, linked = counting.countable(dids), copies.in_containers(tx.connection, dids)
+    types = {
+        did: located.did_type for did, located in states.items() if located.state == fields.PUBLIC or did in linked
+    }
     counted = counting.count({did: kind for did, kind in types.items() if kind != fields.CONTAINER})
     for row in rows:
         if row.did not in types:
@@ -113,7 +115,7 @@ def _read(tx: RucioTransaction, counting: Counting, rows: list[DueRow], found: R
         elif row.did in counted:
             found.datasets[row] = counted[row.did]
         else:
-            found.containers[row] = counting.datasets_in(row.did)
+            found.containers[row] = counting.visibility.below(row.did)
 
 
 def _basis(tx: RucioTransaction, counting: Counting) -> bytes:

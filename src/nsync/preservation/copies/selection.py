@@ -13,25 +13,23 @@ common one.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator
 from typing import NamedTuple, Optional
 
 from sqlalchemy import select, text
 
 from nsync.client.reader import WrongRequest, wanted
 from nsync.client.reader.wanted import WantedKind
-from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError, some_of
 from nsync.instance import names
 from nsync.instance.names import no_doi, with_doi
 from nsync.preservation.copies import tables as copies
-from nsync.preservation.copies.count import Counting
 from nsync.preservation.copies.tables import PublicDataset
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables import scope_names
-from nsync.rucio_bridge.tables.lookup import look_up
+from nsync.rucio_bridge.tables.visibility import Audience, Located, Visibility
 from nsync.store import schema
 from nsync.store.sql.name_patterns import matches
 from nsync.store.sql.queries import chunks
@@ -44,41 +42,45 @@ class NamedData(NamedTuple):
 
     did: Did
     did_type: str
-    """Holds Rucio's letter: C, D, or F for a file that is PUBLIC itself."""
+    """Rucio's letter: C, D, or F for a file that is PUBLIC itself."""
     file: Optional[Did] = None
-    """Holds the file in it, if only that was typed."""
+    """The file in it, if only that was typed."""
 
 
 def resolve(tx: RucioTransaction, typed: Iterable[str]) -> list[NamedData]:
     """Returns what the texts name, each once. Raises ConfigError for the first text that names no
     public data."""
-    return list(dict.fromkeys(one for what in typed for one in _resolved(tx, what)))
+    return list(dict.fromkeys(named for argument in typed for named in _resolved(tx, argument)))
 
 
 def datasets(tx: RucioTransaction, named: Iterable[NamedData]) -> Iterator[PublicDataset]:
     """Yields the public datasets among or in what was named, each once and by name. One that the
     node has not listed yet is due, and has no numbers."""
-    counting, types = Counting(tx.session, tx.catalogue, tx.me), {}
-    for one in named:
-        is_container = one.did_type == fields.CONTAINER
-        types.update(
-            dict.fromkeys(counting.datasets_in(one.did), fields.DATASET) if is_container else {one.did: one.did_type}
-        )
-    for some in chunks(sorted(types)):
-        stored = copies.of(tx.connection, some)
-        for did in some:
+    visibility = Visibility(tx.session, Audience.PRESERVATION)
+    types: dict[Did, str] = {}
+    for data in named:
+        if data.did_type == fields.CONTAINER:
+            types.update(dict.fromkeys(visibility.below(data.did), fields.DATASET))
+        else:
+            types[data.did] = data.did_type
+    for dids in chunks(sorted(types)):
+        stored = copies.of(tx.connection, dids)
+        for did in dids:
             home = tx.charter.home(did.scope)
             yield stored.get(did) or PublicDataset(did, types[did], home.name if home else "", is_due=True)
 
 
 def common_scope(tx: RucioTransaction, scope: str) -> str:
     """Returns the common name of a scope that was typed by either of its names."""
-    return next((common for common, local in scope_names.stored_map(tx.connection).items() if local == scope), scope)
+    for common, local in scope_names.stored_map(tx.connection).items():
+        if local == scope:
+            return common
+    return scope
 
 
-def _resolved(tx: RucioTransaction, what: str) -> list[NamedData]:
+def _resolved(tx: RucioTransaction, argument: str) -> list[NamedData]:
     try:
-        kind, plain = wanted.parse(what)
+        kind, plain = wanted.parse(argument)
     except WrongRequest as error:
         raise ConfigError(str(error)) from error
     if kind in (WantedKind.DOI, WantedKind.RECORD_ID):
@@ -102,40 +104,45 @@ def _record_with(tx: RucioTransaction, kind: WantedKind, plain: str) -> Did:
 
 
 def _of_did(tx: RucioTransaction, did: Did) -> list[NamedData]:
-    held = tx.rows.held_by([did])
-    types, states = _types(tx, [did, *held]), _states(tx, [did], held)
-    if did not in types:
-        raise ConfigError(
-            names.no_did(tx.connection, tx.charter, did)
-            or f"{did} is not shared, so it is no public data; 'nsync did status {did}' says why"
-        )
-    if states[did] != fields.PUBLIC:
-        why = (
-            "SUSPENDED, or lies only in SUSPENDED data"
-            if states[did] == fields.SUSPENDED
-            else "not PUBLIC, and lies in nothing that is PUBLIC in this Rucio"
-        )
+    shared = _with_holders(tx, [did])
+    located = shared.get(did)
+    if located is None:
+        raise ConfigError(_why_not_found(tx, did))
+    if located.state != fields.PUBLIC:
+        why = "not PUBLIC, and lies in nothing that is PUBLIC in this Rucio"
+        if located.state == fields.SUSPENDED:
+            why = "SUSPENDED, or lies only in SUSPENDED data"
         raise ConfigError(f"{did} is {why}; name public data, which 'nsync did list --state public' shows")
-    if types[did] != fields.FILE or _own_states(tx, [did]):
-        return [NamedData(did, types[did])]
-    holders = (one for one in sorted(held) if states[one] == fields.PUBLIC and one in types)
-    return [
-        NamedData(one, types[one], did)
-        for one in holders
-        if types[one] == fields.DATASET or (types[one] == fields.FILE and _own_states(tx, [one]))
-    ]
+    if located.did_type != fields.FILE or located.is_record:
+        return [NamedData(did, located.did_type)]
+    return sorted(NamedData(holder.did, holder.did_type, did) for holder in shared.values() if _is_counted(holder))
+
+
+def _why_not_found(tx: RucioTransaction, did: Did) -> str:
+    if tx.catalogue.entries([did]):
+        return f"{did} is shared, but it is parked or missing in this Rucio; 'nsync did status {did}' says why"
+    return (
+        names.no_did(tx.connection, tx.charter, did)
+        or f"{did} is not shared, so it is no public data; 'nsync did status {did}' says why"
+    )
+
+
+def _is_counted(located: Located) -> bool:
+    """Tells whether a DID has a count of its own: a public dataset, or a file that is PUBLIC."""
+    if located.state != fields.PUBLIC:
+        return False
+    if located.did_type == fields.FILE:
+        return located.is_record
+    return located.did_type == fields.DATASET
 
 
 def _of_pattern(tx: RucioTransaction, pattern: Did) -> list[NamedData]:
-    collections = select(_DID.name).where(text("type IN ('C', 'D')"), _DID.scope == pattern.scope)
-    records = select(_RECORD.name).where(_RECORD.scope == pattern.scope)
-    query = collections.where(matches(_DID.name, pattern.name)).union(
-        records.where(matches(_RECORD.name, pattern.name))
-    )
     found = []
-    for some in chunks(sorted(Did(pattern.scope, name) for name in tx.connection.execute(query).scalars())):
-        types, states = _types(tx, some), _states(tx, some, tx.rows.held_by(some))
-        found += [NamedData(did, types[did]) for did in some if states[did] == fields.PUBLIC and did in types]
+    for dids in chunks(_matching(tx, pattern)):
+        shared = _with_holders(tx, dids)
+        for did in dids:
+            if did in shared and shared[did].state == fields.PUBLIC:
+                found.append(NamedData(did, shared[did].did_type))
     if not found:
         raise ConfigError(
             names.no_scope(tx.connection, tx.charter, pattern.scope)
@@ -145,24 +152,14 @@ def _of_pattern(tx: RucioTransaction, pattern: Did) -> list[NamedData]:
     return found
 
 
-def _states(tx: RucioTransaction, dids: Collection[Did], held: Mapping[Did, set[Did]]) -> dict[Did, Optional[str]]:
-    """Returns for `dids` and all that holds them its own state as open data, or else that of the
-    nearest records above it. Of these PUBLIC wins, as it does for readers."""
-    own = _own_states(tx, [*dids, *held])
-    states: dict[Did, Optional[str]] = {did: own.get(did) for did in (*dids, *held)}
-    for state in (fields.PUBLIC, fields.SUSPENDED):
-        level = {did for did in own if own[did] == state}
-        while level := {child for did in level for child in held.get(did, ()) if states[child] is None}:
-            states.update(dict.fromkeys(level, state))
-    return states
+def _matching(tx: RucioTransaction, pattern: Did) -> list[Did]:
+    """Returns the collections and records of the catalogue whose names match, by name."""
+    is_collection = text("type IN ('C', 'D')")  # spelled as its partial index is
+    collections = select(_DID.name).where(is_collection, _DID.scope == pattern.scope, matches(_DID.name, pattern.name))
+    records = select(_RECORD.name).where(_RECORD.scope == pattern.scope, matches(_RECORD.name, pattern.name))
+    return sorted(Did(pattern.scope, name) for name in tx.connection.execute(collections.union(records)).scalars())
 
 
-def _own_states(tx: RucioTransaction, dids: Collection[Did]) -> dict[Did, str]:
-    keys = [did.names for did in dids]
-    rows = look_up(tx.session, "c.scope, c.name, c.state", f"{schema.record.name} c", ("c.scope", "c.name"), keys)
-    return {Did(scope, name): state for scope, name, state in rows}
-
-
-def _types(tx: RucioTransaction, dids: Collection[Did]) -> dict[Did, str]:
-    entries = tx.catalogue.entries(dids)
-    return {did: one.identity.type for did in dids if isinstance(one := entries.get(did), DidEntry)}
+def _with_holders(tx: RucioTransaction, dids: Collection[Did]) -> dict[Did, Located]:
+    """Returns what is shared of `dids` and of all that holds them, with the states."""
+    return Visibility(tx.session, Audience.PRESERVATION).above_all(tx.catalogue, dids, tx.rows.held_by(dids))

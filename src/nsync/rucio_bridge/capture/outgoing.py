@@ -15,7 +15,7 @@ from nsync.rucio_bridge.capture import shared_rses
 from nsync.rucio_bridge.capture.captured_tables import rse_ids
 from nsync.rucio_bridge.tables.lookup import external
 from nsync.rucio_bridge.tables.rows import RSE_ID
-from nsync.store.sql.bound_rows import KeyedSql, same
+from nsync.rucio_bridge.tables.visibility import Audience, Visibility
 from nsync.store.sql.queries import using_indexes
 
 
@@ -52,7 +52,7 @@ def outgoing(session: Session, prefixes: Sequence[str], expression: str) -> Outg
     names = {rse_id: name for name, rse_id in rse_ids(connection).items()}
     collections, files, scopes, not_shared = 0, 0, set[str](), Counter[str]()
     with using_indexes(connection):
-        counted = connection.execute(text(_public(KeyedSql.of(connection)))).all()
+        counted = connection.execute(text(_public(session))).all()
     for local, kind, stored_at, count in counted:
         if not (scope := external(local)).startswith(tuple(prefixes)):
             continue
@@ -73,22 +73,14 @@ def outgoing(session: Session, prefixes: Sequence[str], expression: str) -> Outg
     )
 
 
-def _public(sql: KeyedSql) -> str:
+def _public(session: Session) -> str:
     """Spells the query that counts what is PUBLIC, with all that is in it: by scope, by
-    type, and by the RSEs at which they are available. Names are cast, since sites widen columns."""
-    at_did = same("c", "scope", "name", of="p")
-    return f"""
-        WITH RECURSIVE p (scope, name, kind) AS (
-            SELECT CAST(d.scope AS text), CAST(d.name AS text), CAST(d.did_type AS text)
-            FROM dids_opendata o {sql.join("dids", "d", same("d", "scope", "name", of="o"))}
-            WHERE o.state = 'P'
-            UNION
-            SELECT CAST(c.child_scope AS text), CAST(c.child_name AS text), CAST(c.child_type AS text)
-            FROM p {sql.join("contents", "c", at_did)} WHERE p.kind <> 'F'
-        )
-        SELECT p.scope, p.kind, (
-            SELECT {"string_agg" if sql.is_postgresql else "group_concat"}({RSE_ID}, ' ')
-            FROM replicas c WHERE {at_did} AND CAST(c.state AS text) = 'A'
+    type, and by the RSEs at which they are available."""
+    joined = "string_agg" if session.connection().dialect.name == "postgresql" else "group_concat"
+    return f"""{Visibility(session, Audience.OUTGOING).below_public_sql(with_files=True)}
+        SELECT b.scope, b.did_type, (
+            SELECT {joined}({RSE_ID}, ' ')
+            FROM replicas c WHERE c.scope = b.scope AND c.name = b.name AND CAST(c.state AS text) = 'A'
         ), count(*)
-        FROM p GROUP BY 1, 2, 3
+        FROM below b GROUP BY 1, 2, 3
         """

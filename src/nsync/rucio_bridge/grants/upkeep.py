@@ -22,8 +22,9 @@ from nsync.rucio_bridge.capture import granted_scopes, triggers
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.grants import mirror_grants
 from nsync.rucio_bridge.publisher import Publisher
+from nsync.rucio_bridge.tables.visibility import Audience, Visibility
 from nsync.store import schema
-from nsync.store.sql.bound_rows import KeyedSql, has_row
+from nsync.store.sql.bound_rows import KeyedSql
 from nsync.store.sql.queries import using_indexes
 from nsync.store.transaction import Applied
 
@@ -192,11 +193,6 @@ def _lacks_own_ops(tx: RucioTransaction) -> bool:
 
 _ENTRY, _RECORD = schema.entry.c, schema.record.c
 
-_IS_SUSPENDED = has_row(
-    "dids_opendata", "o", "o.scope = c.child_scope AND o.name = c.child_name AND CAST(o.state AS TEXT) = 'S'"
-)
-_IS_SHOWN = has_row("nsync_did", "e", "e.scope = c.child_scope AND e.name = c.child_name AND e.type IS NOT NULL")
-
 
 def own_scopes(tx: RucioTransaction) -> set[str]:
     """Returns the scopes of this organisation that the catalogue shows."""
@@ -213,25 +209,16 @@ def scopes_with_records(tx: RucioTransaction, scopes: Collection[str]) -> set[st
 def scopes_with_content(tx: RucioTransaction, scopes: Collection[str]) -> set[str]:
     """Returns those of `scopes` in which a DID lies in something PUBLIC. It may read the content of
     all public collections."""
-    query = text(_with_content(KeyedSql.of(tx.connection))).bindparams(bindparam("scopes", expanding=True))
+    query = text(_with_content(tx)).bindparams(bindparam("scopes", expanding=True))
     with using_indexes(tx.connection):
         return set(tx.connection.execute(query, {"scopes": sorted(scopes)}).scalars())
 
 
-def _with_content(sql: KeyedSql) -> str:
-    # With another collation, PostgreSQL does not use Rucio's index.
-    collation = 'COLLATE "default"' if sql.is_postgresql else ""
-    did = sql.join("dids", "d", f"d.scope = coalesce(m.local, r.scope {collation}) AND d.name = r.name {collation}")
-    content = sql.join("contents", "c", "c.scope = b.scope AND c.name = b.name")
-    return f"""
-        WITH RECURSIVE below (scope, name, did_type) AS (
-            SELECT CAST(d.scope AS TEXT), CAST(d.name AS TEXT), CAST(d.did_type AS TEXT)
-            FROM nsync_record r LEFT JOIN nsync_scope_name m ON m.scope = r.scope {collation} {did}
-            WHERE r.state = '{fields.PUBLIC}'
-            UNION
-            SELECT CAST(c.child_scope AS TEXT), CAST(c.child_name AS TEXT), CAST(c.child_type AS TEXT)
-            FROM below b {content} WHERE b.did_type = 'C' AND NOT {_IS_SUSPENDED}
-        )
+def _with_content(tx: RucioTransaction) -> str:
+    content = KeyedSql.of(tx.connection).join("contents", "c", "c.scope = b.scope AND c.name = b.name")
+    # Own scopes have no second name, so this condition does not need the map of scopes.
+    is_mirrored = Visibility(tx.session, Audience.PRESERVATION).shows_sql("c.child_scope", "c.child_name")
+    return f"""{Visibility(tx.session, Audience.MIRROR_GRANTS).below_public_sql()}
         SELECT DISTINCT c.child_scope FROM below b {content}
-        WHERE c.child_scope || '' IN :scopes AND NOT {_IS_SUSPENDED} AND {_IS_SHOWN}
+        WHERE c.child_scope || '' IN :scopes AND {is_mirrored}
         """

@@ -23,13 +23,14 @@ from sqlalchemy.exc import DBAPIError, TimeoutError
 from nsync.errors import ConfigError
 from nsync.instance import server_limits
 from nsync.rucio_bridge.tables import scope_names
+from nsync.rucio_bridge.tables.visibility import Audience
 from nsync.store import documents, migrations, token_key
 from nsync.store.records import index
 from nsync.web.guests import accounts
 from nsync.web.guests.request_filter import refusal, retry_after
 from nsync.web.limits import turns
 from nsync.web.limits.shares import OverLimit
-from nsync.web.public.view import Audience, PublicView
+from nsync.web.public.view import PublicView
 
 LOG = logging.getLogger(__name__)
 

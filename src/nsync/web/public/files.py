@@ -14,7 +14,7 @@ from sqlalchemy import Row
 
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
-from nsync.rucio_bridge.tables.in_namespace import as_in_nsync, as_in_rucio
+from nsync.rucio_bridge.tables.visibility import as_in_nsync, as_in_rucio
 from nsync.web.public import storage
 from nsync.web.public.view import PublicView
 
@@ -22,7 +22,7 @@ PAGE_MAX = 1000
 """Says how many DIDs a page has at most, as Rucio's own requests do."""
 
 FILES_BELOW = "below b JOIN contents c ON c.scope = b.scope AND c.name = b.name AND b.did_type = 'D'"
-"""Holds the SQL for the attachments of all files below a collection (`PublicView.below`)."""
+"""Holds the SQL for the attachments of all files below a collection (`Visibility.below_sql`)."""
 
 
 def page(view: PublicView, scope: str, name: str, after: str = "", limit: int = PAGE_MAX) -> dict[str, Any]:
@@ -59,8 +59,8 @@ def _children(view: PublicView, did: Did, source: str, after: Did, limit: int) -
     """
     scope, name = as_in_nsync(view.session, "c.child_scope", "c.child_name")
     row = as_in_rucio(view.session, "s.scope", "s.name")
-    sql = f"""{view.below()}
-        SELECT s.*, {view.shows(*row)} AS is_shown,
+    sql = f"""{view.visibility.below_sql()}
+        SELECT s.*, {view.visibility.shows_sql(*row)} AS is_shown,
             (SELECT d.bytes FROM dids d WHERE d.scope = {row[0]} AND d.name = {row[1]}) AS bytes
         FROM (
             SELECT {scope} AS scope, {name} AS name, CAST(c.child_type AS TEXT) AS did_type FROM {source}

@@ -18,11 +18,12 @@ from nsync.preservation.copies.count import Counting
 from nsync.preservation.copies.tables import PublicDataset
 from nsync.rucio_bridge.completeness import losses
 from nsync.rucio_bridge.tables.lookup import external
+from nsync.rucio_bridge.tables.visibility import Audience, Located
 from nsync.store import comparisons, schema
 from nsync.store.peers import running_nodes
 from nsync.web.public.files import FILES_BELOW
 from nsync.web.public.storage import open_rses
-from nsync.web.public.view import Audience, Located, PublicView
+from nsync.web.public.view import PublicView
 
 _FILES = f"""
     SELECT c.child_scope AS scope, c.child_name AS name, max(c.bytes) AS bytes FROM {FILES_BELOW} GROUP BY 1, 2
@@ -65,11 +66,12 @@ def holdings(view: PublicView, found: Located) -> dict[str, Any]:
 
 def _count(view: PublicView, did: Did) -> FileCount:
     rows = view.query(
-        f"""{view.below()}
-        SELECT {view.shows("f.scope", "f.name")} AS is_shown, count(*), sum(f.bytes) FROM ({_FILES}) f GROUP BY 1
+        f"""{view.visibility.below_sql()}
+        SELECT {view.visibility.shows_sql("f.scope", "f.name")} AS is_shown, count(*), sum(f.bytes)
+        FROM ({_FILES}) f GROUP BY 1
         UNION ALL
         SELECT 1 = 0, count(*), 0 FROM below b JOIN contents c ON c.scope = b.scope AND c.name = b.name
-        WHERE b.did_type = 'C' AND NOT {view.shows("c.child_scope", "c.child_name")}
+        WHERE b.did_type = 'C' AND NOT {view.visibility.shows_sql("c.child_scope", "c.child_name")}
         """,
         did,
     ).all()
@@ -87,9 +89,9 @@ def _found_bad(datasets: Iterable[PublicDataset]) -> Counter[tuple[str, str]]:
 
 
 def _copies(view: PublicView, did: Did, shows_all: bool, bad: Counter[tuple[str, str]]) -> list[dict[str, Any]]:
-    is_shown = "1 = 1" if shows_all else view.shows("f.scope", "f.name")
+    is_shown = "1 = 1" if shows_all else view.visibility.shows_sql("f.scope", "f.name")
     rows = view.query(
-        f"""{view.below()}
+        f"""{view.visibility.below_sql()}
         SELECT replace(CAST(p.rse_id AS VARCHAR(36)), '-', ''), count(*)
         FROM ({_FILES}) f JOIN replicas p ON p.scope = f.scope AND p.name = f.name
         WHERE p.state = 'A' AND {is_shown} GROUP BY p.rse_id
@@ -104,10 +106,10 @@ def _copies(view: PublicView, did: Did, shows_all: bool, bad: Counter[tuple[str,
 
 def _suspended(view: PublicView, did: Did) -> list[dict[str, Any]]:
     rows = view.query(
-        f"""{view.below()}
+        f"""{view.visibility.below_sql()}
         SELECT DISTINCT o.scope, o.name FROM below b JOIN contents c ON c.scope = b.scope AND c.name = b.name
         JOIN dids_opendata o ON o.scope = c.child_scope AND o.name = c.child_name
-        WHERE o.state = 'S' AND {view.shows("o.scope", "o.name")}
+        WHERE o.state = 'S' AND {view.visibility.shows_sql("o.scope", "o.name")}
         """,
         did,
     )
@@ -134,7 +136,7 @@ def _lost_here(view: PublicView, did: Did) -> int:
     """Counts what Rucio's daemons have taken out of the own collections in a DID. The node may not
     have noticed it yet."""
     rows = view.query(
-        f"""{view.below()}
+        f"""{view.visibility.below_sql()}
         SELECT b.scope, b.name, (SELECT count(*) FROM contents c WHERE c.scope = b.scope AND c.name = b.name)
         FROM below b
         """,
@@ -160,9 +162,10 @@ def _lacks(view: PublicView, did: Did) -> Optional[str]:
     since the node's last comparison may be older than the last change."""
     if (stated := _inventory(view, did)) is None:
         return None
-    held = view.query(f"{view.below()} SELECT count(*) FROM {FILES_BELOW}", did).scalar_one()
+    below = view.visibility.below_sql()
+    held = view.query(f"{below} SELECT count(*) FROM {FILES_BELOW}", did).scalar_one()
     if held < stated.files:
-        held += view.query(f"{view.below()}, {_IN_ARCHIVES} SELECT count(*) FROM packed", did).scalar_one()
+        held += view.query(f"{below}, {_IN_ARCHIVES} SELECT count(*) FROM packed", did).scalar_one()
     if held < stated.files:
         return f"{stated.files - held} of the {stated.files} files at its home cannot be listed at {view.me}"
     return "some files were lost at its home after it was published" if stated.lacks == comparisons.LOST else None
@@ -182,7 +185,7 @@ def counts(view: PublicView, found: Located) -> list[PublicDataset]:
     counting = Counting(view.session, view.catalogue, me)
     types = {found.did: found.did_type}
     if found.did_type == fields.CONTAINER:
-        types = dict.fromkeys(counting.datasets_in(found.did), fields.DATASET)
+        types = dict.fromkeys(counting.visibility.below(found.did), fields.DATASET)
     stored = copies.of(view.session.connection(), types) if _is_current(view) else {}
     settled = {did: one for did, one in stored.items() if not one.is_due}
     rest = {did: kind for did, kind in types.items() if did not in settled}

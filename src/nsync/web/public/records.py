@@ -9,7 +9,7 @@ from typing import Any, Optional
 
 from rucio.common.exception import InvalidObject
 from rucio.db.sqla.constants import DIDType
-from sqlalchemy import ColumnElement, Select, exists, literal_column, select
+from sqlalchemy import ColumnElement, Select, literal_column, select
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
@@ -17,14 +17,14 @@ from nsync.core.namespace.keys import Did
 from nsync.records import doi, words
 from nsync.records.description import describe
 from nsync.rucio_bridge.filters import sql
-from nsync.rucio_bridge.tables.in_namespace import as_in_rucio
 from nsync.rucio_bridge.tables.metadata import DIDS
+from nsync.rucio_bridge.tables.visibility import Finds, as_in_rucio, is_parked
 from nsync.store import schema
 from nsync.store.records import ranking, rows
 from nsync.store.sql.name_patterns import matches
 from nsync.web.public.files import PAGE_MAX
 from nsync.web.public.holdings import holdings
-from nsync.web.public.view import Audience, PublicView
+from nsync.web.public.view import PublicView
 
 PARAMETERS = ("text", "filters", "doi", "record_id", "scope", "name", "type", "limit", "after")
 """Names the parameters of a search."""
@@ -33,7 +33,7 @@ PAGE = 100
 QUERY_WORDS_MAX = 50
 """Says how many words a search may have. A pasted title fits."""
 
-_ROW, _PARKED = schema.record.c, schema.parked.c
+_ROW = schema.record.c
 
 
 def search(view: PublicView, args: Mapping[str, str]) -> dict[str, Any]:
@@ -101,14 +101,15 @@ def _summary(
 def _shown(view: PublicView) -> Select[Any]:
     """Returns the query for all records that the request sees."""
     scope, name = as_in_rucio(view.session, "nsync_record.scope", "nsync_record.name")
-    state: ColumnElement[str] = literal_column(view.state(scope, name, stated="nsync_record.state"))
+    state: ColumnElement[str] = literal_column(view.visibility.state_sql(scope, name, signed="nsync_record.state"))
+    finds_only_public = view.visibility.policy.finds is Finds.PUBLIC
     is_same = (DIDS.c.scope == literal_column(scope)) & (DIDS.c.name == literal_column(name))
     return (
         select(_ROW.scope, _ROW.name, _ROW.title, _ROW.doi, _ROW.record_id, state.label("state"))
         .add_columns(DIDS.c.did_type, DIDS.c.length, DIDS.c.bytes)
         .join_from(schema.record, DIDS, is_same)
-        .where(~exists().where(_PARKED.scope == _ROW.scope, _PARKED.name == _ROW.name))
-        .where(state.is_distinct_from(None), *([state != fields.SUSPENDED] if view.audience is Audience.READER else []))
+        .where(~is_parked(_ROW.scope, _ROW.name))
+        .where(state.is_distinct_from(None), *([state != fields.SUSPENDED] if finds_only_public else []))
     )
 
 

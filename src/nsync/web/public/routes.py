@@ -15,9 +15,10 @@ from typing import Any, Callable
 import flask
 from rucio.common.exception import InvalidObject
 
+from nsync.rucio_bridge.tables.visibility import Audience
 from nsync.web.guests import accounts
 from nsync.web.public import access, files, instances, pages, records
-from nsync.web.public.view import Audience, PublicView
+from nsync.web.public.view import PublicView
 from nsync.web.query import views
 
 NAME = "public"

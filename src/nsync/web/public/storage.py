@@ -66,7 +66,7 @@ def describe(view: PublicView, files: Sequence[Did]) -> list[dict[str, Any]]:
     lost = [names_of(did) for did, one in found.items() if one["problem"] == NO_REPLICA]
     source, on = "archive_contents c", ("c.child_scope", "c.child_name")
     for scope, name, is_shown in look_up(
-        view.session, f"{', '.join(on)}, {view.shows('c.scope', 'c.name')}", source, on, lost
+        view.session, f"{', '.join(on)}, {view.visibility.shows_sql('c.scope', 'c.name')}", source, on, lost
     ):
         if is_shown:
             found[Did(external(scope), name)]["problem"] = ARCHIVE

@@ -12,7 +12,7 @@ from typing import Any, Optional
 from rucio.common.types import InternalScope
 from rucio.db.sqla import models
 from rucio.db.sqla.constants import OpenDataDIDState
-from sqlalchemy import bindparam, exists, func, select, text
+from sqlalchemy import bindparam, exists, func, select
 from sqlalchemy.orm import Session
 
 from nsync.core.catalogue.entries import DidEntry
@@ -21,9 +21,9 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.records import doi
 from nsync.rucio_bridge.tables import private_values, scope_names
-from nsync.rucio_bridge.tables.in_namespace import is_shared_sql
 from nsync.rucio_bridge.tables.metadata import COLUMNS, DID_META, holds_json
 from nsync.rucio_bridge.tables.opendata import DOIS, OPEN
+from nsync.rucio_bridge.tables.visibility import Audience, Visibility, is_parked
 from nsync.store import schema
 from nsync.store.records import rows
 from nsync.store.sql.queries import chunks
@@ -31,12 +31,9 @@ from nsync.store.transaction import Transaction
 from nsync.web.guests.rights import DidName
 from nsync.web.query.replies import Line, did_in
 
-_RECORD, _PARKED = schema.record.c, schema.parked.c
-_IS_SHOWN = ~exists().where(_PARKED.scope == _RECORD.scope, _PARKED.name == _RECORD.name)
-
-_STATE = """(
-    SELECT CAST(o.state AS TEXT) FROM dids_opendata o WHERE o.scope = {0}.scope AND o.name = {0}.name AND o.state <> 'D'
-)"""
+_RECORD = schema.record.c
+_IS_SHOWN = ~is_parked(_RECORD.scope, _RECORD.name)
+_MARKS = select(_RECORD.name, _RECORD.state, _RECORD.title, _RECORD.doi, _RECORD.record_id).where(_IS_SHOWN)
 _DRAFT = select(DOIS.c.scope, DOIS.c.name).where(func.upper(DOIS.c.doi) == bindparam("key")).order_by(DOIS.c.doi)
 
 
@@ -44,10 +41,12 @@ class OpenData:
     """Reads what this instance knows of open data, in one transaction."""
 
     def __init__(self, session: Session, charter: Charter, swaps: Mapping[str, str]) -> None:
-        self._session, self._charter, self._swaps = session, charter, swaps
+        self._session = session
+        self._charter = charter
+        self._swaps = swaps
 
     def marked(self, lines: Sequence[Line]) -> list[Line]:
-        """Returns the lines with the keys of open data. One that has a state already stays."""
+        """Returns the lines with the keys of open data. A line that has a state stays as it is."""
         marks = self.marks(did_in(line) for line in lines if "state" not in line)
         return [line if "state" in line else {**line, **marks.get(did_in(line), {})} for line in lines]
 
@@ -57,11 +56,13 @@ class OpenData:
         has_suspended = self._session.scalar(select(exists().where(OPEN.c.state == OpenDataDIDState.SUSPENDED)))
         for scope, names in self._by_scope(dids):
             home = self._charter.home(scope)
-            said = select(_RECORD.name, _RECORD.state, _RECORD.title, _RECORD.doi, _RECORD.record_id)
-            for row in self._session.execute(said.where(_RECORD.scope == scope, _RECORD.name.in_(names), _IS_SHOWN)):
-                found[DidName(scope, row.name)] = {**row._mapping, "home": home and home.name}
-            for name in self._suspended(scope, names) if has_suspended else ():
-                found.setdefault(DidName(scope, name), {})["state"] = fields.SUSPENDED
+            home_name = None if home is None else home.name
+            for row in self._session.execute(_MARKS.where(_RECORD.scope == scope, _RECORD.name.in_(names))):
+                found[DidName(scope, row.name)] = {**row._mapping, "home": home_name}
+            # This comes last, because a suspension in Rucio overrides the signed state.
+            if has_suspended:
+                for did in self._suspended(scope, names):
+                    found.setdefault(did, {})["state"] = fields.SUSPENDED
         return found
 
     def document(self, did: DidName) -> dict[str, Any]:
@@ -74,11 +75,13 @@ class OpenData:
     def json_metadata(self, did: DidName) -> dict[str, Any]:
         """Returns the JSON keys of a DID. Where Rucio keeps none, these are the shared ones."""
         if holds_json(self._session):
-            at = (DID_META.c.scope == self._local(did.scope), DID_META.c.name == did.name)
-            stored = self._session.execute(select(DID_META.c.meta).where(*at)).scalar()
+            is_its_row = (DID_META.c.scope == self._local(did.scope), DID_META.c.name == did.name)
+            stored = self._session.execute(select(DID_META.c.meta).where(*is_its_row)).scalar()
             return stored if isinstance(stored, dict) else {}
         entry = self._entry(did)
-        return {key: value for key, value in (rows.metadata_of(entry) if entry else {}).items() if key not in COLUMNS}
+        if entry is None:
+            return {}
+        return {key: value for key, value in rows.metadata_of(entry).items() if key not in COLUMNS}
 
     def without_private(self, values: Mapping[str, Any]) -> dict[str, Any]:
         """Returns the values that guests may see."""
@@ -92,46 +95,40 @@ class OpenData:
             if row := self._session.execute(shared.order_by(_RECORD.scope, _RECORD.name)).first():
                 return DidName(*row)
             if with_drafts and (row := self._session.execute(_DRAFT, {"key": key}).first()):
-                return DidName(self._swaps.get(row.scope.external, row.scope.external), row.name)
+                return DidName(self._common(row.scope), row.name)
         return None
 
-    def _suspended(self, scope: str, names: list[str]) -> Iterable[str]:
+    def _suspended(self, scope: str, names: list[str]) -> list[DidName]:
         """Returns those of some DIDs that are SUSPENDED, or whose nearest records all are."""
         with scope_names.in_effect(self._session.connection()):
-            is_shared = is_shared_sql(self._session, "c.scope", "c.name")
-        sql = f"""
-            WITH RECURSIVE above (asked, scope, name, state) AS (
-                SELECT d.name, d.scope, d.name, {_STATE.format("d")}
-                FROM dids d WHERE d.scope = :scope AND d.name IN :names
-                UNION
-                SELECT a.asked, c.scope, c.name, {_STATE.format("c")}
-                FROM above a JOIN contents c ON c.child_scope = a.scope AND c.child_name = a.name
-                WHERE a.state IS NULL AND {is_shared}
-            ) SELECT asked FROM above GROUP BY asked HAVING min(state) = 'S'
-            """  # noqa: S608 - constants
-        query = text(sql).bindparams(bindparam("names", expanding=True))
-        return self._session.execute(query, {"scope": self._local(scope).internal, "names": names}).scalars()
+            found = Visibility(self._session, Audience.QUERY_MARKS).above(scope, names)
+        return [DidName(scope, did.name) for did, located in found.items() if located.state == fields.SUSPENDED]
 
     def _entry(self, did: DidName) -> Optional[DidEntry]:
         """Returns what is shared of a DID. A parked one has the name of another DID here."""
-        is_parked = select(exists().where(_PARKED.scope == did.scope, _PARKED.name == did.name))
-        if self._session.execute(is_parked).scalar():
+        if self._session.scalar(select(is_parked(did.scope, did.name))):
             return None
-        entry = Transaction(self._session.connection(), self._charter).catalogue.entries([Did(*did)]).get(Did(*did))
+        key = Did(did.scope, did.name)
+        entry = Transaction(self._session.connection(), self._charter).catalogue.entries([key]).get(key)
         return entry if isinstance(entry, DidEntry) else None
 
     def _local(self, scope: str) -> InternalScope:
         return InternalScope(self._swaps.get(scope, scope))
+
+    def _common(self, local: InternalScope) -> str:
+        scope: str = local.external
+        return self._swaps.get(scope, scope)
 
     def _by_scope(self, dids: Iterable[DidName]) -> Iterator[tuple[str, list[str]]]:
         """Yields the names of each scope that exists here, in parts. Other instances may have named
         any number of others."""
         names: dict[str, set[str]] = {}
         for did in dids:
-            if "\0" not in str(did):
+            if "\0" not in str(did):  # PostgreSQL refuses such a text
                 names.setdefault(did.scope, set()).add(did.name)
-        for some in chunks(sorted(names)):
-            known = select(models.Scope.scope).where(models.Scope.scope.in_(list(map(self._local, some))))
-            for local in self._session.execute(known).scalars().all():
-                scope = self._swaps.get(local.external, local.external)
-                yield from ((scope, list(part)) for part in chunks(sorted(names[scope])))
+        for scopes in chunks(sorted(names)):
+            existing = select(models.Scope.scope).where(models.Scope.scope.in_(list(map(self._local, scopes))))
+            for local in self._session.execute(existing).scalars().all():
+                scope = self._common(local)
+                for part in chunks(sorted(names[scope])):
+                    yield scope, list(part)
