@@ -22,8 +22,8 @@ from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.comparisons import COMPLETE, INCOMPLETE, NOT_COMPARED, Verdict
 from nsync.store.parked_codes import BatchKind
+from nsync.store.sql.bound_rows import is_among
 from nsync.store.sql.long_keys import key_column
-from nsync.store.sql.queries import is_among
 from nsync.store.transaction import Transaction
 
 PAGE_DIDS = 1000

@@ -26,8 +26,9 @@ from nsync.rucio_bridge.tables.rows import matches
 from nsync.store import schema
 from nsync.store.catalogue.changes import ChangedEntries
 from nsync.store.sql import query_cache
+from nsync.store.sql.bound_rows import is_among
 from nsync.store.sql.long_keys import key_column, key_columns, key_in
-from nsync.store.sql.queries import chunks, is_among
+from nsync.store.sql.queries import chunks
 
 RowTargets = Mapping[Fact, Optional[Entry]]
 """Facts, each with the entry that its row is to have; None if the row is to go."""

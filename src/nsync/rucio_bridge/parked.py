@@ -20,8 +20,9 @@ from nsync.store import schema
 from nsync.store.catalogue.changes import PART_FACTS, Changes
 from nsync.store.parked_codes import POLICIES, BatchKind, Reason, ReasonCode
 from nsync.store.sql import query_cache
+from nsync.store.sql.bound_rows import is_among
 from nsync.store.sql.long_keys import key_column, key_columns, key_in, name_column, prefix_bytes
-from nsync.store.sql.queries import chunks, is_among
+from nsync.store.sql.queries import chunks
 
 _PARKED = schema.parked.c
 _IS_KEPT = _PARKED.kind == BatchKind.KEPT.value

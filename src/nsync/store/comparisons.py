@@ -15,7 +15,7 @@ from sqlalchemy import Connection, Row, case, func, select
 from nsync.core.namespace.keys import Did
 from nsync.store import schema
 from nsync.store.due import COMPARISONS
-from nsync.store.sql.bound_rows import BoundQuery
+from nsync.store.sql.bound_rows import BoundQuery, among_dids
 from nsync.store.sql.long_keys import name_column
 
 COMPLETE, INCOMPLETE, NOT_COMPARED = "complete", "incomplete", "not compared"
@@ -136,7 +136,7 @@ def mark_all_due(connection: Connection, complete_too: bool = True) -> None:
 
 
 def _rows(connection: Connection, dids: Collection[Did]) -> Iterator[Row[Any]]:
-    for named in COMPARISONS.among(dids):
+    for named in among_dids(connection, schema.comparison, dids):
         yield from connection.execute(select(schema.comparison).where(named))
 
 

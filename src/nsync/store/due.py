@@ -13,10 +13,10 @@ Taking writes nothing, so nothing is lost when a node is killed. What the result
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple, Optional
 
-from sqlalchemy import ColumnElement, Connection, Table, null, select, tuple_, update
+from sqlalchemy import ColumnElement, Connection, Table, null, select, update
 
 from nsync.core.charter.charter import Charter
 from nsync.core.namespace import checks
@@ -105,11 +105,6 @@ class DueQueue:
         outdated = {row.did for row in results} - done
         self._postpone.run(connection, _keys(outdated), ms=now_ms)
         return done
-
-    def among(self, dids: Collection[Did]) -> Iterator[ColumnElement[bool]]:
-        """Yields conditions that together find the rows of `dids`, each for one statement."""
-        for chunk in chunks(dids):
-            yield tuple_(self._table.c.scope, self._table.c.name).in_(_keys(chunk))
 
 
 def _keys(dids: Iterable[Did]) -> list[tuple[str, str]]:

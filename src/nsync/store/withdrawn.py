@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
-from sqlalchemy import Connection, delete, insert, select, tuple_
+from sqlalchemy import Connection, delete, insert, select
 
 from nsync.core.namespace.keys import Did
 from nsync.store import schema
-from nsync.store.sql.queries import chunks
+from nsync.store.sql.bound_rows import among_dids
 from nsync.store.sql.query_cache import is_known_empty
 
 _ROW = schema.withdrawn.c
@@ -27,8 +27,7 @@ def has_any(connection: Connection) -> bool:
 def among(connection: Connection, dids: Collection[Did]) -> set[Did]:
     """Returns those of `dids` that are withdrawn."""
     found: set[Did] = set()
-    for some in chunks(dids) if dids and has_any(connection) else ():
-        named = tuple_(_ROW.scope, _ROW.name).in_([did.names for did in some])
+    for named in among_dids(connection, schema.withdrawn, dids) if dids and has_any(connection) else ():
         found.update(Did(*row) for row in connection.execute(select(_ROW.scope, _ROW.name).where(named)))
     return found
 

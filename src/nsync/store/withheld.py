@@ -14,8 +14,9 @@ from sqlalchemy import Connection, Row, delete, func, insert, select
 from nsync.core.namespace import codec
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replica, key_of, scope_of
 from nsync.store import schema
+from nsync.store.sql.bound_rows import is_among
 from nsync.store.sql.long_keys import key_column, key_columns, prefix_bytes
-from nsync.store.sql.queries import chunks, is_among
+from nsync.store.sql.queries import chunks
 from nsync.store.sql.query_cache import is_known_empty
 
 VALUE, NAME, LIMIT, SIZE, CONTENT = "value", "name", "limit", "size", "content"

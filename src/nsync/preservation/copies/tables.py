@@ -19,8 +19,9 @@ from nsync.core.namespace.keys import Did
 from nsync.store import comparisons, due, schema
 from nsync.store.due import DueRow
 from nsync.store.sql import named_values
+from nsync.store.sql.bound_rows import among_dids, is_among
 from nsync.store.sql.bulk_insert import bulk_insert
-from nsync.store.sql.queries import chunks, is_among
+from nsync.store.sql.queries import chunks
 
 DISK, TAPE, MIXED = "disk", "tape", "mixed"
 
@@ -130,7 +131,9 @@ def each(
 
 def of(connection: Connection, dids: Collection[Did]) -> dict[Did, PublicDataset]:
     """Returns those of `dids` that are public datasets."""
-    queries = (select(schema.dataset).where(named, _HAS_FILES) for named in due.COUNTS.among(dids))
+    queries = (
+        select(schema.dataset).where(named, _HAS_FILES) for named in among_dids(connection, schema.dataset, dids)
+    )
     return {dataset.did: dataset for query in queries for dataset in map(_dataset, connection.execute(query))}
 
 
@@ -161,7 +164,10 @@ def reported(connection: Connection, most: int) -> list[PublicDataset]:
 
 def due_among(connection: Connection, dids: Collection[Did]) -> set[Did]:
     """Returns those of these datasets and containers that have changed since they were counted."""
-    queries = (select(_ROW.scope, _ROW.name).where(named, _ROW.due > 0) for named in due.COUNTS.among(dids))
+    queries = (
+        select(_ROW.scope, _ROW.name).where(named, _ROW.due > 0)
+        for named in among_dids(connection, schema.dataset, dids)
+    )
     return {Did(*row) for query in queries for row in connection.execute(query)}
 
 

@@ -19,8 +19,9 @@ from nsync.preservation.copies import tables as copies
 from nsync.preservation.mirrors import tables
 from nsync.preservation.mirrors.tables import MIRRORED, RULED, MirroredDataset
 from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.tables.lookup import ROWS, external
+from nsync.rucio_bridge.tables.lookup import external
 from nsync.rucio_bridge.tables.rows import RSES
+from nsync.store.sql.bound_rows import FETCHED_ROWS
 from nsync.store.sql.queries import using_indexes
 
 
@@ -89,7 +90,7 @@ _COPIES = (
     )
     .bindparams(bindparam("rule", type_=MIRRORED.rule_id.type))
     .columns(rse_id=RSES.c.id.type)
-    .execution_options(yield_per=ROWS)
+    .execution_options(yield_per=FETCHED_ROWS)
 )
 """Finds the copies of a rule that no other lasting rule protects here, each with all its available
 replicas."""

@@ -41,9 +41,10 @@ from nsync.preservation.mirrors.tables import (
 )
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables import scope_names
-from nsync.rucio_bridge.tables.lookup import ROWS, external, internal
+from nsync.rucio_bridge.tables.lookup import external, internal
 from nsync.rucio_bridge.tables.metadata import DIDS, holds_json
 from nsync.store import schema
+from nsync.store.sql.bound_rows import FETCHED_ROWS
 from nsync.store.sql.queries import using_indexes
 
 _Datasets = dict[Did, MirroredDataset]
@@ -256,7 +257,7 @@ _HOLDERS = text(
     JOIN dids_opendata o ON o.scope = f.scope AND o.name = f.name
     ORDER BY 1, 2
     """
-).execution_options(yield_per=ROWS)
+).execution_options(yield_per=FETCHED_ROWS)
 """Finds for each of these files the other datasets that hold it, and itself if it is open data."""
 
 

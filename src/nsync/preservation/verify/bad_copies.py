@@ -11,13 +11,14 @@ import json
 from collections.abc import Collection, Sequence
 from typing import Any, NamedTuple, Optional
 
-from sqlalchemy import Connection, Row, delete, insert, select, text, tuple_
+from sqlalchemy import ColumnElement, Connection, Row, delete, insert, select, text, tuple_
 
 from nsync.core.namespace.keys import Did
 from nsync.preservation.verify import progress
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables.lookup import external, names_of
 from nsync.store import schema
+from nsync.store.sql.bound_rows import are_among
 from nsync.store.sql.queries import chunks, using_indexes
 
 FOUND, HELD, UNREPAIRED, DECLARED = "found", "held", "unrepaired", "declared"
@@ -44,7 +45,7 @@ class BadCopy(NamedTuple):
 
 def of(connection: Connection, rse_id: str, files: Collection[Did]) -> dict[Did, BadCopy]:
     """Returns those of these files that are bad at an RSE."""
-    queries = (select(_TABLE).where(*_among(rse_id, some)) for some in chunks(files))
+    queries = (select(_TABLE).where(_among(connection, rse_id, some)) for some in chunks(files))
     return {one.did: one for query in queries for one in map(_bad_copy, connection.execute(query))}
 
 
@@ -63,7 +64,7 @@ def standing(connection: Connection, wanted: Sequence[str], most: int) -> list[B
 def in_dataset(tx: RucioTransaction, rse_id: str, did: Did, most: int) -> tuple[int, int, list[BadCopy]]:
     """Returns how many files of a public dataset are bad at an RSE, how many of them are not
     declared, and the first ones. Those that others must know of come first."""
-    if tx.connection.execute(select(_TABLE.c.name).where(*_among(rse_id, None)).limit(1)).first() is None:
+    if tx.connection.execute(select(_TABLE.c.name).where(_TABLE.c.rse_id == rse_id).limit(1)).first() is None:
         return 0, 0, []
     source = """
         (SELECT child_scope, child_name FROM contents WHERE scope = :scope AND name = :name
@@ -94,16 +95,15 @@ def store(tx: RucioTransaction, rse_id: str, bad: Sequence[BadCopy], ended: Coll
     results of their datasets are then to be signed again."""
     files = {*ended, *(one.did for one in bad)}
     for some in chunks(files):
-        tx.connection.execute(delete(_TABLE).where(*_among(rse_id, some)))
+        tx.connection.execute(delete(_TABLE).where(_among(tx.connection, rse_id, some)))
     if bad:
         tx.connection.execute(insert(_TABLE), list(map(_row, bad)))
     if files:
         progress.mark_changed(tx.connection, rse_id, set().union(*datasets_of(tx, files).values()))
 
 
-def _among(rse_id: str, files: Optional[Collection[Did]]) -> list[Any]:
-    named = [] if files is None else [tuple_(*_KEY[1:]).in_(list(map(names_of, files)))]
-    return [_TABLE.c.rse_id == rse_id, *named]
+def _among(connection: Connection, rse_id: str, files: Collection[Did]) -> ColumnElement[bool]:
+    return are_among(connection, _KEY, [(rse_id, *names_of(did)) for did in files])
 
 
 def _row(one: BadCopy) -> dict[str, Any]:

@@ -7,7 +7,7 @@ stored progress is true, also if two runs overwrite each other's, or one is kill
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Iterator
+from collections.abc import Collection
 from typing import Any, NamedTuple, Optional
 
 from sqlalchemy import ColumnElement, Connection, Row, delete, exists, func, insert, select, text, tuple_, update
@@ -15,7 +15,7 @@ from sqlalchemy import ColumnElement, Connection, Row, delete, exists, func, ins
 from nsync.core.namespace.keys import Did
 from nsync.preservation.copies import tables as copies
 from nsync.store import schema
-from nsync.store.sql.queries import chunks
+from nsync.store.sql.bound_rows import among_dids
 
 FORGOTTEN = -1
 """Stands for `tried_ms` where the RSE holds nothing public of the dataset any more. The row goes
@@ -84,7 +84,7 @@ class OpenRun(NamedTuple):
 def of(connection: Connection, dids: Collection[Did]) -> dict[Did, dict[str, Verified]]:
     """Returns what is stored of these datasets, by the ids of the RSEs."""
     found: dict[Did, dict[str, Verified]] = {did: {} for did in dids}
-    for named in _among(dids):
+    for named in among_dids(connection, schema.verified, dids):
         for one in map(_verified, connection.execute(select(schema.verified).where(named, _ROW.tried_ms >= 0))):
             found[one.did][one.rse_id] = one
     return found
@@ -163,10 +163,6 @@ def _write(connection: Connection, did: Did, rse_id: str, values: dict[str, Any]
 
 def _at(did: Did, rse_id: str) -> tuple[ColumnElement[bool], ...]:
     return _ROW.scope == did.scope, _ROW.name == did.name, _ROW.rse_id == rse_id
-
-
-def _among(dids: Collection[Did]) -> Iterator[ColumnElement[bool]]:
-    return (tuple_(_ROW.scope, _ROW.name).in_([did.names for did in some]) for some in chunks(dids))
 
 
 def _verified(row: Row[Any]) -> Verified:

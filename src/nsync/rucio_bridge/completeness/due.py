@@ -15,14 +15,14 @@ from nsync.core.namespace.keys import Constituent, Did, Fact, Replica, Rse, Scop
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.tables import opendata, scope_names
-from nsync.rucio_bridge.tables.lookup import KEYS_MAX, Names, internal
+from nsync.rucio_bridge.tables.lookup import Names, internal
 from nsync.rucio_bridge.tables.rows import Rows
 from nsync.rucio_bridge.tables.rse_names import ORIGIN
 from nsync.store import comparisons, schema
 from nsync.store.catalogue.changes import ChangedEntries
 from nsync.store.due import COMPARISONS, COUNTS, add_to_counts, recount_all
 from nsync.store.sql import named_values
-from nsync.store.sql.bound_rows import BoundQuery, KeyedSql, has_row, same
+from nsync.store.sql.bound_rows import KEYS_MAX, BoundQuery, KeyedSql, has_row, same
 from nsync.store.sql.queries import chunks
 
 _READABLE = "readable RSEs"

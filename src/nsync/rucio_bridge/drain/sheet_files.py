@@ -6,24 +6,23 @@ no sheet covers. The files that stay are done, and the rest of the drain leaves 
 
 from __future__ import annotations
 
-import json
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import nullcontext
 from itertools import chain, islice
 from typing import Any, Optional
 
-from sqlalchemy import BigInteger, Column, Integer, MetaData, String, Table, func, select, text
+from sqlalchemy import BigInteger, Column, Connection, Integer, MetaData, String, Table, func, select, text
 from sqlalchemy.orm import Session
 
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.capture.captured_tables import ATTACHMENT, DID, RANGE, REPLICA, ROW_IS_THERE
-from nsync.rucio_bridge.tables.lookup import KEYS_MAX, external, internal, look_up, names_of
+from nsync.rucio_bridge.tables.lookup import external, internal, look_up, names_of
 from nsync.rucio_bridge.tables.metadata import CONTENTS, DIDS
 from nsync.rucio_bridge.tables.rows import Excluded
 from nsync.store.sql import direct
-from nsync.store.sql.bound_rows import KeyedSql
+from nsync.store.sql.bound_rows import KEYS_MAX, BoundRows, KeyedSql, same
 from nsync.store.sql.queries import avoiding_plans, chunks, plain_rows, streamed, using_indexes
 from nsync.store.sql.watch import BY_KEY
 
@@ -88,9 +87,9 @@ class SheetCandidates:
         """Adds the new and the packed files of `scope` whose attachment to one of `parents` the
         outbox names, and Rucio has. Yields the parts that they make."""
         self._make_with_index()
-        wanted = json.dumps(["\n".join(names_of(did)) for did in parents], ensure_ascii=False)
-        values = {"until": until, "wanted": wanted, "between": "\n", "takes_new": True}
-        return self._add(scope, _ATTACHED.format(_TEXTS[self._session.connection().dialect.name]), values)
+        wanted = _TEXTS.values(self._session.connection(), [("\n".join(names_of(did)),) for did in parents])
+        values = {"until": until, **wanted, "between": "\n", "takes_new": True}
+        return self._add(scope, _ATTACHED.format(_texts_query(self._session.connection())), values)
 
     def rest_of_outbox(self, until: int) -> Iterator[Sequence[Any]]:
         """Yields the rows of the outbox that are not about listed files, and a row for each other
@@ -117,7 +116,7 @@ class SheetCandidates:
         query = _SCOPES_IN.format(self._files_in, _CHILD_IS_NOT_LISTED if self._parts else "1 = 1")
         for some in chunks(sorted(collections), KEYS_MAX):
             for in_scope, in_name, scope, count in direct.tuples(
-                self._session.connection(), query, {"wanted": _as_json(some)}
+                self._session.connection(), query, _bound(self._session.connection(), some)
             ):
                 counts[external(scope)] += count
                 found[external(scope)].append(Did(external(in_scope), in_name))
@@ -127,7 +126,7 @@ class SheetCandidates:
         """Adds the new and the packed files of `scope` in `collections`. Yields the parts that they
         make."""
         self._make_with_index()
-        values = {"wanted": _as_json(collections), "takes_new": True}
+        values = {**_bound(self._session.connection(), collections), "takes_new": True}
         return self._add(scope, _CONTENT.format(self._files_in), values)
 
     def new_among(self, dids: Collection[Did]) -> set[Did]:
@@ -138,7 +137,12 @@ class SheetCandidates:
 
     @property
     def _files_in(self) -> str:
-        return _FILES_IN[self._session.connection().dialect.name]
+        """Returns the attachments `c` of the files in the bound collections. OFFSET keeps the
+        conditions on `c` out, for which the database might read a whole scope for each one."""
+        sql = _COLLECTIONS.sql(self._session.connection())
+        on = f"t.child_type = 'F' AND {same('t', 'scope', 'name')}"
+        links = sql.select("t.scope, t.name, t.child_scope, t.child_name", f"{CONTENTS.name} t", on)
+        return f"({links}) c" if sql.is_postgresql else f"({links} LIMIT -1 OFFSET 0) c"
 
     def _make_with_index(self) -> None:
         if not self._parts:
@@ -192,18 +196,20 @@ class FilePart:
 
     def keep_only(self, done: Collection[str]) -> None:
         """Removes the files of this part from the table that are not in `done`."""
-        if others := [name for name in self.positions if name not in done]:
-            statement = direct.prepared(_REMOVE.format(_TEXTS[self._connection.dialect.name]))
-            self._connection.execute(
-                statement, {"part": self._number, "wanted": json.dumps(others, ensure_ascii=False)}
-            )
+        if others := [(name,) for name in self.positions if name not in done]:
+            statement = direct.prepared(_REMOVE.format(_texts_query(self._connection)))
+            self._connection.execute(statement, {"part": self._number, **_TEXTS.values(self._connection, others)})
 
     def _all(self, query: str) -> Sequence[Any]:
         return plain_rows(self._connection.execute(text(query), self._values))
 
 
-def _as_json(dids: Collection[Did]) -> str:
-    return json.dumps(list(map(names_of, dids)), ensure_ascii=False)
+def _bound(connection: Connection, collections: Collection[Did]) -> dict[str, Any]:
+    return _COLLECTIONS.values(connection, list(map(names_of, collections)))
+
+
+def _texts_query(connection: Connection) -> str:
+    return f"SELECT s.wanted FROM {_TEXTS.sql(connection).rows}"
 
 
 # ---- which files are candidates
@@ -218,19 +224,7 @@ _CAPTURED_SCOPES = f"""
 _IN_RANGE = f"SELECT name FROM {DIDS.name} WHERE scope = :scope AND name > :after AND name <= :last"
 _CAPTURED = f"{_IN_RANGE} UNION SELECT b FROM nsync_outbox WHERE kind = '{DID}' AND a = :scope AND id <= :until"
 
-_LINKS = f"SELECT t.scope, t.name, t.child_scope, t.child_name FROM {{}} {CONTENTS.name} t WHERE t.child_type = 'F'"
-_FILES_IN = {
-    "postgresql": f"""
-        json_array_elements(CAST(:wanted AS json)) w CROSS JOIN LATERAL
-        ({_LINKS.format("")} AND t.scope = w.value ->> 0 AND t.name = w.value ->> 1 OFFSET 0) c
-        """,
-    "sqlite": f"""
-        ({_LINKS.format("json_each(:wanted) w CROSS JOIN")}
-        AND t.scope = json_extract(w.value, '$[0]') AND t.name = json_extract(w.value, '$[1]') LIMIT -1 OFFSET 0) c
-        """,
-}
-"""Holds the attachments `c` of the files in the `wanted` collections. OFFSET keeps the conditions
-on `c` out, for which the database might read all files of a scope for each collection."""
+_COLLECTIONS = BoundRows("scope", "name")
 _IS_NOT_LISTED = "(SELECT 1 FROM nsync_in_sheet n WHERE n.scope = {} AND n.name = {} LIMIT 1) IS NULL"
 _CHILD_IS_NOT_LISTED = _IS_NOT_LISTED.format("c.child_scope", "c.child_name")
 _NEW = "(SELECT scope, name FROM nsync_in_sheet WHERE branch IS NULL) n"
@@ -239,10 +233,7 @@ _CONTENT = f"SELECT DISTINCT c.child_name AS name FROM {{}} WHERE c.child_scope 
 
 _FROM_ATTACHMENTS = f"FROM nsync_outbox o WHERE o.kind = '{ATTACHMENT}' AND o.c = :scope AND o.id <= :until"
 _CAPTURED_PARENTS = f"SELECT DISTINCT o.a, o.b {_FROM_ATTACHMENTS}"
-_TEXTS = {
-    "postgresql": "SELECT json_array_elements_text(CAST(:wanted AS json))",
-    "sqlite": "SELECT value FROM json_each(:wanted)",
-}
+_TEXTS = BoundRows("wanted")
 _ATTACHED = f"""
     SELECT DISTINCT o.d AS name {_FROM_ATTACHMENTS} AND (o.a || :between || o.b IN ({{}})) IS TRUE
     AND {ROW_IS_THERE} AND {_IS_NOT_LISTED.format("o.c", "o.d")}

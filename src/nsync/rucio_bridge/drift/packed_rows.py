@@ -25,12 +25,13 @@ from nsync.core.namespace.sheets import Holder, Location, Sheet, hashed_paths
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables.archives import ARCHIVES
-from nsync.rucio_bridge.tables.lookup import ROWS, Names, internal, look_up
+from nsync.rucio_bridge.tables.lookup import Names, internal, look_up
 from nsync.rucio_bridge.tables.metadata import COLUMNS, CONTENTS, DID_META, DIDS, FLAGS, shared_values
 from nsync.rucio_bridge.tables.opendata import OPEN
 from nsync.rucio_bridge.tables.rows import REPLICAS, RSE_ID
 from nsync.rucio_bridge.tables.scope_names import swapped
 from nsync.store import schema
+from nsync.store.sql.bound_rows import FETCHED_ROWS
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.queries import avoiding_plans, plain_rows
 
@@ -259,7 +260,7 @@ class NameRanges:
         selected, on = ", ".join((f"{file}name AS file_name", *columns)), (f"{file}scope", f"{file}name")
         if self._ranges:
             with self._execute(_query(table, selected, file), stream_results=True) as found:
-                yield from chain.from_iterable(found.partitions(ROWS))
+                yield from chain.from_iterable(found.partitions(FETCHED_ROWS))
         yield from look_up(self._session, selected, f"{table.name} c", on, self._keys, many=True)
 
     def _execute(self, query: str, **options: bool) -> CursorResult[Any]:

@@ -23,8 +23,9 @@ from nsync.rucio_bridge.changed_fields import ChangedFields, fields_of
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.host import release, rows_release
 from nsync.rucio_bridge.tables import rse_rows
-from nsync.rucio_bridge.tables.lookup import ROWS, external
+from nsync.rucio_bridge.tables.lookup import external
 from nsync.rucio_bridge.tables.opendata import OPEN
+from nsync.store.sql.bound_rows import FETCHED_ROWS
 
 LOG = logging.getLogger(__name__)
 
@@ -73,7 +74,7 @@ def _add_triggers(tx: RucioTransaction) -> None:
 def _open_data(tx: RucioTransaction) -> Iterator[list[Did]]:
     """Yields all DIDs that have a row of open data, part by part."""
     query = text(
-        f"SELECT scope, name FROM {OPEN.name} WHERE (scope, name) > (:scope, :name) ORDER BY 1, 2 LIMIT {ROWS}"
+        f"SELECT scope, name FROM {OPEN.name} WHERE (scope, name) > (:scope, :name) ORDER BY 1, 2 LIMIT {FETCHED_ROWS}"
     )
     after = {"scope": "", "name": ""}
     while part := tx.session.execute(query, after).all():

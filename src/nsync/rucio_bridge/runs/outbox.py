@@ -17,8 +17,8 @@ from nsync.rucio_bridge.tables.metadata import COLUMNS, FLAGS
 from nsync.rucio_bridge.tables.rows import RSE_ID
 from nsync.store import schema
 from nsync.store.sql import direct
-from nsync.store.sql.bound_rows import KeyedSql, has_row
-from nsync.store.sql.queries import CHUNK, FEW_ROWS, is_among
+from nsync.store.sql.bound_rows import KeyedSql, has_row, is_among
+from nsync.store.sql.queries import CHUNK, FEW_ROWS
 from nsync.store.sql.watch import BY_KEY
 
 PART_FILES = 1 << 14

@@ -20,11 +20,11 @@ from sqlalchemy import Connection, select, text
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did, did_of
 from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.tables.lookup import KEYS_MAX, Names, external, look_up, names_of
+from nsync.rucio_bridge.tables.lookup import Names, external, look_up, names_of
 from nsync.rucio_bridge.tables.rse_names import ORIGIN
 from nsync.store import schema
 from nsync.store.sql import direct, named_values
-from nsync.store.sql.bound_rows import BoundQuery, as_letter, has_row, same
+from nsync.store.sql.bound_rows import KEYS_MAX, BoundQuery, as_letter, has_row, same
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.queries import chunks
 from nsync.store.sql.watch import BY_KEY

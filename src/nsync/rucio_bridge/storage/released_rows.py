@@ -10,10 +10,11 @@ from sqlalchemy import Connection, select, update
 from nsync.core.namespace.keys import Did, Replica
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.storage import dataset_replicas
-from nsync.rucio_bridge.tables.lookup import ROWS, external, utc_now
+from nsync.rucio_bridge.tables.lookup import external, utc_now
 from nsync.rucio_bridge.tables.rows import REPLICAS
 from nsync.rucio_bridge.tables.rse_names import ORIGIN
 from nsync.store.sql import named_values
+from nsync.store.sql.bound_rows import FETCHED_ROWS
 
 BATCH = "storage written by nsync 0.2.0"
 """Names what is written again, in reasons and in the table of parked facts."""
@@ -48,7 +49,7 @@ def list_again(tx: RucioTransaction) -> bool:
         # The necromancer makes a BAD replica UNAVAILABLE, and gives it a tombstone.
         buried = select(REPLICAS.c.scope, REPLICAS.c.name).where(here, REPLICAS.c.tombstone.is_not(None))
         with tx.session.execute(buried.execution_options(stream_results=True)) as found:
-            for part in found.partitions(ROWS):
+            for part in found.partitions(FETCHED_ROWS):
                 tx.catalogue.changes.add(Replica(Did(external(scope.internal), name), rse.fact) for scope, name in part)
     dataset_replicas.count_all(tx)
     named_values.write(tx.connection, _DONE, b"")

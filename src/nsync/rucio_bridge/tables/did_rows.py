@@ -18,9 +18,10 @@ from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.tables import metadata
-from nsync.rucio_bridge.tables.lookup import ROWS, external
+from nsync.rucio_bridge.tables.lookup import external
 from nsync.rucio_bridge.tables.metadata import DID_META, DIDS, NoJsonEntry, holds_json
 from nsync.rucio_bridge.tables.opendata import DOCUMENTS, DOIS, OPEN, STATES
+from nsync.store.sql.bound_rows import FETCHED_ROWS
 
 AT_DID = ("d.scope", "d.name")
 
@@ -62,7 +63,7 @@ class DidRows:
     def entries(self, rows: Iterable[ReadRow]) -> Iterator[tuple[ReadRow, Did, DidEntry]]:
         """Yields rows that begin with `columns`, each with its DID and its entry."""
         rest = iter(rows)
-        while part := list(islice(rest, ROWS)):
+        while part := list(islice(rest, FETCHED_ROWS)):
             lacking = [Did(external(row[0]), row[1]) for row in part if row[_STATE_AT] and row[_RECORD_AT] is None]
             records = self._shared_records(lacking) if lacking and self._shared_records else {}
             for row in part:

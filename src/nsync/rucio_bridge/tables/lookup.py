@@ -1,17 +1,8 @@
 """Reads rows of Rucio's tables by their keys: one statement for thousands of keys, and each row
-through an index.
-
-The keys are sent as one JSON text. PostgreSQL's driver writes arrays element by element, which
-takes longer than reading the rows.
-
-- PostgreSQL runs a LATERAL subquery for each key. `OFFSET 0` prevents that the planner merges it
-  with the rest, and so that it reads a table from end to end.
-- SQLite reads the keys in the outer loop because of the CROSS JOIN.
-"""
+through an index (`store.sql.bound_rows`)."""
 
 from __future__ import annotations
 
-import json
 from collections.abc import Collection, Iterator, Sequence
 from datetime import datetime, timezone
 from functools import lru_cache
@@ -24,15 +15,9 @@ from sqlalchemy.orm import Session
 
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.tables.scope_names import swapped
-from nsync.store.sql import direct, query_cache
-from nsync.store.sql.queries import FEW_ROWS, chunks, streamed, using_indexes
-from nsync.store.sql.watch import BY_KEY
-
-KEYS_MAX = 10_000
-"""Says how many keys one statement has: their names take a few MiB at most."""
-
-ROWS = 1000
-"""Says how many rows are read at once."""
+from nsync.store.sql import query_cache
+from nsync.store.sql.bound_rows import BoundQuery, KeyedSql
+from nsync.store.sql.queries import FEW_ROWS, using_indexes
 
 Names = tuple[str, ...]
 """Names of columns, or the values of these columns in one row."""
@@ -64,20 +49,8 @@ def look_up_all(
     session: Session, searches: tuple[Search, ...], wanted: Collection[Names], many: bool = False, **values: Any
 ) -> Iterator[Row[Any]]:
     """Does the same for several searches with the same kinds of columns, in one statement."""
-    if not wanted:
-        return
-    connection = session.connection()
-    # A plan that was kept for a few keys may be from a time when the tables were small.
-    query = _query(connection.dialect.name, searches) + (f" {BY_KEY}" if len(wanted) <= FEW_ROWS else "")
-    for chunk in chunks(wanted, KEYS_MAX):
-        bound = {"wanted": json.dumps(chunk, ensure_ascii=False), **values}
-        if many:
-            yield from chain.from_iterable(streamed(connection, query, bound, ROWS))
-        elif len(wanted) <= FEW_ROWS:
-            yield from direct.rows(connection, query, bound)
-        else:
-            with connection.execute(direct.prepared(query), bound) as found:
-                yield from chain.from_iterable(found.partitions(ROWS))  # row by row takes twice as long
+    if wanted:
+        yield from _query(searches).named_rows(session.connection(), wanted, many, **values)
 
 
 def look_up_once(
@@ -99,28 +72,17 @@ def look_up_once(
 
 
 @lru_cache(maxsize=512)
-def _query(dialect: str, searches: tuple[Search, ...]) -> str:
-    return " UNION ALL ".join((_postgresql if dialect == "postgresql" else _sqlite)(*one) for one in searches)
+def _query(searches: tuple[Search, ...]) -> BoundQuery:
+    keys = [f"key{index}" for index in range(len(searches[0].on))]
 
+    def spell(sql: KeyedSql) -> str:
+        queries = []
+        for search in searches:
+            on = " AND ".join(f"{column} = {key}" for column, key in zip(search.on, keys))
+            queries.append(sql.select(search.columns, search.source, on))
+        return " UNION ALL ".join(queries)
 
-def _postgresql(columns: str, source: str, on: Names) -> str:
-    same = " AND ".join(f"{column} = k.value ->> {index}" for index, column in enumerate(on))
-    keys = "json_array_elements(CAST(:wanted AS json)) k"
-    return f"""
-        SELECT r.*
-        FROM {keys}
-        CROSS JOIN LATERAL (SELECT {columns} FROM {source} WHERE {same} OFFSET 0) r
-        """
-
-
-def _sqlite(columns: str, source: str, on: Names) -> str:
-    same = " AND ".join(f"{column} = json_extract(k.value, '$[{index}]')" for index, column in enumerate(on))
-    return f"""
-        SELECT {columns}
-        FROM json_each(:wanted) k
-        CROSS JOIN {source}
-        WHERE {same}
-        """
+    return BoundQuery(keys, spell, sets_planner=False)
 
 
 def names_of(did: Did) -> Names:

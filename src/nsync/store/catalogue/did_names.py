@@ -19,11 +19,9 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did, Fact, anchor_of
 from nsync.core.namespace.sheets import Sheet
 from nsync.store import schema
-from nsync.store.sql.bound_rows import BoundQuery, same
+from nsync.store.sql.bound_rows import BoundQuery, among_dids, same
 from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.long_keys import name_column
-from nsync.store.sql.queries import chunks
-from nsync.store.sql.watch import BY_KEY
 
 _DID = schema.did.c
 
@@ -128,7 +126,7 @@ class DidNames:
     def unpack(self, dids: Collection[Did]) -> None:
         """Notes that `dids` are not packed any more."""
         self._positions.update(dict.fromkeys(dids))
-        for _, condition in self._among(dids):
+        for condition in among_dids(self.connection, schema.did, dids):
             self.connection.execute(update(schema.did).where(condition).values(branch=None, seq=None))
 
     def put(self, types: Mapping[Did, Optional[str]], named: Collection[Did]) -> None:
@@ -140,25 +138,15 @@ class DidNames:
         if _ADD.run(self.connection, rows) == len(rows):
             return
         for type_ in set(types.values()):
-            for _, condition in self._among([did for did, its in types.items() if its == type_]):
+            for condition in among_dids(
+                self.connection, schema.did, [did for did, its in types.items() if its == type_]
+            ):
                 differs = _DID.type.is_distinct_from(type_)
                 self.connection.execute(update(schema.did).where(condition, differs).values(type=type_))
 
     def clear(self) -> None:
         """Deletes the rows of all that is not packed."""
         self.connection.execute(delete(schema.did).where(_DID.branch.is_(None)))
-
-    def _among(self, dids: Collection[Did]) -> Iterator[tuple[str, Any]]:
-        """Yields conditions for the rows of `dids`, each with the scope that it is about."""
-        by_scope: dict[str, list[str]] = {}
-        for did in dids:
-            by_scope.setdefault(did.scope, []).append(did.name)
-        for scope, names in by_scope.items():
-            for some in chunks(names):
-                if self.connection.dialect.name == "postgresql":
-                    yield scope, _AMONG.bindparams(of=scope, names="\n".join(some))
-                else:
-                    yield scope, (_DID.scope == scope) & _DID.name.in_(some)
 
 
 _POSITIONS = BoundQuery(
@@ -168,16 +156,6 @@ _POSITIONS = BoundQuery(
         f" FROM {sql.rows} {sql.join(schema.did.name, 'k', same('k', 'scope', 'name'))}"
     ),
 )
-_AMONG = text(
-    f"""
-    {BY_KEY} ctid = ANY(ARRAY(
-        SELECT (SELECT k.ctid FROM nsync_did k WHERE k.scope = :of AND k.name = f.name)
-        FROM unnest(string_to_array(:names, chr(10))) f (name)
-    ))
-    """  # noqa: S608 - a constant
-)
-"""Looks up each name. For a list of names, PostgreSQL would read a whole scope that its statistics
-do not know yet."""
 _COLUMNS = ("scope", "name", "type", "branch", "seq")
 _IN_SCOPE = "FROM nsync_did k WHERE k.scope = CAST(:scope AS VARCHAR)"
 _PACK = text(

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from operator import itemgetter
 from typing import Any, Optional
 
-from sqlalchemy import Connection, bindparam, delete, select, text
+from sqlalchemy import Connection, delete, select, text
 
 from nsync.core.catalogue.entries import Conflict, DidEntry, Entry, entry_from_wire
 from nsync.core.catalogue.state import Derived
@@ -16,9 +16,10 @@ from nsync.core.namespace.keys import Attachment, Did, Fact, ends_of, key_bytes,
 from nsync.store import schema
 from nsync.store.catalogue.did_names import DidNames
 from nsync.store.records import index as record_index
-from nsync.store.sql import direct, long_keys, query_cache
+from nsync.store.sql import long_keys, query_cache
+from nsync.store.sql.bound_rows import BoundQuery, is_among
 from nsync.store.sql.bulk_insert import bulk_insert
-from nsync.store.sql.queries import FEW_ROWS, array_sql, chunks, is_among, plain_rows
+from nsync.store.sql.queries import chunks
 from nsync.store.sql.watch import BY_KEY
 
 ChangedFact = tuple[int, bytes, Optional[bytes], Optional[bytes]]
@@ -26,7 +27,7 @@ ChangedFact = tuple[int, bytes, Optional[bytes], Optional[bytes]]
 for a DID that was shown the entry before."""
 
 READ_KEYS = 4000
-"""Says how many entries one statement reads on PostgreSQL. More make nothing faster."""
+"""Says how many entries one statement reads. More make nothing faster."""
 
 _first, _key = itemgetter(0), itemgetter(1)
 _ENTRIES = frozenset({schema.entry.name})
@@ -198,24 +199,15 @@ class CatalogueTables:
 
 def _stored(connection: Connection, keys: Collection[bytes]) -> Iterator[tuple[bytes, bytes]]:
     """Yields those of `keys` that have an entry, each with its bytes."""
-    if connection.dialect.name == "postgresql":
-        for some in chunks(sorted(keys), READ_KEYS):
-            yield from direct.tuples(
-                connection, _BY_KEYS[len(some) <= FEW_ROWS], {"keys": ",".join(map(bytes.hex, some))}
-            )
-    else:
-        for some in chunks(sorted(keys)):
-            yield from plain_rows(connection.execute(_AMONG_KEYS, {"keys": some}))
+    for chunk in chunks(sorted(keys), READ_KEYS):
+        yield from _BY_KEYS.rows(connection, [(key,) for key in chunk])
 
 
-_BY_KEYS = {
-    is_few: text(
-        f"SELECT e.* FROM unnest(string_to_array({array_sql(':keys', is_few)}, ',')) k CROSS JOIN LATERAL"  # noqa: S608
-        f" (SELECT key, entry FROM nsync_entry WHERE key = decode(k, 'hex') OFFSET 0) e {BY_KEY}"
-    )
-    for is_few in (False, True)
-}
-_AMONG_KEYS = select(_ENTRY.key, _ENTRY.entry).where(_ENTRY.key.in_(bindparam("keys", expanding=True)))
+_BY_KEYS = BoundQuery(
+    ("key bytea",),
+    lambda sql: f"{sql.select('e.key, e.entry', 'nsync_entry e', 'e.key = s.key')} {BY_KEY}",
+    sets_planner=False,
+)
 
 _NAMES = {fields.SCOPE: 1, fields.DID: 2, fields.ATTACHMENT: 4, fields.CONSTITUENT: 4, fields.REPLICA: 4}
 """Holds the kinds of facts in a scope, with the number of names in their keys."""

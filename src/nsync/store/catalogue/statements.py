@@ -10,6 +10,7 @@ has made many of them void.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from functools import lru_cache
 from itertools import islice
 from operator import itemgetter
 from typing import Any, NamedTuple, Optional
@@ -30,7 +31,9 @@ from nsync.store.catalogue.index import ITSELF, LINK, OTHER_END, IndexKey, NameH
 from nsync.store.catalogue.run_index import RunIndex
 from nsync.store.logs.branches import Branches
 from nsync.store.logs.op_reader import OPS_KEPT, RETRACT, DecodedOp, OpReader
-from nsync.store.sql.queries import rows_of_pairs, using_indexes
+from nsync.store.sql.bound_rows import BoundQuery
+from nsync.store.sql.queries import chunks, using_indexes
+from nsync.store.sql.watch import BY_KEY
 
 _ABOUT = schema.about.c
 
@@ -79,7 +82,7 @@ class Statements:
         """Returns the valid statements about each DID, and about what is indexed under it."""
         found: dict[Any, dict[Key, Sequence[Slot]]] = {did: {} for did in dids}
         nodes = [(node | ITSELF, node | LINK) for node in map(self.hashes.node, found)]
-        ends = self._ends("a.node IN (t.x, t.y)", nodes, found)
+        ends = self._ends("a.node IN (s.x, s.y)", nodes, found)
         newest, oldest = self._newest_slots(ends, lambda key: anchor_of(key) in found)
         for key, slots in newest.items():
             found[anchor_of(key)][key] = slots
@@ -225,7 +228,7 @@ class Statements:
         """
         wanted = set(nodes)
         index_keys = [(self.hashes.node(node, OTHER_END), 0) for node in wanted]
-        match = "a.node = t.x"
+        match = "a.node = s.x"
         if until is not None:
             match += f" AND a.seq <= CASE a.branch {' '.join(f'WHEN {id} THEN {seq}' for id, seq in until.items())} END"
         rows = (row for row in self._listed("a.branch, a.seq, a.key", match, index_keys) if row not in besides)
@@ -236,7 +239,7 @@ class Statements:
         nodes = {did: self.hashes.node(did, OTHER_END) for did in dids}
         columns, index_keys = "a.node, a.branch, max(a.seq + a.key)", [(node, 0) for node in nodes.values()]
         found: dict[int, list[LogPosition]] = {}
-        for node, branch, seq in self._listed(columns, "a.node = t.x", index_keys, "GROUP BY a.node, a.branch"):
+        for node, branch, seq in self._listed(columns, "a.node = s.x", index_keys, "GROUP BY a.node, a.branch"):
             found.setdefault(node, []).append(LogPosition(branch, seq))
         return {did: found[node] for did, node in nodes.items() if node in found}
 
@@ -304,12 +307,24 @@ class Statements:
         key."""
         if not index_keys:
             return []
-        with using_indexes(self._connection):
-            return list(rows_of_pairs(self._connection, columns, f"nsync_about a WHERE {match}", index_keys, end))
+        query, found = _index_query(columns, match, end), list[Any]()
+        with using_indexes(self._connection):  # once for all chunks
+            for chunk in chunks(sorted(set(index_keys))):
+                found += query.rows(self._connection, chunk)
+        return found
+
+
+@lru_cache(maxsize=64)
+def _index_query(columns: str, match: str, end: str) -> BoundQuery:
+    return BoundQuery(
+        ("x bigint", "y bigint"),
+        lambda sql: f"SELECT {columns} FROM {sql.rows} {sql.join('nsync_about', 'a', match)} {end} {BY_KEY}",  # noqa: S608
+        sets_planner=False,
+    )
 
 
 _EDGES = (fields.ATTACHMENT, fields.CONSTITUENT, fields.REPLICA)
-_AT_KEY = "a.node = t.x AND a.key = t.y"
+_AT_KEY = "a.node = s.x AND a.key = s.y"
 
 
 def _slot(key: Any, op: DecodedOp, dot: Dot, segment: bytes) -> Slot:

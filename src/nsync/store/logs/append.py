@@ -24,9 +24,10 @@ from nsync.errors import RejectedSegment
 from nsync.failpoints import failpoint
 from nsync.store import schema
 from nsync.store.logs.branches import Branches, BranchRow
+from nsync.store.sql.bound_rows import is_among
 from nsync.store.sql.bulk_insert import RowValues, bulk_insert
 from nsync.store.sql.gc_pause import collector_paused
-from nsync.store.sql.queries import chunks, is_among
+from nsync.store.sql.queries import chunks
 
 WAITING_SEGMENTS_MAX = 1024
 """Says how many segments of one branch may be stored and not applied yet. This is room for four

@@ -5,6 +5,7 @@ from __future__ import annotations
 from bisect import bisect_right, insort
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from itertools import chain
 from typing import Any, NamedTuple, Optional, Union
 
 from sqlalchemy import Connection, bindparam, func, select
@@ -14,7 +15,9 @@ from nsync.core.namespace.ops import STATEMENTS_KIND, count_ops, is_sheet, store
 from nsync.core.namespace.sheets import SHEET_KIND, Sheet, read_sheet
 from nsync.crdt.clock import Stamp
 from nsync.store import schema
-from nsync.store.sql.queries import chunks, rows_of_pairs
+from nsync.store.sql.bound_rows import BoundQuery, same
+from nsync.store.sql.queries import chunks
+from nsync.store.sql.watch import BY_KEY
 
 _OP = schema.op.c
 _OPS_OF_BRANCH = select(_OP.seq, _OP.stamp_ms, _OP.stamp_logical, _OP.raw).where(_OP.branch == bindparam("branch"))
@@ -188,10 +191,8 @@ class OpReader:
         """Reads the stored ops at `positions`."""
         in_sheets = set(positions)
         unknown = [position for position in in_sheets if self._sheets.find(position) is None]
-        columns, at = "a.branch, a.seq, a.stamp_ms, a.stamp_logical, a.raw", "a.branch = t.x AND a.seq = t.y"
-        for branch, seq, ms, logical, raw in rows_of_pairs(
-            self._connection, columns, f"nsync_op a WHERE {at}", unknown
-        ):
+        parts = (_OPS_AT.rows(self._connection, chunk) for chunk in chunks(sorted(unknown)))
+        for branch, seq, ms, logical, raw in chain.from_iterable(parts):
             if is_sheet(raw):
                 self._sheets.keep_raw(branch, seq, Stamp(ms, logical), raw)
             else:
@@ -237,3 +238,11 @@ def read_op(stamp: Stamp, wire: Sequence[Any], size: int) -> DecodedOp:
     if wire[0] != STATEMENTS_KIND:
         return DecodedOp(stamp, {}, size)
     return DecodedOp(stamp, {said[0]: said[1] if len(said) == 2 else RETRACT for said in wire[1:]}, size)
+
+
+_OP_COLUMNS = "a.branch, a.seq, a.stamp_ms, a.stamp_logical, a.raw"
+_OPS_AT = BoundQuery(
+    ("branch bigint", "seq bigint"),
+    lambda sql: f"{sql.select(_OP_COLUMNS, 'nsync_op a', same('a', 'branch', 'seq'))} {BY_KEY}",
+    sets_planner=False,
+)

@@ -22,7 +22,7 @@ PARAMETERS_MAX = 900
 """Says how many parameters one statement binds on SQLite. Every build of SQLite accepts 999. More
 of them make nothing faster."""
 
-FEW_ROWS = 300
+UNSTAGED_ROWS_MAX = 300
 """Up to this number of rows, PostgreSQL is faster with one statement for each row than with a
 temporary table, which takes 4 ms to create."""
 
@@ -49,7 +49,7 @@ def bulk_insert(
         return _insert_many(connection, table, columns, rows, skip_known)
     if not skip_known:
         return _copy(connection, table, columns, rows)
-    if len(rows) <= FEW_ROWS:
+    if len(rows) <= UNSTAGED_ROWS_MAX:
         return _executemany(connection, _insert(table, columns, f"({_placeholders('%s', columns)})", skip_known), rows)
     names = ", ".join(columns)
     connection.exec_driver_sql("DROP TABLE IF EXISTS pg_temp.nsync_new")

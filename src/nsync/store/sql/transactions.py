@@ -64,7 +64,7 @@ _SETTINGS = (
 
 JIT is off: for a table that was just filled, PostgreSQL expects a long query, and compiles 0.4 s
 for a query of 2 ms. With the usual 4 MB of memory, the names of 50 000 files would be sorted on
-disk. A transaction begins with searches by keys, so the planner is set for these (`writers.watch`).
+disk. A transaction begins with searches by keys, so the planner is set for these (`watch`).
 """
 PLANS_KEPT_S_MAX = 30
 """Says after how many seconds a writer lets its session make all plans anew. PostgreSQL keeps a
@@ -104,7 +104,7 @@ def begin_writing(connection: Connection, snapshot: bool = True) -> None:
     writes would not be safe.
 
     Without `snapshot`, this transaction of a `repeatable_read` connection runs as READ COMMITTED.
-    It still remembers answers (`writers.memory`), so it must lock the rows that it relies on.
+    It still remembers answers (`query_cache`), so it must lock the rows that it relies on.
     """
     if connection.dialect.name == "sqlite":
         connection.exec_driver_sql("BEGIN IMMEDIATE")
