@@ -55,6 +55,36 @@ def test_a_question_is_asked_again_only_after_its_table_was_written(writer: Conn
         assert named_values.read(writer, "one") == value
 
 
+def names_withdrawn(connection: Connection) -> dict[str, int]:
+    return dict(connection.exec_driver_sql("SELECT name, since_ms FROM nsync_withdrawn").all())
+
+
+WITHDRAWN = frozenset({schema.withdrawn.name})
+QUESTIONS = {
+    "once": lambda at: query_cache.once(at, WITHDRAWN, "all", lambda: names_withdrawn(at)),
+    "once_each": lambda at: query_cache.once_each(at, WITHDRAWN, "some", ["d1"], lambda _: names_withdrawn(at)),
+    "is_known_empty": lambda at: query_cache.is_known_empty(at, schema.withdrawn),
+}
+
+
+@pytest.mark.parametrize("ask", QUESTIONS.values(), ids=QUESTIONS)
+def test_verifying_finds_an_answer_that_a_trigger_has_made_stale(writer: Connection, ask) -> None:
+    insert = "INSERT INTO nsync_withdrawn (scope, name, since_ms) VALUES ('atlas', 'd1', 1);"
+    action = f"BEGIN {insert} END"
+    if writer.dialect.name == "postgresql":
+        body = f"BEGIN {insert} RETURN NULL; END"
+        writer.exec_driver_sql(f"CREATE FUNCTION unseen() RETURNS trigger LANGUAGE plpgsql AS $${body}$$")
+        action = "EXECUTE FUNCTION unseen()"
+    writer.exec_driver_sql(f"CREATE TRIGGER unseen AFTER INSERT ON nsync_lent {action}")
+    with query_cache.verifying():
+        before = ask(writer)
+        assert ask(writer) == before
+    writer.execute(schema.lent.insert().values(rse_id="any"))
+    assert ask(writer) == before, "the cache does not see the trigger"
+    with pytest.raises(AssertionError, match="stale answers"), query_cache.verifying():
+        ask(writer)
+
+
 def test_what_a_savepoint_undoes_is_forgotten(writer: Connection) -> None:
     withdrawn.add(writer, DID, 0)
     with writer.begin_nested() as attempt:

@@ -19,6 +19,7 @@ from nsync.core.namespace.ops import Grant, encode_grant, encode_revoke
 from nsync.errors import ConfigError
 from nsync.rucio_bridge.capture import audit, triggers
 from nsync.rucio_bridge.operations import withdrawing
+from nsync.store.sql import query_cache
 from tests.support.bridge.curating import keep_private, withheld_at
 from tests.support.bridge.drift import diff, repair_all
 from tests.support.databases.instances import Instance, settle
@@ -112,6 +113,7 @@ class BulkHistory:
         self.atlas, self.cms, self.belle2 = instances
         self.scopes = self.rng.sample(SCOPES, self.rng.choice((1, 1, 2)))
 
+    @query_cache.verifying()
     def run(self) -> None:
         begin(self.instances, self.scopes)
         often = [self.replicas, self.replicas, self.column, self.network]

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any, Optional, TypeVar
 
 from nsync.core.namespace.keys import Did
+from nsync.store.sql import query_cache
 from tests.support.databases.prepared import Prepared
 from tests.support.fixed_keys import NAMES
 from tests.support.scenarios.invariants import check_promises
@@ -252,6 +253,7 @@ def shorten(steps: Sequence[Step], fails: Callable[[Sequence[Step]], bool]) -> S
     return steps
 
 
+@query_cache.verifying()
 def _run_history(
     prepared: Prepared, story_type: type[Story], steps: Callable[[Story], Iterable[Step]], check: Check
 ) -> Counter[str]:

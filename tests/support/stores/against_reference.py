@@ -12,6 +12,7 @@ from sqlalchemy import Engine
 from nsync.core.catalogue import derive
 from nsync.core.log import segment as segments
 from nsync.core.log.segment import Segment
+from nsync.store.sql import query_cache
 from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Transaction
 from nsync.store.update import rebuild
@@ -93,6 +94,7 @@ def expected(story: Story, rng: random.Random) -> dict[str, Any]:
     return reference_contents(reference)
 
 
+@query_cache.verifying()
 def check(engine: Engine, steps: Sequence[tuple[Any, ...]], rng: random.Random) -> Story:
     """Compares the store with the reference. Changesets have one segment or several, and are
     derived as a whole or in parts."""

@@ -146,9 +146,8 @@ class CatalogueTables:
         self._write_conflicts(derived, conflicts)
         record_index.update(self.connection, derived.entries, before)
         # Their rows are written next, and for that they need not be read again.
-        query_cache.once_each(
-            self.connection, _ENTRIES, "entries", [one[0] for one in differ], lambda _: derived.entries
-        )
+        written = {fact: derived.entries[fact] for fact, _, _ in differ}
+        query_cache.remember_each(self.connection, _ENTRIES, "entries", written)
         return [
             (fact.tag, key, whole, codec.pack(before[fact]) if fact.tag == fields.DID and fact in before else None)
             for fact, key, whole in differ

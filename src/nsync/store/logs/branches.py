@@ -274,13 +274,14 @@ class Branches:
         for part in path_to(self.by_id, position):
             # Later steps change nothing about an op that is applied.
             tables = _SEGMENTS if part.seq <= self.by_id[part.branch].applied else _STEPS
-            for other, seq in query_cache.once(self._connection, tables, (_PAST, part), partial(self._read_past, part)):
-                if seq is not None:
-                    found[other] = max(seq, found.get(other, 0))
+            seen = query_cache.once(self._connection, tables, (_PAST, part), partial(self._read_past, part))
+            for other, seq in seen.items():
+                found[other] = max(seq, found.get(other, 0))
         return found
 
-    def _read_past(self, part: LogPosition) -> Sequence[Any]:
-        return direct.tuples(self._connection, _PAST, part._asdict())
+    def _read_past(self, part: LogPosition) -> dict[int, int]:
+        rows = direct.tuples(self._connection, _PAST, part._asdict())
+        return {branch: seq for branch, seq in rows if seq is not None}
 
     def closure(self, positions: Iterable[LogPosition]) -> dict[int, int]:
         """Returns what a segment sees that names these positions: the positions, what they

@@ -4,11 +4,14 @@ An answer is kept only where nobody else can change it: in a transaction that se
 database or locks the rows that it relies on, or in the table that the write lock is on. It is
 forgotten when a statement of the transaction may write or lock a table that it depends on
 (`watch`). Elsewhere each question is a query. Callers must not change what they get.
+
+ADR 35 lists the changes that this cannot see. Tests look for them with `verifying`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Hashable, Mapping
+from collections.abc import Callable, Collection, Hashable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any, Optional, TypeVar
 
 from sqlalchemy import Connection, Table, exists, literal_column, select
@@ -37,6 +40,27 @@ K = TypeVar("K", bound=Hashable)
 T = TypeVar("T")
 
 
+_verifications: list[list[str]] = []
+"""The stale answers that each open `verifying` block has found."""
+
+
+@contextmanager
+def verifying() -> Iterator[None]:
+    """Repeats the query behind each cached answer, in all threads. Raises AssertionError if one was
+    stale. It does so at the end, since a node catches the errors of a transaction."""
+    _verifications.append([])
+    try:
+        yield
+    finally:
+        stale = _verifications.pop()
+        assert not stale, f"stale answers in the query cache: {len(stale)}. The first: {stale[0]}"
+
+
+def _verify(question: Hashable, cached: T, read: Callable[[], T]) -> None:
+    if (fresh := read()) != cached:
+        _verifications[-1].append(f"{question} gave {cached!r}, and the database has {fresh!r}")
+
+
 def _answers(connection: Connection, tables: Tables) -> Optional[dict[Hashable, Any]]:
     found = watch.of(connection)
     if found is None or not (found.sees_one_moment or tables == LOCKED):
@@ -57,6 +81,13 @@ def remembers(connection: Connection, tables: Tables) -> bool:
 
 def once(connection: Connection, tables: Tables, question: Hashable, read: Callable[[], T]) -> T:
     """Returns what `read` answers to `question`, for which it reads only `tables`."""
+    answer = _cached(connection, tables, question, read)
+    if _verifications and remembers(connection, tables):
+        _verify(question, answer, read)
+    return answer
+
+
+def _cached(connection: Connection, tables: Tables, question: Hashable, read: Callable[[], T]) -> T:
     answers = _answers(connection, tables)
     if answers is None:
         return read()
@@ -79,13 +110,31 @@ def once_each(
     and leaves out those for which there is nothing."""
     if not keys or len(keys) > ANSWERS_MAX:
         return read(keys) if keys else {}
-    known: dict[K, Optional[T]] = once(connection, tables, question, dict)
-    if len(known) + len(keys) > ANSWERS_MAX:
-        known.clear()
+    known = _known_keys(connection, tables, question, len(keys))
+    if _verifications and (cached := [key for key in keys if key in known]):
+        _verify(question, _found(known, cached), lambda: _found(read(cached), cached))
     if unread := [key for key in keys if key not in known]:
         found = read(unread)
         known.update((key, found.get(key)) for key in unread)
-    return {key: one for key in keys if (one := known[key]) is not None}
+    return _found(known, keys)
+
+
+def remember_each(connection: Connection, tables: Tables, question: Hashable, written: Mapping[K, Any]) -> None:
+    """Gives `once_each` the answers that the caller has just written; None for a deleted one."""
+    if len(written) <= ANSWERS_MAX:
+        _known_keys(connection, tables, question, len(written)).update(written)
+
+
+def _known_keys(connection: Connection, tables: Tables, question: Hashable, room: int) -> dict[Any, Any]:
+    """Returns the answers to `question` by key, with room for this many more."""
+    known: dict[Any, Any] = _cached(connection, tables, question, dict)
+    if len(known) + room > ANSWERS_MAX:
+        known.clear()
+    return known
+
+
+def _found(answers: Mapping[K, Optional[T]], keys: Collection[K]) -> dict[K, T]:
+    return {key: answer for key in keys if (answer := answers.get(key)) is not None}
 
 
 def is_known_empty(connection: Connection, table: Table) -> bool:
@@ -96,6 +145,14 @@ def is_known_empty(connection: Connection, table: Table) -> bool:
     if found is None or not found.sees_one_moment:
         return False
     if _HAVE_ROWS not in found.answers.get(frozenset({table.name}), ()):
-        for one, has_rows in zip(_OFTEN_EMPTY, direct.rows(connection, _HAVE_ROWS)[0]):
-            found.answers.setdefault(frozenset({one.name}), {})[_HAVE_ROWS] = has_rows
-    return not found.answers[frozenset({table.name})][_HAVE_ROWS]
+        for name, has_rows in _have_rows(connection).items():
+            found.answers.setdefault(frozenset({name}), {})[_HAVE_ROWS] = has_rows
+    has_rows = found.answers[frozenset({table.name})][_HAVE_ROWS]
+    if _verifications:
+        _verify(f"whether {table.name} has rows", has_rows, lambda: _have_rows(connection)[table.name])
+    return not has_rows
+
+
+def _have_rows(connection: Connection) -> dict[str, bool]:
+    (row,) = direct.rows(connection, _HAVE_ROWS)
+    return {table.name: has_rows for table, has_rows in zip(_OFTEN_EMPTY, row)}

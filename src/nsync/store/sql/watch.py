@@ -1,7 +1,7 @@
 """Follows each statement of a transaction that holds the write lock.
 
-So it knows which answers still hold (`query_cache`), and which settings of the planner are in effect
-(`queries.avoiding_plans`). Both end with the transaction, and with the rollback of a savepoint.
+So it knows which answers still hold (`query_cache`), and which settings of the planner are in
+effect (`queries.avoiding_plans`). Both end with the transaction, or the rollback of a savepoint.
 """
 
 from __future__ import annotations
