@@ -73,6 +73,7 @@ def look_up_once(
 
 @lru_cache(maxsize=512)
 def _query(searches: tuple[Search, ...]) -> BoundQuery:
+    # The keys are named without their alias `s`, which a source may use too.
     keys = [f"key{index}" for index in range(len(searches[0].on))]
 
     def spell(sql: KeyedSql) -> str:
