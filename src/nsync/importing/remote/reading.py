@@ -35,7 +35,7 @@ _Listed = tuple[int, str, str, Optional[str], Optional[int]]
 """Holds the number of a dataset in its batch, and the scope, name, GUID and events of a file."""
 
 
-class _Sums(NamedTuple):
+class _FileSums(NamedTuple):
     """Sums up the listed files of a DID."""
 
     files: int = 0
@@ -196,15 +196,17 @@ class SourceReader:
                 raise UnsureAnswer("its files do not agree with the source's count: it changes, or a list is cut")
         return found
 
-    def _listed(self, batch: Sequence[PlannedDid], keep: Callable[[list[_Listed]], object]) -> list[_Sums]:
+    def _listed(self, batch: Sequence[PlannedDid], keep: Callable[[list[_Listed]], object]) -> list[_FileSums]:
         """Hands the files to `keep`, in parts. Returns their sums for each DID."""
         places = {(one.did.scope, one.did.name): index for index, one in enumerate(batch)}
-        sums, some = [_Sums()] * len(batch), list[_Listed]()
+        sums, some = [_FileSums()] * len(batch), list[_Listed]()
         for line in self._calls.files([one.did for one in batch]) if batch else ():
             index, guid = places[line["parent_scope"], line["parent_name"]], line["guid"] and line["guid"].lower()
             some.append((index, line["scope"], line["name"], guid, line["events"]))
             count, size, digest = sums[index]
-            sums[index] = _Sums(count + 1, size + (line["bytes"] or 0), digest + hash((line["scope"], line["name"])))
+            sums[index] = _FileSums(
+                count + 1, size + (line["bytes"] or 0), digest + hash((line["scope"], line["name"]))
+            )
             if len(some) == DIDS_MAX:
                 keep(some)
                 some = []
@@ -310,7 +312,7 @@ def _why_it_waits(one: PlannedDid) -> str:
     return "it is open at the source, and waits until it is closed" if one.row.is_open else ""
 
 
-def _is_sealed(row: SourceRow, sums: _Sums) -> bool:
+def _is_sealed(row: SourceRow, sums: _FileSums) -> bool:
     if row.did_type == FILE:
         return sums.files == 1
     return not row.is_open and row.length == sums.files and (row.bytes or 0) == sums.bytes
