@@ -183,7 +183,7 @@ def test_rows_that_a_snapshot_cannot_write_are_left_to_the_next_retry(members):
             cms.bridge._applier.apply_one(tx, atlas.now_ms)
 
     retry_conflicts(apply_in_snapshot)
-    assert list(cms.parked().values()) == [materialise.IN_USE]
+    assert list(cms.parked().values()) == [materialise.IN_USE.text]
     cms.bridge.retry_parked(cms.now_ms)
     assert value(cms, FILES[0], "project") == "theirs" and cms.parked() == {}
 
