@@ -35,7 +35,7 @@ LIMITS = (
     "bytes",
     "segments",
 )
-"""Holds the limits that are counted. docs/operator/monitoring.md says what each one means."""
+"""The limits that are counted. docs/operator/monitoring.md says what each one means."""
 
 REFUSED_SEGMENTS = Counter("nsync_refused_segments", "Segments that were refused", ["sender"])
 LIMIT_HITS = Counter("nsync_limit_hits", "Connections and requests that were refused because of a limit", ["limit"])
@@ -54,11 +54,11 @@ class FoundByChecks(Collector):
         self.problems: Mapping[str, int] = {}
         self.notes: Mapping[str, int] = {}
         self.collections: Mapping[tuple[str, str], int] = {}
-        """Says how many public collections there are, by state and cause."""
+        """How many public collections there are, by state and cause."""
         self.datasets: Mapping[tuple[str, str], int] = {}
-        """Says how many public datasets there are, by home and number of copies."""
+        """How many public datasets there are, by home and number of copies."""
         self.rarest: Mapping[tuple[str], int] = {}
-        """Holds the copies of the first own datasets that have too few."""
+        """The copies of the first own datasets that have too few."""
         self.source_ages: Mapping[tuple[str], int] = {}
         """Says in seconds how old the data of each imported Rucio are."""
 

@@ -37,9 +37,9 @@ from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Transaction
 
 PULL_BYTES = 8 << 20
-"""Says how many bytes one step of `pull` copies at most."""
+"""How many bytes one step of `pull` copies at most."""
 PAGE_DIDS = 1000
-"""Says how many DIDs are read at once."""
+"""How many DIDs are read at once."""
 
 Name = Union[str, Did]
 """Stands for a DID, or its text "scope:name"."""
@@ -50,10 +50,10 @@ class Namespace:
 
     def __init__(self, log: PeerLog, key: Optional[SigningKey] = None, moment: Optional[Transaction] = None) -> None:
         self.log = log
-        """Holds the logs in this database, as peers read and extend them."""
+        """The logs in this database, as peers read and extend them."""
         self._key = key
         self._moment = moment
-        """Holds the transaction that answers all questions from one snapshot. If it is None, each
+        """The transaction that answers all questions from one snapshot. If it is None, each
         question has a transaction of its own."""
         self._opened = ExitStack()
 
@@ -119,7 +119,7 @@ class Namespace:
         me = me.with_key(self._key.public)
         if me is None or me.is_closed:
             raise ConfigError("nothing can be published with a revoked key: open the database with the newest one")
-        ops = [encode_grant(one) if isinstance(one, Grant) else encode_op([one]) for one in said]
+        ops = [encode_grant(grant) if isinstance(grant, Grant) else encode_op([grant]) for grant in said]
         with writing(self.log.engine) as connection:
             tx = Transaction(connection, self.log.charter)
             return tx.name_of(tx.publish(ops, me.author, self._key.sign, _now_ms()))

@@ -152,9 +152,9 @@ class EgressProxy(NamedTuple):
     """
 
     url: Optional[str] = None
-    """Holds the address of the proxy, perhaps with a user and a password; None for no proxy."""
+    """The address of the proxy, perhaps with a user and a password; None for no proxy."""
     direct: tuple[str, ...] = ()
-    """Holds the hosts that are called without it. A name stands for all names below it too."""
+    """The hosts that are called without it. A name stands for all names below it too."""
 
     def for_url(self, url: str) -> Optional[str]:
         """Returns the proxy through which `url` is called; None if it is called directly. Without

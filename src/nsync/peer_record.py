@@ -14,32 +14,32 @@ class PeerRecord(NamedTuple):
 
     name: str
     written_ms: int = 0
-    """Says when this record was written."""
+    """When this record was written."""
     contact_ms: Optional[int] = None
-    """Says when the peer last answered."""
+    """When the peer last answered."""
     round_trip_ms: Optional[int] = None
     offset_ms: Optional[int] = None
-    """Says how far the peer's clock is ahead of the local one; negative if it is behind."""
+    """How far the peer's clock is ahead of the local one; negative if it is behind."""
     heads: Optional[tuple[Head, ...]] = None
-    """Holds the ends of its logs, as the peer last reported them; None if it never did."""
+    """The ends of its logs, as the peer last reported them; None if it never did."""
     heads_ms: Optional[int] = None
-    """Says when the peer reported its heads."""
+    """When the peer reported its heads."""
     bytes_in: int = 0
     bytes_out: int = 0
     failures: int = 0
-    """Says how many attempts have failed in a row."""
+    """How many attempts have failed in a row."""
     since_ms: Optional[int] = None
-    """Says when the first of these attempts failed."""
+    """When the first of these attempts failed."""
     next_try_ms: Optional[int] = None
-    """Says when the peer is tried again, if the last attempt failed."""
+    """When the peer is tried again, if the last attempt failed."""
     reason: str = ""
-    """Says why the last attempt failed; empty for a healthy peer."""
+    """Why the last attempt failed; empty for a healthy peer."""
     unreached: str = ""
-    """Says why the peer cannot reach this instance, as it reported in its last answer; empty if it
+    """Why the peer cannot reach this instance, as it reported in its last answer; empty if it
     can."""
     version: Optional[str] = None
-    """Holds the release of nsync that the peer reported in its last answer. It is empty if it
+    """The release of nsync that the peer reported in its last answer. It is empty if it
     reported none, which means 0.2.0; None if it never answered."""
     compared: Optional[PeerWord] = None
-    """Says what the peer reported of its comparisons in its last answer; None if it reported
+    """What the peer reported of its comparisons in its last answer; None if it reported
     nothing."""

@@ -49,11 +49,11 @@ def approve(
 
 def _print_waiting(known: KnownDocuments, waiting: Sequence[Asked], json_: bool) -> None:
     if json_:
-        as_json([{**one.entry, "url": one.url, "proposal": one.proposal} for one in waiting])
+        as_json([{**request.entry, "url": request.url, "proposal": request.proposal} for request in waiting])
         return
-    for one in waiting:
-        which = f"proposal {one.proposal}" if one.prefixes else f"root keys {', '.join(one.entry['roots'])}"
-        click.echo(f"{one}; {which}")
+    for request in waiting:
+        which = f"proposal {request.proposal}" if request.prefixes else f"root keys {', '.join(request.entry['roots'])}"
+        click.echo(f"{request}; {which}")
     for proposal in amendments.open_proposals(known):
         click.echo("; ".join(proposal.missing))
     if not waiting:

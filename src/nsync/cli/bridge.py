@@ -41,7 +41,7 @@ def install(dry_run: bool, drop: tuple[str, ...], json_: bool) -> None:
     if dry_run:
         _print_sql(library.installation.install_sql(), json_)
         return
-    done = library.installation.install([one.lower() for one in drop])
+    done = library.installation.install([key.lower() for key in drop])
     if json_:
         as_json({"database": done.database, "tables_with_new_triggers": done.tables_with_new_triggers})
     else:

@@ -79,9 +79,9 @@ charter.add_command(put_out)
 def show_charter(json_: bool) -> None:
     """Show the members, their instances and keys, and what waits for signatures."""
     current, known = library.stored.in_effect()
-    waiting = [one for one in known.proposals if known.is_of_own_line(one.document)]
+    waiting = [proposal for proposal in known.proposals if known.is_of_own_line(proposal.document)]
     if json_:
-        proposals = [{"document": one.document.plain(), "missing": list(one.missing)} for one in waiting]
+        proposals = [{"document": proposal.document.plain(), "missing": list(proposal.missing)} for proposal in waiting]
         as_json({**_content(current, known), "anchor": known.charter_chain()[-1].hex(), "proposals": proposals})
         return
     click.echo(f"federation {current.name!r}, version {current.version}, id {current.federation.hex()}")
@@ -115,27 +115,33 @@ def _content(current: Charter, known: KnownDocuments) -> dict[str, Any]:
         "federation": current.federation.hex(),
         "organisations": [
             {
-                "name": one.name,
-                "roots": sorted(root.hex() for root in one.roots),
-                "threshold": one.threshold,
-                "scopes": list(one.scopes),
-                "dois": list(one.dois),
-                "has_left": one.has_left,
-                "on_other_line": known.member(one.name) is None,
-                "instances": [_instance(member) for member in one.instances],
+                "name": organisation.name,
+                "roots": sorted(root.hex() for root in organisation.roots),
+                "threshold": organisation.threshold,
+                "scopes": list(organisation.scopes),
+                "dois": list(organisation.dois),
+                "has_left": organisation.has_left,
+                "on_other_line": known.member(organisation.name) is None,
+                "instances": [_instance(member) for member in organisation.instances],
             }
-            for one in current.organisations
+            for organisation in current.organisations
         ],
     }
 
 
-def _instance(one: Instance) -> dict[str, Any]:
+def _instance(instance: Instance) -> dict[str, Any]:
     keys = [
         {
             "key": key.key.hex(),
             "author": key.author.hex(),
             "ends": None if key.ends is None else amendments.ends_json(key.ends),
         }
-        for key in one.keys
+        for key in instance.keys
     ]
-    return {"name": one.name, "url": one.url, "tls": [pin.hex() for pin in one.tls], "rucio": one.rucio, "keys": keys}
+    return {
+        "name": instance.name,
+        "url": instance.url,
+        "tls": [pin.hex() for pin in instance.tls],
+        "rucio": instance.rucio,
+        "keys": keys,
+    }

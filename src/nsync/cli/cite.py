@@ -47,18 +47,23 @@ def cite(wanted: tuple[str, ...], form: str, url: Optional[str], json_: bool) ->
     Exit codes: 0 done, 1 failed, 2 wrong usage.
     """
     with client.Reader(url) as reader:
-        citations = {one.did: one for what in wanted for one in client.cite(what, reader)}.values()
-    for one in citations:
-        if one.is_suspended:
-            warn(f"{one.did} is SUSPENDED: its publisher has withdrawn it")
-        if one.missing:
-            warn(f"{one.did} has no {', '.join(one.missing)}; only its curator can add that")
+        citations = {citation.did: citation for what in wanted for citation in client.cite(what, reader)}.values()
+    for citation in citations:
+        if citation.is_suspended:
+            warn(f"{citation.did} is SUSPENDED: its publisher has withdrawn it")
+        if citation.missing:
+            warn(f"{citation.did} has no {', '.join(citation.missing)}; only its curator can add that")
     if json_:
         as_json({"citations": list(map(_all_formats, citations))})
     else:
         click.echo(("\n\n" if form == "bibtex" else "\n").join(map(FORMATS[form], citations)))
 
 
-def _all_formats(one: Citation) -> dict[str, Any]:
-    said = {"did": one.did, "doi": one.doi or None, "is_suspended": one.is_suspended, "missing": one.missing}
-    return {**said, "text": as_text(one), "bibtex": as_bibtex(one), "datacite": as_datacite(one)}
+def _all_formats(citation: Citation) -> dict[str, Any]:
+    said = {
+        "did": citation.did,
+        "doi": citation.doi or None,
+        "is_suspended": citation.is_suspended,
+        "missing": citation.missing,
+    }
+    return {**said, "text": as_text(citation), "bibtex": as_bibtex(citation), "datacite": as_datacite(citation)}

@@ -52,7 +52,7 @@ def list_(all_: bool, json_: bool) -> None:
     with library.conflicts.unresolved() as found:
         if json_:
             facts = map(library.conflicts.fact_json, found.facts())
-            stream_json({"conflicts": [one.as_json() for one in found.conflicts]}, "parked", facts)
+            stream_json({"conflicts": [conflict.as_json() for conflict in found.conflicts]}, "parked", facts)
         else:
             _print_list(found, all_)
     if found:
@@ -78,8 +78,8 @@ def show(what: str, json_: bool) -> None:
     with library.conflicts.unresolved(what) as found:
         warn(found.unknown_name())
         if json_:
-            batches = {name: one._asdict() for name, one in found.batch_reports().items()}
-            conflicts = [one.as_json() for one in found.conflicts]
+            batches = {name: batch._asdict() for name, batch in found.batch_reports().items()}
+            conflicts = [conflict.as_json() for conflict in found.conflicts]
             stream_json({"conflicts": conflicts, "batches": batches}, "parked", found.details())
         elif found:
             _print_details(found)
@@ -122,8 +122,8 @@ def accept(batch: str, partial: bool, dry_run: bool, yes: bool, json_: bool) -> 
     if not json_:
         name = Batch(batch, BatchKind.PARTIAL).name
         click.echo(f"{found.written} facts of {batch} are written, {len(found.rest)} stay parked as '{name}':")
-        causes = [one for one in found.rest if one.is_cause]
-        _print_parked(sorted(causes, key=lambda one: one.reason), all_=False)
+        causes = [parked_fact for parked_fact in found.rest if parked_fact.is_cause]
+        _print_parked(sorted(causes, key=lambda parked_fact: parked_fact.reason), all_=False)
         _print_waiting(len(found.rest) - len(causes))
     if not dry_run:
         question.confirm(f"Write the other facts of {batch}?")
@@ -178,9 +178,9 @@ def _print_list(found: Unresolved, all_: bool) -> None:
         _print_parked(found.waiting_by_reason(), all_)
     else:
         _print_waiting(found.waiting)
-    for batch, its in groupby(found.kept(), key=lambda one: one.batch):
+    for batch, batch_facts in groupby(found.kept(), key=lambda parked_fact: parked_fact.batch):
         click.echo(f"kept: with changeset {batch}")
-        _print_first((one.reason for one in its), all_)
+        _print_first((parked_fact.reason for parked_fact in batch_facts), all_)
     if found.has_unwritten:
         click.echo(
             "'nsync conflict show BATCH' shows details, and 'nsync conflict accept BATCH --partial' writes the"
@@ -189,9 +189,9 @@ def _print_list(found: Unresolved, all_: bool) -> None:
 
 
 def _print_details(found: Unresolved) -> None:
-    for one in found.conflicts:
-        _print_rule(one, found.instance)
-        click.echo(f"  {_conflict_text(one)}\n    stamps: {one.conflict.stamps}")
+    for conflict in found.conflicts:
+        _print_rule(conflict, found.instance)
+        click.echo(f"  {_conflict_text(conflict)}\n    stamps: {conflict.conflict.stamps}")
     for fact in found.details(DETAILS_MAX):
         click.echo(f"{fact['fact']}: parked with {fact['batch']} since {fact['since']}")
         click.echo(f"  {fact['reason']}\n  in Rucio: {fact['here']}")
@@ -205,30 +205,30 @@ def _print_details(found: Unresolved) -> None:
 def _print_conflicts(found: Unresolved, all_: bool) -> None:
     """Prints the conflicts by who must act and by merge rule, those of this instance first."""
 
-    def group(one: OpenConflict) -> tuple[object, ...]:
-        return (found.instance not in one.who, one.who, one.conflict.rule)
+    def group(conflict: OpenConflict) -> tuple[object, ...]:
+        return (found.instance not in conflict.who, conflict.who, conflict.conflict.rule)
 
     for _, grouped in groupby(sorted(found.conflicts, key=group), key=group):
-        its = list(grouped)
-        _print_rule(its[0], found.instance)
-        _print_first(map(_conflict_text, its), all_)
+        alike = list(grouped)
+        _print_rule(alike[0], found.instance)
+        _print_first(map(_conflict_text, alike), all_)
 
 
-def _print_rule(one: OpenConflict, me: str) -> None:
-    who = " or ".join(f"{name} (this instance)" if name == me else name for name in one.who)
-    click.echo(f"conflict: {one.conflict.rule}\n  who must act: {who or 'nobody; those who could have left'}")
+def _print_rule(conflict: OpenConflict, me: str) -> None:
+    who = " or ".join(f"{name} (this instance)" if name == me else name for name in conflict.who)
+    click.echo(f"conflict: {conflict.conflict.rule}\n  who must act: {who or 'nobody; those who could have left'}")
 
 
-def _conflict_text(one: OpenConflict) -> str:
-    found = one.conflict
-    return f"{one.key}\n    in effect:  {found.winner}\n    overruled:  {found.loser}\n    to resolve: {found.resolve}"
+def _conflict_text(conflict: OpenConflict) -> str:
+    found = conflict.conflict
+    return f"{conflict.key}\n    in effect:  {found.winner}\n    overruled:  {found.loser}\n    to resolve: {found.resolve}"
 
 
 def _print_parked(facts: Iterable[ParkedFact], all_: bool) -> None:
     """Prints each reason once, with its facts. `facts` are in the order of their reasons."""
-    for reason, its in groupby(facts, key=lambda one: one.reason):
+    for reason, alike in groupby(facts, key=lambda parked_fact: parked_fact.reason):
         click.echo(f"parked: {reason}")
-        _print_first((f"{one.fact}, with changeset {one.batch}" for one in its), all_)
+        _print_first((f"{parked_fact.fact}, with changeset {parked_fact.batch}" for parked_fact in alike), all_)
 
 
 def _print_first(texts: Iterator[str], all_: bool) -> None:

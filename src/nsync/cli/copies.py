@@ -75,9 +75,9 @@ def copies(
 
 def _print(found: CopyList, totals: CopyTotals, only_sums: bool) -> None:
     texts = CopyLines(found.settings, found.now_ms, found.doubts.of_all)
-    for one in found.datasets():
-        totals.add(one)
-        _write([] if only_sums else texts.of_dataset(one))
+    for listed in found.datasets():
+        totals.add(listed)
+        _write([] if only_sums else texts.of_dataset(listed))
     for container in found.containers():
         totals.add_container(container)
         _write(texts.of_container(container))
@@ -94,9 +94,9 @@ def _print_json(found: CopyList, totals: CopyTotals, only_sums: bool) -> None:
     rest: dict[str, Any] = {}
 
     def rows() -> Iterator[dict[str, Any]]:
-        for one in found.datasets():
-            totals.add(one)
-            yield from [] if only_sums else [_dataset_json(one)]
+        for listed in found.datasets():
+            totals.add(listed)
+            yield from [] if only_sums else [_dataset_json(listed)]
         containers = list(found.containers())
         for container in containers:
             totals.add_container(container)
@@ -111,24 +111,24 @@ def _print_json(found: CopyList, totals: CopyTotals, only_sums: bool) -> None:
 
 
 def _dataset_json(listed: ListedCopies) -> dict[str, Any]:
-    one = listed.dataset
+    dataset = listed.dataset
     return {
-        **{"scope": one.did.scope, "name": one.did.name, "home": one.home},
-        **{name: getattr(one, name) if one.counted_ms else None for name in ("files", "bytes", "copies")},
+        **{"scope": dataset.did.scope, "name": dataset.did.name, "home": dataset.home},
+        **{name: getattr(dataset, name) if dataset.counted_ms else None for name in ("files", "bytes", "copies")},
         **_doubt_json(listed.doubt),
         "holders": [
-            {**holders.holder_of(its, one.files).as_json(), "rses": list(map(_rse_json, its.rses))}
-            for its in one.holdings
+            {**holders.holder_of(holding, dataset.files).as_json(), "rses": list(map(_rse_json, holding.rses))}
+            for holding in dataset.holdings
         ],
         "reports": [
             {
-                "by": its.by,
-                "checked": holders.iso_time(its.checked_ms),
-                "rse": its.rse,
-                "scope": its.scope,
-                "name": its.name,
+                "by": report.by,
+                "checked": holders.iso_time(report.checked_ms),
+                "rse": report.rse,
+                "scope": report.scope,
+                "name": report.name,
             }
-            for its in one.reports
+            for report in dataset.reports
         ],
     }
 
@@ -140,19 +140,19 @@ def _rse_json(at: RseHolding) -> dict[str, Any]:
         "files": at.check.files,
         "bad_files": at.check.bad_files,
         "bad": [
-            {name: getattr(one, name) for name in ("scope", "name", "finding", "declared")} for one in at.check.bad
+            {name: getattr(file, name) for name in ("scope", "name", "finding", "declared")} for file in at.check.bad
         ],
     }
     said = {"instance": at.instance, "rse": at.rse, "tape": at.is_tape, "files": at.files, "ungranted": at.ungranted}
     return {**said, "check": check}
 
 
-def _container_json(one: ContainerCopies) -> dict[str, Any]:
+def _container_json(container: ContainerCopies) -> dict[str, Any]:
     return {
-        **{"scope": one.did.scope, "name": one.did.name},
-        **{name: getattr(one.held, name) for name in ("datasets", "files", "bytes", "copies")},
-        **_doubt_json(one.doubt),
-        "holders": [its.as_json() for its in one.held.holders],
+        **{"scope": container.did.scope, "name": container.did.name},
+        **{name: getattr(container.held, name) for name in ("datasets", "files", "bytes", "copies")},
+        **_doubt_json(container.doubt),
+        "holders": [holder.as_json() for holder in container.held.holders],
     }
 
 
@@ -171,9 +171,9 @@ if TYPE_CHECKING:
 NAMED_MAX = 3
 """Limits the bad files that are named for one RSE. `--json` has more."""
 PART_CHARS_MIN = 16
-"""Holds the width of the column that says how much a holder has. It is wider for large datasets."""
+"""The width of the column that says how much a holder has. It is wider for large datasets."""
 BAR_CHARS = 24
-"""Says how long the bar of all datasets is."""
+"""How long the bar of all datasets is."""
 
 
 class CopyLines:
@@ -181,38 +181,42 @@ class CopyLines:
 
     def __init__(self, settings: PublicSettings, now_ms: int, of_all: Optional[Doubt]) -> None:
         self._me, self._now_ms, self._of_all = settings.me.name, now_ms, of_all
-        self._width = max(len(one.name) for one in settings.charter.organisations)
+        self._width = max(len(organisation.name) for organisation in settings.charter.organisations)
 
     def of_dataset(self, listed: ListedCopies) -> list[str]:
         """Returns a line for the dataset, and those of its holders."""
-        one, doubt = listed
-        if doubt is not None and not one.counted_ms:
-            return [f"{one.did}  not settled: {doubt.text}", ""]
-        lines = self._head(f"{one.did}", one.copies if one.files else None, _amount(one.files, one.bytes), doubt)
-        for holding in one.holdings:
-            holder = holders.holder_of(holding, one.files)
-            part = "all files" if holder.is_whole else f"{holder.files} of {counted(one.files, 'file')}"
+        dataset, doubt = listed
+        if doubt is not None and not dataset.counted_ms:
+            return [f"{dataset.did}  not settled: {doubt.text}", ""]
+        lines = self._head(
+            f"{dataset.did}", dataset.copies if dataset.files else None, _amount(dataset.files, dataset.bytes), doubt
+        )
+        for holding in dataset.holdings:
+            holder = holders.holder_of(holding, dataset.files)
+            part = "all files" if holder.is_whole else f"{holder.files} of {counted(dataset.files, 'file')}"
             rses = ", ".join(_name(at, holder.organisation) for at in holding.rses)
-            lines.append(f"{self._holder(holder, part, one.files, 'file')}  {rses}")
+            lines.append(f"{self._holder(holder, part, dataset.files, 'file')}  {rses}")
             lines += [
                 f"    {_name(at, holder.organisation)}: {text}"
                 for at in holding.rses
-                for text in self._at(at, one.files)
+                for text in self._at(at, dataset.files)
             ]
         lines += [
-            f"  {its.by} found {its.scope}:{its.name} bad at {its.rse} here; run 'nsync verify'"
-            for its in one.reports[:NAMED_MAX]
+            f"  {report.by} found {report.scope}:{report.name} bad at {report.rse} here; run 'nsync verify'"
+            for report in dataset.reports[:NAMED_MAX]
         ]
-        more = len(one.reports) - NAMED_MAX
+        more = len(dataset.reports) - NAMED_MAX
         if more > 0:
             lines.append(f"  and {more} more such reports")
         return [*lines, ""]
 
-    def of_container(self, one: ContainerCopies) -> list[str]:
+    def of_container(self, container: ContainerCopies) -> list[str]:
         """Returns a line for all datasets of a container together, and one for each holder."""
-        held = one.held
+        held = container.held
         amount = f"{counted(held.datasets, 'dataset')}, {size(held.bytes)}" if held.datasets else "no counted files"
-        lines = self._head(f"all of the container {one.did}", held.copies if held.files else None, amount, one.doubt)
+        lines = self._head(
+            f"all of the container {container.did}", held.copies if held.files else None, amount, container.doubt
+        )
         for holder in held.holders:
             part = "all datasets" if holder.is_whole else f"{holder.datasets} of {counted(held.datasets, 'dataset')}"
             notes = []
@@ -230,19 +234,19 @@ class CopyLines:
         first = f"{name}  not settled, last count: {said}"
         return [first] if doubt == self._of_all else [first, f"  {doubt.text}"]
 
-    def _holder(self, one: CopyHolder, part: str, count: int, unit: str) -> str:
+    def _holder(self, holder: CopyHolder, part: str, count: int, unit: str) -> str:
         """Returns the columns of a holder that has a `part` of `count` files or datasets."""
         width = max(PART_CHARS_MIN, len(f"{count} of {counted(count, unit)}"))
-        medium = "-" if not one.files else "disk+tape" if one.medium == MIXED else one.medium
-        checked = "-" if not one.files else "never checked"
-        if one.checked_ms is not None:
-            checked = f"checked {age((self._now_ms - one.checked_ms) // 1000)} ago"
-        return f"  {one.organisation:{self._width}}  {part:{width}}  {medium:9}  {checked:21}"
+        medium = "-" if not holder.files else "disk+tape" if holder.medium == MIXED else holder.medium
+        checked = "-" if not holder.files else "never checked"
+        if holder.checked_ms is not None:
+            checked = f"checked {age((self._now_ms - holder.checked_ms) // 1000)} ago"
+        return f"  {holder.organisation:{self._width}}  {part:{width}}  {medium:9}  {checked:21}"
 
     def _at(self, at: RseHolding, files: int) -> Iterator[str]:
         """Yields what is wrong at one RSE."""
         if at.check is not None and (count := holders.bad_files(at, files)):
-            named = [f"{one.scope}:{one.name} ({one.finding})" for one in at.check.bad[:NAMED_MAX]]
+            named = [f"{file.scope}:{file.name} ({file.finding})" for file in at.check.bad[:NAMED_MAX]]
             more = f" and {rest} more" if (rest := at.check.bad_files - len(named)) > 0 else ""
             declared = at.check.bad_files - at.check.undeclared
             yield f"{counted(count, 'bad file')}; its last check found {', '.join(named)}{more}"
@@ -263,7 +267,7 @@ class CopyTotals:
 
     def __init__(self, settings: PublicSettings, may_lack: Optional[str]) -> None:
         self.may_lack = may_lack
-        """Says why the list may lack datasets."""
+        """Why the list may lack datasets."""
         self._settings = settings
         self._datasets, self._bytes = Counter[int](), Counter[int]()
         self._empty = self._too_few = self._open_containers = 0
@@ -277,26 +281,31 @@ class CopyTotals:
 
     def add(self, listed: ListedCopies) -> None:
         """Adds a dataset."""
-        one, doubt = listed
+        dataset, doubt = listed
         if doubt is not None:
             self._doubts[doubt.code] += 1
             self._old = doubt.text if doubt.code == "old" else self._old
-        elif not one.files:
+        elif not dataset.files:
             self._empty += 1
         else:
-            self._datasets[one.copies] += 1
-            self._bytes[one.copies] += one.bytes
-            self._too_few += one.home == self._settings.me.organisation and one.copies < self._settings.copies_min
+            self._datasets[dataset.copies] += 1
+            self._bytes[dataset.copies] += dataset.bytes
+            self._too_few += (
+                dataset.home == self._settings.me.organisation and dataset.copies < self._settings.copies_min
+            )
 
-    def add_container(self, one: ContainerCopies) -> None:
+    def add_container(self, container: ContainerCopies) -> None:
         """Notes whether a container is settled. Its datasets are added by themselves."""
-        self._open_containers += one.doubt is not None
+        self._open_containers += container.doubt is not None
 
     def lines(self) -> list[str]:
         """Returns the sums, with a bar for each number of copies."""
         unsettled = sum(self._doubts.values())
         total = sum(self._datasets.values()) + self._empty + unsettled
-        rows = [(copies_of(one), self._datasets[one], size(self._bytes[one])) for one in sorted(self._datasets)]
+        rows = [
+            (copies_of(dataset), self._datasets[dataset], size(self._bytes[dataset]))
+            for dataset in sorted(self._datasets)
+        ]
         rows += [("no files", self._empty, ""), ("not settled", unsettled, "")]
         lines = [counted(total, "public dataset") if total else "no public dataset is listed"]
         for name, count, amount in (row for row in rows if row[1]):
@@ -314,8 +323,8 @@ class CopyTotals:
         return {
             "settled": self.is_settled,
             "by_copies": [
-                {"copies": one, "datasets": self._datasets[one], "bytes": self._bytes[one]}
-                for one in sorted(self._datasets)
+                {"copies": dataset, "datasets": self._datasets[dataset], "bytes": self._bytes[dataset]}
+                for dataset in sorted(self._datasets)
             ],
             "empty": self._empty,
             "unsettled": dict(self._doubts),

@@ -93,7 +93,7 @@ def _print_withdrawn(did: str, result: Withdrawn) -> None:
         click.echo("some of its content stays shared: it is in a shared scope, or in other open data")
     if did in map(str, result.open_here):
         click.echo(f"the open-data listing of this Rucio still shows it: make {did} SUSPENDED")
-    if holders := ", ".join(one for one in map(str, result.open_here) if one != did):
+    if holders := ", ".join(open_did for open_did in map(str, result.open_here) if open_did != did):
         click.echo(f"the open-data listing of this Rucio still shows it, through {holders}: suspend that, or detach it")
 
 
@@ -129,12 +129,12 @@ def kept(did: Optional[str], json_: bool) -> None:
     last: set[bool] = set()
 
     def listed() -> Iterator[KeptFile]:
-        for one in library.listings.kept_files(None if did is None else param_types.did_named(did), Terminal()):
-            last.add(one.may_be_last)
-            yield one
+        for file in library.listings.kept_files(None if did is None else param_types.did_named(did), Terminal()):
+            last.add(file.may_be_last)
+            yield file
 
     if json_:
-        stream_json({"instance": instance}, "kept", (one._asdict() for one in listed()))
+        stream_json({"instance": instance}, "kept", (file._asdict() for file in listed()))
     else:
         _print_kept(listed())
     if not last and not json_:
@@ -148,10 +148,10 @@ def _print_kept(found: Iterable[KeptFile]) -> None:
         found, attrgetter("rule", "account", "rule_did", "dataset")
     ):
         click.echo(f"rule {rule} of {account}, made for {rule_did}, keeps in {dataset}:")
-        for one in files:
-            why = f"taken out of {one.taken_from} by changeset {one.changeset} at {time_of(Stamp(one.since_ms, 0))}"
-            warning = "  MAY BE THE LAST COPY" if one.may_be_last else ""
-            click.echo(f"  {one.did}  at {', '.join(one.rses) or 'no RSE'}  {why}{warning}")
+        for file in files:
+            why = f"taken out of {file.taken_from} by changeset {file.changeset} at {time_of(Stamp(file.since_ms, 0))}"
+            warning = "  MAY BE THE LAST COPY" if file.may_be_last else ""
+            click.echo(f"  {file.did}  at {', '.join(file.rses) or 'no RSE'}  {why}{warning}")
 
 
 @click.command(short_help="Release kept copies.", epilog=examples("nsync did release atlas.open:run1"))
@@ -218,12 +218,12 @@ def list_(
     instance = library.listings.instance_name()
     found = library.listings.dids(DidFilter(home, scope, STATES.get(state or ""), here, all_, doi), Terminal())
     if json_:
-        stream_json({"instance": instance}, "dids", ({**one._asdict(), "did": str(one.did)} for one in found))
+        stream_json({"instance": instance}, "dids", ({**listed._asdict(), "did": str(listed.did)} for listed in found))
         return
-    for one in found:
-        cause = f" ({one.cause})" if one.here == INCOMPLETE else ""
-        state = SUSPENDED if one.opendata == SUSPENDED else (one.opendata or "shared").lower()
-        click.echo(f"{one.did}  {one.type.lower()}  {state}  {one.origin}  {one.here}{cause}")
+    for listed in found:
+        cause = f" ({listed.cause})" if listed.here == INCOMPLETE else ""
+        state = SUSPENDED if listed.opendata == SUSPENDED else (listed.opendata or "shared").lower()
+        click.echo(f"{listed.did}  {listed.type.lower()}  {state}  {listed.origin}  {listed.here}{cause}")
 
 
 @click.command(short_help="List what cannot be shared, and why.", epilog=examples("nsync did withheld"))
@@ -240,11 +240,13 @@ def withheld(json_: bool) -> None:
     instance, rest = library.listings.instance_name(), library.listings.withheld_values()
     first = list(islice(rest, 1))
     if json_:
-        stream_json({"instance": instance}, "withheld", (one.as_json() for one in chain(first, rest)))
+        stream_json(
+            {"instance": instance}, "withheld", (withheld_value.as_json() for withheld_value in chain(first, rest))
+        )
     elif not first:
         click.echo("nothing is withheld")
     else:
-        for one in chain(first, rest):
-            click.echo(f"{one}\n  to do: {one.fix}")
+        for withheld_value in chain(first, rest):
+            click.echo(f"{withheld_value}\n  to do: {withheld_value.fix}")
     if first:
         raise SystemExit(exit_codes.ATTENTION)

@@ -81,7 +81,7 @@ def _json(findings: Differences, repaired: Optional[RepairResult]) -> dict[str, 
     found: dict[str, object] = {
         "compared": findings.compared,
         "counts": findings.counts,
-        "differences": [_as_object(one) for one in findings.listed],
+        "differences": [_as_object(difference) for difference in findings.listed],
     }
     if repaired is not None:
         left = [{"about": str(fact), "reason": reason} for fact, reason in repaired.left.items()]
@@ -89,16 +89,16 @@ def _json(findings: Differences, repaired: Optional[RepairResult]) -> dict[str, 
     return found
 
 
-def _as_object(one: Difference) -> dict[str, object]:
+def _as_object(difference: Difference) -> dict[str, object]:
     return {
-        "about": str(one.fact),
-        "what": one.what,
-        "field": one.field or None,
-        "catalogue": _plain(one.catalogue),
-        "row": _plain(one.row),
-        "standing": one.standing,
-        "owner": one.owner,
-        "resolve": one.resolve,
+        "about": str(difference.fact),
+        "what": difference.what,
+        "field": difference.field or None,
+        "catalogue": _plain(difference.catalogue),
+        "row": _plain(difference.row),
+        "standing": difference.standing,
+        "owner": difference.owner,
+        "resolve": difference.resolve,
     }
 
 
@@ -112,8 +112,8 @@ def _plain(value: Any) -> Any:
 
 
 def _print(findings: Differences, repaired: Optional[RepairResult]) -> None:
-    for one in findings.listed:
-        click.echo("\n".join(_lines(one)))
+    for difference in findings.listed:
+        click.echo("\n".join(_lines(difference)))
     rest = sum(count for standing, count in findings.counts.items() if standing != "parked") - len(findings.listed)
     if rest:
         click.echo(f"and {rest} more (--all lists all)")
@@ -123,14 +123,14 @@ def _print(findings: Differences, repaired: Optional[RepairResult]) -> None:
         click.echo("\n".join(_repair_lines(repaired)))
 
 
-def _lines(one: Difference) -> Iterable[str]:
-    field = f" {one.field}" if one.field else ""
-    what = "extra row" if one.what == "row too much" else one.what  # JSON keeps the released value
-    yield f"{one.fact}:{field} {what} ({one.standing}; {one.owner} decides)"
-    if one.field:
-        yield f"  catalogue: {_text(one.catalogue)}"
-        yield f"  row:       {_text(one.row)}"
-    yield f"  to resolve: {one.resolve}"
+def _lines(difference: Difference) -> Iterable[str]:
+    field = f" {difference.field}" if difference.field else ""
+    what = "extra row" if difference.what == "row too much" else difference.what  # JSON keeps the released value
+    yield f"{difference.fact}:{field} {what} ({difference.standing}; {difference.owner} decides)"
+    if difference.field:
+        yield f"  catalogue: {_text(difference.catalogue)}"
+        yield f"  row:       {_text(difference.row)}"
+    yield f"  to resolve: {difference.resolve}"
 
 
 def _text(value: Any) -> str:

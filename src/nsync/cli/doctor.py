@@ -30,13 +30,13 @@ def doctor(segments: bool, json_: bool) -> None:
     """
     found = library.doctor.report(_progress() if segments else None)
     if json_:
-        as_json([one.as_json() for one in found])
+        as_json([result.as_json() for result in found])
     else:
-        for one in found:
-            mark = "ok" if one.problem is None else "note" if one.is_note else "PROBLEM"
-            text = one.problem or (one.release and f"release {one.release}")
-            click.echo(f"{mark:8}{one.check}{f': {text}' if text else ''}")
-    if any(one.needs_attention for one in found):
+        for result in found:
+            mark = "ok" if result.problem is None else "note" if result.is_note else "PROBLEM"
+            text = result.problem or (result.release and f"release {result.release}")
+            click.echo(f"{mark:8}{result.check}{f': {text}' if text else ''}")
+    if any(result.needs_attention for result in found):
         raise SystemExit(exit_codes.ATTENTION)
 
 

@@ -25,7 +25,7 @@ SCHEMES = {
     "file": ("file",),
     "nsync": (),
 }
-"""Holds the choices of --scheme, with the schemes of the addresses that each stands for."""
+"""The choices of --scheme, with the schemes of the addresses that each stands for."""
 
 
 @click.command(
@@ -72,12 +72,12 @@ def files(
     with Reader(url) as reader:
         if "file" in schemes and reader.is_anonymous:
             fail("--scheme file needs an account: only your own instance may name your files", exit_codes.USAGE)
-        records = list({did_of(one): one for what in data for one in reader.records(what)}.values())
+        records = list({did_of(record): record for what in data for record in reader.records(what)}.values())
         for record in records:
             check_suspension(record, allow_suspended)
         listing = AddressListing(reader, schemes, filter_name)
         if tree is not None:
-            as_json({did_of(one): _dataset(one, listing.files([one]), tree) for one in records})
+            as_json({did_of(record): _dataset(record, listing.files([record]), tree) for record in records})
         elif json_:
             stream_json({"problems": listing.problems}, "files", listing.files(records))
         else:
@@ -98,7 +98,7 @@ class AddressListing:
         if not reader.is_anonymous:
             self._usual.add("file")
         self.problems: list[str] = []
-        """Holds what was said so far."""
+        """What was said so far."""
 
     def files(self, records: Sequence[Json]) -> Iterator[Json]:
         """Yields each wanted file of the records once, with `did` and `address`."""
@@ -107,7 +107,7 @@ class AddressListing:
             listed += 1
             if self._is_wanted(file["name"]):
                 wanted += 1
-                replicas = [{**one, "address": address(one["pfn"])} for one in file["replicas"]]
+                replicas = [{**replica, "address": address(replica["pfn"])} for replica in file["replicas"]]
                 yield {"did": did_of(file), "address": self._address(file, replicas), **file, "replicas": replicas}
         named = did_of(records[0]) if len(records) == 1 else f"the {len(records)} DIDs"
         if not listed:
@@ -116,15 +116,17 @@ class AddressListing:
             self._say(f"none of the {listed} files in {named} matches {self._filter_name}")
 
     def _address(self, file: Json, replicas: Sequence[Json]) -> Optional[str]:
-        addresses = [one["address"] for one in replicas]
+        addresses = [replica["address"] for replica in replicas]
         for choice in self._schemes or [""]:
             if choice == "nsync":
                 fitting = [f"nsync://{did_of(file)}"] if addresses else []
             else:
-                fitting = [one for one in addresses if scheme_of(one) in SCHEMES.get(choice, self._usual)]
+                fitting = [address for address in addresses if scheme_of(address) in SCHEMES.get(choice, self._usual)]
             if best := next(filter(str.isprintable, fitting), None):  # a line break would make two lines
                 return best
-        offered = ", ".join(dict.fromkeys(scheme_of(one) if one.isprintable() else "unprintable" for one in addresses))
+        offered = ", ".join(
+            dict.fromkeys(scheme_of(address) if address.isprintable() else "unprintable" for address in addresses)
+        )
         why = f"its replicas have only such addresses: {offered}" if addresses else why_unreadable(file)
         self._say(f"{did_of(file)} has no address: {why}")
         return None

@@ -85,15 +85,25 @@ def list_(json_: bool) -> None:
     """List the grants of all organisations, and which of them [nsync] mirrors keeps."""
     found = library.grants.listing()
     if json_:
-        as_json([_grant_json(one) for one in found])
+        as_json([_grant_json(grant) for grant in found])
         return
     table = Table("by", "grant", "to", "scope", "prefix", "verbs", "until", "")
-    for one in found:
-        given, until = one.recorded.grant, _grant_json(one)["until"] or ""
+    for listed_grant in found:
+        given, until = listed_grant.recorded.grant, _grant_json(listed_grant)["until"] or ""
         verbs = ", ".join(given.verbs)
-        add_row(table, one.home, one.recorded.name, given.to, given.scope, given.prefix, verbs, until, _state(one))
+        add_row(
+            table,
+            listed_grant.home,
+            listed_grant.recorded.name,
+            given.to,
+            given.scope,
+            given.prefix,
+            verbs,
+            until,
+            _state(listed_grant),
+        )
     Console().print(table)
-    keepers = sorted({one.kept_by for one in found if one.kept_by and not one.recorded.revocations})
+    keepers = sorted({grant.kept_by for grant in found if grant.kept_by and not grant.recorded.revocations})
     if keepers:
         click.echo(f"kept: made by [nsync] mirrors at {', '.join(keepers)}, and revoked if that no longer allows it")
     for given in library.grants.not_renewed(found):
@@ -103,14 +113,14 @@ def list_(json_: bool) -> None:
         )
 
 
-def _state(one: ListedGrant) -> str:
-    if one.recorded.revocations:
-        return "revoked by hand" if one.is_refused else "revoked"
-    return "ended" if one.recorded.has_ended(wall_ms()) else "kept" if one.kept_by else ""
+def _state(grant: ListedGrant) -> str:
+    if grant.recorded.revocations:
+        return "revoked by hand" if grant.is_refused else "revoked"
+    return "ended" if grant.recorded.has_ended(wall_ms()) else "kept" if grant.kept_by else ""
 
 
-def _grant_json(one: ListedGrant) -> dict[str, Any]:
-    home, recorded, kept_by, is_refused = one
+def _grant_json(grant: ListedGrant) -> dict[str, Any]:
+    home, recorded, kept_by, is_refused = grant
     end = recorded.grant.not_after_ms
     until = None if end is None else datetime.fromtimestamp(end / 1000, timezone.utc).isoformat(timespec="seconds")
     said = {"by": home, "grant": recorded.name, "until": until, "revoked": bool(recorded.revocations)}

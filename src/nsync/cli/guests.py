@@ -28,8 +28,12 @@ def guest() -> None:
 def list_(json_: bool) -> None:
     """List who has worked here with a token that is still valid, and who is banned."""
     rows = [
-        {"guest": one.name, "until": one.until and one.until.isoformat(timespec="seconds"), "banned": one.is_banned}
-        for one in library.guests.known()
+        {
+            "guest": guest.name,
+            "until": guest.until and guest.until.isoformat(timespec="seconds"),
+            "banned": guest.is_banned,
+        }
+        for guest in library.guests.known()
     ]
     if json_:
         as_json(rows)

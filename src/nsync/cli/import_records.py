@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from nsync.importing.records.record_import import RecordImport, RecordOutcome
 
 PROGRESS_S = 5.0
-"""Says how often the progress is printed."""
+"""How often the progress is printed."""
 
 _RESULTS = ("created", "changed", "unchanged", "refused")
 
@@ -84,7 +84,7 @@ def records(
         if json_:
             stream_json(report.totals, "records", map(_as_json, report.outcomes()))
         else:
-            for line in (line for one in report.outcomes() for line in _lines(one, dry_run)):
+            for line in (line for record in report.outcomes() for line in _lines(record, dry_run)):
                 click.echo(printable(line))
     finally:
         click.echo("\n".join(report.summary()), err=True)
@@ -104,60 +104,63 @@ class _RecordReport:
 
     def outcomes(self) -> Iterator[RecordOutcome]:
         told_s = time.monotonic()
-        for one in self._job.run():
-            self._add(one)
-            yield one
+        for record in self._job.run():
+            self._add(record)
+            yield record
             if time.monotonic() - told_s > PROGRESS_S:
                 told_s, job = time.monotonic(), self._job
                 click.echo(f"{self._records} so far, from {job.files_read} of {len(job.files)} JSON files", err=True)
 
     def summary(self) -> Iterator[str]:
         totals, rules = self.totals, library.mapping
-        for code in (one for one in rules.RULES if one in self._rules):
+        for code in (rule for rule in rules.RULES if rule in self._rules):
             things = "files" if code in rules.OF_FILES else "records"
             yield f"{code}: {self._rules[code]} of the {things} {rules.RULES[code]}"
-        results = ", ".join(f"{totals[one]} {one}" for one in _RESULTS if totals[one]) or "nothing is done"
+        results = ", ".join(f"{totals[result]} {result}" for result in _RESULTS if totals[result]) or "nothing is done"
         lacking = f"; {totals['lacking']} without something, as said above" if totals["lacking"] else ""
         files = f"{counted(totals['files'], 'file')}, {size(totals['bytes'])}"
         yield f"{self._records} with {files}: {results}{lacking}{'; a dry run, nothing is written' * totals['dry_run']}"
 
     @property
     def _records(self) -> str:
-        return counted(sum(self.totals[one] for one in _RESULTS), "record")
+        return counted(sum(self.totals[result] for result in _RESULTS), "record")
 
-    def _add(self, one: RecordOutcome) -> None:
-        self.totals[one.outcome.result] += 1
-        if one.outcome.result != "refused":
-            self.totals["lacking"] += bool(one.outcome.notes)
-            self.totals["files"] += one.outcome.files
-            self.totals["bytes"] += one.outcome.bytes
+    def _add(self, record: RecordOutcome) -> None:
+        self.totals[record.outcome.result] += 1
+        if record.outcome.result != "refused":
+            self.totals["lacking"] += bool(record.outcome.notes)
+            self.totals["files"] += record.outcome.files
+            self.totals["bytes"] += record.outcome.bytes
             self._rules.update(
-                {code: len(its) if code in library.mapping.OF_FILES else 1 for code, its in one.applied.items()}
+                {
+                    code: len(details) if code in library.mapping.OF_FILES else 1
+                    for code, details in record.applied.items()
+                }
             )
 
 
-def _lines(one: RecordOutcome, is_dry: bool) -> Iterator[str]:
-    outcome, where = one.outcome, f"{one.path}: record {one.recid}" if one.recid else str(one.path)
+def _lines(record: RecordOutcome, is_dry: bool) -> Iterator[str]:
+    outcome, where = record.outcome, f"{record.path}: record {record.recid}" if record.recid else str(record.path)
     if outcome.result == "refused":
         yield f"{where} is refused: {'; '.join(text for _, text in outcome.notes)}"
         return
     if outcome.result != "unchanged":
         what = "; ".join(outcome.changes) if outcome.result == "changed" else counted(outcome.files, "file")
         result = f"would be {outcome.result}" if is_dry else outcome.result
-        yield f"{outcome.did}  {result}  {what}  {' '.join(one.applied)}".rstrip()
+        yield f"{outcome.did}  {result}  {what}  {' '.join(record.applied)}".rstrip()
     yield from (f"{where}: {text}" for _, text in outcome.notes)
 
 
-def _as_json(one: RecordOutcome) -> dict[str, Any]:
-    outcome = one.outcome
+def _as_json(record: RecordOutcome) -> dict[str, Any]:
+    outcome = record.outcome
     return {
-        "path": str(one.path),
-        "recid": one.recid,
-        "did": str(outcome.did) if one.recid else None,
+        "path": str(record.path),
+        "recid": record.recid,
+        "did": str(outcome.did) if record.recid else None,
         "result": outcome.result,
         "files": outcome.files,
         "bytes": outcome.bytes,
         "changes": list(outcome.changes),
         "problems": [{"code": code, "text": text} for code, text in outcome.notes],
-        "rules": [{"code": code, "concerns": things} for code, things in one.applied.items()],
+        "rules": [{"code": code, "concerns": things} for code, things in record.applied.items()],
     }

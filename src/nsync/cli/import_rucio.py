@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from nsync.importing.writer.items import ImportOutcome
 
 PROGRESS_S = 5.0
-"""Says how often the progress is printed."""
+"""How often the progress is printed."""
 EVERY_S, FOLLOWING_PER_S = 300, 10.0
 """Hold the pause and the requests a second with --follow, unless others are given."""
 PASSWORD = "NSYNC_PASSWORD"  # noqa: S105 - the name of a variable
@@ -268,7 +268,7 @@ class _RoundPrinter:
 
     def _summary(self, report: RoundReport) -> Iterator[str]:
         options = self._options
-        results = [f"{report.results[one]} {one}" for one in _RESULTS if report.results[one]]
+        results = [f"{report.results[result]} {result}" for result in _RESULTS if report.results[result]]
         if results or report.error is None:
             if report.read_before:
                 results.append(f"{report.read_before} read before")
@@ -291,7 +291,7 @@ class _RoundPrinter:
             "release": self._job.calls.release or None,
             "dry_run": self._options.dry_run,
             "selected": report.selected,
-            **{one: report.results[one] for one in _RESULTS},
+            **{result: report.results[result] for result in _RESULTS},
             "read_before": report.read_before,
             "files": report.files,
             "replicas": report.replicas,

@@ -24,12 +24,12 @@ def list_(json_: bool) -> None:
     """Show each source, what is here of it, and how old that is."""
     found, now_ms = library.remotes.listing(library.remotes.own_database()), wall_ms()
     if json_:
-        as_json([one.as_json(now_ms) for one in found])
+        as_json([source.as_json(now_ms) for source in found])
         return
-    for one in found:
-        lines = [f"{one.name}  {one.url}", one.said(now_ms), one.problem]
-        waits = f"the removal of {one.waiting} {'waits for consent' if one.waits else 'is approved'}"
-        if any(one.waiting):
+    for source in found:
+        lines = [f"{source.name}  {source.url}", source.said(now_ms), source.problem]
+        waits = f"the removal of {source.waiting} {'waits for consent' if source.waits else 'is approved'}"
+        if any(source.waiting):
             lines.append(waits)
         click.echo("\n  ".join(map(printable, filter(None, lines))))
     if not found:
@@ -58,10 +58,10 @@ def forget(name: str, remove_data: bool, yes: bool) -> None:
     Exit codes: 0 forgotten, 1 failed, 4 something could not be removed, so the source stays.
     """
     outcomes = library.remotes.forget(library.remotes.own_database(), name, remove_data, Terminal(yes))
-    for one in outcomes:
-        for _, text in one.notes:
-            click.echo(printable(f"{one.did}  {one.result}  {text}"))
-    if any(one.result == "refused" for one in outcomes):
+    for outcome in outcomes:
+        for _, text in outcome.notes:
+            click.echo(printable(f"{outcome.did}  {outcome.result}  {text}"))
+    if any(outcome.result == "refused" for outcome in outcomes):
         sys.exit(exit_codes.ATTENTION)
     click.echo(f"{name} is forgotten, and its data {'are removed' if remove_data else 'stay'}.")
 

@@ -24,7 +24,7 @@ from nsync.wording import choices
 _TOKEN = "X-Rucio-Auth-Token"  # noqa: S105 - the name of a header
 _WHY_JWT = "Nsync-Why-Jwt"
 _SAVED = "nsync"
-"""Holds the section of a configuration from `nsync login`. It names the user's own configuration
+"""The section of a configuration from `nsync login`. It names the user's own configuration
 and account."""
 
 
@@ -86,9 +86,9 @@ def _log_in(client: Any, config: Path, instance: str) -> dict[str, Optional[str]
     from nsync.client.credentials import no_discovery
 
     account = client.whoami()["account"]
-    listed = {one["name"]: one for one in _get(client, "nsync/instances").json()}
+    listed = {member["name"]: member for member in _get(client, "nsync/instances").json()}
     if instance not in listed or listed[instance]["me"]:
-        others = choices(instance, [name for name, one in listed.items() if not one["me"]])
+        others = choices(instance, [name for name, member in listed.items() if not member["me"]])
         raise ConfigError(f"{instance!r} is no other instance of the federation; there are {others}")
     other = listed[instance]
     if other["rucio"] is None:

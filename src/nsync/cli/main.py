@@ -187,7 +187,7 @@ def user_text(error: Exception) -> Optional[str]:
     if isinstance(error, (ImportError, AttributeError)) and (mixed := release.mixed()):
         return f"{error}: {mixed}"
     cause = getattr(error, "orig", None) or error  # the driver's error within one of SQLAlchemy
-    names, text = {one.__name__ for one in type(cause).__mro__}, " ".join(str(cause).split())
+    names, text = {base.__name__ for base in type(cause).__mro__}, " ".join(str(cause).split())
     if "ConfigNotFound" in names:
         return "no rucio.cfg was found; set RUCIO_CONFIG to its path"
     if "ServerConnectionException" in names:
@@ -211,7 +211,7 @@ def user_text(error: Exception) -> Optional[str]:
 
 
 _OF_THE_DATABASE = {"OperationalError", "InternalError", "UndefinedTable", "DatabaseException"}
-"""Holds the errors of a database that does not answer, is full, may not be written, or lacks
+"""The errors of a database that does not answer, is full, may not be written, or lacks
 tables. Other errors mean that a statement of nsync is wrong."""
 
 

@@ -34,12 +34,14 @@ class _JoinCommand(click.Command):
     it, and a piece may begin with a hyphen."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        options = [one for one in self.get_params(ctx) if isinstance(one, click.Option)]
-        has_value = {flag: not one.is_flag for one in options for flag in (*one.opts, *one.secondary_opts)}
+        options = [parameter for parameter in self.get_params(ctx) if isinstance(parameter, click.Option)]
+        has_value = {flag: not option.is_flag for option in options for flag in (*option.opts, *option.secondary_opts)}
         first = 0
         while first < len(args) and args[first].startswith("-"):
             first += 2 if has_value.get(args[first]) else 1
-        pieces = list(takewhile(lambda one: one not in has_value and not _OPTION.fullmatch(one), args[first:]))
+        pieces = list(
+            takewhile(lambda argument: argument not in has_value and not _OPTION.fullmatch(argument), args[first:])
+        )
         if pieces:
             args = [*args[:first], " ".join(pieces), *args[first + len(pieces) :]]
         return super().parse_args(ctx, args)

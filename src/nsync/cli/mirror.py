@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from nsync.preservation.mirrors.tables import MirrorProblem
 
 _EXIT_CODES = {"stuck": exit_codes.ATTENTION, "copying": exit_codes.UNFINISHED, "done": exit_codes.OK}
-"""Holds the states of a mirror, the worst first."""
+"""The states of a mirror, the worst first."""
 
 
 class _Asking(Terminal):
@@ -95,7 +95,9 @@ def add(yes: bool, json_: bool, **typed: Any) -> None:
             f"mirror {name} {'is added with' if is_new else 'was there, and takes'} {counted(added, 'dataset')}"
             f"{'' if is_new else ' more'}; 'nsync mirror list {name}' shows the progress"
         )
-        _print_problems(one for one in report.problems if f"{one.text}; {one.fix}" not in dialogue.warned)
+        _print_problems(
+            problem for problem in report.problems if f"{problem.text}; {problem.fix}" not in dialogue.warned
+        )
     if _state(report) == "stuck":
         raise SystemExit(exit_codes.ATTENTION)
 
@@ -115,8 +117,8 @@ def list_(name: Optional[str], json_: bool) -> None:
     elif not found:
         click.echo("this instance has no mirror; 'nsync mirror add --help' says how to add one")
     else:
-        for one in found:
-            _print(one)
+        for report in found:
+            _print(report)
     states = set(map(_state, found))
     raise SystemExit(next((code for state, code in _EXIT_CODES.items() if state in states), exit_codes.OK))
 
@@ -149,41 +151,42 @@ def remove(name: str, second_copies: bool, last_copies: bool, yes: bool, json_: 
 
 
 def _state(report: MirrorReport) -> str:
-    if not all(one.is_note for one in report.problems):
+    if not all(problem.is_note for problem in report.problems):
         return "stuck"
     return "done" if report.amounts.copied.datasets == report.amounts.taken.datasets else "copying"
 
 
 def _print(report: MirrorReport) -> None:
-    its, (taken, copied, _) = report.mirror, report.amounts
-    order = ", the rarest first" if its.is_rare_first else ""
-    click.echo(f"{its.name}: {its.choice}, at {its.rse_expression}{order}")
+    mirror, (taken, copied, _) = report.mirror, report.amounts
+    order = ", the rarest first" if mirror.is_rare_first else ""
+    click.echo(f"{mirror.name}: {mirror.choice}, at {mirror.rse_expression}{order}")
     click.echo(
         f"  {_state(report) + ':':9}{copied.datasets} of {counted(taken.datasets, 'dataset')}, {copied.files} of"
         f" {counted(taken.files, 'file')}, {size(copied.bytes)} of {size(taken.bytes)}"
-        + ("" if its.budget is None else f"; the budget is {size(its.budget)}")
+        + ("" if mirror.budget is None else f"; the budget is {size(mirror.budget)}")
     )
     _print_problems(report.problems)
 
 
 def _print_problems(problems: Iterable[MirrorProblem]) -> None:
-    for one in problems:
-        click.echo(f"  {'note:' if one.is_note else 'problem:':9}{one.text}\n{'':11}{one.fix}")
+    for problem in problems:
+        click.echo(f"  {'note:' if problem.is_note else 'problem:':9}{problem.text}\n{'':11}{problem.fix}")
 
 
 def _as_json(report: MirrorReport) -> dict[str, Any]:
-    its, (taken, copied, left_out) = report.mirror, report.amounts
+    mirror, (taken, copied, left_out) = report.mirror, report.amounts
     return {
-        "name": its.name,
-        **its.choice._asdict(),
-        "dids": [*map(str, its.choice.dids)],
-        **{key: getattr(its, key) for key in ("rse_expression", "account", "activity", "budget")},
-        "rare": its.is_rare_first,
+        "name": mirror.name,
+        **mirror.choice._asdict(),
+        "dids": [*map(str, mirror.choice.dids)],
+        **{key: getattr(mirror, key) for key in ("rse_expression", "account", "activity", "budget")},
+        "rare": mirror.is_rare_first,
         "state": _state(report),
         **taken._asdict(),
         **{f"{key}_done": value for key, value in copied._asdict().items()},
         "left_out": left_out._asdict(),
         "problems": [
-            {"code": one.code, "text": one.text, "fix": one.fix, "note": one.is_note} for one in report.problems
+            {"code": problem.code, "text": problem.text, "fix": problem.fix, "note": problem.is_note}
+            for problem in report.problems
         ],
     }

@@ -27,7 +27,7 @@ from nsync.records import doi
 
 PORT_MAX = 65535
 CHARS_MAX = 4096
-"""Holds the length of a path on Linux. No name of Rucio or nsync is as long."""
+"""The length of a path on Linux. No name of Rucio or nsync is as long."""
 
 _HOST = re.compile(r"(?:[A-Za-z0-9_-]{1,63}\.)*[A-Za-z0-9_-]{1,63}\.?")
 _TIMES = [
@@ -170,7 +170,7 @@ def _future(text: str) -> datetime:
 def _plain_prefix(text: str, flag: str, example: str) -> str:
     """Refuses a pattern or a list. It would be taken literally."""
     if (meant := prefixes.meant_prefixes(text)) != [text]:
-        right = " ".join(f"{flag} {one}" for one in meant or [example])
+        right = " ".join(f"{flag} {prefix}" for prefix in meant or [example])
         raise ValueError(
             "is no prefix. A prefix is the plain beginning of a name, without '*', ',' and white space. Repeat the"
             f" option for several. Write{'' if meant else ', for example'}: {right}"
@@ -269,7 +269,7 @@ def _place(text: str) -> Place:
 
 
 NAME = Form("name", str)
-"""Holds a name of something that exists. The command looks it up, with `names`."""
+"""A name of something that exists. The command looks it up, with `names`."""
 DID = Form("did", _did)
 DID_OR_DOI = Form("did", _did_or_doi)
 URL = Form("url", _url)
@@ -284,7 +284,7 @@ NEW_MIRROR = Form("name", _new_mirror)
 FILTER = Form("filter", _filter)
 TITLE = Form("name", _title)
 HEADER = Form("name", _word)
-"""Holds a name that is sent to another Rucio."""
+"""A name that is sent to another Rucio."""
 SOURCE = Form("name", _source)
 RENAMING = Form("old=new", _renaming)
 ROOT = Form("file|key", _root)
@@ -295,7 +295,7 @@ PLACE = Form("seq:hash", _place)
 
 
 BYTES_MAX = 2**63 - 1
-"""Holds the greatest number that a column of either database takes."""
+"""The greatest number that a column of either database takes."""
 
 _PREFIXES = "KMGTPE"
 _AMOUNT = re.compile(rf"([0-9]+(?:\.[0-9]+)?) ?(?:([{_PREFIXES}])(I?)B?|B)")
@@ -313,4 +313,4 @@ def bytes_in(text: str) -> int:
 
 
 BUDGET = Form("size", lambda text: math.inf if text.strip().lower() == "none" else bytes_in(text))
-"""Holds a number of bytes, or infinity for `none`."""
+"""A number of bytes, or infinity for `none`."""

@@ -41,20 +41,20 @@ def list_(json_: bool) -> None:
     """
     found, now_ms = library.peers.listing(), wall_ms()
     if json_:
-        as_json([one.as_json() for one in found])
+        as_json([peer.as_json() for peer in found])
     else:
         table = Table(*texts.PEER_COLUMNS, box=SIMPLE, padding=(0, 1, 0, 0), show_edge=False, pad_edge=False)
-        for one in found:
-            add_row(table, *texts.peer_row(one, now_ms), style="red" if one.record.failures else None)
+        for peer_report in found:
+            add_row(table, *texts.peer_row(peer_report, now_ms), style="red" if peer_report.record.failures else None)
         Console().print(table)
-        for line in (line for one in found for line in _problems(one.record, now_ms)):
+        for line in (line for peer in found for line in _problems(peer.record, now_ms)):
             click.echo(line)
-        if any(one.record.failures for one in found):
+        if any(peer.record.failures for peer in found):
             click.echo(
                 "'nsync peer show NAME' shows details, 'nsync peer ping NAME' calls the peer now, and 'nsync peer reset"
                 " NAME' lets the node try it again"
             )
-    if not all(one.works for one in found):
+    if not all(peer.works for peer in found):
         raise SystemExit(exit_codes.UNREACHABLE)
 
 

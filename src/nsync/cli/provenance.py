@@ -42,8 +42,8 @@ def log(did: str, limit: int, json_: bool) -> None:
     if json_:
         as_json(found.as_json())
         return
-    for one in found.statements:
-        click.echo(texts.statement(one))
+    for statement in found.statements:
+        click.echo(texts.statement(statement))
     if found.cut:
         click.echo(f"older statements are left out (--limit, now {limit})")
 
@@ -68,8 +68,8 @@ def explain(did: str, field: Optional[str], limit: int, json_: bool) -> None:
         return
     if found.opendata == SUSPENDED:
         click.echo(f"{found.did} is SUSPENDED: readers do not get it, and it is still shared")
-    for one in found.explanations:
-        click.echo(one.text())
+    for explanation in found.explanations:
+        click.echo(explanation.text())
     for fact, reason in found.parked.items():
         click.echo(f"parked here: {fact}\n  {reason}")
 

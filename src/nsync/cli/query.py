@@ -42,9 +42,9 @@ SHOW = {
     "metadata": "get_metadata",
     "replicas": "list_replicas",
 }
-"""Says what can be shown of one DID, with the client's verb for it."""
+"""What can be shown of one DID, with the client's verb for it."""
 KEYS_MAX = 4
-"""Says how many keys of a filter are looked for after an empty answer. Each costs a request."""
+"""How many keys of a filter are looked for after an empty answer. Each costs a request."""
 
 _ONLY_RECORDS = "only records are searched, and few files are records; --show files lists the files in one"
 _NO_KEYS = {
@@ -330,7 +330,9 @@ def _read_whole(answer: Any, **_: Any) -> None:
 def _keys_in(filters: str) -> list[str]:
     from nsync.rucio_bridge.filters.parse import parse
 
-    return list(dict.fromkeys(one.key for group in parse(filters) for one in group if one.key != "type"))
+    return list(
+        dict.fromkeys(condition.key for group in parse(filters) for condition in group if condition.key != "type")
+    )
 
 
 def _advice(terms: QueryTerms) -> str:
@@ -343,7 +345,7 @@ def _advice(terms: QueryTerms) -> str:
 
 def _ages(instances: Mapping[str, Mapping[str, Any]]) -> str:
     """Tells how old the data of each instance are."""
-    ages = {name: one.get("age_s") for name, one in instances.items()}
+    ages = {name: state.get("age_s") for name, state in instances.items()}
     return ", ".join(f"{name} {'unknown' if s is None else age(s)}" for name, s in ages.items())
 
 

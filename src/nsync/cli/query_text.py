@@ -28,7 +28,7 @@ _OF_KEYS = ("json_metadata", "metadata", "document")
 """Names the values whose keys are shown as those of the DID, as a filter takes them."""
 _IN_ORDER: dict[str, Callable[[Any], Any]] = {
     "replicas": lambda listed: sorted(listed, key=itemgetter("rse", "pfn")),
-    "pfns": lambda pfns: dict(sorted(pfns.items(), key=lambda one: (one[1]["rse"], one[0]))),
+    "pfns": lambda pfns: dict(sorted(pfns.items(), key=lambda pair: (pair[1]["rse"], pair[0]))),
     "rses": lambda rses: {rse: sorted(pfns) if isinstance(pfns, list) else pfns for rse, pfns in sorted(rses.items())},
     "states": lambda states: dict(sorted(states.items())),
 }
@@ -84,7 +84,7 @@ def _replicas(line: _Line) -> dict[str, str]:
     """Returns the RSE of each address. The public routes have a list, and Rucio has an object."""
     with suppress(AttributeError, LookupError, TypeError):
         listed = line.get("replicas") or [{**at, "pfn": pfn} for pfn, at in line.get("pfns", {}).items()]
-        return {str(one["pfn"]): str(one["rse"]) for one in listed}
+        return {str(replica["pfn"]): str(replica["rse"]) for replica in listed}
     return {"": "its replicas cannot be read"}
 
 

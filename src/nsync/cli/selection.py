@@ -23,7 +23,7 @@ _COMBINED = {
     "--organisation": "give it once",
     "--rse": "write one expression, with | between the RSEs",
 }
-"""Says how to write what a repeated option may have meant."""
+"""How to write what a repeated option may have meant."""
 
 
 class SelectingCommand(click.Command):
@@ -31,7 +31,7 @@ class SelectingCommand(click.Command):
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         _, _, given = self.make_parser(ctx).parse_args(list(args))
-        for name, count in Counter(one.opts[0] for one in given).items():
+        for name, count in Counter(parameter.opts[0] for parameter in given).items():
             if count > 1 and name in _COMBINED and not ctx.resilient_parsing:
                 ctx.fail(f"{name} is given {count} times; {_COMBINED[name]}")
         return super().parse_args(ctx, args)
@@ -47,5 +47,8 @@ def name_filter(patterns: Optional[str], regexp: Optional[str] = None) -> Callab
     each = {"*"} if patterns is None else {patterns, *map(str.strip, patterns.split(","))}
     return lambda name: (
         expression.search(name) is not None
-        and any(fnmatchcase(name.rpartition("/")[2], one) or ("/" in one and fnmatchcase(name, one)) for one in each)
+        and any(
+            fnmatchcase(name.rpartition("/")[2], pattern) or ("/" in pattern and fnmatchcase(name, pattern))
+            for pattern in each
+        )
     )

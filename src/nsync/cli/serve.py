@@ -68,8 +68,10 @@ def serve(
     if json_:
         as_json([report._asdict() for report in reports])
     else:
-        for one in reports:
-            click.echo(f"{one.peer}: {one.error or f'pulled {one.pulled} segments, pushed {one.pushed}'}")
+        for sync_report in reports:
+            click.echo(
+                f"{sync_report.peer}: {sync_report.error or f'pulled {sync_report.pulled} segments, pushed {sync_report.pushed}'}"
+            )
     failed = [report for report in reports if report.error]
     if failed:
         fail("; ".join(report.error for report in failed), exit_codes.UNREACHABLE)

@@ -63,7 +63,9 @@ def signs_charter(command: Command) -> Command:
 def print_states(states: Sequence[DocumentState], json_: bool) -> None:
     """Prints which of the signed documents are in effect, and who has to sign the others."""
     if json_:
-        as_json([{"document": one.title, "counts": one.is_in_effect, "missing": one.missing} for one in states])
+        as_json([{"document": state.title, "counts": state.is_in_effect, "missing": state.missing} for state in states])
         return
-    for one in states:
-        click.echo(f"{one.title} " + ("is in effect" if one.is_in_effect else f"still needs: {'; '.join(one.missing)}"))
+    for state in states:
+        click.echo(
+            f"{state.title} " + ("is in effect" if state.is_in_effect else f"still needs: {'; '.join(state.missing)}")
+        )

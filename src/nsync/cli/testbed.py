@@ -153,7 +153,7 @@ def show_status(directory: Path, json_: bool) -> None:
         click.echo(json.dumps(document, indent=2))
     else:
         Console().print(_status_table(statuses))
-        if asked := next((one for one in statuses if one.services["server"].state == "up"), None):
+        if asked := next((instance for instance in statuses if instance.services["server"].state == "up"), None):
             click.echo(f"the page for readers: {asked.page}")
             click.echo(f"read without an account: export {READER_VARIABLE}={asked.services['server'].url}")
     if lacks_database := status.lacks_database(found):

@@ -81,9 +81,9 @@ def ago(then_ms: Optional[int], now_ms: int) -> str:
 # ---- one DID
 
 
-def statement(one: StatementReport) -> str:
+def statement(statement: StatementReport) -> str:
     """Returns one entry of `nsync log`."""
-    return f"{one.time} {one.author} {one.seq} {one.about}: {one.said}\n  {one.standing}: {one.why}"
+    return f"{statement.time} {statement.author} {statement.seq} {statement.about}: {statement.said}\n  {statement.standing}: {statement.why}"
 
 
 def did_title(found: DidStatus) -> str:
@@ -119,5 +119,5 @@ def did_lines(found: DidStatus) -> Iterator[str]:
         yield f"withheld: {left_out}\n  to do: {left_out.fix}"
     for fact, reason in found.parked.items():
         yield f"parked: {fact}\n  {reason}"
-    for one in (one for one in found.differences if one.standing != "withheld"):
-        yield f"{one.standing}: {one.fact}: {shown(one.field or one.what)}\n  to resolve: {one.resolve}"
+    for difference in (difference for difference in found.differences if difference.standing != "withheld"):
+        yield f"{difference.standing}: {difference.fact}: {shown(difference.field or difference.what)}\n  to resolve: {difference.resolve}"

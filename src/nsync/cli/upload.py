@@ -74,7 +74,7 @@ def upload(
     if json_:
         as_json({"dataset": dataset, "rse": rse, "files": count, "skipped": skipped})
     else:
-        left_out = {one["path"] for one in skipped}
+        left_out = {file["path"] for file in skipped}
         names = [f"{name_of(path)}/" if path.is_dir() else name_of(path) for path in files if str(path) not in left_out]
         total = f" ({count} files)" if count > len(names) else ""
         click.echo(f"in {dataset} now: {some_of(names, NAMES_MAX)}{total}")

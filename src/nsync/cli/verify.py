@@ -25,7 +25,7 @@ from nsync.wording import size
 CONTINUOUS_BYTES_PER_S = 50_000_000
 """Sets the rate of a continuous run if none is given: 130 TB a month, which users hardly notice."""
 EVERY_S = 7 * 86_400.0
-"""Says how often a continuous run checks a dataset if nothing else is given."""
+"""How often a continuous run checks a dataset if nothing else is given."""
 THREADS_MAX = 64
 """Limits the files that are checked at a time. Each has a connection and a buffer."""
 PRINTED_MAX = 20
@@ -153,7 +153,7 @@ def _follow(rounds: Iterator[VerifyReport], json_: bool) -> None:
 def _exit_code(report: VerifyReport) -> int:
     if report.bad_files or report.stopped or report.right < report.files:
         return exit_codes.ATTENTION
-    if any(one.cause == request.DOWN for one in report.unchecked):
+    if any(unchecked.cause == request.DOWN for unchecked in report.unchecked):
         return exit_codes.UNREACHABLE
     return exit_codes.UNFINISHED if report.unchecked else exit_codes.OK
 
@@ -217,30 +217,30 @@ def _json(report: VerifyReport) -> dict[str, Any]:
         "bad_files": report.bad_files,
         "bad": [
             {
-                "scope": one.did.scope,
-                "name": one.did.name,
-                **{key: getattr(one, key) for key in ("rse", "finding", "text", "declared", "why")},
-                "also_bad": [{"instance": instance, "rse": rse} for instance, rse in one.also_bad],
+                "scope": replica.did.scope,
+                "name": replica.did.name,
+                **{key: getattr(replica, key) for key in ("rse", "finding", "text", "declared", "why")},
+                "also_bad": [{"instance": instance, "rse": rse} for instance, rse in replica.also_bad],
             }
-            for one in report.bad
+            for replica in report.bad
         ],
-        "unchecked": [one._asdict() for one in report.unchecked],
+        "unchecked": [unchecked._asdict() for unchecked in report.unchecked],
         "stopped": report.stopped,
     }
 
 
 def _print(report: VerifyReport) -> None:
-    named = () if report.stopped else sorted(report.bad, key=lambda one: one.declared)[:PRINTED_MAX]
+    named = () if report.stopped else sorted(report.bad, key=lambda replica: replica.declared)[:PRINTED_MAX]
     lines = list(map(str, named))
     if named and (more := report.bad_files - len(named)):
         lines.append(f"and {more} more bad files (--json lists more)")
-    lines += [str(one) for one in report.unchecked if one.cause != request.STOPPED]
+    lines += [str(unchecked) for unchecked in report.unchecked if unchecked.cause != request.STOPPED]
     lines += [f"stopped: {report.stopped}"] if report.stopped else []
     click.echo("\n".join(map(_plain, [*lines, _summary(report)])))
 
 
 def _summary(report: VerifyReport) -> str:
-    unchecked = sum(one.files for one in report.unchecked)
+    unchecked = sum(unchecked.files for unchecked in report.unchecked)
     if not (report.files or report.bad_files or unchecked):
         return "no copy of public data here is to be checked"
     how = "by the storage's checksums (--read reads the bytes)" if report.by_checksum else "by reading"

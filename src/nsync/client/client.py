@@ -25,7 +25,7 @@ from nsync.rucio_bridge.host import release
 
 INSTANCES = "Nsync-Instances"
 ORIGIN = "nsync_origin"
-"""Holds the attribute of a foreign RSE that names its instance."""
+"""The attribute of a foreign RSE that names its instance."""
 
 
 class _TooLong(WrongRequest, RucioException):  # type: ignore[misc]  # Rucio has no types

@@ -28,9 +28,9 @@ from nsync.failpoints import failpoint
 LOG = logging.getLogger(__name__)
 
 AT_ONCE = 4
-"""Says how many files are read or sent at a time."""
+"""How many files are read or sent at a time."""
 PART = 10
-"""Says how many files use one connection. A connection takes longer than a small file."""
+"""How many files use one connection. A connection takes longer than a small file."""
 
 File = Mapping[str, Any]
 OnStored = Callable[[int], object]

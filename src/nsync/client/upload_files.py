@@ -25,7 +25,7 @@ from nsync.errors import NsyncError, some_of
 FILES_MAX = 100_000
 """Limits the files of an upload. The server registers them in one transaction."""
 READ_BYTES = 1 << 20
-"""Says how much of a file is in memory at a time."""
+"""How much of a file is in memory at a time."""
 
 OnSkipped = Callable[[str, str], object]
 

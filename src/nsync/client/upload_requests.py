@@ -17,7 +17,7 @@ FILES_MAX = 1000
 """Limits the files of a request, as the server does. For release 0.2.0, that is the whole
 upload."""
 RENEW_S = 6 * 3600
-"""Says when the names are reserved again. The server keeps them for a day."""
+"""When the names are reserved again. The server keeps them for a day."""
 
 DescribedFiles = Sequence[Mapping[str, Any]]
 AskUploads = Callable[[str, str, str], Any]

@@ -56,7 +56,7 @@ class Slot(NamedTuple):
     retract: bool
     value: Any
     segment: bytes = b""
-    """Holds the hash of the segment, where the log has another branch at this position. Two clones
+    """The hash of the segment, where the log has another branch at this position. Two clones
     can sign at the same time."""
 
     @property

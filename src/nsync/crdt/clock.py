@@ -10,12 +10,12 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 AHEAD_MS_MAX = 60_000
-"""Says how far ahead of local time the stamp of a segment may be. A segment beyond it waits until
+"""How far ahead of local time the stamp of a segment may be. A segment beyond it waits until
 local time catches up (R3.7)."""
 
 
 STAMP_MAX = 1 << 48
-"""Holds the greatest value of each part of a stamp: the year 10889, and more statements than fit
+"""The greatest value of each part of a stamp: the year 10889, and more statements than fit
 into a millisecond."""
 
 

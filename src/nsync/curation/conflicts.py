@@ -44,13 +44,13 @@ class Party(Flag):
     """Names an instance by its part in a conflict."""
 
     LOSER = auto()
-    """Holds the instance whose statement was overruled."""
+    """The instance whose statement was overruled."""
     WINNER = auto()
     HOME = auto()
-    """Holds the instances of the home of the DID; for an attachment, of the collection."""
+    """The instances of the home of the DID; for an attachment, of the collection."""
     HOME_OF_CHILD = auto()
     LINKER = auto()
-    """Holds the instances that made an attachment. The texts of these conflicts name no
+    """The instances that made an attachment. The texts of these conflicts name no
     instance."""
 
 
@@ -80,7 +80,7 @@ class OpenConflict(NamedTuple):
     key: Key
     conflict: Conflict
     who: tuple[str, ...]
-    """Holds the instances of which one must act. It is empty if all that could have left."""
+    """The instances of which one must act. It is empty if all that could have left."""
 
     @property
     def subject(self) -> str:
@@ -95,7 +95,10 @@ class OpenConflict(NamedTuple):
 
 def listing(tx: Transaction, name: Optional[str] = None) -> list[OpenConflict]:
     """Returns all conflicts, or those of which `name` is one of the `names_of`."""
-    return _with_who(tx, [one for one in progress.conflicts(tx.connection) if name is None or name in names_of(one[0])])
+    return _with_who(
+        tx,
+        [conflict for conflict in progress.conflicts(tx.connection) if name is None or name in names_of(conflict[0])],
+    )
 
 
 def first_of_each_rule(tx: Transaction, me: str, most: int) -> Iterator[tuple[list[OpenConflict], int]]:
@@ -126,7 +129,7 @@ def subject_of(key: Key) -> str:
 def home_instances(charter: Charter, scope: Optional[str]) -> list[str]:
     """Returns the instances of the home of `scope` that have not left."""
     home = None if scope is None else charter.home(scope)
-    return [] if home is None else [one.name for one in home.instances if not one.is_closed]
+    return [] if home is None else [instance.name for instance in home.instances if not instance.is_closed]
 
 
 def _nodes(key: Key) -> tuple[Key, ...]:
@@ -140,10 +143,12 @@ def _name(node: Key) -> str:
 
 def _with_who(tx: Transaction, found: Sequence[tuple[Key, Conflict]]) -> list[OpenConflict]:
     linkers: dict[Key, list[str]] = {}
-    for links in chunks([key for key, one in found if RESOLVED_BY.get(one.rule) is Party.LINKER]):
+    for links in chunks([key for key, conflict in found if RESOLVED_BY.get(conflict.rule) is Party.LINKER]):
         for key, slots in tx.catalogue.slots(links).items():
             linkers[key] = [tx.charter.name_of(slot.dot.author) for slot in slots if not slot.retract]
-    return [OpenConflict(key, one, _who(tx.charter, key, one, linkers.get(key, []))) for key, one in found]
+    return [
+        OpenConflict(key, conflict, _who(tx.charter, key, conflict, linkers.get(key, []))) for key, conflict in found
+    ]
 
 
 def _who(charter: Charter, key: Key, conflict: Conflict, linkers: list[str]) -> tuple[str, ...]:
@@ -156,8 +161,13 @@ def _who(charter: Charter, key: Key, conflict: Conflict, linkers: list[str]) -> 
         Party.LINKER: linkers,
     }
     able = RESOLVED_BY.get(conflict.rule, Party.LOSER)
-    named = (charter.by_name(name) for party, its in parties.items() if party in able for name in its)
-    return tuple(sorted({one.name for one in named if one is not None and not one.is_closed} or parties[Party.HOME]))
+    named = (charter.by_name(name) for party, names in parties.items() if party in able for name in names)
+    return tuple(
+        sorted(
+            {instance.name for instance in named if instance is not None and not instance.is_closed}
+            or parties[Party.HOME]
+        )
+    )
 
 
 # ---- Reads what waits for a decision, the conflicts and the parked facts: for `nsync conflict
@@ -171,10 +181,10 @@ class BatchReport(NamedTuple):
     """Describes a parked batch."""
 
     waits: dict[str, int]
-    """Says how many facts of each kind it has."""
+    """How many facts of each kind it has."""
     since: str
     accept: str
-    """Says what accepting it would do, as far as this is known without trying it."""
+    """What accepting it would do, as far as this is known without trying it."""
 
 
 class Unresolved:
@@ -186,15 +196,19 @@ class Unresolved:
         self.instance = tx.me.name
         self.conflicts = listing(tx, name)
         self.batches = self._counts()
-        """Says how many of these facts each batch has, the oldest batch first."""
+        """How many of these facts each batch has, the oldest batch first."""
 
     def __bool__(self) -> bool:
         return bool(self.conflicts or self.batches)
 
     def _counts(self) -> dict[str, int]:
         if self._name is None or self._name in self._all_batches:
-            return {batch: one.facts for batch, one in self._all_batches.items() if self._name in (None, batch)}
-        counts = Counter(one.batch for one in self.facts())
+            return {
+                batch: parked_batch.facts
+                for batch, parked_batch in self._all_batches.items()
+                if self._name in (None, batch)
+            }
+        counts = Counter(parked_fact.batch for parked_fact in self.facts())
         return {batch: counts[batch] for batch in self._all_batches if batch in counts}
 
     def facts(self, causes: Optional[bool] = None) -> Iterator[ParkedFact]:
@@ -202,7 +216,11 @@ class Unresolved:
         themselves, or only the others."""
         if self._name is None or self._name in self._all_batches:
             return parked.listing(self._tx.session, self._name, causes)
-        return (one for one in parked.listing(self._tx.session, causes=causes) if self._name in names_of(one.fact))
+        return (
+            parked_fact
+            for parked_fact in parked.listing(self._tx.session, causes=causes)
+            if self._name in names_of(parked_fact.fact)
+        )
 
     # ---- of all batches
 
@@ -221,7 +239,7 @@ class Unresolved:
     @property
     def waiting(self) -> int:
         """Returns how many facts only wait for others."""
-        return sum(one.facts - one.causes for one in self._all_batches.values())
+        return sum(batch.facts - batch.causes for batch in self._all_batches.values())
 
     @property
     def has_unwritten(self) -> bool:
@@ -236,10 +254,13 @@ class Unresolved:
         facts = self.facts() if most is None else islice(chain(self.facts(True), self.facts(False)), most)
         rows = Rows(self._tx.session, self.instance)
         while part := list(islice(facts, PART_FACTS)):
-            wanted = [one.fact for one in part]
+            wanted = [parked_fact.fact for parked_fact in part]
             with scope_names.in_effect(self._tx.connection):
                 here, shown = rows.read(wanted), self._tx.catalogue.entries(wanted)
-            yield from ({**fact_json(one), "here": _row(here.get(one.fact), shown.get(one.fact))} for one in part)
+            yield from (
+                {**fact_json(parked_fact), "here": _row(here.get(parked_fact.fact), shown.get(parked_fact.fact))}
+                for parked_fact in part
+            )
 
     def batch_reports(self) -> dict[str, BatchReport]:
         """Describes each batch that has one of the facts."""
@@ -247,12 +268,12 @@ class Unresolved:
 
     def _batch_report(self, batch: str) -> BatchReport:
         summary, session = self._all_batches[batch], self._tx.session
-        causes = {one.fact for one in parked.listing(session, batch, causes=True)}
+        causes = {parked_fact.fact for parked_fact in parked.listing(session, batch, causes=True)}
         kinds: Counter[str] = Counter()
         stay = 0
-        for one in parked.listing(session, batch):
-            kinds[type(one.fact).__name__.lower()] += 1
-            stay += one.fact in causes or not causes.isdisjoint(ends_of(one.fact))
+        for parked_fact in parked.listing(session, batch):
+            kinds[type(parked_fact.fact).__name__.lower()] += 1
+            stay += parked_fact.fact in causes or not causes.isdisjoint(ends_of(parked_fact.fact))
         if summary.kind is BatchKind.WHOLE:
             would = (
                 f"'nsync conflict accept \"{batch}\" --partial' would write about {summary.facts - stay} and leave"
@@ -269,7 +290,7 @@ class Unresolved:
         tx, (scope, _, name) = self._tx, self._name.partition(":")
         if scope and name:
             return names.no_did(tx.connection, tx.charter, Did(scope, name))
-        rses = [subject_of(one.fact) for one in Rows(tx.session, self.instance).all_rses()]
+        rses = [subject_of(rse.fact) for rse in Rows(tx.session, self.instance).all_rses()]
         known = {*self._all_batches, *rses, *names.scopes(tx.connection, tx.charter)}
         if self._name in known:
             return None

@@ -57,13 +57,14 @@ class DidFilter(NamedTuple):
     everything: bool = False
     """Tells whether files are wanted too, and DIDs that are shared and not open."""
     doi: Optional[str] = None
-    """Holds a DOI in any form."""
+    """A DOI in any form."""
 
-    def admits(self, one: ListedDid) -> bool:
+    def admits(self, listed: ListedDid) -> bool:
         """Tells whether a record has the wanted home, scope and states."""
         wanted = (self.home, self.scope, self.opendata, self.here)
         return all(
-            value in (None, has) for value, has in zip(wanted, (one.home, one.did.scope, one.opendata, one.here))
+            value in (None, has)
+            for value, has in zip(wanted, (listed.home, listed.did.scope, listed.opendata, listed.here))
         )
 
 
@@ -76,11 +77,11 @@ class ListedDid(NamedTuple):
     """PUBLIC or SUSPENDED; None if it is only shared."""
     home: Optional[str]
     origin: str
-    """Holds the instance that stated first that it exists."""
+    """The instance that stated first that it exists."""
     here: str
     """One of HERE."""
     cause: str = ""
-    """Says why it is not complete, for programs."""
+    """Why it is not complete, for programs."""
     why: str = ""
 
 
@@ -94,14 +95,16 @@ def dids(connection: Connection, charter: Charter, wanted: DidFilter, verdicts: 
         if wanted.home in (None, name):
             for entries, batches in _pages(catalogue, scope, wanted):
                 yield from (
-                    one for one in _listed(charter, entries, batches, verdicts) if wanted.here in (None, one.here)
+                    listed
+                    for listed in _listed(charter, entries, batches, verdicts)
+                    if wanted.here in (None, listed.here)
                 )
 
 
 def described(connection: Connection, charter: Charter, wanted: Sequence[Did], verdicts: Verdicts) -> list[ListedDid]:
     """Returns a few DIDs that the catalogue shows, as the list has them."""
     found = Transaction(connection, charter).catalogue.entries(wanted)
-    entries = {did: one for did in wanted if isinstance(one := found.get(did), DidEntry)}
+    entries = {did: entry for did in wanted if isinstance(entry := found.get(did), DidEntry)}
     return list(_listed(charter, entries, parked_batches(connection, wanted), verdicts))
 
 
@@ -131,7 +134,7 @@ def _pages(
         dids = [Did(scope, name) for name in names]
         entries = catalogue.entries(dids)
         yield (
-            {did: one for did in dids if isinstance(one := entries[did], DidEntry) and _is_wanted(one, wanted)},
+            {did: entry for did in dids if isinstance(entry := entries[did], DidEntry) and _is_wanted(entry, wanted)},
             batches,
         )
 

@@ -51,7 +51,7 @@ class DidLog(NamedTuple):
 
     def as_json(self) -> dict[str, Any]:
         """Returns what `nsync log --json` prints."""
-        statements = [{**one._asdict(), "about": str(one.about)} for one in self.statements]
+        statements = [{**statement._asdict(), "about": str(statement.about)} for statement in self.statements]
         return {"did": str(self.did), "statements": statements, "cut": self.cut}
 
 
@@ -68,12 +68,12 @@ class DidExplained(NamedTuple):
         """Returns what `nsync explain --json` prints."""
         explanations = [
             {
-                **one._asdict(),
-                "key": str(one.key),
-                "lines": [line._asdict() for line in one.lines],
-                "conflicts": [conflict._asdict() for conflict in one.conflicts],
+                **explanation._asdict(),
+                "key": str(explanation.key),
+                "lines": [line._asdict() for line in explanation.lines],
+                "conflicts": [conflict._asdict() for conflict in explanation.conflicts],
             }
-            for one in self.explanations
+            for explanation in self.explanations
         ]
         return {"did": str(self.did), "opendata": self.opendata, "explanations": explanations, "parked": self.parked}
 
@@ -99,18 +99,22 @@ class DidStatus(NamedTuple):
     def as_json(self) -> dict[str, Any]:
         """Returns what `nsync did status --json` prints."""
         drift = [
-            {"about": str(one.fact), "field": one.field or one.what, "standing": one.standing}
-            for one in self.differences
+            {
+                "about": str(difference.fact),
+                "field": difference.field or difference.what,
+                "standing": difference.standing,
+            }
+            for difference in self.differences
         ]
         return {
             "did": str(self.did),
             "opendata": self.opendata,
             "changesets": self.progress.changesets,
             "acknowledged": self.progress.acknowledged,
-            "instances": {name: one._asdict() for name, one in self.progress.instances.items()},
+            "instances": {name: instance._asdict() for name, instance in self.progress.instances.items()},
             "here": {"shown": self.shown, "row": self.has_row, "parked": self.parked, "differences": drift},
             "comparison": self.verdict and self.verdict._asdict(),
-            "withheld": [one.as_json() for one in self.withheld],
+            "withheld": [withheld_value.as_json() for withheld_value in self.withheld],
             "cut": self.cut,
         }
 
@@ -178,8 +182,8 @@ def _history(tx: RucioTransaction, did: Did, limit: int) -> DidHistory:
 
 
 def _why_unknown(tx: RucioTransaction, did: Did) -> str:
-    for one in withheld.of(tx.connection, [did]):
-        return f"it is withheld: {one}; {one.fix}"
+    for withheld_value in withheld.of(tx.connection, [did]):
+        return f"it is withheld: {withheld_value}; {withheld_value.fix}"
     home, missing = tx.charter.home(did.scope), names.no_did(tx.connection, tx.charter, did)
     row = tx.rows.read([did]).get(did)
     if isinstance(row, DidEntry) and tx.charter.is_home(tx.me, did.scope) and row.opendata != PUBLIC:

@@ -41,9 +41,9 @@ def compare(scope: Optional[str] = None, listed_max: Optional[int] = None, keeps
         if tx.catalogue.is_behind:
             raise ConfigError("the catalogue is behind the logs; run 'nsync bridge rebuild'")
         finder = Comparison(tx, keeps_keys)
-        for one in finder.differences(scope):
+        for difference in finder.differences(scope):
             if listed_max is None or len(listed) < listed_max:
-                listed.append(one)
+                listed.append(difference)
         if scope is not None and not finder.compared:
             raise ConfigError(
                 f"the catalogue shows nothing in scope {scope!r}; 'nsync status --json' lists the scopes that it shows"

@@ -81,6 +81,6 @@ def kept_files(did: Optional[Did], dialogue: Dialogue) -> Iterator[KeptFile]:
     with reading(get_engine()) as connection:
         if did is not None and (text := names.no_did(connection, charter, did)):
             dialogue.warn(text)
-        for one in kept_copies.listing(connection):
-            if did is None or str(did) in (one.did, one.rule_did, one.taken_from, one.dataset):
-                yield one
+        for file in kept_copies.listing(connection):
+            if did is None or str(did) in (file.did, file.rule_did, file.taken_from, file.dataset):
+                yield file

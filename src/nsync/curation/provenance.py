@@ -46,7 +46,7 @@ class DidHistory(NamedTuple):
 
     positions: tuple[LogPosition, ...]
     keys: tuple[Key, ...]
-    """Holds the keys of their statements: the DID, its attributes, and its attachments,
+    """The keys of their statements: the DID, its attributes, and its attachments,
     constituents and replicas."""
     cut: bool
     """Tells whether there are older ops."""
@@ -92,7 +92,7 @@ def statement_reports(state: Catalogue, history: DidHistory) -> list[StatementRe
                         StatementReport(line.author, line.seq, line.time, key, line.said, line.outcome, line.standing),
                     )
                 )
-    return [one for _, one in sorted(found, key=lambda pair: (pair[0], str(pair[1].about)))]
+    return [statement for _, statement in sorted(found, key=lambda pair: (pair[0], str(pair[1].about)))]
 
 
 def explain_did(state: Catalogue, did: Did, field: Optional[str], newest: int) -> list[Explanation]:
@@ -126,11 +126,11 @@ class InstanceProgress(NamedTuple):
     """Tells how far an instance is with the changesets that have statements about a DID."""
 
     said: int
-    """Says how many of them are its own."""
+    """How many of them are its own."""
     has: Optional[int]
-    """Says how many of them the instance reported to have; None if it reported nothing."""
+    """How many of them the instance reported to have; None if it reported nothing."""
     saw: int
-    """Says how many of them are in the past of its newest changeset that is here."""
+    """How many of them are in the past of its newest changeset that is here."""
 
 
 class DidProgress(NamedTuple):
@@ -139,7 +139,7 @@ class DidProgress(NamedTuple):
 
     changesets: int
     acknowledged: int
-    """Says how many of them the home has made itself, or has seen."""
+    """How many of them the home has made itself, or has seen."""
     instances: Mapping[str, InstanceProgress]
 
 
@@ -150,18 +150,18 @@ def did_progress(
     reported, if they can be believed."""
     branches = state.branches
     ends = sorted({_end(state, position) for position in history.positions})
-    saw = {one.name: _seen_by(branches, one) for one in branches.charter.instances}
+    saw = {instance.name: _seen_by(branches, instance) for instance in branches.charter.instances}
     home = branches.charter.home(did.scope)
     seen = [] if home is None else _seen_by(branches, home)
     acknowledged = sum(_holds(branches, seen, end) for end in ends)
     instances = {}
-    for one in branches.charter.instances:
-        authors = {key.author for key in one.keys}
-        heads = peer_heads.get(one.name)
-        instances[one.name] = InstanceProgress(
+    for instance in branches.charter.instances:
+        authors = {key.author for key in instance.keys}
+        heads = peer_heads.get(instance.name)
+        instances[instance.name] = InstanceProgress(
             said=sum(branches.by_id[end.branch].author in authors for end in ends),
             has=None if heads is None else sum(_has(branches, heads, end) for end in ends),
-            saw=sum(_holds(branches, saw[one.name], end) for end in ends),
+            saw=sum(_holds(branches, saw[instance.name], end) for end in ends),
         )
     return DidProgress(len(ends), acknowledged, instances)
 

@@ -34,13 +34,13 @@ class Asked(NamedTuple):
     """Holds one change of the charter that waits for approval."""
 
     entry: ListedEntry
-    """Holds the entry of the organisation after it."""
+    """The entry of the organisation after it."""
     prefixes: str = ""
-    """Says how it changes the prefixes of a member; empty if somebody joins or leaves."""
+    """How it changes the prefixes of a member; empty if somebody joins or leaves."""
     proposal: Optional[str] = None
     """Names a proposal that has it; None for a request to join."""
     url: Optional[str] = None
-    """Says where the node of a newcomer will answer."""
+    """Where the node of a newcomer will answer."""
     signers: Sequence[str] = ()
     """Names the organisations that have signed the proposal."""
 
@@ -66,9 +66,9 @@ def approve(
     settings = config.read()
     known, waiting = pending()
     chosen = [_chosen(waiting, name, proposal) for name in organisations]
-    for one in chosen:
-        dialogue.note(str(one) if one.url is None else f"{one.entry['name']} will answer at {one.url}")
-    made = [_signed_by_others(known, chosen) or amendments.charter_with(known, [one.entry for one in chosen])]
+    for request in chosen:
+        dialogue.note(str(request) if request.url is None else f"{request.entry['name']} will answer at {request.url}")
+    made = [_signed_by_others(known, chosen) or amendments.charter_with(known, [request.entry for request in chosen])]
     for name in sorted(set(organisations) - amendments.changed_in(made[0], known)):
         dialogue.warn(f"the version that others have signed lacks {name}; approve it when that one is in effect")
     _review(known, made[0], dialogue)
@@ -116,28 +116,31 @@ def _waiting(known: KnownDocuments, requests: Mapping[str, JoinRequest]) -> list
     """Returns the requests to join, and what proposals change in the charter, also if they follow
     an older version. Each change is listed once."""
     found: dict[tuple[str, str], Asked] = {}
-    for document in (one.document for one in amendments.open_proposals(known) if one.document.kind == CHARTER):
+    for document in (
+        proposal.document for proposal in amendments.open_proposals(known) if proposal.document.kind == CHARTER
+    ):
         changed, words = amendments.changed_in(document, known), prefixes.proposed_changes(document, known)
         signed_by = signers(known, document)
         for entry in document.body["organisations"]:
             if entry["name"] in changed:
                 one = Asked(entry, words.get(entry["name"], ""), document.hash.hex()[:ID_DIGITS], signers=signed_by)
                 found[entry["name"], one.prefixes] = one
-    found.update({(name, ""): Asked(one.organisation, url=one.url) for name, one in requests.items()})
+    found.update({(name, ""): Asked(request.organisation, url=request.url) for name, request in requests.items()})
     return list(found.values())
 
 
 def _chosen(waiting: Sequence[Asked], name: str, proposal: Optional[str]) -> Asked:
     """Returns what is approved for the organisation `name`. Raises ConfigError unless that is
     clear."""
-    its = [one for one in waiting if one.entry["name"] == name]
-    if not its:
-        asking = dict.fromkeys(one.entry["name"] for one in waiting)
+    requests = [request for request in waiting if request.entry["name"] == name]
+    if not requests:
+        asking = dict.fromkeys(request.entry["name"] for request in waiting)
         raise ConfigError(f"{name} has no pending request. Pending: {choices(name, asking) if asking else 'none'}")
-    chosen = [one for one in its if proposal in (None, one.proposal)]
+    chosen = [request for request in requests if proposal in (None, request.proposal)]
     if len(chosen) != 1:
         ways = "; ".join(
-            f"{one}: 'nsync approve {name}{f' --proposal {one.proposal}' if one.proposal else ''}'" for one in its
+            f"{request}: 'nsync approve {name}{f' --proposal {request.proposal}' if request.proposal else ''}'"
+            for request in requests
         )
         raise ConfigError(f"choose what to approve for {name}. {ways}")
     return chosen[0]
@@ -146,9 +149,9 @@ def _chosen(waiting: Sequence[Asked], name: str, proposal: Optional[str]) -> Ask
 def _signed_by_others(known: KnownDocuments, chosen: Sequence[Asked]) -> Optional[Document]:
     """Returns the next version of the charter that others have signed for one of `chosen`, or None.
     With a version of its own for each, none would get enough signatures."""
-    current, wanted = known.charter_chain()[-1].hex(), {(one.entry["name"], one.prefixes) for one in chosen}
-    following = [one.document for one in known.proposals if one.document.body.get("previous") == current]
-    for document in sorted(following, key=lambda one: (-len(one.signatures), one.hash)):
+    current, wanted = known.charter_chain()[-1].hex(), {(request.entry["name"], request.prefixes) for request in chosen}
+    following = [proposal.document for proposal in known.proposals if proposal.document.body.get("previous") == current]
+    for document in sorted(following, key=lambda document: (-len(document.signatures), document.hash)):
         words = prefixes.proposed_changes(document, known)
         if wanted.intersection((name, words.get(name, "")) for name in amendments.changed_in(document, known)):
             return document

@@ -40,11 +40,11 @@ class BranchEnd(NamedTuple):
 
     end: Place
     since_ms: int
-    """Holds the stamp of the first op that only this branch has."""
+    """The stamp of the first op that only this branch has."""
     ops: int
-    """Says how many ops only this branch has."""
+    """How many ops only this branch has."""
     about: tuple[str, ...]
-    """Holds the first DIDs and other facts that these ops name."""
+    """The first DIDs and other facts that these ops name."""
     signed_here: bool
 
     def __str__(self) -> str:
@@ -66,7 +66,7 @@ def branch_ends(connection: Connection, charter: Charter, author: AuthorId) -> l
         query = select(_OP.stamp_ms, _OP.raw).where(_OP.branch == branch.id, _OP.seq >= branch.first)
         newest = connection.execute(query.order_by(_OP.seq).limit(NAMED_MAX)).all()
         about = dict.fromkeys(
-            str(fact_of(one.key)) for _, raw in newest for one in decode_op(raw) if isinstance(one, (Assert, Retract))
+            str(fact_of(op.key)) for _, raw in newest for op in decode_op(raw) if isinstance(op, (Assert, Retract))
         )
         found.append(
             BranchEnd(

@@ -60,7 +60,7 @@ def add(
     home = charter.home(scope)
     if home is None or home.name != me.organisation:
         whose = "delegated to nobody" if home is None else f"{home.name}'s"
-        own = [one for one in known if charter.is_home(me, one)]
+        own = [name for name in known if charter.is_home(me, name)]
         raise ConfigError(
             f"scope {scope!r} is {whose}; only the owner of a scope can grant access to it{hint(scope, own)}"
         )
@@ -78,9 +78,9 @@ def add(
     end_ms = None if until is None else int(until.timestamp() * 1000)
     changeset, *_ = bridge.publish_ops([encode_grant(Grant(instance, scope, prefix, verbs, end_ms))], wall_ms()).applied
     (recorded,) = [
-        one
-        for one in _recorded_grants(bridge.database, me.organisation)
-        if (one.dot.author, one.dot.seq) == (changeset.author, changeset.first)
+        grant
+        for grant in _recorded_grants(bridge.database, me.organisation)
+        if (grant.dot.author, grant.dot.seq) == (changeset.author, changeset.first)
     ]
     return recorded
 
@@ -91,18 +91,18 @@ def revoke(name: str, dialogue: Dialogue) -> RecordedGrant:
     bridge = bridge_of(config.read())
     organisation = bridge.me.organisation
     with bridge.database.quick_read() as tx:
-        valid = {one.recorded.name: one for one in _listed(tx, organisation) if not one.recorded.revocations}
+        valid = {grant.recorded.name: grant for grant in _listed(tx, organisation) if not grant.recorded.revocations}
     if name not in valid:
         raise ConfigError(
             f"{organisation} has made no grant {name}, or has revoked it; 'nsync grant list' shows all grants. Not"
             f" revoked: {choices(name, valid)}"
         )
     given = valid.pop(name).recorded
-    equal = [one.recorded for one in valid.values() if one.kept_by and one.recorded.grant == given.grant]
-    bridge.publish_ops([encode_revoke(one.revoke) for one in (given, *equal)], wall_ms())
-    for one in equal:
-        dialogue.note(f"The equal grant {one.name} of [nsync] mirrors is revoked too.")
-    for text in _about_replicas(given.grant, [one for one in valid.values() if one.recorded not in equal]):
+    equal = [grant.recorded for grant in valid.values() if grant.kept_by and grant.recorded.grant == given.grant]
+    bridge.publish_ops([encode_revoke(grant.revoke) for grant in (given, *equal)], wall_ms())
+    for grant in equal:
+        dialogue.note(f"The equal grant {grant.name} of [nsync] mirrors is revoked too.")
+    for text in _about_replicas(given.grant, [grant for grant in valid.values() if grant.recorded not in equal]):
         dialogue.note(text)
     return given
 
@@ -114,9 +114,9 @@ def _about_replicas(revoked: Grant, others: Sequence[ListedGrant]) -> Iterator[s
     to, scope = revoked.to, revoked.scope
     alike = [other for other in others if other.recorded.grant.to == to and other.recorded.grant.scope == scope]
     left = [other for other in alike if "replica" in other.recorded.grant.verbs]
-    for one in left:
-        kept = f", which [nsync] mirrors at {one.kept_by} keeps" if one.kept_by else ""
-        yield f"{to} may still state replicas in {scope}, by the grant {one.recorded.name}{kept}."
+    for grant in left:
+        kept = f", which [nsync] mirrors at {grant.kept_by} keeps" if grant.kept_by else ""
+        yield f"{to} may still state replicas in {scope}, by the grant {grant.recorded.name}{kept}."
     if not left:
         yield (
             f"The replicas that {to} has stated in {scope} stay listed, also if it deletes them: it cannot retract them"
@@ -130,7 +130,7 @@ def listing() -> list[ListedGrant]:
     """Returns the grants of all organisations. It needs no key."""
     database = _open_to_read()
     with database.quick_read() as tx:
-        return [one for home in database.charter.organisations for one in _listed(tx, home.name)]
+        return [grant for home in database.charter.organisations for grant in _listed(tx, home.name)]
 
 
 def not_renewed(grants: Sequence[ListedGrant]) -> list[Grant]:
@@ -138,18 +138,22 @@ def not_renewed(grants: Sequence[ListedGrant]) -> list[Grant]:
     been revoked by hand."""
     settings = config.read_public()
     option = mirrors_option.read(settings.charter, settings.me) or ()
-    named = {one.name for one in mirror_grants.named(option, settings.charter, settings.me) if not one.is_closed}
-    own = [one for one in grants if one.home == settings.me.organisation and one.recorded.grant.to in named]
-    in_force = {one.recorded.grant for one in own if not one.recorded.revocations}
-    return sorted({one.recorded.grant for one in own if one.is_refused} - in_force, key=attrgetter("to", "scope"))
+    named = {
+        instance.name
+        for instance in mirror_grants.named(option, settings.charter, settings.me)
+        if not instance.is_closed
+    }
+    own = [grant for grant in grants if grant.home == settings.me.organisation and grant.recorded.grant.to in named]
+    in_force = {grant.recorded.grant for grant in own if not grant.recorded.revocations}
+    return sorted({grant.recorded.grant for grant in own if grant.is_refused} - in_force, key=attrgetter("to", "scope"))
 
 
 def _listed(tx: Transaction, organisation: str) -> Iterator[ListedGrant]:
-    of_mirrors = {one.recorded.name: one for one in mirror_grants.of(tx, organisation)}
+    of_mirrors = {grant.recorded.name: grant for grant in mirror_grants.of(tx, organisation)}
     for recorded in granted_scopes.grants_of(tx, organisation):
-        one = of_mirrors.get(recorded.name)
-        kept_by = one.kept_by.name if one is not None and one.kept_by is not None else None
-        yield ListedGrant(organisation, recorded, kept_by, one is not None and one.is_revoked_by_hand)
+        mirror_grant = of_mirrors.get(recorded.name)
+        kept_by = mirror_grant.kept_by.name if mirror_grant is not None and mirror_grant.kept_by is not None else None
+        yield ListedGrant(organisation, recorded, kept_by, mirror_grant is not None and mirror_grant.is_revoked_by_hand)
 
 
 def ruling(instance: str, scope: str, name: Optional[str], verb: str, dialogue: Dialogue) -> Ruling:

@@ -26,9 +26,9 @@ class InstanceFiles(NamedTuple):
     """Names the files of one instance. All except rucio.cfg lie in one directory."""
 
     config: Path
-    """Holds the rucio.cfg of the server and the daemons."""
+    """The rucio.cfg of the server and the daemons."""
     key: Path
-    """Holds the key that the node signs with."""
+    """The key that the node signs with."""
 
     @property
     def directory(self) -> Path:
@@ -86,7 +86,7 @@ def add_options(path: Path, wanted: Mapping[str, Mapping[str, str]], replaced: C
     before = list(io.StringIO(text, newline=""))
     present = configparser.ConfigParser(strict=False)
     present.read_file(before)
-    end = next((one for one in ("\r\n", "\r") if one in text), "\n")
+    end = next((ending for ending in ("\r\n", "\r") if ending in text), "\n")
     lines, others = [*before], list[str]()
     for section, options in wanted.items():
         written = {name: f"{name} = {value.replace('%', '%%')}" for name, value in options.items()}

@@ -65,9 +65,9 @@ class SiteOptions(NamedTuple):
     public: Optional[bool] = None
     """Turns the routes for readers on or off. None leaves them as they are."""
     mirrors: Optional[str] = None
-    """Holds the value for `[nsync] mirrors`. None leaves it as it is."""
+    """The value for `[nsync] mirrors`. None leaves it as it is."""
     readers: ReadersWish = ReadersWish()
-    """Says where a sidecar answers readers."""
+    """Where a sidecar answers readers."""
 
 
 class Wishes(NamedTuple):
@@ -84,7 +84,7 @@ class Wishes(NamedTuple):
     public: Optional[bool] = None
     mirrors: Optional[str] = None
     readers: Mapping[str, str] = {}
-    """Holds the options for the port of a sidecar's readers, if they change."""
+    """The options for the port of a sidecar's readers, if they change."""
 
     @property
     def organisation(self) -> str:
@@ -144,8 +144,10 @@ def _port_of(url: str) -> int:
 def _idle_prefixes(prefixes: Collection[str], scopes: Collection[str]) -> Iterator[str]:
     """Warns of each prefix with which no scope begins. The scopes may still be made."""
     for prefix in prefixes:
-        if not any(one.startswith(prefix) for one in scopes):
-            beginnings = {one[: len(prefix)] for one in scopes} | {"".join(one.partition(".")[:2]) for one in scopes}
+        if not any(scope.startswith(prefix) for scope in scopes):
+            beginnings = {scope[: len(prefix)] for scope in scopes} | {
+                "".join(scope.partition(".")[:2]) for scope in scopes
+            }
             yield (
                 f"no scope of this Rucio begins with {prefix!r}, and a prefix cannot be removed"
                 f" later{hint(prefix, sorted(beginnings))}"
@@ -182,30 +184,32 @@ class InstanceSetup:
         """Reports what others will see as soon as the node runs. The charter decides that: a member
         keeps its prefixes, and gets new ones only when enough members have signed."""
         members = known.charter().organisations if len(known) else ()
-        has = next((one.scopes for one in members if one.name == self.wanted.organisation), ())
-        waits = changes_prefixes and sum(not one.has_left for one in members) > 1
-        if kept := [one for one in has if not one.startswith(self.wanted.scopes)]:
+        has = next(
+            (organisation.scopes for organisation in members if organisation.name == self.wanted.organisation), ()
+        )
+        waits = changes_prefixes and sum(not organisation.has_left for organisation in members) > 1
+        if kept := [name for name in has if not name.startswith(self.wanted.scopes)]:
             self.dialogue.note(f"{self.wanted.organisation} keeps {', '.join(kept)}: no scope prefix can be removed")
         with Session(self.engine) as session:
             found = outgoing(session, (*has, *self.wanted.scopes), config.rse_expression())
             at_once = outgoing(session, has, config.rse_expression()) if waits else found
             mistyped = shared_rses.mistyped(session, config.rse_expression())
-            new = [one for one in self.wanted.scopes if one not in has]
+            new = [scope for scope in self.wanted.scopes if scope not in has]
             idle = [] if is_sidecar() else list(_idle_prefixes(new, names.rucio_scopes(session.connection())))
         if is_sidecar() and new:
             self.dialogue.note(f"Imported scopes must begin with {' or '.join(new)}; a prefix cannot be removed later.")
         self.dialogue.note(f"This Rucio will share: {at_once}")
         if found != at_once:
             self.dialogue.note(f"When more than half of the members have approved, it will share: {found}")
-        for one in found.not_shared:
-            share = worded(shared_rses.how_to_share(one.rse, config.rse_expression()))
+        for unshared in found.not_shared:
+            share = worded(shared_rses.how_to_share(unshared.rse, config.rse_expression()))
             self.dialogue.note(
-                f"Nobody else can read {one.files} of the files, which are at {one.rse}; to share this RSE: '{share}'"
+                f"Nobody else can read {unshared.files} of the files, which are at {unshared.rse}; to share this RSE: '{share}'"
             )
         self.dialogue.note("What becomes public later is shared too. What was published cannot be recalled.")
         for text in (
             *idle,
-            *(f"{one}; run '{one.fix}'" for one in mistyped),
+            *(f"{attribute}; run '{attribute.fix}'" for attribute in mistyped),
             *self._unreachable(),
             *_warnings(),
         ):
@@ -275,7 +279,7 @@ class InstanceSetup:
         """Returns the organisation's public root keys. Makes one if none is given."""
         if not signing.roots:
             return [self.files.make_root().public.hex()]
-        return [one if is_public_key(one) else SigningKey.load(Path(one)).public.hex() for one in signing.roots]
+        return [root if is_public_key(root) else SigningKey.load(Path(root)).public.hex() for root in signing.roots]
 
     def organisation(self, signing: Signing) -> dict[str, Any]:
         """Returns the entry of the organisation for the charter."""
@@ -307,7 +311,7 @@ class InstanceSetup:
         """Returns the key of the node, and never a revoked one: listing it would undo that. An
         instance that has left gets a new key. Raises ConfigError if this host has an old one."""
         key = self.files.make_key()
-        revoked = [bytes.fromhex(one["key"]) for one in listed if "ends" in one]
+        revoked = [bytes.fromhex(listed_key["key"]) for listed_key in listed if "ends" in listed_key]
         if key.public not in revoked:
             return key
         if len(revoked) < len(listed):

@@ -48,7 +48,7 @@ class Rotation(NamedTuple):
 
     signed: Sequence[DocumentState]
     unfinished: Optional[str] = None
-    """Says why the old key is not revoked yet, and what to do; None if it is."""
+    """Why the old key is not revoked yet, and what to do; None if it is."""
 
 
 def rotate(
@@ -78,7 +78,7 @@ def rotate(
         if signing.imported is not None:
             return Rotation(keys.signed, "the old key is not revoked yet; run this command again, with --export")
     dialogue.note("waiting until every peer has all that the old key signed")
-    if (lacking := await_peers(keys.settings, {author_id(one) for one in old})) is not None:
+    if (lacking := await_peers(keys.settings, {author_id(old_key) for old_key in old})) is not None:
         return Rotation(keys.signed, f"the old key is not revoked yet: {lacking}. Run this again later")
     keys.revoke(old)
     return Rotation(keys.signed)
@@ -89,7 +89,7 @@ def await_peers(settings: Settings, authors: Collection[bytes]) -> Optional[str]
     not; None if all have."""
     time.sleep(KEY_CHECK_S)  # the node may still sign with the old key
     end = time.monotonic() + ANSWER_S_MAX
-    peers = {one.name for one in settings.charter.instances if not one.is_closed} - {settings.me.name}
+    peers = {instance.name for instance in settings.charter.instances if not instance.is_closed} - {settings.me.name}
     while True:
         with get_engine().connect() as connection:
             branches = Transaction(connection, settings.charter).branches
@@ -121,7 +121,11 @@ class _Keys:
     def valid_beside(self, key: SigningKey) -> list[bytes]:
         """Returns the other public keys of this instance that are not revoked."""
         me = stored.known(self._engine).charter().by_name(self.settings.me.name)  # the node may be behind
-        return [one.key for one in (me or self.settings.me).keys if one.ends is None and one.key != key.public]
+        return [
+            instance_key.key
+            for instance_key in (me or self.settings.me).keys
+            if instance_key.ends is None and instance_key.key != key.public
+        ]
 
     def replace(self, stolen: bool, kept: Ends) -> list[bytes]:
         """Lists a new key in the manifest, and then puts it in the place of the key file. Returns
@@ -132,9 +136,9 @@ class _Keys:
         old = self.valid_beside(fresh)
         with self._changing() as (known, entry):
             new = documents.key_entry(known.federation, self.settings.me.name, fresh)
-            if any(one["key"] == new["key"] and "ends" in one for one in entry["keys"]):
+            if any(listed_key["key"] == new["key"] and "ends" in listed_key for listed_key in entry["keys"]):
                 raise ConfigError(f"{self.fresh_file} is left from an earlier run, and is revoked; remove it")
-            entry["keys"] = [*(one for one in entry["keys"] if one["key"] != new["key"]), new]
+            entry["keys"] = [*(listed_key for listed_key in entry["keys"] if listed_key["key"] != new["key"]), new]
             if stolen:
                 self._show_branches(old)
                 amendments.close_keys(entry, self._last_positions(old, signed_here=True))
@@ -168,8 +172,8 @@ class _Keys:
         """Reports the branches of the logs that `keys` signed, and who signed each."""
         with self._engine.connect() as connection:
             for public in keys:
-                for one in branch_ends(connection, self.settings.charter, author_id(public)):
-                    self._dialogue.note(str(one))
+                for end in branch_ends(connection, self.settings.charter, author_id(public)):
+                    self._dialogue.note(str(end))
 
     def _last_positions(self, keys: Sequence[bytes], signed_here: bool = False) -> Ends:
         """Returns the ends of the logs that `keys` signed; with `signed_here`, only those that this

@@ -42,7 +42,7 @@ def leave(signing: Signing, dialogue: Dialogue, forget: bool = False) -> Departu
     known = stored.known(bridge.engine)
     entry = amendments.instance_entry(known, me.name, me.organisation)
     made: list[Document] = []
-    if not all("ends" in one for one in entry["keys"]):
+    if not all("ends" in listed_key for listed_key in entry["keys"]):
         try:
             _prepare(settings, bridge, known, signing, dialogue, forget)
             _end_log(settings, bridge, dialogue, forget)
@@ -52,7 +52,10 @@ def leave(signing: Signing, dialogue: Dialogue, forget: bool = False) -> Departu
         except BaseException:  # also Ctrl-C, a "no", and an export
             _warn_if_not_capturing(settings, bridge, dialogue)
             raise
-    stored.send(known, [one for one in settings.charter.instances if one.name != me.name and not one.is_closed])
+    stored.send(
+        known,
+        [instance for instance in settings.charter.instances if instance.name != me.name and not instance.is_closed],
+    )
     return Departure(me.name, stored.states(known, made))
 
 
@@ -105,7 +108,9 @@ def _warn_if_not_capturing(settings: Settings, bridge: Bridge, dialogue: Dialogu
 def _is_last_instance(settings: Settings) -> bool:
     """Tells whether the organisation has no other instance that signs."""
     me, organisation = settings.me, settings.charter.organisation(settings.me.organisation)
-    return organisation is not None and all(one.is_closed or one.name == me.name for one in organisation.instances)
+    return organisation is not None and all(
+        instance.is_closed or instance.name == me.name for instance in organisation.instances
+    )
 
 
 def _end_log(settings: Settings, bridge: Bridge, dialogue: Dialogue, forget: bool) -> None:

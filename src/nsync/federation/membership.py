@@ -132,7 +132,14 @@ def join(invited: Invitation, given: SiteOptions, signing: Signing, dialogue: Di
     if splits.unsettled_lines(known):
         dialogue.warn("this invitation is too old to decide between the lines of the charter; ask for a new one")
     with suppress(TransportError):  # the node sends them too
-        stored.send(known, [one for one in known.charter().instances if one.url == invited.url and not one.is_closed])
+        stored.send(
+            known,
+            [
+                instance
+                for instance in known.charter().instances
+                if instance.url == invited.url and not instance.is_closed
+            ],
+        )
     if not amended and _other_prefixes(known, site.wanted):
         raise ConfigError(
             f"the members have approved an earlier request of {site.wanted.organisation}, with other prefixes; run this"
@@ -207,12 +214,21 @@ def _checked(manifest: Document) -> Document:
 
 def _outcome(site: InstanceSetup, known: KnownDocuments, made: Sequence[Document]) -> Joined:
     mine, charter = site.wanted.organisation, known.charter()
-    if any(one.document.hash == its.hash for one in known.proposals for its in made if its.kind == CHARTER):
+    if any(
+        proposal.document.hash == document.hash
+        for proposal in known.proposals
+        for document in made
+        if document.kind == CHARTER
+    ):
         site.dialogue.note(
             "The prefixes stay as they are until enough members have approved. Your node notifies them, and they run"
             f" 'nsync approve {mine}'"
         )
-    others = [one.name for one in charter.organisations if one.name != mine and not one.has_left]
+    others = [
+        organisation.name
+        for organisation in charter.organisations
+        if organisation.name != mine and not organisation.has_left
+    ]
     return Joined(site.wanted.name, charter.name, others, stored.states(known, made), site.files)
 
 
@@ -246,7 +262,11 @@ def _leave_own_federation(site: InstanceSetup, theirs: KnownDocuments) -> None:
     if not len(mine) or mine.federation == theirs.federation:
         return
     charter = mine.charter()
-    others = [one.name for one in charter.organisations if one.instances and one.name != site.wanted.organisation]
+    others = [
+        organisation.name
+        for organisation in charter.organisations
+        if organisation.instances and organisation.name != site.wanted.organisation
+    ]
     if others:
         raise ConfigError(
             f"this Rucio shares the federation {charter.name!r} with {', '.join(others)}; leave it first: 'nsync leave'"

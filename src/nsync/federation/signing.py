@@ -40,7 +40,7 @@ class Signing(NamedTuple):
     def keys(self, default: Path) -> list[SigningKey]:
         """Returns the root keys that are here. `default` is used if none is given. Raises
         ConfigError."""
-        paths = [Path(one) for one in self.roots if not is_public_key(one)] or ([default] if not self.roots else [])
+        paths = [Path(root) for root in self.roots if not is_public_key(root)] or ([default] if not self.roots else [])
         if not paths or not all(path.exists() for path in paths):
             raise ConfigError(
                 f"there is no root key {paths[0] if paths else 'here'}: name its file with --root, or let another"
@@ -63,14 +63,14 @@ def sign(
         return []
     if signing.imported is not None:
         _, signed = read_export(signing.imported)
-        there = {one.hash: one for one in signed if one.signatures}
-        for one in made:
-            if one.hash not in there:
+        there = {document.hash: document for document in signed if document.signatures}
+        for document in made:
+            if document.hash not in there:
                 raise ConfigError(
-                    f"{signing.imported} has no signed {amendments.title(one)} as this command makes it now; export it"
+                    f"{signing.imported} has no signed {amendments.title(document)} as this command makes it now; export it"
                     " again, and let 'nsync charter sign' sign it"
                 )
-        return _by_present_roots(known, [there[one.hash] for one in made])
+        return _by_present_roots(known, [there[document.hash] for document in made])
     if signing.export is not None:
         # The other machine has no anchor, and must not compare with a manifest of another line.
         write_export(signing.export, filter(known.is_of_own_line, known), made)
@@ -132,18 +132,18 @@ def _by_present_roots(known: KnownDocuments, signed: list[Document]) -> list[Doc
 def sign_file(path: Path, roots: Iterable[Path], dialogue: Dialogue) -> None:
     """Signs what was exported to `path` with the root keys in the files `roots`."""
     known, made = read_export(path)
-    write_export(path, known, _sign_here(known, made, [SigningKey.load(one) for one in roots], dialogue))
+    write_export(path, known, _sign_here(known, made, [SigningKey.load(path) for path in roots], dialogue))
 
 
 def _sign_here(
     known: KnownDocuments, made: Sequence[Document], keys: Sequence[SigningKey], dialogue: Dialogue
 ) -> list[Document]:
     """Shows documents as a whole, with what they change, and signs them if the operator agrees."""
-    for one in made:
-        dialogue.note(f"{amendments.title(one)}:\n{amendments.changes(one, known)}")
-        known, _ = known.with_documents([one], verify)
+    for document in made:
+        dialogue.note(f"{amendments.title(document)}:\n{amendments.changes(document, known)}")
+        known, _ = known.with_documents([document], verify)
     dialogue.confirm("Sign this?")
-    return [_signed(one, keys) for one in made]
+    return [_signed(document, keys) for document in made]
 
 
 def _signed(document: Document, keys: Iterable[SigningKey]) -> Document:
@@ -161,8 +161,8 @@ def read_export(path: Path) -> tuple[KnownDocuments, list[Document]]:
     found = _exported(path)
     try:
         known = KnownDocuments.read(json.dumps(found["known"]), verify)
-        to_sign = [plain_document(one) for one in found["to_sign"]]
-        if not to_sign or not all(_fits(one, known, to_sign[0]) for one in to_sign):
+        to_sign = [plain_document(document) for document in found["to_sign"]]
+        if not to_sign or not all(_fits(document, known, to_sign[0]) for document in to_sign):
             raise ConfigError("its documents do not fit together")
     except ConfigError as error:
         raise ConfigError(f"{path} was changed after --export, or is of a newer nsync: {error}") from error
@@ -176,7 +176,7 @@ def _fits(document: Document, known: KnownDocuments, first: Document) -> bool:
     if document.kind != CHARTER:
         return manifest_body(document).federation == federation
     body = charter_body(document)
-    return body.federation == federation and body.previous in (None, *(one.hash for one in known))
+    return body.federation == federation and body.previous in (None, *(document.hash for document in known))
 
 
 def _exported(path: Path) -> dict[str, list[Any]]:
@@ -186,7 +186,7 @@ def _exported(path: Path) -> dict[str, list[Any]]:
         raise ConfigError(
             f"{path} cannot be read as JSON: {error}; use the file as --export wrote it, and mail it as an attachment"
         ) from error
-    if not isinstance(found, dict) or {name: type(one) for name, one in found.items()} != _EXPORTED:
+    if not isinstance(found, dict) or {name: type(value) for name, value in found.items()} != _EXPORTED:
         raise ConfigError(f"{path} was not written by --export")
     return found
 
@@ -198,5 +198,5 @@ def write_export(path: Path, known: Iterable[Document], to_sign: Iterable[Docume
             _exported(path)
         except ConfigError as error:
             raise ConfigError(f"{path} exists, and is no earlier export; name another file, or remove it") from error
-    value = {"known": [one.plain() for one in known], "to_sign": [one.plain() for one in to_sign]}
+    value = {"known": [document.plain() for document in known], "to_sign": [document.plain() for document in to_sign]}
     files.replace(path, f"{json.dumps(value, indent=1)}\n".encode())

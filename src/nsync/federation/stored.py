@@ -81,7 +81,7 @@ def _require_same_competitors(checked: KnownDocuments, current: KnownDocuments, 
 def send(known: KnownDocuments, peers: Iterable[Instance]) -> None:
     """Sends the documents to `peers` without waiting for the node. One answer is enough, because a
     peer passes them on. Raises TransportError if nobody answers."""
-    body = messages.encode_documents(sorted(known.digests), [one.text() for one in known])
+    body = messages.encode_documents(sorted(known.digests), [document.text() for document in known])
     answered, failures = False, []
     for peer in peers:
         try:
@@ -108,8 +108,11 @@ def require_present(known: KnownDocuments, organisation: str) -> None:
 
 def states(known: KnownDocuments, made: Iterable[Document]) -> list[DocumentState]:
     """Returns the states of the documents `made` among all that are `known`."""
-    missing = {one.document.hash: one.missing for one in known.proposals}
-    return [DocumentState(amendments.title(one), one.hash not in missing, missing.get(one.hash, ())) for one in made]
+    missing = {proposal.document.hash: proposal.missing for proposal in known.proposals}
+    return [
+        DocumentState(amendments.title(document), document.hash not in missing, missing.get(document.hash, ()))
+        for document in made
+    ]
 
 
 def in_effect() -> tuple[Charter, KnownDocuments]:

@@ -30,13 +30,13 @@ class Fault(NamedTuple):
     """Describes one thing that a check has found."""
 
     text: str
-    """Says what is wrong, with the names and the reason."""
+    """What is wrong, with the names and the reason."""
     fix: Optional[str] = None
-    """Holds the command that fixes it, if it is not the one in the row of the check."""
+    """The command that fixes it, if it is not the one in the row of the check."""
     things: int = 1
-    """Says how many things this is about."""
+    """How many things this is about."""
     who: str = ""
-    """Holds the other instance that must act; empty if this one must."""
+    """The other instance that must act; empty if this one must."""
     is_rest: bool = False
     """Tells whether it only counts the things that are not named one by one."""
 
@@ -46,7 +46,7 @@ class Needs(IntEnum):
 
     DATABASE = 0
     TABLES = 1
-    """Holds a database that suits nsync, with the nsync tables at the revision of this nsync."""
+    """A database that suits nsync, with the nsync tables at the revision of this nsync."""
     SETTINGS = 2
     KNOWN_RUCIO = 3
     """Rucio's tables are as nsync knows them, so its rows can be read."""
@@ -56,9 +56,9 @@ class LiveNode(NamedTuple):
     """Holds what a node knows about itself. It is newer than what the node has written down."""
 
     failure: str
-    """Says why its last transaction was rolled back; empty if it was not."""
+    """Why its last transaction was rolled back; empty if it was not."""
     clock: Optional[str]
-    """Says why it signs nothing (R3.7); None if it may sign."""
+    """Why it signs nothing (R3.7); None if it may sign."""
 
 
 class Subject:
@@ -77,7 +77,7 @@ class Subject:
         self.now_ms = now_ms
         self.live = live
         self.corrected: Sequence[str] = ()
-        """Says what 'nsync doctor --segments' has just corrected in the stored logs."""
+        """What 'nsync doctor --segments' has just corrected in the stored logs."""
         self._settings = settings
         self._cached: dict[object, Any] = {}
 

@@ -30,7 +30,7 @@ from nsync.store import documents, migrations
 from nsync.transport.http import tls
 
 KEY_CHECK_S = 2.0
-"""Says how often the node looks whether its key file was replaced ('nsync key rotate')."""
+"""How often the node looks whether its key file was replaced ('nsync key rotate')."""
 
 BULK = 8192
 """Limits the rows that an audit reads in one transaction by default. More rows make it no
@@ -58,35 +58,35 @@ class Settings:
     source_address: Optional[str]
     shared_scopes: tuple[str, ...]
     scope_map: Mapping[str, str]
-    """Holds the scopes of other organisations that have another name in this Rucio, with these
+    """The scopes of other organisations that have another name in this Rucio, with these
     names."""
     rse_expression: str
     polling: Optional[PollingSettings]
-    """Says how Rucio's tables are polled for changes; None if triggers capture them."""
+    """How Rucio's tables are polled for changes; None if triggers capture them."""
     audit_interval_s: float
-    """Says how often everything is audited. With 0, this happens only on request."""
+    """How often everything is audited. With 0, this happens only on request."""
     sleep_time_s: float
     gossip_interval_s: float
     metrics: Optional[tuple[str, int]]
-    """Holds the address that serves Prometheus metrics; None for no metrics."""
+    """The address that serves Prometheus metrics; None for no metrics."""
     tls: Optional[ssl.SSLContext]
-    """Holds the TLS context for connections from peers; None if a proxy ends TLS, or if all nodes
+    """The TLS context for connections from peers; None if a proxy ends TLS, or if all nodes
     are on this host."""
     is_new: bool = False
     """Tells whether collections of other instances are new to Rucio's transmogrifier, so that local
     subscriptions match them."""
     bulk: int = BULK
-    """Says how many rows a full audit reads in one transaction."""
+    """How many rows a full audit reads in one transaction."""
     private_metadata: tuple[str, ...] = ()
-    """Holds the keys of metadata that never leave this Rucio."""
+    """The keys of metadata that never leave this Rucio."""
     storage: StorageSettings = StorageSettings()  # noqa: RUF009 - a tuple
     egress: EgressProxy = DIRECT
     mirrors: Optional[tuple[str, ...]] = None
     """Names who may mirror the public data of this organisation; None if the option is not set."""
     copies_min: int = 0
-    """Says how many organisations should hold each own public dataset; 0 for any number."""
+    """How many organisations should hold each own public dataset; 0 for any number."""
     readers: Optional[ReadersPort] = None
-    """Says where the node of a sidecar answers readers; None if it does not."""
+    """Where the node of a sidecar answers readers; None if it does not."""
 
     @property
     def documents_copy(self) -> Path:
@@ -258,7 +258,7 @@ def _scope_map(charter: Charter, me: Instance) -> Mapping[str, str]:
 
 def _private_metadata() -> tuple[str, ...]:
     """Reads keys that are separated by commas or line breaks. A key that is misread would leave."""
-    keys = tuple(filter(None, (one.strip() for one in re.split("[,\n]", options.text("private_metadata", "")))))
+    keys = tuple(filter(None, (pattern.strip() for pattern in re.split("[,\n]", options.text("private_metadata", "")))))
     for key in keys:
         if re.search(r"""[\s"';#\[\]]""", key):
             raise ConfigError(
@@ -317,7 +317,7 @@ def _signer(charter: Charter, name: str, key: SigningKey) -> Instance:
     if me is None:
         raise ConfigError(
             f"[nsync] key: the key in {options.text('key')} is {key.public.hex()[:12]}…, which no manifest names for"
-            f" {name}; they name {', '.join(f'{one.key.hex()[:12]}…' for one in listed.keys)}"
+            f" {name}; they name {', '.join(f'{key.key.hex()[:12]}…' for key in listed.keys)}"
         )
     return me
 

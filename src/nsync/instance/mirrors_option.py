@@ -29,7 +29,10 @@ def checked(source: str, value: str, charter: Optional[Charter], organisation: s
     if words in ((ALL,), (NONE,)):
         return () if words == (NONE,) else words
     members = [one for one in (charter.organisations if charter else ()) if one.name != organisation]
-    others = sorted({one.name for one in members} | {its.name for one in members for its in one.instances})
+    others = sorted(
+        {organisation.name for organisation in members}
+        | {instance.name for organisation in members for instance in organisation.instances}
+    )
     if (wrong := _problem(words, others, organisation)) is not None:
         raise ConfigError(f"{source}: {wrong}")
     return words

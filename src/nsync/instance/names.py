@@ -34,14 +34,14 @@ NEIGHBOURS = 50
 def instance(charter: Charter, name: str) -> Instance:
     """Returns the instance `name`. Raises ConfigError."""
     if (found := charter.by_name(name)) is None:
-        known = [one.name for one in charter.instances]
+        known = [instance.name for instance in charter.instances]
         raise ConfigError(f"no manifest lists an instance {name!r}; they list {choices(name, known)}")
     return found
 
 
 def no_member(charter: Charter, name: str) -> Optional[str]:
     """Says that the charter has no organisation `name`; None if it has."""
-    known = [one.name for one in charter.organisations]
+    known = [organisation.name for organisation in charter.organisations]
     return None if name in known else f"the charter has no member {name!r}; it has {choices(name, known)}"
 
 
@@ -50,7 +50,7 @@ def no_member(charter: Charter, name: str) -> Optional[str]:
 
 def rucio_scopes(connection: Connection) -> set[str]:
     """Returns the scopes of this Rucio. It needs no nsync tables."""
-    return {one.external for one in connection.execute(select(SCOPES.c.scope)).scalars()}
+    return {scope.external for scope in connection.execute(select(SCOPES.c.scope)).scalars()}
 
 
 def scopes(connection: Connection, charter: Charter) -> set[str]:
@@ -70,7 +70,7 @@ def no_did(connection: Connection, charter: Charter, did: Did) -> Optional[str]:
     name = schema.did.c.name
     in_scope = select(name).where(schema.did.c.scope == did.scope).limit(NEIGHBOURS)
     sides = (in_scope.where(name >= did.name).order_by(name), in_scope.where(name < did.name).order_by(name.desc()))
-    near = [one for side in sides for one in connection.execute(side).scalars()]
+    near = [neighbour for side in sides for neighbour in connection.execute(side).scalars()]
     if did.name in near:
         return None
     if (text := no_scope(connection, charter, did.scope)) is not None:
@@ -85,7 +85,7 @@ def with_doi(connection: Connection, pasted: str) -> list[Did]:
     for key in doi.keys(pasted):
         query = select(row.scope, row.name).where(row.doi_key == key).order_by(row.scope, row.name)
         if found := connection.execute(query).all():
-            return [Did(*one) for one in found]
+            return [Did(*record) for record in found]
     return []
 
 

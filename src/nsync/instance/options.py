@@ -20,11 +20,11 @@ SECTION = "nsync"
 PORT_MAX = 65535
 BULK_MAX = 100_000
 SECONDS_MAX = 86_400
-"""Holds the greatest interval of all options: one day. Anything longer would mean that nsync is
+"""The greatest interval of all options: one day. Anything longer would mean that nsync is
 switched off."""
 
 _ASKED = {"key", "readers_listen", "readers_tls_cert", "readers_tls_key", "sidecar", "tls_cert", "tls_key"}
-"""Holds the options that are read only on some hosts, and all others that were looked for."""
+"""The options that are read only on some hosts, and all others that were looked for."""
 
 
 def address(name: str, value: str) -> tuple[str, int]:

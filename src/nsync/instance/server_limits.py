@@ -14,7 +14,7 @@ from rucio.common.config import config_get
 from nsync.errors import ConfigError
 
 THREADS = 4
-"""Says how many threads a process has in Rucio's image. mod_wsgi tells the real number."""
+"""How many threads a process has in Rucio's image. mod_wsgi tells the real number."""
 REQUESTS_PER_S = 10
 """At this rate a process works for one guest a quarter of its time (web.limits.shares)."""
 NUMBER_MAX = 100_000
@@ -25,13 +25,13 @@ class ServerLimits(NamedTuple):
 
     server_threads: int
     guest_requests_per_s: int
-    """Holds the rate of one guest. All guests of one instance together have twice as much."""
+    """The rate of one guest. All guests of one instance together have twice as much."""
     guest_requests_at_once: int
-    """Says how many threads the guests of one instance can take."""
+    """How many threads the guests of one instance can take."""
     public_requests_per_s: int = REQUESTS_PER_S
-    """Holds the rate of the readers at one IP address. All readers together have twice as much."""
+    """The rate of the readers at one IP address. All readers together have twice as much."""
     public_requests_at_once: int = THREADS // 2
-    """Says how many threads all readers together can take."""
+    """How many threads all readers together can take."""
 
 
 OPTIONS = ServerLimits._fields

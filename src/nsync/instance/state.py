@@ -44,22 +44,22 @@ class StatusReport(NamedTuple):
     logs: dict[str, progress.LogStatus]
     waits: dict[bytes, str]
     clock: Optional[str]
-    """Says why the node signs nothing at the moment; None if it may sign."""
+    """Why the node signs nothing at the moment; None if it may sign."""
     homes: dict[str, HomeStatus]
     progress: Progress
     audits: Sequence[str]
-    """Holds the audits that are to be done."""
+    """The audits that are to be done."""
     damaged: Sequence[Damage]
-    """Holds the damaged segments that a peer has to send again."""
+    """The damaged segments that a peer has to send again."""
     branched: Sequence[BranchedLog]
     returned: Sequence[Returned]
-    """Holds the replicas that a restored Rucio got back, and that no rule protects."""
+    """The replicas that a restored Rucio got back, and that no rule protects."""
     unsigned: Sequence[str]
-    """Holds the proposals that this organisation has signed, and who has yet to sign."""
+    """The proposals that this organisation has signed, and who has yet to sign."""
     documents_wait: bool
     """Tells whether a newer charter or manifest is here, and not in effect yet."""
     failures: Sequence[str]
-    """Says why the last transactions of running nodes were rolled back."""
+    """Why the last transactions of running nodes were rolled back."""
 
 
 def has_left(settings: PublicSettings) -> bool:
@@ -67,7 +67,7 @@ def has_left(settings: PublicSettings) -> bool:
     keys by leaving."""
     organisation, keys = settings.charter.organisation(settings.me.organisation), settings.me.keys
     return (organisation is not None and organisation.has_left) or (
-        bool(keys) and all(one.ends is not None for one in keys)
+        bool(keys) and all(key.ends is not None for key in keys)
     )
 
 
@@ -106,9 +106,9 @@ def read_report(connection: Connection, settings: PublicSettings, now_ms: int, k
         branched=progress.branched_logs(connection, charter),
         returned=returned.listing(connection) if knows_rucio else (),
         unsigned=[
-            f"{title(one.document)} still needs the signature of {' or '.join(one.asked)}"
-            for one in open_proposals(documents.known(connection))
-            if settings.me.organisation not in one.asked
+            f"{title(proposal.document)} still needs the signature of {' or '.join(proposal.asked)}"
+            for proposal in open_proposals(documents.known(connection))
+            if settings.me.organisation not in proposal.asked
         ],
         documents_wait=documents.has_newer(connection),
         failures=[node.problem for node in running if node.problem],
@@ -147,12 +147,12 @@ def _homes(
         if home is not None:
             scopes.setdefault(home.name, []).append(scope)
     found = {}
-    for one in log.charter.organisations:
-        authors = [key.author for key in one.keys]
-        if one.name in scopes or any(log.branches.of(author) for author in authors):
+    for organisation in log.charter.organisations:
+        authors = [key.author for key in organisation.keys]
+        if organisation.name in scopes or any(log.branches.of(author) for author in authors):
             peers = {record.name: peer_progress(connection, log.branches, authors, record.heads) for record in records}
             here = local_progress(logs, authors, peer_heads)
-            found[one.name] = HomeStatus(tuple(scopes.get(one.name, ())), here, peers)
+            found[organisation.name] = HomeStatus(tuple(scopes.get(organisation.name, ())), here, peers)
     return found
 
 
@@ -198,15 +198,15 @@ class Problem(NamedTuple):
     """Describes something that an operator should know."""
 
     code: str
-    """Says what it is, for programs: the code of its check."""
+    """What it is, for programs: the code of its check."""
     text: str
-    """Says what is wrong, with the names and the reason."""
+    """What is wrong, with the names and the reason."""
     command: str
-    """Holds the command that fixes it, or shows how."""
+    """The command that fixes it, or shows how."""
     things: int = 1
-    """Says how many things of this kind there are."""
+    """How many things of this kind there are."""
     who: str = ""
-    """Holds the other instance that must act; empty if this one must."""
+    """The other instance that must act; empty if this one must."""
     is_rest: bool = False
     """Tells whether it only counts the things that are not named one by one."""
 
@@ -220,17 +220,17 @@ class PeerSummary(NamedTuple):
     """For how long each exchange with it has failed; None if the last one worked, or there was
     none."""
     reason: str = ""
-    """Says why it fails."""
+    """Why it fails."""
     has_all: bool = True
     """Tells whether it has everything that is here, by its last report."""
     unreached: str = ""
-    """Says why it cannot reach this node; empty if it can."""
+    """Why it cannot reach this node; empty if it can."""
     is_old: bool = False
     """Tells whether it runs nsync 0.2.0, which does not compare."""
     compared: Optional[PeerWord] = None
-    """Says what it has found, if it has applied the same logs as this instance and compared all."""
+    """What it has found, if it has applied the same logs as this instance and compared all."""
     parked: Optional[tuple[str, str]] = None
-    """Holds the newest batch of this instance that it has parked, with the reason."""
+    """The newest batch of this instance that it has parked, with the reason."""
     parked_code: str = ""
     """The code of that reason; empty if the peer has sent none."""
 
@@ -241,22 +241,22 @@ class InstanceSummary(NamedTuple):
     runs: bool
     """Tells whether a node runs."""
     seen_s: Optional[int]
-    """Says how long ago a node was seen; None if there never was one."""
+    """How long ago a node was seen; None if there never was one."""
     peers: tuple[PeerSummary, ...]
     datasets: int
-    """Says how many public datasets this Rucio has."""
+    """How many public datasets this Rucio has."""
     waiting: int
-    """Says how many ops and captured rows are still to be fetched, applied or published here."""
+    """How many ops and captured rows are still to be fetched, applied or published here."""
     problems: tuple[Problem, ...] = ()
-    """Says what the checks have found, the most serious things first."""
+    """What the checks have found, the most serious things first."""
     notes: tuple[Problem, ...] = ()
-    """Says what they have found that needs no attention."""
+    """What they have found that needs no attention."""
     tally: Tally = Tally()
-    """Says how the public collections here compare with what their homes hold."""
+    """How the public collections here compare with what their homes hold."""
     has_left: bool = False
     """Tells that this instance has left the federation, or was expelled."""
     uncounted: int = 0
-    """Says how many own datasets and containers wait for a count, if `copies_min` is set."""
+    """How many own datasets and containers wait for a count, if `copies_min` is set."""
 
     @property
     def exit_code(self) -> int:

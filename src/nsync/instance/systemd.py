@@ -45,13 +45,13 @@ AmbientCapabilities=CAP_NET_BIND_SERVICE
 """
 
 _INHERITED = ("PYTHONPATH", "RUCIO_HOME", "RUCIO_POLICY_PACKAGE", "SSL_CERT_DIR", "SSL_CERT_FILE")
-"""Holds the variables by which the node finds the same policy package and authorities as the
+"""The variables by which the node finds the same policy package and authorities as the
 command."""
 _FOR_STORAGE = (
     *("X509_USER_PROXY", "X509_USER_CERT", "X509_USER_KEY", "X509_CERT_DIR"),
     *("BEARER_TOKEN_FILE", "NSYNC_STORAGE_CA"),
 )
-"""Holds those by which `nsync verify` finds its credentials. Each names a file: everybody can read
+"""Those by which `nsync verify` finds its credentials. Each names a file: everybody can read
 a unit."""
 
 _START = (("daemon-reload",), ("reenable", NAME), ("restart", NAME))
@@ -84,18 +84,21 @@ def import_unit_text(config: Path, key: Path, arguments: Sequence[str]) -> str:
 
 
 def _words(arguments: Sequence[str]) -> str:
-    return " ".join(_quoted(one).replace("$", "$$") for one in arguments)
+    return " ".join(_quoted(argument).replace("$", "$$") for argument in arguments)
 
 
 def _unit(config: Path, key: Path, inherited: Sequence[str], description: str, command: str, more: str) -> str:
-    variables = {"RUCIO_CONFIG": config.absolute(), **{one: os.environ[one] for one in inherited if one in os.environ}}
+    variables = {
+        "RUCIO_CONFIG": config.absolute(),
+        **{variable: os.environ[variable] for variable in inherited if variable in os.environ},
+    }
     places = (Path(sys.executable), config.absolute(), files.behind_links(config), key.absolute())
     return _UNIT.format(
         units=UNITS,
         description=description,
         command=command,
         more=more,
-        mounts=" ".join(dict.fromkeys(_quoted(one.parent) for one in places)),
+        mounts=" ".join(dict.fromkeys(_quoted(path.parent) for path in places)),
         python=_quoted(sys.executable),
         environment=" ".join(_quoted(f"{name}={value}") for name, value in variables.items()),
         user=user_of(key),
@@ -111,7 +114,7 @@ def write_unit(path: Path, text: str) -> None:
 def commands(unit: Path) -> str:
     """Returns the shell commands by which root does what `install` does."""
     copy = f"install -m 644 {shlex.quote(str(unit))} {UNITS}"
-    return " && ".join([copy, *(" ".join(("systemctl", *one)) for one in _START)])
+    return " && ".join([copy, *(" ".join(("systemctl", *arguments)) for arguments in _START)])
 
 
 def install(text: str, units: Path = UNITS) -> None:

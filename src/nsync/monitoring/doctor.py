@@ -20,11 +20,11 @@ class CheckResult(NamedTuple):
 
     check: str
     problem: Optional[str]
-    """Holds the cause, and the command that fixes it; None if all is well."""
+    """The cause, and the command that fixes it; None if all is well."""
     is_note: bool = False
     """Tells whether the problem needs no attention."""
     release: Optional[str] = None
-    """Holds the release of Rucio. Only the check `rucio` has it."""
+    """The release of Rucio. Only the check `rucio` has it."""
 
     @property
     def needs_attention(self) -> bool:
@@ -52,4 +52,4 @@ def report(read_segments: Optional[OnProgress] = None) -> list[CheckResult]:
         if (mixed := release.mixed()) is None:
             raise
         return [CheckResult("rucio packages", f"{mixed}. Until then nothing else can be checked: {error}")]
-    return [CheckResult(*one, release.installed() if one.check == "rucio" else None) for one in found]
+    return [CheckResult(*finding, release.installed() if finding.check == "rucio" else None) for finding in found]

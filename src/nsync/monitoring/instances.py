@@ -48,8 +48,11 @@ def rows(me: str, here: InstanceSummary, to_do: Mapping[str, int]) -> list[Insta
     """Returns the row of the instance `me`, and then those of its peers. `to_do` has the number of
     problems on which each instance must act."""
     node = Cell("running", GOOD) if here.runs else Cell("not running", BAD)
-    cells = {me: (node, _own_changes(here), _own_data(here)), **{one.name: _of_peer(here, one) for one in here.peers}}
-    return [InstanceRow(name, *its, _to_do(to_do.get(name, 0))) for name, its in cells.items()]
+    cells = {
+        me: (node, _own_changes(here), _own_data(here)),
+        **{peer.name: _of_peer(here, peer) for peer in here.peers},
+    }
+    return [InstanceRow(name, *row, _to_do(to_do.get(name, 0))) for name, row in cells.items()]
 
 
 def _to_do(count: int) -> Cell:
@@ -62,7 +65,7 @@ def _to_do(count: int) -> Cell:
 
 
 def _own_changes(here: InstanceSummary) -> Cell:
-    if stop := next((one for one in here.problems if one.code in _STOP_CHANGES), None):
+    if stop := next((problem for problem in here.problems if problem.code in _STOP_CHANGES), None):
         return Cell(CHECKS[stop.code].words(stop.things), BAD)
     if here.waiting:
         return Cell("1 waits" if here.waiting == 1 else f"{here.waiting} wait", WAITS)
@@ -72,7 +75,7 @@ def _own_changes(here: InstanceSummary) -> Cell:
 def _own_data(here: InstanceSummary) -> Cell:
     lacks = headline.not_complete(here)
     if lacks == headline.NOT_ALL_COMPLETE:
-        parked = sum(one.things for one in here.problems if one.code == "parked")
+        parked = sum(problem.things for problem in here.problems if problem.code == "parked")
         faults = []
         if here.tally.faulty:
             faults.append(f"{here.tally.faulty} {INCOMPLETE}")

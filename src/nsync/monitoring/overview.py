@@ -97,14 +97,14 @@ class ProblemKind(NamedTuple):
     """Describes what the cases of one group have in common."""
 
     code: str
-    """Holds the code of the check."""
+    """The code of the check."""
     who: tuple[str, ...]
-    """Holds the instances of which one must act; empty if nobody must."""
+    """The instances of which one must act; empty if nobody must."""
     title: str
     command: str = ""
-    """Holds the command that lists all cases, or that fixes them."""
+    """The command that lists all cases, or that fixes them."""
     rule: str = ""
-    """Holds the merge rule that decided; only for conflicts."""
+    """The merge rule that decided; only for conflicts."""
 
 
 @dataclass
@@ -112,16 +112,16 @@ class Case:
     """Describes one thing that is wrong."""
 
     subject: str
-    """Holds the DID, scope or RSE that is concerned; empty if the text names it."""
+    """The DID, scope or RSE that is concerned; empty if the text names it."""
     lines: Sequence[tuple[str, str]]
-    """Says what is wrong, and what to do: texts with their labels."""
+    """What is wrong, and what to do: texts with their labels."""
     is_did: bool = False
     command: str = ""
-    """Holds the command that fixes it, if it is not that of its group."""
+    """The command that fixes it, if it is not that of its group."""
     alike: int = 0
-    """Says how many more such problems the subject has, or how many more facts have this reason."""
+    """How many more such problems the subject has, or how many more facts have this reason."""
     incomplete: dict[str, list[str]] = field(default_factory=dict)
-    """Holds the collections that it leaves incomplete, each with the instances at which they
+    """The collections that it leaves incomplete, each with the instances at which they
     are."""
 
 
@@ -130,7 +130,7 @@ class Problems(NamedTuple):
 
     groups: dict[ProblemKind, list[Case]]
     left_out: list[str]
-    """Says what was not read, since there is too much of it."""
+    """What was not read, since there is too much of it."""
 
     def to_do(self) -> Counter[str]:
         """Returns on how many cases each instance must or can act."""
@@ -146,17 +146,17 @@ class _Grouping:
     def __init__(self, tx: RucioTransaction, here: InstanceSummary) -> None:
         self.tx, self.here, self.me = tx, here, tx.me.name
         self.counts: Counter[str] = Counter()
-        for one in here.problems:
-            self.counts[one.code] += one.things
+        for problem in here.problems:
+            self.counts[problem.code] += problem.things
         self.groups: dict[ProblemKind, dict[str, Case]] = {}
         self.left_out: list[str] = []
         self.covered: set[str] = set()
-        """Holds the codes of the checks whose problems are in the groups already."""
+        """The codes of the checks whose problems are in the groups already."""
         self.causes: dict[tuple[str, str], Case] = {}
-        """Holds the cases by cause, and by their subject or a text with which a verdict names
+        """The cases by cause, and by their subject or a text with which a verdict names
         them."""
         self.tasks: dict[tuple[str, str], Case] = {}
-        """Holds the cases by an instance that must act, and their subject."""
+        """The cases by an instance that must act, and their subject."""
 
     def run(self) -> Problems:
         self._conflicts()
@@ -164,10 +164,10 @@ class _Grouping:
         self._withheld()
         self._incomplete_here()
         self._incomplete_at_peers()
-        self._others([one for one in self.here.problems if one.code not in self.covered], are_notes=False)
+        self._others([problem for problem in self.here.problems if problem.code not in self.covered], are_notes=False)
         self._others(self.here.notes, are_notes=True)
         seriousness = {code: index for index, code in enumerate(CHECKS)}
-        kinds = sorted(self.groups, key=lambda one: (*self._turn(one.who), seriousness[one.code], one))
+        kinds = sorted(self.groups, key=lambda kind: (*self._turn(kind.who), seriousness[kind.code], kind))
         return Problems({kind: list(self.groups[kind].values()) for kind in kinds}, self.left_out)
 
     def _turn(self, who: tuple[str, ...]) -> tuple[int, tuple[str, ...]]:
@@ -181,8 +181,8 @@ class _Grouping:
         self.covered.add(kind.code)
         for instance in kind.who:
             self.tasks.setdefault((instance, known.subject), known)
-        for one in (case.subject, *marks):
-            self.causes.setdefault((_CAUSE_OF_CHECK.get(kind.code, kind.code), one), known)
+        for mark in (case.subject, *marks):
+            self.causes.setdefault((_CAUSE_OF_CHECK.get(kind.code, kind.code), mark), known)
 
     def _leave_out(self, count: int, what: str, command: str) -> None:
         if count > 0:
@@ -194,11 +194,11 @@ class _Grouping:
         command, unread = CHECKS["conflict"].fix, 0
         for found, more in conflicts.first_of_each_rule(self.tx, self.me, READ_MAX):
             unread += more
-            for one in found:
-                rule, winner, loser, resolve, _ = one.conflict
+            for conflict in found:
+                rule, winner, loser, resolve, _ = conflict.conflict
                 lines = [("in effect", winner), ("overruled", loser), ("to do", resolve)]
-                kind = ProblemKind("conflict", one.who, "Conflict", command, rule)
-                self._add(kind, _case(one.key, lines), one.subject, resolve)
+                kind = ProblemKind("conflict", conflict.who, "Conflict", command, rule)
+                self._add(kind, _case(conflict.key, lines), conflict.subject, resolve)
         self._leave_out(unread, "conflicts", command)
 
     def _parked(self) -> None:
@@ -215,13 +215,15 @@ class _Grouping:
 
     def _withheld(self) -> None:
         command, count = CHECKS["withheld"].fix, self.counts["withheld"] + self.counts["outside-prefixes"]
-        for one in islice(withheld.listing(self.tx.connection, size=READ_MAX), READ_MAX) if count else ():
-            code = "outside-prefixes" if one.code == withheld.NO_HOME else "withheld"
-            case = _case(one.fact, [("reason", str(one)), ("to do", one.fix)])
+        for withheld_value in islice(withheld.listing(self.tx.connection, size=READ_MAX), READ_MAX) if count else ():
+            code = "outside-prefixes" if withheld_value.code == withheld.NO_HOME else "withheld"
+            case = _case(withheld_value.fact, [("reason", str(withheld_value)), ("to do", withheld_value.fix)])
             title = (
-                "Withheld: outside all prefixes" if one.code == withheld.NO_HOME else "Withheld: it cannot be shared"
+                "Withheld: outside all prefixes"
+                if withheld_value.code == withheld.NO_HOME
+                else "Withheld: it cannot be shared"
             )
-            self._add(ProblemKind(code, (self.me,), title, command), case, case.subject, str(one))
+            self._add(ProblemKind(code, (self.me,), title, command), case, case.subject, str(withheld_value))
         if count > READ_MAX:
             self.left_out.append(f"more withheld values: {command}")
 
@@ -255,7 +257,7 @@ class _Grouping:
         case = next(filter(None, [*causes, *(self.tasks.get((name, str(did))) for name in who)]), None)
         if case is None:
             lines = [("reason", verdict.text), ("to do", verdict.fix or f"'nsync status' at {instance} shows why")]
-            case = _case(did, [one for one in lines if one[1]])
+            case = _case(did, [line for line in lines if line[1]])
             self._add(ProblemKind("incomplete", who, f"Incomplete: {words}"), case, str(did))
         if home:
             self.causes.setdefault((verdict.cause, str(did)), case)
@@ -265,14 +267,14 @@ class _Grouping:
 
     def _others(self, problems: Iterable[Problem], are_notes: bool) -> None:
         by_kind: dict[tuple[str, tuple[str, ...]], list[Problem]] = {}
-        for one in problems:
-            if one.is_rest:
-                self.left_out.append(f"{one.text}: {one.command}")
+        for problem in problems:
+            if problem.is_rest:
+                self.left_out.append(f"{problem.text}: {problem.command}")
             else:
-                by_kind.setdefault((one.code, () if are_notes else (one.who or self.me,)), []).append(one)
+                by_kind.setdefault((problem.code, () if are_notes else (problem.who or self.me,)), []).append(problem)
         for (code, who), its in by_kind.items():
-            cases = {one.text: Case("", [("", one.text)], command=one.command) for one in its}
-            self.groups[ProblemKind(code, who, CHECKS[code].words(sum(one.things for one in its)))] = cases
+            cases = {problem.text: Case("", [("", problem.text)], command=problem.command) for problem in its}
+            self.groups[ProblemKind(code, who, CHECKS[code].words(sum(problem.things for problem in its)))] = cases
 
 
 def _case(key: Key, lines: Sequence[tuple[str, str]]) -> Case:

@@ -64,7 +64,7 @@ class PingResult(NamedTuple):
 
     round_trip_ms: Optional[int]
     offset_ms: Optional[int]
-    """Says how far the peer's clock is ahead of the local one; negative if it is behind."""
+    """How far the peer's clock is ahead of the local one; negative if it is behind."""
     error: Optional[NsyncError]
 
 
@@ -79,14 +79,15 @@ def listing_of(connection: Connection, settings: PublicSettings) -> list[PeerRep
     """Returns all peers, as one database records them."""
     records = {record.name: record for record in peer_table.load(connection)}
     return [
-        PeerReport(one, records.get(name, PeerRecord(name)), settings.charter) for name, one in _peers(settings).items()
+        PeerReport(instance, records.get(name, PeerRecord(name)), settings.charter)
+        for name, instance in _peers(settings).items()
     ]
 
 
 def report(name: str) -> PeerReport:
     """Returns the peer `name`. Raises ConfigError if there is none."""
     _peer(config.read_public(), name)
-    return next(one for one in listing() if one.instance.name == name)
+    return next(peer for peer in listing() if peer.instance.name == name)
 
 
 def ping(name: str) -> PingResult:
@@ -109,7 +110,11 @@ def reset(name: str) -> float:
 
 
 def _peers(settings: PublicSettings) -> dict[str, Instance]:
-    return {one.name: one for one in settings.charter.instances if one.name != settings.me.name and not one.is_closed}
+    return {
+        instance.name: instance
+        for instance in settings.charter.instances
+        if instance.name != settings.me.name and not instance.is_closed
+    }
 
 
 def _peer(settings: PublicSettings, name: str) -> Instance:

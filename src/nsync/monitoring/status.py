@@ -60,12 +60,12 @@ class CheckedInstance(NamedTuple):
                 for peer in report.summary.peers
             },
             "audits": report.audits,
-            "damaged": [one._asdict() for one in report.damaged],
-            "branched": [one._asdict() for one in report.branched],
-            "returned": [one._asdict() for one in report.returned],
+            "damaged": [damage._asdict() for damage in report.damaged],
+            "branched": [log._asdict() for log in report.branched],
+            "returned": [returned_files._asdict() for returned_files in report.returned],
             "unsigned": report.unsigned,
             "documents_wait": report.documents_wait,
-            "sources": [one.as_json(wall_ms()) for one in self.sources],
+            "sources": [source.as_json(wall_ms()) for source in self.sources],
         }
 
 
@@ -83,8 +83,8 @@ def report_of(connection: Connection, settings: PublicSettings, now_ms: int) -> 
     return CheckedInstance(settings, checked_report(subject), subject.cached(sources))
 
 
-def _problem_json(one: Problem) -> dict[str, object]:
-    return {"code": one.code, "text": one.text, "command": one.command, "things": one.things}
+def _problem_json(problem: Problem) -> dict[str, object]:
+    return {"code": problem.code, "text": problem.text, "command": problem.command, "things": problem.things}
 
 
 def _log_json(log: LogStatus, waits: Mapping[bytes, str]) -> dict[str, object]:

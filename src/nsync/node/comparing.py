@@ -39,14 +39,14 @@ from nsync.transport.gossip import Gossip
 LOG = logging.getLogger(__name__)
 
 QUIET_S = 0.3
-"""Says how long the node waits after a change before it compares. More changes often follow."""
+"""How long the node waits after a change before it compares. More changes often follow."""
 LOOK_S = 5.0
-"""Says how often it looks without a reason: another process may have marked a collection."""
+"""How often it looks without a reason: another process may have marked a collection."""
 HOLDS_S_MAX = 300.0
-"""Says after how long it makes a whole round, although nothing seems to have changed."""
+"""After how long it makes a whole round, although nothing seems to have changed."""
 
 REASON_CHARS_MAX = 300
-"""Says how much of the reason of a parked batch a peer is told."""
+"""How much of the reason of a parked batch a peer is told."""
 
 
 class Comparing:
@@ -66,9 +66,9 @@ class Comparing:
         self._is_behind = False
         """Tells whether more was due than the last round could take."""
         self._tally: Optional[comparisons.Tally] = None
-        """Holds the results that peers were told of."""
+        """The results that peers were told of."""
         self._holds_until_s = -math.inf
-        """Says until when the last round holds, unless the results have changed."""
+        """Until when the last round holds, unless the results have changed."""
 
     def job(self) -> Job:
         """Returns the job. It signs inventories, so it begins after the peers are met."""

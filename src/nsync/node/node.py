@@ -44,7 +44,7 @@ from nsync.transport.ports import AsyncLog
 LOG = logging.getLogger(__name__)
 
 APPLY_S = 0.2
-"""Says how often a node that runs once applies what an exchange has brought so far."""
+"""How often a node that runs once applies what an exchange has brought so far."""
 AUDIT_WAIT_S = 10.0
 """Limits how long a node that runs once waits for open transactions, such as autovacuum's."""
 

@@ -44,9 +44,9 @@ EXECUTABLE = "rucio-nsync"
 BEAT_S = 10
 """The time between two heartbeats. Rucio takes a daemon for dead after ten times as long."""
 PROGRESS_S = 5.0
-"""Says how often the node logs its progress while it is catching up."""
+"""How often the node logs its progress while it is catching up."""
 CHECK_S = 15.0
-"""Says how often the checks run for the metrics. Prometheus seldom asks more often."""
+"""How often the checks run for the metrics. Prometheus seldom asks more often."""
 
 T = TypeVar("T")
 

@@ -16,19 +16,19 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 INTERVAL_S_MIN = 0.5
-"""Holds the shortest mean time between two changesets of all members together. Without it, a fast
+"""The shortest mean time between two changesets of all members together. Without it, a fast
 node would make so many that slower ones have no time left for anything else."""
 INTERVAL_S_MAX = 10.0
-"""Holds the longest interval, and so limits how long a change waits."""
+"""The longest interval, and so limits how long a change waits."""
 STEP_TIMES = 4
-"""Says how many times as long as a step its interval is: steps take a quarter of the time."""
+"""How many times as long as a step its interval is: steps take a quarter of the time."""
 CREDIT_S = 2.0
-"""Says how far the intervals may run ahead of the clock: enough for a user who adds, fills, closes
+"""How far the intervals may run ahead of the clock: enough for a user who adds, fills, closes
 and publishes a dataset."""
 PATIENCE_S_MIN = 10.0
-"""Says how long comparisons and inventories wait at least for a calm moment."""
+"""How long comparisons and inventories wait at least for a calm moment."""
 PATIENCE_INTERVALS = 10
-"""Says for how many intervals they wait. Inventories make a changeset of their own, and force one
+"""For how many intervals they wait. Inventories make a changeset of their own, and force one
 out before it."""
 
 
@@ -37,7 +37,7 @@ class Pace:
 
     def __init__(self) -> None:
         self._until_s = -math.inf
-        """Says when the credit is full again."""
+        """When the credit is full again."""
         self._interval_s = INTERVAL_S_MIN
         self.is_behind = False
         """Tells whether the last step has left changesets of others waiting."""

@@ -40,15 +40,15 @@ UPKEEP_S = 30.0
 """How often the upkeep runs. This is how long an operator waits at most after removing the cause of
 a parked fact."""
 FAILED_PAUSE_S = 5.0
-"""Says how long the node waits after a database error before it tries again."""
+"""How long the node waits after a database error before it tries again."""
 SEND_S = 0.03
-"""Says how long it leaves the interpreter to the gossip after it has published."""
+"""How long it leaves the interpreter to the gossip after it has published."""
 PEERS_SHARE = 0.1
-"""Says for which part of a step a node that is behind then leaves PostgreSQL's write lock free. The
+"""For which part of a step a node that is behind then leaves PostgreSQL's write lock free. The
 pushes of peers have waited for it."""
 
 MEET_S_MAX = 5.0
-"""Says how long a starting node waits for its peers before it signs."""
+"""How long a starting node waits for its peers before it signs."""
 
 
 class Working:

@@ -18,13 +18,13 @@ import uproot
 from numpy.typing import NDArray
 
 Z_MASS, Z_WIDTH = 91.19, 2.5
-"""Holds the mass and the width of the Z boson in GeV."""
+"""The mass and the width of the Z boson in GeV."""
 MASS_MIN, MASS_MAX = 60.0, 120.0
 ETA_MAX, PT_MIN = 2.4, 3.0
-"""Says what the detector sees of a muon: its pseudorapidity, and its transverse momentum in GeV."""
+"""What the detector sees of a muon: its pseudorapidity, and its transverse momentum in GeV."""
 
 _DATE = 0x7C210000
-"""Holds the date in each file, as ROOT encodes it: 2026-01-01. Otherwise each run would give other
+"""The date in each file, as ROOT encodes it: 2026-01-01. Otherwise each run would give other
 bytes."""
 _DATE_LOCK = threading.Lock()
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Optional
 
 RELEASES_MAX = 999_999
-"""Holds the highest number of a release. Names give it six digits."""
+"""The highest number of a release. Names give it six digits."""
 
 
 @dataclass(frozen=True)
@@ -32,7 +32,7 @@ class Release:
     files: tuple[str, ...]
     metadata: Mapping[str, object]
     document: Mapping[str, object]
-    """Holds the open-data document of the record."""
+    """The open-data document of the record."""
 
     @property
     def did(self) -> str:
@@ -49,14 +49,14 @@ class Profile:
     """
 
     scopes: tuple[str, ...]
-    """Holds the scopes of the experiment. Releases lie in the first one."""
+    """The scopes of the experiment. Releases lie in the first one."""
     container: Optional[str]
     dataset: str
-    """Holds the name of the dataset, which may refer to the `{container}`."""
+    """The name of the dataset, which may refer to the `{container}`."""
     file: str
     metadata: Mapping[str, object] = field(default_factory=dict)
     own_dataset: Optional[str] = None
-    """Holds the name of the dataset where the experiment's own policy refuses flat names. There the
+    """The name of the dataset where the experiment's own policy refuses flat names. There the
     container is the record."""
 
     @property
@@ -164,7 +164,7 @@ def release(instance: str, profile: str, seed: int, number: int, file_count: int
 
 
 PUBLISHED = "2026"
-"""Holds the year of each release. It is that of its files, and the same in each run."""
+"""The year of each release. It is that of its files, and the same in each run."""
 
 
 class Topic(NamedTuple):
@@ -174,7 +174,7 @@ class Topic(NamedTuple):
     experiment: str
     keywords: tuple[str, ...]
     collisions: Optional[tuple[str, str]] = None
-    """Holds their energy and their type."""
+    """Their energy and their type."""
 
 
 TOPICS = {

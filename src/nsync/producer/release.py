@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from rucio.client import Client
 
 BULK, UPLOAD, NO_BYTES = "bulk", "upload", "no-bytes"
-"""Holds the ways in which files get into Rucio.
+"""The ways in which files get into Rucio.
 
 - BULK: the storage gets the files, then one call registers all of them, as production systems do
 - UPLOAD: `UploadClient` registers and uploads each file, as the command `rucio upload` does
@@ -37,7 +37,7 @@ BULK, UPLOAD, NO_BYTES = "bulk", "upload", "no-bytes"
 """
 
 OPEN_DATA = "OpenData=True"
-"""Holds the expression for the RSEs that hold open data."""
+"""The expression for the RSEs that hold open data."""
 
 FILES_A_CALL = 500
 """Rucio's schema accepts 1000 files in one call, and SQLite fails with so many."""

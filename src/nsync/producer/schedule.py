@@ -14,7 +14,7 @@ from typing import Callable, Optional
 from nsync.producer.release import Made, ReleaseOrder, make
 
 ORDERS_A_WORKER = 2
-"""Says how many orders each worker has: one to carry out, and one that waits."""
+"""How many orders each worker has: one to carry out, and one that waits."""
 
 
 @dataclass
@@ -29,7 +29,7 @@ class SiteProgress:
     """Files that this run added."""
     bytes: int = 0
     behind_s: float = 0.0
-    """Says how much later than planned the last order began."""
+    """How much later than planned the last order began."""
     without_document: int = 0
     """Counts the releases whose document Rucio could not store."""
 

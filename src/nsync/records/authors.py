@@ -21,7 +21,7 @@ class Creator(NamedTuple):
     name: str
     is_collaboration: bool = False
     orcid: str = ""
-    """Holds the address of the author's ORCID, or nothing."""
+    """The address of the author's ORCID, or nothing."""
     affiliations: tuple[str, ...] = ()
 
     @property
@@ -39,15 +39,17 @@ class Creator(NamedTuple):
 
 def creators_of(keys: RecordKeys) -> tuple[Creator, ...]:
     """Returns the collaborations of a record, and then its authors."""
-    groups = dict.fromkeys(one.name for one in _named(keys.values("collaboration")))
-    authors = [one for one in _named(keys.values("authors", "author", "creators")) if one.name not in groups]
+    groups = dict.fromkeys(creator.name for creator in _named(keys.values("collaboration")))
+    authors = [
+        creator for creator in _named(keys.values("authors", "author", "creators")) if creator.name not in groups
+    ]
     return (*(Creator(name, is_collaboration=True) for name in groups), *authors)[:CREATORS_MAX]
 
 
 def _named(values: Iterable[Any]) -> list[Creator]:
     """Returns those whom the first value names that names anybody."""
     lists = (value[:CREATORS_MAX] if isinstance(value, list) else [value] for value in values)
-    return next(filter(None, ([one for one in map(_author, some) if one.name] for some in lists)), [])
+    return next(filter(None, ([creator for creator in map(_author, some) if creator.name] for some in lists)), [])
 
 
 def _author(value: Any) -> Creator:

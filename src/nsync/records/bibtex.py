@@ -32,7 +32,7 @@ _PLAIN = re.compile(r"[A-Za-z0-9._:/-]+")
 
 def as_bibtex(citation: Citation) -> str:
     """Returns a citation as one entry of BibTeX, of the type that all styles know."""
-    names = [_name(one) for one in citation.creators[:BIBTEX_AUTHORS_MAX]]
+    names = [_name(creator) for creator in citation.creators[:BIBTEX_AUTHORS_MAX]]
     if len(citation.creators) > len(names):
         names.append("others")
     notes = [citation.version and f"Version {citation.version}", f"Rucio DID {citation.did}"]

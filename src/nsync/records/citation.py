@@ -37,12 +37,12 @@ class Citation:
     title: str
     subtitle: str
     creators: tuple[Creator, ...]
-    """Holds the collaborations, and then the authors."""
+    """The collaborations, and then the authors."""
     year: str
     publisher: str
     version: str
     kind: str
-    """Holds the curators' word for what it is, such as Dataset or Software."""
+    """The curators' word for what it is, such as Dataset or Software."""
     licence: str
     licence_url: str
     keywords: tuple[str, ...]
@@ -89,7 +89,7 @@ class Citation:
 
 def as_text(citation: Citation) -> str:
     """Returns a citation as one line: AUTHORS (YEAR). TITLE. VERSION. PUBLISHER. DOI."""
-    names = [one.name for one in citation.creators]
+    names = [creator.name for creator in citation.creators]
     authors = f"{names[0]} et al." if len(names) > TEXT_AUTHORS_MAX else "; ".join(names)
     title, year = citation.title or citation.did, f"({citation.year or 'no date'})"
     parts = [f"{authors} {year}", title] if authors else [f"{title} {year}"]

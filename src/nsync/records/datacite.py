@@ -23,14 +23,14 @@ def as_datacite(citation: Citation) -> dict[str, Any]:
     texts = {"Abstract": citation.abstract, "Other": SUSPENDED if citation.is_suspended else ""}
     return _said(
         doi=citation.doi if re.match(r"10\.[0-9]{4,9}/", citation.doi) else "",
-        creators=[_creator(one) for one in citation.creators] or [{"name": UNAVAILABLE}],
+        creators=[_creator(creator) for creator in citation.creators] or [{"name": UNAVAILABLE}],
         titles=[{"title": citation.title or UNAVAILABLE}]
         + ([{"title": citation.subtitle, "titleType": "AlternativeTitle"}] if citation.subtitle else []),
         publisher={"name": citation.publisher or UNAVAILABLE},
         publicationYear=citation.year or UNKNOWN_YEAR,
         types=_said(resourceTypeGeneral=_TYPES.get(citation.kind.lower(), "Other"), resourceType=citation.kind),
         version=citation.version,
-        subjects=[{"subject": one} for one in citation.keywords],
+        subjects=[{"subject": keyword} for keyword in citation.keywords],
         alternateIdentifiers=[
             {"alternateIdentifier": str(value), "alternateIdentifierType": kind}
             for kind, value in others.items()
@@ -50,7 +50,7 @@ def _creator(creator: Creator) -> dict[str, Any]:
         nameType="Organizational" if creator.is_collaboration else ("Personal" if creator.is_person else ""),
         **dict(zip(("familyName", "givenName"), creator.family_and_given)),
         nameIdentifiers=[orcid] if creator.orcid else [],
-        affiliation=[{"name": one} for one in creator.affiliations],
+        affiliation=[{"name": affiliation} for affiliation in creator.affiliations],
     )
 
 

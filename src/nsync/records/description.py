@@ -32,7 +32,7 @@ class Description(NamedTuple):
     title: str
     subtitle: str
     keywords: tuple[str, ...]
-    """Holds the keywords, and the experiments, categories, energies and years of data taking."""
+    """The keywords, and the experiments, categories, energies and years of data taking."""
     abstract: str
     methodology: str
 

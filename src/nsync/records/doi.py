@@ -10,7 +10,7 @@ _LABEL = re.compile(r"(?:urn:doi:|info:doi/|doi\s*:?)\s*", re.IGNORECASE)
 _RESOLVER = re.compile(r"(?:https?://)?(?:(?:dx\.|www\.)?doi\.org|hdl\.handle\.net)/([^?#]*).*", re.IGNORECASE)
 _BARE = re.compile(r"10\.[0-9][0-9.]*/\S+")
 _INVISIBLE = dict.fromkeys(map(ord, "\u00ad\u200b\u200c\u200d\u2060\ufeff"))
-"""Holds the characters by which web pages and PDF files allow a line break."""
+"""The characters by which web pages and PDF files allow a line break."""
 _AROUND = {"<": ">", "(": ")", "[": "]", "{": "}", '"': '"', "'": "'"}
 _AFTER = ".,;"
 

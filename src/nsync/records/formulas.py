@@ -33,7 +33,7 @@ class Term(NamedTuple):
     """Holds a part of a formula that has parts itself."""
 
     kind: str
-    """Says what it is: "group", "above", "below", "bar" or "root"."""
+    """What it is: "group", "above", "below", "bar" or "root"."""
     parts: tuple[Union[str, Term], ...]
 
 

@@ -54,7 +54,7 @@ class Paragraph(NamedTuple):
     """Holds a paragraph of an abstract."""
 
     kind: str
-    """Says what it is: "text", "item" of a list, or "code" with its own line breaks."""
+    """What it is: "text", "item" of a list, or "code" with its own line breaks."""
     phrases: tuple[Phrase, ...]
 
     @property
@@ -88,7 +88,7 @@ def paragraphs(text: str) -> tuple[Paragraph, ...]:
 
 def plain(found: tuple[Paragraph, ...]) -> str:
     """Returns paragraphs as plain text, one on each line."""
-    return "\n".join(f"- {one.text}" if one.kind == "item" else one.text for one in found)
+    return "\n".join(f"- {paragraph.text}" if paragraph.kind == "item" else paragraph.text for paragraph in found)
 
 
 def _printable(text: str, chars_max: int) -> str:

@@ -23,7 +23,7 @@ def as_schema_org(citation: Citation, url: str, downloads: list[dict[str, Any]])
         "description": citation.abstract[:DESCRIPTION_CHARS_MAX],
         "url": url,
         "identifier": [doi.url(citation.doi), citation.did] if citation.doi else [citation.did],
-        "creator": [_creator(one) for one in citation.creators],
+        "creator": [_creator(creator) for creator in citation.creators],
         "publisher": citation.publisher and {"@type": "Organization", "name": citation.publisher},
         "datePublished": citation.year,
         "version": citation.version,
@@ -31,8 +31,13 @@ def as_schema_org(citation: Citation, url: str, downloads: list[dict[str, Any]])
         "keywords": list(citation.keywords),
         "isAccessibleForFree": True,
         "distribution": [
-            {"@type": "DataDownload", "name": one["name"], "contentUrl": one["url"], "contentSize": f"{one['bytes']} B"}
-            for one in downloads
+            {
+                "@type": "DataDownload",
+                "name": download["name"],
+                "contentUrl": download["url"],
+                "contentSize": f"{download['bytes']} B",
+            }
+            for download in downloads
         ],
     }
     return {key: value for key, value in said.items() if value}

@@ -18,11 +18,11 @@ from itertools import islice
 from typing import NamedTuple
 
 WORD_CHARS_MAX = 64
-"""Says after how many characters a word is cut, in a record and in a query alike."""
+"""After how many characters a word is cut, in a record and in a query alike."""
 JOINED_MAX = 4
-"""Says how many neighbouring parts of a word are indexed together, beside the whole word."""
+"""How many neighbouring parts of a word are indexed together, beside the whole word."""
 WORDS_MAX = 3000
-"""Says how many different words of a record are indexed. PostgreSQL takes 1 MB of them."""
+"""How many different words of a record are indexed. PostgreSQL takes 1 MB of them."""
 
 _WORD = re.compile(r"[^\W_]+")
 _ASKED = re.compile(r"([^\W_]+)(\*?)")

@@ -102,7 +102,7 @@ class Bridge:
         self._verify = verify
         self._worker = Worker(self.database, self.peer_log, self.publisher, self._applier, self._writer)
         self._retried = ""
-        """Holds the parked batch that was tried last."""
+        """The parked batch that was tried last."""
         self.grants = GrantUpkeep(self.database, self.publisher, mirrors)
 
     @property

@@ -38,7 +38,7 @@ RowTarget = Callable[[Optional[Entry], Optional[Entry]], Optional[Entry]]
 
 _UNWRITTEN = schema.unwritten.c
 _LATER = frozenset((fields.CLOSED, fields.OPENDATA, fields.DOI, fields.RECORD, fields.OPENDATA_META))
-"""Holds the fields that are written after all parts were read."""
+"""The fields that are written after all parts were read."""
 
 
 class ChangedFields:
@@ -129,7 +129,9 @@ class ChangedFields:
             its = [*slots.get(key, ())]
             if key.field == fields.CLOSED:  # open data are closed too
                 its += slots.get(Attribute(key.fact, fields.OPENDATA), ())
-            is_mine = bool(its) and all(reader.name(one.dot.author) == tx.me.name for one in maximal(its, reader.past))
+            is_mine = bool(its) and all(
+                reader.name(slot.dot.author) == tx.me.name for slot in maximal(its, reader.past)
+            )
             has_no_room = key.field not in _LATER and key.field not in entry.stated() and _has_value(reader, key, its)
             if has_no_room or (is_mine and (self.is_captured or key.field in tx.private.public_values(row))):
                 yield key

@@ -26,7 +26,7 @@ from nsync.store.transaction import Applied
 LOG = logging.getLogger(__name__)
 
 COLLECTIONS_MAX = 500
-"""Says how many collections are read in one snapshot."""
+"""How many collections are read in one snapshot."""
 READ_S_MAX = 2.0
 """After how long no further collection is begun in one snapshot."""
 

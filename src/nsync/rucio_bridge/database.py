@@ -96,7 +96,7 @@ class RucioDatabase:
         """Hands out the connections that write Rucio's rows."""
         self._sessions = sessionmaker(bind=engine)
         self.unknown_schema: Optional[str] = None
-        """Says why nsync writes no rows into this Rucio, as last logged; None while it does."""
+        """Why nsync writes no rows into this Rucio, as last logged; None while it does."""
 
     @contextmanager
     def quick_read(self) -> Iterator[RucioTransaction]:

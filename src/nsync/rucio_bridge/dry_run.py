@@ -21,23 +21,23 @@ from nsync.store import schema
 from nsync.store.transaction import Applied
 
 MS_MAX = 20_000
-"""Says how long a dry run may take. Other writers wait for their turn for 30 s."""
+"""How long a dry run may take. Other writers wait for their turn for 30 s."""
 
 Counts = dict[str, int]
-"""Says how many statements there are, by what they are about."""
+"""How many statements there are, by what they are about."""
 
 
 class DryRun(NamedTuple):
     """Says what a node would do."""
 
     published: Counts
-    """Holds the statements that it would publish."""
+    """The statements that it would publish."""
     changesets: Counts
-    """Says how many changesets it would apply, by the instance that signed them."""
+    """How many changesets it would apply, by the instance that signed them."""
     applied: Counts
-    """Holds the statements in these changesets."""
+    """The statements in these changesets."""
     parked: list[tuple[str, str]]
-    """Says what it would park anew, with the reasons."""
+    """What it would park anew, with the reasons."""
     is_all: bool
     """Tells whether this is all that there is to do. Otherwise there was no time for more, or an
     audit waits for running transactions of Rucio."""
@@ -48,9 +48,9 @@ def dry_run(bridge: Bridge, shared_scopes: Sequence[str], scope_map: Mapping[str
     found: list[DryRun] = []
 
     def inspect(session: Session, done: list[Applied], is_all: bool) -> None:
-        mine = [one for one in done if one.author == bridge.me.author]
-        theirs = [one for one in done if one.author != bridge.me.author]
-        changesets = Counter(bridge.charter.name_of(one.author) for one in theirs)
+        mine = [changeset for changeset in done if changeset.author == bridge.me.author]
+        theirs = [changeset for changeset in done if changeset.author != bridge.me.author]
+        changesets = Counter(bridge.charter.name_of(changeset.author) for changeset in theirs)
         waits = sorted(_waiting(session) - before)
         found.append(DryRun(_counts(session, mine), changesets, _counts(session, theirs), waits, is_all))
 
@@ -61,7 +61,7 @@ def dry_run(bridge: Bridge, shared_scopes: Sequence[str], scope_map: Mapping[str
 
 
 def _waiting(session: Session) -> set[tuple[str, str]]:
-    return {(str(one.fact), one.reason) for one in parked.listing(session)}
+    return {(str(parked_fact.fact), parked_fact.reason) for parked_fact in parked.listing(session)}
 
 
 def _counts(session: Session, changesets: Iterable[Applied]) -> Counts:
@@ -79,8 +79,8 @@ def _kinds(raw: bytes) -> Iterator[str]:
     stated = decode_op(raw)
     if not stated:
         yield "acknowledgement"
-    for one in stated:
-        if isinstance(one, (Assert, Retract)):
-            yield f"{type(one.key).__name__.lower()}{' removed' if isinstance(one, Retract) else ''}"
+    for op in stated:
+        if isinstance(op, (Assert, Retract)):
+            yield f"{type(op.key).__name__.lower()}{' removed' if isinstance(op, Retract) else ''}"
         else:
-            yield type(one).__name__.lower()
+            yield type(op).__name__.lower()

@@ -18,7 +18,7 @@ from nsync.store.parked_codes import Reason, ReasonCode
 from nsync.store.sql.transactions import StaleSnapshot, is_conflict, is_lock_timeout
 
 REASON_CHARS_MAX = 500
-"""Says how much of the text of an error goes into a reason."""
+"""How much of the text of an error goes into a reason."""
 
 
 class RowsInUse(NsyncError):
@@ -46,16 +46,16 @@ _PASSING = (
     exc.DisconnectionError,
 )
 _PASSING_STATES = ("08", "25006", "25P03", "40", "53", "55", "57", "58", "XX")
-"""Holds the SQLSTATEs of PostgreSQL for: no connection, a standby, a session that was idle for too
+"""The SQLSTATEs of PostgreSQL for: no connection, a standby, a session that was idle for too
 long, a conflict, no room, a lock, a shutdown or timeout, a failed disk, and a damaged database."""
 _LASTING_TEXTS = ("integer overflow", "too big", "too many SQL")
-"""Holds the errors about rows that SQLite reports like those of its availability."""
+"""The errors about rows that SQLite reports like those of its availability."""
 
 
 def is_passing(error: BaseException) -> bool:
     """Tells whether the database was not available, so that the rows are not the cause. Rucio
     wraps such errors in its own."""
-    return any(isinstance(one, _PASSING) or _is_unavailable(one) for one in _causes(error))
+    return any(isinstance(cause, _PASSING) or _is_unavailable(cause) for cause in _causes(error))
 
 
 def is_in_use(error: Exception) -> bool:
@@ -86,7 +86,7 @@ def _is_unavailable(error: BaseException) -> bool:
     if state is not None and not error.connection_invalidated:
         return str(state).startswith(_PASSING_STATES)
     is_lasting = isinstance(error, (exc.IntegrityError, exc.DataError, exc.ProgrammingError))
-    return error.connection_invalidated or not (is_lasting or any(one in str(error.orig) for one in _LASTING_TEXTS))
+    return error.connection_invalidated or not (is_lasting or any(text in str(error.orig) for text in _LASTING_TEXTS))
 
 
 def _causes(error: Optional[BaseException]) -> Iterator[BaseException]:

@@ -24,10 +24,10 @@ class RowWriter:
         match them."""
         self._is_new = is_new
         self._clashed: set[str] = set()
-        """Holds the batches whose rows met rows that Rucio had committed since their transaction
+        """The batches whose rows met rows that Rucio had committed since their transaction
         began. They are tried again."""
         self._failed: dict[str, Reason] = {}
-        """Holds the batches that could not even be parked, with the reasons. The next try parks
+        """The batches that could not even be parked, with the reasons. The next try parks
         them without reading a row."""
 
     def write(

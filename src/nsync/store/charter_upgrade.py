@@ -52,7 +52,7 @@ def _losses(connection: Connection) -> dict[str, str]:
     for instance in branches.charter.instances:
         for key in instance.keys:
             has_signed = key.ends != () and bool(branches.of(key.author))
-            was, now = ((one.name_of(key.author), one.key_of(key.author)) for one in (before, after))
+            was, now = ((charter.name_of(key.author), charter.key_of(key.author)) for charter in (before, after))
             if has_signed and was != now:
                 losses[key.key.hex()] = (
                     f"The key {key.key.hex()} has signed as {instance.name}, but the newest root keys of"

@@ -33,10 +33,10 @@ CAUSES = (WITHHELD, CONFLICT, LOST, PARKED, REMOVED, EDITED, TAKEN, NO_JSON, DIF
     "unreadable",
     "hidden",
 )
-"""Says why a collection can be incomplete. Of several causes, the first one is named."""
+"""Why a collection can be incomplete. Of several causes, the first one is named."""
 
 DUE, UNSTATED = "due", "unstated"
-"""Says why it is not compared: something has changed since, or its home has not stated what it
+"""Why it is not compared: something has changed since, or its home has not stated what it
 holds."""
 
 _ROW = schema.comparison.c
@@ -55,11 +55,11 @@ class Verdict(NamedTuple):
     state: str
     """COMPLETE, INCOMPLETE or NOT_COMPARED."""
     cause: str = ""
-    """Says why it is not complete, for programs."""
+    """Why it is not complete, for programs."""
     text: str = ""
     fix: str = ""
     files: int = 0
-    """Says how many files this Rucio has in it."""
+    """How many files this Rucio has in it."""
 
 
 IS_DUE = Verdict(NOT_COMPARED, DUE, "it has changed, and the node has not compared it since")
@@ -72,7 +72,7 @@ class Tally(NamedTuple):
     due: int = 0
     unstated: int = 0
     incomplete: tuple[tuple[str, int], ...] = ()
-    """Says how many are incomplete, by cause."""
+    """How many are incomplete, by cause."""
 
     @property
     def hidden(self) -> int:

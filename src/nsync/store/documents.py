@@ -24,13 +24,13 @@ from nsync.store.sql import named_values
 
 _KNOWN, _DIGEST, _ANCHOR = "documents", "documents digest", "documents anchor"
 _READ_BY, _HASHES, _READ_AT = "charter", "charter hashes", "charter anchor"
-"""Holds the names of the stored values: the documents in effect, the hash of the charter that they
+"""The names of the stored values: the documents in effect, the hash of the charter that they
 make with their digest, and their anchor."""
 _JOINED = "joined by"
 """Names what releases without an anchor stored: the version that admitted this organisation."""
 
 NONE = bytes(16)
-"""Holds the digest of an empty set of documents."""
+"""The digest of an empty set of documents."""
 
 
 def known(connection: Connection) -> KnownDocuments:

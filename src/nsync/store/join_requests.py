@@ -21,10 +21,10 @@ from nsync.store.sql import named_values
 
 _INVITATIONS = "invitations"
 VALID_MS = 7 * 86_400_000
-"""Says how long an invitation is valid."""
+"""How long an invitation is valid."""
 INVITATIONS_MAX = 20
 REQUESTS_MAX = 16
-"""Says how many organisations may ask by one invitation."""
+"""How many organisations may ask by one invitation."""
 
 
 class JoinRequest(NamedTuple):
@@ -33,7 +33,7 @@ class JoinRequest(NamedTuple):
     organisation: dict[str, Any]
     """Its entry for the charter."""
     url: str
-    """Says where its node will answer."""
+    """Where its node will answer."""
 
 
 def invite(connection: Connection, secret: bytes, now_ms: int) -> None:

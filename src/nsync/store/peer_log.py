@@ -33,9 +33,9 @@ from nsync.store.transaction import Transaction, decode_batch
 LOG = logging.getLogger(__name__)
 
 REFUSED_TOLD_S = 60.0
-"""Says how often the log reports refused segments of one peer. The metric counts all of them."""
+"""How often the log reports refused segments of one peer. The metric counts all of them."""
 REFUSED_DOCUMENT_S = 60.0
-"""Says how long this node answers that it knows a refused document. Otherwise peers would send it
+"""How long this node answers that it knows a refused document. Otherwise peers would send it
 with every exchange, and leave no room for others. It may be accepted later, when the documents that
 it refers to are here."""
 
@@ -47,7 +47,7 @@ class _Verified(NamedTuple):
     charter: Charter
     segments: Sequence[Segment]
     refused: Sequence[Refusal]
-    """Says why the other frames hold no valid segments."""
+    """Why the other frames hold no valid segments."""
 
 
 class PeerLog:
@@ -59,12 +59,12 @@ class PeerLog:
         self.charter = charter
         self._verify = verify
         self._refused: dict[bytes, float] = {}
-        """Holds the digests of refused documents. The value is the time (s of the monotonic clock)
+        """The digests of refused documents. The value is the time (s of the monotonic clock)
         until which peers should not send them."""
         self._told_s: dict[str, float] = {}
-        """Says when the log last reported refused segments of each peer."""
+        """When the log last reported refused segments of each peer."""
         self._full: Optional[_Verified] = None
-        """Holds the last batch, if there was no room for some of it. The peer will send the same
+        """The last batch, if there was no room for some of it. The peer will send the same
         batch again."""
 
     def _transaction(self, connection: Connection) -> Transaction:
@@ -103,7 +103,7 @@ class PeerLog:
             is_new, reasons = documents.learn(
                 connection, found, lambda: self._transaction(connection).unknown_authors()
             )
-            left_out = {one.digest for one in found} - documents.texts(connection).keys() if reasons else ()
+            left_out = {document.digest for document in found} - documents.texts(connection).keys() if reasons else ()
         self._refused = dict.fromkeys(left_out, time.monotonic() + REFUSED_DOCUMENT_S)
         for reason in (*refused, *reasons):
             LOG.warning("refused a charter or manifest that a peer brought: %s", reason)
@@ -165,7 +165,7 @@ class PeerLog:
             failpoint("receive-after-commit")
         self._full = _Verified(frames, self.charter, segments, refused) if received.lacks_room else None
         receipt = Receipt(received.stored, (*refused, *received.refusals))
-        self._tell_refused([one for one in receipt.refusals if one.code != RefusalCode.NO_ROOM], sender)
+        self._tell_refused([refusal for refusal in receipt.refusals if refusal.code != RefusalCode.NO_ROOM], sender)
         return receipt
 
     def _tell_refused(self, refusals: Sequence[Refusal], sender: str) -> None:

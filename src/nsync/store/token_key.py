@@ -17,9 +17,9 @@ from nsync.signing import PUBLIC_BYTES, SIGNATURE_BYTES, SigningKey, verify
 from nsync.store.sql import named_values
 
 LIFETIME_S = 24 * 3600
-"""Says how long a token key is valid."""
+"""How long a token key is valid."""
 RENEW_S = LIFETIME_S // 2
-"""Says how long before its end a token key is replaced. So the servers still have a valid key when
+"""How long before its end a token key is replaced. So the servers still have a valid key when
 the node is down for half a day."""
 
 _KEPT, _PURPOSE, _TIME_BYTES = "token key", "token-key", 8

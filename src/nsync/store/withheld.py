@@ -40,12 +40,12 @@ FIXES = {
         " with 'nsync did withdraw --undo'"
     ),
 }
-"""Says what to do, by the code of the reason."""
+"""What to do, by the code of the reason."""
 
 NAME_CHARS_MAX = 600
-"""Says how much of a fact is printed. The length of its name may be the reason."""
+"""How much of a fact is printed. The length of its name may be the reason."""
 COUNT_MAX = 10_000
-"""Says how many rows are counted for a summary, which must not take longer with a million."""
+"""How many rows are counted for a summary, which must not take longer with a million."""
 
 _WITHHELD = schema.withheld.c
 
@@ -57,7 +57,7 @@ class Withheld(NamedTuple):
     field: str
     """Empty for the fact as a whole. It is safe to print."""
     code: str
-    """Holds a key of FIXES."""
+    """A key of FIXES."""
     reason: str
 
     @property

@@ -20,7 +20,7 @@ from nsync.testbed.programs.proxy import POLL_S, read_cut, write_cut
 from nsync.testbed.supervisor import AlreadyRunning, Say, StartFailed
 
 STOP_TIMEOUT_S = 2 * STOP_GRACE_S + 10
-"""Says how long to wait for the supervisor to end. It waits for its children itself, and a busy
+"""How long to wait for the supervisor to end. It waits for its children itself, and a busy
 machine needs more time."""
 
 

@@ -23,13 +23,13 @@ from nsync.testbed.process import ProcessId
 from nsync.testbed.programs.postgresql import url
 
 NAMES = ("atlas", "cms", "belle2", "lab4", "lab5", "lab6", "lab7", "lab8", "lab9")
-"""Holds the names of the instances, in order. More than nine Rucio servers are too many for one
+"""The names of the instances, in order. More than nine Rucio servers are too many for one
 machine."""
 
 LOOPBACK = "127.0.0.1"
 
 DATABASES = ("postgresql", "sqlite")
-"""Holds the kinds of databases. The first one is the default if it can run here."""
+"""The kinds of databases. The first one is the default if it can run here."""
 
 POLICIES = ("generic", "experiments")
 """Whose rules for names the instances have. The first one is the default."""
@@ -39,10 +39,10 @@ EXPERIMENTS = {
     "cms": "nsync.testbed.policies.cms",
     "belle2": "nsync.testbed.policies.belle2",
 }
-"""Holds the policy packages of experiments."""
+"""The policy packages of experiments."""
 
 STORAGES = ("https", "files", "xrootd")
-"""Says how clients can reach the files of an instance. The first one is the default."""
+"""How clients can reach the files of an instance. The first one is the default."""
 
 
 @dataclass(frozen=True)
@@ -55,29 +55,29 @@ class RucioInstance:
     server_port: int
     node_port: int
     proxy_port: int
-    """Holds the port in the charter, where peers reach the node. The network behind it can be
+    """The port in the charter, where peers reach the node. The network behind it can be
     cut."""
     source_address: str
-    """Holds the loopback address from which the node connects, so that the network knows who
+    """The loopback address from which the node connects, so that the network knows who
     calls."""
     storage_type: str = "files"
-    """Says how clients reach the files: one of STORAGES."""
+    """How clients reach the files: one of STORAGES."""
     storage_port: int = 0
-    """Holds the port of the server for the files; 0 if everybody reads them from the disk."""
+    """The port of the server for the files; 0 if everybody reads them from the disk."""
     policy: str = ""
-    """Holds the policy package of Rucio; "" for its generic policy."""
+    """The policy package of Rucio; "" for its generic policy."""
     shared_scopes: tuple[str, ...] = ()
     initialised: bool = False
     """Tells whether the database was created completely."""
     joined: bool = False
     """Tells whether it is in the federation."""
     database: Optional[str] = None
-    """Holds the URL of an empty database elsewhere, such as PostgreSQL; None for a SQLite file
+    """The URL of an empty database elsewhere, such as PostgreSQL; None for a SQLite file
     below `home`."""
     daemons: bool = False
     """Tells whether Rucio's daemons run, with the stand-in for FTS."""
     fts_port: int = 0
-    """Holds the port of the stand-in for FTS; 0 until the daemons run for the first time."""
+    """The port of the stand-in for FTS; 0 until the daemons run for the first time."""
 
     @property
     def fts_url(self) -> str:

@@ -19,11 +19,11 @@ from typing import Optional
 import psutil
 
 STOP_GRACE_S = 10
-"""Holds the time between TERM and KILL. It is longer than gunicorn and the node need to finish a
+"""The time between TERM and KILL. It is longer than gunicorn and the node need to finish a
 request."""
 
 CREATION_TOLERANCE_S = 1.0
-"""Says how much the creation time of a process may differ to be recognised. The system does not
+"""How much the creation time of a process may differ to be recognised. The system does not
 reuse a process number within a second."""
 
 _PR_SET_PDEATHSIG = 1

@@ -8,7 +8,7 @@ from typing import Any
 from nsync.testbed.layout import LOOPBACK, RucioInstance
 
 ACCOUNTS = {"prod": "SERVICE", "alice": "USER"}
-"""Holds the accounts beside root, with their types. `prod` is an admin, since Rucio lets nobody
+"""The accounts beside root, with their types. `prod` is an admin, since Rucio lets nobody
 else publish open data. `alice` is not."""
 
 PASSWORD = "secret"  # noqa: S105 (of every account of a testbed)
@@ -22,7 +22,7 @@ _OTHERS = ("DISK", "SCRATCH", "TAPE")
 
 _READ_WRITE_DELETE = {"read": 1, "write": 1, "delete": 1}
 _TRANSFERS = {"third_party_copy_read": 1, "third_party_copy_write": 1}
-"""Holds the priorities of a protocol. Every operation is on, also in Rucio 38, where 0 would turn
+"""The priorities of a protocol. Every operation is on, also in Rucio 38, where 0 would turn
 it off. The conveyor uses the last two."""
 
 

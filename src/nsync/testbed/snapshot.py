@@ -48,7 +48,7 @@ _FLAGS = ("monotonic", "hidden", "obsolete", "transient")
 _METADATA = ", ".join((*_TEXTS, *_NUMBERS, *(f"coalesce({name}, FALSE)" for name in _FLAGS)))
 
 _OPEN = f"{_shown('o')} JOIN dids_opendata s ON s.scope = o.scope AND s.name = o.name AND s.state <> 'D'"
-"""Says what a draft has is not shared."""
+"""What a draft has is not shared."""
 
 _QUERIES = {
     "scopes": "SELECT s.scope FROM scopes s JOIN nsync_entry e ON e.scope = s.scope",

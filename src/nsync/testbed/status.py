@@ -34,12 +34,12 @@ class InstanceStatus:
 
     name: str
     services: Mapping[str, Service]
-    """Holds the Rucio server, the storage unless it is a directory, the nsync node, and Rucio's
+    """The Rucio server, the storage unless it is a directory, the nsync node, and Rucio's
     daemons if they were asked for. The URL of the daemons is that of the stand-in for FTS."""
     cut: bool
     client_config: str
     page: str
-    """Holds the address of the page for readers."""
+    """The address of the page for readers."""
 
 
 def answers(url: str) -> bool:

@@ -18,7 +18,7 @@ from nsync.testbed.site import lent_rse
 COMMAND_TIMEOUT_S = 120
 
 RUCIO = str(Path(sys.executable).with_name("rucio"))
-"""Holds the path of the stock command in the same environment."""
+"""The path of the stock command in the same environment."""
 
 
 class CommandFailed(NsyncError):

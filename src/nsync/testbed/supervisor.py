@@ -33,7 +33,7 @@ from nsync.testbed.programs.proxy import Network
 from nsync.testbed.status import answers
 
 STEP_TIMEOUT_S = 120
-"""Holds the time limit for one step of the start. The databases of nine instances take 20 s on two
+"""The time limit for one step of the start. The databases of nine instances take 20 s on two
 cores."""
 
 POLL_S = 0.1
@@ -41,11 +41,11 @@ POLL_S = 0.1
 DEFAULT_COUNT = 3
 
 SERVICES = ("server", "storage", "node", "daemons")
-"""Holds the roles of the children that keep running for each instance. The other roles are steps of
+"""The roles of the children that keep running for each instance. The other roles are steps of
 the start."""
 
 DATABASE = "postgresql"
-"""Holds the role of the database server of all instances."""
+"""The role of the database server of all instances."""
 
 Say = Callable[[str], None]
 """Stands for a callback that prints a line of progress."""

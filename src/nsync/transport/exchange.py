@@ -31,17 +31,17 @@ from nsync.transport.protocol import messages, sync_plan
 from nsync.transport.pull_claims import PullClaims
 
 PUSH_OPS_MAX = 4096
-"""Says how many ops are pushed to a peer that could pull: one full segment. A peer that lacks more
+"""How many ops are pushed to a peer that could pull: one full segment. A peer that lacks more
 may ask several peers for it at once."""
 PUSH_BYTES_MAX = 1 << 18
-"""Holds the size of one push. If the connection breaks, a push is lost as a whole, while a pull
+"""The size of one push. If the connection breaks, a push is lost as a whole, while a pull
 keeps every complete frame. A push may also bring what the peer is pulling at the same time."""
 
 INVALID_SEGMENTS_MAX = 256
 """After how many invalid segments a pull ends. A single mistake must not stop the rest."""
 
 WAITED_MS_MAX = 20_000
-"""Says how long one stream waits for room in total. Some batches have arrived before the next byte
+"""How long one stream waits for room in total. Some batches have arrived before the next byte
 is read, and a sender closes the connection if nothing is read for 30 s (listener.WRITE_S_MAX)."""
 
 
@@ -52,7 +52,7 @@ class Peer(Protocol):
     def name(self) -> str: ...
 
     documents: Optional[bytes]
-    """Holds the digest of the documents that the peer knows, from its last answer to hello. None if
+    """The digest of the documents that the peer knows, from its last answer to hello. None if
     it reported none."""
 
     async def exchange_documents(self, digests: Collection[bytes], texts: Sequence[str]) -> messages.Documents:
@@ -97,23 +97,23 @@ class Exchange:
         self._last_heads = last_heads
         self._claimed: Collection[bytes] = ()
         self._heads: frozenset[Head] = frozenset()
-        """Holds the heads here when they were last read."""
+        """The heads here when they were last read."""
         self._is_stopped = False
         self._waited_ms = 0
         self._pulled_before = 0
-        """Holds the value of `pulled` when the present pull began."""
+        """The value of `pulled` when the present pull began."""
         self._invalid = 0
         self._failure: Optional[NsyncError] = None
         self.answered = False
         """Tells whether the peer gave any answer."""
         self.peer_heads: Optional[Sequence[Head]] = None
-        """Holds the heads that the peer reported in this exchange."""
+        """The heads that the peer reported in this exchange."""
         self.delivered: Optional[Sequence[Head]] = None
-        """Holds the heads of the own log, if the peer has them at the end."""
+        """The heads of the own log, if the peer has them at the end."""
         self.pulled = 0
-        """Says how many segments from the peer were new here."""
+        """How many segments from the peer were new here."""
         self.pushed = 0
-        """Says how many segments from here were new to the peer."""
+        """How many segments from here were new to the peer."""
         self.postponed: Sequence[Head] = ()
         """Heads of the peer that were not pulled from it, because other peers are asked for them,
         or because too many segments wait here."""

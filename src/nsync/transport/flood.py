@@ -30,11 +30,11 @@ from nsync.transport.protocol import messages, sync_plan
 logger = logging.getLogger("nsync.transport.flood")
 
 TOLD_PEERS_MAX = 4
-"""Says how many random peers a node notifies of one change, besides its successor."""
+"""How many random peers a node notifies of one change, besides its successor."""
 PAUSE_S = 0.1
-"""Says how long to wait between two rounds of messages."""
+"""How long to wait between two rounds of messages."""
 GATHER_S_MAX = 0.03
-"""Says how long to wait for more new segments before a round."""
+"""How long to wait for more new segments before a round."""
 
 
 class Flood:
@@ -48,7 +48,7 @@ class Flood:
         self._woken = asyncio.Event()
         self._told_heads: Sequence[Head] = ()
         self._messages: dict[str, asyncio.Task[None]] = {}
-        """Holds the messages that are being sent, by peer."""
+        """The messages that are being sent, by peer."""
 
     def wake(self) -> None:
         """Starts a round: something new was stored here."""

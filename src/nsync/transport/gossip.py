@@ -49,29 +49,29 @@ from nsync.transport.pull_claims import CLAIM_MS, PullClaims
 logger = logging.getLogger("nsync.transport.gossip")
 
 INTERVAL_S = 5.0
-"""Holds the usual time between two rounds of anti-entropy."""
+"""The usual time between two rounds of anti-entropy."""
 ASKED_PEERS_MAX = 3
-"""Says how many peers one round of anti-entropy polls."""
+"""How many peers one round of anti-entropy polls."""
 FEW_PEERS = 8
 """Up to this number of peers, an instance has an exchange with all of them when it has published
 something."""
 RELAY_PEERS_MAX = 4
 """With how many peers an instance has an exchange after it has stored segments of others."""
 RELAY_S_MAX = 0.5
-"""Holds the longest delay before segments of others are passed on. Usually their author was faster,
+"""The longest delay before segments of others are passed on. Usually their author was faster,
 and the exchange costs one small round trip."""
 RELAY_PAUSE_S_MIN = 1.0
-"""Holds the shortest time between two rounds of passing on."""
+"""The shortest time between two rounds of passing on."""
 RELAY_PAUSE_S_MAX = INTERVAL_S
-"""Says up to which time that pause doubles while segments keep coming. Their authors push them to
+"""Up to which time that pause doubles while segments keep coming. Their authors push them to
 all whom they reach."""
 START_S_PER_PEER = 0.02
-"""Holds the average pause between two first exchanges in a large federation. When the process
+"""The average pause between two first exchanges in a large federation. When the process
 starts, perhaps all others have just started, too."""
 ROOM_S_MIN = 0.25
-"""Holds the shortest time between two attempts to store the same batch."""
+"""The shortest time between two attempts to store the same batch."""
 ROOM_S_MAX = 2.0
-"""Says how long a stream waits for something to be applied here, when too many segments wait."""
+"""How long a stream waits for something to be applied here, when too many segments wait."""
 
 
 Connect = Callable[[], AbstractAsyncContextManager[Callable[[Instance, Meter], Peer]]]
@@ -84,11 +84,11 @@ class SyncReport(NamedTuple):
 
     peer: str
     pulled: int
-    """Says how many segments from the peer were new here."""
+    """How many segments from the peer were new here."""
     pushed: int
-    """Says how many segments from here were new to the peer."""
+    """How many segments from here were new to the peer."""
     error: str
-    """Holds the failure; empty when all went well."""
+    """The failure; empty when all went well."""
 
 
 class Gossip:
@@ -118,7 +118,7 @@ class Gossip:
         self._flood = Flood(me.name, log, rng, lambda name: self._links[name].is_healthy)
         self._claims = PullClaims(lambda: sum(link.is_healthy for link in self._links.values()), self._on_release)
         self._releases = 0
-        """Says how often claims were released."""
+        """How often claims were released."""
         self._relay_timer: Optional[asyncio.TimerHandle] = None
         self._relayed_s = -math.inf
         self._relay_pause_s = RELAY_PAUSE_S_MIN
@@ -127,7 +127,7 @@ class Gossip:
         self.all_met = asyncio.Event()
         """Is set when every peer was polled once since `run`, with or without an answer."""
         self.word: Optional[PeerWord] = None
-        """Says what this instance reports of its comparisons in each answer to hello. The node sets
+        """What this instance reports of its comparisons in each answer to hello. The node sets
         it."""
         log.add_listener(self.received)
 
@@ -363,7 +363,7 @@ class Gossip:
 
 
 FAILURES_UNLOGGED = 1
-"""Says how many failures in a row are not logged. A node is silent for a moment whenever documents
+"""How many failures in a row are not logged. A node is silent for a moment whenever documents
 of the federation change."""
 
 
@@ -375,7 +375,7 @@ class PeerLink:
         self.state = PeerState(peer.name)
         self.meter = Meter()
         self.exchange: Optional[Exchange] = None
-        """Holds the exchange that is running."""
+        """The exchange that is running."""
         self.is_met = False
         """Tells whether the peer was polled once since `Gossip.run`, with or without an answer."""
         self.busy = asyncio.Lock()
@@ -388,9 +388,9 @@ class PeerLink:
         self.has_published = False
         """Tells whether this instance has published since the last exchange began."""
         self.delivered: Optional[Sequence[Head]] = None
-        """Holds the heads of the own log that the peer is known to have."""
+        """The heads of the own log that the peer is known to have."""
         self.told: Sequence[Head] = ()
-        """Holds the heads that the peer has announced since the last exchange."""
+        """The heads that the peer has announced since the last exchange."""
         self.postponed: Sequence[Head] = ()
         """Heads of the peer that were left to other peers."""
 

@@ -38,33 +38,33 @@ from nsync.core.log.heads import Head, PeerWord
 from nsync.peer_record import PeerRecord
 
 BACKOFF_MS_MIN = 100
-"""Holds the shortest pause: a peer that refuses connections must not be called in a loop."""
+"""The shortest pause: a peer that refuses connections must not be called in a loop."""
 
 BACKOFF_MS_FIRST = 1_000
-"""Holds the longest possible pause after the first failure."""
+"""The longest possible pause after the first failure."""
 BACKOFF_MS_MAX = 60_000
-"""Holds the longest possible pause. A peer that works again is found within a minute, even if it
+"""The longest possible pause. A peer that works again is found within a minute, even if it
 cannot reach this instance."""
 
 CALLED_MS_MIN = 10_000
-"""Holds the time between two tries of a peer that sends requests and does not answer any."""
+"""The time between two tries of a peer that sends requests and does not answer any."""
 
 SIGN_AHEAD_MS_MAX = 30_000
-"""Says how far the clock here may be ahead of the median of the peers' clocks. Beyond that nothing
+"""How far the clock here may be ahead of the median of the peers' clocks. Beyond that nothing
 is signed (R3.7)."""
 
 CLOCK_HEADER = "Nsync-Time"
-"""Holds the header of every answer that has the wall time of the server, in ms since 1970."""
+"""The header of every answer that has the wall time of the server, in ms since 1970."""
 
 SAMPLES = 5
-"""Says how many answers the median of a peer's clock is made of. One slow or wrong answer changes
+"""How many answers the median of a peer's clock is made of. One slow or wrong answer changes
 nothing."""
 
 CLOCK_MS_MAX = 1 << 48
-"""Holds the greatest time that a peer may report. Stamps have the same limit."""
+"""The greatest time that a peer may report. Stamps have the same limit."""
 
 CLOCK_AGE_MS_MAX = 600_000
-"""Says how long a peer's clock is used after its last answer."""
+"""How long a peer's clock is used after its last answer."""
 
 
 @dataclass(frozen=True)
@@ -74,16 +74,16 @@ class PeerState:
     name: str
     last_contact_ms: Optional[int] = None
     failures: int = 0
-    """Holds the number of failures in a row."""
+    """The number of failures in a row."""
     since_ms: Optional[int] = None
-    """Says when this row of failures began."""
+    """When this row of failures began."""
     next_try_ms: int = 0
     reason: str = ""
-    """Holds the reason of the last failure; empty for a healthy peer."""
+    """The reason of the last failure; empty for a healthy peer."""
     silent: bool = False
     """Tells whether the peer gave no answer at all at the last failure."""
     called_ms: Optional[int] = None
-    """Says when a request of this peer last ended a pause in this row of failures."""
+    """When a request of this peer last ended a pause in this row of failures."""
     is_unreachable: bool = False
     """Tells whether the peer has called since these failures began, and gave no answer afterwards.
     So it runs, and its URL does not lead to it."""
@@ -126,17 +126,17 @@ class Meter:
         self.round_trip_ms: Optional[int] = None
         self.heads: Optional[tuple[Head, ...]] = None
         self.unreached = ""
-        """Says why the peer cannot reach this instance, as it reported in its last answer; empty if
+        """Why the peer cannot reach this instance, as it reported in its last answer; empty if
         it can."""
         self.version: Optional[str] = None
-        """Holds the release that the peer reported in its last answer to hello
+        """The release that the peer reported in its last answer to hello
         (PeerRecord.version)."""
         self.compared: Optional[PeerWord] = None
-        """Says what the peer reported of its comparisons in that answer."""
+        """What the peer reported of its comparisons in that answer."""
         self._heads_ms = 0
         self._clock_ms = 0
         self._ahead_ms: deque[int] = deque(maxlen=SAMPLES)
-        """Holds the peer's wall time minus the steady time here, for each of the last answers."""
+        """The peer's wall time minus the steady time here, for each of the last answers."""
 
     def count_bytes(self, received: int, sent: int) -> None:
         """Adds bytes that came from the peer and bytes that went to it."""

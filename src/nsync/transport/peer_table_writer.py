@@ -22,11 +22,11 @@ from nsync.transport.gossip import FEW_PEERS, Gossip
 logger = logging.getLogger("nsync.transport.peer_table_writer")
 
 WRITE_S = 30.0
-"""Says how often the table is written when nothing important has changed."""
+"""How often the table is written when nothing important has changed."""
 LOOK_S_MIN = 0.5
-"""Holds the shortest time between two reads of the table."""
+"""The shortest time between two reads of the table."""
 LOOK_S_MAX = 30.0
-"""Holds the longest time between two reads of the table."""
+"""The longest time between two reads of the table."""
 
 
 class PeerStore(Protocol):

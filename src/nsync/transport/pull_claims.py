@@ -24,15 +24,15 @@ from dataclasses import dataclass
 from typing import Callable
 
 CLAIM_MS = 10_000
-"""Says how long a claim lasts without new segments. One batch must arrive and be stored in this
+"""How long a claim lasts without new segments. One batch must arrive and be stored in this
 time: 64 KiB at 6 kB/s, or a segment of 1 MiB at 100 kB/s."""
 
 SHARE_OPS_MIN = 4096
-"""Holds the smallest share, in ops: one full segment. Less is not worth dividing, and one round
+"""The smallest share, in ops: one full segment. Less is not worth dividing, and one round
 trip brings it."""
 
 PAUSE_MS = 10_000
-"""Says how long an author is not pulled when too much of its log waits here and nothing was
+"""How long an author is not pulled when too much of its log waits here and nothing was
 applied."""
 
 
@@ -52,9 +52,9 @@ class PullClaims:
         self._on_release = on_release
         self._claims: dict[bytes, _Claim] = {}
         self._paused: dict[bytes, int] = {}
-        """Holds the end of the pause of each paused author, in ms."""
+        """The end of the pause of each paused author, in ms."""
         self._last_claimed: dict[bytes, int] = {}
-        """Holds the number of the last claim on each author."""
+        """The number of the last claim on each author."""
         self._count = 0
 
     def claim(self, peer: str, missing: Mapping[bytes, int], now_ms: int) -> set[bytes]:

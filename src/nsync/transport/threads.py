@@ -15,11 +15,11 @@ from functools import partial
 from typing import Any, Callable, Optional, TypeVar
 
 OFFLOAD_BYTES_MIN = 1 << 16
-"""Holds the size from which work on a message is done in a thread. To compress, hash or decode less
+"""The size from which work on a message is done in a thread. To compress, hash or decode less
 takes below a millisecond."""
 
 ON_CPU_MS: ContextVar[Optional[Callable[[float], None]]] = ContextVar("ON_CPU_MS", default=None)
-"""Holds the callback that gets the CPU time in milliseconds. It is called on the event loop. Each
+"""The callback that gets the CPU time in milliseconds. It is called on the event loop. Each
 request is a task, and so has a callback of its own."""
 
 T = TypeVar("T")

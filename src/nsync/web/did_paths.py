@@ -27,7 +27,7 @@ from werkzeug.exceptions import HTTPException
 from nsync.web.limits.turns import is_stock_client
 
 EXACT = "nsync.did"
-"""Holds the key in the WSGI environment whose value is the scope and name that `STAND_IN` stands
+"""The key in the WSGI environment whose value is the scope and name that `STAND_IN` stands
 for."""
 STAND_IN = "-/-"
 """No DID has this name. So a view that does not ask `parse` finds nothing."""

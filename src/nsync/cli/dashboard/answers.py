@@ -31,7 +31,7 @@ def state(_: Mapping[str, str]) -> dict[str, Any]:
     """Returns the headline, the table of instances, the problems, the copies, and the details."""
     found = library.overview.report()
     report, me = found.status.report, found.status.settings.me.name
-    peers = [texts.peer_row(one, wall_ms())[:PEER_COLUMNS] for one in found.peers]
+    peers = [texts.peer_row(peer, wall_ms())[:PEER_COLUMNS] for peer in found.peers]
     homes = {name: home._replace(peers={me: home.here, **home.peers}) for name, home in report.homes.items()}
     names = next((list(home.peers) for home in homes.values()), [me])  # they are the same for all homes
     rows = [[f"{name} (here)" if name == me else name, *cells] for name, *cells in found.instances]
@@ -74,14 +74,14 @@ def did(query: Mapping[str, str]) -> dict[str, Any]:
     }
 
 
-def _did_row(one: ListedDid) -> list[Any]:
-    tone = {COMPLETE: "good", NOT_COMPARED: "unknown", HIDDEN: "unknown"}.get(one.here, "bad")
-    here = f"{one.here} ({one.cause})" if one.here == INCOMPLETE else one.here
+def _did_row(listed: ListedDid) -> list[Any]:
+    tone = {COMPLETE: "good", NOT_COMPARED: "unknown", HIDDEN: "unknown"}.get(listed.here, "bad")
+    here = f"{listed.here} ({listed.cause})" if listed.here == INCOMPLETE else listed.here
     return [
-        {"did": str(one.did)},
-        one.type.lower(),
-        _opendata(one.opendata) if one.opendata else "-",
-        one.origin,
+        {"did": str(listed.did)},
+        listed.type.lower(),
+        _opendata(listed.opendata) if listed.opendata else "-",
+        listed.origin,
         (here, tone),
     ]
 
@@ -113,7 +113,7 @@ def _group(kind: ProblemKind, cases: list[Case], me: str) -> dict[str, Any]:
         "title": kind.title,
         "rule": kind.rule,
         "others": f"{' or '.join(others)} can resolve this too" if others else "",
-        "cases": [_case(one, me) for one in cases[:CASES_MAX]],
+        "cases": [_case(case, me) for case in cases[:CASES_MAX]],
         "more": max(0, len(cases) - CASES_MAX),
         "command": kind.command,
     }
@@ -143,10 +143,10 @@ def _places(instances: list[str], me: str) -> str:
 def _decisions(problems: Problems) -> list[tuple[str, str]]:
     """Returns the first conflicts and parked facts as plain texts, each with a command."""
     return [
-        ("\n".join([one.subject, *(f"{label}: {text}" for label, text in one.lines)]), kind.command)
+        ("\n".join([case.subject, *(f"{label}: {text}" for label, text in case.lines)]), kind.command)
         for kind, cases in problems.groups.items()
         if kind.code in ("conflict", "parked")
-        for one in cases[:CASES_MAX]
+        for case in cases[:CASES_MAX]
     ]
 
 
@@ -164,16 +164,16 @@ KINDS = {"none": "no copy", "one": "1 copy", "two": "2 copies", "more": "3 or mo
 
 def picture(spread: CopySpread, settings: PublicSettings) -> dict[str, Any]:
     """Returns the sums of the federation, a bar for each home, and what limits these numbers."""
-    me, homes = settings.me.organisation, {one.home for one in spread.sums}
+    me, homes = settings.me.organisation, {total.home for total in spread.sums}
     bars = [
-        _bar(f"{home} (here)" if home == me else home, [one for one in spread.sums if one.home == home])
+        _bar(f"{home} (here)" if home == me else home, [total for total in spread.sums if total.home == home])
         for home in sorted(homes, key=lambda home: (home != me, home))
     ]
     whole, old = _bar("all", spread.sums), spread.doubt
     notes = [f"Not settled, these are the last counts: {old.text}"] if old else []
     notes += [f"{text[0].upper()}{text[1:]}" for text in spread.remarks]
     return {
-        "sums": [one for one in whole["parts"] if one["datasets"] or one["kind"] != "open"] if bars else [],
+        "sums": [part for part in whole["parts"] if part["datasets"] or part["kind"] != "open"] if bars else [],
         "bars": [whole, *bars] if len(bars) > 1 else bars,
         "is_old": old is not None,
         "notes": [f"{text}." for text in notes],
@@ -181,12 +181,12 @@ def picture(spread: CopySpread, settings: PublicSettings) -> dict[str, Any]:
 
 
 def _bar(name: str, sums: Sequence[CopySum]) -> dict[str, Any]:
-    parts = [_part(kind, [one for one in sums if _kind(one.copies) == kind]) for kind in KINDS]
+    parts = [_part(kind, [total for total in sums if _kind(total.copies) == kind]) for kind in KINDS]
     return {"name": name, "parts": parts, "total": _part("open", sums)["amount"]}
 
 
 def _part(kind: str, sums: Sequence[CopySum]) -> dict[str, Any]:
-    datasets, count = sum(one.datasets for one in sums), sum(one.bytes for one in sums)
+    datasets, count = sum(total.datasets for total in sums), sum(total.bytes for total in sums)
     amount = f"{counted(datasets, 'dataset')}{f', {size(count)}' if count else ''}"
     return {"kind": kind, "label": KINDS[kind], "datasets": datasets, "size": size(count), "amount": amount}
 

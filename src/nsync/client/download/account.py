@@ -86,7 +86,7 @@ class AccountSources(ReplicaSources):
         with self._lock:
             url, post = f"{self._client.host}/replicas/list", release.http_method("POST")
             answer = self._client._checked(self._client._send_request(url, data=asked, **post))
-            pfns = {pfn: its for line in lines_of(answer) for pfn, its in line["pfns"].items()}
+            pfns = {pfn: replica for line in lines_of(answer) for pfn, replica in line["pfns"].items()}
         return [
             {"rse": its["rse"], "pfn": pfn, "member": listed if its["client_extract"] else None}
             for pfn, its in sorted(pfns.items(), key=lambda item: item[1]["priority"])

@@ -22,12 +22,12 @@ from nsync.client.storage.checksums import ExpectedFile, RunningChecksum
 READ_BYTES = 1 << 20
 """Limits one read of a local file."""
 LARGE_BYTES = 1 << 24
-"""Says from which size on a second thread writes and sums up a file while more of it is received.
+"""From which size on a second thread writes and sums up a file while more of it is received.
 That takes a third less time."""
 WAITING_CHUNKS_MAX = 8
 """Limits the chunks that wait for this thread."""
 FULL = (errno.ENOSPC, errno.EDQUOT)
-"""Holds the errors after which no other file would fit either."""
+"""The errors after which no other file would fit either."""
 
 OnBytes = Callable[[int], None]
 """Stands for a function that is told how many bytes of a file are here. It may raise to stop."""

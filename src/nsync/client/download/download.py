@@ -20,7 +20,7 @@ from nsync.client.storage.https import CONNECTIONS_MAX
 from nsync.errors import NsyncError
 
 PARALLEL = 4
-"""Says how many files are fetched at a time, unless the user chooses."""
+"""How many files are fetched at a time, unless the user chooses."""
 PARALLEL_MAX = CONNECTIONS_MAX
 """Limits the files at a time, as storage limits the connections of one user."""
 STOP_S = 1

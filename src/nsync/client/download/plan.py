@@ -29,7 +29,7 @@ class PlannedFile(NamedTuple):
     paths: Sequence[str]
     suspended: bool
     collection: Optional[str]
-    """Holds the first collection for which it is wanted."""
+    """The first collection for which it is wanted."""
 
 
 class DownloadPlan:
@@ -40,9 +40,9 @@ class DownloadPlan:
     ) -> None:
         self.bytes = 0
         self.incomplete: list[str] = []
-        """Holds a sentence for each record that has files which cannot be listed."""
+        """A sentence for each record that has files which cannot be listed."""
         self.empty: list[str] = []
-        """Holds a sentence for each record that gives no file."""
+        """A sentence for each record that gives no file."""
         self._files: list[WantedFile] = []
         self._suspended: set[str] = set()
         self._paths: dict[str, tuple[str, ...]] = {}

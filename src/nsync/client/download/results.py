@@ -22,13 +22,13 @@ class FileResult(NamedTuple):
     rses: tuple[str, ...]
     """Names the RSEs with a replica, in the order in which they are tried."""
     paths: tuple[Path, ...]
-    """Holds where the file is, or would be: once for each wanted collection that has it."""
+    """Where the file is, or would be: once for each wanted collection that has it."""
     suspended: bool
     """Tells that it belongs to data that their publisher has withdrawn."""
     problem: Optional[str] = None
-    """Holds a code for why the file is missing; None if it is not."""
+    """A code for why the file is missing; None if it is not."""
     reason: Optional[str] = None
-    """Holds a sentence about the problem, or about anything else that the user should know."""
+    """A sentence about the problem, or about anything else that the user should know."""
 
 
 class FilesMissing(NsyncError):

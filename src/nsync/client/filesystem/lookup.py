@@ -38,7 +38,7 @@ SPLITS_MAX = 16
 """Limits the slashes at which a directory may end. Each costs a request."""
 
 ABSENT = (DataNotFound, InvalidName)
-"""Holds the only errors which say that a path names nothing."""
+"""The only errors which say that a path names nothing."""
 
 _MAGIC = re.compile(r"[*?\[]")
 _Kept = TypeVar("_Kept")
@@ -52,7 +52,7 @@ class KnownFile(NamedTuple):
     adler32: Optional[str]
     md5: Optional[str]
     replicas: tuple[tuple[str, str], ...]
-    """Holds the RSE and the PFN of each replica, the best first."""
+    """The RSE and the PFN of each replica, the best first."""
     problem: Optional[str]
     """Says in a sentence why there is no replica."""
     asked_s: float

@@ -237,9 +237,9 @@ FILES_AT_ONCE = 1000
 """Limits the files of one request, as Rucio's schema does."""
 
 _SITE_VARIABLES = ("SITE_NAME", "ATLAS_SITE_NAME", "OSG_SITE_NAME")
-"""Holds where Rucio's client looks for its site, whose storage it reads through the LAN."""
+"""Where Rucio's client looks for its site, whose storage it reads through the LAN."""
 _DAMAGED = {"BAD", "SUSPICIOUS", "TEMPORARY_UNAVAILABLE"}
-"""Holds the states of a replica that was declared bad. Other members show the last one."""
+"""The states of a replica that was declared bad. Other members show the last one."""
 
 
 class ReplicaLister:

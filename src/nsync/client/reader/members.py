@@ -35,7 +35,7 @@ from nsync.errors import TransportError
 from nsync.net import HttpPolicy
 
 SILENT_S = 120
-"""Says how long a member that was waited for in vain is not asked for missing data. One pattern of
+"""How long a member that was waited for in vain is not asked for missing data. One pattern of
 `nsync://` can ask for several names that do not exist."""
 
 _SILENT = "gave no answer just now"
@@ -70,9 +70,9 @@ class Members:
     def __init__(self, given: Sequence[str], waits: ReaderWaits = ReaderWaits()) -> None:  # noqa: B008 - a value
         self._given, self._waits, self._requester = list(given), waits, Requester()
         self._order = list(dict.fromkeys([*given, *recall_members(given)]))
-        """Holds the addresses, the first choice first. It is replaced, and never changed."""
+        """The addresses, the first choice first. It is replaced, and never changed."""
         self._names: Optional[dict[str, str]] = None
-        """Holds the name of the member at each address, once a member has told them."""
+        """The name of the member at each address, once a member has told them."""
         self._instances: frozenset[str] = frozenset()
         """The names of all instances, also of those without an address."""
         self._silent_until: dict[str, float] = {}
@@ -304,7 +304,7 @@ MEMBERS_MAX = 100
 """Limits the addresses that are taken from a server. Each may be tried."""
 
 _NO_FILE = (OSError, RuntimeError, KeyError)
-"""Holds what is raised for a file, and for a user without a home directory."""
+"""What is raised for a file, and for a user without a home directory."""
 
 
 def _usable_addresses(named: Iterable[object], given: Sequence[str]) -> list[str]:

@@ -27,7 +27,7 @@ PROBLEMS = {
     "archive": "it is only inside an archive; download the archive",
     "no-replica": "it has no replica that you may read; ask its home",
 }
-"""Holds a sentence for each `problem` of a file."""
+"""A sentence for each `problem` of a file."""
 
 
 class Reader:
@@ -44,7 +44,7 @@ class Reader:
     def __init__(self, url: Optional[str] = None) -> None:
         given = url or os.environ.get(addresses.VARIABLE)
         self.url = ",".join(addresses.base_urls(given)) if given else None
-        """Holds the addresses that were given; None with an account."""
+        """The addresses that were given; None with an account."""
         self._opened: Union[PublicSource, AccountSource, None] = None
         self._pid = os.getpid()
 

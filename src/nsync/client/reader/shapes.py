@@ -44,16 +44,16 @@ ANSWERS: dict[str, Json] = {
     "files": {"files": [FILE], "next": _TEXT},
     "content": {"content": [{**_DID, "did_type": str, "bytes": _COUNT}], "next": _TEXT},
 }
-"""Holds the shape of the answer of each route."""
+"""The shape of the answer of each route."""
 
 
 def check(value: Any, shape: Any, key: str = "the answer") -> None:
     """Raises ValueError with the first key that does not have its shape."""
     if isinstance(shape, dict) and isinstance(value, dict):
-        for name, its in shape.items():
+        for name, field_shape in shape.items():
             if name not in value:
                 raise ValueError(f"{name} is missing")
-            check(value[name], its, name)
+            check(value[name], field_shape, name)
     elif isinstance(shape, list) and isinstance(value, list):
         for item in value:
             check(item, shape[0], key)

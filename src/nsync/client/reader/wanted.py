@@ -14,7 +14,7 @@ from nsync.records import doi
 CHARS_MAX = 1000
 """Limits what is typed. A name in Rucio has 250 characters, and in some installations 500."""
 RECORD_ID_MAX = 2**31 - 1
-"""Holds the greatest number that fits Rucio's column."""
+"""The greatest number that fits Rucio's column."""
 
 _FORMS = "write SCOPE:NAME, a DOI or a record id"
 

@@ -12,7 +12,7 @@ from typing import NamedTuple, Optional
 DIGITS = {"adler32": 8, "md5": 32}
 """Gives the hex digits of each checksum that Rucio knows. The one that it prefers is first."""
 SUMMED_BYTES_PER_S = 20_000_000
-"""Says how slowly a busy storage may compute a checksum that it has not stored."""
+"""How slowly a busy storage may compute a checksum that it has not stored."""
 
 
 class FileFacts(NamedTuple):

@@ -14,7 +14,7 @@ FAILURES_MAX = 3
 """Limits the reads that fail in a row before a storage is left alone. One may be its file's fault.
 """
 PAUSE_FACTOR = 10
-"""Says how many times longer a storage is left alone than it was waited for. So one that refuses at
+"""How many times longer a storage is left alone than it was waited for. So one that refuses at
 once is soon tried again."""
 
 

@@ -39,7 +39,7 @@ CLOSED_RULE = "only its home changes what a closed collection holds"  # R6.2
 CYCLE_RULE = "a container cannot contain itself, directly or through others"  # R6.3
 
 CHILD_TYPES = {DATASET: (FILE,), CONTAINER: (DATASET, CONTAINER), FILE: ()}
-"""Holds the types that a DID of each type may hold."""
+"""The types that a DID of each type may hold."""
 
 _PLURALS = {DATASET: "datasets", CONTAINER: "containers"}
 
@@ -48,9 +48,9 @@ class Candidate(NamedTuple):
     """Holds an attachment that every rule about it alone shows."""
 
     statement: Slot
-    """Holds the statement that gives the attachment its key among others."""
+    """The statement that gives the attachment its key among others."""
     holds: str
-    """Holds the type of its child."""
+    """The type of its child."""
 
 
 def type_conflict(edge: Attachment, parent: Identity, child: Identity) -> Optional[Conflict]:
@@ -65,9 +65,9 @@ class ClosedCollection(NamedTuple):
     """Tells what closed a collection, and what its home has seen of its content."""
 
     closed_by: Slot
-    """Holds the newest statement that closes it: a close, or an open-data state."""
+    """The newest statement that closes it: a close, or an open-data state."""
     home_statements: Sequence[Slot]
-    """Holds the statements of its home about open and closed. An attachment is accepted if one of
+    """The statements of its home about open and closed. An attachment is accepted if one of
     them had seen it."""
 
 
@@ -148,12 +148,12 @@ def mixed_conflicts(
         edge: Conflict(
             MIXED_RULE,
             winner,
-            _describe(reader, edge, one.statement),
+            _describe(reader, edge, candidate.statement),
             resolve,
-            stamps_of(chosen.statement, one.statement),
+            stamps_of(chosen.statement, candidate.statement),
         )
-        for edge, one in candidates.items()
-        if one.holds != chosen.holds
+        for edge, candidate in candidates.items()
+        if candidate.holds != chosen.holds
     }
 
 

@@ -44,25 +44,25 @@ from nsync.core.namespace.keys import (
 from nsync.core.namespace.storage import shown_storage
 
 VERSION = 4
-"""Holds the version of the rules. A catalogue that was derived by other rules must be derived
+"""The version of the rules. A catalogue that was derived by other rules must be derived
 again."""
 
 _OF_RSES = (fields.STORAGE, fields.PROTOCOLS, fields.ATTRIBUTES)
 
 UNREAD_FIELDS = {2: (fields.LARGE_PREFIX, fields.INVENTORY, *_OF_RSES), 3: _OF_RSES}
-"""Holds the earlier versions of the rules that differ from this one only by fields that they did
+"""The earlier versions of the rules that differ from this one only by fields that they did
 not read, or read otherwise, with the beginnings of these fields. Only facts with such fields must
 be derived again."""
 
 CHANGED_KEYS_MAX = 1 << 14
-"""Says how many keys are derived together. A revocation may touch everything that a grantee ever
+"""How many keys are derived together. A revocation may touch everything that a grantee ever
 stated."""
 
 MARK_RULE = "of concurrent statements about a scope, 'not attachable' wins"  # R5.5
 
 _LINKS = (fields.ATTACHMENT, fields.CONSTITUENT, fields.REPLICA)
 _CLOSING = (fields.CLOSED, fields.OPENDATA)
-"""Holds the fields that decide whether a collection is closed."""
+"""The fields that decide whether a collection is closed."""
 
 
 def derive(state: State, reader: SlotReader, changed_keys: Collection[Key]) -> Derived:
@@ -210,22 +210,27 @@ class _Derivation:
     def _constituents(self, constituents: Sequence[Constituent]) -> None:
         """Shows each constituent between two shown files. The others wait, invisible (R6.4)."""
         update = self.update
-        update.load_entries(end for one in constituents for end in (one.archive, one.child))
-        update.load_statements(one.child for one in constituents)
-        for one in constituents:
-            standing_slots = self.reader.standing(one, update.statements[one.child].slots.get(one, ()))
-            archive, child = update.did_entry(one.archive), update.did_entry(one.child)
+        update.load_entries(end for constituent in constituents for end in (constituent.archive, constituent.child))
+        update.load_statements(constituent.child for constituent in constituents)
+        for constituent in constituents:
+            standing_slots = self.reader.standing(
+                constituent, update.statements[constituent.child].slots.get(constituent, ())
+            )
+            archive, child = update.did_entry(constituent.archive), update.did_entry(constituent.child)
             if not standing_slots or archive is None or child is None:
-                update.put(one, None, [])
+                update.put(constituent, None, [])
                 continue
-            fits = _is_file(archive) and _is_file(child) and one.archive != one.child
-            resolve = f"its author takes it out of {one.archive}"
-            winner, loser = f"{one.archive} is a {archive.identity}", f"{one.child} is a {child.identity}"
+            fits = _is_file(archive) and _is_file(child) and constituent.archive != constituent.child
+            resolve = f"its author takes it out of {constituent.archive}"
+            winner, loser = (
+                f"{constituent.archive} is a {archive.identity}",
+                f"{constituent.child} is a {child.identity}",
+            )
             first = min(standing_slots, key=lambda slot: slot.order)
             conflicts = (
                 [] if fits else [Conflict(collections.TYPES_RULE, winner, loser, resolve, stamps_of(None, first))]
             )
-            update.put(one, ConstituentEntry() if fits else None, conflicts)
+            update.put(constituent, ConstituentEntry() if fits else None, conflicts)
 
     def _replicas(self, replicas: Sequence[Replica]) -> None:
         """Shows each replica of a shown file, with its content, at a shown RSE."""

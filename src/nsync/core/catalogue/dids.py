@@ -17,9 +17,9 @@ from nsync.core.namespace.keys import Attribute, Did, Key
 from nsync.crdt import Slot
 
 META_FIELDS_MAX = 1000
-"""Says how many metadata fields an entry shows. An entry is read and written as a whole."""
+"""How many metadata fields an entry shows. An entry is read and written as a whole."""
 META_BYTES_MAX = 1 << 20
-"""Says how many encoded bytes these fields may have together."""
+"""How many encoded bytes these fields may have together."""
 META_RULE = f"a DID shows at most {META_FIELDS_MAX} metadata fields, with {META_BYTES_MAX} bytes in all"
 
 _PLAIN = (fields.OPENDATA_META, fields.MONOTONIC, fields.HIDDEN, fields.OBSOLETE)

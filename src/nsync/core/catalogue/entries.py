@@ -46,7 +46,7 @@ class DidEntry(NamedTuple):
     meta: tuple[tuple[str, Any], ...] = ()
     content: str = ""
     inventory: Optional[fields.Inventory] = None
-    """Says what the Rucio of its home holds in this public collection, if the home has stated
+    """What the Rucio of its home holds in this public collection, if the home has stated
     that."""
 
     def stated(self) -> dict[str, Any]:
@@ -130,7 +130,7 @@ class Conflict(NamedTuple):
     loser: str
     resolve: str
     stamps: str = ""
-    """Says when the statements were made, by their authors' clocks: `winner …, loser …`. The winner
+    """When the statements were made, by their authors' clocks: `winner …, loser …`. The winner
     is left out if it is not a single statement."""
 
 

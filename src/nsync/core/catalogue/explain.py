@@ -33,7 +33,7 @@ decides."""
 
 
 SUPERSEDED = "superseded"
-"""Holds the outcome of a statement that a later one has answered."""
+"""The outcome of a statement that a later one has answered."""
 
 
 class RuledStatement(NamedTuple):
@@ -54,7 +54,7 @@ class StatementLine(NamedTuple):
     outcome: str
     """EFFECTIVE, WAITING, VOID or SUPERSEDED, for programs."""
     standing: str
-    """Holds the same for people, with the reason."""
+    """The same for people, with the reason."""
 
 
 class Explanation(NamedTuple):
@@ -63,14 +63,14 @@ class Explanation(NamedTuple):
     key: Key
     shows: str
     rule: Optional[str]
-    """Holds the rule that preferred one statement to others; None if there was nothing to
+    """The rule that preferred one statement to others; None if there was nothing to
     decide."""
     lines: tuple[StatementLine, ...]
-    """Holds the statements, in the order of their stamps."""
+    """The statements, in the order of their stamps."""
     conflicts: tuple[Conflict, ...]
-    """Holds the conflicts of the fact."""
+    """The conflicts of the fact."""
     changes: tuple[str, ...]
-    """Says what would change the result."""
+    """What would change the result."""
 
     def text(self) -> str:
         """Returns the explanation as text, with several lines."""
@@ -112,7 +112,7 @@ class _Explaining:
     ) -> None:
         self.reader = reader
         self.key = key
-        self.statements = sorted(statements, key=lambda one: one.slot.order)
+        self.statements = sorted(statements, key=lambda statement: statement.slot.order)
         self.entries = entries
         self.conflicts = conflicts
         self.entry = entries.get(fact_of(key))

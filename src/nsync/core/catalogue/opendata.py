@@ -81,17 +81,17 @@ def closed(reader: SlotReader, did: Did, slots: Sequence[Slot], state: Optional[
             Conflict(
                 CLOSE_RULE,
                 f"{reader.name(winner.dot.author)}: closed",
-                _reopen(reader, one),
+                _reopen(reader, slot),
                 resolve,
-                stamps_of(winner, one),
+                stamps_of(winner, slot),
             )
-            for one in reopens
+            for slot in reopens
         ]
     else:
         resolve = "the instance that reopened it closes it again: open data cannot be reopened"
         conflicts = [
-            Conflict(REOPEN_RULE, f"{did} is {state}", _reopen(reader, one), resolve, stamps_of(None, one))
-            for one in reopens
+            Conflict(REOPEN_RULE, f"{did} is {state}", _reopen(reader, slot), resolve, stamps_of(None, slot))
+            for slot in reopens
         ]
     return bool(closes) or state is not None, sorted(conflicts) if closes or state is not None else []
 
@@ -102,7 +102,7 @@ def _reopen(reader: SlotReader, slot: Slot) -> str:
 
 def winning_claim(reader: SlotReader, field: str, claims: Sequence[NameClaim]) -> NameClaim:
     """Returns the claim that wins, of all `claims` to one name."""
-    return min(claims, key=lambda one: (*_order(reader, field, one.slot), one.did))
+    return min(claims, key=lambda claim: (*_order(reader, field, claim.slot), claim.did))
 
 
 def _order(reader: SlotReader, field: str, slot: Slot) -> tuple[Any, ...]:

@@ -12,7 +12,7 @@ from nsync.core.namespace.keys import CONTAINER, Attachment, Constituent, Did, F
 from nsync.crdt import Slot
 
 LinkEnd = Union[Did, Rse]
-"""Says what attachments, constituents and replicas link."""
+"""What attachments, constituents and replicas link."""
 
 Link = Union[Attachment, Constituent, Replica]
 """Stands for a fact that links two others. Rucio has foreign keys for it."""
@@ -23,10 +23,10 @@ class DidStatements(NamedTuple):
     (`keys.anchor_of`)."""
 
     slots: Mapping[Key, Sequence[Slot]]
-    """Holds the effective slots of the DID and its attributes, of the attachments and constituents
+    """The effective slots of the DID and its attributes, of the attachments and constituents
     whose child it is, and of its replicas and their attributes."""
     claims: Sequence[Slot]
-    """Holds the first effective claims of its identity by each instance (R3.6)."""
+    """The first effective claims of its identity by each instance (R3.6)."""
 
 
 NO_STATEMENTS = DidStatements({}, ())
@@ -89,12 +89,12 @@ class Derived(NamedTuple):
     entries: Mapping[Fact, Optional[Entry]]
     conflicts: Mapping[Fact, Sequence[Conflict]]
     before: Mapping[Fact, Optional[Entry]]
-    """Says what was shown before, as far as `derive` had to read it."""
+    """What was shown before, as far as `derive` had to read it."""
     ends: Collection[LinkEnd]
-    """Holds the datasets, archives and RSEs whose other links (`State.links_to`) must be derived
+    """The datasets, archives and RSEs whose other links (`State.links_to`) must be derived
     next. These can be millions, and none depends on another, so the caller can do it in parts."""
     statements: Mapping[Did, DidStatements] = {}
-    """Holds the statements about the DIDs that `derive` had to read."""
+    """The statements about the DIDs that `derive` had to read."""
 
 
 class CatalogueUpdate:
@@ -107,7 +107,7 @@ class CatalogueUpdate:
         self.entries: dict[Fact, Optional[Entry]] = {}
         self.conflicts: dict[Fact, list[Conflict]] = {}
         self.statements: dict[Did, DidStatements] = {}
-        """Holds the statements about DIDs that were read."""
+        """The statements about DIDs that were read."""
         self._before: dict[Fact, Optional[Entry]] = {}
 
     def load_entries(self, facts: Iterable[Fact]) -> None:

@@ -23,7 +23,7 @@ def charter_with(known: KnownDocuments, entries: Iterable[ListedEntry]) -> Docum
     same organisations, or are added."""
     before = known.document(known.charter_chain()[-1])
     organisations = {one["name"]: one for one in before.body["organisations"]}
-    organisations.update({one["name"]: one for one in entries})
+    organisations.update({entry["name"]: entry for entry in entries})
     body = {
         **before.body,
         "version": before.body["version"] + 1,
@@ -125,7 +125,11 @@ def changed_in(document: Document, known: KnownDocuments) -> set[str]:
     the one in effect; none for a manifest."""
     members = {one["name"]: known.member(one["name"]) for one in document.body.get("organisations", ())}
     leaving_ = {one["name"] for one in document.body.get("organisations", ()) if "left" in one}
-    moving = {name for name, one in members.items() if one is None or (name in leaving_ and not one.has_left)}
+    moving = {
+        name
+        for name, organisation in members.items()
+        if organisation is None or (name in leaving_ and not organisation.has_left)
+    }
     return moving.union(proposed_changes(document, known))
 
 
@@ -133,14 +137,14 @@ def open_proposals(known: KnownDocuments) -> list[Proposal]:
     """Returns the proposals that would still change something. Others have been overtaken by later
     documents, or are for another line."""
     found = []
-    for one in known.proposals:
-        if not known.is_of_own_line(one.document):
+    for proposal in known.proposals:
+        if not known.is_of_own_line(proposal.document):
             continue
-        body = one.document.body
-        in_effect = known.manifest(body["organisation"]) if one.document.kind == MANIFEST else None
+        body = proposal.document.body
+        in_effect = known.manifest(body["organisation"]) if proposal.document.kind == MANIFEST else None
         newest = 0 if in_effect is None else in_effect.body["number"]
-        if body["number"] > newest if one.document.kind == MANIFEST else changed_in(one.document, known):
-            found.append(one)
+        if body["number"] > newest if proposal.document.kind == MANIFEST else changed_in(proposal.document, known):
+            found.append(proposal)
     return found
 
 

@@ -28,7 +28,7 @@ ID_BYTES = 16
 
 
 HOMES_MAX = 10_000
-"""Says how many scopes a charter remembers the home of. It is asked several times for each DID."""
+"""How many scopes a charter remembers the home of. It is asked several times for each DID."""
 
 
 def author_id(key: bytes) -> AuthorId:
@@ -59,7 +59,7 @@ class InstanceKey(NamedTuple):
     author: AuthorId
     key: bytes
     ends: Optional[tuple[Place, ...]] = None
-    """Holds the last valid positions of a revoked key; None while the key is valid. What does not
+    """The last valid positions of a revoked key; None while the key is valid. What does not
     lead to one of them is void."""
 
 
@@ -68,16 +68,16 @@ class Instance:
     """Describes one Rucio installation of an organisation."""
 
     name: str
-    """Holds the name of its organisation, or that name with a hyphen and more."""
+    """The name of its organisation, or that name with a hyphen and more."""
     url: str
-    """Holds the address at which its node answers."""
+    """The address at which its node answers."""
     keys: tuple[InstanceKey, ...]
     """All keys that it signs or signed with. The last one is in use."""
     tls: tuple[bytes, ...] = ()
     """Its TLS pins: the SHA-256 of each SubjectPublicKeyInfo that its server may have
     (transport.http.tls)."""
     rucio: Optional[str] = None
-    """Holds the address of its Rucio server, where users of other instances work; None if it has
+    """The address of its Rucio server, where users of other instances work; None if it has
     not published one."""
 
     @property
@@ -104,8 +104,12 @@ class Instance:
     def with_key(self, key: bytes) -> Optional[Instance]:
         """Returns the instance as the node that signs with `key` sees it: with that key in use.
         Returns None if the instance does not have this key."""
-        found = [one for one in self.keys if one.key == key]
-        return replace(self, keys=(*(one for one in self.keys if one.key != key), *found)) if found else None
+        found = [instance_key for instance_key in self.keys if instance_key.key == key]
+        return (
+            replace(self, keys=(*(instance_key for instance_key in self.keys if instance_key.key != key), *found))
+            if found
+            else None
+        )
 
 
 @dataclass(frozen=True)
@@ -115,13 +119,13 @@ class Organisation:
 
     name: str
     roots: frozenset[bytes]
-    """Holds the public root keys that sign for it."""
+    """The public root keys that sign for it."""
     threshold: int
-    """Says how many root keys must sign."""
+    """How many root keys must sign."""
     scopes: tuple[str, ...]
-    """Holds the prefixes of the scopes whose home it is."""
+    """The prefixes of the scopes whose home it is."""
     dois: tuple[str, ...] = ()
-    """Holds the prefixes of the DOIs that it decides about."""
+    """The prefixes of the DOIs that it decides about."""
     has_left: bool = False
     instances: tuple[Instance, ...] = ()
 
@@ -140,19 +144,21 @@ class Charter:
     federation: FederationId
     organisations: tuple[Organisation, ...]
     hash: bytes = b""
-    """Holds the hash of all that it says. Two nodes with an equal hash use the same charter."""
+    """The hash of all that it says. Two nodes with an equal hash use the same charter."""
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "_by_author", {key.author: i for i in self.instances for key in i.keys})
         object.__setattr__(self, "_by_name", {i.name: i for i in self.instances})
         object.__setattr__(self, "_keys", {key.author: key for i in self.instances for key in i.keys})
-        object.__setattr__(self, "_organisations", {one.name: one for one in self.organisations})
+        object.__setattr__(
+            self, "_organisations", {organisation.name: organisation for organisation in self.organisations}
+        )
         object.__setattr__(self, "_home", lru_cache(HOMES_MAX)(partial(_home, self.organisations)))
 
     @cached_property
     def instances(self) -> tuple[Instance, ...]:
         """Returns the instances of all organisations."""
-        return tuple(instance for one in self.organisations for instance in one.instances)
+        return tuple(instance for organisation in self.organisations for instance in organisation.instances)
 
     def by_author(self, author: bytes) -> Optional[Instance]:
         """Returns the instance that `author` speaks for, or None for an unknown author."""
@@ -197,7 +203,12 @@ class Charter:
         """Returns the organisation that decides which DID has `doi`, or None if its prefix is
         delegated to nobody."""
         return next(
-            (one for one in self.organisations if doi.upper().startswith(tuple(p.upper() for p in one.dois))), None
+            (
+                organisation
+                for organisation in self.organisations
+                if doi.upper().startswith(tuple(p.upper() for p in organisation.dois))
+            ),
+            None,
         )
 
     def is_home(self, instance: Instance, scope: str) -> bool:
@@ -207,4 +218,8 @@ class Charter:
 
 
 def _home(organisations: tuple[Organisation, ...], scope: str) -> Optional[Organisation]:
-    return next((one for one in organisations if scope.startswith(one.scopes)), None) if scope else None
+    return (
+        next((organisation for organisation in organisations if scope.startswith(organisation.scopes)), None)
+        if scope
+        else None
+    )

@@ -38,23 +38,23 @@ FORMAT = 1
 KEY_BYTES = 32
 DOCUMENT_BYTES_MAX = 1 << 20
 ORGANISATIONS_MAX = 1000
-"""Says how many organisations a charter may name."""
+"""How many organisations a charter may name."""
 INSTANCES_MAX = 64
-"""Says how many instances one organisation may have."""
+"""How many instances one organisation may have."""
 KEYS_MAX = 1000
-"""Says how many keys a manifest may name: all that the instances of the organisation ever signed
+"""How many keys a manifest may name: all that the instances of the organisation ever signed
 with."""
 ORGANISATION_NAME = re.compile(r"[a-z][a-z0-9]*")
 INSTANCE_NAME = re.compile(r"[a-z][a-z0-9]*(?:-[a-z0-9]+)*")
-"""Holds the form of an instance's name. Accounts (`nsync-<name>`, at most 25 characters) and RSE
+"""The form of an instance's name. Accounts (`nsync-<name>`, at most 25 characters) and RSE
 prefixes (`<NAME>_`) are made of it."""
 _RUCIO_URL = re.compile(r"https?://[A-Za-z0-9.:\[\]-]{1,255}(?:/[A-Za-z0-9._~-]{1,64}){0,8}")
-"""Holds the form of a Rucio server's address. Clients write it into configuration files and
+"""The form of a Rucio server's address. Clients write it into configuration files and
 shells."""
 NAME_LENGTH_MAX = 19
 PIN_BYTES = 32
 PINS_MAX = 8
-"""Says how many TLS pins one instance may have: for the key in use, the next one, and some more for
+"""How many TLS pins one instance may have: for the key in use, the next one, and some more for
 several proxies."""
 
 
@@ -75,7 +75,7 @@ class Document:
     kind: str
     """CHARTER or MANIFEST."""
     body: Mapping[str, Any]
-    """Says what the root keys sign."""
+    """What the root keys sign."""
     signatures: Mapping[bytes, bytes]
     """Public key → signature."""
 
@@ -118,19 +118,19 @@ class CharterBody(NamedTuple):
     version: int
     federation: FederationId
     previous: Optional[bytes]
-    """Holds the hash of the version before; None for the first one."""
+    """The hash of the version before; None for the first one."""
     organisations: tuple[Organisation, ...]
     closed: Mapping[bytes, tuple[Place, ...]]
     """Keys of organisations that have left → their last valid positions."""
 
     def organisation(self, name: str) -> Optional[Organisation]:
         """Returns the organisation called `name`, or None."""
-        return next((one for one in self.organisations if one.name == name), None)
+        return next((organisation for organisation in self.organisations if organisation.name == name), None)
 
     @property
     def present(self) -> list[Organisation]:
         """Returns the organisations that have not left. They decide about the next version."""
-        return [one for one in self.organisations if not one.has_left]
+        return [organisation for organisation in self.organisations if not organisation.has_left]
 
 
 class ManifestBody(NamedTuple):
@@ -337,12 +337,12 @@ def _prefixes(values: Iterable[Any]) -> tuple[str, ...]:
 def _check_disjoint(organisations: Sequence[Organisation]) -> None:
     """Raises ConfigError if a name is listed twice, or a prefix lies within the prefix of another
     organisation. So every scope has at most one home."""
-    names = [one.name for one in organisations]
+    names = [organisation.name for organisation in organisations]
     for name in {name for name in names if names.count(name) > 1}:
         raise ConfigError(f"charter: organisation {name} is listed twice")
     for what, owned in (
-        ("scope", [(p, one.name) for one in organisations for p in one.scopes]),
-        ("DOI", [(p.upper(), one.name) for one in organisations for p in one.dois]),
+        ("scope", [(p, organisation.name) for organisation in organisations for p in organisation.scopes]),
+        ("DOI", [(p.upper(), organisation.name) for organisation in organisations for p in organisation.dois]),
     ):
         prefix, owner = None, ""
         for longer, other in sorted(owned):  # what lies within a prefix comes right after it

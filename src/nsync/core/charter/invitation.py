@@ -23,7 +23,7 @@ from nsync.errors import ConfigError
 SECRET_BYTES = 16
 
 _CODE_CHARS = [math.ceil((ID_BYTES + SECRET_BYTES + pins * PIN_BYTES) * 4 / 3) for pins in range(PINS_MAX + 1)]
-"""Holds the length of a code, for each number of pins."""
+"""The length of a code, for each number of pins."""
 _LINE = re.compile(r"(?P<scheme>https?)(?P<url>://(?:(?!://)[^#<>])+?)/?(?:#|%23)(?P<code>[\w-]*)", re.ASCII | re.I)
 _MARKS = re.compile(r"(?<!\S)[>|]+|[=\\](?=\r?\n)")
 """Matches the marks of a quoted line, and what mailers and shells put before a line break."""
@@ -36,13 +36,13 @@ class Invitation(NamedTuple):
     """Holds what a newcomer must know."""
 
     url: str
-    """Holds the address of a member's node."""
+    """The address of a member's node."""
     charter: bytes
-    """Holds the hash of the charter that was in effect."""
+    """The hash of the charter that was in effect."""
     secret: bytes
     """Random bytes, of which the member keeps a hash."""
     pins: tuple[bytes, ...]
-    """Holds the TLS pins of the node; none if authorities vouch for it."""
+    """The TLS pins of the node; none if authorities vouch for it."""
 
     @classmethod
     def read(cls, mailed: str) -> Invitation:

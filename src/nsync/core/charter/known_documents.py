@@ -52,9 +52,9 @@ from nsync.errors import ConfigError
 NO_CHARTER = "this database belongs to no federation yet; found one with 'nsync init', or join one with 'nsync join'"
 
 PROPOSALS_MAX = 16
-"""Says how many documents without enough signatures are kept for one root key."""
+"""How many documents without enough signatures are kept for one root key."""
 MANIFESTS_BYTES_MAX = 4 << 20
-"""Says how many bytes the manifests that one root key has signed may have together: enough for a
+"""How many bytes the manifests that one root key has signed may have together: enough for a
 new address each week for twenty years."""
 
 DocumentBody = Union[CharterBody, ManifestBody]
@@ -72,7 +72,7 @@ class KnownDocuments:
 
     def __init__(self) -> None:
         self._documents: dict[bytes, Document] = {}
-        """Holds the documents by hash, with valid signatures only."""
+        """The documents by hash, with valid signatures only."""
         self._bodies: dict[bytes, DocumentBody] = {}
         self.anchor: Optional[Anchor] = None
         """Names the line in effect, and moves on with new documents. Without it the longest line is
@@ -106,7 +106,11 @@ class KnownDocuments:
         return iter(
             sorted(
                 self._documents.values(),
-                key=lambda one: (one.kind, one.body.get("version", one.body.get("number")), one.hash),
+                key=lambda document: (
+                    document.kind,
+                    document.body.get("version", document.body.get("number")),
+                    document.hash,
+                ),
             )
         )
 
@@ -139,7 +143,7 @@ class KnownDocuments:
         found._documents, found._bodies = dict(self._documents), dict(self._bodies)
         while waiting:
             left, reasons = [], []
-            for document in sorted(waiting, key=lambda one: one.kind):
+            for document in sorted(waiting, key=lambda document: document.kind):
                 try:
                     found._add(document, verify, needed)
                 except ConfigError as error:
@@ -216,15 +220,16 @@ class KnownDocuments:
         signed it."""
         if not self._is_valid(document, body, self._charters):
             open_ones = [proposal.document.signatures for proposal in self.proposals]
-            if all(sum(signer in its for its in open_ones) >= PROPOSALS_MAX for signer in document.signatures):
+            if all(sum(signer in one for one in open_ones) >= PROPOSALS_MAX for signer in document.signatures):
                 raise ConfigError(
                     f"{document.kind}: those who signed it already have {PROPOSALS_MAX} proposals here that lack"
                     " signatures"
                 )
         if isinstance(body, ManifestBody):
-            manifests = [one for one in self._documents.values() if one.kind != CHARTER]
+            manifests = [document for document in self._documents.values() if document.kind != CHARTER]
             size = min(
-                sum(len(one.signed) for one in manifests if root in one.signatures) for root in document.signatures
+                sum(len(document.signed) for document in manifests if root in document.signatures)
+                for root in document.signatures
             )
             if size + len(document.signed) > MANIFESTS_BYTES_MAX and body.authors.isdisjoint(needed()):
                 raise ConfigError(
@@ -265,7 +270,7 @@ class KnownDocuments:
     def _is_valid(self, document: Document, body: DocumentBody, charters: Mapping[bytes, CharterBody]) -> bool:
         """Tells whether enough organisations have signed. `charters` are the valid ones."""
         if isinstance(body, ManifestBody):
-            return any(has_signed(document, one) for one in self._versions_of(body.organisation))
+            return any(has_signed(document, organisation) for organisation in self._versions_of(body.organisation))
         if body.previous is not None and body.previous not in charters:
             return False
         return Quorum.of_charter(body, charters).is_reached(document)
@@ -277,8 +282,12 @@ class KnownDocuments:
     @property
     def proposals(self) -> list[Proposal]:
         """Returns the documents that lack signatures."""
-        lacking = (one for one in self if one.hash not in self._charters and one.hash not in self._manifests)
-        return [self._quorum(self._bodies[one.hash]).proposal(one) for one in lacking]
+        lacking = (
+            document
+            for document in self
+            if document.hash not in self._charters and document.hash not in self._manifests
+        )
+        return [self._quorum(self._bodies[document.hash]).proposal(document) for document in lacking]
 
     def _quorum(self, body: DocumentBody) -> Quorum:
         if isinstance(body, CharterBody):
@@ -327,18 +336,32 @@ class KnownDocuments:
         """Returns what all documents say together. Raises ConfigError if no charter is valid."""
         body = self._charters[self.charter_chain()[-1]]
         listed = (*body.organisations, *self._outsiders(body))
-        counted = {manifest.hash for one in listed for manifest in self.counted_manifests(one.name)}
+        counted = {manifest.hash for organisation in listed for manifest in self.counted_manifests(organisation.name)}
         authors = {author for hash_ in counted for author in self._manifests[hash_].authors}
-        organisations = tuple(replace(one, instances=self._instances(one, body, counted, authors)) for one in listed)
-        content = repr([(body.version, replace(one, roots=frozenset()), sorted(one.roots)) for one in organisations])
+        organisations = tuple(
+            replace(organisation, instances=self._instances(organisation, body, counted, authors))
+            for organisation in listed
+        )
+        content = repr(
+            [
+                (body.version, replace(organisation, roots=frozenset()), sorted(organisation.roots))
+                for organisation in organisations
+            ]
+        )
         return Charter(body.name, body.version, body.federation, organisations, hash=digest(content.encode()))
 
     def _outsiders(self, charter: CharterBody) -> list[Organisation]:
         """Returns the organisations that only a competing charter lists. What they sign is void,
         but it is kept and passed on, since others may have seen it (R4.6)."""
-        versions = (one for hash_ in sorted(self._charters) for one in self._charters[hash_].organisations)
-        outside = {one.name: one for one in versions if charter.organisation(one.name) is None}
-        return [replace(one, scopes=(), dois=(), has_left=True) for _, one in sorted(outside.items())]
+        versions = (
+            organisation for hash_ in sorted(self._charters) for organisation in self._charters[hash_].organisations
+        )
+        outside = {
+            organisation.name: organisation
+            for organisation in versions
+            if charter.organisation(organisation.name) is None
+        }
+        return [replace(organisation, scopes=(), dois=(), has_left=True) for _, organisation in sorted(outside.items())]
 
     def manifest(self, organisation: str) -> Optional[Document]:
         """Returns the manifest of `organisation` that is in effect, or None."""
@@ -376,7 +399,10 @@ class KnownDocuments:
                     keys.pop(key.key, None)  # so that its position is that in the newest manifest
                     keys[key.key] = (instance.name, key._replace(ends=ends))
         if organisation.has_left:
-            keys = {key: (name, its._replace(ends=charter.closed.get(key, ()))) for key, (name, its) in keys.items()}
+            keys = {
+                key: (name, instance_key._replace(ends=charter.closed.get(key, ())))
+                for key, (name, instance_key) in keys.items()
+            }
         found = []
         for name, instance in sorted(instances.items()):
             its = sorted((key for of, key in keys.values() if of == name), key=lambda key: key.ends is None)

@@ -49,7 +49,7 @@ class RecordedGrant(NamedTuple):
 
     dot: Dot
     segment: bytes
-    """Holds the hash of its segment, by which a revocation names it."""
+    """The hash of its segment, by which a revocation names it."""
     grant: Grant
     revocations: tuple[Dot, ...]
 
@@ -82,11 +82,11 @@ class LogView(Past, Protocol):
 
 
 Position = tuple[Stamp, bool]
-"""Says when a home makes a statement (False), or first sees it (True). Stamps say when, since
+"""When a home makes a statement (False), or first sees it (True). Stamps say when, since
 positions in a log with branches have no order (R3.6)."""
 
 NEVER: Position = (Stamp(1 << 62, 0), True)
-"""Holds the position of statements that the home has not acknowledged: after all others."""
+"""The position of statements that the home has not acknowledged: after all others."""
 
 
 class Rulings:
@@ -215,7 +215,7 @@ class Rulings:
         if (instance.name, scope) not in self._writers:
             home = self.charter.home(scope)
             grants = (given.grant for given in self.past.grants_of(home)) if home is not None else ()
-            granted = any((one.to, one.scope) == (instance.name, scope) for one in grants)
+            granted = any((grant.to, grant.scope) == (instance.name, scope) for grant in grants)
             self._writers[instance.name, scope] = granted or self.charter.is_home(instance, scope)
         return self._writers[instance.name, scope]
 
@@ -225,14 +225,14 @@ class Rulings:
         A Retract of the home does. One of a grantee silences only Asserts of its own instance,
         unless the grant includes 'remove'.
         """
-        one, other = self.charter.by_author(retract.dot.author), self.charter.by_author(asserted.dot.author)
-        if one is None or other is None or one.name == other.name:
+        instance, other = self.charter.by_author(retract.dot.author), self.charter.by_author(asserted.dot.author)
+        if instance is None or other is None or instance.name == other.name:
             return True
         scope = scope_of(key)
         home = self.charter.home(scope) if scope is not None else None
         if scope is None or home is None:
             return False
-        return home.name == one.organisation or self._granted(key, retract, scope, home, (REMOVE,)).effective
+        return home.name == instance.organisation or self._granted(key, retract, scope, home, (REMOVE,)).effective
 
     # ---- order
 

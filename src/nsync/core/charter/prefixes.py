@@ -19,7 +19,7 @@ from nsync.core.charter.known_documents import KnownDocuments
 from nsync.errors import ConfigError
 
 ListedEntry = Mapping[str, Any]
-"""Says what a charter says about an organisation, or a manifest about an instance."""
+"""What a charter says about an organisation, or a manifest about an instance."""
 
 
 def meant_prefixes(text: str) -> list[str]:
@@ -40,10 +40,10 @@ def entry_with(
     if before is None:
         raise ConfigError(f"the charter has no member {organisation!r}; 'nsync charter show' lists them")
     had_dois = before.get("dois", [])
-    removed = {one.upper() for one in removed_dois}
-    if unknown := sorted(removed - {one.upper() for one in had_dois}):
+    removed = {doi.upper() for doi in removed_dois}
+    if unknown := sorted(removed - {doi.upper() for doi in had_dois}):
         raise ConfigError(f"{organisation} has no DOI prefix {unknown[0]}; it has {', '.join(had_dois) or 'none'}")
-    kept_dois = [one for one in had_dois if one.upper() not in removed]
+    kept_dois = [doi for doi in had_dois if doi.upper() not in removed]
     after = {
         **before,
         "scopes": _extended(before["scopes"], scopes, str),

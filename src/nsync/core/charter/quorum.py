@@ -17,10 +17,10 @@ class Proposal(NamedTuple):
 
     document: Document
     missing: tuple[str, ...]
-    """Holds the signatures that it lacks: a text that counts them, then one text for each
+    """The signatures that it lacks: a text that counts them, then one text for each
     organisation."""
     asked: tuple[str, ...]
-    """Holds the names of these organisations."""
+    """The names of these organisations."""
 
 
 class Quorum(NamedTuple):
@@ -28,9 +28,9 @@ class Quorum(NamedTuple):
 
     organisations: Sequence[Organisation]
     needed: int
-    """Says how many of them must sign."""
+    """How many of them must sign."""
     what: str
-    """Holds the name of the document in texts."""
+    """The name of the document in texts."""
 
     @classmethod
     def of_charter(cls, body: CharterBody, charters: Mapping[bytes, CharterBody]) -> Quorum:
@@ -44,20 +44,20 @@ class Quorum(NamedTuple):
 
     def is_reached(self, document: Document) -> bool:
         """Tells whether enough organisations have signed `document`."""
-        return sum(has_signed(document, one) for one in self.organisations) >= self.needed
+        return sum(has_signed(document, organisation) for organisation in self.organisations) >= self.needed
 
     def proposal(self, document: Document) -> Proposal:
         """Returns `document` with the signatures that it lacks."""
-        lacking = [one for one in self.organisations if not has_signed(document, one)]
+        lacking = [organisation for organisation in self.organisations if not has_signed(document, organisation)]
         texts = [
-            f"{one.name} has not signed"
-            if one.threshold == 1
-            else f"{one.name} has {_count(document, one)} valid signatures of the {one.threshold} needed"
-            for one in lacking
+            f"{organisation.name} has not signed"
+            if organisation.threshold == 1
+            else f"{organisation.name} has {_count(document, organisation)} valid signatures of the {organisation.threshold} needed"
+            for organisation in lacking
         ]
         signed = len(self.organisations) - len(lacking)
         count = f"{signed} of the {self.needed} organisations needed have signed {self.what}"
-        return Proposal(document, (count, *texts), tuple(one.name for one in lacking))
+        return Proposal(document, (count, *texts), tuple(organisation.name for organisation in lacking))
 
 
 def has_signed(document: Document, organisation: Organisation) -> bool:
@@ -72,4 +72,4 @@ def _count(document: Document, organisation: Organisation) -> int:
 
 def roots_of(organisations: Iterable[Organisation]) -> frozenset[bytes]:
     """Returns the root keys of all `organisations`."""
-    return frozenset(root for one in organisations for root in one.roots)
+    return frozenset(root for organisation in organisations for root in organisation.roots)

@@ -20,9 +20,9 @@ VERB_SETS = {
     "publish": ("publish", "suspend"),
     "remove": (REMOVE,),
 }
-"""Holds the sets of verbs that an operator can grant with one word."""
+"""The sets of verbs that an operator can grant with one word."""
 WRITING_VERBS = frozenset((*VERB_SETS["write"], *VERB_SETS["publish"], REMOVE)) - {"replica", "upload"}
-"""Holds the verbs that let an instance make statements about the DIDs of a scope."""
+"""The verbs that let an instance make statements about the DIDs of a scope."""
 
 _OF_FACT: dict[type, str] = {Did: "create", Attachment: "attach", Constituent: "attach", Replica: "replica"}
 

@@ -14,13 +14,13 @@ from collections.abc import Collection, Mapping
 from typing import NamedTuple, Optional, Protocol
 
 BRANCHES_MAX = 64
-"""Says how many branches one author may have. A database is restored now and then, and two machines
+"""How many branches one author may have. A database is restored now and then, and two machines
 that run at once make one more. Only an attacker makes more. Then the honest instance continues with
 another key, which is another author. The limit does not hold for segments that another
 organisation's segment names (R4.6)."""
 
 OPEN = (1 << 63) - 1
-"""Holds the end of a branch that is valid to its very end, however long it becomes."""
+"""The end of a branch that is valid to its very end, however long it becomes."""
 
 
 class Branch(Protocol):

@@ -13,13 +13,13 @@ from nsync.core.log.segment import NO_HASH
 from nsync.core.namespace import codec
 
 BEGINNING = Place(0, NO_HASH)
-"""Holds the position before the first op, which every log has."""
+"""The position before the first op, which every log has."""
 
 REFUSALS_LOGGED_MAX = 8
-"""Says how many refusals of one batch go to the log. A peer can cause any number of them."""
+"""How many refusals of one batch go to the log. A peer can cause any number of them."""
 
 EXAMPLES_MAX = 3
-"""Says how many incomplete collections a peer names. They must fit into an HTTP header."""
+"""How many incomplete collections a peer names. They must fit into an HTTP header."""
 
 
 class RefusalCode(IntEnum):
@@ -27,9 +27,9 @@ class RefusalCode(IntEnum):
     wire."""
 
     INVALID = 0
-    """Holds the segment breaks a rule, which the text names."""
+    """The segment breaks a rule, which the text names."""
     GAP = 1
-    """Holds the segment continues one that is not stored here. Whoever sends that one too is
+    """The segment continues one that is not stored here. Whoever sends that one too is
     accepted."""
     NO_ROOM = 2
     """Too many segments of its author wait here to be applied. It is accepted later."""
@@ -51,17 +51,17 @@ class StoredSegment(NamedTuple):
     """Holds a segment of the log as it goes over the wire."""
 
     author: bytes
-    """Holds the id of its author, 16 bytes."""
+    """The id of its author, 16 bytes."""
     first: int
-    """Holds the seq of its first op."""
+    """The seq of its first op."""
     last: int
-    """Holds the seq of its last op."""
+    """The seq of its last op."""
     frame: bytes
-    """Holds the signed segment, exactly as it is stored."""
+    """The signed segment, exactly as it is stored."""
     prev: bytes
-    """Holds the hash of the header that it continues; 16 zero bytes for the first segment."""
+    """The hash of the header that it continues; 16 zero bytes for the first segment."""
     hash: bytes
-    """Holds the hash of its own header."""
+    """The hash of its own header."""
 
 
 class Head(NamedTuple):
@@ -71,16 +71,16 @@ class Head(NamedTuple):
     author: bytes
     seq: int
     hash: bytes
-    """Holds the hash of the header of the last stored segment, 16 bytes."""
+    """The hash of the header of the last stored segment, 16 bytes."""
 
 
 class Receipt(NamedTuple):
     """Tells what became of a batch of frames."""
 
     stored: int
-    """Says how many new segments are now durable. Those that were known already do not count."""
+    """How many new segments are now durable. Those that were known already do not count."""
     refusals: tuple[Refusal, ...]
-    """Holds the reason for each refused segment."""
+    """The reason for each refused segment."""
 
     @property
     def invalid(self) -> tuple[Refusal, ...]:
@@ -98,13 +98,13 @@ class PeerWord(NamedTuple):
     exchange, and is in no log."""
 
     applied: bytes
-    """Holds the `heads_digest` of the heads that it has applied, 16 bytes."""
+    """The `heads_digest` of the heads that it has applied, 16 bytes."""
     pending: int
-    """Says how many public collections it has still to compare."""
+    """How many public collections it has still to compare."""
     uncompared: int
-    """Says how many it cannot compare, because their home states nothing."""
+    """How many it cannot compare, because their home states nothing."""
     incomplete: int
-    """Says how many differ from what their home states."""
+    """How many differ from what their home states."""
     examples: tuple[tuple[str, str], ...]
     """At most EXAMPLES_MAX of the incomplete ones: the text of the DID, and the code of the
     cause."""

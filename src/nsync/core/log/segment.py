@@ -24,16 +24,16 @@ from nsync.errors import RejectedSegment
 FORMAT = 1
 OPS_MAX = 4096
 OPS_BYTES_MAX = 1 << 20
-"""Says how many bytes the ops of one segment may have together. A receiver holds them in memory to
+"""How many bytes the ops of one segment may have together. A receiver holds them in memory to
 verify the segment."""
 FRAME_BYTES_MAX = OPS_BYTES_MAX + (1 << 16)
-"""Says how many bytes a segment may have, with its header (43 bytes for each dep), signature and
+"""How many bytes a segment may have, with its header (43 bytes for each dep), signature and
 lengths."""
 CHANGESET_SEGMENTS_MAX = 256
 DEPS_MAX = 1000
 SIGNATURE_BYTES = 64
 NO_HASH = bytes(ID_BYTES)
-"""Says what the first segment of a log names as its predecessor."""
+"""What the first segment of a log names as its predecessor."""
 
 
 class Dep(NamedTuple):
@@ -57,7 +57,7 @@ class Header(NamedTuple):
     stamp: Stamp
     deps: tuple[Dep, ...]
     body: bytes
-    """Holds the hash of the ops (`body_hash`)."""
+    """The hash of the ops (`body_hash`)."""
     commit: bool
 
     @property
@@ -167,7 +167,7 @@ class Tip(NamedTuple):
     hash: bytes
     stamp: Stamp
     open_segments: int
-    """Says how many segments follow the last commit flag."""
+    """How many segments follow the last commit flag."""
 
 
 EMPTY = Tip(0, NO_HASH, Stamp(0, 0), 0)

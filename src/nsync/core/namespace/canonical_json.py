@@ -18,13 +18,13 @@ from typing import Any, Optional
 from nsync.errors import RejectedSegment
 
 JSON_BYTES_MAX = 60_000
-"""Says how many bytes of UTF-8 one value may have. It must fit into an op of 64 KiB."""
+"""How many bytes of UTF-8 one value may have. It must fit into an op of 64 KiB."""
 JSON_DEPTH_MAX = 32
-"""Says how deep arrays and objects may be nested."""
+"""How deep arrays and objects may be nested."""
 LARGE_DEPTH_MAX = 200
-"""Holds the same in a large value (`large_values`). Python reads and writes some 900 levels."""
+"""The same in a large value (`large_values`). Python reads and writes some 900 levels."""
 LARGE_DIGITS_MAX = 4000
-"""Says how many digits a whole number may have in a large value. Python reads 4300."""
+"""How many digits a whole number may have in a large value. Python reads 4300."""
 
 _INTEGER_MIN, _INTEGER_MAX = -(1 << 63), (1 << 63) - 1
 _NUL = re.compile(r"(?<!\\)(?:\\\\)*\\u0000")

@@ -21,11 +21,11 @@ MISSING, DAMAGED = "missing", "damaged"
 BY_CHECKSUM, BY_READING = "checksum", "read"
 
 BAD_MAX = 200
-"""Says how many bad files a result names. It counts all."""
+"""How many bad files a result names. It counts all."""
 VALUE_BYTES_MAX = 50_000
-"""Says how large a result may be. A field holds 60 000 bytes."""
+"""How large a result may be. A field holds 60 000 bytes."""
 TIME_MS_MAX = 253_370_764_800_000
-"""Holds the latest time that a result may have: the year 9999, after which Python has no dates."""
+"""The latest time that a result may have: the year 9999, after which Python has no dates."""
 
 
 class BadFile(NamedTuple):
@@ -37,7 +37,7 @@ class BadFile(NamedTuple):
     declared: bool
     """Tells whether it was declared bad in Rucio. The state of its replica then says the rest."""
     also_bad: tuple[tuple[str, str], ...] = ()
-    """Holds the instance and RSE of each replica of others that was found bad too."""
+    """The instance and RSE of each replica of others that was found bad too."""
 
 
 class SignedCheck(NamedTuple):
@@ -49,11 +49,11 @@ class SignedCheck(NamedTuple):
     method: str
     """BY_READING if all bytes were read, or else BY_CHECKSUM."""
     files: int
-    """Says how many files were checked, right or bad."""
+    """How many files were checked, right or bad."""
     bytes: int
     bad_files: int = 0
     undeclared: int = 0
-    """Says how many of the bad files Rucio still has as AVAILABLE."""
+    """How many of the bad files Rucio still has as AVAILABLE."""
     bad: tuple[BadFile, ...] = ()
     """Names the first bad files, the undeclared ones before the others."""
 

@@ -20,9 +20,9 @@ import msgpack
 from nsync.errors import RejectedSegment
 
 DEPTH_MAX = 8
-"""Says how deep arrays may be nested. An op needs 5 levels at most."""
+"""How deep arrays may be nested. An op needs 5 levels at most."""
 ITEMS_MAX = 256
-"""Says how many values an array may have, unless the caller says otherwise. A hostile input then
+"""How many values an array may have, unless the caller says otherwise. A hostile input then
 costs 2 MiB at most."""
 
 

@@ -21,7 +21,7 @@ from nsync.core.namespace.canonical_json import check_json, check_json_object
 from nsync.errors import RejectedSegment
 
 SCOPE, DID, ATTACHMENT, CONSTITUENT, RSE, REPLICA, ATTRIBUTE = range(1, 8)
-"""Holds the tags that keys begin with on the wire."""
+"""The tags that keys begin with on the wire."""
 
 TEXT_CHARS_MAX = 255
 NAME_CHARS_MAX = 1024
@@ -29,12 +29,12 @@ PATH_CHARS_MAX = 1024
 PROTOCOLS_MAX = 16
 ATTRIBUTES_MAX = 64
 BYTES_MAX = 1 << 50
-"""Says how many bytes a file may have: 1 PiB. The sizes of thousands of files still add up within
+"""How many bytes a file may have: 1 PiB. The sizes of thousands of files still add up within
 the 63 bits of Rucio's columns."""
 EVENTS_MAX = 1 << 50
-"""Says how many events a file may have, for the same reason."""
+"""How many events a file may have, for the same reason."""
 NUMBER_MAX = (1 << 63) - 1
-"""Holds the greatest number that a BIGINT column holds."""
+"""The greatest number that a BIGINT column holds."""
 
 ADLER32_BYTES = 4
 MD5_BYTES = 16
@@ -42,13 +42,13 @@ GUID_BYTES = 16
 INVENTORY_DIGEST_BYTES = 16
 
 FILE, DATASET, CONTAINER = "F", "D", "C"
-"""Holds the types of DIDs, by Rucio's letters."""
+"""The types of DIDs, by Rucio's letters."""
 
 PUBLIC, SUSPENDED = "PUBLIC", "SUSPENDED"
-"""Holds the open-data states that are shared. A draft is an entry without a state."""
+"""The open-data states that are shared. A draft is an entry without a state."""
 
 STATES = AVAILABLE, BAD, TEMPORARY_UNAVAILABLE = "AVAILABLE", "BAD", "TEMPORARY_UNAVAILABLE"
-"""Holds the states of a replica that concern other instances. A replica without a state is
+"""The states of a replica that concern other instances. A replica without a state is
 AVAILABLE.
 
 BAD and TEMPORARY_UNAVAILABLE are decisions of the storage's owner about a replica that stays in the
@@ -122,11 +122,11 @@ class Inventory(NamedTuple):
 
     files: int
     content: bytes
-    """Holds the digest of all attachments and constituents, each with the identity of its child."""
+    """The digest of all attachments and constituents, each with the identity of its child."""
     metadata: bytes
-    """Holds the digest of the shared fields of the collection and of all that is in it."""
+    """The digest of the shared fields of the collection and of all that is in it."""
     lacks: str = ""
-    """Says why the home cannot share all of it, as a code; empty if it can."""
+    """Why the home cannot share all of it, as a code; empty if it can."""
 
     def agrees(self, other: Inventory) -> bool:
         """Tells whether both sum up the same rows, whatever they lack."""
@@ -270,14 +270,14 @@ def _doi(value: Any) -> None:
 
 
 _DOI = re.compile(r"10\.\d{4,9}/[-._;()/:A-Za-z0-9]+", re.ASCII)
-"""Holds the form of a DOI, as Rucio's core/opendata.py checks it."""
+"""The form of a DOI, as Rucio's core/opendata.py checks it."""
 
 FILE_IDENTITY: Mapping[str, Check] = {
     "bytes": _number(0, BYTES_MAX),
     "adler32": _bytes(ADLER32_BYTES),
     "md5": _bytes(MD5_BYTES),
 }
-"""Holds the columns of Rucio's `dids` that hold the identity of a file, in the order of
+"""The columns of Rucio's `dids` that hold the identity of a file, in the order of
 Identity."""
 
 METADATA: Mapping[str, Check] = {
@@ -297,7 +297,7 @@ METADATA: Mapping[str, Check] = {
     "phys_group": _text(),
     "transient": _flag(),
 }
-"""Holds the metadata columns of Rucio's `dids` that are shared, by their names there.
+"""The metadata columns of Rucio's `dids` that are shared, by their names there.
 
 Some columns are not shared, since they follow from shared facts: bytes, adler32, md5 (identity);
 length, and bytes and events of collections (content); is_archive, constituent (constituents);

@@ -37,7 +37,7 @@ from nsync.errors import RejectedSegment
 
 SCOPE_CHARS_MAX = 255
 FIELD_CHARS_MAX = 260
-"""Says how long the name of a field may be: the prefix of JSON metadata, and a key of 255
+"""How long the name of a field may be: the prefix of JSON metadata, and a key of 255
 characters."""
 
 Wire = tuple[Any, ...]
@@ -214,7 +214,7 @@ _LIMITS: dict[int, tuple[int, ...]] = {
     fields.RSE: (NAME_CHARS_MAX,) * 2,
     fields.REPLICA: (SCOPE_CHARS_MAX, NAME_CHARS_MAX) + (NAME_CHARS_MAX,) * 2,
 }
-"""Says how long each name of a fact may be, by kind of fact."""
+"""How long each name of a fact may be, by kind of fact."""
 
 
 def fact_of(key: Key) -> Fact:

@@ -25,16 +25,16 @@ from nsync.core.namespace.keys import FIELD_CHARS_MAX, Attribute, Did
 from nsync.core.namespace.ops import Assert, Retract, Statement
 
 PART_BYTES = 60_000
-"""Says how many bytes one part has. With the longest key it fits into an op."""
+"""How many bytes one part has. With the longest key it fits into an op."""
 DOCUMENT_BYTES_MAX = 4 << 20
-"""Says how many bytes an open-data document may have. The largest one of the CERN portal has 703
+"""How many bytes an open-data document may have. The largest one of the CERN portal has 703
 kB."""
 VALUE_BYTES_MAX = 1 << 20
-"""Says how many bytes a value of the JSON metadata may have: as many as all of a DID together."""
+"""How many bytes a value of the JSON metadata may have: as many as all of a DID together."""
 PARTS_MAX = DOCUMENT_BYTES_MAX // PART_BYTES + 1
 
 TEXT_COLUMNS = ("campaign", "datatype", "phys_group", "prod_step", "project", "provenance", "stream_name", "version")
-"""Holds the metadata columns that hold a text."""
+"""The metadata columns that hold a text."""
 
 DOCUMENT_FIELD = f"{fields.LARGE_PREFIX}{fields.OPENDATA_META}"
 """Begins the fields of a large open-data document. They need the same verb as a small one."""
@@ -106,5 +106,5 @@ def joined(large: LargeValue, values_of: Callable[[str], Iterable[Any]]) -> Opti
 
 
 def _part(digest: bytes, values: Sequence[Any]) -> bytes:
-    parts = (one for one in values if type(one) is tuple and tuple(map(type, one)) == (bytes, bytes))
+    parts = (value for value in values if type(value) is tuple and tuple(map(type, value)) == (bytes, bytes))
     return next((raw for its, raw in parts if its == digest), b"")

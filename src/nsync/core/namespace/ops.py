@@ -24,7 +24,7 @@ from nsync.crdt.clock import STAMP_MAX
 from nsync.errors import RejectedSegment
 
 OP_BYTES_MAX = 1 << 16
-"""Says how many bytes an op may have. Most have a few hundred, and this limit lies well below that
+"""How many bytes an op may have. Most have a few hundred, and this limit lies well below that
 of a segment."""
 STATEMENTS_MAX = 64
 HASH_BYTES = 16
@@ -32,13 +32,13 @@ SEQ_MAX = 1 << 62
 
 STATEMENTS_KIND = 1
 ACKNOWLEDGE_KIND = 2
-"""Holds the kind of an op without content. A home publishes it so that its log has the statements
+"""The kind of an op without content. A home publishes it so that its log has the statements
 of grantees in its past (R5.6)."""
 GRANT_KIND = 3
 REVOKE_KIND = 4
 
 VERBS = ("attach", "close", "create", "download", "meta", "publish", "query", "remove", "replica", "suspend", "upload")
-"""Holds the verbs that a grant can allow (R5.2)."""
+"""The verbs that a grant can allow (R5.2)."""
 
 
 class Assert(NamedTuple):
@@ -66,7 +66,7 @@ class Grant(NamedTuple):
     scope: str
     prefix: str
     verbs: tuple[str, ...]
-    """Holds the allowed verbs, sorted."""
+    """The allowed verbs, sorted."""
     not_after_ms: Optional[int]
 
 
@@ -108,7 +108,7 @@ ACKNOWLEDGE = codec.encode((ACKNOWLEDGE_KIND,))
 
 
 _SHEET_BEGINS = bytes([SHEET_KIND])
-"""Holds the second byte of a sheet."""
+"""The second byte of a sheet."""
 
 
 def is_sheet(raw: bytes) -> bool:

@@ -15,11 +15,11 @@ from nsync.core.namespace.keys import Did, Rse, Wire, key_of
 from nsync.core.namespace.ops import STATEMENTS_KIND, STATEMENTS_MAX
 
 STATEMENTS_MIN = 8
-"""Says how many statements an op of a run has at least. Whoever reads a packed file reads all such
+"""How many statements an op of a run has at least. Whoever reads a packed file reads all such
 ops about it and its neighbours, so they must not become many."""
 
 COLUMNS = frozenset(fields.METADATA) - {"transient"}
-"""Holds the columns that a run can change. A flag is none of them, since false is no value."""
+"""The columns that a run can change. A flag is none of them, since false is no value."""
 
 
 class RunTopic(NamedTuple):

@@ -24,24 +24,24 @@ from nsync.errors import RejectedSegment
 
 SHEET_KIND = 5
 FILES_MAX = 4096
-"""Says how many files a sheet may have: as many as a segment may have ops."""
+"""How many files a sheet may have: as many as a segment may have ops."""
 LINKS_MAX = 16
-"""Says how many collections and archives may hold the files of a sheet, and at how many RSEs they
+"""How many collections and archives may hold the files of a sheet, and at how many RSEs they
 may be."""
 SHEET_BYTES_MAX = 1 << 19
-"""Says how many bytes a sheet may have. Checksums and GUIDs cannot be compressed, and take 36 bytes
+"""How many bytes a sheet may have. Checksums and GUIDs cannot be compressed, and take 36 bytes
 a file."""
 COLUMN_BYTES_MAX = 1 << 10
-"""Says how many bytes the columns may have for each file, so that a small sheet does not become
+"""How many bytes the columns may have for each file, so that a small sheet does not become
 large in memory."""
 
 NAME_CHARS_MAX = 375
-"""Says how long the names of files may be. Every database can index them, in any alphabet. No Rucio
+"""How long the names of files may be. Every database can index them, in any alphabet. No Rucio
 accepts longer ones."""
 
 SIZE = "bytes"
 _LEVEL = 3
-"""Holds the compression level: the default of zstd."""
+"""The compression level: the default of zstd."""
 
 
 class _Zstd(threading.local):
@@ -78,7 +78,7 @@ class Location(NamedTuple):
     instance: str
     rse: str
     paths: Optional[Sequence[str]]
-    """Holds the path of each file; None if all paths follow from the names (`hashed_paths`)."""
+    """The path of each file; None if all paths follow from the names (`hashed_paths`)."""
 
     @property
     def key(self) -> Rse:
@@ -93,10 +93,10 @@ class Sheet(NamedTuple):
     holders: Sequence[Holder]
     places: Sequence[Location]
     same: Mapping[str, Any]
-    """Holds the fields that have one value for all files."""
+    """The fields that have one value for all files."""
     names: Sequence[str]
     columns: Mapping[str, Sequence[Any]]
-    """Holds the other fields, each with a value for every file."""
+    """The other fields, each with a value for every file."""
 
     def statements(self, index: int) -> dict[Wire, Any]:
         """Returns what the op of one file states: the value of each wire key. This op is never

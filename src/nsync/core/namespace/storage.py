@@ -22,7 +22,7 @@ from nsync.core.namespace import codec, fields
 from nsync.core.namespace.fields import Protocol
 
 PRIORITY_MAX = (1 << 31) - 1
-"""Holds the greatest priority that Rucio's columns hold."""
+"""The greatest priority that Rucio's columns hold."""
 DIGEST_BYTES = 8
 
 TAPE, DOWN = ("rse_type", "TAPE"), ("availability_read", "False")
@@ -56,8 +56,8 @@ def in_order(protocols: Iterable[StorageProtocol]) -> tuple[StorageProtocol, ...
 
 def from_outside(protocols: Iterable[StorageProtocol]) -> tuple[StorageProtocol, ...]:
     """Returns the protocols by which a client or a transfer from another site can read."""
-    usable = (one for one in protocols if one.wan is not None or one.tpc is not None)
-    return in_order(one._replace(lan=None) if one.wan is None else one for one in usable)
+    usable = (protocol for protocol in protocols if protocol.wan is not None or protocol.tpc is not None)
+    return in_order(protocol._replace(lan=None) if protocol.wan is None else protocol for protocol in usable)
 
 
 def is_readable_disk(attributes: Attributes) -> bool:
@@ -90,7 +90,9 @@ def shown_storage(
         found = [
             StorageProtocol(*_endpoint(old), old.lan or None, old.wan or None, old.tpc or None) for old in protocols
         ]
-    return from_outside(one for one in found if one.scheme != "srm" or one.web_service_path is not None), attributes
+    return from_outside(
+        protocol for protocol in found if protocol.scheme != "srm" or protocol.web_service_path is not None
+    ), attributes
 
 
 def is_storage(value: Any) -> bool:
@@ -106,13 +108,16 @@ def is_storage(value: Any) -> bool:
 def _is_protocol(value: Any) -> bool:
     if type(value) is not tuple or len(value) < len(StorageProtocol._fields):
         return False
-    one = StorageProtocol(*value[: len(StorageProtocol._fields)])
+    protocol = StorageProtocol(*value[: len(StorageProtocol._fields)])
     return (
-        all(map(_is_text, (one.scheme, one.hostname, one.prefix, one.impl)))
-        and "" not in (one.scheme, one.impl)
-        and _is_number(one.port, (1 << 16) - 1)
-        and all(priority is None or _is_number(priority, PRIORITY_MAX) for priority in (one.lan, one.wan, one.tpc))
-        and all(text is None or _is_text(text) for text in (one.web_service_path, one.user))
+        all(map(_is_text, (protocol.scheme, protocol.hostname, protocol.prefix, protocol.impl)))
+        and "" not in (protocol.scheme, protocol.impl)
+        and _is_number(protocol.port, (1 << 16) - 1)
+        and all(
+            priority is None or _is_number(priority, PRIORITY_MAX)
+            for priority in (protocol.lan, protocol.wan, protocol.tpc)
+        )
+        and all(text is None or _is_text(text) for text in (protocol.web_service_path, protocol.user))
     )
 
 
@@ -138,18 +143,21 @@ def _endpoint(protocol: Protocol | StorageProtocol) -> tuple[str, str, int, str,
 
 def _for_release(protocols: Sequence[StorageProtocol]) -> tuple[Protocol, ...]:
     plain = [
-        one
-        for one in protocols
-        if one.wan is not None and one.scheme != "srm" and not one.web_service_path and one.user is None
+        protocol
+        for protocol in protocols
+        if protocol.wan is not None
+        and protocol.scheme != "srm"
+        and not protocol.web_service_path
+        and protocol.user is None
     ]
-    lan, wan, tpc = (_from_one([getattr(one, name) for one in plain]) for name in ("lan", "wan", "tpc"))
+    lan, wan, tpc = (_from_one([getattr(protocol, name) for protocol in plain]) for name in ("lan", "wan", "tpc"))
     return tuple(Protocol(*_endpoint(protocol), lan[i], wan[i], tpc[i]) for i, protocol in enumerate(plain))
 
 
 def _from_one(priorities: Sequence[Optional[int]]) -> list[int]:
     """Returns priorities with the same order that begin at 1 or later, with "off" after all
     others."""
-    used = sorted({one for one in priorities if one is not None})
+    used = sorted({priority for priority in priorities if priority is not None})
     fit = all(0 < one < _OLD_PRIORITY_MAX for one in used)
     new = {one: one if fit else rank for rank, one in enumerate(used, 1)}
-    return [max(new.values(), default=0) + 1 if one is None else new[one] for one in priorities]
+    return [max(new.values(), default=0) + 1 if priority is None else new[priority] for priority in priorities]

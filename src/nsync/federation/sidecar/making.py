@@ -180,7 +180,7 @@ def _write(path: Path, text: str) -> None:
 
 
 _MISREAD = {"mysql": "%6Dysql", "oracle": "%6Fracle"}
-"""Holds the words by which Rucio chooses a driver, wherever they are in a URL, with their
+"""The words by which Rucio chooses a driver, wherever they are in a URL, with their
 disguise."""
 _PLAIN = re.compile(rf"(?!.*({'|'.join(_MISREAD)}))[\w.-]+", re.ASCII)
 

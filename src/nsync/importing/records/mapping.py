@@ -32,26 +32,26 @@ RULES = {
     "no-doi": "have a doi that is no DOI, so it stands only in their document",
     "large-document": "are too large for a document, which is without their list of files",
 }
-"""Says what each rule does."""
+"""What each rule does."""
 OF_FILES = ("renamed", "short-checksum", "no-checksum")
 """The rules that are about files. The others are about records."""
 
 SLASH = "--"
 RECORD_ID_MAX = (1 << 31) - 1
-"""Holds the greatest number that Rucio's column for record ids holds."""
+"""The greatest number that Rucio's column for record ids holds."""
 NAME_CHARS_MAX = 250
-"""Holds the width of Rucio's own schema."""
+"""The width of Rucio's own schema."""
 
 _DIGITS = {"adler32": 8, "md5": 32}
 _MISSPELT = {"alder32": "adler32"}
 _OTHER_KINDS = re.compile("(sha|blake|crc|xxh)[a-z0-9_-]*")
 """Matches the checksums that exist, and that Rucio cannot hold."""
 _SLIP = 0.85
-"""Says from which likeness (difflib) a key is taken for a mistyped one."""
+"""From which likeness (difflib) a key is taken for a mistyped one."""
 _SECRETS = re.compile(r"(?<=://)[^/]*(?=@)|(?<=\?).*", re.DOTALL)
 _RECID = re.compile("[A-Za-z0-9][A-Za-z0-9._-]{0,99}")
 _DOI = re.compile(r"10\.\d{4,9}/[-._;()/:A-Za-z0-9]+", re.ASCII)
-"""Holds the form that Rucio accepts."""
+"""The form that Rucio accepts."""
 
 
 class BadRecord(ValueError):
@@ -63,7 +63,7 @@ class MappedRecord(NamedTuple):
 
     item: ImportedDid
     applied: dict[str, list[str]]
-    """Holds the rules that were applied, each with the files or values that it concerned."""
+    """The rules that were applied, each with the files or values that it concerned."""
 
 
 def recid_of(record: Any) -> str:
@@ -87,14 +87,14 @@ def mapped(record: Mapping[str, Any], scope: str, where: Places, state: Optional
     if not isinstance(listed, list):
         raise BadRecord("its 'files' should be a list of objects with 'uri', 'size' and 'checksum'")
     files: dict[str, ImportedFile] = {}
-    for one in (_file(one, scope, where, applied) for one in listed):
-        same = files.setdefault(one.name, one)
-        if (same.bytes, same.adler32, same.md5) != (one.bytes, one.adler32, one.md5):
-            raise BadRecord(f"it lists {one.name} twice, with different sizes or checksums")
-        files[one.name] = same._replace(replicas=tuple(dict.fromkeys(same.replicas + one.replicas)))
+    for file in (_file(listed_file, scope, where, applied) for listed_file in listed):
+        same = files.setdefault(file.name, file)
+        if (same.bytes, same.adler32, same.md5) != (file.bytes, file.adler32, file.md5):
+            raise BadRecord(f"it lists {file.name} twice, with different sizes or checksums")
+        files[file.name] = same._replace(replicas=tuple(dict.fromkeys(same.replicas + file.replicas)))
     if not files:
         applied["no-files"] = []
-    if indexes := [one["uri"] for one in listed if str(one.get("type")).startswith("index.")]:
+    if indexes := [listed_file["uri"] for listed_file in listed if str(listed_file.get("type")).startswith("index.")]:
         applied["index-files"] = indexes
     values = OpenDataValues(state, _document(record, applied), _doi(record, applied), _record_id(recid, applied))
     item = ImportedDid(Did(scope, f"record-{recid}"), fields.DATASET, tuple(files.values()), opendata=values)
@@ -117,7 +117,7 @@ def file_name(path: str) -> str:
 
 def _check_keys(who: str, values: Mapping[str, Any], *wanted: str) -> None:
     """Raises BadRecord if a key is missing, and another one looks like it."""
-    for key in (one for one in wanted if one not in values):
+    for key in (key for key in wanted if key not in values):
         if (typed := meant(key, values, _SLIP)) is not None:
             raise BadRecord(f"{who}has the key {typed!r} and not {key!r}; correct that, or add {key!r} as null")
 
@@ -152,7 +152,7 @@ def _checksums(listed: Any) -> tuple[dict[str, str], str]:
     """Returns the checksum by Rucio's name for it, and the rule that was applied."""
     if listed in (None, ""):
         return {}, "no-checksum"
-    written, colon, digits = (one.strip().lower() for one in str(listed).partition(":"))
+    written, colon, digits = (part.strip().lower() for part in str(listed).partition(":"))
     if not colon or not isinstance(listed, str):
         raise ValueError(f"has the checksum {fields.show(listed)}; write its kind before it, as adler32:0a1b2c3d")
     if _OTHER_KINDS.fullmatch(written):

@@ -14,7 +14,7 @@ from nsync.records.pfn import WEB_SCHEMES
 
 _WEBDAV, _XROOTD = "rucio.rse.protocols.webdav.Default", "rucio.rse.protocols.xrootd.Default"
 _KNOWN = {"root": (1094, _XROOTD), "https": (443, _WEBDAV), "http": (80, _WEBDAV)}
-"""Holds the port and Rucio's class of the schemes for which an RSE is made."""
+"""The port and Rucio's class of the schemes for which an RSE is made."""
 _URI = re.compile(r"([A-Za-z][A-Za-z0-9+.-]*)://([A-Za-z0-9._-]*|\[[0-9A-Fa-f:]+\])(?::([0-9]{1,5}))?(/.*)?", re.DOTALL)
 
 
@@ -50,12 +50,14 @@ def parse(uri: str) -> FileAddress:
 def rse_at(folders: Sequence[FileAddress], name: Optional[str] = None) -> ImportedRse:
     """Describes an RSE with these addresses of one folder, the best first. Raises ValueError."""
     protocols = []
-    for rank, one in enumerate(folders, 1):
-        if one.scheme not in _KNOWN or not one.host:
-            raise ValueError(f"no RSE is made for {one.server}; add a non-deterministic one with 'rucio rse add'")
-        prefix = ("//" if one.scheme == "root" else "/") + _folder(one.path)
+    for rank, address in enumerate(folders, 1):
+        if address.scheme not in _KNOWN or not address.host:
+            raise ValueError(f"no RSE is made for {address.server}; add a non-deterministic one with 'rucio rse add'")
+        prefix = ("//" if address.scheme == "root" else "/") + _folder(address.path)
         protocols.append(
-            StorageProtocol(one.scheme, one.host, one.port, prefix, _KNOWN[one.scheme][1], None, rank, rank)
+            StorageProtocol(
+                address.scheme, address.host, address.port, prefix, _KNOWN[address.scheme][1], None, rank, rank
+            )
         )
     if len({folder.server for folder in folders}) < len(folders):
         raise ValueError("an RSE has one folder at each server; name a folder that has all the files")
@@ -84,11 +86,11 @@ class Places:
         return ImportedReplica(rse.name, address.path)
 
     def _learn(self, name: str, protocols: Sequence[StorageProtocol]) -> None:
-        for one in protocols:
-            scheme = WEB_SCHEMES.get(one.scheme, one.scheme)
-            server = (scheme, "", 0) if scheme == "file" else (scheme, one.hostname.lower(), one.port)
+        for protocol in protocols:
+            scheme = WEB_SCHEMES.get(protocol.scheme, protocol.scheme)
+            server = (scheme, "", 0) if scheme == "file" else (scheme, protocol.hostname.lower(), protocol.port)
             folders = self._folders.setdefault(server, [])
-            folders.append((_folder(one.prefix), name))
+            folders.append((_folder(protocol.prefix), name))
             folders.sort(key=lambda pair: (-len(pair[0]), pair[1]))
 
 

@@ -18,9 +18,9 @@ from nsync.core.charter.saved_text import decoded
 from nsync.errors import ConfigError
 
 SUFFIXES = (".json", ".jsonl")
-"""Holds the endings of the files that are read in a folder."""
+"""The endings of the files that are read in a folder."""
 FILE_BYTES_MAX = 100 << 20
-"""Says how large a file may be. It is read whole, and takes some five times as much memory."""
+"""How large a file may be. It is read whole, and takes some five times as much memory."""
 
 _SPACE = re.compile(r"\s*")
 
@@ -49,7 +49,7 @@ def records_in(path: Path) -> list[Any]:
             data = file.read(FILE_BYTES_MAX + 1)
         if len(data) > FILE_BYTES_MAX:
             raise UnreadableFile(f"it has more than {FILE_BYTES_MAX >> 20} MiB; split it")
-        found = [one for value in _values(decoded(data)) for one in _unwrapped(value)]
+        found = [record for value in _values(decoded(data)) for record in _unwrapped(value)]
     except OSError as error:
         raise UnreadableFile(f"it cannot be read: {error.strerror}") from error
     except UnicodeDecodeError as error:
@@ -70,9 +70,9 @@ def _walk(folder: Path) -> Iterator[Path]:
     for at, folders, names in os.walk(folder, onerror=_unlisted, followlinks=True):
         is_new = (real := os.path.realpath(at)) not in seen
         seen.add(real)
-        folders[:] = sorted(one for one in folders if is_new and not one.startswith("."))
-        wanted = (one for one in names if is_new and one.lower().endswith(SUFFIXES) and not one.startswith("."))
-        yield from (Path(at, one) for one in sorted(wanted))
+        folders[:] = sorted(folder for folder in folders if is_new and not folder.startswith("."))
+        wanted = (name for name in names if is_new and name.lower().endswith(SUFFIXES) and not name.startswith("."))
+        yield from (Path(at, name) for name in sorted(wanted))
 
 
 def _unlisted(error: OSError) -> NoReturn:
@@ -100,7 +100,7 @@ def _no_number(word: str) -> NoReturn:
 
 def _unwrapped(value: Any) -> Iterator[Any]:
     if isinstance(value, list):
-        yield from (one for item in value for one in _unwrapped(item))
+        yield from (record for item in value for record in _unwrapped(item))
     elif isinstance(value, dict) and "recid" not in value and isinstance(value.get("hits"), (dict, list)):
         yield from _unwrapped(value["hits"])
     elif isinstance(value, dict) and "recid" not in value and isinstance(value.get("metadata"), dict):

@@ -59,7 +59,7 @@ class RecordOutcome(NamedTuple):
     recid: Optional[str]
     outcome: ImportOutcome
     applied: dict[str, list[str]]
-    """Holds the rules that were applied (`mapping.RULES`)."""
+    """The rules that were applied (`mapping.RULES`)."""
 
 
 class RecordImport:
@@ -126,7 +126,7 @@ class RecordImport:
     def _write(self, batch: Sequence[tuple[Path, str, MappedRecord]]) -> Iterator[RecordOutcome]:
         items = [found.item for _, _, found in batch]
         used = {replica.rse for item in items for file in item.files for replica in file.replicas}
-        for rse in [one for one in self._places.added if one.name in used]:
+        for rse in [rse for rse in self._places.added if rse.name in used]:
             self._places.added.remove(rse)
             self._provide(rse)
         for name in sorted(used & self._unshared):
@@ -134,7 +134,8 @@ class RecordImport:
             self._dialogue.warn(f"the RSE {name} is not shared, so others cannot read its files; see rse_expression")
         outcomes = {} if self._options.allows_removals else self._tried(items)
         outcomes.update(
-            (one.did, one) for one in self._importer.write([one for one in items if one.did not in outcomes])
+            (outcome.did, outcome)
+            for outcome in self._importer.write([item for item in items if item.did not in outcomes])
         )
         for path, recid, found in batch:
             yield RecordOutcome(path, recid, outcomes[found.item.did], found.applied)
@@ -147,13 +148,13 @@ class RecordImport:
         is_dry = self._options.dry_run
         trial = self._importer if is_dry else Importer(self._database, SOURCE, self._options.account, dry_run=True)
         found = {}
-        for one in trial.write(suspects):
-            if one.losses:
-                lost = " and ".join(one.losses)
+        for outcome in trial.write(suspects):
+            if outcome.losses:
+                lost = " and ".join(outcome.losses)
                 why = f"it is published, and this would mean {lost}; if that is right, add --allow-removals"
-                found[one.did] = ImportOutcome(one.did, REFUSED, notes=(("removal", why),))
+                found[outcome.did] = ImportOutcome(outcome.did, REFUSED, notes=(("removal", why),))
             elif is_dry:
-                found[one.did] = one
+                found[outcome.did] = outcome
         return found
 
     # ---- the options
@@ -161,7 +162,7 @@ class RecordImport:
     def _check_scope(self) -> None:
         scope, charter, me = self._options.scope, self._database.charter, self._database.me
         with self._database.quick_read() as tx:
-            own = [one for one in names.scopes(tx.connection, charter) if charter.is_home(me, one)]
+            own = [name for name in names.scopes(tx.connection, charter) if charter.is_home(me, name)]
         if not charter.is_home(me, scope):
             prefixes = getattr(charter.organisation(me.organisation), "scopes", ())
             raise ConfigError(
@@ -177,7 +178,7 @@ class RecordImport:
 
     def _check_account(self) -> None:
         with self._database.quick_read() as tx:
-            known = [one.external for one in tx.session.execute(select(models.Account.account)).scalars()]
+            known = [account.external for account in tx.session.execute(select(models.Account.account)).scalars()]
         if (account := self._options.account) not in known:
             raise ConfigError(f"there is no account {account!r} here that could own the data{hint(account, known)}")
 
@@ -185,12 +186,12 @@ class RecordImport:
         """Returns the own RSEs that store the paths of their files, and which of them are not
         shared."""
         with self._database.quick_read() as tx:
-            rses = [one for one in tx.rows.all_rses() if one.fact.instance == tx.me.name and not one.deleted]
-            self._computing = [one.name for one in rses if one.deterministic]
-            rses = [one for one in rses if not one.deterministic]
-            rows = protocol_rows(tx.session, [one.id for one in rses])
-            unshared = {one.name for one in rses if one.id not in tx.rows.shared_rse_ids() and _is_private(one)}
-        return {one.name: list(map(protocol_of, rows[one.id])) for one in rses}, unshared
+            rses = [rse for rse in tx.rows.all_rses() if rse.fact.instance == tx.me.name and not rse.deleted]
+            self._computing = [rse.name for rse in rses if rse.deterministic]
+            rses = [rse for rse in rses if not rse.deterministic]
+            rows = protocol_rows(tx.session, [rse.id for rse in rses])
+            unshared = {rse.name for rse in rses if rse.id not in tx.rows.shared_rse_ids() and _is_private(rse)}
+        return {rse.name: list(map(protocol_of, rows[rse.id])) for rse in rses}, unshared
 
     def _chosen_places(self) -> Places:
         name, known = self._options.rse, self._known
@@ -254,7 +255,7 @@ _PUBLISHED = """
 def shrinking(session: Session, items: Sequence[ImportedDid]) -> list[ImportedDid]:
     """Returns the items whose datasets have a file, a locked replica or a DOI that the item lacks.
     A curator may have added it, and then it stays."""
-    files = {item.did: {names_of(Did(one.scope, one.name)): one for one in item.files} for item in items}
+    files = {item.did: {names_of(Did(file.scope, file.name)): file for file in item.files} for item in items}
     dois, found = {item.did: item.opendata and item.opendata.doi for item in items}, set()
     rows = look_up(session, _COLUMNS, _PUBLISHED, ("o.scope", "o.name"), list(map(names_of, files)))
     for scope, name, doi, file_scope, file_name, rse, path in rows:

@@ -149,7 +149,10 @@ class RucioCalls:
             return {did: self.json_keys(did) for did in dids}
         body = {"inherit": False, "plugin": "JSON"}
         found = self.connection.patiently(lambda: self._line_for_each("/dids/bulkmeta", dids, body))
-        return {did: {key: one[key] for key in one if key not in ("scope", "name")} for did, one in found.items()}
+        return {
+            did: {key: metadata[key] for key in metadata if key not in ("scope", "name")}
+            for did, metadata in found.items()
+        }
 
     def replicas(self, files: Sequence[Did], rses: Iterable[str], schemes: Iterable[str]) -> dict[Did, Any]:
         """Returns the line of each file, with its replicas at these RSEs in any state."""
@@ -170,8 +173,8 @@ class RucioCalls:
         """Returns the states that Rucio lists for each name. The list has those of all VOs, and its
         pages are in no fixed order, so it is asked for at once."""
         found: dict[Did, list[str]] = {}
-        for one in self.connection.document("/opendata/dids", keys="dids")["dids"]:
-            found.setdefault(did_of(one), []).append(str(one["state"]))
+        for line in self.connection.document("/opendata/dids", keys="dids")["dids"]:
+            found.setdefault(did_of(line), []).append(str(line["state"]))
         return found
 
     def entry(self, did: Did) -> Optional[OpenDataValues]:
@@ -200,7 +203,7 @@ class RucioCalls:
         """Returns those datasets that a rule keeps at these RSEs. `witness` is another such one."""
 
         def ask() -> set[Did]:
-            body = {"dids": [{**one, "type": "dataset"} for one in _named([*dids, witness])]}
+            body = {"dids": [{**named, "type": "dataset"} for named in _named([*dids, witness])]}
             lines = list(self.connection.lines("/locks/bulk_locks_for_dids", body=body, keys="rse"))
             if not lines or did_of(lines[-1]) != witness:
                 raise UnsureAnswer("the answer to /locks/bulk_locks_for_dids ends early")

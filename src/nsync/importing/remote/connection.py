@@ -19,7 +19,7 @@ from nsync.importing.remote.login import SourceLogin, secret_in
 from nsync.net import HttpPolicy
 
 PAUSES_S = (0.2, 1.0, 3.0)
-"""Holds the pause before each repetition of a call. What lasts longer waits for the next round."""
+"""The pause before each repetition of a call. What lasts longer waits for the next round."""
 CONNECT_S_MAX = 20
 """Limits the time to open a connection. A host that takes longer is down."""
 LINE_BYTES_MAX = 16 << 20

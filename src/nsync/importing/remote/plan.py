@@ -64,9 +64,9 @@ class Planner:
     ) -> None:
         self._calls, self._pool, self._choice, self._known, self._pass_ms = calls, pool, choice, known, pass_ms
         self.failed: dict[Did, str] = {}
-        """Says which DIDs are in doubt. They stay as they are, with all that is in them."""
+        """Which DIDs are in doubt. They stay as they are, with all that is in them."""
         self.skipped: dict[Did, str] = {}
-        """Says which marked DIDs are not selected, and why."""
+        """Which marked DIDs are not selected, and why."""
         self.is_unproven = False
         """Tells whether something counts as gone only because a list is empty."""
         self._has_states = not choice.ignores_states and release.has_open_data(calls.release)
@@ -141,7 +141,7 @@ class Planner:
             return set(known).union(*self._pool.map(self._calls.in_scope, self._choice.scopes))
         if self._choice.select != BY_RSE:
             return set()
-        locks = {lock for its in self._pool.map(self._calls.locked_at, rses) for lock in its}
+        locks = {lock for locked in self._pool.map(self._calls.locked_at, rses) for lock in locked}
         locked = {did for did, _ in locks}
         lacking = [did for did, did_type in known.items() if did_type == DATASET and did not in locked]
         self.is_unproven = bool(lacking) and not locked
@@ -157,7 +157,7 @@ class Planner:
         """Leaves out each container that has a dataset which no rule keeps at the chosen RSEs."""
         for did in sorted(marked):
             datasets = [one for one in self._below([did]) if self._type(one) == DATASET]
-            if other := next((one for one in datasets if one not in marked), None):
+            if other := next((did for did in datasets if did not in marked), None):
                 self.skipped[did] = f"it holds {other}, which has no rule at the chosen RSEs"
         return marked - self.skipped.keys()
 
@@ -257,13 +257,13 @@ class Planner:
 
     def _agrees(self, did: Did) -> bool:
         below = self._below([did])
-        if other := next((one for one in below if one in self.failed), None):
+        if other := next((did for did in below if did in self.failed), None):
             raise UnfitData(f"it holds {other}, which cannot be read")
         if not self._denied.isdisjoint(below):
             return False
-        datasets = {one: self._rows[one] for one in below if self._type(one) == DATASET}
+        datasets = {did: self._rows[did] for did in below if self._type(did) == DATASET}
         if any(row.is_open or row.length is None for row in datasets.values()):
-            sums, depth = [self._calls.count(one) for one in datasets], "FILE"
+            sums, depth = [self._calls.count(did) for did in datasets], "FILE"
         else:
             sums, depth = [(row.length or 0, row.bytes or 0) for row in datasets.values()], "DATASET"
         return self._calls.count(did, depth) == (sum(one[0] for one in sums), sum(one[1] for one in sums))
@@ -280,7 +280,7 @@ class Planner:
                 found[waiting.pop()] = None
             else:
                 entered.add(waiting[-1])
-                waiting += [one for one in reversed(self._children.get(waiting[-1], ())) if one not in entered]
+                waiting += [did for did in reversed(self._children.get(waiting[-1], ())) if did not in entered]
         return found
 
     def _planned(self, did: Did, is_marked: bool, is_content: bool) -> PlannedDid:
@@ -313,7 +313,7 @@ class Planner:
                 found = []
             return found
 
-        return {did: one for did, found in zip(dids, self._pool.map(tried, dids)) for one in found}
+        return {did: result for did, found in zip(dids, self._pool.map(tried, dids)) for result in found}
 
     def _fail(self, did: Did, error: Exception) -> None:
         self.failed[did] = str(error)

@@ -28,11 +28,11 @@ from nsync.importing.writer.items import ImportedDid, ImportedFile, ImportedRepl
 BATCH_FILES, BATCH_DIDS = 1000, 50
 """Say from how many files or DIDs on a batch is full. It is written in one transaction."""
 OPEN_FILES = 200
-"""Says how many files a dataset is taken to have whose row does not tell."""
+"""How many files a dataset is taken to have whose row does not tell."""
 
 _Part = tuple[int, int]
 _Listed = tuple[int, str, str, Optional[str], Optional[int]]
-"""Holds the number of a dataset in its batch, and the scope, name, GUID and events of a file."""
+"""The number of a dataset in its batch, and the scope, name, GUID and events of a file."""
 
 
 class _FileSums(NamedTuple):
@@ -98,7 +98,7 @@ class ReadDid(NamedTuple):
     files: SpooledFiles
     state: Optional[str]
     waits: str = ""
-    """Says why it stays as it is for now."""
+    """Why it stays as it is for now."""
 
 
 Reading = Union[ReadDid, Exception]
@@ -108,12 +108,18 @@ def batches(planned: Iterable[PlannedDid]) -> Iterator[list[PlannedDid]]:
     """Groups DIDs that are read together."""
     batch: list[PlannedDid] = []
     files = 0
-    for one in planned:
-        size = 1 if one.row.did_type in (CONTAINER, FILE) else OPEN_FILES if one.row.length is None else one.row.length
+    for planned_did in planned:
+        size = (
+            1
+            if planned_did.row.did_type in (CONTAINER, FILE)
+            else OPEN_FILES
+            if planned_did.row.length is None
+            else planned_did.row.length
+        )
         if batch and (files + size > BATCH_FILES or len(batch) == BATCH_DIDS):
             yield batch
             batch, files = [], 0
-        batch.append(one)
+        batch.append(planned_did)
         files += size
     if batch:
         yield batch
@@ -130,7 +136,7 @@ class SourceReader:
         self.sample: Optional[Did] = None
         """Names some file that was read."""
         self.given_up: Optional[SourceError] = None
-        """Holds the last error, once too many DIDs in a row have failed."""
+        """The last error, once too many DIDs in a row have failed."""
         self._failures = 0
         self._newer: dict[Did, Optional[SourceRow]] = {}
 
@@ -153,24 +159,29 @@ class SourceReader:
             return [error]
 
     def _whole(self, planned: Sequence[PlannedDid], spool: Spool) -> list[ReadDid]:
-        if any(self._newer.get(one.did, one.row) is None for one in planned):
+        if any(self._newer.get(planned_did.did, planned_did.row) is None for planned_did in planned):
             raise UnfitData("it was erased at the source while it was read")
-        batch = [one._replace(row=self._newer.get(one.did) or one.row) for one in planned]
-        for one in batch:
-            self._scopes.did(one.did)
-        holders = [one for one in batch if one.row.did_type != CONTAINER]
-        due = [one for one in holders if not _why_it_waits(one)]
+        batch = [
+            planned_did._replace(row=self._newer.get(planned_did.did) or planned_did.row) for planned_did in planned
+        ]
+        for planned_did in batch:
+            self._scopes.did(planned_did.did)
+        holders = [planned for planned in batch if planned.row.did_type != CONTAINER]
+        due = [planned for planned in holders if not _why_it_waits(planned)]
         try:
-            files = dict(zip((one.did for one in due), self._files(due, spool)))
+            files = dict(zip((planned.did for planned in due), self._files(due, spool)))
             values = self._all(self._values, batch)
         finally:  # a change also explains an error
             self._require_unchanged(holders)
         self._failures = 0
-        return [self._item(one, files.get(one.did, SpooledFiles(spool)), *its) for one, its in zip(batch, values)]
+        return [
+            self._item(planned, files.get(planned.did, SpooledFiles(spool)), *own_values)
+            for planned, own_values in zip(batch, values)
+        ]
 
     def _require_unchanged(self, batch: Sequence[PlannedDid]) -> None:
-        rows = self._calls.rows([one.did for one in batch])
-        if changed := {one.did: rows.get(one.did) for one in batch if rows.get(one.did) != one.row}:
+        rows = self._calls.rows([planned.did for planned in batch])
+        if changed := {planned.did: rows.get(planned.did) for planned in batch if rows.get(planned.did) != planned.row}:
             self._newer |= changed
             raise UnsureAnswer("it changes at the source each time that it is read")
 
@@ -189,7 +200,7 @@ class SourceReader:
         loose = {index: total for index, total in enumerate(sums) if not _is_sealed(batch[index].row, total)}
         if loose:
             those = [batch[index] for index in loose]
-            counted = self._all(lambda one: self._calls.count(one.did), those)
+            counted = self._all(lambda planned: self._calls.count(planned.did), those)
             if counted != [(total.files, total.bytes) for total in loose.values()] or self._listed(those, len) != [
                 *loose.values()
             ]:
@@ -198,9 +209,9 @@ class SourceReader:
 
     def _listed(self, batch: Sequence[PlannedDid], keep: Callable[[list[_Listed]], object]) -> list[_FileSums]:
         """Hands the files to `keep`, in parts. Returns their sums for each DID."""
-        places = {(one.did.scope, one.did.name): index for index, one in enumerate(batch)}
+        places = {(planned.did.scope, planned.did.name): index for index, planned in enumerate(batch)}
         sums, some = [_FileSums()] * len(batch), list[_Listed]()
-        for line in self._calls.files([one.did for one in batch]) if batch else ():
+        for line in self._calls.files([planned.did for planned in batch]) if batch else ():
             index, guid = places[line["parent_scope"], line["parent_name"]], line["guid"] and line["guid"].lower()
             some.append((index, line["scope"], line["name"], guid, line["events"]))
             count, size, digest = sums[index]
@@ -221,7 +232,7 @@ class SourceReader:
         lines = self._replicas(dids, storage.best_schemes)
         more = self._metadata(dids) if self._choice.metadata == ALL else {}
         found = []
-        for index, group in groupby(listed, key=lambda one: one[0]):
+        for index, group in groupby(listed, key=lambda file: file[0]):
             files, counts, misfits = [], Counter[str](), Counter[str]()
             for _, scope, name, guid, events in group:
                 did = Did(scope, name)
@@ -267,49 +278,51 @@ class SourceReader:
 
     # ---- the DID itself
 
-    def _values(self, one: PlannedDid) -> tuple[Mapping[str, Any], Optional[OpenDataValues]]:
-        keys = {} if self._choice.metadata == COLUMNS else self._calls.json_keys(one.did)
-        return {**keys, **one.row.columns}, self._calls.entry(one.did) if one.may_have_state else None
+    def _values(self, planned: PlannedDid) -> tuple[Mapping[str, Any], Optional[OpenDataValues]]:
+        keys = {} if self._choice.metadata == COLUMNS else self._calls.json_keys(planned.did)
+        return {**keys, **planned.row.columns}, self._calls.entry(planned.did) if planned.may_have_state else None
 
     def _item(
-        self, one: PlannedDid, files: SpooledFiles, metadata: Mapping[str, Any], entry: Optional[OpenDataValues]
+        self, planned: PlannedDid, files: SpooledFiles, metadata: Mapping[str, Any], entry: Optional[OpenDataValues]
     ) -> ReadDid:
         state = None if entry is None else entry.state
-        if reason := _why_it_waits(one) or _why_it_waits(one._replace(state=state)):
-            return ReadDid(one, None, files, state, reason)
-        is_open = one.row.is_open
-        if state is None and one.is_marked:
+        if reason := _why_it_waits(planned) or _why_it_waits(planned._replace(state=state)):
+            return ReadDid(planned, None, files, state, reason)
+        is_open = planned.row.is_open
+        if state is None and planned.is_marked:
             entry, is_open = OpenDataValues(PUBLIC if self._choice.publish else None), False
-        elif state != PUBLIC and not (state == SUSPENDED and (one.is_content or one.is_known)):
-            if not one.is_content:
-                return ReadDid(one, None, files, state)
+        elif state != PUBLIC and not (state == SUSPENDED and (planned.is_content or planned.is_known)):
+            if not planned.is_content:
+                return ReadDid(planned, None, files, state)
             entry = None  # nothing of a draft's record is taken
-        children = [self._scopes.did(child) for child in one.children]
+        children = [self._scopes.did(child) for child in planned.children]
         held: Iterable[ImportedFile] = files
-        if one.row.did_type == FILE:
+        if planned.row.did_type == FILE:
             held = [file._replace(metadata=metadata) for file in files]
-        item = ImportedDid(self._scopes.did(one.did), one.row.did_type, held, children, is_open, metadata, entry)
-        return ReadDid(one, item, files, state)
+        item = ImportedDid(
+            self._scopes.did(planned.did), planned.row.did_type, held, children, is_open, metadata, entry
+        )
+        return ReadDid(planned, item, files, state)
 
     def _all(self, work: Callable[[T], U], things: Sequence[T]) -> list[U]:
         """Works on things side by side. After an error, nothing of it goes on."""
-        futures = [self._pool.submit(work, one) for one in things]
+        futures = [self._pool.submit(work, thing) for thing in things]
         try:
-            return [one.result() for one in futures]
+            return [future.result() for future in futures]
         finally:
-            wait([one for one in futures if not one.cancel()])
+            wait([future for future in futures if not future.cancel()])
 
 
-def _why_it_waits(one: PlannedDid) -> str:
+def _why_it_waits(planned: PlannedDid) -> str:
     """Says why a DID is not written now. What is attached to open data is not public before they
     are closed again (R6.5), and an open dataset may be half of one."""
-    if one.state in (PUBLIC, SUSPENDED):
-        return "it was opened again at the source, and waits until it is closed" if one.row.is_open else ""
-    if not one.is_marked or one.row.did_type == FILE:
+    if planned.state in (PUBLIC, SUSPENDED):
+        return "it was opened again at the source, and waits until it is closed" if planned.row.is_open else ""
+    if not planned.is_marked or planned.row.did_type == FILE:
         return ""
-    if one.row.did_type == CONTAINER:
-        return "it holds an open dataset, and waits until that is closed" if not one.is_finished else ""
-    return "it is open at the source, and waits until it is closed" if one.row.is_open else ""
+    if planned.row.did_type == CONTAINER:
+        return "it holds an open dataset, and waits until that is closed" if not planned.is_finished else ""
+    return "it is open at the source, and waits until it is closed" if planned.row.is_open else ""
 
 
 def _is_sealed(row: SourceRow, sums: _FileSums) -> bool:

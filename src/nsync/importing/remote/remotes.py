@@ -40,11 +40,11 @@ __all__ = ["RequestLimits", "RoundReport", "SourceChoice", "SourceLogin", "compl
 """Lists what the commands take from here beside this module's own names."""
 
 READING_S_MIN = 60.0
-"""Says how long a round of a followed source may read, at least. Then it looks for news again."""
+"""How long a round of a followed source may read, at least. Then it looks for news again."""
 RESUMED_MS_MAX = 24 * 3600 * 1000
 """Limits the age of a stopped import that goes on. After it, what that has read is too old."""
 BEAT_S = 10.0
-"""Says how often an import notes that it runs, and looks for consent."""
+"""How often an import notes that it runs, and looks for consent."""
 
 
 class RemoteOptions(NamedTuple):
@@ -59,7 +59,7 @@ class RemoteOptions(NamedTuple):
     percent_max: float = 10.0
     dry_run: bool = False
     every_s: Optional[int] = None
-    """Holds the pause between two rounds; None for one round."""
+    """The pause between two rounds; None for one round."""
 
     @property
     def source(self) -> str:
@@ -118,20 +118,28 @@ class RemoteImport:
         self._change(pass_ms=pass_ms)
         is_timed = options.every_s is not None and not any(record.approved)
         reading_s = max(READING_S_MIN, options.every_s or 0) if is_timed else math.inf
-        terms = RoundTerms(options.choice, now_ms, pass_ms, reading_s, lambda *its: self._may_remove(report, *its))
+        terms = RoundTerms(
+            options.choice, now_ms, pass_ms, reading_s, lambda *arguments: self._may_remove(report, *arguments)
+        )
         importer = Importer(own_database(), self._name, options.owner, options.dry_run)
-        one = ImportRound(self.calls, importer, terms, report)
-        one.run()
+        import_round = ImportRound(self.calls, importer, terms, report)
+        import_round.run()
         failed = report.results[FAILED] + report.results[REFUSED]
         problem = f"{counted(failed, 'DID')} cannot be imported, such as {report.problem}" if failed else ""
-        report.is_empty = not (report.selected or failed or any(one.holds) or report.results[REMOVED])
+        report.is_empty = not (report.selected or failed or any(import_round.holds) or report.results[REMOVED])
         if report.is_empty:
             problem = report.problem = "nothing is selected there; check --select, --scope, --rse and --vo"
         if report.is_cut:
-            self._change(holds=one.holds, waiting=Amount(*map(max, record.waiting, report.waiting)))
+            self._change(holds=import_round.holds, waiting=Amount(*map(max, record.waiting, report.waiting)))
             self._change(problem=problem or record.problem)
         else:
-            self._change(holds=one.holds, waiting=report.waiting, problem=problem, pass_ms=None, as_of_ms=one.as_of_ms)
+            self._change(
+                holds=import_round.holds,
+                waiting=report.waiting,
+                problem=problem,
+                pass_ms=None,
+                as_of_ms=import_round.as_of_ms,
+            )
             if not any(report.waiting):
                 self._change(approved=Amount(), is_rechosen=record.is_rechosen and bool(failed))
 
@@ -254,15 +262,15 @@ def forget(database: RucioDatabase, name: str, removes: bool, dialogue: Dialogue
         for start in range(0, len(going), REMOVED_MAX):
             outcomes += Importer(database, name).remove(going[start : start + REMOVED_MAX])
     with database.engine.begin() as connection:
-        tables.drop_dids(connection, name, [one.did for one in outcomes if one.result != REFUSED])
-        if all(one.result != REFUSED for one in outcomes):
+        tables.drop_dids(connection, name, [outcome.did for outcome in outcomes if outcome.result != REFUSED])
+        if all(outcome.result != REFUSED for outcome in outcomes):
             tables.forget(connection, name)
     return outcomes
 
 
 def _named(connection: Connection, name: str) -> SourceRecord:
     if (record := tables.find(connection, name)) is None:
-        known = [one.name for one in tables.listing(connection)]
+        known = [source.name for source in tables.listing(connection)]
         raise ConfigError(f"there is no source {name!r}; the sources are: {choices(name, known)}")
     return record
 

@@ -21,14 +21,18 @@ from nsync.rucio_bridge.tables.lookup import external, internal
 from nsync.store import schema
 
 WINDOW_MS = 24 * 3600 * 1000
-"""Says for how long removals add up. Without it, many small rounds could remove everything."""
+"""For how long removals add up. Without it, many small rounds could remove everything."""
 ROWS_MAX = 10_000
 """Limits the rows that are in memory at a time."""
 
 
 def losses(database: RucioDatabase, did: Did, files: Iterable[ImportedFile]) -> Amount:
     """Counts the files and replicas that were imported with `did`, and that `files` lack."""
-    staying = {hash((one.scope, one.name, rse)) for one in files for rse in (None, *(its.rse for its in one.replicas))}
+    staying = {
+        hash((file.scope, file.name, rse))
+        for file in files
+        for rse in (None, *(replica.rse for replica in file.replicas))
+    }
     items, parts = schema.imported.c, schema.imported_part.c
     query = select(parts.scope, parts.name, parts.stated).join(schema.imported, items.id == parts.item)
     query = query.where(items.scope == internal(did.scope), items.name == did.name, parts.is_listed)

@@ -30,12 +30,12 @@ from nsync.importing.writer.items import CHANGED, CREATED, REFUSED, UNCHANGED, I
 from nsync.wording import counted
 
 FAILED, SKIPPED, WAITING = "failed", "skipped", "waiting"
-"""Holds the results that a DID can have here, beside those of the importer."""
+"""The results that a DID can have here, beside those of the importer."""
 
 PLANS_MAX = 3
 """Limits how often a round lists containers that disagree with the source's count."""
 READING_PER_PLANNING = 4
-"""Says how many times longer than it has planned a round may read, at least."""
+"""How many times longer than it has planned a round may read, at least."""
 REMOVED_MAX = 200
 """Limits the DIDs that one transaction removes."""
 
@@ -49,9 +49,9 @@ class RoundReport:
         self.files = self.replicas = self.nowhere = self.lacking = self.drafts = 0
         self.selected = self.read_before = self.due = self.done = 0
         self.problem = ""
-        """Says what has failed first."""
+        """What has failed first."""
         self.error: Optional[str] = None
-        """Says why the round has ended early."""
+        """Why the round has ended early."""
         self.is_unreachable = self.is_empty = False
         self.warnings: list[str] = []
         self.waiting = Amount()
@@ -88,7 +88,7 @@ class ImportRound:
         self._database = importer.database
         self._scopes = LocalScopes(terms.choice, self._database.charter, self._database.me)
         with self._database.engine.connect() as connection:
-            self._rows = {one.did: one for one in tables.dids_of(connection, importer.source)}
+            self._rows = {source_did.did: source_did for source_did in tables.dids_of(connection, importer.source)}
         self._here = importer.known().keys() & self._rows.keys()
         self._would_be: set[Did] = set()
         self._going: set[Did] = set()
@@ -129,7 +129,7 @@ class ImportRound:
             raise self._reader.given_up
         self._warn_of_file_metadata()
         going = [Amount(1, self._rows[did].files, self._rows[did].replicas) for did in self._going]
-        amount = total([*going, *(its for _, its in self._held.values())])
+        amount = total([*going, *(amount for _, amount in self._held.values())])
         if not any(amount) or self._terms.may_remove(holds, amount, planner.is_unproven):
             self._remove()
         else:
@@ -166,17 +166,17 @@ class ImportRound:
     def _due(self, selected: Iterable[PlannedDid]) -> list[PlannedDid]:
         """Returns what is to be read: the news first, what has failed last, and then containers."""
         ranks = {}
-        for place, one in enumerate(selected):
-            row = self._rows.get(self._local(one.did))
-            rank = (0, 0) if row is None or row.stamp != one.stamp else (2 if row.problem else 1, row.read_ms)
-            if rank[0] != 1 or rank[1] < self._terms.pass_ms or self._lets_go(one):
-                ranks[(3, 0, place) if one.row.did_type == CONTAINER else (*rank, place)] = one
+        for place, planned in enumerate(selected):
+            row = self._rows.get(self._local(planned.did))
+            rank = (0, 0) if row is None or row.stamp != planned.stamp else (2 if row.problem else 1, row.read_ms)
+            if rank[0] != 1 or rank[1] < self._terms.pass_ms or self._lets_go(planned):
+                ranks[(3, 0, place) if planned.row.did_type == CONTAINER else (*rank, place)] = planned
         return [ranks[rank] for rank in sorted(ranks)]
 
-    def _lets_go(self, one: PlannedDid) -> bool:
-        row = self._rows.get(self._local(one.did))
+    def _lets_go(self, planned: PlannedDid) -> bool:
+        row = self._rows.get(self._local(planned.did))
         return row is not None and any(
-            self._local(child) in self._going for child in set(row.children) - set(one.children)
+            self._local(child) in self._going for child in set(row.children) - set(planned.children)
         )
 
     def _local(self, did: Did) -> Did:
@@ -207,7 +207,7 @@ class ImportRound:
                 spool.close()
 
     def _in_time(self, due: Sequence[PlannedDid]) -> Iterator[list[PlannedDid]]:
-        for number, batch in enumerate(batches(one for one in due if one.row.did_type != CONTAINER)):
+        for number, batch in enumerate(batches(planned for planned in due if planned.row.did_type != CONTAINER)):
             if self._reader.given_up is not None:
                 return
             row = self._rows.get(self._local(batch[0].did))
@@ -216,22 +216,22 @@ class ImportRound:
                 self._report.is_cut = True
                 break
             yield batch
-        yield from batches(one for one in due if one.row.did_type == CONTAINER)
+        yield from batches(planned for planned in due if planned.row.did_type == CONTAINER)
 
     def _write(self, batch: Sequence[PlannedDid], readings: Sequence[Reading], allowed: dict[Did, Amount]) -> None:
         self._report.done += len(batch)
         ready: list[ReadDid] = []
         coming: set[Did] = set()
-        for one, read in zip(batch, readings):
+        for planned, read in zip(batch, readings):
             if isinstance(read, Exception):
-                self._leave(one, FAILED if isinstance(read, SourceError) else REFUSED, str(read))
+                self._leave(planned, FAILED if isinstance(read, SourceError) else REFUSED, str(read))
             elif read.item is None:
-                self._leave(one, SKIPPED, read.waits)
+                self._leave(planned, SKIPPED, read.waits)
             elif self._is_elsewhere(read):
-                self._leave(one, SKIPPED, f"it has no state, and no file at --rse {self._terms.choice.rse}")
+                self._leave(planned, SKIPPED, f"it has no state, and no file at --rse {self._terms.choice.rse}")
             elif lacking := set(read.item.children) - self._here - self._would_be - coming:
                 if not self._report.is_cut:
-                    self._leave(one, SKIPPED, f"it waits for {min(lacking)}, which is not imported", is_read=False)
+                    self._leave(planned, SKIPPED, f"it waits for {min(lacking)}, which is not imported", is_read=False)
             elif not self._is_held(read, allowed):
                 ready.append(read)
                 coming.add(read.item.did)
@@ -247,55 +247,59 @@ class ImportRound:
     def _is_elsewhere(self, read: ReadDid) -> bool:
         """Tells whether only its scope speaks for a new dataset, and it lies at other RSEs. It may
         be private, and what is published cannot be recalled."""
-        one, counts = read.planned, read.files.counts
-        is_new = one.is_marked and not (one.is_content or read.state or self._local(one.did) in self._here)
+        planned, counts = read.planned, read.files.counts
+        is_new = planned.is_marked and not (planned.is_content or read.state or self._local(planned.did) in self._here)
         return is_new and 0 < counts["files"] == counts["nowhere"]
 
     def _is_held(self, read: ReadDid, allowed: dict[Did, Amount]) -> bool:
         """Holds back a DID that would lose something, unless that is allowed."""
-        one, did = read.planned, self._local(read.planned.did)
+        planned, did = read.planned, self._local(read.planned.did)
         if did not in self._here:
             return False
-        is_container = one.row.did_type == CONTAINER
+        is_container = planned.row.did_type == CONTAINER
         lost = Amount() if is_container else removals.losses(self._database, did, read.files)
         if lost.replicas and read.files.misfits:
-            self._leave(one, FAILED, f"{_misfits(read)}, so it is not known which are lost")
+            self._leave(planned, FAILED, f"{_misfits(read)}, so it is not known which are lost")
         elif did in allowed and not lost.is_within(allowed[did]):
-            self._leave(one, FAILED, "it has lost more at the source while it was read")
-        elif did not in allowed and (any(lost) or self._lets_go(one)):
-            self._held[did] = (one, lost)
+            self._leave(planned, FAILED, "it has lost more at the source while it was read")
+        elif did not in allowed and (any(lost) or self._lets_go(planned)):
+            self._held[did] = (planned, lost)
         else:
             return False
         return True
 
     def _written(self, read: ReadDid, outcome: ImportOutcome) -> SourceDid:
-        one, counts, report = read.planned, read.files.counts, self._report
+        planned, counts, report = read.planned, read.files.counts, self._report
         if read.files.misfits:
             outcome = outcome._replace(notes=(*outcome.notes, ("address", f"{_misfits(read)}; they are left out")))
         report.add(outcome)
         if outcome.result == REFUSED:
-            return self._row(one)._replace(stamp=one.stamp, problem="; ".join(text for _, text in outcome.notes))
+            return self._row(planned)._replace(
+                stamp=planned.stamp, problem="; ".join(text for _, text in outcome.notes)
+            )
         if outcome.did not in self._here:
             (self._would_be if self._importer.dry_run else self._here).add(outcome.did)
         files, replicas = counts["files"], counts["replicas"]
         report.files, report.replicas = report.files + files, report.replicas + replicas
         report.nowhere += counts["nowhere"]
-        report.drafts += outcome.result == CREATED and one.is_marked and not (read.state or self._terms.choice.publish)
-        said = (read.state, one.stamp, one.children, files, replicas, self._terms.now_ms)
-        return SourceDid(outcome.did, one.did.scope, one.row.did_type, *said)
+        report.drafts += (
+            outcome.result == CREATED and planned.is_marked and not (read.state or self._terms.choice.publish)
+        )
+        said = (read.state, planned.stamp, planned.children, files, replicas, self._terms.now_ms)
+        return SourceDid(outcome.did, planned.did.scope, planned.row.did_type, *said)
 
-    def _leave(self, one: PlannedDid, result: str, reason: str, is_read: bool = True) -> None:
+    def _leave(self, planned: PlannedDid, result: str, reason: str, is_read: bool = True) -> None:
         """Leaves a DID as it is. Without a reason it is nothing of this source, such as open data
         of another VO."""
-        row = self._row(one)._replace(stamp=one.stamp, problem=reason or "it is no open data")
+        row = self._row(planned)._replace(stamp=planned.stamp, problem=reason or "it is no open data")
         if reason:
             self._report.add(ImportOutcome(row.did, result, notes=((result, reason),)))
-        if row.source_scope == one.did.scope:
+        if row.source_scope == planned.did.scope:
             self._store([row._replace(read_ms=self._terms.now_ms) if result == SKIPPED and is_read else row])
 
-    def _row(self, one: PlannedDid) -> SourceDid:
-        did = self._local(one.did)
-        return self._rows.get(did) or SourceDid(did, one.did.scope, one.row.did_type)
+    def _row(self, planned: PlannedDid) -> SourceDid:
+        did = self._local(planned.did)
+        return self._rows.get(did) or SourceDid(did, planned.did.scope, planned.row.did_type)
 
     def _warn_of_file_metadata(self) -> None:
         did = self._reader.sample
@@ -311,19 +315,19 @@ class ImportRound:
     def _remove(self) -> None:
         held, self._held, self._until_s = self._held, {}, float("inf")
         self._report.due += len(held)
-        self._import([one for one, _ in held.values()], {did: amount for did, (_, amount) in held.items()})
+        self._import([planned for planned, _ in held.values()], {did: amount for did, (_, amount) in held.items()})
         going = sorted(self._going, key=lambda did: (self._rows[did].did_type != CONTAINER, did))
         for start in range(0, len(going), REMOVED_MAX):
             outcomes = self._importer.remove(going[start : start + REMOVED_MAX])
             for outcome in outcomes:
                 self._report.add(outcome)
-            self._drop({one.did for one in outcomes if one.result != REFUSED})
+            self._drop({outcome.did for outcome in outcomes if outcome.result != REFUSED})
 
     def _wait(self, amount: Amount) -> None:
         self._report.waiting = amount
-        for one, lost in self._held.values():
+        for planned, lost in self._held.values():
             what = f"{counted(lost.files, 'file')} and {counted(lost.replicas, 'replica')}"
-            self._leave(one, WAITING, f"it would lose {what if any(lost) else 'a collection'}")
+            self._leave(planned, WAITING, f"it would lose {what if any(lost) else 'a collection'}")
         for did in sorted(self._going):
             self._report.add(
                 ImportOutcome(did, WAITING, self._rows[did].files, notes=((WAITING, "it would be removed"),))

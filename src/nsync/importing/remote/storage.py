@@ -32,19 +32,19 @@ class SourceStorage:
         """Raises ConfigError if none of them can be read from outside."""
         self.names = calls.rses(choice.rse)
         self.left_out: list[str] = []
-        """Says which RSEs and protocols are not taken, and why."""
+        """Which RSEs and protocols are not taken, and why."""
         found = {name: self._described(name, *calls.rse(name), calls.release, choice.schemes) for name in self.names}
         self.rses = {
-            name: one._replace(name=dict(choice.renames).get(name, name)) for name, one in found.items() if one
+            name: rse._replace(name=dict(choice.renames).get(name, name)) for name, rse in found.items() if rse
         }
-        """Holds the RSEs with their names here, by their names at the source."""
+        """The RSEs with their names here, by their names at the source."""
         if not self.rses:
             raise ConfigError(f"no RSE of --rse {choice.rse} can be used: {'; '.join(self.left_out)}")
-        readable = [[one for one in rse.protocols if one.wan is not None] for rse in self.rses.values()]
-        self.best_schemes = {min(its, key=lambda one: one.wan or 0).scheme for its in readable}
-        self.all_schemes = {one.scheme for its in readable for one in its}
+        readable = [[protocol for protocol in rse.protocols if protocol.wan is not None] for rse in self.rses.values()]
+        self.best_schemes = {min(protocols, key=lambda protocol: protocol.wan or 0).scheme for protocols in readable}
+        self.all_schemes = {protocol.scheme for protocols in readable for protocol in protocols}
         self._heads = {
-            name: sorted({head for one in rse.protocols for head in _heads(one)}, key=len, reverse=True)
+            name: sorted({head for protocol in rse.protocols for head in _heads(protocol)}, key=len, reverse=True)
             for name, rse in self.rses.items()
         }
 
@@ -62,7 +62,7 @@ class SourceStorage:
         return tuple(found), misfits
 
     def _path(self, rse: str, pfn: str) -> Optional[str]:
-        head = next((one for one in self._heads[rse] if pfn.startswith(one)), None)
+        head = next((prefix for prefix in self._heads[rse] if pfn.startswith(prefix)), None)
         if head is None or _SIGNATURE.search(pfn):
             return None
         path = _MULTIRANGE.sub("", pfn[len(head) :])
@@ -77,15 +77,15 @@ class SourceStorage:
             self.left_out.append(f"the RSE {name} is left out: only the source can sign its URLs")
             return None
         protocols = []
-        for one in storage.from_outside(_protocol(one, version) for one in listed):
-            problem = limits.protocol_problem(one) or ("uses rclone" if ".rclone." in one.impl else None)
-            if schemes and one.scheme not in schemes:
+        for protocol in storage.from_outside(_protocol(protocol, version) for protocol in listed):
+            problem = limits.protocol_problem(protocol) or ("uses rclone" if ".rclone." in protocol.impl else None)
+            if schemes and protocol.scheme not in schemes:
                 continue
             if problem is None:
-                protocols.append(one._replace(lan=None))
+                protocols.append(protocol._replace(lan=None))
             else:
                 self.left_out.append(f"a protocol of the RSE {name} is left out: it {problem}")
-        if all(one.wan is None for one in protocols):
+        if all(protocol.wan is None for protocol in protocols):
             wanted = " or ".join(schemes) or "usable"
             self.left_out.append(f"the RSE {name} is left out: it has no {wanted} protocol for reading over the WAN")
             return None
@@ -98,7 +98,7 @@ def _protocol(listed: Mapping[str, Any], version: str) -> StorageProtocol:
     """Returns a protocol without what only writers need, and without secrets."""
     wan = listed["domains"]["wan"]
     stored = (wan.get("read"), wan.get("third_party_copy_read"))
-    read, copy = (None if one == 0 and release.zero_is_off(version) else one for one in stored)
+    read, copy = (None if value == 0 and release.zero_is_off(version) else value for value in stored)
     extended = listed["extended_attributes"] if isinstance(listed.get("extended_attributes"), dict) else {}
     texts = {key: value for key, value in extended.items() if isinstance(value, str)}
     scheme, impl = listed["scheme"], listed["impl"]
@@ -108,11 +108,11 @@ def _protocol(listed: Mapping[str, Any], version: str) -> StorageProtocol:
     return StorageProtocol(scheme, *place, impl, None, read, copy, path, user)
 
 
-def _heads(one: StorageProtocol) -> Iterator[str]:
+def _heads(protocol: StorageProtocol) -> Iterator[str]:
     """Yields how an address of this protocol can begin. Rucio's classes differ in whether they
     write the port and the path of the web service."""
-    prefix = one.prefix if one.prefix.startswith("/") else f"/{one.prefix}"
-    host = f"{one.user}@{one.hostname}" if one.user else one.hostname
-    for port in (f":{one.port}", ""):
-        for service in (one.web_service_path or "", ""):
-            yield f"{one.scheme}://{host}{port}{service}{prefix}{'' if prefix.endswith('/') else '/'}"
+    prefix = protocol.prefix if protocol.prefix.startswith("/") else f"/{protocol.prefix}"
+    host = f"{protocol.user}@{protocol.hostname}" if protocol.user else protocol.hostname
+    for port in (f":{protocol.port}", ""):
+        for service in (protocol.web_service_path or "", ""):
+            yield f"{protocol.scheme}://{host}{port}{service}{prefix}{'' if prefix.endswith('/') else '/'}"

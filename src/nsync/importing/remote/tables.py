@@ -29,7 +29,7 @@ class Amount(NamedTuple):
 
     def is_within(self, other: Amount) -> bool:
         """Tells whether no number is greater than that of `other`."""
-        return all(mine <= its for mine, its in zip(self, other))
+        return all(mine <= limit for mine, limit in zip(self, other))
 
 
 def total(amounts: Iterable[Amount]) -> Amount:
@@ -43,22 +43,22 @@ class SourceRecord(NamedTuple):
     name: str
     url: str
     choice: str
-    """Holds the options that select and name its data, as JSON."""
+    """The options that select and name its data, as JSON."""
     every_s: Optional[int] = None
-    """Holds the pause between two rounds; None if it is not followed."""
+    """The pause between two rounds; None if it is not followed."""
     process: str = ""
     """Names the process that imports it; empty if that has ended in order."""
     seen_ms: int = 0
     pass_ms: Optional[int] = None
-    """Says when the pass began that is not finished."""
+    """When the pass began that is not finished."""
     as_of_ms: Optional[int] = None
-    """Says when the oldest data were read, as of the last pass."""
+    """When the oldest data were read, as of the last pass."""
     problem: str = ""
-    """Says why the last round has failed."""
+    """Why the last round has failed."""
     is_rechosen: bool = False
     """Tells whether the choice has changed. Then any removal needs consent."""
     removed_ms: int = 0
-    """Says since when `removed` is counted."""
+    """Since when `removed` is counted."""
     holds: Amount = Amount()
     waiting: Amount = Amount()
     """Counts the removals that wait for consent."""
@@ -107,20 +107,20 @@ class SourceDid(NamedTuple):
     """Describes a DID as it was last read. Its row is written before the DID is."""
 
     did: Did
-    """Holds its name here."""
+    """Its name here."""
     source_scope: str
     did_type: str
     state: Optional[str] = None
-    """Holds its open-data state at the source."""
+    """Its open-data state at the source."""
     stamp: str = ""
-    """Holds the digest of all that the listings of the source say about it."""
+    """The digest of all that the listings of the source say about it."""
     children: tuple[Did, ...] = ()
-    """Holds the content of a container, by the names at the source."""
+    """The content of a container, by the names at the source."""
     files: int = 0
     replicas: int = 0
     read_ms: int = 0
     problem: str = ""
-    """Says why the last attempt has failed."""
+    """Why the last attempt has failed."""
 
     @property
     def at_source(self) -> Did:
@@ -174,21 +174,24 @@ def dids_of(connection: Connection, source: str) -> list[SourceDid]:
         SourceDid(Did(scope, name), *values)
         for scope, name, *values in connection.execute(query.where(_DID.source == source))
     )
-    return [one._replace(children=tuple(Did(*its) for its in json.loads(str(one.children)))) for one in found]
+    return [
+        source_did._replace(children=tuple(Did(*child) for child in json.loads(str(source_did.children))))
+        for source_did in found
+    ]
 
 
 def put_dids(connection: Connection, source: str, dids: Collection[SourceDid]) -> None:
     """Stores DIDs of a source, in place of those with their names."""
-    drop_dids(connection, source, [one.did for one in dids])
+    drop_dids(connection, source, [source_did.did for source_did in dids])
     rows = [
         {
-            **{name: getattr(one, name) for name in _VALUES},
+            **{name: getattr(source_did, name) for name in _VALUES},
             "source": source,
-            "scope": one.did.scope,
-            "name": one.did.name,
-            "children": json.dumps([(child.scope, child.name) for child in one.children]),
+            "scope": source_did.did.scope,
+            "name": source_did.did.name,
+            "children": json.dumps([(child.scope, child.name) for child in source_did.children]),
         }
-        for one in dids
+        for source_did in dids
     ]
     if rows:
         connection.execute(insert(schema.source_did), rows)
@@ -198,4 +201,4 @@ def drop_dids(connection: Connection, source: str, dids: Collection[Did]) -> Non
     """Deletes the rows of these DIDs."""
     is_it = (_DID.source == source) & (_DID.scope == bindparam("s")) & (_DID.name == bindparam("n"))
     if dids:
-        connection.execute(delete(schema.source_did).where(is_it), [{"s": one.scope, "n": one.name} for one in dids])
+        connection.execute(delete(schema.source_did).where(is_it), [{"s": did.scope, "n": did.name} for did in dids])

@@ -33,7 +33,7 @@ AT = "at:"
 MADE = "made"
 """Names the value which says that an import has made the DID."""
 RECORD_MAX = (1 << 31) - 1
-"""Holds the greatest record id that Rucio's column holds."""
+"""The greatest record id that Rucio's column holds."""
 
 Values = dict[str, Any]
 

@@ -73,16 +73,16 @@ class Importer:
     def storage(self, rses: Sequence[ImportedRse]) -> None:
         """Makes or changes these RSEs as read-only, non-deterministic and shared. Raises
         ConfigError if a name is somebody else's."""
-        self._run(lambda one: one.storage(rses))
+        self._run(lambda steps: steps.storage(rses))
         if self._tried is not None:
             self._tried.rses.update((rse.name, rse) for rse in rses)
 
     def write(self, items: Sequence[ImportedDid]) -> list[ImportOutcome]:
         """Writes each item whole, or refuses it. Returns their outcomes, in their order."""
         if self._tried is None or not items:
-            return self._run(lambda one: one.write(items)) if items else []
+            return self._run(lambda steps: steps.write(items)) if items else []
         before = self._tried.before(items)
-        found = self._run(lambda one: one.write(before) + one.write(items))[len(before) :]
+        found = self._run(lambda steps: steps.write(before) + steps.write(items))[len(before) :]
         for item, outcome in zip(items, found):
             if outcome.result in (CREATED, CHANGED):
                 self._tried.add(item)
@@ -90,12 +90,12 @@ class Importer:
 
     def remove(self, dids: Sequence[Did]) -> list[ImportOutcome]:
         """Removes items that the source has no more. Returns their outcomes, in their order."""
-        return self._run(lambda one: one.remove(dids)) if dids else []
+        return self._run(lambda steps: steps.remove(dids)) if dids else []
 
     def suspend(self, dids: Sequence[Did]) -> list[ImportOutcome]:
         """Suspends those of these items that are PUBLIC, and changes nothing else. A later `write`
         can make them PUBLIC again."""
-        return self._run(lambda one: one.suspend(dids)) if dids else []
+        return self._run(lambda steps: steps.suspend(dids)) if dids else []
 
     def known(self) -> dict[Did, str]:
         """Returns the items that this source has imported, with their types."""
@@ -114,9 +114,9 @@ class Importer:
         found: list[ImportOutcome] = []
         try:
             with suppress(_DryRunEnded), self.database.importing(stops_the_node) as tx:
-                one = _Import(tx, self.source, _account(tx, self.account), stops_the_node or self.dry_run)
-                one.storage(list(self._tried.rses.values()) if self._tried else [])
-                found = step(one)
+                steps = _Import(tx, self.source, _account(tx, self.account), stops_the_node or self.dry_run)
+                steps.storage(list(self._tried.rses.values()) if self._tried else [])
+                found = step(steps)
                 failpoint("import-written")
                 if self.dry_run:
                     raise _DryRunEnded
@@ -148,7 +148,7 @@ class _Import:
     def __init__(self, tx: RucioTransaction, source: str, account: InternalAccount, may_correct: bool) -> None:
         self._tx, self._source, self._account, self._may_correct = tx, source, account, may_correct
         self._types: dict[int, Optional[str]] = {}
-        """Holds the types of the known items, by their ids."""
+        """The types of the known items, by their ids."""
 
     def storage(self, rses: Sequence[ImportedRse]) -> list[ImportOutcome]:
         write_rses(self._tx, self._source, rses)
@@ -255,7 +255,7 @@ class _Import:
         return others
 
     def _register(self, items: Sequence[tuple[ImportedDid, ItemReport]]) -> None:
-        session, new = self._tx.session, {names_of(item.did): (item, one) for item, one in items if not one.id}
+        session, new = self._tx.session, {names_of(item.did): (item, report) for item, report in items if not report.id}
         for item, report in items:
             if report.id and self._types[report.id] != item.did_type:
                 values = {"type": item.did_type, "source": self._source}

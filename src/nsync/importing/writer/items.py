@@ -23,7 +23,7 @@ class ImportedRse(NamedTuple):
     name: str
     protocols: tuple[StorageProtocol, ...]
     attributes: Attributes = ()
-    """Holds the attributes and columns that are shared (`rse_rows.shared_attributes`)."""
+    """The attributes and columns that are shared (`rse_rows.shared_attributes`)."""
 
 
 class ImportedReplica(NamedTuple):
@@ -31,7 +31,7 @@ class ImportedReplica(NamedTuple):
 
     rse: str
     path: str
-    """Holds its path below the prefix of each protocol."""
+    """Its path below the prefix of each protocol."""
     state: str = fields.AVAILABLE
 
 
@@ -65,10 +65,10 @@ class ImportedDid(NamedTuple):
     did: Did
     did_type: str
     files: Iterable[ImportedFile] = ()
-    """Holds the files of a dataset, or the file itself. It can be read several times, and need not
+    """The files of a dataset, or the file itself. It can be read several times, and need not
     fit into memory."""
     children: Sequence[Did] = ()
-    """Holds the collections in a container. They were imported before."""
+    """The collections in a container. They were imported before."""
     is_open: bool = False
     metadata: Mapping[str, Any] = _NOTHING
     opendata: Optional[OpenDataValues] = None
@@ -83,8 +83,8 @@ class ImportOutcome(NamedTuple):
     files: int = 0
     bytes: int = 0
     changes: tuple[str, ...] = ()
-    """Says what has changed, such as "3 files added"."""
+    """What has changed, such as "3 files added"."""
     notes: tuple[tuple[str, str], ...] = ()
-    """Holds a code and a sentence for why it was refused, or for each thing that was left out."""
+    """A code and a sentence for why it was refused, or for each thing that was left out."""
     losses: tuple[str, ...] = ()
     """Those of the changes that take a file, an address or a DOI from readers."""

@@ -26,11 +26,11 @@ class MergedValues(NamedTuple):
     """Says what the rows of a DID get, and what its items remember."""
 
     changed: Values
-    """Holds the values that differ from the rows; None for one that goes."""
+    """The values that differ from the rows; None for one that goes."""
     stated: dict[int, Values]
-    """Holds what each item has written from now on."""
+    """What each item has written from now on."""
     left: list[tuple[int, str]]
-    """Holds the items and keys whose wishes the rows do not follow."""
+    """The items and keys whose wishes the rows do not follow."""
 
 
 def merged(row: Values, parts: Mapping[int, ImportedPart], wishes: Mapping[int, Values], source: str) -> MergedValues:
@@ -49,7 +49,7 @@ def merged(row: Values, parts: Mapping[int, ImportedPart], wishes: Mapping[int, 
             stated = wanted
         else:
             target = now
-            stated = {item: one if one == now else before[item] for item, one in wanted.items() if item in before}
+            stated = {item: value if value == now else before[item] for item, value in wanted.items() if item in before}
         if target != now:
             found.changed[key] = target
         for item, value in stated.items():

@@ -33,7 +33,7 @@ from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.queries import using_indexes
 
 DIDS_MAX = 10_000
-"""Says how many DIDs are in memory at a time: their wishes and rows take some 30 MiB."""
+"""How many DIDs are in memory at a time: their wishes and rows take some 30 MiB."""
 
 WISHES = staged_table(
     "wishes",
@@ -41,8 +41,8 @@ WISHES = staged_table(
     *(Column(name, Integer) for name in ("place", "turn")),
     Column("wish", LargeBinary),
 )
-"""Holds each wish with the place of its item in the batch. Collections have the first turn."""
-_CHANGED = staged_table("parts", *(Column(one.name, one.type) for one in schema.imported_part.columns))
+"""Each wish with the place of its item in the batch. Collections have the first turn."""
+_CHANGED = staged_table("parts", *(Column(column.name, column.type) for column in schema.imported_part.columns))
 _STATES = {state.value: state.name for state in ReplicaState}
 AT_ROW = ("c.scope", "c.name")
 
@@ -64,13 +64,13 @@ class ImportCase:
 
     did: Did
     wishes: list[tuple[int, Wish]] = field(default_factory=list)
-    """Holds each wish with the place of its item in the batch."""
+    """Each wish with the place of its item in the batch."""
     row: Optional[DidEntry] = None
     values: Values = field(default_factory=dict)
-    """Holds the values of its rows."""
+    """The values of its rows."""
     is_lost: bool = False
     parts: dict[int, ImportedPart] = field(default_factory=dict)
-    """Holds what items have written of it, by their ids. What is older than the row is left out."""
+    """What items have written of it, by their ids. What is older than the row is left out."""
 
 
 class PartStore:
@@ -79,13 +79,13 @@ class PartStore:
     def __init__(self, session: Session, stage: Stage) -> None:
         self._session, self._stage = session, stage
         self._all: Optional[list[ImportCase]] = None
-        """Holds all staged DIDs as they were first read, if they fit into one list."""
+        """All staged DIDs as they were first read, if they fit into one list."""
 
     def stage(self, wishes: Iterable[tuple[int, Did, Wish]]) -> None:
         """Replaces the staged wishes. Each has the place of its item in the batch."""
         rows = (
-            (*names_of(did), place, int(one is None or one.type == fields.FILE), _packed(one, its))
-            for place, did, (one, its) in wishes
+            (*names_of(did), place, int(identity is None or identity.type == fields.FILE), _packed(identity, values))
+            for place, did, (identity, values) in wishes
         )
         self._all = None
         self._stage.put(WISHES, [])
@@ -144,11 +144,11 @@ class PartStore:
         are made."""
         now = utc_now()
         rows = [
-            (*names_of(did), item, one.is_listed, one.is_attached, now, codec.pack(tuple(one.values.items())))
-            for (did, item), one in parts.items()
-            if one is not None
+            (*names_of(did), item, part.is_listed, part.is_attached, now, codec.pack(tuple(part.values.items())))
+            for (did, item), part in parts.items()
+            if part is not None
         ]
-        gone = [(*names_of(did), item) for (did, item), one in parts.items() if one is None]
+        gone = [(*names_of(did), item) for (did, item), part in parts.items() if part is None]
         for some, statement in ((rows, _PUT), (gone, _DELETE)):
             if some:
                 self._stage.put(_CHANGED, some, _CHANGED.columns.keys()[: len(some[0])])

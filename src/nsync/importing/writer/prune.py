@@ -128,11 +128,16 @@ class Pruner:
 
     def _held(self, cases: Sequence[ImportCase]) -> dict[Did, str]:
         """Returns those of the DIDs that stay whole, each with what holds it."""
-        found = {did: its - _OWN_ROWS for did, its in self._writer.removal.holders([one.did for one in cases]).items()}
+        found = {
+            did: holders - _OWN_ROWS
+            for did, holders in self._writer.removal.holders([case.did for case in cases]).items()
+        }
         for case in cases:
-            if fields.OPENDATA in case.values and not any(fields.OPENDATA in one.values for one in case.parts.values()):
+            if fields.OPENDATA in case.values and not any(
+                fields.OPENDATA in part.values for part in case.parts.values()
+            ):
                 found.setdefault(case.did, set()).add("open data")
-        return {did: f"local {' and '.join(sorted(its))}" for did, its in found.items() if its}
+        return {did: f"local {' and '.join(sorted(holders))}" for did, holders in found.items() if holders}
 
     def _delete(self, cases: Sequence[ImportCase]) -> None:
         names = [names_of(case.did) for case in cases]

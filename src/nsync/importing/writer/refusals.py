@@ -34,7 +34,7 @@ class Refusals:
         self._tx, self._reports = tx, reports
         self._collections = {item.did for item in items if item.did_type != fields.FILE}
         self.corrected: dict[Did, Identity] = {}
-        """Holds the files whose rows get another size or checksum."""
+        """The files whose rows get another size or checksum."""
 
     def check(self, cases: Sequence[ImportCase]) -> None:
         """Refuses the items whose wishes for these DIDs cannot be followed."""
@@ -89,7 +89,11 @@ class Refusals:
             return {}
         about = self._tx.catalogue.about([Did(*row) for row in rows])
         reader = SlotReader(self._tx.catalogue.rulings)
-        return {did: first_claim(reader, did, one.claims).value for did, one in about.items() if one.claims}
+        return {
+            did: first_claim(reader, did, statements.claims).value
+            for did, statements in about.items()
+            if statements.claims
+        }
 
     def _is_corrected(self, case: ImportCase) -> bool:
         """Tells whether an import has made this file, and all items that list it now give it the
@@ -97,9 +101,10 @@ class Refusals:
         wanted = {wish.identity for _, wish in case.wishes}
         items = {self._reports[place].id for place, _ in case.wishes}
         listing = {item for item, part in case.parts.items() if part.is_listed and MADE in part.values}
-        is_file = case.row is not None and {case.row.identity.type, *(one and one.type for one in wanted)} == {
-            fields.FILE
-        }
+        is_file = case.row is not None and {
+            case.row.identity.type,
+            *(identity and identity.type for identity in wanted),
+        } == {fields.FILE}
         return is_file and len(wanted) == 1 and bool(listing) and listing <= items
 
     def _correct(self, cases: Sequence[ImportCase]) -> None:
@@ -142,7 +147,7 @@ def _check_own(case: ImportCase, report: ItemReport, wish: Wish) -> None:
     part = case.parts.get(report.id)
     is_file = case.row is not None and case.row.identity.type == fields.FILE
     makers = case.parts.values() if is_file else [part] if part is not None else []
-    if not any(MADE in one.values for one in makers):
+    if not any(MADE in part.values for part in makers):
         raise ItemRefused("taken", f"{case.did} exists here, and this source has not made it; choose another name")
     is_shown = case.values.get(fields.OPENDATA) in _SHOWN or wish.values.get(fields.OPENDATA) in _SHOWN
     if is_shown and part is not None and part.values.get(fields.CLOSED) and not case.values.get(fields.CLOSED):

@@ -27,9 +27,9 @@ class ItemReport:
     def __init__(self, did: Did) -> None:
         self.did = did
         self.id = 0
-        """Holds its number in `nsync_imported`, or 0 if it has none yet."""
+        """Its number in `nsync_imported`, or 0 if it has none yet."""
         self.holds = "file"
-        """Says what is in it, for people."""
+        """What is in it, for people."""
         self.result = UNCHANGED
         self.files = self.bytes = 0
         self._changes: Counter[tuple[str, str, ChangeKind]] = Counter()

@@ -22,7 +22,7 @@ from nsync.rucio_bridge.tables.rows import RSES
 from nsync.rucio_bridge.tables.rse_rows import LocalRse
 
 SOURCE = "nsync_source"
-"""Holds the attribute of an RSE that names the source which has made it."""
+"""The attribute of an RSE that names the source which has made it."""
 
 
 def write_rses(tx: RucioTransaction, source: str, rses: Sequence[ImportedRse]) -> None:

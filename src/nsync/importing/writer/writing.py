@@ -58,11 +58,11 @@ class ImportWriter:
         self.removal, self.keeper = Removal(tx, stage), Keeper(tx, stage)
         self.daemons = DaemonMessages(tx.session, account)
         self.reports: dict[int, ItemReport] = {}
-        """Holds the items that are written, by their ids."""
+        """The items that are written, by their ids."""
         self._inserts = Inserts(tx.session, stage, is_new=True, is_imported=True)
         self._collections = CollectionWriter(tx.session, stage)
         self._closing: dict[Did, bool] = {}
-        """Holds the collections that are closed or reopened at the end."""
+        """The collections that are closed or reopened at the end."""
         self._refilled: set[Did] = set()
         self._published: set[Did] = set()
 
@@ -70,7 +70,7 @@ class ImportWriter:
         """Follows the wishes for some DIDs. `places` has the items of the batch."""
         wishes = [self._wishes(case, places) for case in cases]
         self._leave_out_taken(cases, wishes)
-        results = [self.merge(case, its) for case, its in zip(cases, wishes)]
+        results = [self.merge(case, by_item) for case, by_item in zip(cases, wishes)]
         self.write_values(cases, results)
         links = [
             Attachment(places[place].did, case.did)
@@ -197,7 +197,7 @@ class ImportWriter:
         rses = self.tx.rows.rses({rse_id for _, rse_id in replicas})
         wanted = {Replica(did, rses[rse_id].fact): entry for (did, rse_id), entry in replicas.items()}
         self._inserts.replicas(
-            wanted, {(one.fact.instance, one.fact.rse): one for one in rses.values() if not one.deleted}
+            wanted, {(rse.fact.instance, rse.fact.rse): rse for rse in rses.values() if not rse.deleted}
         )
 
     def _add_dids(self, new: Mapping[Did, DidEntry]) -> None:

@@ -79,7 +79,7 @@ def withheld_values(subject: Subject) -> Iterator[Fault]:
 def _withheld(subject: Subject, codes: Collection[str]) -> Iterator[Fault]:
     count = withheld.count(subject.connection, codes)
     named = list(islice(withheld.listing(subject.connection, codes, NAMED_MAX), NAMED_MAX)) if count else []
-    yield from (Fault(f"{one}. To do: {one.fix}") for one in named)
+    yield from (Fault(f"{withheld_value}. To do: {withheld_value.fix}") for withheld_value in named)
     if (more := count - len(named)) > 0:
         at_least = "at least " if count == withheld.COUNT_MAX else ""
         yield Fault(f"{at_least}{more} more are withheld", things=more, is_rest=True)

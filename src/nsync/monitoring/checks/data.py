@@ -19,11 +19,11 @@ from nsync.store.logs.damage import list_damage
 
 def branched_logs(subject: Subject) -> Iterator[Fault]:
     """Finds the logs that their instance has continued in several ways (R4.5)."""
-    for one in subject.report.branched:
-        if one.instance == subject.settings.me.name:
-            yield Fault(f"{one}. With --stolen, add --keep SEQ:HASH for each branch that is yours", "nsync key rotate")
+    for log in subject.report.branched:
+        if log.instance == subject.settings.me.name:
+            yield Fault(f"{log}. With --stolen, add --keep SEQ:HASH for each branch that is yours", "nsync key rotate")
         else:
-            yield Fault(str(one), who=one.instance)
+            yield Fault(str(log), who=log.instance)
 
 
 def refused_logs(subject: Subject) -> Iterator[Fault]:
@@ -45,8 +45,8 @@ def retried_changesets(subject: Subject) -> Iterator[Fault]:
 def damaged_segments(subject: Subject) -> Iterator[Fault]:
     """Finds the segments that are known to differ from what their author signed."""
     charter = subject.settings.charter if subject.has(Needs.SETTINGS) else documents.in_effect(subject.connection)
-    for one in () if charter is None else list_damage(subject.connection, charter):
-        yield Fault(str(one))
+    for damage in () if charter is None else list_damage(subject.connection, charter):
+        yield Fault(str(damage))
 
 
 def corrected_logs(subject: Subject) -> Iterator[Fault]:
@@ -65,8 +65,8 @@ def conflicts(subject: Subject) -> Iterator[Fault]:
 
 def unprotected_replicas(subject: Subject) -> Iterator[Fault]:
     """Finds the replicas that a restored Rucio got back, and that no rule protects."""
-    for one in subject.report.returned:
-        yield Fault(str(one), f"rucio rule add {one.did} --copies 1 --rses {one.rse}")
+    for returned_files in subject.report.returned:
+        yield Fault(str(returned_files), f"rucio rule add {returned_files.did} --copies 1 --rses {returned_files.rse}")
 
 
 # ---- what others get from here
@@ -95,10 +95,10 @@ def unreadable_files(subject: Subject) -> Iterator[Fault]:
     except ConfigError as error:
         yield Fault(f"they were not checked: {error}", "nsync doctor")
         return
-    for one in found.not_shared:
+    for unshared in found.not_shared:
         yield Fault(
-            f"others cannot read {one.files} of the public files, which are only at {one.rse}:"
+            f"others cannot read {unshared.files} of the public files, which are only at {unshared.rse}:"
             f" '{settings.rse_expression}' does not select it",
-            shared_rses.how_to_share(one.rse, settings.rse_expression),
-            one.files,
+            shared_rses.how_to_share(unshared.rse, settings.rse_expression),
+            unshared.files,
         )

@@ -95,7 +95,7 @@ def closed_key(subject: Subject) -> Iterator[Fault]:
 def old_keys(subject: Subject) -> Iterator[Fault]:
     """Finds that a rotation of the key has not ended."""
     me = subject.settings.me
-    if old := [one.key.hex()[:12] for one in me.keys if one.ends is None and one.key != me.key]:
+    if old := [key.key.hex()[:12] for key in me.keys if key.ends is None and key.key != me.key]:
         yield Fault(f"the old key {', '.join(old)} of {me.name} is not revoked yet")
 
 

@@ -183,16 +183,18 @@ def no_readers(subject: Subject) -> Iterator[Fault]:
         yield Fault(f"cannot read at {me.rucio}, as this host sees it: {answer.problem}. {needs}")
     elif answer.instance not in (None, me.name):
         yield Fault(f"reach {answer.instance!r} at {me.rucio}; publish your own server: {publish}")
-    elif passed := _passed_by(me.rucio, [one.rucio for one in subject.settings.charter.instances if one.rucio]):
+    elif passed := _passed_by(
+        me.rucio, [instance.rucio for instance in subject.settings.charter.instances if instance.rucio]
+    ):
         yield Fault(f"do not come here when another member is down, as {passed}; {publish} changes it")
 
 
 def _passed_by(own: str, published: Sequence[str]) -> Optional[str]:
     """Says why readers of other members do not use the address `own`; None if they do."""
     if tls.is_loopback(urlsplit(own).hostname):
-        is_alone = all(tls.is_loopback(urlsplit(one).hostname) for one in published)  # as in a testbed
+        is_alone = all(tls.is_loopback(urlsplit(url).hostname) for url in published)  # as in a testbed
         return None if is_alone else f"{own} is an address of this host only"
-    if not own.startswith("https://") and any(one.startswith("https://") for one in published):
+    if not own.startswith("https://") and any(url.startswith("https://") for url in published):
         return f"{own} is without TLS"
     return None
 
@@ -207,7 +209,7 @@ def open_redirect(_: Subject) -> Iterator[Fault]:
 
 
 def _api(option: str) -> list[str]:
-    return [str(one).strip() for one in config_get_list("api", option, raise_exception=False, default=[])]
+    return [str(endpoint).strip() for endpoint in config_get_list("api", option, raise_exception=False, default=[])]
 
 
 def _public_answer(subject: Subject) -> Optional[anonymous_read.PublicAnswer]:

@@ -37,7 +37,7 @@ class Finding(NamedTuple):
 
     check: str
     problem: Optional[str]
-    """Holds the cause, where it is, and the command that fixes it; None if all is well."""
+    """The cause, where it is, and the command that fixes it; None if all is well."""
     is_note: bool = False
 
 
@@ -53,15 +53,17 @@ def readiness(subject: Subject) -> Reasons:
 def checked_report(subject: Subject) -> StatusReport:
     """Returns the report of `nsync status`, with its problems and notes."""
     found = _worded(run_checks(subject, Cost.QUICK))
-    problems = tuple(one for check, its in found.items() if not check.is_note for one in its)
-    notes = tuple(one for check, its in found.items() if check.is_note for one in its)
+    problems = tuple(problem for check, results in found.items() if not check.is_note for problem in results)
+    notes = tuple(problem for check, results in found.items() if check.is_note for problem in results)
     summary = subject.summary._replace(problems=problems, notes=notes, uncounted=checks.uncounted(subject))
     return subject.report._replace(summary=summary)
 
 
 def set_gauges(subject: Subject) -> None:
     """Sets the metrics of checks, comparisons and copies. A check that cannot run has no value."""
-    counts = {check: sum(one.things for one in found) for check, found in run_checks(subject, Cost.QUICK).items()}
+    counts = {
+        check: sum(problem.things for problem in found) for check, found in run_checks(subject, Cost.QUICK).items()
+    }
     metrics.FOUND.problems = {check.code: count for check, count in counts.items() if not check.is_note}
     metrics.FOUND.notes = {check.code: count for check, count in counts.items() if check.is_note}
     tally = subject.summary.tally
@@ -74,10 +76,10 @@ def set_gauges(subject: Subject) -> None:
     }
     sums = copies.by_home(subject.connection)
     metrics.FOUND.datasets = {
-        (one.home, "unsettled" if one.copies is None else str(one.copies)): one.datasets for one in sums
+        (total.home, "unsettled" if total.copies is None else str(total.copies)): total.datasets for total in sums
     }
-    metrics.FOUND.rarest = {(str(one.did),): one.copies for one in checks.rarest(subject)}
-    ages = {(one.name,): one.age_s(subject.now_ms) for one in subject.cached(sources)}
+    metrics.FOUND.rarest = {(str(dataset.did),): dataset.copies for dataset in checks.rarest(subject)}
+    ages = {(source.name,): source.age_s(subject.now_ms) for source in subject.cached(sources)}
     metrics.FOUND.source_ages = {name: age_s for name, age_s in ages.items() if age_s is not None}
 
 
@@ -95,22 +97,28 @@ def diagnose(engine: Engine, now_ms: int, read_segments: Optional[damage.OnProgr
     named: dict[str, dict[HealthCheck, list[Problem]]] = {}
     for check, problems in found.items():
         named.setdefault(check.doctor or check.code, {})[check] = problems
-    return [finding for name, its in named.items() for finding in _findings(name, its)]
+    return [finding for name, results in named.items() for finding in _findings(name, results)]
 
 
 def _worded(found: dict[HealthCheck, list[Problem]]) -> dict[HealthCheck, list[Problem]]:
     """Returns the problems with the commands of the installed Rucio."""
     return {
-        check: [one._replace(text=release.worded(one.text), command=release.worded(one.command)) for one in its]
-        for check, its in found.items()
+        check: [
+            problem._replace(text=release.worded(problem.text), command=release.worded(problem.command))
+            for problem in problems
+        ]
+        for check, problems in found.items()
     }
 
 
 def _findings(name: str, found: dict[HealthCheck, list[Problem]]) -> list[Finding]:
-    problems = [one for its in found.values() for one in its]
+    problems = [problem for of_check in found.values() for problem in of_check]
     is_note = all(check.is_note for check in found)
-    joined = "; ".join(_with_fix(one) for one in problems if one.code not in _LISTED)
-    texts = [*filter(None, [joined]), *(f"{_LISTED[one.code]}: {one.text}" for one in problems if one.code in _LISTED)]
+    joined = "; ".join(_with_fix(problem) for problem in problems if problem.code not in _LISTED)
+    texts = [
+        *filter(None, [joined]),
+        *(f"{_LISTED[problem.code]}: {problem.text}" for problem in problems if problem.code in _LISTED),
+    ]
     return [Finding(name, text, is_note) for text in texts] or [Finding(name, None, is_note)]
 
 

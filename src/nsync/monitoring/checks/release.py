@@ -17,7 +17,7 @@ _SHARED_PLUGINS = (
     "rucio.core.did_meta_plugins.json_meta.JSONDidMeta",
     "nsync.rucio_bridge.plugin.NsyncDidMeta",
 )
-"""Holds the metadata plugins that keep their values in Rucio's own tables, or keep none."""
+"""The metadata plugins that keep their values in Rucio's own tables, or keep none."""
 
 
 def mixed_releases(_: Subject) -> Iterator[Fault]:
@@ -65,7 +65,7 @@ def unshared_metadata(_: Subject) -> Iterator[Fault]:
     if not config_has_section("metadata"):  # as Rucio asks
         return
     listed = config_get("metadata", "plugins", raise_exception=False, default="")
-    if others := [one for one in map(str.strip, listed.split(",")) if one and one not in _SHARED_PLUGINS]:
+    if others := [plugin for plugin in map(str.strip, listed.split(",")) if plugin and plugin not in _SHARED_PLUGINS]:
         yield Fault(
             f"the values of {', '.join(others)} are not shared; nsync shares the columns of a DID and the keys of"
             " Rucio's JSON plugin"

@@ -34,15 +34,15 @@ _Protocols = Mapping[str, Sequence[Row[Any]]]
 
 def unshared_rses(subject: Subject) -> Iterator[Fault]:
     """Finds the selected RSEs that cannot be shared. The node has recorded them."""
-    for one in sorted(offers.stored(subject.connection).values()):
-        if one.reason is not None:
-            yield Fault(f"RSE {one.name} is not shared: {one.reason}")
+    for offer in sorted(offers.stored(subject.connection).values()):
+        if offer.reason is not None:
+            yield Fault(f"RSE {offer.name} is not shared: {offer.reason}")
 
 
 def mistyped_attributes(subject: Subject) -> Iterator[Fault]:
     """Finds RSEs that were meant to be shared, but whose attribute misses the expression."""
-    for one in shared_rses.mistyped(Session(bind=subject.connection), subject.settings.rse_expression):
-        yield Fault(str(one), one.fix)
+    for attribute in shared_rses.mistyped(Session(bind=subject.connection), subject.settings.rse_expression):
+        yield Fault(str(attribute), attribute.fix)
 
 
 def sourceless_rses(subject: Subject) -> Iterator[Fault]:
@@ -71,12 +71,12 @@ def _why_no_source(
         return f"no protocol allows third-party copies; {rse.fact.instance} must allow them, or update nsync 0.2.0"
     if not near or not rse.attributes.get(RseAttr.FTS):
         return "the attribute fts or a distance to a local RSE is missing; set '[nsync] fts' in rucio.cfg"
-    with_fts = [one for one in near if one.attributes.get(RseAttr.FTS)]
+    with_fts = [rse for rse in near if rse.attributes.get(RseAttr.FTS)]
     if not with_fts:
         return (
             "no local RSE at a distance has the attribute fts; run 'rucio rse attribute set RSE --key fts --value URL'"
         )
-    taken = {row.scheme for one in with_fts for row in targets[one.id] if row.third_party_copy_write is not None}
+    taken = {row.scheme for rse in with_fts for row in targets[rse.id] if row.third_party_copy_write is not None}
     alike = release.similar_schemes()
     if offered.isdisjoint(taken.union(*(alike.get(scheme, ()) for scheme in taken))):
         return f"no local RSE takes third-party copies by {' or '.join(sorted(offered))}; add such a protocol to one"
@@ -115,7 +115,7 @@ def closed_rses(subject: Subject) -> Iterator[Fault]:
         if storage.is_readable_disk(entry.attributes) and (path := paths.get(rse.id)):
             asked[rse.name] = (entry.protocols, path)
     with ThreadPoolExecutor(READS_MAX) as readers:
-        problems = list(readers.map(lambda one: anonymous_read.read_problem(*one), asked.values()))
+        problems = list(readers.map(lambda arguments: anonymous_read.read_problem(*arguments), asked.values()))
     for name, problem in zip(asked, problems):
         if problem is not None:
             yield Fault(f"users of other instances may be unable to read at {name}: {problem}")

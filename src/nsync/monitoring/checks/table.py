@@ -40,11 +40,11 @@ class HealthCheck(NamedTuple):
     cost: Cost
     find: Callable[[Subject], Iterable[Fault]]
     one: str
-    """Says what is wrong, in a few words. They name nothing, so anybody may read them."""
+    """What is wrong, in a few words. They name nothing, so anybody may read them."""
     several: str = ""
-    """Holds the same for several things, with {} for their number."""
+    """The same for several things, with {} for their number."""
     fix: str = ""
-    """Holds the command that fixes it, or shows how; empty if the text of each fault says what to
+    """The command that fixes it, or shows how; empty if the text of each fault says what to
     do."""
     needs: Needs = Needs.SETTINGS
     is_note: bool = False
@@ -57,8 +57,8 @@ class HealthCheck(NamedTuple):
     def run(self, subject: Subject) -> list[Problem]:
         """Returns what this check finds."""
         return [
-            Problem(self.code, one.text, one.fix or self.fix, one.things, one.who, one.is_rest)
-            for one in self.find(subject)
+            Problem(self.code, fault.text, fault.fix or self.fix, fault.things, fault.who, fault.is_rest)
+            for fault in self.find(subject)
         ]
 
     def words(self, count: int) -> str:

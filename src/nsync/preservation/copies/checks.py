@@ -22,11 +22,14 @@ def too_few(subject: Subject) -> Iterator[Fault]:
     settings = subject.settings
     if not (named := rarest(subject)):
         return
-    for one in named:
-        text = f"{one.did} has {copies_of(one.copies)}{_where(one)}, and should have {settings.copies_min}"
-        yield Fault(f"{text}. To do: {_advice(one, settings)}", f"nsync copies {quote(str(one.did))}")
+    for dataset in named:
+        text = f"{dataset.did} has {copies_of(dataset.copies)}{_where(dataset)}, and should have {settings.copies_min}"
+        yield Fault(f"{text}. To do: {_advice(dataset, settings)}", f"nsync copies {quote(str(dataset.did))}")
     sums = copies.tally(subject.connection, settings.me.organisation).by_copies
-    if (more := sum(its.datasets for count, its in sums.items() if count < settings.copies_min) - len(named)) > 0:
+    if (
+        more := sum(copy_count.datasets for count, copy_count in sums.items() if count < settings.copies_min)
+        - len(named)
+    ) > 0:
         command = f"nsync copies --own --fewer-than {settings.copies_min}"
         yield Fault(f"{more} more with fewer than {copies_of(settings.copies_min)}", command, more, is_rest=True)
 
@@ -39,40 +42,40 @@ def rarest(subject: Subject) -> list[PublicDataset]:
     return list(islice(copies.each(subject.connection, home=home, fewer_than=wanted, rare_first=True), NAMED_MAX))
 
 
-def _where(one: PublicDataset) -> str:
-    whole = ", ".join(its.organisation for its in one.holdings if its.is_whole)
-    return f"{f', at {whole}' if whole else ''}{', by its last count' if one.is_due else ''}"
+def _where(dataset: PublicDataset) -> str:
+    whole = ", ".join(holding.organisation for holding in dataset.holdings if holding.is_whole)
+    return f"{f', at {whole}' if whole else ''}{', by its last count' if dataset.is_due else ''}"
 
 
-def _advice(one: PublicDataset, settings: PublicSettings) -> str:
+def _advice(dataset: PublicDataset, settings: PublicSettings) -> str:
     """Returns the step that gives one more copy soonest."""
     me, partial = (
         settings.me.organisation,
-        [holders.holder_of(its, one.files) for its in one.holdings if not its.is_whole],
+        [holders.holder_of(holding, dataset.files) for holding in dataset.holdings if not holding.is_whole],
     )
-    members = sum(not its.has_left for its in settings.charter.organisations)
-    if settings.copies_min > members == one.copies:
+    members = sum(not organisation.has_left for organisation in settings.charter.organisations)
+    if settings.copies_min > members == dataset.copies:
         return f"all members hold it, so invite another one, or set [nsync] copies_min = {members}"
-    for its in partial:
-        if its.ungranted and its.organisation != me:
+    for holder in partial:
+        if holder.ungranted and holder.organisation != me:
             at = next(
                 rse.instance
-                for held in one.holdings
+                for held in dataset.holdings
                 for rse in held.rses
                 if rse.ungranted and rse.instance != settings.me.name
             )
-            give = f"nsync grant add {at} {quote(one.did.scope)} replica"
-            return f"{its.organisation} has replicas that do not count without a grant; if you trust it, run: {give}"
-        lacks = f"{its.organisation} lacks {one.files - its.files} of {counted(one.files, 'file')}"
-        if its.bad_files:
-            there = "" if its.organisation == me else " there"
+            give = f"nsync grant add {at} {quote(dataset.did.scope)} replica"
+            return f"{holder.organisation} has replicas that do not count without a grant; if you trust it, run: {give}"
+        lacks = f"{holder.organisation} lacks {dataset.files - holder.files} of {counted(dataset.files, 'file')}"
+        if holder.bad_files:
+            there = "" if holder.organisation == me else " there"
             return f"{lacks}, since its check found bad ones; 'nsync verify'{there} says whether Rucio can replace them"
-        if its.organisation == me:
+        if holder.organisation == me:
             return f"{lacks} at shared RSEs that can be read; bring them there with a rule, or end a downtime"
         return f"{lacks}; if it mirrors them, 'nsync mirror list' there shows the progress"
-    if not one.copies:
+    if not dataset.copies:
         return "no file is at a shared RSE that can be read; share its RSE, or end a downtime"
-    ask = f"ask another member to run: nsync mirror add {quote(str(one.did))} --rse RSE"
+    ask = f"ask another member to run: nsync mirror add {quote(str(dataset.did))} --rse RSE"
     if not settings.mirrors:
         state = "is not set" if settings.mirrors is None else "is none"
         return f"[nsync] mirrors {state}; set it to all or to names, so that copies of others count, and {ask}"

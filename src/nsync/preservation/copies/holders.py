@@ -19,11 +19,11 @@ class CopyHolder(NamedTuple):
     files: int
     medium: str
     checked_ms: Optional[int]
-    """Says since when each of its files has been checked; None if some never were."""
+    """Since when each of its files has been checked; None if some never were."""
     bad_files: int
-    """Says how many of its replicas were found bad, and are not replaced yet."""
+    """How many of its replicas were found bad, and are not replaced yet."""
     ungranted: int
-    """Says how many of its replicas have no grant."""
+    """How many of its replicas have no grant."""
 
     def as_json(self) -> dict[str, Any]:
         """Returns what anybody may know of it."""
@@ -45,12 +45,12 @@ class HeldTogether(NamedTuple):
     files: int
     bytes: int
     holders: list[CopyHolder]
-    """Holds those with the most files first."""
+    """Those with the most files first."""
 
     @property
     def copies(self) -> int:
         """Says how many organisations hold all of each dataset."""
-        return sum(one.is_whole for one in self.holders)
+        return sum(holder.is_whole for holder in self.holders)
 
 
 def together(datasets: Iterable[PublicDataset]) -> HeldTogether:
@@ -62,18 +62,27 @@ def together(datasets: Iterable[PublicDataset]) -> HeldTogether:
         size += dataset.bytes
         if dataset.files:
             count += 1
-        for one in (holder_of(its, dataset.files) for its in dataset.holdings):
-            found[one.organisation] = _added(found[one.organisation], one) if one.organisation in found else one
-    holders = (one._replace(is_whole=one.datasets == count) for one in found.values())
-    return HeldTogether(count, files, size, sorted(holders, key=lambda one: (-one.files, one.organisation)))
+        for holder in (holder_of(holding, dataset.files) for holding in dataset.holdings):
+            found[holder.organisation] = (
+                _added(found[holder.organisation], holder) if holder.organisation in found else holder
+            )
+    holders = (holder._replace(is_whole=holder.datasets == count) for holder in found.values())
+    return HeldTogether(count, files, size, sorted(holders, key=lambda holder: (-holder.files, holder.organisation)))
 
 
-def holder_of(one: Holding, files: int) -> CopyHolder:
+def holder_of(holding: Holding, files: int) -> CopyHolder:
     """Returns what an organisation has of one dataset with so many files."""
-    bad, ungranted = sum(bad_files(at, files) for at in one.rses), sum(rse.ungranted for rse in one.rses)
-    checked_ms = one.checked_ms if one.files else None
+    bad, ungranted = sum(bad_files(at, files) for at in holding.rses), sum(rse.ungranted for rse in holding.rses)
+    checked_ms = holding.checked_ms if holding.files else None
     return CopyHolder(
-        one.organisation, one.is_whole, int(one.is_whole), one.files, one.medium, checked_ms, bad, ungranted
+        holding.organisation,
+        holding.is_whole,
+        int(holding.is_whole),
+        holding.files,
+        holding.medium,
+        checked_ms,
+        bad,
+        ungranted,
     )
 
 
@@ -92,8 +101,8 @@ def iso_time(ms: Optional[int]) -> Optional[str]:
 
 
 def _added(one: CopyHolder, other: CopyHolder) -> CopyHolder:
-    with_files = [its for its in (one, other) if its.files] or [one]
-    media, times = {its.medium for its in with_files}, [its.checked_ms for its in with_files]
+    with_files = [holder for holder in (one, other) if holder.files] or [one]
+    media, times = {holder.medium for holder in with_files}, [holder.checked_ms for holder in with_files]
     return one._replace(
         medium=media.pop() if len(media) == 1 else MIXED,
         checked_ms=None if None in times else min(ms or 0 for ms in times),

@@ -27,11 +27,11 @@ from nsync.store.sql.queries import chunks
 from nsync.store.sql.transactions import retried
 
 DATASETS_MAX = 500
-"""Says how many datasets are read in one snapshot."""
+"""How many datasets are read in one snapshot."""
 PART_DATASETS = 50
-"""Says how many datasets one statement reads."""
+"""How many datasets one statement reads."""
 READ_S_MAX = 2.0
-"""Says after how long no further part is begun in one snapshot."""
+"""After how long no further part is begun in one snapshot."""
 
 
 class Recount(NamedTuple):
@@ -39,11 +39,11 @@ class Recount(NamedTuple):
 
     datasets: dict[DueRow, PublicDataset]
     containers: dict[DueRow, set[Did]]
-    """Holds the datasets of each PUBLIC container."""
+    """The datasets of each PUBLIC container."""
     gone: list[DueRow]
-    """Holds what is not public any more."""
+    """What is not public any more."""
     basis: Optional[bytes] = None
-    """Holds the digest of the RSEs, grants and members, if it has changed."""
+    """The digest of the RSEs, grants and members, if it has changed."""
 
 
 async def count_some(database: RucioDatabase, threads: JobThreads) -> Optional[Recount]:

@@ -58,7 +58,7 @@ class CopySpread(NamedTuple):
 
     sums: list[CopySum]
     doubt: Optional[Doubt]
-    """Says why all these numbers may be old."""
+    """Why all these numbers may be old."""
     remarks: list[str]
 
 
@@ -71,7 +71,7 @@ class CopyList:
         self.doubts = Doubts(tx, settings, now_ms)
         scope = wanted.scope and selection.common_scope(tx, wanted.scope)
         self._wanted = wanted._replace(scope=scope, home=tx.me.organisation if wanted.own else wanted.home)
-        wrong = [names.no_member(tx.charter, one) for one in (wanted.home, wanted.holder) if one is not None]
+        wrong = [names.no_member(tx.charter, name) for name in (wanted.home, wanted.holder) if name is not None]
         wrong += [] if scope is None else [names.no_scope(tx.connection, tx.charter, scope)]
         for text in filter(None, wrong):
             raise ConfigError(text)
@@ -85,11 +85,11 @@ class CopyList:
             if self._named
             else copies.each(self._tx.connection, home=wanted.home, scope=wanted.scope)
         )
-        return filter(self._is_wanted, (ListedCopies(one, self.doubts.of(one)) for one in found))
+        return filter(self._is_wanted, (ListedCopies(dataset, self.doubts.of(dataset)) for dataset in found))
 
     def containers(self) -> Iterator[ContainerCopies]:
         """Yields the containers that were named, each with all its datasets."""
-        return (self._container(one) for one in self._named if one.did_type == fields.CONTAINER)
+        return (self._container(named) for named in self._named if named.did_type == fields.CONTAINER)
 
     def may_lack(self) -> Optional[str]:
         """Says why public datasets may be missing from the list; None if none can be."""
@@ -98,22 +98,26 @@ class CopyList:
     def _container(self, named: selection.NamedData) -> ContainerCopies:
         doubts = [self.doubts.of_container(named.did)]
 
-        def noting(one: PublicDataset) -> PublicDataset:
-            if doubts[0] is None and (doubt := self.doubts.of(one)) is not None:
-                doubts[0] = doubt._replace(text=f"for {one.did} in it: {doubt.text}")
-            return one
+        def noting(dataset: PublicDataset) -> PublicDataset:
+            if doubts[0] is None and (doubt := self.doubts.of(dataset)) is not None:
+                doubts[0] = doubt._replace(text=f"for {dataset.did} in it: {doubt.text}")
+            return dataset
 
         held = holders.together(map(noting, selection.datasets(self._tx, [named])))
         return ContainerCopies(named.did, held, doubts[0])
 
     def _is_wanted(self, listed: ListedCopies) -> bool:
-        wanted, (one, doubt) = self._wanted, listed
+        wanted, (dataset, doubt) = self._wanted, listed
         may_have_fewer = doubt is not None and doubt != self.doubts.of_all
         return (
-            wanted.home in (None, one.home)
-            and wanted.scope in (None, one.did.scope)
-            and (wanted.holder is None or any(its.organisation == wanted.holder for its in one.holdings))
-            and (wanted.fewer_than is None or may_have_fewer or (one.files > 0 and one.copies < wanted.fewer_than))
+            wanted.home in (None, dataset.home)
+            and wanted.scope in (None, dataset.did.scope)
+            and (wanted.holder is None or any(holding.organisation == wanted.holder for holding in dataset.holdings))
+            and (
+                wanted.fewer_than is None
+                or may_have_fewer
+                or (dataset.files > 0 and dataset.copies < wanted.fewer_than)
+            )
         )
 
 

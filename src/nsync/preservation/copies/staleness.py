@@ -58,7 +58,7 @@ class Doubts:
         if is_behind or len(copies.of(tx.connection, public)) < len(public):
             return "the node has yet to look for new public datasets"
         homes = {did: tx.charter.home(did.scope) for did in copies.unlisted(tx.connection)}
-        absent = [str(did) for did, its in homes.items() if home in (None, its and its.name)]
+        absent = [str(did) for did, organisation in homes.items() if home in (None, organisation and organisation.name)]
         return f"this Rucio lacks {some_of(absent)}; 'nsync did list' says why" if absent else None
 
     @cached_property

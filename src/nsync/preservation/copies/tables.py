@@ -26,7 +26,7 @@ from nsync.store.sql.queries import chunks
 DISK, TAPE, MIXED = "disk", "tape", "mixed"
 
 PAGE_ROWS = 1000
-"""Says how many datasets are in memory at once."""
+"""How many datasets are in memory at once."""
 
 _ROW, _IN = schema.dataset.c, schema.dataset_in.c
 _HAS_FILES = _ROW.type != fields.CONTAINER
@@ -37,13 +37,13 @@ class RseHolding(NamedTuple):
 
     instance: str
     rse: str
-    """Holds its name at its own instance."""
+    """Its name at its own instance."""
     is_tape: bool
     files: int
-    """Says how many files count there."""
+    """How many files count there."""
     bytes: int
     ungranted: int = 0
-    """Says how many files are there without a grant of `replica`. They count only at the instance
+    """How many files are there without a grant of `replica`. They count only at the instance
     itself, since it cannot tell others when they go."""
     check: Optional[SignedCheck] = None
 
@@ -58,7 +58,7 @@ class Holding(NamedTuple):
     medium: str
     """DISK if all its files are on disk, or else TAPE if all are on tape, or else MIXED."""
     checked_ms: Optional[int]
-    """Says since when each of its files has been checked; None if some never were."""
+    """Since when each of its files has been checked; None if some never were."""
     rses: tuple[RseHolding, ...]
 
 
@@ -83,7 +83,7 @@ class PublicDataset(NamedTuple):
     files: int = 0
     bytes: int = 0
     copies: int = 0
-    """Says how many organisations hold all of it."""
+    """How many organisations hold all of it."""
     holdings: tuple[Holding, ...] = ()
     reports: tuple[DamageReport, ...] = ()
     counted_ms: int = 0
@@ -102,9 +102,9 @@ class CopyTally(NamedTuple):
     """Sums up all public datasets."""
 
     due: int
-    """Says how many datasets and containers have changed since they were counted."""
+    """How many datasets and containers have changed since they were counted."""
     by_copies: dict[int, CopyCount]
-    """Holds the last counts of the datasets that have files."""
+    """The last counts of the datasets that have files."""
 
 
 # ---- reading

@@ -17,13 +17,13 @@ from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables.rows import REPLICAS, RSES
 
 WAIT_S = 60
-"""Says how long work may wait for a daemon before its heartbeat is looked for."""
+"""How long work may wait for a daemon before its heartbeat is looked for."""
 ALIVE_S = 1200
-"""Says how long a heartbeat counts. A submitter without work sleeps for half of that."""
+"""How long a heartbeat counts. A submitter without work sleeps for half of that."""
 SLOW_S = 86_400
-"""Says after how long a transfer that has not changed is reported, although its daemon runs."""
+"""After how long a transfer that has not changed is reported, although its daemon runs."""
 MESSAGE_CHARS_MAX = 400
-"""Says how much of the message of a failed transfer is shown."""
+"""How much of the message of a failed transfer is shown."""
 
 _NEXT = {
     RequestState.PREPARING: ("conveyor-preparer",),

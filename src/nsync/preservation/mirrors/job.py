@@ -27,15 +27,15 @@ from nsync.store.sql.transactions import retried
 LOG = logging.getLogger(__name__)
 
 LOOK_S = 5.0
-"""Says how often the node looks whether a command has added or changed a mirror."""
+"""How often the node looks whether a command has added or changed a mirror."""
 QUIET_S = 1.0
-"""Says how long it waits at least between two rounds. More changes often follow."""
+"""How long it waits at least between two rounds. More changes often follow."""
 RETRY_S = 60.0
-"""Says how often it asks again for refused rules. Nothing tells it of a new quota."""
+"""How often it asks again for refused rules. Nothing tells it of a new quota."""
 PLAN_S = 900.0
-"""Says how often it plans without a changeset. Only so it finds the room of a deleted rule."""
+"""How often it plans without a changeset. Only so it finds the room of a deleted rule."""
 REST_FACTOR = 9
-"""Says how many times as long as a round has read it rests: planning takes a tenth of the time at
+"""How many times as long as a round has read it rests: planning takes a tenth of the time at
 most."""
 
 T = TypeVar("T")

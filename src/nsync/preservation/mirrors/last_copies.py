@@ -31,9 +31,9 @@ class MirrorLoss(NamedTuple):
 
     files: int = 0
     last: int = 0
-    """Says how many of them no other instance offers."""
+    """How many of them no other instance offers."""
     second: int = 0
-    """Says how many of them only one other organisation offers."""
+    """How many of them only one other organisation offers."""
     example: Optional[Did] = None
     """Names a last copy, or else a second one."""
 

@@ -41,9 +41,9 @@ from nsync.wording import choices, counted, size
 LISTING_S_MAX = 10.0
 """Limits how long the command waits for the node to find the datasets of new containers."""
 SILENT_RULES_MAX = 50
-"""Says how many rules are made without a word. They take a few seconds."""
+"""How many rules are made without a word. They take a few seconds."""
 STEM_CHARS_MAX = 48
-"""Says how much of a DID a name takes that is made from it."""
+"""How much of a DID a name takes that is made from it."""
 
 NO_NODE = MirrorProblem(
     "node-down", "the node does not run, so later data get no rules", "start it with 'nsync serve'", is_note=True
@@ -130,7 +130,7 @@ class AddedMirror(NamedTuple):
     report: MirrorReport
     is_new: bool
     added: int
-    """Says how many datasets it has taken."""
+    """How many datasets it has taken."""
 
 
 def add(host: MirrorHost, request: MirrorRequest, dialogue: Dialogue) -> AddedMirror:

@@ -245,7 +245,7 @@ FILES = """
      UNION ALL
      SELECT scope, name, bytes FROM dids WHERE scope = :scope AND name = :name AND CAST(did_type AS VARCHAR(1)) = 'F')
     """
-"""Holds the files of the dataset `:scope`:`:name`, or the file itself."""
+"""The files of the dataset `:scope`:`:name`, or the file itself."""
 _SIZE = text(f"SELECT count(*), coalesce(sum(bytes), 0) FROM {FILES} f")
 _HOLDERS = text(
     f"""

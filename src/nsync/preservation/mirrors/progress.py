@@ -35,12 +35,12 @@ EXAMINED_MAX = 20
 
 _PUBLIC = schema.dataset.c
 IS_PUBLIC = exists().where(_PUBLIC.scope == MIRRORED.scope, _PUBLIC.name == MIRRORED.name)
-"""Holds the condition for the datasets that are still public."""
+"""The condition for the datasets that are still public."""
 _HAS_RULE = exists().where(RULES.c.id == MIRRORED.rule_id).correlate(schema.mirrored)
 _IS_RULED = (MIRRORED.state == RULED) & _HAS_RULE
 _IS_DELETED = MIRRORED.state.in_((RULED, DELETED)) & ~_HAS_RULE
 IS_TAKEN = (MIRRORED.state == WANTED) | _IS_RULED
-"""Holds the condition for the datasets that have a rule, or are to get one."""
+"""The condition for the datasets that have a rule, or are to get one."""
 _IS_DONE = (RULES.c.state == RuleState.OK) & (RULES.c.locks_ok_cnt >= MIRRORED.files)
 _IS_STUCK = RULES.c.state.in_((RuleState.STUCK, RuleState.SUSPENDED))
 

@@ -28,18 +28,18 @@ from nsync.store.sql.transactions import retried
 LOG = logging.getLogger(__name__)
 
 AT_ONCE_FILES_MAX = 20
-"""Says up to how many files a rule gets its locks at once. Rucio's judge-injector makes those of a
+"""Up to how many files a rule gets its locks at once. Rucio's judge-injector makes those of a
 larger one, so that nsync does not hold its write lock meanwhile: a file takes 3 ms."""
 RETRIED_MAX = 20
-"""Says how many refused rules are tried again at one time. If one is made, all others follow."""
+"""How many refused rules are tried again at one time. If one is made, all others follow."""
 PAGE_ROWS = 200
-"""Says how many rules are ended in one transaction at most."""
+"""How many rules are ended in one transaction at most."""
 
 ACTIVITY = "User Subscriptions"
-"""Holds Rucio's default activity. Release 38 does not put it in the place of None."""
+"""Rucio's default activity. Release 38 does not put it in the place of None."""
 NO_QUOTA = "there is not enough quota or space"
 _ROW_IS_LOCKED = "55P03"
-"""Holds the state with which PostgreSQL refuses a row that a daemon has locked."""
+"""The state with which PostgreSQL refuses a row that a daemon has locked."""
 
 
 class EndedRules(NamedTuple):
@@ -47,7 +47,7 @@ class EndedRules(NamedTuple):
 
     ended: int = 0
     locked: tuple[str, ...] = ()
-    """Holds the ids of those that stay, since somebody has locked them."""
+    """The ids of those that stay, since somebody has locked them."""
 
 
 # ---- making

@@ -69,12 +69,12 @@ class MirroredDataset(NamedTuple):
     bytes: int
     shared_files: int = 0
     shared_bytes: int = 0
-    """Says how much of it another dataset of the mirror pays for."""
+    """How much of it another dataset of the mirror pays for."""
     rule_id: Optional[str] = None
     is_made_locked: bool = False
     """Tells whether Rucio locked the rule when it was made, as it does for tape."""
     why: str = ""
-    """Says why Rucio has refused a rule that is WANTED; empty until it was asked."""
+    """Why Rucio has refused a rule that is WANTED; empty until it was asked."""
 
     @property
     def is_taken(self) -> bool:

@@ -54,11 +54,11 @@ def _unshared(tx: RucioTransaction, mirror: Mirror, expression: str) -> Iterator
     except ConfigError:  # a refused rule tells of the one expression, and `nsync doctor` of the other
         return
     known = offers.stored(tx.connection)
-    for one in rses:
-        unseen = f"others do not see or count the copies at {one.name}"
-        if one.id not in selected:
+    for rse in rses:
+        unseen = f"others do not see or count the copies at {rse.name}"
+        if rse.id not in selected:
             why = f"'[nsync] rse_expression = {expression}' does not select it"
-            fix = f"share it with '{shared_rses.how_to_share(one.name, expression)}'"
+            fix = f"share it with '{shared_rses.how_to_share(rse.name, expression)}'"
             yield MirrorProblem("unshared-rse", f"{unseen}: {why}", fix, is_note=True)
-        elif one.id in known and (reason := known[one.id].reason) is not None:
+        elif rse.id in known and (reason := known[rse.id].reason) is not None:
             yield MirrorProblem("unshared-rse", f"{unseen}: {reason}", "see 'nsync doctor'", is_note=True)

@@ -34,19 +34,19 @@ class BadCopy(NamedTuple):
     did: Did
     finding: str
     text: str
-    """Says what the storage has answered."""
+    """What the storage has answered."""
     checked_ms: int
     standing: str = FOUND
     why: str = "the check has not come to its repair; run 'nsync verify'"
-    """Says from where it is repaired, or why it is not and what to do."""
+    """From where it is repaired, or why it is not and what to do."""
     also_bad: tuple[tuple[str, str], ...] = ()
-    """Holds the instance and RSE of the replicas of others that were found bad too."""
+    """The instance and RSE of the replicas of others that were found bad too."""
 
 
 def of(connection: Connection, rse_id: str, files: Collection[Did]) -> dict[Did, BadCopy]:
     """Returns those of these files that are bad at an RSE."""
     queries = (select(_TABLE).where(_among(connection, rse_id, some)) for some in chunks(files))
-    return {one.did: one for query in queries for one in map(_bad_copy, connection.execute(query))}
+    return {copy.did: copy for query in queries for copy in map(_bad_copy, connection.execute(query))}
 
 
 def page(connection: Connection, after: Optional[BadCopy], most: int) -> list[BadCopy]:
@@ -93,7 +93,7 @@ def datasets_of(tx: RucioTransaction, files: Collection[Did]) -> dict[Did, set[D
 def store(tx: RucioTransaction, rse_id: str, bad: Sequence[BadCopy], ended: Collection[Did] = ()) -> None:
     """Stores what is known of files at one RSE, and forgets those that are not bad any more. The
     results of their datasets are then to be signed again."""
-    files = {*ended, *(one.did for one in bad)}
+    files = {*ended, *(copy.did for copy in bad)}
     for some in chunks(files):
         tx.connection.execute(delete(_TABLE).where(_among(tx.connection, rse_id, some)))
     if bad:
@@ -106,8 +106,8 @@ def _among(connection: Connection, rse_id: str, files: Collection[Did]) -> Colum
     return are_among(connection, _KEY, [(rse_id, *names_of(did)) for did in files])
 
 
-def _row(one: BadCopy) -> dict[str, Any]:
-    row = {**one._asdict(), "also_bad": json.dumps(one.also_bad), **dict(zip(("scope", "name"), names_of(one.did)))}
+def _row(copy: BadCopy) -> dict[str, Any]:
+    row = {**copy._asdict(), "also_bad": json.dumps(copy.also_bad), **dict(zip(("scope", "name"), names_of(copy.did)))}
     return {column.name: row[column.name] for column in _TABLE.c}
 
 

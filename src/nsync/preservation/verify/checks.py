@@ -28,7 +28,7 @@ NAMED_MAX = 5
 REPORTED_MAX = 20
 """Limits the datasets whose reports are read."""
 SILENT_MS = 600_000
-"""Says after how long a run that has not ended is taken for stopped. It notes thrice a minute that
+"""After how long a run that has not ended is taken for stopped. It notes thrice a minute that
 it is at work."""
 
 _Listed = list[tuple[BadCopy, FileCopy]]
@@ -62,8 +62,8 @@ def reported(subject: Subject) -> Iterator[Fault]:
         return
     with scope_names.in_effect(subject.connection):
         found = list(signed_results.open_reports(subject.connection, _transaction(subject).rows, datasets))
-    for did, _, one in found[:NAMED_MAX]:
-        text = f"{one.by} has found {Did(one.scope, one.name)} of {did} missing or damaged at {one.rse}"
+    for did, _, report in found[:NAMED_MAX]:
+        text = f"{report.by} has found {Did(report.scope, report.name)} of {did} missing or damaged at {report.rse}"
         yield Fault(f"{text}, and its own copy too", f"nsync verify {quote(str(did))}")
     if (more := len(found) - NAMED_MAX) > 0:
         yield Fault(f"others have found at least {more} more files bad here", things=more, is_rest=True)
@@ -96,9 +96,9 @@ def _read(subject: Subject, *standings: str) -> tuple[_Listed, bool]:
         return [], False
     with scope_names.in_effect(subject.connection):
         listed = bad_copies.standing(subject.connection, standings, READ_MAX)
-        rows = local_copies.of_files(Session(bind=subject.connection), {one.did for one in listed})
-    pairs = ((one, rows.get((one.rse_id, one.did))) for one in listed)
-    return [(one, row) for one, row in pairs if row and not row.is_leaving], len(listed) == READ_MAX
+        rows = local_copies.of_files(Session(bind=subject.connection), {copy.did for copy in listed})
+    pairs = ((copy, rows.get((copy.rse_id, copy.did))) for copy in listed)
+    return [(copy, row) for copy, row in pairs if row and not row.is_leaving], len(listed) == READ_MAX
 
 
 def _faults(subject: Subject, listed: Sequence[tuple[BadCopy, FileCopy]], is_cut: bool, words: str) -> Iterator[Fault]:
@@ -106,12 +106,12 @@ def _faults(subject: Subject, listed: Sequence[tuple[BadCopy, FileCopy]], is_cut
     if named:
         with scope_names.in_effect(subject.connection):
             tx = _transaction(subject)
-            datasets = bad_copies.datasets_of(tx, {one.did for one in named})
-        rses = tx.rows.rses({one.rse_id for one in named})
-        for one in named:
-            holders = sorted(map(str, datasets[one.did] - {one.did}))
+            datasets = bad_copies.datasets_of(tx, {copy.did for copy in named})
+        rses = tx.rows.rses({copy.rse_id for copy in named})
+        for copy in named:
+            holders = sorted(map(str, datasets[copy.did] - {copy.did}))
             of = f" of {some_of(holders)}" if holders else ""
-            yield Fault(f"{one.did}{of} is {one.finding} at {rses[one.rse_id].name}: {one.why}")
+            yield Fault(f"{copy.did}{of} is {copy.finding} at {rses[copy.rse_id].name}: {copy.why}")
     more = len(listed) - len(named)
     if more or is_cut:
         counted = f"at least {more} more" if is_cut and more else str(more) + " more" if more else "many more"

@@ -94,7 +94,7 @@ def _given_token() -> Optional[str]:
         token = (token or (Path(path).read_text(encoding="ascii", errors="replace") if path else "")).strip()
     except OSError as error:
         raise ConfigError(f"BEARER_TOKEN_FILE names {path}, which cannot be read ({error.strerror})") from None
-    if not all("!" <= one <= "~" for one in token):
+    if not all("!" <= character <= "~" for character in token):
         raise ConfigError("BEARER_TOKEN or BEARER_TOKEN_FILE should hold one token, and nothing else")
     return token or None
 

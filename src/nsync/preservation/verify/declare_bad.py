@@ -41,7 +41,7 @@ ISSUER = "root"
 """Names the account that Rucio records for the declaration. Each Rucio has it."""
 
 _TOOLS = (RseAttr.FTS, RseAttr.GLOBUS_ENDPOINT_ID)
-"""Holds the attributes of which both ends of a transfer need one."""
+"""The attributes of which both ends of a transfer need one."""
 
 
 def hold(tx: RucioTransaction, did: Did, rse_ids: Collection[str]) -> None:

@@ -23,7 +23,7 @@ from nsync.rucio_bridge.tables.scope_names import swapped, swapped_sql
 from nsync.store.sql.queries import using_indexes
 
 SIGNED_S = 24 * 3600
-"""Says how long a signed address lasts. A page of large files may be read slowly."""
+"""How long a signed address lasts. A page of large files may be read slowly."""
 
 TAPE, CLOSED, VOLATILE = "tape", "closed", "volatile"
 NEVER_ASKED = {
@@ -31,7 +31,7 @@ NEVER_ASKED = {
     CLOSED: "it is closed for reading",
     VOLATILE: "it is volatile, so its files may go at any time",
 }
-"""Says why the storage of an RSE is asked nothing."""
+"""Why the storage of an RSE is asked nothing."""
 
 _COPY = (
     f"c.scope, c.name, {RSE_ID} AS rse, c.state, c.lock_cnt, CAST(c.updated_at AS VARCHAR(40)) AS version,"
@@ -51,7 +51,7 @@ class FileCopy(NamedTuple):
     rse_id: str
     is_available: bool
     state: str
-    """Holds Rucio's letter."""
+    """Rucio's letter."""
     locks: int
     version: str
     """Changes with each change of the row."""
@@ -153,8 +153,8 @@ def of_files(session: Session, files: Collection[Did]) -> dict[tuple[str, Did], 
 
 def with_addresses(session: Session, copies: Sequence[FileCopy]) -> list[FileCopy]:
     """Adds the addresses to replicas that are in use."""
-    makers = {rse_id: _Addresses(session, rse_id) for rse_id in {one.rse_id for one in copies if one.is_available}}
-    return [makers[one.rse_id].added(one) if one.is_available else one for one in copies]
+    makers = {rse_id: _Addresses(session, rse_id) for rse_id in {copy.rse_id for copy in copies if copy.is_available}}
+    return [makers[copy.rse_id].added(copy) if copy.is_available else copy for copy in copies]
 
 
 class _Addresses:
@@ -166,15 +166,20 @@ class _Addresses:
 
     def __init__(self, session: Session, rse_id: str) -> None:
         self._settings = settings = get_rse_protocols(rse_id, session=session)
-        self._prefixes = tuple(one["prefix"] or "" for one in settings["protocols"])
+        self._prefixes = tuple(protocol["prefix"] or "" for protocol in settings["protocols"])
         self._protocols = self._readers("wan") or self._readers("lan")
 
     def _readers(self, domain: str) -> list[Any]:
-        ranks = [(release.priority(one["domains"][domain]["read"]), one) for one in self._settings["protocols"]]
+        ranks = [
+            (release.priority(protocol["domains"][domain]["read"]), protocol)
+            for protocol in self._settings["protocols"]
+        ]
         made = []
-        for _, one in sorted((pair for pair in ranks if pair[0] is not None), key=lambda pair: pair[0] or 0):
+        for _, protocol in sorted((pair for pair in ranks if pair[0] is not None), key=lambda pair: pair[0] or 0):
             with suppress(Exception):  # a class that is not installed; Rucio then lists no address either
-                made.append(create_protocol(self._settings, "read", one["scheme"], domain, protocol_attr=dict(one)))
+                made.append(
+                    create_protocol(self._settings, "read", protocol["scheme"], domain, protocol_attr=dict(protocol))
+                )
         return made
 
     def added(self, copy: FileCopy) -> FileCopy:

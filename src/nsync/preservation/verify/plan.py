@@ -27,9 +27,9 @@ from nsync.wording import choices
 JOBS_MAX = 100_000
 """Limits the checks that are planned at once: some 50 MB. The others are planned after them."""
 DATASETS_AT_ONCE = 100
-"""Says how many datasets are listed in one transaction."""
+"""How many datasets are listed in one transaction."""
 FILES_AT_ONCE = 100_000
-"""Says after how many replicas no further dataset is summed up in one transaction."""
+"""After how many replicas no further dataset is summed up in one transaction."""
 
 
 class VerifyScope(NamedTuple):
@@ -37,7 +37,7 @@ class VerifyScope(NamedTuple):
 
     rses: dict[str, LocalRse]
     shared: Collection[str]
-    """Holds the ids of the shared RSEs."""
+    """The ids of the shared RSEs."""
     named: dict[Did, str]
     """Holds datasets with their types: those that were asked for, or else those of the containers
     that the node has not listed yet."""
@@ -67,7 +67,7 @@ def scope_of(tx: RucioTransaction, wanted: VerifyRequest) -> VerifyScope:
         if name not in local:
             raise ConfigError(f"{name!r} is no RSE of this instance; it has {choices(name, sorted(local))}")
     named = selection.resolve(tx, wanted.names) if wanted.names else _unlisted(tx)
-    datasets = {one.did: one.did_type for one in selection.datasets(tx, named)}
+    datasets = {dataset.did: dataset.did_type for dataset in selection.datasets(tx, named)}
     rses = {local[name].id: local[name] for name in wanted.rses or local}
     return VerifyScope(rses, tx.rows.shared_rse_ids(), datasets, not wanted.names)
 
@@ -126,7 +126,7 @@ def _datasets(database: RucioDatabase, scope: VerifyScope) -> Iterator[dict[Did,
         if not listed:
             return
         after = listed[-1].did
-        yield {one.did: one.did_type for one in listed if one.did not in scope.named}
+        yield {dataset.did: dataset.did_type for dataset in listed if dataset.did not in scope.named}
 
 
 def _shares(tx: RucioTransaction, datasets: dict[Did, str]) -> dict[Did, dict[str, Share]]:
@@ -147,13 +147,23 @@ def _correct(
 ) -> None:
     """Notes the RSEs that hold nothing of a dataset any more, and those that were renamed, shared
     or made private since they signed."""
-    rows = [one for at in stored.values() for one in at.values() if is_every_rse or one.rse_id in scope.rses]
-    gone = [one for one in rows if one.rse_id not in shares[one.did] or one.rse_id not in scope.rses]
+    rows = [
+        verified for at in stored.values() for verified in at.values() if is_every_rse or verified.rse_id in scope.rses
+    ]
+    gone = [
+        verified
+        for verified in rows
+        if verified.rse_id not in shares[verified.did] or verified.rse_id not in scope.rses
+    ]
     names = {rse.id: rse.name for rse in scope.rses.values() if rse.id in scope.shared}
-    misnamed = [one for one in rows if (one.whole or one.signed_as) and one.signed_as != names.get(one.rse_id)]
+    misnamed = [
+        verified
+        for verified in rows
+        if (verified.whole or verified.signed_as) and verified.signed_as != names.get(verified.rse_id)
+    ]
     if gone or misnamed:
         with database.writing() as tx:
-            for one in misnamed:
-                progress.mark_changed(tx.connection, one.rse_id, [one.did])
-            for one in gone:
-                progress.forget(tx.connection, one.did, one.rse_id)
+            for verified in misnamed:
+                progress.mark_changed(tx.connection, verified.rse_id, [verified.did])
+            for verified in gone:
+                progress.forget(tx.connection, verified.did, verified.rse_id)

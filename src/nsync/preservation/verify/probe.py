@@ -56,9 +56,9 @@ class Probed:
 
     outcome: str
     method: str
-    """Says whether the outcome rests on the storage's word, or on the bytes."""
+    """Whether the outcome rests on the storage's word, or on the bytes."""
     text: str = ""
-    """Says why, for people. It is empty if there is nothing to tell."""
+    """Why, for people. It is empty if there is nothing to tell."""
     bytes_read: int = 0
 
 
@@ -174,7 +174,7 @@ def _mount_points(fstab: Path) -> set[str]:
 
 
 AGAIN_S = 0.5
-"""Says how long to wait before a missing file is asked for again. A rename is over by then."""
+"""How long to wait before a missing file is asked for again. A rename is over by then."""
 HEAD_BYTES = 1024
 """Limits the first bytes in which a web page is recognised."""
 NO_SUCH_FILE = ".nsync-no-such-file"
@@ -235,7 +235,7 @@ class Examination:
                 found.append(self._failed(error))
             if found[-1].outcome == RIGHT:
                 break
-        return replace(min(found, key=lambda one: _ORDER.index(one.outcome)), bytes_read=self._bytes_read)
+        return replace(min(found, key=lambda probed: _ORDER.index(probed.outcome)), bytes_read=self._bytes_read)
 
     def _examine(self, door: StorageDoor, pfn: str, facts: Optional[FileFacts]) -> Probed:
         try:
@@ -372,7 +372,7 @@ def _directory(pfn: str, prefixes: Sequence[str]) -> Optional[str]:
     """Returns the address of the longest prefix in which a file lies; None if it lies in none."""
     folders = (f"{prefix.strip('/')}/".lstrip("/") for prefix in prefixes)
     patterns = (rf"[^/]*//[^/]*/+{re.escape(folder)}" for folder in folders)
-    return max((found[0] for one in patterns if (found := re.match(one, pfn))), key=len, default=None)
+    return max((found[0] for pattern in patterns if (found := re.match(pattern, pfn))), key=len, default=None)
 
 
 # ---- Chooses the door for each address.

@@ -18,12 +18,12 @@ FINDINGS = {probe.MISSING: checks.MISSING, probe.DAMAGED: checks.DAMAGED}
 CAUSES = {probe.DOWN: request.DOWN, probe.REFUSED: request.REFUSED, probe.UNCHECKABLE: request.UNCHECKABLE}
 
 IN_A_ROW_MAX = {probe.DOWN: 8, probe.REFUSED: 1000}
-"""Says after how many such answers in a row an RSE is asked no more. Each DOWN may take a time-out.
+"""After how many such answers in a row an RSE is asked no more. Each DOWN may take a time-out.
 A refusal is quick, and may concern only one directory."""
 BURST_S = 0.25
-"""Says how much of a pause the rate makes up for."""
+"""How much of a pause the rate makes up for."""
 TICK_S = 1.0
-"""Says how often the thread that waits for an answer looks up."""
+"""How often the thread that waits for an answer looks up."""
 
 
 class Halt(NamedTuple):
@@ -50,7 +50,7 @@ class ProbePool:
         self._free_at = 0.0
         self._failures: dict[str, Counter[str]] = {}
         self.halts: dict[str, Halt] = {}
-        """Holds the RSEs that are asked no more, by their ids."""
+        """The RSEs that are asked no more, by their ids."""
 
     def close(self) -> None:
         """Drops the questions that are open."""

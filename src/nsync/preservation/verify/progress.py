@@ -32,7 +32,7 @@ class LeftOut(NamedTuple):
     cause: str
     files: int
     text: str
-    """Says why the first of them was not."""
+    """Why the first of them was not."""
 
 
 class CheckProgress(NamedTuple):
@@ -40,10 +40,10 @@ class CheckProgress(NamedTuple):
 
     began_ms: int
     after: Optional[Did] = None
-    """Holds the last file that is done."""
+    """The last file that is done."""
     is_done: bool = False
     files: int = 0
-    """Says how many files were checked, right or bad."""
+    """How many files were checked, right or bad."""
     bytes: int = 0
     bad: int = 0
     by_checksum: bool = False
@@ -51,7 +51,7 @@ class CheckProgress(NamedTuple):
 
     def without(self, cause: str, why: str) -> CheckProgress:
         """Counts one more file that was not checked."""
-        counts = {one.cause: one for one in self.left_out}
+        counts = {left_out.cause: left_out for left_out in self.left_out}
         before = counts.get(cause, LeftOut(cause, 0, why))
         return self._replace(left_out=tuple({**counts, cause: before._replace(files=before.files + 1)}.values()))
 
@@ -64,7 +64,7 @@ class Verified(NamedTuple):
     tried_ms: int = 0
     latest: Optional[CheckProgress] = None
     whole: Optional[CheckProgress] = None
-    """Holds the last check that left out no file."""
+    """The last check that left out no file."""
     trouble: Optional[str] = None
     signed_as: Optional[str] = None
 
@@ -85,8 +85,8 @@ def of(connection: Connection, dids: Collection[Did]) -> dict[Did, dict[str, Ver
     """Returns what is stored of these datasets, by the ids of the RSEs."""
     found: dict[Did, dict[str, Verified]] = {did: {} for did in dids}
     for named in among_dids(connection, schema.verified, dids):
-        for one in map(_verified, connection.execute(select(schema.verified).where(named, _ROW.tried_ms >= 0))):
-            found[one.did][one.rse_id] = one
+        for verified in map(_verified, connection.execute(select(schema.verified).where(named, _ROW.tried_ms >= 0))):
+            found[verified.did][verified.rse_id] = verified
     return found
 
 
@@ -133,10 +133,10 @@ def changed(connection: Connection, after: Optional[Verified], most: int) -> lis
     return list(map(_verified, connection.execute(query)))
 
 
-def mark_signed(connection: Connection, one: Verified, signed_as: Optional[str]) -> None:
+def mark_signed(connection: Connection, verified: Verified, signed_as: Optional[str]) -> None:
     """Notes that the signed result is up to date. `signed_as` is None if there is none."""
-    where = _at(one.did, one.rse_id)
-    if one.tried_ms == FORGOTTEN:
+    where = _at(verified.did, verified.rse_id)
+    if verified.tried_ms == FORGOTTEN:
         connection.execute(delete(schema.verified).where(*where))
     else:
         connection.execute(update(schema.verified).where(*where).values(is_changed=False, signed_as=signed_as))
@@ -173,8 +173,10 @@ def _verified(row: Row[Any]) -> Verified:
 def _progress(stored: Optional[str]) -> Optional[CheckProgress]:
     if stored is None:
         return None
-    one = CheckProgress._make(json.loads(stored))
-    return one._replace(after=one.after and Did(*one.after[1:]), left_out=tuple(map(LeftOut._make, one.left_out)))
+    check = CheckProgress._make(json.loads(stored))
+    return check._replace(
+        after=check.after and Did(*check.after[1:]), left_out=tuple(map(LeftOut._make, check.left_out))
+    )
 
 
 # ---- runs
@@ -187,7 +189,7 @@ def open_runs(connection: Connection) -> list[OpenRun]:
 
 def note_run(connection: Connection, run: OpenRun) -> None:
     """Notes that a run is at work."""
-    others = [one.key for one in open_runs(connection) if one.key != run.key]
+    others = [open_run.key for open_run in open_runs(connection) if open_run.key != run.key]
     end_runs(connection, [run.key, *others[RUNS_MAX - 1 :]])
     connection.execute(insert(schema.verify_run).values(run._asdict()))
 

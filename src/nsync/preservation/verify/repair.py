@@ -32,10 +32,10 @@ from nsync.store.sql.queries import chunks
 from nsync.store.sql.transactions import retry_conflicts
 
 AT_ONCE = 16
-"""Says how many files are repaired side by side. Their rows are read together, and should not be
+"""How many files are repaired side by side. Their rows are read together, and should not be
 old when they are declared."""
 BUSY_S_MAX = 30.0
-"""Says how long a declaration is tried while a daemon holds the rule. In a large repair the
+"""How long a declaration is tried while a daemon holds the rule. In a large repair the
 finisher does so again and again."""
 BUSY_PAUSE_S = 0.1
 AGAIN = "'nsync verify' tries again"
@@ -49,7 +49,7 @@ class _Other(NamedTuple):
     copy: FileCopy
     rse: LocalRse
     obstacle: Optional[str]
-    """Says why Rucio could not copy from it."""
+    """Why Rucio could not copy from it."""
 
 
 def report_of(bad: BadCopy, rse: str) -> BadReplicaReport:
@@ -83,18 +83,18 @@ class Repairer:
 
     def _cases(self, tx: RucioTransaction, at: LocalRse, files: Collection[Did]) -> list[_Steps]:
         rows, known = local_copies.of_files(tx.session, files), bad_copies.of(tx.connection, at.id, files)
-        declared = {did for did, one in known.items() if one.standing == DECLARED}
+        declared = {did for did, copy in known.items() if copy.standing == DECLARED}
         failed = {did for did in declared if (at.id, did) in rows and rows[at.id, did].is_given_up}
-        asked = [one for one in rows.values() if one.is_available or (one.rse_id == at.id and one.did in failed)]
-        copies = local_copies.with_addresses(tx.session, [one._replace(is_available=True) for one in asked])
-        rses, cases = tx.rows.rses({one.rse_id for one in copies}), []
-        for own in (one for one in copies if one.rse_id == at.id and one.did in known.keys() - (declared - failed)):
+        asked = [copy for copy in rows.values() if copy.is_available or (copy.rse_id == at.id and copy.did in failed)]
+        copies = local_copies.with_addresses(tx.session, [copy._replace(is_available=True) for copy in asked])
+        rses, cases = tx.rows.rses({copy.rse_id for copy in copies}), []
+        for own in (copy for copy in copies if copy.rse_id == at.id and copy.did in known.keys() - (declared - failed)):
             others = [
-                _Other(one, rses[one.rse_id], declare_bad.why_not_from(tx, own, rses[at.id], rses[one.rse_id]))
-                for one in copies
-                if one.did == own.did and one is not own
+                _Other(copy, rses[copy.rse_id], declare_bad.why_not_from(tx, own, rses[at.id], rses[copy.rse_id]))
+                for copy in copies
+                if copy.did == own.did and copy is not own
             ]
-            others.sort(key=lambda one: (bool(one.obstacle), one.rse.fact.instance != tx.me.name, one.rse.name))
+            others.sort(key=lambda other: (bool(other.obstacle), other.rse.fact.instance != tx.me.name, other.rse.name))
             cases.append((self._follow_up if own.did in failed else self._settle)(at, own, known[own.did], others))
         return cases
 
@@ -109,7 +109,9 @@ class Repairer:
                     waiting[case.send(answer)] = case
                 except StopIteration:
                     continue
-            ready.extend((waiting.pop(one), one.result()) for one in wait(waiting, TICK_S, FIRST_COMPLETED).done)
+            ready.extend(
+                (waiting.pop(future), future.result()) for future in wait(waiting, TICK_S, FIRST_COMPLETED).done
+            )
             self._tick()
 
     def _settle(self, at: LocalRse, own: FileCopy, before: BadCopy, others: list[_Other]) -> _Steps:
@@ -124,7 +126,7 @@ class Repairer:
         good = yield from self._right_one(others, answers)
         bad = BadCopy(at.id, own.did, FINDINGS[found.outcome], found.text, self._now_ms(), UNREPAIRED)
         bad = bad._replace(why=self._why_none(others, answers))
-        spoilt = [one for one in others if (answer := answers.get(one.rse.id)) and answer.outcome in FINDINGS]
+        spoilt = [other for other in others if (answer := answers.get(other.rse.id)) and answer.outcome in FINDINGS]
         failpoint("verify-found-right")
         stored = self._store(own, bad, good, spoilt)
         if stored is not None and (stored.standing, stored.why) != (before.standing, before.why):
@@ -148,7 +150,7 @@ class Repairer:
             why = self._why_none(others, answers)
             if good is not None:
                 again = " and ".join(
-                    f"'rucio rule update {one} --boost-rule'" for one in declare_bad.stuck_rules(tx, own)
+                    f"'rucio rule update {rule_id} --boost-rule'" for rule_id in declare_bad.stuck_rules(tx, own)
                 )
                 why = f"{good.rse.name} has a right copy; {good.obstacle or 'remove the cause'}, and run {again}"
             after = before._replace(why=f"Rucio could not fetch it: {why}", checked_ms=self._now_ms())
@@ -160,7 +162,7 @@ class Repairer:
         self, others: list[_Other], answers: dict[str, Optional[Probed]]
     ) -> Generator[Future[Optional[Probed]], Optional[Probed], Optional[_Other]]:
         """Reads one replica after another, and returns the first right one. It fills `answers`."""
-        for other in (one for one in others if local_copies.never_asked(one.rse) is None):
+        for other in (other for other in others if local_copies.never_asked(other.rse) is None):
             answers[other.rse.id] = answer = yield self._pool.ask(other.rse, other.copy, must_read=True)
             if answer is not None and answer.outcome == probe.RIGHT:
                 return other
@@ -169,7 +171,7 @@ class Repairer:
     def _why_none(self, others: list[_Other], answers: Mapping[str, Optional[Probed]]) -> str:
         """Says why no other replica is known to be right."""
         told = []
-        for rse in (one.rse for one in others):
+        for rse in (other.rse for other in others):
             if (never := local_copies.never_asked(rse)) is not None:
                 told.append(f"{rse.name} was not asked: {NEVER_ASKED[never]}")
             elif (answer := answers.get(rse.id)) is not None and answer.outcome in FINDINGS:
@@ -214,8 +216,8 @@ class Repairer:
             now = local_copies.of_files(tx.session, [own.did])
             if not own.is_like(now.get((own.rse_id, own.did))):
                 return None
-            foreign = (one for one in spoilt if one.rse.fact.instance != tx.me.name)
-            also_bad = [one.rse.fact for one in foreign if one.copy.is_like(now.get((one.rse.id, own.did)))]
+            foreign = (other for other in spoilt if other.rse.fact.instance != tx.me.name)
+            also_bad = [other.rse.fact for other in foreign if other.copy.is_like(now.get((other.rse.id, own.did)))]
             bad = bad._replace(also_bad=tuple((rse.instance, rse.rse) for rse in also_bad))
             if good is not None:
                 if (why := _why_not(tx, own, good.copy, now.get((good.rse.id, own.did)))) is None:

@@ -29,7 +29,7 @@ class VerifyRequest(NamedTuple):
     """Says above which share of bad files nothing is declared without consent."""
     has_consent: bool = False
     every_s: Optional[float] = None
-    """Says how often each dataset is checked at most; None to check it once."""
+    """How often each dataset is checked at most; None to check it once."""
     restart: bool = False
 
     @property
@@ -55,7 +55,7 @@ class VerifyRequest(NamedTuple):
             "--continuous": self.every_s is not None,
             f"--every={_period(int(self.every_s or 0))}": self.every_s is not None,
         }
-        return [*self.names, *(f"--rse={rse}" for rse in self.rses), *(one for one in options if options[one])]
+        return [*self.names, *(f"--rse={rse}" for rse in self.rses), *(option for option in options if options[option])]
 
 
 def _period(seconds: int) -> str:
@@ -93,17 +93,17 @@ class VerifyReport(NamedTuple):
     """Holds what a run has found, with what the runs before it found if it went on for them."""
 
     files: int
-    """Says how many files were checked, once for each dataset and RSE."""
+    """How many files were checked, once for each dataset and RSE."""
     bytes: int
     right: int
     by_checksum: bool
     """Tells whether any file was checked only by the storage's checksum."""
     bad_files: int
     bad: tuple[BadReplicaReport, ...]
-    """Holds the first of the replicas that are bad at the end."""
+    """The first of the replicas that are bad at the end."""
     unchecked: tuple[Unchecked, ...]
     stopped: Optional[str]
-    """Says where too many files were bad; None if nowhere."""
+    """Where too many files were bad; None if nowhere."""
 
 
 class VerifyWatcher(Dialogue):

@@ -39,17 +39,17 @@ LISTED_MAX = 1000
 SIGNED_AT_ONCE = 50
 """Limits the results in one changeset: each may have 50 kB."""
 TICK_MS = 20_000
-"""Says how often a run signs what is done, and notes that it is at work."""
+"""How often a run signs what is done, and notes that it is at work."""
 ROUND_MS = 900_000
-"""Says after how long a continuous run looks for reports and new data again."""
+"""After how long a continuous run looks for reports and new data again."""
 LOOK_S = 60.0
-"""Says how long it waits when nothing is due."""
+"""How long it waits when nothing is due."""
 PLANNING_SHARE = 0.05
 """Limits the share of its time in which it looks for work in the database."""
 HALTED_MS = 600_000
-"""Says after how long it asks an RSE again that was down, or had too many bad files."""
+"""After how long it asks an RSE again that was down, or had too many bad files."""
 UNREPAIRED_MS = 3_600_000
-"""Says after how long it tries a repair again. That reads the file at each holder."""
+"""After how long it tries a repair again. That reads the file at each holder."""
 
 
 def verify(wanted: VerifyRequest, watcher: VerifyWatcher) -> Generator[VerifyReport, None, None]:
@@ -109,7 +109,7 @@ class Verification:
         self._wanted, self._watcher, self._access, self._now_ms = wanted, watcher, access, now_ms
         self._began_ms = self._ticked_ms = self._started_ms = now_ms()
         self._halts: dict[str, tuple[int, Halt]] = {}
-        """Holds the RSEs that earlier rounds have given up, and when."""
+        """The RSEs that earlier rounds have given up, and when."""
         self._answered: set[suspects.OpenReport] = set()
         self._planning_s = 0.0
 
@@ -138,7 +138,7 @@ class Verification:
             if not self._database.is_known(tx):
                 raise ConfigError(f"nothing is checked: {self._database.unknown_schema}")
             plan.scope_of(tx, self._wanted)
-            before = next((one for one in progress.open_runs(tx.connection) if one.key == self._wanted.key), None)
+            before = next((run for run in progress.open_runs(tx.connection) if run.key == self._wanted.key), None)
         if before is not None and not self._wanted.restart and self._wanted.every_s is None:
             self._began_ms = before.began_ms
             since = time.strftime("%Y-%m-%d %H:%M:%S", time.gmtime(before.began_ms // 1000))
@@ -156,8 +156,8 @@ class Verification:
         """Forgets this run. One that has checked everything also ends those that were left."""
         is_all = not (self._wanted.names or self._wanted.rses) and self._wanted.every_s is None
         with self._database.writing() as tx:
-            left = [one for one in progress.open_runs(tx.connection) if is_all and one.seen_ms < self._began_ms]
-            done = [one.key for one in left if self._wanted.by_reading or "--read" not in one.command.split()]
+            left = [run for run in progress.open_runs(tx.connection) if is_all and run.seen_ms < self._began_ms]
+            done = [run.key for run in left if self._wanted.by_reading or "--read" not in run.command.split()]
             progress.end_runs(tx.connection, [self._wanted.key, *done])
 
     def _tick(self) -> None:
@@ -188,7 +188,7 @@ class Verification:
             Prober(True, self._access) as reading,
             closing(ProbePool((chosen, reading), database.me.name, wanted, self._tick)) as pool,
         ):
-            self._halts = {key: one for key, one in self._halts.items() if one[0] > self._after_ms(HALTED_MS)}
+            self._halts = {key: halt for key, halt in self._halts.items() if halt[0] > self._after_ms(HALTED_MS)}
             pool.halts.update({key: halt for key, (_, halt) in self._halts.items()})
             scan, reports = (
                 Scan(database, pool, wanted, self._watcher, self._now_ms, self._tick),
@@ -212,8 +212,8 @@ class Verification:
         self, scope: VerifyScope, scan: Scan, pool: ProbePool, reports: list[suspects.OpenReport]
     ) -> _Sums:
         reported: dict[tuple[Did, str], int] = {}
-        for did, rse_id, one in reports:
-            reported[did, rse_id] = max(one.checked_ms, reported.get((did, rse_id), 0))
+        for did, rse_id, report in reports:
+            reported[did, rse_id] = max(report.checked_ms, reported.get((did, rse_id), 0))
         round_ms = self._now_ms()
         while True:
             sums, began = _Sums(), time.monotonic()
@@ -223,8 +223,8 @@ class Verification:
             until_ms = self._now_ms() + max(ROUND_MS, 1000 * self._planning_s / PLANNING_SHARE)
             done = [job.resumed or CheckProgress(0) for job in jobs]
             self._watcher.planned(
-                sum(job.share.files for job in jobs) - sum(one.files for one in done),
-                sum(job.share.bytes for job in jobs) - sum(one.bytes for one in done),
+                sum(job.share.files for job in jobs) - sum(check.files for check in done),
+                sum(job.share.bytes for job in jobs) - sum(check.bytes for check in done),
             )
             is_endless = self._wanted.every_s is not None
             scan.checks.clear()
@@ -281,7 +281,7 @@ class Verification:
         count, listed = 0, list[BadReplicaReport]()
         for some in suspects.known(self._database, scope):
             count += len(some)
-            listed += (report_of(one, scope.rses[one.rse_id].name) for one in some[: LISTED_MAX - len(listed)])
+            listed += (report_of(copy, scope.rses[copy.rse_id].name) for copy in some[: LISTED_MAX - len(listed)])
         return count, tuple(listed)
 
     # ---- signing
@@ -305,6 +305,10 @@ class Verification:
     def _sign_some(self, after: Optional[Verified], only_done: bool) -> Optional[Verified]:
         with self._database.writing_known_rucio("nothing is signed") as tx:
             rows = progress.changed(tx.connection, after, SIGNED_AT_ONCE)
-            wanted = [one for one in rows if not only_done or (one.latest is not None and one.latest.is_done)]
+            wanted = [
+                verified
+                for verified in rows
+                if not only_done or (verified.latest is not None and verified.latest.is_done)
+            ]
             signed_results.sign(tx, self._publisher, wanted, self._now_ms())
         return rows[-1] if len(rows) == SIGNED_AT_ONCE else None

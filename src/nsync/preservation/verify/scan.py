@@ -28,9 +28,9 @@ from nsync.rucio_bridge.tables.rse_rows import LocalRse
 
 PAGE_FILES = 200
 PAGE_BYTES = 4 << 30
-"""Says after how many bytes a page ends. A killed run checks its last pages again."""
+"""After how many bytes a page ends. A killed run checks its last pages again."""
 AHEAD_PER_THREAD = 8
-"""Says how many files wait for each thread behind the first page."""
+"""How many files wait for each thread behind the first page."""
 
 _CHANGED = "its replica was changed during the check; run 'nsync verify' again"
 
@@ -41,7 +41,7 @@ class Page(NamedTuple):
     rse: LocalRse
     copies: Sequence[FileCopy]
     known: frozenset[Did] = frozenset()
-    """Holds those that are known to be bad. They are not asked for again."""
+    """Those that are known to be bad. They are not asked for again."""
     job: Optional[VerifyJob] = None
     """None for single files that are suspect. These are read, whatever the operator has chosen."""
     is_last: bool = True
@@ -68,9 +68,9 @@ class Scan:
         self._windows: dict[str, tuple[LocalRse, BadWindow]] = {}
         self._consents: set[str] = set()
         self._cut: set[str] = set()
-        """Holds the RSEs of which no further page is stored."""
+        """The RSEs of which no further page is stored."""
         self.checks: dict[tuple[Did, str], CheckProgress] = {}
-        """Holds the stored progress of the jobs that were begun."""
+        """The stored progress of the jobs that were begun."""
         self._began: dict[tuple[Did, str], int] = {}
 
     # ---- reading and asking
@@ -101,14 +101,14 @@ class Scan:
 
     def _ask(self, page: Page) -> dict[Did, Future[Optional[Probed]]]:
         advance: Callable[[int], object] = int if page.job is None else self._watcher.advanced
-        advance(sum(one.bytes for one in page.copies if one.did in page.known))
-        wanted = (one for one in page.copies if one.is_available and one.did not in page.known)
-        return {one.did: self._pool.ask(page.rse, one, page.job is None, advance) for one in wanted}
+        advance(sum(copy.bytes for copy in page.copies if copy.did in page.known))
+        wanted = (copy for copy in page.copies if copy.is_available and copy.did not in page.known)
+        return {copy.did: self._pool.ask(page.rse, copy, page.job is None, advance) for copy in wanted}
 
     # ---- storing
 
     def _finish(self, page: Page, asked: dict[Did, Future[Optional[Probed]]]) -> None:
-        answers = {did: self._pool.answer(one) for did, one in reversed(asked.items())}
+        answers = {did: self._pool.answer(future) for did, future in reversed(asked.items())}
         if page.rse.id in self._cut:
             return
         halt = self._pool.halts.get(page.rse.id)
@@ -127,10 +127,10 @@ class Scan:
 
     def _store(self, tx: RucioTransaction, page: Page, answers: _Answers, halt: Optional[Halt]) -> dict[Did, bool]:
         """Stores a page. Returns of each file that was judged whether it is right."""
-        outcomes = {one.did: answer for one in page.copies if (answer := answers.get(one.did)) is not None}
-        now = local_copies.of_files(tx.session, [did for did, one in outcomes.items() if one.outcome in FINDINGS])
+        outcomes = {copy.did: answer for copy in page.copies if (answer := answers.get(copy.did)) is not None}
+        now = local_copies.of_files(tx.session, [did for did, probed in outcomes.items() if probed.outcome in FINDINGS])
         judged, bad, gone = {}, [], set()
-        for copy in (one for one in page.copies if one.did in outcomes):
+        for copy in (copy for copy in page.copies if copy.did in outcomes):
             found, row = outcomes[copy.did], now.get((page.rse.id, copy.did))
             if found.outcome == probe.RIGHT:
                 judged[copy.did] = True
@@ -173,7 +173,7 @@ class Scan:
             elif found is None and copy.is_available:
                 check = check.without(*self._pool.halts[job.rse.id])
         check = check._replace(after=page.copies[-1].did if page.copies else check.after, is_done=page.is_last)
-        trouble = halt.text if halt else next((one.text for one in check.left_out), None)
+        trouble = halt.text if halt else next((left_out.text for left_out in check.left_out), None)
         progress.save(tx.connection, job.did, job.rse.id, check, trouble, self._now_ms())
         self.checks[key] = check
 
@@ -208,9 +208,11 @@ class Scan:
         self._cut.add(rse.id)
         del self._windows[rse.id]
         with self._database.writing_rucio() as tx:
-            waiting = (one for one in bad_copies.of(tx.connection, rse.id, window.bad).values())
+            waiting = (copy for copy in bad_copies.of(tx.connection, rse.id, window.bad).values())
             held = [
-                one._replace(standing=bad_copies.HELD, why=why) for one in waiting if one.standing == bad_copies.FOUND
+                copy._replace(standing=bad_copies.HELD, why=why)
+                for copy in waiting
+                if copy.standing == bad_copies.FOUND
             ]
             bad_copies.store(tx, rse.id, held)
 
@@ -222,7 +224,7 @@ def _next_page(tx: RucioTransaction, job: VerifyJob, after: Optional[Did]) -> Pa
     while len(copies) < len(found) and size < PAGE_BYTES:
         copies.append(found[len(copies)])
         size += copies[-1].bytes
-    known = frozenset(bad_copies.of(tx.connection, job.rse.id, [one.did for one in copies]))
+    known = frozenset(bad_copies.of(tx.connection, job.rse.id, [copy.did for copy in copies]))
     is_last = len(copies) == len(found) and (len(files) <= PAGE_FILES or not found)
     return Page(job.rse, local_copies.with_addresses(tx.session, copies), known, job, is_last)
 
@@ -249,7 +251,7 @@ def _until_the_last_answer(page: Page, answers: _Answers) -> Sequence[FileCopy]:
 WINDOW_FILES = 200
 """Says over how many files in a row the share is taken."""
 WINDOW_FILES_MAX = 2000
-"""Says when a window ends although its last file is bad."""
+"""When a window ends although its last file is bad."""
 SAMPLE_FILES_MIN = 20
 """Says as how many files a smaller sample counts. One bad file of two says nothing of the RSE."""
 

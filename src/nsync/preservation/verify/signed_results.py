@@ -22,7 +22,7 @@ from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.tables.rows import Rows
 
 AGAIN_MS = 30 * 86_400_000
-"""Says after how long an unchanged result is signed again. The logs never shrink."""
+"""After how long an unchanged result is signed again. The logs never shrink."""
 
 
 def open_reports(
@@ -31,43 +31,59 @@ def open_reports(
     """Yields what others have found bad here and this instance has not, each with its dataset and
     the id of its RSE."""
     for dataset in datasets:
-        for name in sorted({one.rse for one in dataset.reports}):
+        for name in sorted({report.rse for report in dataset.reports}):
             if (rse := rows.rse_of(Rse(rows.instance, name))) is not None:
-                reports = [one for one in dataset.reports if one.rse == name]
-                known = bad_copies.of(connection, rse.id, [Did(one.scope, one.name) for one in reports])
-                yield from ((dataset.did, rse.id, one) for one in reports if Did(one.scope, one.name) not in known)
+                reports = [report for report in dataset.reports if report.rse == name]
+                known = bad_copies.of(connection, rse.id, [Did(report.scope, report.name) for report in reports])
+                yield from (
+                    (dataset.did, rse.id, report) for report in reports if Did(report.scope, report.name) not in known
+                )
 
 
 def sign(tx: RucioTransaction, publisher: Publisher, rows: Sequence[Verified], now_ms: int) -> None:
     """Makes the signed results equal to what is stored. Raises ConfigError if this instance may not
     sign."""
-    rses, shared = tx.rows.rses({one.rse_id for one in rows}), tx.rows.shared_rse_ids()
-    facts = {one.rse_id: rses[one.rse_id].fact for one in rows if one.rse_id in shared and one.rse_id in rses}
-    before = signed_checks(tx, [(facts[one.rse_id], one.did) for one in rows if one.rse_id in facts])
+    rses, shared = tx.rows.rses({verified.rse_id for verified in rows}), tx.rows.shared_rse_ids()
+    facts = {
+        verified.rse_id: rses[verified.rse_id].fact
+        for verified in rows
+        if verified.rse_id in shared and verified.rse_id in rses
+    }
+    before = signed_checks(
+        tx, [(facts[verified.rse_id], verified.did) for verified in rows if verified.rse_id in facts]
+    )
     reported: dict[tuple[Did, str], int] = {}
-    datasets = copies.of(tx.connection, {one.did for one in rows}).values()
+    datasets = copies.of(tx.connection, {verified.did for verified in rows}).values()
     for did, rse_id, report in open_reports(tx.connection, tx.rows, datasets):
         reported[did, rse_id] = max(report.checked_ms, reported.get((did, rse_id), 0))
     statements: list[Statement] = []
-    for one in rows:
-        rse = facts.get(one.rse_id)
-        result = None if rse is None else _result(tx, one)
+    for verified in rows:
+        rse = facts.get(verified.rse_id)
+        result = None if rse is None else _result(tx, verified)
         signed_as = None if rse is None or result is None else rse.rse
-        if one.signed_as not in (None, signed_as):
-            statements.append(Retract(checks.result_key(Rse(tx.me.name, str(one.signed_as)), one.did)))
-        if rse and result and _is_news(result, before.get((rse, one.did)), reported.get((one.did, one.rse_id))):
-            statements.append(Assert(checks.result_key(rse, one.did), checks.result_value(result)))
-        progress.mark_signed(tx.connection, one, signed_as)
+        if verified.signed_as not in (None, signed_as):
+            statements.append(Retract(checks.result_key(Rse(tx.me.name, str(verified.signed_as)), verified.did)))
+        if (
+            rse
+            and result
+            and _is_news(result, before.get((rse, verified.did)), reported.get((verified.did, verified.rse_id)))
+        ):
+            statements.append(Assert(checks.result_key(rse, verified.did), checks.result_value(result)))
+        progress.mark_signed(tx.connection, verified, signed_as)
     if statements:
-        publisher.publish_ops(tx, [encode_op([one]) for one in statements], now_ms)
+        publisher.publish_ops(tx, [encode_op([op]) for op in statements], now_ms)
 
 
-def _result(tx: RucioTransaction, one: Verified) -> Optional[SignedCheck]:
+def _result(tx: RucioTransaction, verified: Verified) -> Optional[SignedCheck]:
     """Returns what there is to say. A check that left out files is told only if files are bad."""
-    if one.tried_ms == progress.FORGOTTEN:
+    if verified.tried_ms == progress.FORGOTTEN:
         return None
-    count, undeclared, bad = bad_copies.in_dataset(tx, one.rse_id, one.did, checks.BAD_MAX)
-    check = one.latest if count and one.latest and (one.latest.is_done or one.whole is None) else one.whole
+    count, undeclared, bad = bad_copies.in_dataset(tx, verified.rse_id, verified.did, checks.BAD_MAX)
+    check = (
+        verified.latest
+        if count and verified.latest and (verified.latest.is_done or verified.whole is None)
+        else verified.whole
+    )
     if check is None and not count:
         return None
     check = check or progress.CheckProgress(min(copy.checked_ms for copy in bad))
@@ -77,8 +93,8 @@ def _result(tx: RucioTransaction, one: Verified) -> Optional[SignedCheck]:
         for copy in bad
     )
     return SignedCheck(
-        one.did.scope,
-        one.did.name,
+        verified.did.scope,
+        verified.did.name,
         check.began_ms,
         method,
         max(check.files, count),

@@ -32,23 +32,26 @@ def known(database: RucioDatabase, scope: VerifyScope) -> Iterator[list[BadCopy]
     while True:
         with database.reading() as tx:
             listed = bad_copies.page(tx.connection, after, PAGE_FILES)
-            datasets, is_outdated = bad_copies.datasets_of(tx, {one.did for one in listed}), _now(tx, listed) != listed
+            datasets, is_outdated = (
+                bad_copies.datasets_of(tx, {copy.did for copy in listed}),
+                _now(tx, listed) != listed,
+            )
         if not listed:
             return
         after = listed[-1]
         wanted = _update(database, listed) if is_outdated else listed
-        wanted = [one for one in wanted if one.rse_id in scope.rses and scope.covers(datasets[one.did])]
-        yield from (list(some) for _, some in groupby(wanted, lambda one: one.rse_id))
+        wanted = [copy for copy in wanted if copy.rse_id in scope.rses and scope.covers(datasets[copy.did])]
+        yield from (list(some) for _, some in groupby(wanted, lambda copy: copy.rse_id))
 
 
 def _update(database: RucioDatabase, listed: Sequence[BadCopy]) -> list[BadCopy]:
     found = []
     with database.writing_rucio() as tx:
-        for rse_id, some in groupby(listed, lambda one: one.rse_id):
-            before = bad_copies.of(tx.connection, rse_id, [one.did for one in some])
+        for rse_id, some in groupby(listed, lambda copy: copy.rse_id):
+            before = bad_copies.of(tx.connection, rse_id, [copy.did for copy in some])
             now = _now(tx, list(before.values()))
-            changed = [one for one in now if one != before[one.did]]
-            bad_copies.store(tx, rse_id, changed, before.keys() - {one.did for one in now})
+            changed = [copy for copy in now if copy != before[copy.did]]
+            bad_copies.store(tx, rse_id, changed, before.keys() - {copy.did for copy in now})
             found += now
     return found
 
@@ -56,12 +59,12 @@ def _update(database: RucioDatabase, listed: Sequence[BadCopy]) -> list[BadCopy]
 def _now(tx: RucioTransaction, listed: Sequence[BadCopy]) -> list[BadCopy]:
     """Returns those that are still replicas of public files. One that somebody has declared bad by
     hand is declared."""
-    files = {one.did for one in listed}
+    files = {copy.did for copy in listed}
     rows, datasets, found = local_copies.of_files(tx.session, files), bad_copies.datasets_of(tx, files), []
-    for one in listed:
-        if (row := rows.get((one.rse_id, one.did))) is not None and datasets[one.did] and not row.is_leaving:
-            is_taken_up = row.is_being_repaired and one.standing != DECLARED
-            found.append(one._replace(standing=DECLARED, why="declared bad by somebody else") if is_taken_up else one)
+    for copy in listed:
+        if (row := rows.get((copy.rse_id, copy.did))) is not None and datasets[copy.did] and not row.is_leaving:
+            is_taken_up = row.is_being_repaired and copy.standing != DECLARED
+            found.append(copy._replace(standing=DECLARED, why="declared bad by somebody else") if is_taken_up else copy)
     return found
 
 
@@ -74,24 +77,25 @@ def pages_of_known(
         rse = scope.rses[some[0].rse_id]
         if local_copies.never_asked(rse) is None and rse.id not in halted:
             repairer.repair(
-                rse, [one.did for one in some if one.standing in (UNREPAIRED, DECLARED) and one.checked_ms < before_ms]
+                rse,
+                [copy.did for copy in some if copy.standing in (UNREPAIRED, DECLARED) and copy.checked_ms < before_ms],
             )
-            yield from _pages(database, rse, [one.did for one in some if one.standing != UNREPAIRED])
+            yield from _pages(database, rse, [copy.did for copy in some if copy.standing != UNREPAIRED])
 
 
 def reports(database: RucioDatabase, scope: VerifyScope) -> list[OpenReport]:
     """Returns what others have found bad of the replicas that a run is about."""
     with database.reading() as tx:
         found = signed_results.open_reports(tx.connection, tx.rows, copies.reported(tx.connection, REPORTED_MAX))
-        return [(did, rse_id, one) for did, rse_id, one in found if rse_id in scope.rses and scope.covers([did])]
+        return [(did, rse_id, report) for did, rse_id, report in found if rse_id in scope.rses and scope.covers([did])]
 
 
 def pages_of_reports(database: RucioDatabase, scope: VerifyScope, found: Collection[OpenReport]) -> Iterator[Page]:
     """Yields the replicas that others have reported. The results of their datasets are then signed
     again, which answers the reports."""
-    for (did, rse_id), some in groupby(sorted(found), lambda one: one[:2]):
+    for (did, rse_id), some in groupby(sorted(found), lambda suspect: suspect[:2]):
         if local_copies.never_asked(rse := scope.rses[rse_id]) is None:
-            named = {Did(one.scope, one.name) for _, _, one in some}
+            named = {Did(report.scope, report.name) for _, _, report in some}
             with database.writing_rucio() as tx:
                 progress.mark_changed(tx.connection, rse_id, [did])
                 files = [file for file, datasets in bad_copies.datasets_of(tx, named).items() if did in datasets]
@@ -103,7 +107,7 @@ def _pages(database: RucioDatabase, rse: LocalRse, files: Sequence[Did]) -> Iter
         with database.reading() as tx:
             rows = local_copies.of_files(tx.session, some).values()
             in_use = local_copies.with_addresses(
-                tx.session, [one for one in rows if one.rse_id == rse.id and one.is_available]
+                tx.session, [copy for copy in rows if copy.rse_id == rse.id and copy.is_available]
             )
         if in_use:
             yield Page(rse, in_use)

@@ -50,11 +50,11 @@ from nsync.store.sql.queries import chunks
 LOG = logging.getLogger(__name__)
 
 ROWS_MAX = 8192
-"""Says how many rows go into the outbox at once, and so into one changeset: two sheets of files.
+"""How many rows go into the outbox at once, and so into one changeset: two sheets of files.
 The write lock is held for about a second."""
 
 PAUSE_MS = 600_000
-"""Holds the shortest time between two full audits that triggers request. A trigger that always
+"""The shortest time between two full audits that triggers request. A trigger that always
 fails must not keep the node busy."""
 
 PERIODIC = "from time to time"
@@ -69,12 +69,12 @@ _TEXTS = {OTHER_RSES: "other RSEs are shared", MOVED: "the name or the paths of 
 stay."""
 
 ROOTS_MAX = 1000
-"""Says how many DIDs one mark may name."""
+"""How many DIDs one mark may name."""
 GATHERED_MAX = 100
-"""Says how many such marks become one."""
+"""How many such marks become one."""
 
 _AUDITED = "audited"
-"""Holds the name of the stored value that says when the last full audit ended (ms)."""
+"""The name of the stored value that says when the last full audit ended (ms)."""
 
 
 class _Progress(NamedTuple):
@@ -155,7 +155,7 @@ def pending(connection: Connection) -> list[str]:
 def waiting_roots(connection: Connection) -> Optional[set[Did]]:
     """Returns the DIDs in which the requested audits can find changes; None for any."""
     marks = connection.execute(select(schema.audit.c.roots)).scalars().all()
-    return None if None in marks else {Did(swapped(scope), name) for one in marks for scope, name in json.loads(one)}
+    return None if None in marks else {Did(swapped(scope), name) for mark in marks for scope, name in json.loads(mark)}
 
 
 def held_up(connection: Connection) -> Optional[str]:

@@ -28,14 +28,14 @@ from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.sql.long_keys import key_in, replicas_prefix
 from nsync.store.sql.queries import using_indexes
 
-_BY_TABLE = {one.table: one for one in CAPTURED}
+_BY_TABLE = {table.table: table for table in CAPTURED}
 _IN_A_SCOPE = ("scopes", "dids", "contents", "archive_contents")
 """The replicas of a DID are read together with it (`Sharing.shared`)."""
 _ORDER = {"scopes": "scope", "rses": "rse", "dids_opendata": "scope, name", "contents": "name, child_scope, child_name"}
 _ORDER["archive_contents"] = _ORDER["contents"]
 _LINKS = ("contents", "archive_contents")
 _SHOWN, _PACKED, _IN_RUNS = "nsync_entry", "nsync_did", "nsync_about"
-"""Holds the tables that name what the catalogue shows."""
+"""The tables that name what the catalogue shows."""
 _BY_NAMES = "shown "
 """Stands before a table that is read in the order of the catalogue's names."""
 
@@ -62,7 +62,7 @@ class AuditPart:
         self.may_write_in = may_write_in
         self.mark = mark
         self._rses: Sequence[str] = sorted(once_shared) if mark.rses is None else json.loads(mark.rses)
-        """Holds the RSEs whose replicas are named one by one."""
+        """The RSEs whose replicas are named one by one."""
         self._shared = set(self.connection.execute(select(schema.shared_scope.c.scope)).scalars())
 
     def fill(self, begun: Optional[Unit], after: Sequence[str], rows_max: int) -> Optional[tuple[Unit, Sequence[str]]]:
@@ -121,8 +121,8 @@ class AuditPart:
         """Returns the other scopes in which this instance has had a grant of `replica`. Only its
         own replicas are audited there."""
         me = self.catalogue.charter.by_name(self.instance)
-        grants = (one.grant for one in self.catalogue.rulings.grants_to(me)) if me is not None else ()
-        return sorted({one.scope for one in grants if "replica" in one.verbs}.difference(self._scopes()))
+        grants = (grant.grant for grant in self.catalogue.rulings.grants_to(me)) if me is not None else ()
+        return sorted({grant.scope for grant in grants if "replica" in grant.verbs}.difference(self._scopes()))
 
     def _rses_in(self, scope: Optional[str]) -> Sequence[str]:
         """Returns the ids of the RSEs whose replicas in `scope` are named one by one."""
@@ -134,14 +134,17 @@ class AuditPart:
         """Puts the names of one unit's rows into the outbox. Returns how many, and the last one if
         there may be more."""
         table, scope = unit
-        one, order = _BY_TABLE[table], _ORDER.get(table, "name")
-        wanted, where = one.shared.format(row="r", schema=""), "1 = 1" if scope is None else "r.scope = :scope"
+        captured_table, order = _BY_TABLE[table], _ORDER.get(table, "name")
+        wanted, where = (
+            captured_table.shared.format(row="r", schema=""),
+            "1 = 1" if scope is None else "r.scope = :scope",
+        )
         values: dict[str, Any] = {
             "scope": scope and swapped(scope),
             **{f"after{i}": value for i, value in enumerate(after)},
         }
         if self.mark.rses is not None or table == "replicas":
-            wanted += f" AND {self._is_at_rses(one.names[-1], scope)}"
+            wanted += f" AND {self._is_at_rses(captured_table.names[-1], scope)}"
         if after:
             where += f" AND ({order}) > ({', '.join(f':after{i}' for i in range(len(after)))})"
         rows = f"FROM {table} r WHERE {where} ORDER BY {order}"
@@ -152,14 +155,14 @@ class AuditPart:
             return room, [last.name]
         if table in _LINKS:
             # With `last` as a condition, PostgreSQL would read a dataset to its end for each part.
-            statement = one.insert_names(
-                f"{wanted} AND {_IS_ALONE}", f"(SELECT {', '.join(one.names)} {rows} LIMIT {room})"
+            statement = captured_table.insert_names(
+                f"{wanted} AND {_IS_ALONE}", f"(SELECT {', '.join(captured_table.names)} {rows} LIMIT {room})"
             )
         else:
             ends = {f"last{i}": value for i, value in enumerate(last or ())}
             values.update(ends)
             where += f" AND ({order}) <= (:{', :'.join(ends)})" if ends else ""
-            statement = one.insert_names(f"{where} AND {wanted}")
+            statement = captured_table.insert_names(f"{where} AND {wanted}")
         done = self.connection.execute(text(statement), values)
         return done.rowcount, None if last is None else list(map(str, last))
 
@@ -272,7 +275,7 @@ _IS_ALONE = """
      NOT EXISTS (SELECT 1 FROM nsync_shared_scope s WHERE s.scope = r.scope) AND
      (SELECT k.type FROM nsync_did k WHERE k.scope = r.scope AND k.name = r.child_name) IS NULL)
     """
-"""Holds the condition for a row that is not read together with its child."""
+"""The condition for a row that is not read together with its child."""
 
 _GONE_FILES = """
     INSERT INTO nsync_outbox (kind, a, b)

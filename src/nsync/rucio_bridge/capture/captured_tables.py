@@ -25,7 +25,7 @@ from nsync.store.sql.bound_rows import has_row
 
 DID, ATTACHMENT, REPLICA, RSE, SCOPE, CONSTITUENT = "did", "attachment", "replica", "rse", "scope", "constituent"
 CLOSURE, RANGE = "closure", "range"
-"""Holds the kinds of outbox rows, with what their columns a, b, c and d name:
+"""The kinds of outbox rows, with what their columns a, b, c and d name:
 
   did          scope, name
   attachment   scope, name, child scope, child name
@@ -47,11 +47,11 @@ class CapturedTable(NamedTuple):
     table: str
     kind: str
     names: Sequence[str]
-    """Holds the columns that name a row."""
+    """The columns that name a row."""
     columns: Sequence[str]
-    """Holds the columns whose update is captured."""
+    """The columns whose update is captured."""
     shared: str
-    """Holds the SQL condition for a row that may be shared. `{row}` stands for the row, `{schema}`
+    """The SQL condition for a row that may be shared. `{row}` stands for the row, `{schema}`
     for the schema of nsync's tables: empty, or with a dot at its end."""
 
     @property
@@ -83,7 +83,7 @@ _ROWS = {
 }
 _FOUND = (f"WHEN '{kind}' THEN (SELECT 1 FROM {row} LIMIT 1) = 1" for kind, row in _ROWS.items())
 ROW_IS_THERE = f"CASE o.kind {' '.join(_FOUND)} END"
-"""Holds the SQL condition that Rucio has the row which a row `o` of the outbox names. With LIMIT,
+"""The SQL condition that Rucio has the row which a row `o` of the outbox names. With LIMIT,
 PostgreSQL looks it up, and never reads the whole table."""
 
 OutboxRow = tuple[Optional[str], ...]
@@ -122,7 +122,7 @@ _RSE = (
     *("rse", "deterministic", "deleted", "rse_type", "volatile", "staging_area"),
     *("availability_read", "availability_write", "availability_delete", "qos_class"),
 )
-"""Holds the columns that are shared, or that the expression for shared RSEs may name. The other
+"""The columns that are shared, or that the expression for shared RSEs may name. The other
 columns are attributes too, and are captured as such."""
 _PROTOCOL = (
     *("scheme", "hostname", "port", "prefix", "impl", "extended_attributes"),
@@ -141,7 +141,7 @@ _SHOWN_AS_MAPPED = has_row(
     " AND e.name = {row}.name AND e.type IS NOT NULL",
 )
 _MIRRORED = f"({_IN_SHARED_SCOPE} OR {_SHOWN} OR {_SHOWN_AS_MAPPED})"
-"""Holds the condition for replicas, which are shared also where their scope has another name."""
+"""The condition for replicas, which are shared also where their scope has another name."""
 _ALL = "1 = 1"
 
 _TABLES = (
@@ -159,4 +159,4 @@ _TABLES = (
     CapturedTable("rse_protocols", RSE, ("rse_id",), _PROTOCOL, _ALL),
     CapturedTable("rse_attr_map", RSE, ("rse_id",), ("value",), _ALL),
 )
-CAPTURED = tuple(one for one in _TABLES if release.has_table(one.table))
+CAPTURED = tuple(table for table in _TABLES if release.has_table(table.table))

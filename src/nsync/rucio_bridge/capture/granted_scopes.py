@@ -48,11 +48,11 @@ def ended(tx: RucioTransaction, now_ms: int) -> tuple[list[bytes], float]:
     """Returns revocations of this organisation's grants whose time is over, and the time (ms) when
     the next one ends."""
     limited = [
-        (one, one.grant.not_after_ms)
-        for one in grants_of(tx, tx.me.organisation)
-        if not one.revocations and one.grant.not_after_ms is not None
+        (grant, grant.grant.not_after_ms)
+        for grant in grants_of(tx, tx.me.organisation)
+        if not grant.revocations and grant.grant.not_after_ms is not None
     ]
-    revocations = [encode_revoke(one.revoke) for one, until_ms in limited if until_ms <= now_ms]
+    revocations = [encode_revoke(grant.revoke) for grant, until_ms in limited if until_ms <= now_ms]
     return revocations, min((until_ms for _, until_ms in limited if until_ms > now_ms), default=math.inf)
 
 
@@ -80,9 +80,9 @@ def _replica_grants(tx: RucioTransaction) -> dict[str, list[str]]:
     """Returns the scopes in which this instance has had a grant of `replica`, each with the names
     of the valid ones."""
     found: dict[str, list[str]] = {}
-    for one in tx.catalogue.rulings.grants_to(tx.me):
-        if "replica" in one.grant.verbs:
-            found.setdefault(one.grant.scope, []).extend([] if one.revocations else [one.name])
+    for grant in tx.catalogue.rulings.grants_to(tx.me):
+        if "replica" in grant.grant.verbs:
+            found.setdefault(grant.grant.scope, []).extend([] if grant.revocations else [grant.name])
     return found
 
 

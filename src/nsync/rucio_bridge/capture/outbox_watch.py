@@ -29,21 +29,21 @@ from nsync.store.sql import direct, single_statements
 LOG = logging.getLogger(__name__)
 
 LOOK_S = 0.15
-"""Holds the time between two statements, and the shortest time between two wake-ups."""
+"""The time between two statements, and the shortest time between two wake-ups."""
 ALERT_LOOK_S = 0.025
-"""Holds the time between two statements while the outbox is empty again after a change."""
+"""The time between two statements while the outbox is empty again after a change."""
 ALERT_S = 10.0
-"""Says how long this lasts. Users who publish make several changes, one after the other."""
+"""How long this lasts. Users who publish make several changes, one after the other."""
 GLANCE_S = 0.5
-"""Holds the longest time between two statements that read more than the outbox."""
+"""The longest time between two statements that read more than the outbox."""
 SILENT_S_MAX = 2.0
-"""Says after how long without an answer the node no longer relies on the watch."""
+"""After how long without an answer the node no longer relies on the watch."""
 
 RETRY_S = 5.0
-"""Says how long to wait after the watch has failed."""
+"""How long to wait after the watch has failed."""
 
 VALUE_BYTES_MAX = 64
-"""Says up to which size a stored value is read: times and digests. Of others the length is read."""
+"""Up to which size a stored value is read: times and digests. Of others the length is read."""
 
 Wake = Callable[[], None]
 T = TypeVar("T")
@@ -72,7 +72,7 @@ class Glance(NamedTuple):
     has_waiting: bool
     """Tells whether segments or audits wait."""
     state: object
-    """Holds a value that changes with the logs, the audits and the stored values."""
+    """A value that changes with the logs, the audits and the stored values."""
 
 
 class Watch:
@@ -95,7 +95,7 @@ class Watch:
         self._failing = False
         self._state: object = None
         self._calm_s = -math.inf
-        """Says when the last glance was made, if it has shown no work."""
+        """When the last glance was made, if it has shown no work."""
 
     @property
     def is_calm(self) -> bool:

@@ -23,7 +23,7 @@ class NotShared(NamedTuple):
     """Says that public files have no replica that other instances can read."""
 
     rse: str
-    """Says where they have one, and which is not shared."""
+    """Where they have one, and which is not shared."""
     files: int
 
 
@@ -34,7 +34,7 @@ class Outgoing(NamedTuple):
     files: int
     scopes: tuple[str, ...]
     shared_at: tuple[str, ...]
-    """Holds the RSEs that are shared."""
+    """The RSEs that are shared."""
     not_shared: tuple[NotShared, ...]
 
     def __str__(self) -> str:

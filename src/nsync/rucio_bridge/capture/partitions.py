@@ -18,7 +18,7 @@ from nsync.rucio_bridge.capture.triggers_postgresql import Trigger
 from nsync.store.sql import named_values
 
 _KNOWN = "partitions"
-"""Holds the name of the stored value with the partitions that the node has seen last."""
+"""The name of the stored value with the partitions that the node has seen last."""
 
 _PARTITIONS = text(
     """
@@ -34,7 +34,7 @@ _PARTITIONS = text(
     FROM part JOIN pg_class t ON t.oid = part.oid JOIN pg_namespace n ON n.oid = t.relnamespace
     WHERE t.relkind IN ('r', 'p') ORDER BY name
     """
-).bindparams(tables=[one.table for one in CAPTURED])
+).bindparams(tables=[table.table for table in CAPTURED])
 
 
 def installation(
@@ -43,9 +43,9 @@ def installation(
     """Yields each partition with a statement for a trigger that it lacks. Those that are `renewed`
     at their table are gone at its partitions."""
     for table, partition, present in _partitions(connection):
-        for one in wanted:
-            if one.table == table and (one.name in renewed or one.name not in present):
-                yield partition, one.statement_for(partition)
+        for trigger in wanted:
+            if trigger.table == table and (trigger.name in renewed or trigger.name not in present):
+                yield partition, trigger.statement_for(partition)
 
 
 def audit_if_gone(connection: Connection) -> None:

@@ -46,11 +46,11 @@ from nsync.store.sql import named_values
 from nsync.store.sql.queries import using_indexes
 
 ROWS_MAX = 20_000
-"""Says how many rows go into the outbox at once. A larger transaction of Rucio is published in
+"""How many rows go into the outbox at once. A larger transaction of Rucio is published in
 parts."""
 
 _MARK = "polled"
-"""Holds the name of the stored value that says how far sweeps have come."""
+"""The name of the stored value that says how far sweeps have come."""
 
 
 class _Mark(NamedTuple):
@@ -70,9 +70,9 @@ class PollingSettings(NamedTuple):
     """Holds what an operator has configured for polling."""
 
     interval_s: float
-    """Holds the time from the beginning of one sweep to the next."""
+    """The time from the beginning of one sweep to the next."""
     overlap_s: float
-    """Says how far before the beginning of the last sweep a sweep starts to read stamps."""
+    """How far before the beginning of the last sweep a sweep starts to read stamps."""
 
 
 class Poller:

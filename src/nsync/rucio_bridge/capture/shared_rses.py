@@ -40,11 +40,11 @@ from nsync.store.sql.watch import BY_KEY
 LOG = logging.getLogger(__name__)
 
 NAME_CHARS_MAX = 235
-"""Says how long the name of a shared RSE can be. Rucio holds 255 characters, and other instances
+"""How long the name of a shared RSE can be. Rucio holds 255 characters, and other instances
 put the name of this one and a `_` before it."""
 _ATTRIBUTES = models.RSEAttrAssociation.__table__
 _NONE_SELECTED = "empty set"
-"""Says what Rucio's parser says about a correct expression that selects nothing."""
+"""What Rucio's parser says about a correct expression that selects nothing."""
 _TERM = re.compile(r"(?<![\w.<>=-])([\w.-]+)(?:=([\w-]+))?(?![\w.<>=-])")
 """KEY=VALUE in an expression, or KEY for KEY=True."""
 _EXCLUDED = re.compile(r"\\(?:\([^)]*\)|[^|&\\]*)")
@@ -76,7 +76,7 @@ def renew(rows: Rows, expression: str) -> Optional[str]:
     try:
         chosen = selected(rows.session, expression)
     except ConfigError as error:
-        unshared = {id_ for id_, one in offers.stored(rows.session.connection()).items() if one.reason}
+        unshared = {id_ for id_, offer in offers.stored(rows.session.connection()).items() if offer.reason}
         _share(rows, (rows.shared_rse_ids() | unshared) & _existing(rows.session))
         return str(error)
     _share(rows, {rse_id for rse_id, name in chosen.items() if _is_nameable(name)})
@@ -91,14 +91,14 @@ def _share(rows: Rows, wanted: Collection[str]) -> None:
     known = {*before, *kept}
     now = {id_: Offer(rse.name) for id_, rse in rows.rses(known).items() if id_ in known}
     now |= offers.inspect(rows, wanted, before)
-    shared = {rse_id for rse_id, one in now.items() if one.is_shared}
+    shared = {rse_id for rse_id, offer in now.items() if offer.is_shared}
     came, gone = sorted(shared - kept), sorted(kept - shared)
     if now != before or came or gone:
         offers.store(session.connection(), now)
         _publish_changes(session.connection(), kept, before, now)
-    for rse_id, one in now.items():
-        if one.reason is not None and one != before.get(rse_id):
-            LOG.warning("RSE %s is not shared: %s", one.name, one.reason)
+    for rse_id, offer in now.items():
+        if offer.reason is not None and offer != before.get(rse_id):
+            LOG.warning("RSE %s is not shared: %s", offer.name, offer.reason)
     if came:
         session.execute(insert(schema.lent), [{"rse_id": rse_id} for rse_id in came])
         LOG.info("these RSEs are shared from now on, and their replicas are published: %s", _names(session, came))
@@ -209,7 +209,7 @@ def mistyped(session: Session, expression: str) -> list[MistypedAttribute]:
         shared = set(selected(session, expression).values()) if found else set()
     except ConfigError:  # another check names that
         return []
-    return [one for one in found if one.rse not in shared]
+    return [attribute for attribute in found if attribute.rse not in shared]
 
 
 @lru_cache(maxsize=4096)

@@ -31,35 +31,35 @@ from nsync.store.sql.transactions import writing
 PREFIX = "nsync_capture_"
 
 LOCK_WAIT_MS_MAX = 2000
-"""Says how long PostgreSQL may wait for a table whose trigger is made or dropped. Rucio's own
+"""How long PostgreSQL may wait for a table whose trigger is made or dropped. Rucio's own
 writers queue behind it."""
 TRIES_MAX = 30
 
 _LOCKED = ("55P03", "40P01")
-"""Holds the SQLSTATEs lock_not_available and deadlock_detected."""
+"""The SQLSTATEs lock_not_available and deadlock_detected."""
 
 
 def wanted(connection: Connection) -> list[Trigger]:
     """Returns the triggers that this version of nsync needs in this database."""
     if _dialect(connection) == "postgresql":
         return list(triggers_postgresql.wanted(triggers_postgresql.schema_of(connection), PREFIX, CAPTURED))
-    return [_trigger(one, event) for one in CAPTURED for event in one.events]
+    return [_trigger(table, event) for table in CAPTURED for event in table.events]
 
 
-def _trigger(one: CapturedTable, event: str) -> Trigger:
+def _trigger(table: CapturedTable, event: str) -> Trigger:
     row = "OLD" if event == "DELETE" else "NEW"
-    when = one.shared.format(row=row, schema="")
+    when = table.shared.format(row=row, schema="")
     if event == "UPDATE":
-        when = f"({' OR '.join(f'OLD.{c} IS NOT NEW.{c}' for c in one.columns)}) AND {when}"
-    of = f" OF {', '.join(one.columns)}" if event == "UPDATE" else ""
-    into = ", ".join("abcd"[: len(one.names)])
-    values = ", ".join(f"{row}.{name}" for name in one.names)
-    name = f"{PREFIX}{one.table}_{event.lower()}"
+        when = f"({' OR '.join(f'OLD.{c} IS NOT NEW.{c}' for c in table.columns)}) AND {when}"
+    of = f" OF {', '.join(table.columns)}" if event == "UPDATE" else ""
+    into = ", ".join("abcd"[: len(table.names)])
+    values = ", ".join(f"{row}.{name}" for name in table.names)
+    name = f"{PREFIX}{table.table}_{event.lower()}"
     sql = (
-        f"CREATE TRIGGER {name} AFTER {event}{of} ON {one.table} WHEN {when} "
-        f"BEGIN INSERT INTO nsync_outbox (kind, {into}) VALUES ('{one.kind}', {values}); END"
+        f"CREATE TRIGGER {name} AFTER {event}{of} ON {table.table} WHEN {when} "
+        f"BEGIN INSERT INTO nsync_outbox (kind, {into}) VALUES ('{table.kind}', {values}); END"
     )
-    return Trigger(name, one.table, (sql,), sql)
+    return Trigger(name, table.table, (sql,), sql)
 
 
 # ---- what is there
@@ -77,12 +77,12 @@ def installed(connection: Connection) -> Mapping[str, str]:
 def missing(connection: Connection) -> list[str]:
     """Returns the names of needed triggers that are missing or switched off."""
     there = installed(connection)
-    return sorted(one.name for one in wanted(connection) if not there.get(one.name))
+    return sorted(trigger.name for trigger in wanted(connection) if not there.get(trigger.name))
 
 
 def outdated(connection: Connection) -> list[str]:
     """Returns the names of active triggers that differ from those of this version of nsync."""
-    texts = {one.name: one.text for one in wanted(connection)}
+    texts = {trigger.name: trigger.text for trigger in wanted(connection)}
     return sorted(name for name, found in installed(connection).items() if found and texts.get(name) != found)
 
 
@@ -93,13 +93,13 @@ def installation(connection: Connection, capturing: bool = True) -> dict[str, li
     """Returns the SQL that brings the triggers up to date, by table. If polls capture, it drops
     them all."""
     there, made = installed(connection), wanted(connection) if capturing else []
-    names = {one.name for one in made}
+    names = {trigger.name for trigger in made}
     sql = {"": [_drop(connection, name) for name in there if name not in names]}
-    for one in made:
-        if there.get(one.name) != one.text:
-            sql.setdefault(one.table, []).extend([_drop(connection, one.name)] if one.name in there else [])
-            sql[one.table].extend(one.statements)
-    renewed = {one.name for one in made if there.get(one.name) != one.text}
+    for trigger in made:
+        if there.get(trigger.name) != trigger.text:
+            sql.setdefault(trigger.table, []).extend([_drop(connection, trigger.name)] if trigger.name in there else [])
+            sql[trigger.table].extend(trigger.statements)
+    renewed = {trigger.name for trigger in made if there.get(trigger.name) != trigger.text}
     for partition, statement in partitions.installation(connection, made, renewed):
         sql.setdefault(partition, []).append(statement)
     return {table: statements for table, statements in sql.items() if statements}

@@ -82,17 +82,17 @@ def schema_of(connection: Connection) -> str:
 
 def wanted(schema: str, prefix: str, captured: Sequence[CapturedTable]) -> Iterator[Trigger]:
     """Yields all triggers, each with its function. After a TRUNCATE an audit finds the changes."""
-    for one in captured:
-        for event in one.events:
-            yield _trigger(schema, prefix, one, event, f" REFERENCING {_TABLES[event]}", _into(schema, one, event))
-        emptied = f"INSERT INTO {schema}.nsync_audit (reason) VALUES ('{one.table} was emptied by TRUNCATE')"
-        yield _trigger(schema, prefix, one, "TRUNCATE", "", emptied)
+    for table in captured:
+        for event in table.events:
+            yield _trigger(schema, prefix, table, event, f" REFERENCING {_TABLES[event]}", _into(schema, table, event))
+        emptied = f"INSERT INTO {schema}.nsync_audit (reason) VALUES ('{table.table} was emptied by TRUNCATE')"
+        yield _trigger(schema, prefix, table, "TRUNCATE", "", emptied)
 
 
-def _trigger(schema: str, prefix: str, one: CapturedTable, event: str, referencing: str, into: str) -> Trigger:
-    name = f"{prefix}{one.table}_{event.lower()}"
+def _trigger(schema: str, prefix: str, table: CapturedTable, event: str, referencing: str, into: str) -> Trigger:
+    name = f"{prefix}{table.table}_{event.lower()}"
     make = (
-        f"CREATE TRIGGER {name} AFTER {event} ON {schema}.{one.table}{referencing} "
+        f"CREATE TRIGGER {name} AFTER {event} ON {schema}.{table.table}{referencing} "
         f"FOR EACH STATEMENT EXECUTE FUNCTION {schema}.{name}()"
     )
     body = _BODY.format(schema=schema, origin=_ORIGIN, into=into)
@@ -102,22 +102,22 @@ def _trigger(schema: str, prefix: str, one: CapturedTable, event: str, referenci
         f"CREATE FUNCTION {schema}.{name}() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER "
         f"{_SETTINGS} AS $nsync${body}$nsync$"
     )
-    return Trigger(name, one.table, (function, make), body)
+    return Trigger(name, table.table, (function, make), body)
 
 
-def _into(schema: str, one: CapturedTable, event: str) -> str:
+def _into(schema: str, table: CapturedTable, event: str) -> str:
     """Returns the INSERT into the outbox. After an update, a row is captured if no row had the same
     shared columns before."""
-    values = ", ".join(f"replace(r.{name}::text, '-', '')" if name in _UUIDS else f"r.{name}" for name in one.names)
-    into = f"INSERT INTO {schema}.nsync_outbox (kind, {', '.join('abcd'[: len(one.names)])})"
-    where = one.shared.format(row="r", schema=f"{schema}.")
-    return f"{into} SELECT DISTINCT '{one.kind}', {values} FROM {_source(one, event)} r WHERE {where}"
+    values = ", ".join(f"replace(r.{name}::text, '-', '')" if name in _UUIDS else f"r.{name}" for name in table.names)
+    into = f"INSERT INTO {schema}.nsync_outbox (kind, {', '.join('abcd'[: len(table.names)])})"
+    where = table.shared.format(row="r", schema=f"{schema}.")
+    return f"{into} SELECT DISTINCT '{table.kind}', {values} FROM {_source(table, event)} r WHERE {where}"
 
 
-def _source(one: CapturedTable, event: str) -> str:
+def _source(table: CapturedTable, event: str) -> str:
     if event != "UPDATE":
         return "changed"
-    columns = ", ".join((*one.names, *(f"{c}::text" if c in _JSON else c for c in one.columns)))
+    columns = ", ".join((*table.names, *(f"{c}::text" if c in _JSON else c for c in table.columns)))
     return f"(SELECT {columns} FROM changed EXCEPT SELECT {columns} FROM was)"
 
 

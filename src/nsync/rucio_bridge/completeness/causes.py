@@ -19,7 +19,7 @@ from nsync.store import withheld
 from nsync.store.comparisons import INCOMPLETE, Verdict
 
 TEXT_CHARS_MAX = 600
-"""Says how long the example of a cause may be."""
+"""How long the example of a cause may be."""
 
 FIXES = {
     codes.WITHHELD: "'nsync did withheld' at {home} lists what is withheld, and what to do",
@@ -40,7 +40,7 @@ FIXES = {
         " the archive to open data"
     ),
 }
-"""Says what to do, by cause."""
+"""What to do, by cause."""
 FIX_UNREADABLE_HERE = (
     "another instance offers a replica, so the cause is in this Rucio: see whether its RSE is parked"
     " ('nsync conflict list') or cannot be read ('rucio rse show'),"
@@ -52,7 +52,7 @@ AT_HOME = {
     codes.CONFLICT: "a merge rule has overruled some of what {home} holds",
     codes.LOST: "files were lost at {home} after it was closed",
 }
-"""Holds the causes that an inventory names, and how other instances name them."""
+"""The causes that an inventory names, and how other instances name them."""
 
 
 def fix_of_unreadable(tx: RucioTransaction, did: Did) -> str:
@@ -60,7 +60,7 @@ def fix_of_unreadable(tx: RucioTransaction, did: Did) -> str:
     stated = tx.catalogue.about([did])[did].slots
     foreign = [key for key in stated if isinstance(key, Replica) and key.rse.instance != tx.me.name]
     entries = tx.catalogue.entries(foreign).values()
-    is_offered = any(isinstance(one, ReplicaEntry) and one.state == fields.AVAILABLE for one in entries)
+    is_offered = any(isinstance(entry, ReplicaEntry) and entry.state == fields.AVAILABLE for entry in entries)
     return FIX_UNREADABLE_HERE if is_offered else ""
 
 
@@ -123,8 +123,8 @@ class Troubles:
     @cached_property
     def _withheld(self) -> dict[Fact, list[withheld.Withheld]]:
         found: dict[Fact, list[withheld.Withheld]] = {}
-        for one in withheld.of(self._tx.connection, self._facts):
-            found.setdefault(one.fact, []).append(one)
+        for withheld_value in withheld.of(self._tx.connection, self._facts):
+            found.setdefault(withheld_value.fact, []).append(withheld_value)
         return found
 
     @cached_property
@@ -142,8 +142,8 @@ class Troubles:
     def is_withheld(self, causes: Causes, *facts: Fact) -> bool:
         """Adds what is withheld of the first of `facts` that has any. Tells whether there is."""
         found = next((self._withheld[fact] for fact in facts if fact in self._withheld), [])
-        for one in found:
-            causes.add(codes.WITHHELD, str(one), one.fix)
+        for withheld_value in found:
+            causes.add(codes.WITHHELD, str(withheld_value), withheld_value.fix)
         return bool(found)
 
     def add_fields(self, causes: Causes, did: Did, wrong: Sequence[str], lacks_json: bool) -> None:

@@ -26,7 +26,7 @@ from nsync.store.sql.bound_rows import KEYS_MAX, BoundQuery, KeyedSql, has_row, 
 from nsync.store.sql.queries import chunks
 
 _READABLE = "readable RSEs"
-"""Holds the name of the stored value with the RSEs that could be read at the last check."""
+"""The name of the stored value with the RSEs that could be read at the last check."""
 
 
 class DueCollections:
@@ -38,7 +38,7 @@ class DueCollections:
         self._found: set[Did] = set()
         self._datasets: set[Did] = set()
         self._waiting: dict[Names, bool] = {}
-        """Holds the DIDs whose holders are not read yet, each with whether a replica changed."""
+        """The DIDs whose holders are not read yet, each with whether a replica changed."""
         self._public: dict[Did, str] = {}
 
     @property
@@ -118,7 +118,11 @@ def is_compared(entry: Optional[Entry]) -> bool:
 def keeper_of(charter: Charter, did: Did, entry: DidEntry) -> Optional[str]:
     """Returns the instance that states the inventory: the one of the home that made the collection,
     or else the first one of the home."""
-    names = sorted(one.name for one in charter.instances if not one.is_closed and charter.is_home(one, did.scope))
+    names = sorted(
+        instance.name
+        for instance in charter.instances
+        if not instance.is_closed and charter.is_home(instance, did.scope)
+    )
     return entry.origin if entry.origin in names else next(iter(names), None)
 
 
@@ -163,7 +167,7 @@ def _above(sql: KeyedSql) -> str:
     The replica of an archive also concerns the files in it. They are only returned: PostgreSQL
     would make room for a hundred times as many rows as it expects at the start of the recursion.
     """
-    compared, counted = (has_row(one.name, "t", same("t", "scope", "name")) for one in _PUBLIC_TABLES)
+    compared, counted = (has_row(table.name, "t", same("t", "scope", "name")) for table in _PUBLIC_TABLES)
     swaps = "json_each_text(CAST(:scopes AS json))" if sql.is_postgresql else "json_each(:scopes)"
     holders = "SELECT CAST(c.scope AS text), CAST(c.name AS text) FROM"
     holds, tables = "c.child_scope = up.scope AND c.child_name = up.name", ("contents", "archive_contents")
@@ -175,7 +179,7 @@ def _above(sql: KeyedSql) -> str:
     return f"""
         WITH RECURSIVE named AS MATERIALIZED (
             SELECT s.* FROM {sql.rows}
-            WHERE {" OR ".join(has_row(one.name, "t", "TRUE") for one in _PUBLIC_TABLES)}
+            WHERE {" OR ".join(has_row(table.name, "t", "TRUE") for table in _PUBLIC_TABLES)}
         ),
         up (scope, name) AS (
             SELECT scope, name FROM named

@@ -26,7 +26,7 @@ from nsync.store.sql.queries import using_indexes
 
 ERASED_MAX = 100
 ERASED_MS_MAX = 7 * 86_400_000
-"""Says for how long an erased collection is reported."""
+"""For how long an erased collection is reported."""
 
 _ERASED = "erased public collections"
 _COLUMNS = ("scope", "name", "child_scope", "child_name")
@@ -37,9 +37,9 @@ _SINCE_CLOSED = """
 _HAD_EXPIRED = "f.name IS NULL OR f.expired_at <= c.deleted_at"
 _IS_LOST = f"""
     f.availability = 'L' OR (c.did_created_at = c.created_at AND c.did_created_at <> d.created_at)
-    OR EXISTS (SELECT 1 FROM nsync_expired e WHERE {" AND ".join(f"e.{one} = c.{one}" for one in _COLUMNS)})
+    OR EXISTS (SELECT 1 FROM nsync_expired e WHERE {" AND ".join(f"e.{column} = c.{column}" for column in _COLUMNS)})
     """
-_FORGET = text(f"DELETE FROM nsync_expired WHERE {' AND '.join(f'{one} = :{one}' for one in _COLUMNS)}")
+_FORGET = text(f"DELETE FROM nsync_expired WHERE {' AND '.join(f'{column} = :{column}' for column in _COLUMNS)}")
 _NOTE = text(f"INSERT INTO nsync_expired ({', '.join(_COLUMNS)}) VALUES (:{', :'.join(_COLUMNS)})")
 
 
@@ -47,7 +47,7 @@ def note_detached(tx: RucioTransaction, links: Collection[Attachment]) -> None:
     """Notes which of these links were taken out of closed collections because their child had
     expired."""
     names = [(*names_of(link.parent), *names_of(link.child)) for link in links]
-    at = [f"c.{one}" for one in _COLUMNS]
+    at = [f"c.{column}" for column in _COLUMNS]
     with using_indexes(tx.connection):
         rows = list(look_up(tx.session, f"{', '.join(at)}, {_HAD_EXPIRED}", _SINCE_CLOSED, at, names))
     for statement, found in ((_FORGET, rows), (_NOTE, [row for row in rows if row[-1]])):

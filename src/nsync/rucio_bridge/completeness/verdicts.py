@@ -25,7 +25,7 @@ from nsync.store import comparisons, schema
 from nsync.store.comparisons import COMPLETE, IS_DUE, Verdict
 
 OUTBOX_MAX = 10_000
-"""Says how many captured changes are read. With more, no result is valid."""
+"""How many captured changes are read. With more, no result is valid."""
 
 
 class Concerned(NamedTuple):

@@ -53,7 +53,7 @@ class _SheetGroup(NamedTuple):
     """Holds what the files of one sheet have in common, besides which of their fields are empty."""
 
     holders: tuple[Holder, ...]
-    """Holds their shared collections and archives."""
+    """Their shared collections and archives."""
     rse_ids: tuple[str, ...]
     is_new: bool
     """Whether they are new. Otherwise they are packed."""
@@ -83,7 +83,7 @@ class NewFiles:
         self._paths: dict[str, dict[str, str]] = {}
         """The paths that may not be those of `hash`, by RSE and file, of the last part."""
         self._unoffered: set[str] = set()
-        """Holds its files with a replica at a shared RSE that no sheet would name. Beside the sheet
+        """Its files with a replica at a shared RSE that no sheet would name. Beside the sheet
         of a packed one, that replica may still be shown."""
         self.candidates = SheetCandidates(tx.session)
 

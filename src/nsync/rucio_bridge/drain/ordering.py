@@ -54,7 +54,7 @@ def ops_of(
             try:
                 yield encode_op(stated)
             except RejectedSegment:  # too large together, or one of them is a large value
-                yield from (encode_op([one]) for statement in stated for one in _in_parts(statement))
+                yield from (encode_op([op]) for statement in stated for op in _in_parts(statement))
     yield from rest
 
 

@@ -33,12 +33,12 @@ class Sharing:
         self.charter, self.me = tx.charter, tx.me
         self.scopes = set(direct.scalars(tx.connection, _SHARED_SCOPES))
         self.new_files: Optional[NewFiles] = None
-        """Holds the new files that are published together, while the outbox is drained."""
+        """The new files that are published together, while the outbox is drained."""
         self.opened_unseen: set[Did] = set()
-        """Says what became PUBLIC in scopes that are not shared. No trigger has reported what
+        """What became PUBLIC in scopes that are not shared. No trigger has reported what
         others changed there in the meantime (`audit.request_for_dids`)."""
         self.late: set[Attachment] = set()
-        """Says what was attached to open data after their reopening. It is not public until they
+        """What was attached to open data after their reopening. It is not public until they
         are closed again (R6.5)."""
         self._reopened: set[Did] = set()
 
@@ -178,7 +178,7 @@ class Sharing:
 
 def named_dids(facts: Iterable[Fact]) -> set[Did]:
     """Returns the DIDs among `facts`, and those at their ends."""
-    return {one for fact in facts for one in (fact, *ends_of(fact)) if isinstance(one, Did)}
+    return {did for fact in facts for did in (fact, *ends_of(fact)) if isinstance(did, Did)}
 
 
 def is_public(entry: Optional[Entry]) -> bool:

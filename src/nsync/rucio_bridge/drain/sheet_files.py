@@ -27,7 +27,7 @@ from nsync.store.sql.queries import avoiding_plans, chunks, plain_rows, streamed
 from nsync.store.sql.watch import BY_KEY
 
 PART_FILES = 1 << 14
-"""Says how many files are read at once."""
+"""How many files are read at once."""
 
 _TABLE = Table(
     "nsync_in_sheet",
@@ -49,7 +49,7 @@ class SheetCandidates:
         self._session = session
         self._is_made = False
         self._parts = 0
-        """Says how many parts were added."""
+        """How many parts were added."""
 
     @property
     def excluded(self) -> Excluded:
@@ -178,7 +178,7 @@ class FilePart:
         self.positions: dict[str, Optional[LogPosition]] = {
             name: None if branch is None else LogPosition(branch, seq) for name, branch, seq in self._all(_NAMES)
         }
-        """Holds the position of the op of each packed file, and None for each new one."""
+        """The position of the op of each packed file, and None for each new one."""
         ((first, last),) = self._all(_ENDS)
         self._values.update(first=first, last=last, most=2 * len(self.positions))
         self._source = _BETWEEN

@@ -57,7 +57,11 @@ class StatementMaker:
         allowed = [s for s in allowed if s.key not in others]
         refused = self._refused(allowed, shown)
         unshared = self._unshared_dids(rows, shown, {s.key for s in allowed}, refused)
-        left_out = {keys.fact_of(key): one for key, one in refused.items() if not isinstance(key, (Attribute, Did))}
+        left_out = {
+            keys.fact_of(key): withheld_value
+            for key, withheld_value in refused.items()
+            if not isinstance(key, (Attribute, Did))
+        }
         left_out.update(self._left_out(allowed, rows, unshared, late))
         statements = self.new_statements(
             [
@@ -67,11 +71,17 @@ class StatementMaker:
                 if s.key not in late or keys.anchor_of(s.key) in rows
             ]
         )
-        listed = [one for key, one in refused.items() if isinstance(key, Attribute) and one.fact not in unshared]
+        listed = [
+            withheld_value
+            for key, withheld_value in refused.items()
+            if isinstance(key, Attribute) and withheld_value.fact not in unshared
+        ]
         # No trigger reports a DID that is not shared, so it is listed by its links.
-        linked = {one.did for one in left_out.values()}
+        linked = {withheld_value.did for withheld_value in left_out.values()}
         listed += [
-            one for did, one in unshared.items() if is_public(rows[did]) or (did in refused and did not in linked)
+            withheld_value
+            for did, withheld_value in unshared.items()
+            if is_public(rows[did]) or (did in refused and did not in linked)
         ]
         listed += [*left_out.values(), *self._changed_content(rows, shown), *untrue]
         return [*statements, *self._large_again(statements, shown)], listed

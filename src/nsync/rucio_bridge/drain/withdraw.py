@@ -16,7 +16,7 @@ from nsync.store import schema
 from nsync.store.sql.long_keys import key_in
 
 DIDS_MAX = 5000
-"""Says how many DIDs of the catalogue one transaction reads."""
+"""How many DIDs of the catalogue one transaction reads."""
 
 BEGINNING = ("", "")
 
@@ -26,7 +26,7 @@ class Withdrawal(NamedTuple):
 
     ops: list[bytes]
     until: Optional[tuple[str, str]]
-    """Holds the scope and name after which the next part begins; None at the end."""
+    """The scope and name after which the next part begins; None at the end."""
 
 
 def next_withdrawal(tx: RucioTransaction, after: tuple[str, str]) -> Withdrawal:
@@ -53,6 +53,6 @@ def _is_own(tx: RucioTransaction, fact: Fact, entry: Entry) -> bool:
     if isinstance(entry, DidEntry):
         return entry.origin == tx.me.name
     return isinstance(fact, Scope) and not any(
-        one.organisation == tx.me.organisation and one.name != tx.me.name and not one.is_closed
-        for one in tx.charter.instances
+        instance.organisation == tx.me.organisation and instance.name != tx.me.name and not instance.is_closed
+        for instance in tx.charter.instances
     )

@@ -24,7 +24,7 @@ from nsync.store.withheld import Withheld
 LOG = logging.getLogger(__name__)
 
 WARNINGS_MAX = 10
-"""Says how many withheld things one drain names in the log."""
+"""How many withheld things one drain names in the log."""
 
 
 def refusal(statement: Statement) -> Optional[Withheld]:
@@ -123,8 +123,12 @@ class WithheldList:
         before = withheld.of(self._connection, facts) if self.codes else []
         if set(before) == set(found):
             return
-        withheld.forget(self._connection, {one.fact for one in before})
+        withheld.forget(self._connection, {withheld_value.fact for withheld_value in before})
         withheld.add(self._connection, dict.fromkeys(found))
-        for one in sorted(set(found).difference(before), key=str)[: max(0, WARNINGS_MAX - self._warnings)]:
+        for withheld_value in sorted(set(found).difference(before), key=str)[: max(0, WARNINGS_MAX - self._warnings)]:
             self._warnings += 1
-            LOG.warning("withheld, so others do not get it: %s; %s. 'nsync did withheld' lists all", one, one.fix)
+            LOG.warning(
+                "withheld, so others do not get it: %s; %s. 'nsync did withheld' lists all",
+                withheld_value,
+                withheld_value.fix,
+            )

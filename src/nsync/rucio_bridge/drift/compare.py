@@ -58,13 +58,13 @@ from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.queries import chunks
 
 PART_FACTS = 5000
-"""Says how many facts are in memory together, with their entries and rows."""
+"""How many facts are in memory together, with their entries and rows."""
 OUTBOX_MAX = 100_000
-"""Says how many names in the outbox are read. If there are more, everything that this instance may
+"""How many names in the outbox are read. If there are more, everything that this instance may
 publish counts as unpublished."""
 
 AVAILABILITY = "availability"
-"""Holds the field of a file that tells whether it is lost. It is not shared."""
+"""The field of a file that tells whether it is lost. It is not shared."""
 MISSING, EXTRA, OTHER = "missing row", "row too much", "other value"
 STANDINGS = DRIFT, UNHEARD, UNPUBLISHED, OUTRULED, WITHHELD, KEPT, PARKED = (
     "drift",
@@ -91,9 +91,9 @@ class Difference(NamedTuple):
     row: Any
     standing: str
     owner: str
-    """Says who decides about it: the home of the scope, or the instance of the RSE."""
+    """Who decides about it: the home of the scope, or the instance of the RSE."""
     why: str = ""
-    """Says why the row is kept or withheld, or why no repair helps."""
+    """Why the row is kept or withheld, or why no repair helps."""
 
     @property
     def resolve(self) -> str:
@@ -130,9 +130,9 @@ class Comparison:
         self.sharing = Sharing(tx)
         self.maker = StatementMaker(tx, self.sharing.scopes)
         self.compared = 0
-        """Says how many entries of the catalogue were compared."""
+        """How many entries of the catalogue were compared."""
         self.counts: Counter[str] = Counter()
-        """Says how many differences have each standing. For PARKED it counts facts."""
+        """How many differences have each standing. For PARKED it counts facts."""
 
     def differences(self, scope: Optional[str] = None) -> Iterator[Difference]:
         """Yields all differences, or those in one scope."""
@@ -187,12 +187,21 @@ class Comparison:
 
     def _kept(self, scope: Optional[str]) -> Iterator[Difference]:
         """Yields the rows that stay here although their facts left the namespace (R5.7)."""
-        kept = (one for one in parked.kept(self.session) if scope in (None, scope_of(one.fact)))
+        kept = (parked_fact for parked_fact in parked.kept(self.session) if scope in (None, scope_of(parked_fact.fact)))
         while part := list(islice(kept, PART_FACTS)):
-            rows = self.rows.read([one.fact for one in part])
+            rows = self.rows.read([parked_fact.fact for parked_fact in part])
             self.counts[KEPT] += len(part)
-            for one in part:
-                yield Difference(one.fact, EXTRA, "", None, rows.get(one.fact), KEPT, self.owner(one.fact), one.reason)
+            for parked_fact in part:
+                yield Difference(
+                    parked_fact.fact,
+                    EXTRA,
+                    "",
+                    None,
+                    rows.get(parked_fact.fact),
+                    KEPT,
+                    self.owner(parked_fact.fact),
+                    parked_fact.reason,
+                )
 
     def _was_never_available(self, fact: Fact, row: Entry) -> bool:
         """Tells whether this is a replica of this instance that capture does not publish, since it
@@ -223,7 +232,10 @@ class Comparison:
         self.counts[PARKED] += len(waiting) if shared is None else 0
         reported = {fact: pair for fact, pair in pairs.items() if fact not in waiting and fact not in private}
         reported.update(self._without_private(reported))
-        left_out = {(one.fact, one.field): one for one in withheld.of(self.tx.connection, reported)}
+        left_out = {
+            (withheld_value.fact, withheld_value.field): withheld_value
+            for withheld_value in withheld.of(self.tx.connection, reported)
+        }
         unwritten = changed_fields.fields_of(self.tx.connection, reported)
         sizes = self._other_sizes(
             [fact for fact, (_, row) in reported.items() if isinstance(fact, Replica) and row is None]

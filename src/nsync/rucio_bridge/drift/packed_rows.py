@@ -36,12 +36,12 @@ from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.queries import avoiding_plans, plain_rows
 
 PART_FILES = 1 << 13
-"""Says how many files are in memory together, with their rows."""
+"""How many files are in memory together, with their rows."""
 BY_COLUMNS = True
 """Tells whether sheets are used. Tests switch it off, and expect the same findings."""
 
 LINKS = {fields.ATTACHMENT: CONTENTS, fields.CONSTITUENT: ARCHIVES}
-"""Holds the table for each kind of holder."""
+"""The table for each kind of holder."""
 
 _DID = schema.did.c
 _FIELDS = (*fields.FILE_IDENTITY, *COLUMNS)
@@ -58,7 +58,7 @@ class ComparedFiles(NamedTuple):
     """Holds what was found out about some packed files."""
 
     agreeing: list[tuple[Sheet, int]]
-    """Holds their sheets, each with how many of its files agree with their rows."""
+    """Their sheets, each with how many of its files agree with their rows."""
     others: list[Did]
 
 
@@ -97,7 +97,7 @@ class _FileRows:
     def __init__(self, tx: RucioTransaction, scope: str, sheets: Sequence[Sheet]) -> None:
         self._tx, self._scope = tx, scope
         self._private = set(filter(tx.private.has, COLUMNS)) if tx.charter.is_home(tx.me, scope) else set()
-        """Holds the columns whose values stay in this Rucio."""
+        """The columns whose values stay in this Rucio."""
         with avoiding_plans(tx.connection, "seqscan", "bitmapscan"):
             self._ranges = NameRanges(tx.session, internal(scope), [sheet.names for sheet in sheets])
             self._plain, self._columns = self._read_files()
@@ -160,7 +160,9 @@ class _FileRows:
         """Returns the files in each of `holders`."""
         held = {holder: set[str]() for holder in holders}
         for kind, table in LINKS.items():
-            if wanted := {(internal(one.scope), one.name): names for one, names in held.items() if one.kind == kind}:
+            if wanted := {
+                (internal(holder.scope), holder.name): names for holder, names in held.items() if holder.kind == kind
+            }:
                 for name, in_scope, in_name in self._ranges.rows(table, "c.scope", "c.name", file="c.child_"):
                     if (names := wanted.get((in_scope, in_name))) is not None:
                         names.add(name)
@@ -205,7 +207,7 @@ def _has_values(column: Sequence[Any]) -> bool:
 
 
 DIDS_PER_FILE_MAX = 3
-"""Says how many DIDs a range may have for each file that is wanted of it. Beyond that, keys cost
+"""How many DIDs a range may have for each file that is wanted of it. Beyond that, keys cost
 less."""
 
 _RANGES = "json_array_elements(CAST(:ranges AS json)) k"
@@ -277,9 +279,9 @@ def _query(table: Table, selected: str, file: str, where: str = "true") -> str:
 def _joined(groups: Collection[Sequence[str]]) -> list[_NameRange]:
     """Returns the ranges of `groups`. Those that overlap become one."""
     found: list[_NameRange] = []
-    for one in sorted(_NameRange(names[0], names[-1], len(names)) for names in groups):
-        if found and one.first <= found[-1].last:
+    for name_range in sorted(_NameRange(names[0], names[-1], len(names)) for names in groups):
+        if found and name_range.first <= found[-1].last:
             before = found.pop()
-            one = _NameRange(before.first, max(before.last, one.last), before.files + one.files)
-        found.append(one)
+            name_range = _NameRange(before.first, max(before.last, name_range.last), before.files + name_range.files)
+        found.append(name_range)
     return found

@@ -38,9 +38,9 @@ from nsync.store.sql.fact_set import FactSet
 LOG = logging.getLogger(__name__)
 
 FACTS_MAX = 100_000
-"""Says how many facts one transaction repairs. The next call repairs the others."""
+"""How many facts one transaction repairs. The next call repairs the others."""
 BATCH = "repair of drift"
-"""Says how reasons and the table of parked facts name what a repair writes."""
+"""How reasons and the table of parked facts name what a repair writes."""
 
 _LOCKS = models.ReplicaLock.__table__
 _DATASET_LOCKS = models.DatasetLock.__table__
@@ -51,9 +51,9 @@ class RepairResult(NamedTuple):
     """Says what a repair has done."""
 
     written: tuple[Fact, ...]
-    """Holds the facts whose rows agree with the catalogue again."""
+    """The facts whose rows agree with the catalogue again."""
     left: dict[Fact, str]
-    """Holds the facts that still drift, each with the reason."""
+    """The facts that still drift, each with the reason."""
     more: bool
     """Tells whether there was too much for one transaction."""
 
@@ -68,11 +68,11 @@ class DriftedFacts(NamedTuple):
 def find_drift(finder: Comparison, scope: Optional[str]) -> DriftedFacts:
     """Finds what drifts in `scope`, or everywhere."""
     found: set[Fact] = set()
-    for one in finder.differences(scope):
-        if one.standing == DRIFT and one.fact not in found:
+    for difference in finder.differences(scope):
+        if difference.standing == DRIFT and difference.fact not in found:
             if len(found) == FACTS_MAX:
                 return DriftedFacts(frozenset(found), True)
-            found.add(one.fact)
+            found.add(difference.fact)
     return DriftedFacts(frozenset(found), False)
 
 
@@ -83,7 +83,7 @@ class Repair:
         self.tx, self._comparison = tx, Comparison(tx, keeps_local_keys)
         self.session = tx.session
         self.left: dict[Fact, str] = {}
-        self._proxies = {account_of(one.name) for one in tx.charter.organisations}
+        self._proxies = {account_of(organisation.name) for organisation in tx.charter.organisations}
 
     def run(self, found: DriftedFacts, now_ms: int) -> RepairResult:
         """Repairs those of the found facts that still drift."""
@@ -91,11 +91,11 @@ class Repair:
         state, rows = self.tx.catalogue, self.tx.rows
         drifts: dict[Fact, set[str]] = {}
         others: set[Fact] = set()
-        for one in self._comparison.differences_of(found.facts | self._links_of_extra(found.facts)):
-            if one.standing == DRIFT:
-                drifts.setdefault(one.fact, set()).add(EXTRA if one.what == EXTRA else one.field)
+        for difference in self._comparison.differences_of(found.facts | self._links_of_extra(found.facts)):
+            if difference.standing == DRIFT:
+                drifts.setdefault(difference.fact, set()).add(EXTRA if difference.what == EXTRA else difference.field)
             else:
-                others.add(one.fact)
+                others.add(difference.fact)
         self.left.update((fact, _ALSO_UNPUBLISHED) for fact in drifts.keys() & others)
         self.left.update(self._held(rows, {fact for fact, moved in drifts.items() if EXTRA in moved}))
         self.left.update(self._other_identities(state, {fact for fact in drifts if isinstance(fact, Did)}))
@@ -175,12 +175,12 @@ class Repair:
         values = []
         for did, entry in state.entries(dids).items():
             if isinstance(did, Did) and isinstance(entry, DidEntry):
-                one = entry.identity
+                identity = entry.identity
                 sums = {
-                    "adler32": one.adler32.hex() if one.adler32 else None,
-                    "md5": one.md5.hex() if one.md5 else None,
+                    "adler32": identity.adler32.hex() if identity.adler32 else None,
+                    "md5": identity.md5.hex() if identity.md5 else None,
                 }
-                values.append({**_at(did), "bytes": one.size, **sums})
+                values.append({**_at(did), "bytes": identity.size, **sums})
         for statement in _IDENTITIES if values else ():
             self.session.execute(statement, values)
 
@@ -233,7 +233,7 @@ class Repair:
             if not unfit:
                 break
             self.tx.forget()
-            causes = {one.fact: one.reason for one in unfit if one.is_cause}
+            causes = {parked_fact.fact: parked_fact.reason for parked_fact in unfit if parked_fact.is_cause}
             dropped = {fact for fact in wanted if fact in causes or not causes.keys().isdisjoint(ends_of(fact))}
             dropped = dropped or wanted  # the cause is none of these
             first = next(iter(causes.values()), "something that it depends on does not fit")

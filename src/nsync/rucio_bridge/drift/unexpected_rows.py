@@ -33,7 +33,7 @@ from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.queries import using_indexes
 
 ROWS_MAX = 10_000
-"""Says how many rows are in memory together."""
+"""How many rows are in memory together."""
 
 RowGroup = tuple[int, str]
 """Stands for the rows that are counted together: a kind of facts, and the scope that has their
@@ -77,7 +77,7 @@ class UnexpectedRows:
     def parts(self, counts: Mapping[RowGroup, int]) -> Iterator[Collection[Fact]]:
         """Yields facts that have a row, in parts. Among them are all that the catalogue does not
         show. `counts`: how many rows of each group belong to entries of the catalogue."""
-        scopes = [one for one in all_scopes(self.tx.catalogue, self.tx.me) if self.scope in (None, one.scope)]
+        scopes = [rows for rows in all_scopes(self.tx.catalogue, self.tx.me) if self.scope in (None, rows.scope)]
         for scope in scopes:
             if scope.is_whole:
                 yield from self._unshown_dids(scope.scope, counts.get((fields.DID, scope.scope), 0))

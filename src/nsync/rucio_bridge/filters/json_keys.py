@@ -29,10 +29,10 @@ COMPARE: Mapping[str, Callable[[Any, Any], ColumnElement[bool]]] = {
     ">=": operator.ge,
 }
 NUMBER_CHARS_MAX = 400
-"""Says how long a stored number may be. Each float fits; PostgreSQL fails at far longer ones."""
+"""How long a stored number may be. Each float fits; PostgreSQL fails at far longer ones."""
 
 _FLAGS = {True: ("true", "t", "yes", "y", "on", "1"), False: ("false", "f", "no", "n", "off", "0")}
-"""Holds the texts that PostgreSQL, and so Rucio, reads as flags."""
+"""The texts that PostgreSQL, and so Rucio, reads as flags."""
 _ELEMENT = literal_column("element.text", Text)
 
 
@@ -90,7 +90,7 @@ def _meets(text: ColumnElement[str], condition: Condition) -> ColumnElement[bool
 def _in_time(text: ColumnElement[str], sign: str, period: Period) -> ColumnElement[bool]:
     """Compares dates that are written as 2026-12-25T14:30:00, or as a part of that. A day is
     compared with the beginning of any text, so that it can be compared with a year."""
-    first, last = (one.isoformat(" ", "seconds") for one in period)
+    first, last = (bound.isoformat(" ", "seconds") for bound in period)
     if (first[11:], last[11:]) == ("00:00:00", "23:59:59"):
         return COMPARE[sign](func.substr(text, 1, 10), first[:10])
     padded = func.replace(text, "T", " ", type_=Text) + func.substr(" 00:00:00", func.length(text) - 9, type_=Text)

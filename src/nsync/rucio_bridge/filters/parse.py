@@ -16,9 +16,9 @@ from typing import NamedTuple, Optional
 from rucio.common.exception import DIDFilterSyntaxError
 
 FILTER_CHARS_MAX = 4000
-"""Says how long a filter may be. Web servers take addresses of about 8000 bytes."""
+"""How long a filter may be. Web servers take addresses of about 8000 bytes."""
 CONDITIONS_MAX = 20
-"""Says how many conditions a filter may have. Each one can cost a look at every DID."""
+"""How many conditions a filter may have. Each one can cost a look at every DID."""
 
 NUMBER = r"[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,3})?"
 """Matches a number, in Python and in the databases."""
@@ -53,9 +53,9 @@ class Condition(NamedTuple):
 
     key: str
     operator: str
-    """Holds one of = != < <= > >=."""
+    """One of = != < <= > >=."""
     text: str
-    """Holds the value without its quotes."""
+    """The value without its quotes."""
     is_quoted: bool = False
 
     @property

@@ -39,11 +39,11 @@ _REFUSED = {
     "did_type": "write type=dataset",
     "updated_at": "use created_at",
 }
-"""Holds the columns that Rucio cannot filter by either, with what to do."""
+"""The columns that Rucio cannot filter by either, with what to do."""
 _COLUMNS = {column.name for column in DIDS.c} - {"availability", "complete", "suppressed"}
-"""Holds the keys that mean a column. Rucio takes the other three as JSON keys."""
+"""The keys that mean a column. Rucio takes the other three as JSON keys."""
 _OF_RECORDS = ("name", "length", "bytes", "created_at")
-"""Holds the columns of `dids` that readers can filter by."""
+"""The columns of `dids` that readers can filter by."""
 _RECORD = schema.record.c
 
 _Test = ColumnElement[bool]
@@ -87,7 +87,7 @@ def where_record(groups: Groups, type_: str) -> _Test:
 def refuse_private(groups: Groups, private: PrivateKeys) -> None:
     """Raises DIDFilterSyntaxError if a guest filters by a key that never leaves. The answers would
     reveal its values."""
-    for key in {one.key for group in groups for one in group} - {"type", *_OF_RECORDS}:
+    for key in {condition.key for group in groups for condition in group} - {"type", *_OF_RECORDS}:
         if key in PRIVATE_COLUMNS & _COLUMNS or private.has(key) or private.has(key.partition(".")[0]):
             raise DIDFilterSyntaxError(f"this instance does not share {key}, so its guests cannot filter by it")
 
@@ -115,8 +115,8 @@ def _any_of(groups: Groups, type_: str, keys: _KeySources) -> _Test:
 
 
 def _all_of(group: tuple[Condition, ...], type_: str, keys: _KeySources) -> _Test:
-    types = [one for one in group if one.key == "type"] or [Condition("type", "=", type_)]
-    return and_(*map(_is_of_type, types), *(_meets(one, keys) for one in group if one.key != "type"))
+    types = [condition for condition in group if condition.key == "type"] or [Condition("type", "=", type_)]
+    return and_(*map(_is_of_type, types), *(_meets(condition, keys) for condition in group if condition.key != "type"))
 
 
 def _is_of_type(condition: Condition) -> _Test:

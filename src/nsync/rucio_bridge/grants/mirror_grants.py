@@ -39,7 +39,7 @@ class MirrorGrant(NamedTuple):
 
     recorded: RecordedGrant
     kept_by: Optional[Instance]
-    """Holds the instance whose option has made it; None if it was made by hand."""
+    """The instance whose option has made it; None if it was made by hand."""
     is_revoked_by_hand: bool
 
     @property
@@ -61,35 +61,35 @@ def grant_for(instance: str, scope: str) -> Grant:
 def of(tx: Transaction, organisation: str) -> list[MirrorGrant]:
     """Returns the mirror grants of an organisation, revoked ones included."""
     grants = [
-        one
-        for one in granted_scopes.grants_of(tx, organisation)
-        if one.grant == grant_for(one.grant.to, one.grant.scope)
+        grant
+        for grant in granted_scopes.grants_of(tx, organisation)
+        if grant.grant == grant_for(grant.grant.to, grant.grant.scope)
     ]
     marked = {
         (mark.position.branch, mark.position.seq + 1)
-        for scope in {one.grant.scope for one in grants}
+        for scope in {grant.grant.scope for grant in grants}
         for mark, _ in tx.catalogue.statements.history(Attribute(Scope(scope), MARK))
     }
     return [
         MirrorGrant(
-            one,
-            tx.charter.by_author(one.dot.author) if (one.dot.branch, one.dot.seq) in marked else None,
-            any((dot.branch, dot.seq) not in marked for dot in one.revocations),
+            grant,
+            tx.charter.by_author(grant.dot.author) if (grant.dot.branch, grant.dot.seq) in marked else None,
+            any((dot.branch, dot.seq) not in marked for dot in grant.revocations),
         )
-        for one in grants
+        for grant in grants
     ]
 
 
 def named(option: Collection[str], charter: Charter, me: Instance) -> list[Instance]:
     """Returns the instances of other organisations that the words of the option stand for."""
-    others = (one for one in charter.instances if one.organisation != me.organisation)
-    return [one for one in others if not {ALL, one.name, one.organisation}.isdisjoint(option)]
+    others = (instance for instance in charter.instances if instance.organisation != me.organisation)
+    return [instance for instance in others if not {ALL, instance.name, instance.organisation}.isdisjoint(option)]
 
 
 def to_make(grants: Sequence[MirrorGrant], mirrors: Iterable[Instance], scopes: Collection[str]) -> list[Grant]:
     """Returns the grants that `mirrors` lack in `scopes`."""
-    settled = {one.pair for one in grants if one.is_in_force or one.is_revoked_by_hand}
-    pairs = ((one.name, scope) for one in mirrors if not one.is_closed for scope in sorted(scopes))
+    settled = {grant.pair for grant in grants if grant.is_in_force or grant.is_revoked_by_hand}
+    pairs = ((instance.name, scope) for instance in mirrors if not instance.is_closed for scope in sorted(scopes))
     return [grant_for(*pair) for pair in pairs if pair not in settled]
 
 
@@ -99,12 +99,17 @@ def to_revoke(grants: Sequence[MirrorGrant], mirrors: Iterable[Instance], me: In
     An instance that has left keeps its grants. They allow it nothing more, and a revocation would
     void its last retractions if they are still on their way.
     """
-    names, refused = {one.name for one in mirrors}, {one.pair for one in grants if one.is_revoked_by_hand}
+    names, refused = (
+        {instance.name for instance in mirrors},
+        {grant.pair for grant in grants if grant.is_revoked_by_hand},
+    )
     return [
-        one.recorded
-        for one in grants
-        if one.is_in_force and one.kept_by is not None and (one.kept_by.name == me.name or one.kept_by.is_closed)
-        if one.pair in refused or one.recorded.grant.to not in names
+        grant.recorded
+        for grant in grants
+        if grant.is_in_force
+        and grant.kept_by is not None
+        and (grant.kept_by.name == me.name or grant.kept_by.is_closed)
+        if grant.pair in refused or grant.recorded.grant.to not in names
     ]
 
 
@@ -112,8 +117,8 @@ def ops_of(made: Iterable[Grant], revoked: Iterable[RecordedGrant]) -> Iterator[
     """Yields the ops by which the option makes and revokes these grants."""
     for grant in made:
         yield from (_mark(grant.scope), encode_grant(grant))
-    for one in revoked:
-        yield from (_mark(one.grant.scope), encode_revoke(one.revoke))
+    for recorded_grant in revoked:
+        yield from (_mark(recorded_grant.grant.scope), encode_revoke(recorded_grant.revoke))
 
 
 def _mark(scope: str) -> bytes:

@@ -31,9 +31,9 @@ from nsync.store.transaction import Applied
 LOG = logging.getLogger(__name__)
 
 SEARCH_MS_FREE = 100
-"""Says how long a search through public collections may take and still follow each change."""
+"""How long a search through public collections may take and still follow each change."""
 SEARCH_PAUSES = 50
-"""Says how many times its length the node waits after a longer search: it takes 2 % of the time."""
+"""How many times its length the node waits after a longer search: it takes 2 % of the time."""
 
 _COUNTS = select(
     select(func.count()).select_from(schema.grant).scalar_subquery(),
@@ -46,13 +46,13 @@ class _Seen(NamedTuple):
     """Says what the last step has dealt with."""
 
     grants: object = None
-    """Holds the numbers of grants and revocations, the hash of the charter, and the option."""
+    """The numbers of grants and revocations, the hash of the charter, and the option."""
     end_ms: float = math.inf
-    """Says when the next grant ends."""
+    """When the next grant ends."""
     settled: frozenset[str] = frozenset()
-    """Holds the own scopes in which no mirror lacks a grant."""
+    """The own scopes in which no mirror lacks a grant."""
     ops: Optional[int] = None
-    """Says how many ops were applied when the other scopes were searched for public data."""
+    """How many ops were applied when the other scopes were searched for public data."""
 
 
 class GrantStep(NamedTuple):
@@ -70,7 +70,7 @@ class GrantUpkeep:
         self._database, self._publisher, self.option = database, publisher, option
         self._seen = _Seen()
         self._search_ms = 0.0
-        """Says from when the next search may run."""
+        """From when the next search may run."""
         self._is_done = False
         """Tells whether the last step has found nothing new."""
 
@@ -112,7 +112,7 @@ class GrantUpkeep:
             return frozenset()
         own, mirrors = own_scopes(tx), mirror_grants.named(self.option, tx.charter, tx.me)
         lacking = mirror_grants.to_make(mirror_grants.of(tx, tx.me.organisation), mirrors, own)
-        return frozenset(own - {one.scope for one in lacking})
+        return frozenset(own - {grant.scope for grant in lacking})
 
     def _with_public_data(self, tx: RucioTransaction, settled: frozenset[str], now_ms: int) -> tuple[set[str], bool]:
         """Returns the own scopes with public data that are not `settled`. Also tells whether these
@@ -140,7 +140,7 @@ class GrantUpkeep:
             return [], []
         grants = mirror_grants.of(tx, tx.me.organisation)
         mirrors = mirror_grants.named(self.option, tx.charter, tx.me)
-        earlier = {one.recorded.grant.scope for one in grants if one.kept_by is not None}
+        earlier = {grant.recorded.grant.scope for grant in grants if grant.kept_by is not None}
         made = [] if _lacks_own_ops(tx) else mirror_grants.to_make(grants, mirrors, earlier.union(scopes))
         return made, mirror_grants.to_revoke(grants, mirrors, tx.me)
 
@@ -163,13 +163,13 @@ class GrantUpkeep:
             LOG.warning(
                 "[nsync] mirrors revokes replica from %s; the replicas stated so far stay listed, also if they are"
                 " deleted, and no longer count as copies",
-                _pairs(one.grant for one in revoked),
+                _pairs(grant.grant for grant in revoked),
             )
         return published
 
 
 def _pairs(grants: Iterable[Grant]) -> str:
-    return some_of([f"{one.to} in {one.scope}" for one in grants])
+    return some_of([f"{grant.to} in {grant.scope}" for grant in grants])
 
 
 def _has_other_grants(tx: RucioTransaction, shared_scopes: Sequence[str]) -> bool:
@@ -182,7 +182,9 @@ def _lacks_own_ops(tx: RucioTransaction) -> bool:
     """Tells whether ops of this organisation wait to be applied, as after a restore. They may hold
     grants, and revocations by hand."""
     home = tx.charter.organisation(tx.me.organisation)
-    return home is not None and any(one.applied < one.last and not one.refused for one in tx.branches.all_of(home))
+    return home is not None and any(
+        branch.applied < branch.last and not branch.refused for branch in tx.branches.all_of(home)
+    )
 
 
 # ---- Finds the scopes of this organisation that hold public data.

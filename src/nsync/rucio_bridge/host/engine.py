@@ -27,7 +27,7 @@ from nsync.rucio_bridge.host.server_file import not_set
 from nsync.store.sql import pooler, single_statements
 
 OLDEST = 14
-"""Holds the oldest PostgreSQL that the tests run with."""
+"""The oldest PostgreSQL that the tests run with."""
 
 _SIDECAR = "A sidecar can publish its data (docs/operator/sidecar.md)"
 

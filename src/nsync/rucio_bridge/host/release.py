@@ -31,10 +31,10 @@ from nsync.core.namespace.storage import PRIORITY_MAX, StorageProtocol
 from nsync.errors import ConfigError
 
 TESTED = ("38.6.4", "39.4.2", "40.4.2", "41.5.1")
-"""Holds the releases with which the tests run, one of each line."""
+"""The releases with which the tests run, one of each line."""
 
 _ASKS_PERMISSION_SINCE = ("38.6.3", "41.5.0")
-"""Holds the releases that first ask who may change open data. The lines 39 and 40 have none."""
+"""The releases that first ask who may change open data. The lines 39 and 40 have none."""
 
 _SERVER, _CLIENT = "rucio", "rucio-clients"
 
@@ -166,15 +166,17 @@ def priority_sql(column: str) -> str:
 def without_zero(priorities: Sequence[Optional[int]]) -> list[Optional[int]]:
     """Returns priorities of the same order that mean the same in every release."""
     step = 0 in priorities
-    return [None if one is None else min(one + step, PRIORITY_MAX) for one in priorities]
+    return [None if priority is None else min(priority + step, PRIORITY_MAX) for priority in priorities]
 
 
 def as_stored(protocols: tuple[StorageProtocol, ...]) -> tuple[StorageProtocol, ...]:
     """Returns the shared protocols of an RSE with the priorities that this Rucio needs for them."""
     if not zero_is_off():
         return protocols
-    lan, wan, tpc = (without_zero([getattr(one, name) for one in protocols]) for name in ("lan", "wan", "tpc"))
-    return tuple(one._replace(lan=lan[i], wan=wan[i], tpc=tpc[i]) for i, one in enumerate(protocols))
+    lan, wan, tpc = (
+        without_zero([getattr(protocol, name) for protocol in protocols]) for name in ("lan", "wan", "tpc")
+    )
+    return tuple(protocol._replace(lan=lan[i], wan=wan[i], tpc=tpc[i]) for i, protocol in enumerate(protocols))
 
 
 def off(is_nullable: bool) -> Optional[int]:
@@ -192,9 +194,9 @@ def is_off(meant: Optional[int]) -> bool:
 def same_protocols(shared: tuple[StorageProtocol, ...], rows: tuple[StorageProtocol, ...]) -> bool:
     """Tells whether the protocols in this Rucio are the shared ones."""
 
-    def plain(one: StorageProtocol) -> StorageProtocol:
-        lan, wan, tpc = (None if is_off(meant) else meant for meant in (one.lan, one.wan, one.tpc))
-        return one._replace(lan=lan, wan=wan, tpc=tpc)
+    def plain(protocol: StorageProtocol) -> StorageProtocol:
+        lan, wan, tpc = (None if is_off(meant) else meant for meant in (protocol.lan, protocol.wan, protocol.tpc))
+        return protocol._replace(lan=lan, wan=wan, tpc=tpc)
 
     return list(map(plain, as_stored(shared))) == list(map(plain, rows))
 
@@ -207,8 +209,10 @@ def for_client(settings: Mapping[str, Any], user_agent: str) -> dict[str, Any]:
         {**one, "domains": {domain: dict(uses) for domain, uses in one["domains"].items()}}
         for one in settings["protocols"]
     ]
-    for domain, use in {(domain, use) for one in protocols for domain, uses in one["domains"].items() for use in uses}:
-        meant = [priority(one["domains"][domain][use]) for one in protocols]
+    for domain, use in {
+        (domain, use) for protocol in protocols for domain, uses in protocol["domains"].items() for use in uses
+    }:
+        meant = [priority(protocol["domains"][domain][use]) for protocol in protocols]
         for one, value in zip(protocols, without_zero(meant) if named and zero_is_off(named[1]) else meant):
             one["domains"][domain][use] = value
     return {**settings, "protocols": protocols}

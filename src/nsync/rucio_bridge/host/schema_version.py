@@ -78,7 +78,7 @@ _IN_SAVEPOINT = f"SAVEPOINT nsync_columns; {_ASK}; RELEASE nsync_columns"
 """Asks in one round trip, and so that an error does not end the transaction on PostgreSQL."""
 
 _NO_SUCH = ("42", "no such")
-"""Says how the error for a missing column or table begins: its SQLSTATE on PostgreSQL, its text on
+"""How the error for a missing column or table begins: its SQLSTATE on PostgreSQL, its text on
 SQLite."""
 
 

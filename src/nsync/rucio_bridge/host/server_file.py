@@ -22,7 +22,7 @@ _NODE = re.compile(r"^\[nsync\]", re.MULTILINE)
 _SIDECAR = re.compile(r"^\[nsync\]\s*\n(?:(?!\[).*\n)*?sidecar *[=:] *\w", re.MULTILINE)
 
 _CHOSEN: set[str] = set()
-"""Holds what `use_server_file` has put into RUCIO_CONFIG, in contrast to the user."""
+"""What `use_server_file` has put into RUCIO_CONFIG, in contrast to the user."""
 
 
 def use_server_file() -> None:
@@ -126,5 +126,5 @@ def not_set(option: str) -> ConfigError:
         return ConfigError(f"{option} is not set in {read}")
     return ConfigError(
         f"{option} is not set in {read}, which names no database: set RUCIO_CONFIG to the rucio.cfg of the Rucio server"
-        f" (there is none that can be read in {', '.join(str(one.parent) for one in _candidates())})"
+        f" (there is none that can be read in {', '.join(str(path.parent) for path in _candidates())})"
     )

@@ -31,7 +31,7 @@ from sqlalchemy.engine.interfaces import ConnectArgsType, DBAPIConnection, Isola
 from sqlalchemy.engine.url import URL
 
 BUSY_TIMEOUT_S = 30.0
-"""Says how long a transaction waits for the write lock. Writes of Rucio and nsync are shorter, HTTP
+"""How long a transaction waits for the write lock. Writes of Rucio and nsync are shorter, HTTP
 timeouts are longer."""
 
 BEGIN = "IMMEDIATE"

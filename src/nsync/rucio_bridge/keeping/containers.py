@@ -22,13 +22,13 @@ from nsync.store.sql import query_cache
 LOG = logging.getLogger(__name__)
 
 KEPT_SCOPE = "nsync.kept"
-"""Holds the private scope of these containers."""
+"""The private scope of these containers."""
 NAME_CHARS_MAX = 200
-"""Says how long the name of a container may be. Rucio allows 250, and an ending is added."""
+"""How long the name of a container may be. Rucio allows 250, and an ending is added."""
 
 _Rule = models.ReplicationRule
 _OF_DATASETS = (models.DatasetLock.__table__, models.CollectionReplica.__table__)
-"""Holds the tables that Rucio's daemons fill for each dataset below a rule."""
+"""The tables that Rucio's daemons fill for each dataset below a rule."""
 
 
 class Keeping(NamedTuple):
@@ -72,11 +72,11 @@ def keeping_for(session: Session, rule: models.ReplicationRule) -> Keeping:
     """Returns the container of a rule. If it has none, it makes one and moves the rule there."""
     scope, name = str(rule.scope.external), rule.name
     if scope == KEPT_SCOPE:
-        return next(one for one in keepings(session.connection()) if one.container == name)
+        return next(keeping for keeping in keepings(session.connection()) if keeping.container == name)
     stem = re.sub(r"[^A-Za-z0-9._-]", "_", f"{rule.id}.{scope}.{name}")[:NAME_CHARS_MAX]
     named = (Keeping(stem if number == 1 else f"{stem}.{number}", scope, name) for number in count(1))
     # What users have taken over of an earlier one is theirs.
-    keeping = next(one for one in named if not any(_exists(session, did) for did in one.names))
+    keeping = next(keeping for keeping in named if not any(_exists(session, did) for did in keeping.names))
     if not check_scope(InternalScope(KEPT_SCOPE), session=session):
         add_scope(InternalScope(KEPT_SCOPE), InternalAccount("root"), session=session)
     session.execute(insert(schema.keeping).values(keeping._asdict()))
@@ -132,10 +132,12 @@ def end(session: Session, keeping: Keeping) -> None:
     container, origin = (KEPT_SCOPE, keeping.container), (keeping.scope, keeping.name)
     rules, did_type = rules_of(session, *container), _children(session, keeping.container).get(origin)
     is_like = {(one.account, one.rse_expression, one.copies) for one in rules_of(session, *origin)}
-    staying = [one for one in rules if did_type is None or (one.account, one.rse_expression, one.copies) in is_like]
+    staying = [
+        rule for rule in rules if did_type is None or (rule.account, rule.rse_expression, rule.copies) in is_like
+    ]
     others = (CONTENTS.c.child_scope == InternalScope(KEPT_SCOPE)) & _at(CONTENTS.c, *container)
     had_dataset = session.execute(delete(CONTENTS).where(others)).rowcount  # type: ignore[attr-defined]
-    for rule in (one for one in rules if one not in staying):
+    for rule in (rule for rule in rules if rule not in staying):
         assert did_type is not None
         _move(session, rule, *origin, did_type)
         LOG.info("rule %s keeps no other files any more, and is on %s:%s again", rule.id, *origin)
@@ -148,9 +150,9 @@ def end(session: Session, keeping: Keeping) -> None:
     if had_dataset:
         session.execute(_FORGET_FILES)
         locks = models.DatasetLock.__table__
-        at = _at(locks.c, KEPT_SCOPE, keeping.dataset) & locks.c.rule_id.in_([one.id for one in rules])
+        at = _at(locks.c, KEPT_SCOPE, keeping.dataset) & locks.c.rule_id.in_([rule.id for rule in rules])
         session.execute(delete(locks).where(at))
-        for scope, name in {(str(one.scope.external), one.name) for one in rules}:
+        for scope, name in {(str(rule.scope.external), rule.name) for rule in rules}:
             evaluate(session, scope, name)
 
 

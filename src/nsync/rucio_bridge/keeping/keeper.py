@@ -35,7 +35,7 @@ _LEAVING = Table(
     prefixes=["TEMPORARY"],
     postgresql_on_commit="DELETE ROWS",
 )
-"""Holds the files that were below a detachment, with each rule that protects a local copy of
+"""The files that were below a detachment, with each rule that protects a local copy of
 them."""
 
 
@@ -45,11 +45,11 @@ class Keeper:
     def __init__(self, tx: RucioTransaction, stage: Stage) -> None:
         self._tx, self._session, self._stage = tx, tx.session, stage
         self._ruled: set[Did] = set()
-        """Holds the collections with rules above a detachment."""
+        """The collections with rules above a detachment."""
         self._filled: set[Did] = set()
-        """Holds the collections that got content."""
+        """The collections that got content."""
         self.told: list[str] = []
-        """Says what was kept, for the log."""
+        """What was kept, for the log."""
 
     def note_detaching(self, links: Collection[Attachment]) -> None:
         """Notes the protected files below these attachments. Call it while they are there."""
@@ -83,14 +83,14 @@ class Keeper:
         if not self._ruled and not self._filled:
             return
         known = containers.keepings(self._tx.connection)
-        own = {one.container for one in known}
+        own = {keeping.container for keeping in known}
         if self._ruled:
             self._stage.count(_LEAVING)
         for did in sorted(did for did in self._ruled if did.scope != KEPT_SCOPE or did.name in own):
             for rule in containers.rules_of(self._session, *names_of(did)):
                 self._keep(rule, batch, now_ms)
         above = {*self._filled, *self._tx.rows.held_by(self._filled)} if known else set()
-        for keeping in (one for one in known if Did(external(one.scope), one.name) in above):
+        for keeping in (keeping for keeping in known if Did(external(keeping.scope), keeping.name) in above):
             self._give_back(keeping)
 
     def _with_rules(self, collections: set[Did]) -> set[Did]:
@@ -134,7 +134,7 @@ _LOCK = f"""
         AND CAST(q.state AS VARCHAR(1)) IN ('G', 'S', 'D')
     )) AND NOT EXISTS (SELECT 1 FROM rse_attr_map a WHERE a.rse_id = c.rse_id AND a.key = '{ORIGIN}')
     """
-"""Holds the rule and the file of a lock, and whether it protects a copy at a local RSE. A transfer
+"""The rule and the file of a lock, and whether it protects a copy at a local RSE. A transfer
 that FTS has got counts as a copy: Rucio learns only later that its bytes have arrived."""
 
 _IS_BELOW = """
@@ -152,7 +152,7 @@ _IS_BELOW = """
         )) IS TRUE
     )
     """
-"""Holds the condition that a file lies in the collection `:scope`:`:name`, at any depth. With IS
+"""The condition that a file lies in the collection `:scope`:`:name`, at any depth. With IS
 TRUE, PostgreSQL hashes the datasets once."""
 
 _STILL_BELOW = text(

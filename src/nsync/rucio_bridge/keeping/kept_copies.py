@@ -15,7 +15,7 @@ from nsync.rucio_bridge.keeping.containers import KEPT_SCOPE, Keeping
 from nsync.rucio_bridge.tables.rse_names import ORIGIN
 
 COUNT_MAX = 10_000
-"""Says how many files of one rule are counted for a summary, which must not take longer with a
+"""How many files of one rule are counted for a summary, which must not take longer with a
 million."""
 
 
@@ -26,14 +26,14 @@ class KeptFile(NamedTuple):
     rule: str
     account: str
     rule_did: str
-    """Holds the collection that the rule was made for."""
+    """The collection that the rule was made for."""
     dataset: str
-    """Holds the local dataset that holds the file now."""
+    """The local dataset that holds the file now."""
     taken_from: str
     changeset: str
     since_ms: int
     rses: tuple[str, ...]
-    """Says where the rule locks it."""
+    """Where the rule locks it."""
     may_be_last: bool
     """Tells whether no other instance offers an available replica."""
 
@@ -43,9 +43,9 @@ class KeptGroup(NamedTuple):
 
     example: KeptFile
     files: int
-    """Says how many files it keeps, up to COUNT_MAX."""
+    """How many files it keeps, up to COUNT_MAX."""
     last: int
-    """Says how many of these may be the last copies."""
+    """How many of these may be the last copies."""
 
 
 class Released(NamedTuple):
@@ -81,7 +81,7 @@ def release(session: Session, dids: Collection[str], last_too: bool) -> Released
         scope, _, name = did.partition(":")
         before = files
         for keeping in known:
-            is_all = did in (f"{keeping.scope}:{keeping.name}", *(f"{KEPT_SCOPE}:{one}" for one in keeping.names))
+            is_all = did in (f"{keeping.scope}:{keeping.name}", *(f"{KEPT_SCOPE}:{name}" for name in keeping.names))
             where = "" if is_all else "AND c.child_scope = :scope AND c.child_name = :name"
             values = {"dataset": keeping.dataset, "container": keeping.container, "scope": scope, "name": name}
             count = session.execute(text(f"SELECT count(*) {_KEPT} {where}"), values).scalar_one()

@@ -29,7 +29,7 @@ from nsync.rucio_bridge.tables.staging import Stage
 from nsync.store.sql.bound_rows import BoundQuery, KeyedSql, as_letter, has_row, same
 
 _OF_FILES = ("bytes", "adler32", "md5", "guid", "events")
-"""Holds the columns that an attachment copies from a file."""
+"""The columns that an attachment copies from a file."""
 EDGE = ("scope", "name", "child_scope", "child_name")
 AT_REPLICA = f"t.scope = s.scope AND t.name = s.name AND {RSE_ID.replace('c.rse_id', 't.rse_id')} = s.rse_id"
 """Finds the replica `t` of a bound row. The id of its RSE is compared as text, so that no index on
@@ -51,7 +51,7 @@ class Inserts:
         self.is_new = is_new
         self.is_imported = is_imported
         self.written: Counter[str] = Counter()
-        """Says how many rows were added, by what they are."""
+        """How many rows were added, by what they are."""
 
     # ---- DIDs
 

@@ -41,7 +41,7 @@ _IN_USE = """(
     WHERE r.lock_cnt <> 0
     OR (SELECT 1 FROM sources s WHERE s.scope = r.scope AND s.name = r.name AND s.rse_id = r.rse_id LIMIT 1) = 1
     ) c"""
-"""Holds the replicas that a rule locks, or that a transfer reads."""
+"""The replicas that a rule locks, or that a transfer reads."""
 _NAMED = ("c.scope", "c.name")
 
 
@@ -52,8 +52,10 @@ class Removal:
         self.session, self.rows, self.charter, self.instance = tx.session, tx.rows, tx.charter, tx.me.name
         self.stage, self.catalogue = stage, tx.catalogue
         self.removed: Counter[str] = Counter()
-        """Says how many rows were removed, by what they were."""
-        self._foreign = frozenset(InternalAccount(account_of(one.name)).internal for one in tx.charter.organisations)
+        """How many rows were removed, by what they were."""
+        self._foreign = frozenset(
+            InternalAccount(account_of(organisation.name)).internal for organisation in tx.charter.organisations
+        )
 
     def attachments(self, edges: Collection[Attachment]) -> None:
         """Moves existing attachments to Rucio's history. Rucio's judge evaluates the rules of each
@@ -195,7 +197,7 @@ _HOLDERS: tuple[tuple[str, Any, str], ...] = (
     ("requests", models.Request.__table__, _AT_DID),
     ("virtual placements", models.VirtualPlacements.__table__, _AT_DID),
 )
-"""Holds the tables that refer to a DID, and so keep its row. Its open-data row and its dataset
+"""The tables that refer to a DID, and so keep its row. Its open-data row and its dataset
 replicas are not among them: they are deleted with the DID."""
 _HOLDS = ", ".join(has_row(table.name, "t", on) for _, table, on in _HOLDERS)
 _HELD = BoundQuery(_DID, lambda sql: f"SELECT s.scope, s.name, {_HOLDS} FROM {sql.rows}")

@@ -35,11 +35,11 @@ from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.queries import avoiding_plans, using_indexes
 
 PART_FILES, PART_SHEETS = 1 << 14, 4096
-"""Says how many files, or how many sheets, are enough to be written together."""
+"""How many files, or how many sheets, are enough to be written together."""
 
 _CHECKSUMS = ("adler32", "md5")
 _HEX = (*_CHECKSUMS, "guid")
-"""Holds the fields whose bytes Rucio has as text."""
+"""The fields whose bytes Rucio has as text."""
 _FIELDS = (*fields.FILE_IDENTITY, *COLUMNS)
 _OF_FILES = ("bytes", "adler32", "md5", "guid", "events")
 _OF_REPLICAS = ("bytes", "adler32", "md5")
@@ -55,9 +55,9 @@ class SheetRows:
         self.session, self.rows, self.instance, self.packed = tx.session, tx.rows, tx.me.name, tx.catalogue.packed
         self.inserts, self.checks, self.prerequisites = inserts, checks, needed
         self.datasets: set[Did] = set()
-        """Holds the datasets that got files."""
+        """The datasets that got files."""
         self.holders: set[Did] = set()
-        """Holds the same, with the archives."""
+        """The same, with the archives."""
 
     def add(self, new: Iterable[SheetFiles]) -> bool:
         """Adds the rows of all these files. Returns False if one of them may not fit. The caller
@@ -85,7 +85,9 @@ class SheetRows:
             self._insert_dids(sheets, values, str(owner.internal))
             self._attach(sheets, values)
             for rse_index in range(len(sheets[0].places)):
-                if rse_index and any(one.places[rse_index].paths != one.places[rse_index - 1].paths for one in sheets):
+                if rse_index and any(
+                    sheet.places[rse_index].paths != sheet.places[rse_index - 1].paths for sheet in sheets
+                ):
                     self._stage(sheets, rse_index)
                 self._insert_replicas(sheets, values, rse_index)
         for sheet in sheets:
@@ -116,7 +118,9 @@ class SheetRows:
         """Stages the files with the values in which they differ, and with their paths at one
         RSE."""
         same = sheets[0].same
-        varying = [f for f in _FIELDS if any(f in one.columns or one.same.get(f) != same.get(f) for one in sheets)]
+        varying = [
+            f for f in _FIELDS if any(f in sheet.columns or sheet.same.get(f) != same.get(f) for sheet in sheets)
+        ]
         as_text = _HEX if self.session.connection().dialect.name == "sqlite" else _CHECKSUMS
         rows: list[tuple[Any, ...]] = []
         for number, sheet in enumerate(sheets):

@@ -29,10 +29,10 @@ from nsync.store.parked_codes import BatchKind, Reason
 from nsync.store.transaction import Applied
 
 RECORD_IDS = "record ids"
-"""Holds the name of the batch of all DIDs that are here without their record id."""
+"""The name of the batch of all DIDs that are here without their record id."""
 
 KEEPINGS = " containers of kept copies"
-"""Holds the name under which these are checked. It comes first: they may hold rows of batches."""
+"""The name under which these are checked. It comes first: they may hold rows of batches."""
 
 KEPT_ROWS_MAX = 1000
 """Up to how many rows that only stay a batch is tried each time."""
@@ -44,9 +44,9 @@ class Accepted(NamedTuple):
     """Says what accepting a batch partially does."""
 
     written: int
-    """Says how many facts are written."""
+    """How many facts are written."""
     rest: tuple[parked.ParkedFact, ...]
-    """Holds the facts that stay parked."""
+    """The facts that stay parked."""
 
 
 InspectDryRun = Callable[[Session, list[Applied], bool], None]
@@ -143,7 +143,7 @@ class Commands:
 def publish_again(tx: RucioTransaction, batch: str) -> int:
     """Captures what of `batch` left the namespace, stays in this Rucio, and belongs to this
     organisation (R5.7). Returns how many facts that are. Raises ConfigError if there are none."""
-    kept = (one.fact for one in parked.kept(tx.session) if one.batch == batch)
+    kept = (parked_fact.fact for parked_fact in parked.kept(tx.session) if parked_fact.batch == batch)
     own = [fact for fact in kept if tx.charter.is_home(tx.me, scope_of(fact) or "")]
     if not own:
         raise ConfigError(f"nothing of {batch!r} was made here and left the namespace; 'nsync diff' lists what did")

@@ -32,7 +32,7 @@ from nsync.rucio_bridge.tables.rows import DIDS
 from nsync.rucio_bridge.tables.staging import Stage
 
 COLLECTIONS_MAX, DIDS_MAX, LINKS_MAX = 100, 5000, 10_000
-"""Says how many collections, DIDs and attachments one transaction deals with: about a second."""
+"""How many collections, DIDs and attachments one transaction deals with: about a second."""
 
 _RULES, _LOCKS = models.ReplicationRule.__table__, models.DatasetLock.__table__
 _PLACE = ("c.scope", "c.name")
@@ -46,9 +46,9 @@ class Removed(NamedTuple):
     """Counts what was removed, and what stays."""
 
     removed: Counter[str]
-    """Says how many DIDs, attachments, replicas, RSEs and accounts were removed."""
+    """How many DIDs, attachments, replicas, RSEs and accounts were removed."""
     left: Counter[str]
-    """Says how many DIDs stay, by what holds them here."""
+    """How many DIDs stay, by what holds them here."""
 
 
 class BroughtData:
@@ -57,7 +57,10 @@ class BroughtData:
     def __init__(self, database: RucioDatabase) -> None:
         self._database = database
         charter, mine = database.charter, database.me.organisation
-        names = {*(one.name for one in charter.organisations), *(one.name for one in charter.instances)}
+        names = {
+            *(organisation.name for organisation in charter.organisations),
+            *(instance.name for instance in charter.instances),
+        }
         self._accounts = [InternalAccount(account_of(name)) for name in sorted(names) if organisation_of(name) != mine]
         self._proxies = {account.internal for account in self._accounts}
         self.done = Removed(Counter(), Counter())
@@ -119,7 +122,7 @@ class BroughtData:
         owners = look_up(tx.session, "c.scope, c.name, c.account", f"{DIDS.name} c", _PLACE, everything)
         held |= {Did(external(scope), name) for scope, name, account in owners if account not in self._proxies}
         frontier = held
-        while frontier := {child for one in frontier for child in parents.get(one, ())} - held:
+        while frontier := {child for did in frontier for child in parents.get(did, ())} - held:
             held |= frontier
         return held
 

@@ -27,7 +27,7 @@ class Withdrawn(NamedTuple):
     shared: bool
     """Tells whether the shared namespace shows it."""
     open_here: tuple[Did, ...]
-    """Holds the PUBLIC DIDs through which the open-data listing of this Rucio shows it."""
+    """The PUBLIC DIDs through which the open-data listing of this Rucio shows it."""
     holds_shared: bool
     """Tells whether something that it holds is shared."""
 
@@ -52,7 +52,7 @@ def undo(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int) -
         if not withdrawn.remove(tx.connection, did):
             raise ConfigError(f"{did} is not withdrawn here; 'nsync did withdrawn' lists what is")
         polling.put_in_outbox(tx.connection, [(CLOSURE, *names_of(did), None, None)])
-        for table in (one for one in CAPTURED if "child_name" in one.names):
+        for table in (table for table in CAPTURED if "child_name" in table.names):
             named = text(table.insert_names("r.scope = :scope AND r.name = :name"))
             tx.connection.execute(named, dict(zip(("scope", "name"), names_of(did))))
 
@@ -84,7 +84,7 @@ def _publish(tx: RucioTransaction, publisher: Publisher, did: Did, now_ms: int, 
     children = tx.connection.execute(_SHARED_CHILD, dict(zip(("scope", "name"), names_of(did))))
     return Withdrawn(
         shared=bool(tx.catalogue.entries([did])),
-        open_here=tuple(sorted(one for one, row in above.items() if is_public(row))),
+        open_here=tuple(sorted(did for did, row in above.items() if is_public(row))),
         holds_shared=children.first() is not None,
     )
 

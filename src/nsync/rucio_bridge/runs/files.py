@@ -22,7 +22,7 @@ def special(tx: RucioTransaction, topic: RunTopic, names: Sequence[str]) -> set[
     dids = [Did(topic.scope, name) for name in names]
     facts = dids if topic.rse is None else [*dids, *topic.facts(names)]
     found = {*withdrawn.among(tx.connection, dids), *parked.among(tx.session, facts if has_parked else ())}
-    found.update(one.fact for one in withheld.of(tx.connection, facts if withholds else ()))
+    found.update(withheld_value.fact for withheld_value in withheld.of(tx.connection, facts if withholds else ()))
     return {did_of(fact).name for fact in found}
 
 

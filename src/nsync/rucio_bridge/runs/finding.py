@@ -41,15 +41,15 @@ class RunFinder:
     def __init__(self, tx: RucioTransaction) -> None:
         self._tx = tx
         self._found: list[tuple[RunTopic, bytes]] = []
-        """Holds the names and new values of some files, compressed."""
+        """The names and new values of some files, compressed."""
         self._ops: list[bytes] = []
-        """Holds the ops for each of these, compressed."""
+        """The ops for each of these, compressed."""
         self.samples: dict[RunTopic, Statement] = {}
-        """Holds one new replica of each run, for what must be stated with it."""
+        """One new replica of each run, for what must be stated with it."""
         self.holders: set[Fact] = set()
-        """Holds the datasets and archives of the files whose replicas were compared."""
+        """The datasets and archives of the files whose replicas were compared."""
         self.restated: set[Fact] = set()
-        """Holds those of the files of which a column changes."""
+        """Those of the files of which a column changes."""
 
     def take_captured(self, until: int, with_columns: bool) -> None:
         """Takes the rows up to `until` out of the outbox for which a run says all."""
@@ -163,7 +163,9 @@ class RunFinder:
         """Returns the files about whose replicas this instance may not state that. Rights differ
         only between Asserts and Retracts, and by the prefixes of grants."""
         rulings, me = self._tx.catalogue.rulings, self._tx.me
-        prefixes = sorted({one.grant.prefix for one in rulings.grants_to(me) if one.grant.scope == topic.scope} - {""})
+        prefixes = sorted(
+            {grant.grant.prefix for grant in rulings.grants_to(me) if grant.grant.scope == topic.scope} - {""}
+        )
         kinds = {name: (path is None, *map(name.startswith, prefixes)) for name, path in paths.items()}
         samples = dict(zip(kinds.values(), kinds))
         keys = zip(samples.items(), map(key_of, topic.keys(list(samples.values()))))

@@ -22,12 +22,12 @@ from nsync.store.sql.queries import CHUNK, FEW_ROWS
 from nsync.store.sql.watch import BY_KEY
 
 PART_FILES = 1 << 14
-"""Says how many rows of the outbox are read at once."""
+"""How many rows of the outbox are read at once."""
 
 OF_FILES = (*fields.FILE_IDENTITY, *COLUMNS)
-"""Holds the columns that are read for a changed DID."""
+"""The columns that are read for a changed DID."""
 OF_REPLICAS = (*fields.FILE_IDENTITY, "state", "path")
-"""Holds those for a changed replica. The identity is that of its file."""
+"""Those for a changed replica. The identity is that of its file."""
 
 
 class OutboxGroup(NamedTuple):
@@ -37,7 +37,7 @@ class OutboxGroup(NamedTuple):
     rse_id: Optional[str]
     first: str
     last: str
-    """Holds the greatest name, by its bytes."""
+    """The greatest name, by its bytes."""
     size: int
 
 
@@ -45,9 +45,9 @@ class CapturedFiles(NamedTuple):
     """Holds some packed files that the outbox names."""
 
     positions: dict[str, LogPosition]
-    """Holds the files in the order of their positions."""
+    """The files in the order of their positions."""
     columns: dict[str, Sequence[Any]]
-    """Holds each column of their rows in that order. Without a row, all values are None."""
+    """Each column of their rows in that order. Without a row, all values are None."""
 
 
 class OutboxReader:
@@ -58,7 +58,7 @@ class OutboxReader:
         self._is_postgresql = connection.dialect.name == "postgresql"
         self._part: Sequence[Any] = ()
         self._done = array("q")
-        """Holds the ids of the rows of the present group that nobody needs to read again."""
+        """The ids of the rows of the present group that nobody needs to read again."""
 
     def groups(self) -> list[OutboxGroup]:
         """Returns the groups that have enough rows for a run."""
@@ -145,5 +145,5 @@ _ANY_KNOWN = """(
         ORDER BY n.name LIMIT 1000
     ) n
     )"""
-"""Holds a condition that is tested once. Between the names of most new files lie only a few known
+"""A condition that is tested once. Between the names of most new files lie only a few known
 DIDs, and no packed file."""

@@ -81,7 +81,7 @@ def _fits(
 @collector_paused()
 def _write(tx: RucioTransaction, run: ChangedRun) -> bool:
     (scope, column, _), (names, values, sizes, *checksums) = run.topic, run.columns()
-    local, texts = internal(scope), [[value and value.hex() for value in one] for one in checksums]
+    local, texts = internal(scope), [[value and value.hex() for value in checksum] for checksum in checksums]
     values = [value and value.hex() for value in values] if column == "guid" else values
     if _changing_files(column).run(tx.connection, list(zip(names, values, sizes, *texts)), scope=local) != len(names):
         return False

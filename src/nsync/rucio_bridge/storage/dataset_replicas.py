@@ -30,16 +30,16 @@ from nsync.store.sql.queries import chunks
 from nsync.store.sql.watch import BY_KEY
 
 FILES_MAX = 1000
-"""Says how many files a dataset may have that is counted with its changeset. So many take about as
+"""How many files a dataset may have that is counted with its changeset. So many take about as
 long as the rest of a small changeset."""
 PAUSE_TIMES = 10
-"""Says how many times as long as it has counted large datasets a node waits before it does so
+"""How many times as long as it has counted large datasets a node waits before it does so
 again."""
 BUSY_PAUSE_TIMES = 100
 """Says the same while its users write all the time. Then a count delays their changes and those of
 all peers, and is outdated at once."""
 COUNT_S_MIN = 0.1
-"""Says how long a count is taken to have lasted at least. So a dataset that grows file by file is
+"""How long a count is taken to have lasted at least. So a dataset that grows file by file is
 counted once a second at most."""
 
 _LARGE = "large datasets"

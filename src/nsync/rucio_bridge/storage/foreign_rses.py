@@ -34,7 +34,7 @@ READ_ONLY = {
     "availability_write": False,
     "availability_delete": False,
 }
-"""Holds the properties of a new foreign RSE: each replica has its own path, and nothing is ever
+"""The properties of a new foreign RSE: each replica has its own path, and nothing is ever
 written there."""
 
 

@@ -15,7 +15,7 @@ from nsync.core.namespace.storage import StorageProtocol
 from nsync.rucio_bridge.tables.rse_rows import LocalRse
 
 PROTOCOL_CLASS = re.compile(r"rucio\.rse\.protocols\.[a-z0-9_]+\.[A-Z][A-Za-z0-9_]*")
-"""Holds the classes that a peer may name as the implementation of a protocol. Rucio imports them by
+"""The classes that a peer may name as the implementation of a protocol. Rucio imports them by
 name, so only its own modules are allowed."""
 SCHEME = re.compile(r"[a-z][a-z0-9+.-]*")
 HOSTNAME = re.compile(r"(?:[A-Za-z0-9_\[][A-Za-z0-9_.:\]-]*)?")

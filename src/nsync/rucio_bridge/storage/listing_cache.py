@@ -32,7 +32,7 @@ STAMP_S = 86_400
 """Limits the life of a stamp. Without one, the entries are deleted once more."""
 
 _KEY = re.compile("[!-~]{1,250}")
-"""Holds the keys that memcached takes. Nothing is stored under others."""
+"""The keys that memcached takes. Nothing is stored under others."""
 
 _RSES = text(
     " UNION ALL ".join(

@@ -30,13 +30,13 @@ class Offer(NamedTuple):
 
     name: str
     entry: str = ""
-    """Holds the digest of its entry."""
+    """The digest of its entry."""
     paths: str = ""
-    """Holds the digest of what its paths depend on."""
+    """The digest of what its paths depend on."""
     reason: Optional[str] = None
-    """Says why it is not shared, and what to do; None if it is shared."""
+    """Why it is not shared, and what to do; None if it is shared."""
     misfit: Optional[list[str]] = None
-    """Holds the scope and name of a file that had no single path there."""
+    """The scope and name of a file that had no single path there."""
 
     @property
     def is_shared(self) -> bool:
@@ -59,7 +59,9 @@ def note_misfits(rows: Rows) -> bool:
     """Records the files without a single path that `rows` has met. Tells whether one is new."""
     misfits = {rse_id: list(rule.misfit) for rse_id, rule in rows.path_rules.items() if rule.misfit is not None}
     known = stored(rows.session.connection()) if misfits else {}
-    new = {id_: one._replace(misfit=misfits[id_]) for id_, one in known.items() if id_ in misfits and one.is_shared}
+    new = {
+        id_: offer._replace(misfit=misfits[id_]) for id_, offer in known.items() if id_ in misfits and offer.is_shared
+    }
     if new:
         store(rows.session.connection(), known | new)
     return bool(new)

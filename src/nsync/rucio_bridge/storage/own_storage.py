@@ -31,7 +31,7 @@ from nsync.rucio_bridge.tables.rse_names import ORIGIN
 from nsync.rucio_bridge.tables.rse_rows import PROTOCOLS, protocol_of
 
 BATCH = "foreign RSEs at this site's storage"
-"""Says how the table of parked facts names the RSEs that a later change here has parked."""
+"""How the table of parked facts names the RSEs that a later change here has parked."""
 
 _LOOPBACK, _MOUNTED = "localhost", "file:"
 
@@ -53,7 +53,7 @@ class OwnStorage:
         self._rows, allowed = rows, settings.allowed(rows.session.connection())
         self._allowed = [area for url in allowed or () for area in _areas(_protocol_at(url))]
         self._own: dict[str, set[tuple[_StorageArea, str]]] = defaultdict(set)
-        """Holds the areas by host, each with the name of its RSE."""
+        """The areas by host, each with the name of its RSE."""
         self._foreign: dict[str, list[StorageProtocol]] = {}
         if allowed is not None:
             self._read()
@@ -78,7 +78,7 @@ class OwnStorage:
         may."""
         for area in _areas(protocol):
             reached = sorted(name for own, name in self._own.get(area.host, ()) if _overlap(area, own))
-            if reached and not any(_contains(one, area) for one in self._allowed):
+            if reached and not any(_contains(storage_area, area) for storage_area in self._allowed):
                 url = _url(protocol.scheme, area)
                 return (
                     f"has a protocol at {url}, which could reach the storage of {reached[0]} here with this site's"

@@ -40,7 +40,7 @@ def list_again(tx: RucioTransaction) -> bool:
     Tells whether it has searched."""
     if not may_exist(tx.connection):
         return False
-    for rse in [one for one in tx.rows.all_rses() if one.fact.instance != tx.me.name and not one.deleted]:
+    for rse in [rse for rse in tx.rows.all_rses() if rse.fact.instance != tx.me.name and not rse.deleted]:
         tx.catalogue.changes.add([rse.fact])  # its protocols allow writing, and what is off is the best
         here = REPLICAS.c.rse_id == rse.id
         # Also a replica that has left the namespace, and that a lock keeps here.

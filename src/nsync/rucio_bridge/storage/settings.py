@@ -15,7 +15,7 @@ from sqlalchemy import Connection
 from nsync.store.sql import named_values
 
 DISTANCE = 100
-"""Holds the default distance from a foreign RSE. Sites use smaller numbers among their own RSEs, so
+"""The default distance from a foreign RSE. Sites use smaller numbers among their own RSEs, so
 Rucio takes a local source if there is one."""
 
 _NAME = "storage settings"
@@ -25,11 +25,11 @@ class StorageSettings(NamedTuple):
     """Holds the options of `[nsync]` about foreign RSEs."""
 
     fts: Optional[str] = None
-    """Holds the value of their attribute `fts`. With None, nsync prepares no transfers."""
+    """The value of their attribute `fts`. With None, nsync prepares no transfers."""
     distance: int = DISTANCE
     """Their distance to each local RSE."""
     allowed: Sequence[str] = ()
-    """Holds the URLs below which their protocols may lie, although that is storage of this site."""
+    """The URLs below which their protocols may lie, although that is storage of this site."""
 
 
 def stored(connection: Connection) -> StorageSettings:

@@ -42,7 +42,7 @@ _RECORD, _RECORDS = (
 _STATE = f"d.scope, d.name, d.did_type, d.is_open, d.bytes, d.adler32, d.md5, o.state, n.doi, {_RECORD}"
 _STATE_AT, _RECORD_AT = 7, 9
 _PLAIN = 13
-"""Says how many columns come before those of the metadata."""
+"""How many columns come before those of the metadata."""
 _JSON_AT = _PLAIN + len(metadata.COLUMNS)
 _COLUMNS = ", ".join((_STATE, *(f"d.{name}" for name in (*metadata.FLAGS, *metadata.COLUMNS))))
 _JSON_COLUMNS = ", CAST(w.meta AS text) AS document, CAST(m.meta AS text) AS keys"

@@ -24,7 +24,7 @@ from sqlalchemy.orm import Session
 from nsync.store import schema
 
 UPLOADS_MAX = 1000
-"""Says how many files are handed over at once."""
+"""How many files are handed over at once."""
 
 _UPLOAD = schema.upload.c
 _REPLICA, _DARK = models.RSEFileAssociation, models.QuarantinedReplica
@@ -36,8 +36,8 @@ def end(session: Session, now_ms: int) -> int:
     over = select(schema.upload).where(_UPLOAD.until_ms < now_ms).limit(UPLOADS_MAX)
     rows = session.execute(over).all()
     hand_over(session, rows)
-    for one in rows:
-        session.execute(delete(schema.upload).where(_UPLOAD.scope == one.scope, _UPLOAD.name == one.name))
+    for row in rows:
+        session.execute(delete(schema.upload).where(_UPLOAD.scope == row.scope, _UPLOAD.name == row.name))
     return len(rows)
 
 
@@ -50,8 +50,8 @@ def hand_over(session: Session, rows: Iterable[Any]) -> None:
             continue
         translation = RSEDeterministicTranslation(rse["rse"], rse, _deleting_protocol(rse))
         left = [
-            {"path": translation.path(one.scope, one.name), "scope": InternalScope(one.scope), "name": one.name}
-            for one in files
+            {"path": translation.path(file.scope, file.name), "scope": InternalScope(file.scope), "name": file.name}
+            for file in files
         ]
         left = [one for one in left if not _is_known(session, rse_id, one)]
         if left:  # Rucio fails with an empty list

@@ -33,12 +33,12 @@ CONTENTS = models.DataIdentifierAssociation.__table__
 DID_META = models.DidMeta.__table__
 
 COLUMNS = tuple(sorted(fields.METADATA))
-"""Holds the metadata columns of `dids`, in the order of an entry's metadata."""
+"""The metadata columns of `dids`, in the order of an entry's metadata."""
 _TRANSIENT = COLUMNS.index("transient")
 FLAGS = (fields.MONOTONIC, fields.HIDDEN, fields.OBSOLETE)
 _CHECKSUMS = {"adler32": fields.ADLER32_BYTES, "md5": fields.MD5_BYTES}
 OF_FILES = ("events", "guid")
-"""Holds the columns that an attachment copies from its file. The events of a collection follow from
+"""The columns that an attachment copies from its file. The events of a collection follow from
 its content."""
 
 _INTEGER_MAX = (1 << 31) - 1

@@ -31,10 +31,10 @@ DOIS = models.OpenDataDOI.__table__
 DOCUMENTS = models.OpenDataMeta.__table__
 
 DOCUMENTS_MAX = 50
-"""Says how many documents one statement writes. Each can have megabytes."""
+"""How many documents one statement writes. Each can have megabytes."""
 
 STATES = {OpenDataDIDState.PUBLIC.value: keys.PUBLIC, OpenDataDIDState.SUSPENDED.value: keys.SUSPENDED}
-"""Holds the states of the catalogue by the values of Rucio's column. A draft counts as no state."""
+"""The states of the catalogue by the values of Rucio's column. A draft counts as no state."""
 _LETTERS = {state: letter for letter, state in STATES.items()}
 
 
@@ -65,7 +65,7 @@ class UniqueColumn(NamedTuple):
 
 
 _UNIQUE = (UniqueColumn(fields.DOI, DOIS.name, "doi"), UniqueColumn(fields.RECORD, release.RECORD_TABLE, "record_id"))
-UNIQUE_COLUMNS = tuple(one for one in _UNIQUE if release.has_table(one.table))
+UNIQUE_COLUMNS = tuple(column for column in _UNIQUE if release.has_table(column.table))
 """Those that this Rucio has."""
 
 
@@ -171,7 +171,7 @@ def dids_with(session: Session, column: UniqueColumn, values: Collection[Any]) -
 def dids_with_any_case(session: Session, column: UniqueColumn, values: Collection[Any]) -> dict[UniqueName, Did]:
     """Does the same by the rules of the merge, in which letter case does not count (R6.6)."""
     compared = column._replace(column=f"upper({column.column})") if column.field == fields.DOI else column
-    found = dids_with(session, compared, {unique_name(column.field, one)[1] for one in values})
+    found = dids_with(session, compared, {unique_name(column.field, value)[1] for value in values})
     return {(column.field, value): did for value, did in found.items()}
 
 

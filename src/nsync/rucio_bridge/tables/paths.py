@@ -21,7 +21,7 @@ from nsync.rucio_bridge.tables.rse_rows import LocalRse, protocol_rows
 from nsync.rucio_bridge.tables.scope_names import swapped
 
 _OWN_PATHS = ("rucio.rse.protocols.cache.", "rucio.rse.protocols.http_cache.")
-"""Holds the protocol classes that ask no algorithm. Their path is SCOPE/NAME."""
+"""The protocol classes that ask no algorithm. Their path is SCOPE/NAME."""
 _URL = re.compile(r"\w+://")
 """Matches a path that Rucio's gfal protocol takes for the whole address."""
 _PROBE = ("nsync", "probe")
@@ -37,7 +37,7 @@ class PathRule:
         chosen = rse.attributes.get(RseAttr.LFN2PFN_ALGORITHM) or "default"
         self.algorithm = str(RSEDeterministicTranslation._DEFAULT_LFN2PFN if chosen == "default" else chosen)
         self.misfit: Optional[tuple[str, str]] = None
-        """Holds the scope and name of the last file that had no single path."""
+        """The scope and name of the last file that had no single path."""
 
     @property
     def is_known(self) -> bool:
@@ -56,7 +56,7 @@ class PathRule:
         if stored or not self._rse.deterministic:
             found = {stored or ""}
         else:
-            found = {_tried(one, swapped(scope), name) for one in self._makers}
+            found = {_tried(maker, swapped(scope), name) for maker in self._makers}
         paths = {one.lstrip("/") for one in found}
         if len(paths) == 1 and not any(map(_URL.match, found)):
             return paths.pop()
@@ -67,7 +67,7 @@ class PathRule:
         """Returns what the paths depend on. If it changes, all paths must be computed again."""
         if not self._rse.deterministic:
             return None
-        probes = sorted({_tried(one, *_PROBE) for one in self._makers})
+        probes = sorted({_tried(maker, *_PROBE) for maker in self._makers})
         if self._is_stock:
             return self.algorithm, probes
         steady = {key: value for key, value in self._settings.items() if not key.startswith("availability")}
@@ -101,10 +101,11 @@ class PathRule:
             return [self._maker({}, {})]
         protocols = self._settings["protocols"]
         outside = [
-            one
-            for one in protocols
+            protocol
+            for protocol in protocols
             if any(
-                release.priority(one["domains"]["wan"][use]) is not None for use in ("read", "third_party_copy_read")
+                release.priority(protocol["domains"]["wan"][use]) is not None
+                for use in ("read", "third_party_copy_read")
             )
         ]
         return [self._maker(self._settings, one) for one in outside or protocols[:1] or [{}]]

@@ -34,11 +34,11 @@ IDENTITY_COLUMNS = {
     "is_archive",
 }
 PRIVATE_COLUMNS = {column.name for column in DIDS.c} - IDENTITY_COLUMNS - {*COLUMNS, *FLAGS, *fields.METADATA}
-"""Holds the columns of a DID that concern only this instance, such as the account and the expiry
+"""The columns of a DID that concern only this instance, such as the account and the expiry
 date."""
 
 OF_DRAFTS = (fields.DOI, fields.RECORD, fields.OPENDATA_META)
-"""Holds the fields that wait until a DID is PUBLIC."""
+"""The fields that wait until a DID is PUBLIC."""
 
 _STORED = "private metadata"
 

@@ -124,7 +124,7 @@ class Rows:
         self._by_fact: dict[Rse, Optional[LocalRse]] = {}
         self._shared_rse_ids: Optional[set[str]] = None
         self.path_rules: dict[str, PathRule] = {}
-        """Holds the rules that have computed paths, by the ids of their RSEs."""
+        """The rules that have computed paths, by the ids of their RSEs."""
 
     # ---- RSEs
 

@@ -12,9 +12,9 @@ from typing import Any
 from nsync.core.namespace.keys import Rse
 
 ORIGIN = "nsync_origin"
-"""Holds the attribute of a foreign RSE that names its instance."""
+"""The attribute of a foreign RSE that names its instance."""
 SHARED_NAME = "nsync_rse"
-"""Holds the attribute with the shared name of a foreign RSE, if the operator chose its name
+"""The attribute with the shared name of a foreign RSE, if the operator chose its name
 here."""
 FORMER = "former:"
 """Comes before a name that no RSE of this instance has any more, in place of an id in the

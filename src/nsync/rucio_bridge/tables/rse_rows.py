@@ -22,17 +22,17 @@ SHARED_ATTRIBUTES = (
     *("OpenData", "istape", "staging_required", "restricted_read"),
     *("verify_checksum", "supported_checksums", "simulate_multirange", "use_ipv4"),
 )
-"""Holds the attributes that Rucio reads of a source. The others control the local Rucio, or its
+"""The attributes that Rucio reads of a source. The others control the local Rucio, or its
 credentials: they are neither published nor accepted from peers."""
 SHARED_COLUMNS = (storage.TAPE, storage.DOWN, ("volatile", "True"), ("staging_area", "True"))
-"""Holds the columns of `rses` that are shared, each with the value that is not its default."""
+"""The columns of `rses` that are shared, each with the value that is not its default."""
 
 DOWNTIME = "nsync_downtime"
-"""Holds the attribute of a foreign RSE while its instance has closed it for reading. Its value says
+"""The attribute of a foreign RSE while its instance has closed it for reading. Its value says
 whether it was open here before. So an RSE that the local operator has closed stays closed."""
 
 NOT_SHARED = RseEntry((), ())
-"""Says what is published of an RSE that was shared once, and is not shared, renamed or deleted
+"""What is published of an RSE that was shared once, and is not shared, renamed or deleted
 now."""
 
 PROTOCOLS = models.RSEProtocol.__table__
@@ -85,7 +85,7 @@ def protocol_rows(session: Session, rse_ids: Collection[str]) -> dict[str, list[
 def without_null(session: Session) -> list[str]:
     """Returns the columns of priorities that cannot be NULL in this database."""
     columns = inspect(session.connection()).get_columns(PROTOCOLS.name)
-    return [one["name"] for one in columns if one["name"] in PRIORITIES and not one["nullable"]]
+    return [column["name"] for column in columns if column["name"] in PRIORITIES and not column["nullable"]]
 
 
 def with_wan_priority_zero(session: Session, rse_ids: Collection[str]) -> list[str]:

@@ -62,9 +62,9 @@ FILES = staged_table(
     *_text("name", "path", "adler32", "md5"),
     *(Column(name, Uuid) if name == "guid" else _metadata(name) for name in COLUMNS),
 )
-"""Holds the new files of some sheets, each with the number of its sheet."""
+"""The new files of some sheets, each with the number of its sheet."""
 DATASETS = staged_table("sheet_datasets", *_number("sheet"), *_text("scope", "name"))
-"""Holds the datasets that hold the files of these sheets. Each file finds them by the key."""
+"""The datasets that hold the files of these sheets. Each file finds them by the key."""
 DATASETS.append_constraint(PrimaryKeyConstraint("sheet", "scope", "name"))
 
 
@@ -75,11 +75,11 @@ class Stage:
     def __init__(self, session: Session) -> None:
         self.session = session
         self.used: set[str] = set()
-        """Holds the names of the tables that this transaction has used."""
+        """The names of the tables that this transaction has used."""
         self.resized: set[Names] = set()
-        """Holds the collections whose sizes may have changed."""
+        """The collections whose sizes may have changed."""
         self.reevaluated: set[Names] = set()
-        """Holds the collections whose content changed, each with the letter that tells Rucio's
+        """The collections whose content changed, each with the letter that tells Rucio's
         judge why to evaluate their rules."""
 
     def put(self, table: Table, rows: Sequence[tuple[Any, ...]], columns: Sequence[str] = ()) -> Table:

@@ -24,7 +24,7 @@ from nsync.store.sql import query_cache
 _DECIDER = schema.decider.c
 
 UNACKNOWLEDGED_MAX = 4096
-"""Says how many ops of other organisations in its scopes a home may leave unacknowledged."""
+"""How many ops of other organisations in its scopes a home may leave unacknowledged."""
 
 
 def only_revokes(home: str) -> str:
@@ -88,7 +88,7 @@ def _unseen_by(state: Catalogue, me: Instance, most: Optional[int] = None) -> It
     if query_cache.is_known_empty(state.connection, schema.decider):
         return
     seen = state.branches.seen_by(state.charter.organisation(me.organisation) or me)
-    for branch in (one for one in state.branches.by_id.values() if one.applied > seen.get(one.id, 0)):
+    for branch in (branch for branch in state.branches.by_id.values() if branch.applied > seen.get(branch.id, 0)):
         query = select(_DECIDER.seq).where(
             _DECIDER.home == me.organisation, _DECIDER.branch == branch.id, _DECIDER.seq > seen.get(branch.id, 0)
         )

@@ -45,7 +45,7 @@ class Catalogue:
         self.connection = connection
         self.branches = branches
         self.rulings = Rulings(branches.charter, branches)
-        """Holds the rulings on statements, as the logs and the charter are now."""
+        """The rulings on statements, as the logs and the charter are now."""
 
     def renew_rulings(self) -> None:
         """Judges all statements anew, because the logs or the charter have changed."""
@@ -117,7 +117,10 @@ class Catalogue:
         for did, last_ops in self.statements.last_links_to(closed).items():
             before = [LogPosition(slot.dot.branch, slot.dot.seq - 1) for slot in closed[did]]
             # Most often the home has attached all on the branch on which it closes.
-            if not all(any(one.branch == last.branch and one.seq >= last.seq for one in before) for last in last_ops):
+            if not all(
+                any(position.branch == last.branch and position.seq >= last.seq for position in before)
+                for last in last_ops
+            ):
                 found |= self.statements.unseen_attachments(did, self.branches.closure(before))
         return found
 
@@ -184,16 +187,16 @@ class Catalogue:
         found = self.statements.history(key)
         if isinstance(key, Attribute) and large_values.can_be_large(key.field):
             texts = {slot.dot: slot for slot in self.values([key]).get(key, ())}
-            for one, ruling in self.statements.history(Attribute(key.fact, large_values.large_field(key.field))):
-                slot = texts.get(one.slot.dot, one.slot._replace(value="a large value"))
-                found.append((one._replace(slot=slot), ruling))
+            for statement, ruling in self.statements.history(Attribute(key.fact, large_values.large_field(key.field))):
+                slot = texts.get(statement.slot.dot, statement.slot._replace(value="a large value"))
+                found.append((statement._replace(slot=slot), ruling))
         return sorted(found, key=lambda pair: pair[0].slot.order)
 
     def explain(self, key: Key) -> Explanation:
         """Explains what the catalogue shows about `key`: every statement and its effect, the rule
         that decided, and what would change the result."""
         void = Ruling(VOID, "its key is revoked, and it lies beyond the last valid positions of the log")
-        statements = [RuledStatement(one.slot, ruling or void) for one, ruling in self.history(key)]
+        statements = [RuledStatement(statement.slot, ruling or void) for statement, ruling in self.history(key)]
         fact = fact_of(key)
         return explain(
             SlotReader(self.rulings),

@@ -17,10 +17,10 @@ class ChangedRun(NamedTuple):
 
     topic: RunTopic
     origin: str
-    """Holds the instance that has stated it."""
+    """The instance that has stated it."""
     positions: Sequence[LogPosition]
     size: int
-    """Says how many files these are."""
+    """How many files these are."""
     compressed: bytes
 
     @classmethod

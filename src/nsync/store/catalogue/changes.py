@@ -30,10 +30,10 @@ from nsync.store.sql import long_keys
 from nsync.store.sql.gc_pause import collector_paused
 
 PART_FACTS = 1 << 14
-"""Says how many facts are in memory at once, with their entries and rows."""
+"""How many facts are in memory at once, with their entries and rows."""
 
 MEMORY_BYTES = 8 << 20
-"""Says how much of the compressed parts stays in memory: some hundred thousand facts."""
+"""How much of the compressed parts stays in memory: some hundred thousand facts."""
 
 _DIFFERENCES = text(
     """
@@ -56,7 +56,7 @@ class ChangedEntries(dict[Fact, Optional[Entry]]):
     def __init__(self) -> None:
         super().__init__()
         self.before: dict[Fact, Entry] = {}
-        """Holds the entries that DIDs had before the change, if they were shown."""
+        """The entries that DIDs had before the change, if they were shown."""
 
 
 ReadEntries = Callable[[Collection[Fact]], Mapping[Fact, Entry]]
@@ -67,11 +67,11 @@ class SheetFiles(NamedTuple):
 
     branch: int
     first: int
-    """Holds the number of the op about the first file of the sheet."""
+    """The number of the op about the first file of the sheet."""
     size: int
-    """Says how many files the sheet has."""
+    """How many files the sheet has."""
     indexes: Sequence[int]
-    """Says which files of the sheet these are."""
+    """Which files of the sheet these are."""
 
 
 class Changes:
@@ -83,17 +83,17 @@ class Changes:
         self._entries = entries
         self._counts: dict[int, int] = {}
         self._last: dict[int, list[_Listed]] = {}
-        """Holds the part of each list that is not full."""
+        """The part of each list that is not full."""
         self._full: dict[int, list[tuple[int, int]]] = {}
-        """Holds the start and length of each full part in `_file`."""
+        """The start and length of each full part in `_file`."""
         self._part_facts = PART_FACTS
         self._known: dict[bytes, tuple[Fact, Optional[Entry]]] = {}
         """Holds facts and their entries by their keys, while all lists together are one part."""
         self.sheets: list[SheetFiles] = []
-        """Holds the new files that came in sheets, and are shown as these state them. Their facts
+        """The new files that came in sheets, and are shown as these state them. Their facts
         are in no list."""
         self.runs: list[ChangedRun] = []
-        """Holds what runs have changed of packed files. These facts are in no list either."""
+        """What runs have changed of packed files. These facts are in no list either."""
 
     def __len__(self) -> int:
         """Returns the number of facts in all lists, and of files in sheets and runs."""

@@ -26,7 +26,7 @@ from nsync.store.sql.long_keys import name_column
 _DID = schema.did.c
 
 POSITIONS_KEPT = 1 << 14
-"""Says how many answers about packed files are kept. The same DIDs are asked for again and
+"""How many answers about packed files are kept. The same DIDs are asked for again and
 again."""
 
 _ADD = BoundQuery(
@@ -43,13 +43,13 @@ class DidNames:
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
         self._positions: dict[Did, Optional[LogPosition]] = {}
-        """Says where packed files have their ops, and None for other DIDs, as far as was asked."""
+        """Where packed files have their ops, and None for other DIDs, as far as was asked."""
         self._new: set[Did] = set()
         """Those of these DIDs that have no row."""
 
     def packed(self, anchors: Iterable[Any]) -> dict[Did, LogPosition]:
         """Returns the packed files among `anchors`, each with the position of its op."""
-        dids = [one for one in set(anchors) if one[0] == fields.DID]
+        dids = [anchor for anchor in set(anchors) if anchor[0] == fields.DID]
         self._read(dids)
         return {did: position for did in dids if (position := self._positions[did]) is not None}
 

@@ -27,7 +27,7 @@ ChangedFact = tuple[int, bytes, Optional[bytes], Optional[bytes]]
 for a DID that was shown the entry before."""
 
 READ_KEYS = 4000
-"""Says how many entries one statement reads. More make nothing faster."""
+"""How many entries one statement reads. More make nothing faster."""
 
 _first, _key = itemgetter(0), itemgetter(1)
 _ENTRIES = frozenset({schema.entry.name})
@@ -68,7 +68,7 @@ class CatalogueTables:
     def attachment_conflicts(self, parents: Collection[Did]) -> set[Attachment]:
         """Returns the attachments to `parents` that have a conflict. It reads those to the
         collections between them too: conflicts are few."""
-        lows = [long_keys.key_column(Attachment(one, one))[: long_keys.prefix_bytes(one)] for one in parents]
+        lows = [long_keys.key_column(Attachment(did, did))[: long_keys.prefix_bytes(did)] for did in parents]
         if not lows or query_cache.is_known_empty(self.connection, schema.conflict):
             return set()
         between = _CONFLICT.key >= min(lows), _CONFLICT.key < max(low + b"\xff" for low in lows)
@@ -155,7 +155,7 @@ class CatalogueTables:
 
     def add(self, entries: Mapping[Fact, Entry]) -> None:
         """Adds the entries of files that were packed so far."""
-        keyed = sorted(((*long_keys.key_columns(fact), fact, one) for fact, one in entries.items()), key=_first)
+        keyed = sorted(((*long_keys.key_columns(fact), fact, entry) for fact, entry in entries.items()), key=_first)
         self._insert(keyed)
         if self._has_copy:
             rows = [(fact.tag, key, whole, codec.pack(entry)) for key, whole, fact, entry in keyed]
@@ -209,7 +209,7 @@ _BY_KEYS = BoundQuery(
 )
 
 _NAMES = {fields.SCOPE: 1, fields.DID: 2, fields.ATTACHMENT: 4, fields.CONSTITUENT: 4, fields.REPLICA: 4}
-"""Holds the kinds of facts in a scope, with the number of names in their keys."""
+"""The kinds of facts in a scope, with the number of names in their keys."""
 
 
 def _prefix(kind: int, scope: str) -> bytes:

@@ -40,10 +40,10 @@ _KIND_BITS = 2
 INDEX_COLUMNS = ("node", "key", "branch", "seq")
 
 NODES_KEPT = 1 << 16
-"""Says how many names are kept with their hashes. Each file names its dataset and its RSE, so these
+"""How many names are kept with their hashes. Each file names its dataset and its RSE, so these
 are needed again and again."""
 NODES_BYTES_MAX = 8 << 20
-"""Says how many bytes these names may have together. They take about 15 MB of memory for usual
+"""How many bytes these names may have together. They take about 15 MB of memory for usual
 names, and 60 MB for the worst ones, with four bytes a character."""
 DATABASES_KEPT = 8
 """For how many databases the hashes are kept between transactions. A node has one database."""

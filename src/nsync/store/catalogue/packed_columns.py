@@ -32,11 +32,11 @@ class PackedColumns:
         self.scope = scope
         self._sheets = list(_sheets_of(reader, sorted(files.values())))
         self.names = [name for sheet in self._sheets for name in sheet.names]
-        """Holds the names in the order of their positions."""
+        """The names in the order of their positions."""
         listed = index.ops(files, scope, about)
         self.runs = [op for op in listed if not op.waits]
         self.waiting = [op for op in listed if op.waits]
-        """Holds the ops of runs that are not in effect."""
+        """The ops of runs that are not in effect."""
         self._later: dict[RunTopic, dict[str, Any]] = defaultdict(dict)
         for op in self.runs:
             self._later[op.topic].update(op.values)
@@ -75,7 +75,7 @@ def _sheets_of(reader: OpReader, positions: Sequence[LogPosition]) -> Iterator[S
         yield (
             stored.sheet
             if end - start == size
-            else stored.sheet.only([one.seq - stored.first for one in positions[start:end]])
+            else stored.sheet.only([position.seq - stored.first for position in positions[start:end]])
         )
         start = end
 

@@ -18,7 +18,7 @@ from nsync.store.catalogue.statements import Statements
 from nsync.store.sql import long_keys, named_values
 
 RULES_VERSION = "catalogue"
-"""Holds the name of the stored value."""
+"""The name of the stored value."""
 
 _LARGE = "last large value"
 _CURRENT = b"%d" % VERSION
@@ -81,7 +81,7 @@ def _with_fields(connection: Connection, statements: Statements, beginnings: tup
     """Yields the applied keys whose fields begin so. The database searches the bytes of all ops."""
     find = func.instr if connection.dialect.name == "sqlite" else func.pg_catalog.position
     is_applied = (_BRANCH.id == _OP.branch) & (_OP.seq <= _BRANCH.applied)
-    has_one = or_(*(find(_OP.raw, one.encode()) > 0 for one in beginnings))
+    has_one = or_(*(find(_OP.raw, beginning.encode()) > 0 for beginning in beginnings))
     rows = connection.execute(select(_OP.branch, _OP.seq).join(schema.branch, is_applied).where(has_one))
     for position in [LogPosition(*row) for row in rows]:
         for _, op in statements.ops([position]):

@@ -25,13 +25,13 @@ from nsync.store.sql.bound_rows import BoundQuery
 from nsync.store.sql.bulk_insert import bulk_insert
 
 BLOCK_FILES = 64
-"""Says how many numbers of a log one block has: as many as an op has statements. It is part of the
+"""How many numbers of a log one block has: as many as an op has statements. It is part of the
 format of the index."""
 BLOCK_OPS_MAX = 128
-"""Says how many ops one block may have. To read one of its files then takes 10 ms. Later changes
+"""How many ops one block may have. To read one of its files then takes 10 ms. Later changes
 unpack the files."""
 BLOCKS_KEPT = 1 << 12
-"""Says how many blocks are kept with their ops. The same files are asked for again and again."""
+"""How many blocks are kept with their ops. The same files are asked for again and again."""
 
 _WAITS = 1
 """Marks the key of an op without effect. No hash has this bit."""
@@ -46,7 +46,7 @@ class RunOp(NamedTuple):
     position: LogPosition
     topic: RunTopic
     values: Mapping[str, Any]
-    """Holds the value for each file, by its name; None for a Retract."""
+    """The value for each file, by its name; None for a Retract."""
     waits: bool = False
     """Tells whether it is listed without effect."""
 
@@ -107,7 +107,7 @@ class RunIndex:
 
     def end_waiting(self, ops: Sequence[tuple[RunOp, Collection[Block]]]) -> None:
         """Lets listed ops take effect."""
-        rows = [(self._node(one), self._key(op.topic), *op.position) for op, blocks in ops for one in blocks]
+        rows = [(self._node(block), self._key(op.topic), *op.position) for op, blocks in ops for block in blocks]
         if rows:
             self._connection.execute(_END_WAITING, [dict(zip(INDEX_COLUMNS, row)) for row in rows])
             self._blocks.clear()

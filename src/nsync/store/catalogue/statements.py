@@ -174,7 +174,11 @@ class Statements:
             _ABOUT.node == index_key.node, _ABOUT.key == index_key.key, _ABOUT.branch == position.branch
         )
         ordered = query.order_by(_ABOUT.seq.desc() if newest else _ABOUT.seq)
-        packed = {one.seq for one in self.of_packed([anchor_of(key)]) if one.branch == position.branch}
+        packed = {
+            log_position.seq
+            for log_position in self.of_packed([anchor_of(key)])
+            if log_position.branch == position.branch
+        }
         while True:
             size = min(size * 4, 4096)
             page = ordered.where(_ABOUT.seq < last if newest else _ABOUT.seq > last).limit(size)
@@ -186,7 +190,7 @@ class Statements:
                 for seq in sorted({*seqs, *(one for one in packed if one in between)}, reverse=newest)
             ]
             self.reader.load(positions)
-            yield from (slot for one in positions if (slot := self._counts(key, one, newest)) is not None)
+            yield from (slot for position in positions if (slot := self._counts(key, position, newest)) is not None)
             if len(seqs) < size:
                 return
             last = end
@@ -199,17 +203,17 @@ class Statements:
         wanted = set(wanted)
         ends = self._ends(_AT_KEY, list(map(self.hashes.about, wanted)), map(anchor_of, wanted))
         found: dict[Key, Slot] = {}
-        for position, op in self.ops(one for one in ends if one.branch in own):
+        for position, op in self.ops(position for position in ends if position.branch in own):
             for key in map(key_of, wanted.intersection(op.values)):
                 slot = self.slot_of(key, position, op)
-                found[key] = max(slot, found.get(key, slot), key=lambda one: one.order)
+                found[key] = max(slot, found.get(key, slot), key=lambda slot: slot.order)
         return found
 
     def last_assert(self, key: Key) -> Optional[Slot]:
         """Returns the newest valid Assert about `key`, also if it was retracted since."""
         ends = (LogPosition(slot.dot.branch, slot.dot.seq) for slot in self.slots([key]).get(key, ()))
-        found = (next((one for one in self._others(key, end, newest=True) if not one.retract), None) for end in ends)
-        return max((one for one in found if one is not None), key=lambda one: one.order, default=None)
+        found = (next((slot for slot in self._others(key, end, newest=True) if not slot.retract), None) for end in ends)
+        return max((one for one in found if one is not None), key=lambda slot: slot.order, default=None)
 
     def slot_of(self, key: Any, position: LogPosition, op: DecodedOp) -> Slot:
         """Returns the statement about `key` in `op`, which is at `position`."""
@@ -290,8 +294,11 @@ class Statements:
             if key in op.values
         ]
         return [
-            (one, self._rulings.ruling(key, one.slot) if self._branches.counts(one.position) else None)
-            for one in sorted(found, key=lambda one: (*one.slot.order, one.position.branch))
+            (
+                statement,
+                self._rulings.ruling(key, statement.slot) if self._branches.counts(statement.position) else None,
+            )
+            for statement in sorted(found, key=lambda statement: (*statement.slot.order, statement.position.branch))
         ]
 
     def at(self, index_keys: Collection[IndexKey]) -> set[LogPosition]:

@@ -30,7 +30,7 @@ from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.queries import chunks
 
 WAITING_SEGMENTS_MAX = 1024
-"""Says how many segments of one branch may be stored and not applied yet. This is room for four
+"""How many segments of one branch may be stored and not applied yet. This is room for four
 changesets of the largest size."""
 
 _SEGMENT, _BRANCH = schema.segment.c, schema.branch.c
@@ -263,7 +263,14 @@ class SegmentWriter:
         """Returns why nothing more of `branch` will ever be applied; None in the normal case."""
         if branch.refused is not None:
             return branch.refused
-        parent = next((one for one in self._branches_of(branch.author) if one.id == branch.parent), None)
+        parent = next(
+            (
+                growing_branch
+                for growing_branch in self._branches_of(branch.author)
+                if growing_branch.id == branch.parent
+            ),
+            None,
+        )
         return self._why_refused(parent) if parent is not None and parent.applied < branch.first - 1 else None
 
     def _count_waiting(self, branch: _GrowingBranch) -> int:

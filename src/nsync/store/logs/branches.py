@@ -60,7 +60,7 @@ _CHANGE = update(schema.branch).where(_BRANCH.id == bindparam("at")).prefix_with
 
 
 _OWN = "own "
-"""Holds the prefix of a stored value's name. The value tells on which branch this database signs as
+"""The prefix of a stored value's name. The value tells on which branch this database signs as
 one author."""
 
 
@@ -82,7 +82,7 @@ class BranchRow(NamedTuple):
     applied_stamp_logical: Optional[int]
     refused: Optional[str]
     damaged: Optional[int]
-    """Holds the first damaged op (store.logs.damage); None in the normal case."""
+    """The first damaged op (store.logs.damage); None in the normal case."""
 
     @property
     def head(self) -> Optional[Dep]:
@@ -188,7 +188,7 @@ class Branches:
         the same number. Then the hash may decide between the two (R3.5). Otherwise returns an empty
         value."""
         others = self.of(self.by_id[position.branch].author)
-        if len(others) == 1 or sum(one.first <= position.seq <= one.last for one in others) == 1:
+        if len(others) == 1 or sum(branch.first <= position.seq <= branch.last for branch in others) == 1:
             return b""
         return bytes(self.segment_with(position).hash)
 

@@ -36,7 +36,7 @@ NOBODY_HAS_IT = "no known peer has it; if this does not change, only a backup of
 REBUILD = "; run 'nsync bridge rebuild' to correct what was derived from it while it was damaged"
 
 PAGE_SEGMENTS, PAGE_OPS = 256, 1024
-"""Says how many segments and ops are read at once: at most 11 MiB and 64 MiB, and usually less than
+"""How many segments and ops are read at once: at most 11 MiB and 64 MiB, and usually less than
 1 MiB."""
 
 LOG = logging.getLogger(__name__)
@@ -48,12 +48,12 @@ class Damage(NamedTuple):
     """Describes a damaged part of a log, which a peer has to send again."""
 
     log: str
-    """Holds the name of the instance that wrote it."""
+    """The name of the instance that wrote it."""
     first: int
     last: int
     reason: str
     peers: tuple[str, ...]
-    """Holds the peers that have it, by the heads that they last reported."""
+    """The peers that have it, by the heads that they last reported."""
 
     def __str__(self) -> str:
         then = (
@@ -210,9 +210,9 @@ class _BranchCheck:
         self._ops = self._read_ops()
         self._next = next(self._ops, None)
         self.tip = EMPTY
-        """Holds the end of the last intact segment."""
+        """The end of the last intact segment."""
         self.applied: Optional[Tip] = None
-        """Holds the segment up to which the branch is applied."""
+        """The segment up to which the branch is applied."""
 
     def run(self, on_progress: Callable[[int], None]) -> Iterator[DamagedSegment]:
         """Returns the damaged parts, each from one intact segment to the next. `on_progress` gets

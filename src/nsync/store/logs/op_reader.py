@@ -27,24 +27,24 @@ _SHEETS_IN = _OPS_OF_BRANCH.where(
 )
 
 OPS_KEPT = 1 << 15
-"""Says how many decoded ops one transaction keeps. One op often has statements about several keys
+"""How many decoded ops one transaction keeps. One op often has statements about several keys
 that are asked for."""
 
 OPS_BYTES_MAX = 16 << 20
-"""Says how many bytes these ops may have together in their stored form, in which one has up to 64
+"""How many bytes these ops may have together in their stored form, in which one has up to 64
 KiB. Decoded, OPS_KEPT usual ones take about 35 MB, and the worst ones up to 250 MB."""
 
 SHEET_OP_BYTES = 512
-"""Says how many bytes the op of a file in a sheet is taken to have."""
+"""How many bytes the op of a file in a sheet is taken to have."""
 
 SHEETS_BYTES_MAX = 16 << 20
-"""Says how many bytes the sheets that one transaction keeps may take, at SHEET_OP_BYTES for each
+"""How many bytes the sheets that one transaction keeps may take, at SHEET_OP_BYTES for each
 file and twice as many for the sheet itself. These are 32,000 files, or 4,000 small datasets."""
 
 BLOCK_OPS = 1024
-"""Says how many numbers of the log make a block, whose small sheets are read together."""
+"""How many numbers of the log make a block, whose small sheets are read together."""
 SMALL_SHEET_BYTES_MAX = 8 << 10
-"""Says how large such a sheet may be as it is stored. A larger one has enough files for a statement
+"""How large such a sheet may be as it is stored. A larger one has enough files for a statement
 of its own."""
 
 _SMALL_SHEETS_IN = _SHEETS_IN.where(func.length(_OP.raw) <= SMALL_SHEET_BYTES_MAX)
@@ -58,7 +58,7 @@ class DecodedOp(NamedTuple):
 
     stamp: Stamp
     values: Mapping[Any, Any]
-    """Holds the value of each wire key; RETRACT if the statement is a Retract."""
+    """The value of each wire key; RETRACT if the statement is a Retract."""
     size: int
     """Its size in bytes, as it is stored."""
 
@@ -89,10 +89,10 @@ class _KeptSheets:
     def __init__(self) -> None:
         self._sheets: dict[tuple[int, int], Union[StoredSheet, _Undecoded]] = {}
         self._firsts: dict[int, list[int]] = {}
-        """Holds the numbers at which the sheets of each branch begin, sorted."""
+        """The numbers at which the sheets of each branch begin, sorted."""
         self._bytes = 0
         self.misses: Counter[tuple[int, int]] = Counter()
-        """Says how often a sheet was not found, by branch and block."""
+        """How often a sheet was not found, by branch and block."""
 
     def find(self, position: LogPosition) -> Optional[StoredSheet]:
         """Returns the sheet with the op at `position`, if it is kept."""

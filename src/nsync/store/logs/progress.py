@@ -23,7 +23,7 @@ from nsync.store.transaction import Transaction
 _BRANCH, _OP = schema.branch.c, schema.op.c
 
 _PARKED_BY_NSYNC = select(schema.parked.c.key).where(schema.parked.c.kind != BatchKind.HIDDEN.value).subquery()
-"""Says what this Rucio cannot take, without what its operator hides."""
+"""What this Rucio cannot take, without what its operator hides."""
 
 
 class LogStatus(NamedTuple):
@@ -31,11 +31,11 @@ class LogStatus(NamedTuple):
 
     author: bytes
     stored: int
-    """Holds the seq of the last stored op."""
+    """The seq of the last stored op."""
     applied: int
-    """Holds the seq of the last applied op."""
+    """The seq of the last applied op."""
     refused: Optional[str]
-    """Says why nothing of the log is applied from some segment on; None in the normal case."""
+    """Why nothing of the log is applied from some segment on; None in the normal case."""
 
 
 class Status(NamedTuple):
@@ -45,7 +45,7 @@ class Status(NamedTuple):
     conflicts: int
     parked: int
     outbox: int
-    """Says how many changed rows are captured and not published yet."""
+    """How many changed rows are captured and not published yet."""
 
 
 def status(connection: Connection) -> Status:
@@ -80,13 +80,13 @@ class Progress(NamedTuple):
     """Tells how much this instance has of all that it and its peers have."""
 
     segments: int
-    """Says how many segments are stored here."""
+    """How many segments are stored here."""
     stored: int
-    """Says how many ops are stored here."""
+    """How many ops are stored here."""
     applied: int
-    """Says how many ops are applied here."""
+    """How many ops are applied here."""
     known: int
-    """Says how many ops exist, as far as this instance or one of its peers knows."""
+    """How many ops exist, as far as this instance or one of its peers knows."""
 
     @property
     def behind(self) -> bool:
@@ -139,7 +139,7 @@ class BranchedLog(NamedTuple):
     instance: str
     branches: int
     since_ms: int
-    """Holds the stamp of the first op on the second branch."""
+    """The stamp of the first op on the second branch."""
 
     def __str__(self) -> str:
         return (
@@ -171,7 +171,7 @@ def _since(connection: Connection, branches: Iterable[BranchRow]) -> int:
         sorted(connection.execute(select(_OP.stamp_ms).where(_OP.branch.in_(those), _OP.seq == first)).scalars())
         for (_, first), those in beginnings.items()
     ]
-    return min(int(its[1]) for its in stamps if len(its) > 1)
+    return min(int(stamp[1]) for stamp in stamps if len(stamp) > 1)
 
 
 def scopes(connection: Connection) -> list[str]:

@@ -58,7 +58,7 @@ WRONG_OPS = "its ops are not those that its author signed"
 """Tell how a stored segment is damaged."""
 
 ANSWER_SEGMENTS_MAX = 64
-"""Says how many segments of one branch are read for one answer. The next question gets the
+"""How many segments of one branch are read for one answer. The next question gets the
 following ones."""
 
 

@@ -63,7 +63,9 @@ class WaitingChangesets:
                     if commits:
                         found.append(StoredChangeset(branch, segments))
                         break
-        return sorted(found, key=lambda one: (one.segments[-1][1].stamp, one.branch.author, one.branch.id))
+        return sorted(
+            found, key=lambda changeset: (changeset.segments[-1][1].stamp, changeset.branch.author, changeset.branch.id)
+        )
 
     def _waiting_before(self, branch: BranchRow) -> Optional[list[tuple[BranchRow, Header]]]:
         """Returns the segments that `branch` continues and that are not applied yet: the beginning

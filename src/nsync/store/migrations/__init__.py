@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 VERSION_TABLE = "nsync_alembic_version"
 
 FIRST = "0001"
-"""Holds the revision of release 0.2.0. It stored no revision in a database of its own."""
+"""The revision of release 0.2.0. It stored no revision in a database of its own."""
 UNRELEASED = "before 0.2.0"
 """Stands for the revision of tables from before the first release, whatever they have stored."""
 
@@ -247,10 +247,10 @@ def _require_known(revision: Optional[str], anew: str) -> None:
 
 
 COUNTED_TWICE = ("0002", "0003", "0004", "0005", "0006")
-"""Holds the revisions that tables from before 0.2.0 may have, beside 0001."""
+"""The revisions that tables from before 0.2.0 may have, beside 0001."""
 
 ADDED_BY_0002 = "nsync_comparison"
-"""Holds a table that no nsync before 0.2.0 had."""
+"""A table that no nsync before 0.2.0 had."""
 
 COLUMNS_OF_0001 = {
     "nsync_about": "node key branch seq",
@@ -283,7 +283,7 @@ COLUMNS_OF_0001 = {
     "nsync_step": "branch other position seq",
     "nsync_upload": "scope name rse_id owner adler32 md5 until_ms",
 }
-"""Holds the columns of release 0.2.0, by table. They never change."""
+"""The columns of release 0.2.0, by table. They never change."""
 
 
 def is_unreleased(revision: Optional[str], columns: Mapping[str, Set[str]]) -> bool:

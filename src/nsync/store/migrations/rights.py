@@ -12,7 +12,7 @@ from nsync.store import schema
 _ONLY_READ = f"nsync_alembic_version, {schema.shared.name}"
 _ROWS = "SELECT, INSERT, UPDATE, DELETE"
 _WRITES = "coalesce(has_table_privilege(to_regclass('dids'), 'INSERT'), FALSE)"
-"""Holds a role that may not write Rucio's own rows is one for monitoring. It needs only to read."""
+"""A role that may not write Rucio's own rows is one for monitoring. It needs only to read."""
 
 _LACKING = text(
     f"""

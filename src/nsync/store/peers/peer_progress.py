@@ -27,7 +27,7 @@ class PeerProgress(NamedTuple):
     state: str
     """One of the states above."""
     ops: int = 0
-    """Says how many ops are missing: at the peer if it is behind, here if it is ahead."""
+    """How many ops are missing: at the peer if it is behind, here if it is ahead."""
 
 
 def peer_progress(

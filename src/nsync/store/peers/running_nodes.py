@@ -17,10 +17,10 @@ from nsync.store import schema
 from nsync.store.sql.transactions import writing
 
 SILENT_MS_MAX = 60_000
-"""Says how long a node on another machine may be silent. It writes every 10 s, and clocks
+"""How long a node on another machine may be silent. It writes every 10 s, and clocks
 differ."""
 BUSY_MS_MAX = 600_000
-"""Says how long a living process may be silent. On SQLite a node cannot write here while somebody
+"""How long a living process may be silent. On SQLite a node cannot write here while somebody
 else writes a large changeset."""
 
 _NODE = schema.node.c
@@ -30,13 +30,13 @@ class NodeRecord(NamedTuple):
     """Holds what one node last wrote about itself."""
 
     process: str
-    """Holds the name of its process (`this_process`)."""
+    """The name of its process (`this_process`)."""
     seen_ms: int
-    """Says when it wrote this."""
+    """When it wrote this."""
     ended: bool = False
     """Tells whether it has stopped in order."""
     problem: str = ""
-    """Says why its last transaction was rolled back; empty in the normal case."""
+    """Why its last transaction was rolled back; empty in the normal case."""
 
     def runs(self, now_ms: int) -> bool:
         """Tells whether this node runs."""

@@ -18,7 +18,7 @@ from nsync.store.sql.bound_rows import BoundQuery, KeyedSql, same
 from nsync.store.sql.queries import chunks
 
 PART_RECORDS = 100
-"""Says how many records are in memory at once. The document of each can have megabytes."""
+"""How many records are in memory at once. The document of each can have megabytes."""
 
 _UNINDEXED = "unindexed"
 """Names the value that migration 0004 stores, if the catalogue is older than the index."""

@@ -36,7 +36,7 @@ from nsync.store.schema.records import RANKS, WORDS
 _ROW = schema.record.c
 _CURSOR = re.compile(r"([0-2])\.([0-9]{1,4})\.([^:]*):(.*)", re.DOTALL)
 _STOP_WORDS = frozenset(("a", "an", "and", "at", "by", "for", "from", "in", "of", "on", "or", "the", "to", "with"))
-"""Holds the words that SQLite ignores in a query. PostgreSQL has a longer list of its own."""
+"""The words that SQLite ignores in a query. PostgreSQL has a longer list of its own."""
 
 
 class Cursor(NamedTuple):

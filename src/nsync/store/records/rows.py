@@ -17,9 +17,9 @@ from nsync.records.description import describe
 from nsync.store.schema.records import RANKS
 
 TITLE_CHARS_MAX = 1000
-"""Says how much of a title a search shows. The longest one of CERN's portal has a third of it."""
+"""How much of a title a search shows. The longest one of CERN's portal has a third of it."""
 KEY_CHARS_MAX = 255
-"""Says how long the path to a value of the document may be, for a filter to find the value."""
+"""How long the path to a value of the document may be, for a filter to find the value."""
 
 
 def document_of(entry: DidEntry) -> dict[str, Any]:

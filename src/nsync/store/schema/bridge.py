@@ -26,13 +26,13 @@ outbox = Table(
     Column("c", String(1024)),
     Column("d", String(1024)),
 )
-"""Holds the names of changed Rucio rows that are not published yet. The triggers of the bridge fill
+"""The names of changed Rucio rows that are not published yet. The triggers of the bridge fill
 it (R7.1)."""
 
 shared_scope = Table(
     "nsync_shared_scope", metadata, Column("scope", String(255), primary_key=True), sqlite_with_rowid=False
 )
-"""Holds the scopes that this instance shares. The triggers read it."""
+"""The scopes that this instance shares. The triggers read it."""
 
 scope_name = Table(
     "nsync_scope_name",
@@ -42,11 +42,11 @@ scope_name = Table(
     UniqueConstraint("local", name="nsync_scope_name_local"),
     sqlite_with_rowid=False,
 )
-"""Holds the foreign scopes that have another name in this Rucio
+"""The foreign scopes that have another name in this Rucio
 (rucio_bridge.tables.scope_names)."""
 
 lent = Table("nsync_lent", metadata, Column("rse_id", String(32), primary_key=True), sqlite_with_rowid=False)
-"""Holds the RSEs whose replicas this instance shares, by their ids without dashes
+"""The RSEs whose replicas this instance shares, by their ids without dashes
 (rucio_bridge.capture.shared_rses)."""
 
 upload = Table(
@@ -61,7 +61,7 @@ upload = Table(
     Column("until_ms", BigInteger, nullable=False),
     sqlite_with_rowid=False,
 )
-"""Holds the names whose files are being uploaded, by Rucio's names, each with its user and its
+"""The names whose files are being uploaded, by Rucio's names, each with its user and its
 checksums (web.uploads)."""
 
 upload_part = Table(
@@ -72,7 +72,7 @@ upload_part = Table(
     Column("until_ms", BigInteger, nullable=False),
     Column("files", LargeBinary, nullable=False),
 )
-"""Holds the files of each part of an upload as compressed JSON, so that the last request only names
+"""The files of each part of an upload as compressed JSON, so that the last request only names
 the parts (web.uploads.reservations)."""
 
 returned = Table(
@@ -96,7 +96,7 @@ audit = Table(
     Column("rses", Text),
     Column("place", Text),
 )
-"""Holds the audits that are to be done, each with its reason: of everything that may be shared, of
+"""The audits that are to be done, each with its reason: of everything that may be shared, of
 one scope, of all below some DIDs (`roots`), or of the replicas at some RSEs (`rses`). `place` tells
 how far an audit has come (rucio_bridge.capture.audit)."""
 
@@ -118,7 +118,7 @@ parked = Table(
     Index("nsync_parked_did", "scope", "name", **partial_index("name IS NOT NULL")),
     sqlite_with_rowid=False,
 )
-"""Holds the facts whose entries are not materialised here, by batch (R7.6, rucio_bridge.parked).
+"""The facts whose entries are not materialised here, by batch (R7.6, rucio_bridge.parked).
 
 `is_cause` is set if the fact has a reason of its own, and does not only wait for another one.
 `had_row` is set if Rucio had a row for it. `scope` and `name` are filled for DIDs. `kind` is that
@@ -135,7 +135,7 @@ unwritten = Table(
     Column("reason", Text),
     Index("nsync_unwritten_key", "key"),
 )
-"""Holds the fields of DIDs whose shared value has changed, and is not in their rows yet. Without a
+"""The fields of DIDs whose shared value has changed, and is not in their rows yet. Without a
 `reason`, the field waits because its DID is parked (rucio_bridge.materialise.changed_fields)."""
 
 withheld = Table(
@@ -150,7 +150,7 @@ withheld = Table(
     Index("nsync_withheld_key", "key"),
     Index("nsync_withheld_code", "code"),
 )
-"""Holds the facts and fields that this Rucio holds for shared data, and that cannot be shared
+"""The facts and fields that this Rucio holds for shared data, and that cannot be shared
 (store.withheld)."""
 
 expired = Table(
@@ -161,7 +161,7 @@ expired = Table(
     Column("child_scope", String(255), primary_key=True),
     Column("child_name", String(1024), primary_key=True),
 )
-"""Says what the undertaker has taken out of closed collections, by Rucio's names
+"""What the undertaker has taken out of closed collections, by Rucio's names
 (rucio_bridge.completeness.losses)."""
 
 keeping = Table(
@@ -171,7 +171,7 @@ keeping = Table(
     Column("scope", String(255), nullable=False),
     Column("name", String(1024), nullable=False),
 )
-"""Holds the local containers that keep copies for a rule, each with the DID that the rule was made
+"""The local containers that keep copies for a rule, each with the DID that the rule was made
 for, by Rucio's names (rucio_bridge.keeping)."""
 
 kept_file = Table(
@@ -184,7 +184,7 @@ kept_file = Table(
     Column("changeset", String(128), nullable=False),
     Column("since_ms", BigInteger, nullable=False),
 )
-"""Says why each file in these containers is kept: which changeset took it out of which
+"""Why each file in these containers is kept: which changeset took it out of which
 collection."""
 
 withdrawn = Table(
@@ -194,7 +194,7 @@ withdrawn = Table(
     Column("name", String(1024), primary_key=True),
     Column("since_ms", BigInteger, nullable=False),
 )
-"""Holds the DIDs that the operator has taken out of the shared namespace (store.withdrawn)."""
+"""The DIDs that the operator has taken out of the shared namespace (store.withdrawn)."""
 
 comparison = Table(
     "nsync_comparison",
@@ -211,5 +211,5 @@ comparison = Table(
     Index("nsync_comparison_due", "compared_ms", **partial_index("due > 0")),
     sqlite_with_rowid=False,
 )
-"""Holds the public collections, each with the result of its last comparison with what its home
+"""The public collections, each with the result of its last comparison with what its home
 holds. `due` counts the changes since then (store.comparisons)."""

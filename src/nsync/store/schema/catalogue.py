@@ -30,7 +30,7 @@ entry = Table(
     Index("nsync_entry_scope", "scope", **partial_index("scope IS NOT NULL")),
     sqlite_with_rowid=False,
 )
-"""Holds the catalogue: what is shown of each fact, by key (store.sql.long_keys). `scope` is filled
+"""The catalogue: what is shown of each fact, by key (store.sql.long_keys). `scope` is filled
 for scopes. What a sheet says about packed files has no entries (`did`)."""
 
 did = Table(
@@ -64,7 +64,7 @@ conflict = Table(
     Column("stamps", Text, nullable=False),
     Index("nsync_conflict_key", "key"),
 )
-"""Holds the statements that a rule of the catalogue has overruled."""
+"""The statements that a rule of the catalogue has overruled."""
 
 
 # ---- Defines the view `nsync_shared`, which is made and dropped with the tables.

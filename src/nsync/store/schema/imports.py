@@ -17,7 +17,7 @@ imported = Table(
     Column("type", String(1)),
     Index("nsync_imported_did", "scope", "name", unique=True),
 )
-"""Holds the items that each source has given. One without a type was removed, and some of its files
+"""The items that each source has given. One without a type was removed, and some of its files
 had to stay."""
 
 imported_part = Table(
@@ -32,7 +32,7 @@ imported_part = Table(
     Column("stated", LargeBinary, nullable=False),
     Index("nsync_imported_part_item", "item"),
 )
-"""Says what an item has written of itself, and of each DID in it (importing.parts)."""
+"""What an item has written of itself, and of each DID in it (importing.parts)."""
 
 
 # ---- Defines the tables of the other Rucios that this instance imports (importing.remote).
@@ -55,7 +55,7 @@ source = Table(
     Column("removed_ms", BigInteger, nullable=False),
     *(Column(name, Text, nullable=False) for name in ("holds", "waiting", "approved", "removed")),
 )
-"""Says how the import of each source goes (`importing.remote.tables.SourceRecord`)."""
+"""How the import of each source goes (`importing.remote.tables.SourceRecord`)."""
 
 source_did = Table(
     "nsync_source_did",
@@ -73,4 +73,4 @@ source_did = Table(
     Column("read_ms", BigInteger, nullable=False),
     Column("problem", Text, nullable=False),
 )
-"""Says when each imported DID was read, and how it was (`importing.remote.tables.SourceDid`)."""
+"""When each imported DID was read, and how it was (`importing.remote.tables.SourceDid`)."""

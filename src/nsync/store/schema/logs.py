@@ -34,7 +34,7 @@ branch = Table(
     Column("applied_stamp_logical", BigInteger),
     Column("refused", Text),
 )
-"""Holds the branches of all logs: where each one leaves its parent (after `first` - 1), where it
+"""The branches of all logs: where each one leaves its parent (after `first` - 1), where it
 ends, and how far it is applied (R4.4)."""
 
 segment = Table(
@@ -63,7 +63,7 @@ op = Table(
     Column("raw", LargeBinary, nullable=False),
     sqlite_with_rowid=False,
 )
-"""Holds the ops, each as its author encoded it."""
+"""The ops, each as its author encoded it."""
 
 damaged = Table(
     "nsync_damaged",
@@ -74,7 +74,7 @@ damaged = Table(
     Column("reason", Text, nullable=False),
     sqlite_with_rowid=False,
 )
-"""Holds the parts of logs that are not what their author signed, until a peer has sent them again
+"""The parts of logs that are not what their author signed, until a peer has sent them again
 (store.logs.damage)."""
 
 about = Table(
@@ -85,7 +85,7 @@ about = Table(
     *position_columns(),
     sqlite_with_rowid=False,
 )
-"""Holds the index from a key to the applied ops with statements about it
+"""The index from a key to the applied ops with statements about it
 (store.catalogue.index)."""
 
 decider = Table(
@@ -95,7 +95,7 @@ decider = Table(
     Column("home", String(32), primary_key=True),
     sqlite_with_rowid=False,
 )
-"""Holds the applied ops with a statement that another organisation, `home`, decides about. Only
+"""The applied ops with a statement that another organisation, `home`, decides about. Only
 these can change by acknowledgements and revocations. A `*` after its name marks those that need no
 acknowledgement."""
 
@@ -109,11 +109,11 @@ step = Table(
     Index("nsync_step_seen", "branch", "other", "seq"),
     sqlite_with_rowid=False,
 )
-"""Holds the pasts of all branches, as the steps by which they grow (crdt.Past): from seq `position`
+"""The pasts of all branches, as the steps by which they grow (crdt.Past): from seq `position`
 of `branch` on, `other` is seen up to `seq`."""
 
 grant = Table("nsync_grant", metadata, *position_columns(), sqlite_with_rowid=False)
-"""Holds the applied ops that are grants."""
+"""The applied ops that are grants."""
 
 revocation = Table(
     "nsync_revocation",
@@ -123,4 +123,4 @@ revocation = Table(
     Column("grant_seq", BigInteger, nullable=False),
     sqlite_with_rowid=False,
 )
-"""Holds the applied ops that are revocations, each with the segment and the number of its grant."""
+"""The applied ops that are revocations, each with the segment and the number of its grant."""

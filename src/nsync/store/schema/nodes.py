@@ -43,7 +43,7 @@ peer = Table(
     Column("compared", LargeBinary),
     sqlite_with_rowid=False,
 )
-"""Says what the node last recorded about each peer (nsync.peer_record). `reset_ms` is set if an
+"""What the node last recorded about each peer (nsync.peer_record). `reset_ms` is set if an
 operator wants the peer to be tried now."""
 
 node = Table(
@@ -55,4 +55,4 @@ node = Table(
     Column("problem", Text, nullable=False),
     sqlite_with_rowid=False,
 )
-"""Holds the nodes that run on this database, or ran last (store.peers.running_nodes)."""
+"""The nodes that run on this database, or ran last (store.peers.running_nodes)."""

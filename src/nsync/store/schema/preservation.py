@@ -22,7 +22,7 @@ verified = Table(
     Index("nsync_verified_trouble", "rse_id", **partial_index("trouble IS NOT NULL")),
     Index("nsync_verified_changed", "rse_id", **partial_index("is_changed")),
 )
-"""Holds how far each public dataset is checked at each local RSE, by the common name of its scope.
+"""How far each public dataset is checked at each local RSE, by the common name of its scope.
 
 `latest` is the check that was begun last, and `whole` the last one that left out no file. `trouble`
 says why files were left out. `signed_as` is the name of the RSE in the signed result, which is to
@@ -42,7 +42,7 @@ bad_copy = Table(
     Column("checked_ms", BigInteger, nullable=False),
     Index("nsync_bad_copy_standing", "standing", "rse_id"),
 )
-"""Holds the local replicas that were found missing or damaged, by Rucio's names, until they are
+"""The local replicas that were found missing or damaged, by Rucio's names, until they are
 right again."""
 
 verify_run = Table(
@@ -53,7 +53,7 @@ verify_run = Table(
     Column("began_ms", BigInteger, nullable=False),
     Column("seen_ms", BigInteger, nullable=False),
 )
-"""Holds the runs that have not ended, each by the digest of what it was asked for."""
+"""The runs that have not ended, each by the digest of what it was asked for."""
 
 
 # ---- Defines the tables of the counted copies. Scopes have their common names.
@@ -79,7 +79,7 @@ dataset = Table(
     Index("nsync_dataset_rare", "copies", "scope", "name"),
     Index("nsync_dataset_reported", "scope", "name", **partial_index("reports IS NOT NULL")),
 )
-"""Holds each public dataset and PUBLIC file with its last count. `due` counts the changes since.
+"""Each public dataset and PUBLIC file with its last count. `due` counts the changes since.
 
 A PUBLIC container has a row of the type C without numbers: when it is due, its datasets are listed
 again."""
@@ -92,7 +92,7 @@ dataset_in = Table(
     Index("nsync_dataset_in_dataset", "dataset"),
     sqlite_with_rowid=False,
 )
-"""Says which datasets each PUBLIC container makes public, by the digests of both."""
+"""Which datasets each PUBLIC container makes public, by the digests of both."""
 
 
 # ---- Defines the tables of this instance's mirrors (preservation.mirrors). Scopes have their
@@ -112,7 +112,7 @@ mirror = Table(
     Column("is_ending", Boolean, nullable=False),
     Column("revision", Integer, nullable=False),
 )
-"""Holds what the operator has asked for. `revision` counts how often."""
+"""What the operator has asked for. `revision` counts how often."""
 
 mirrored = Table(
     "nsync_mirrored",
@@ -129,5 +129,5 @@ mirrored = Table(
     Column("is_made_locked", Boolean, nullable=False),
     Column("why", Text, nullable=False),
 )
-"""Says for each dataset that a mirror has chosen which rule it has made, or why it has none. Shared
+"""For each dataset that a mirror has chosen which rule it has made, or why it has none. Shared
 files are those that another dataset of the mirror pays for."""

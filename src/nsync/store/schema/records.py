@@ -34,7 +34,7 @@ record = Table(
     Index("nsync_record_number", "record_id", **partial_index("record_id IS NOT NULL")),
     *(Index(f"nsync_record_{name}", name, postgresql_using="gin") for name in RANKS),
 )
-"""Holds each DID that is PUBLIC or SUSPENDED, with shared values only. `document_keys` has the
+"""Each DID that is PUBLIC or SUSPENDED, with shared values only. `document_keys` has the
 values of its document by their keys (store.records.rows).
 
 PostgreSQL keeps the words in the last columns. SQLite keeps them in WORDS, under the `id`."""

@@ -60,7 +60,7 @@ class KeyedSql(NamedTuple):
 
     is_postgresql: bool
     rows: str
-    """Holds the source `s` of the bound rows, for a FROM."""
+    """The source `s` of the bound rows, for a FROM."""
     locks: list[str]
     """Collects the statements that lock the rows of Rucio which this one changes."""
 
@@ -285,7 +285,7 @@ def has_row(table: str, alias: str, on: str) -> str:
 def as_letter(column: Column[Any], value: str) -> str:
     """Returns `value` with the type of `column`, which is an enumeration. The last branch gives the
     letters that type, whatever its name and schema are."""
-    letters = " ".join(f"WHEN '{one}' THEN '{one}'" for one in column.type.enums)  # type: ignore[attr-defined]
+    letters = " ".join(f"WHEN '{enum}' THEN '{enum}'" for enum in column.type.enums)  # type: ignore[attr-defined]
     return f"CASE CAST({value} AS text) {letters} ELSE (SELECT {column.name} FROM {column.table.name} WHERE FALSE) END"
 
 
@@ -306,6 +306,6 @@ def _array(values: Sequence[Any], sql_type: str) -> str:
         return "{" + ",".join([r"\\x" + value.hex() for value in values]) + "}"
     inner = json.dumps(values, ensure_ascii=False)[1:-1]
     if "\\" in inner:
-        escaped = (None if one is None else str(one).replace("\\", "\\\\").replace('"', '\\"') for one in values)
+        escaped = (None if value is None else str(value).replace("\\", "\\\\").replace('"', '\\"') for value in values)
         inner = ",".join("NULL" if one is None else f'"{one}"' for one in escaped)
     return f"{{{inner}}}"

@@ -19,7 +19,7 @@ RowValues = tuple[Any, ...]
 """Stands for the values of one row, in the order of its columns."""
 
 PARAMETERS_MAX = 900
-"""Says how many parameters one statement binds on SQLite. Every build of SQLite accepts 999. More
+"""How many parameters one statement binds on SQLite. Every build of SQLite accepts 999. More
 of them make nothing faster."""
 
 UNSTAGED_ROWS_MAX = 300
@@ -27,7 +27,7 @@ UNSTAGED_ROWS_MAX = 300
 temporary table, which takes 4 ms to create."""
 
 _UUID = 2950
-"""Holds the number of PostgreSQL's type uuid."""
+"""The number of PostgreSQL's type uuid."""
 
 
 def bulk_insert(

@@ -19,7 +19,7 @@ from nsync.core.namespace.keys import Fact, anchor_of, key_bytes, key_of
 from nsync.errors import ConfigError
 
 FEW_FACTS = 256
-"""Says how many facts a set holds without a database, which takes longer to open than to fill."""
+"""How many facts a set holds without a database, which takes longer to open than to fill."""
 CACHE_KIB = 8192
 PART_FACTS = 4096
 """After how many facts a part ends. To compare one with its row takes up to 8 KB of memory."""

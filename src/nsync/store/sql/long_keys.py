@@ -16,11 +16,11 @@ from sqlalchemy import Row
 from nsync.core.namespace.keys import Did, Key, Replica, Rse, Wire, from_key_bytes, key_bytes
 
 KEY_BYTES_MAX = 1023
-"""Says how long a key may be that is stored in `key` unchanged. A longer key is cut to one byte
+"""How long a key may be that is stored in `key` unchanged. A longer key is cut to one byte
 more than this, so it never equals a short one."""
 
 NAME_BYTES_MAX = 1500
-"""Says how long the name of a DID may be to be indexed beside its scope. No Rucio accepts a longer
+"""How long the name of a DID may be to be indexed beside its scope. No Rucio accepts a longer
 name."""
 
 _HASH_BYTES = 24

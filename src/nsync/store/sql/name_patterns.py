@@ -16,7 +16,7 @@ from sqlalchemy.sql.compiler import SQLCompiler
 from sqlalchemy.sql.functions import FunctionElement
 
 _LAST = chr(0x10FFFF)
-"""Holds the last character, which no name has."""
+"""The last character, which no name has."""
 
 
 def matches(column: ColumnElement[Any], pattern: str) -> ColumnElement[bool]:

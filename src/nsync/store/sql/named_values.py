@@ -11,7 +11,7 @@ from nsync.store.sql import direct, query_cache
 from nsync.store.sql.watch import BY_KEY
 
 SHORT_BYTES_MAX = 1024
-"""Says up to which size a writing transaction reads all values at once. Longer ones, such as the
+"""Up to which size a writing transaction reads all values at once. Longer ones, such as the
 documents of the federation, are seldom needed."""
 
 _KEPT = schema.kept.c

@@ -18,10 +18,10 @@ from sqlalchemy import Connection, Engine
 from nsync.store.sql.transactions import repeatable_read
 
 PREPARED_MAX = 400
-"""Says how many statements the session keeps prepared. A node that publishes and applies all kinds
+"""How many statements the session keeps prepared. A node that publishes and applies all kinds
 of changes sends more than the driver's 100."""
 UNUSED_S_MAX = 20.0
-"""Says after how many seconds without use the connection is not used again. The pool knows whether
+"""After how many seconds without use the connection is not used again. The pool knows whether
 the database has restarted since, and applies the operator's `pool_recycle`."""
 
 

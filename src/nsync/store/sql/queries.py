@@ -16,11 +16,11 @@ from nsync.store.sql import direct, watch
 from nsync.store.sql.watch import NOT_BY_INDEX, USUAL, PlannerSettings
 
 CHUNK = 400
-"""Says how many keys one statement may ask for. This is below the limit of bound parameters of
+"""How many keys one statement may ask for. This is below the limit of bound parameters of
 every database."""
 
 FEW_ROWS = 100
-"""Says up to how many rows a result is small: to read them twice costs less than a cursor."""
+"""Up to how many rows a result is small: to read them twice costs less than a cursor."""
 
 T = TypeVar("T")
 

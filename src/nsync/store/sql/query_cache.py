@@ -21,7 +21,7 @@ from nsync.store.sql import direct, watch
 from nsync.store.sql.watch import BY_KEY, Tables
 
 ANSWERS_MAX = 512
-"""Says how many answers of one kind are kept. That is enough for a small changeset, and a large one
+"""How many answers of one kind are kept. That is enough for a small changeset, and a large one
 gains nothing by them."""
 
 LOCKED = frozenset({schema.kept.name})

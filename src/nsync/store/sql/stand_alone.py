@@ -29,7 +29,7 @@ from nsync.store import schema
 from nsync.store.sql import pooler
 
 WRITE_LOCK_WAIT_S_MAX = 30.0
-"""Says how long a transaction waits for the write lock. This is longer than any write takes, and
+"""How long a transaction waits for the write lock. This is longer than any write takes, and
 shorter than the time-outs of HTTP."""
 
 WAL_RESET_BUG = sqlite3.sqlite_version_info < (3, 51, 3)
@@ -37,7 +37,7 @@ WAL_RESET_BUG = sqlite3.sqlite_version_info < (3, 51, 3)
 checkpoint a file in WAL mode at the same moment can corrupt it."""
 
 PRAGMAS = ("journal_mode=WAL", "synchronous=FULL", "cache_size=-65536")
-"""Holds the settings of each SQLite connection. The cache holds 64 MiB of pages. With the default
+"""The settings of each SQLite connection. The cache holds 64 MiB of pages. With the default
 of 2 MiB, a million entries take a tenth more CPU time, because pages are read again."""
 
 

@@ -60,19 +60,19 @@ _SETTINGS = (
     "SET LOCAL lock_timeout = {wait_ms}; SET LOCAL idle_in_transaction_session_timeout = '{idle_s}s'; "
     "SET LOCAL jit = off; SET LOCAL work_mem = '32MB'; {planner}"
 )
-"""Holds the settings of a writing transaction on PostgreSQL.
+"""The settings of a writing transaction on PostgreSQL.
 
 JIT is off: for a table that was just filled, PostgreSQL expects a long query, and compiles 0.4 s
 for a query of 2 ms. With the usual 4 MB of memory, the names of 50 000 files would be sorted on
 disk. A transaction begins with searches by keys, so the planner is set for these (`watch`).
 """
 PLANS_KEPT_S_MAX = 30
-"""Says after how many seconds a writer lets its session make all plans anew. PostgreSQL keeps a
+"""After how many seconds a writer lets its session make all plans anew. PostgreSQL keeps a
 plan until the next ANALYZE, also if its table was empty then and is large now."""
 _PLANNED_AT = "nsync planned at"
 _IF_THERE = "DO $$ BEGIN IF to_regclass('{table}') IS NOT NULL THEN {lock}; END IF; END $$"
 LOCK_KEY = "hashtextextended('nsync writes in ' || current_schema(), 0)"
-"""Holds the key of the advisory lock, one for each schema. PostgreSQL keeps the locks of different
+"""The key of the advisory lock, one for each schema. PostgreSQL keeps the locks of different
 databases apart."""
 _TAKE = "SHOW transaction_isolation; SHOW synchronous_commit; {settings}; {lock}; SELECT pg_advisory_xact_lock({key})"
 """Begins a writing transaction in one round trip."""
@@ -80,12 +80,12 @@ _REPEATABLE_READ = "nsync repeatable read"
 """Marks a connection whose transactions run as REPEATABLE READ."""
 
 CONFLICTS_MAX = 8
-"""Says how many times a transaction is repeated after a conflict."""
+"""How many times a transaction is repeated after a conflict."""
 _CONFLICTS = ("40001", "40P01")
-"""Holds the codes of serialization_failure and deadlock_detected."""
+"""The codes of serialization_failure and deadlock_detected."""
 _LOCK_TIMEOUT = "55P03"
 _KEY_VIOLATIONS = ("23503", "23505")
-"""Holds the codes of foreign_key_violation and unique_violation."""
+"""The codes of foreign_key_violation and unique_violation."""
 
 T = TypeVar("T")
 Method = TypeVar("Method", bound=Callable[..., Any])
@@ -276,15 +276,15 @@ def _lock_table() -> str:
 
 
 SIGNS_PER_LIMIT = 5
-"""Says how often the thread looks within the time for which a writer may be silent. It may be late
+"""How often the thread looks within the time for which a writer may be silent. It may be late
 itself, on a busy machine."""
 
 CORE_SHARE_MIN = 0.005
-"""Says which share of a core a writer must use to count as computing. One that polls for something
+"""Which share of a core a writer must use to count as computing. One that polls for something
 takes a tenth of this."""
 
 COMPUTING_S_MAX = 600
-"""Says for how many seconds of CPU time one silence is excused. More is taken for an endless
+"""For how many seconds of CPU time one silence is excused. More is taken for an endless
 loop."""
 
 _IN_TRANSACTION = 2

@@ -20,12 +20,12 @@ BY_KEY = "/* by key */"
 the settings BY_INDEX as under the USUAL ones, so they are not changed for it."""
 
 NOT_BY_INDEX = frozenset({"hashjoin", "mergejoin", "seqscan", "bitmapscan", "sort"})
-"""Holds the methods of the planner that a search by keys does not need."""
+"""The methods of the planner that a search by keys does not need."""
 
 _READING = {"SELECT", "WITH", "SET", "SAVEPOINT", "RELEASE", "ANALYZE"}
 _WRITING = {"INSERT", "UPDATE", "DELETE", "MERGE"}
 _CHOOSING = {"WHERE", "JOIN", "GROUP", "ORDER", "DISTINCT", "OVER", "UNION", "EXCEPT", "INTERSECT"}
-"""Holds the words without which a statement leaves the planner little choice."""
+"""The words without which a statement leaves the planner little choice."""
 
 Tables = Optional[frozenset[str]]
 """Names the tables on which an answer depends. None stands for all tables."""
@@ -35,9 +35,9 @@ class PlannerSettings(NamedTuple):
     """Holds settings of PostgreSQL's planner."""
 
     avoided: frozenset[str]
-    """Holds the methods that it uses only where no other is possible."""
+    """The methods that it uses only where no other is possible."""
     plans: str
-    """Holds the `plan_cache_mode`."""
+    """The `plan_cache_mode`."""
 
     def sql(self, before: frozenset[str]) -> str:
         """Returns the SQL that puts them in effect. The methods `before` may be avoided so far."""
@@ -47,10 +47,10 @@ class PlannerSettings(NamedTuple):
 
 
 USUAL = PlannerSettings(frozenset(), "force_custom_plan")
-"""Holds the settings for a statement that asks for no others. Plans are made for the given
+"""The settings for a statement that asks for no others. Plans are made for the given
 keys: a generic plan for 400 keys may compare each row with each key."""
 BY_INDEX = PlannerSettings(NOT_BY_INDEX, "auto")
-"""Holds those for searches by keys. PostgreSQL may keep their plans, which take longer to make than
+"""Those for searches by keys. PostgreSQL may keep their plans, which take longer to make than
 to run."""
 
 
@@ -58,7 +58,7 @@ class _Effects(NamedTuple):
     """Says what the text of a statement tells about it."""
 
     may_write: frozenset[str]
-    """Holds all its words if it may write, and so the names of the tables. Else it is empty."""
+    """All its words if it may write, and so the names of the tables. Else it is empty."""
     undoes: bool
     is_planned: bool
     """Tells whether settings of the planner can matter to it."""
@@ -85,11 +85,11 @@ class WriterWatch:
         self.is_read_committed = False
         """Whether each statement sees what others have committed since the one before."""
         self.statements = 0
-        """Says how many statements it has sent."""
+        """How many statements it has sent."""
         self.ended = threading.Event()
         self.answers: dict[Tables, dict[Hashable, Any]] = {}
         self.wishes: list[PlannerSettings] = []
-        """Holds the settings that are asked for now, the innermost last."""
+        """The settings that are asked for now, the innermost last."""
         self._in_effect: Optional[PlannerSettings] = planner
         self._ever_avoided = planner.avoided
 
@@ -101,7 +101,9 @@ class WriterWatch:
             self.answers.clear()
             self._in_effect = None if self._ever_avoided else USUAL
         elif effects.may_write:
-            for tables in [one for one in self.answers if one is None or not one.isdisjoint(effects.may_write)]:
+            for tables in [
+                answer for answer in self.answers if answer is None or not answer.isdisjoint(effects.may_write)
+            ]:
                 del self.answers[tables]
         if effects.is_planned:
             self._set_planner(connection, effects.is_easy)

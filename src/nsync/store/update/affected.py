@@ -22,10 +22,10 @@ from nsync.store.update import run_check
 from nsync.store.update.deriver import Deriver
 
 PART_OPS = 4096
-"""Says how many ops are read at once."""
+"""How many ops are read at once."""
 
 CountedLogs = Mapping[bytes, Mapping[int, int]]
-"""Says how far each branch of each log is valid, by author (`Branches.counted_until`)."""
+"""How far each branch of each log is valid, by author (`Branches.counted_until`)."""
 
 _DECIDER = schema.decider.c
 
@@ -102,8 +102,8 @@ class AffectedKeys:
                 if seq != counted_now[branch]
             }
             for branch, (low, high) in moved.items():
-                one = self.branches.by_id[branch]
-                for some in chunks(range(max(one.first, low + 1), min(high, one.applied) + 1), PART_OPS):
+                branch_row = self.branches.by_id[branch]
+                for some in chunks(range(max(branch_row.first, low + 1), min(high, branch_row.applied) + 1), PART_OPS):
                     self._add_keys([LogPosition(branch, seq) for seq in some])
             if moved:
                 home = self._organisation(author)

@@ -23,7 +23,7 @@ from nsync.store.update.indexer import who_decides
 from nsync.store.update.updater import Updater
 
 PART_OPS = 4096
-"""Says how many ops are read at once."""
+"""How many ops are read at once."""
 
 
 def adopt(state: Catalogue, charter: Charter) -> None:
@@ -59,8 +59,8 @@ def _index_again(deriver: Deriver, concerns: Callable[[Any], bool]) -> None:
 
 
 def _homes(charter: Charter) -> set[tuple[str, str]]:
-    return {(prefix, one.name) for one in charter.organisations for prefix in one.scopes}
+    return {(prefix, organisation.name) for organisation in charter.organisations for prefix in organisation.scopes}
 
 
 def _dois(charter: Charter) -> set[tuple[str, str]]:
-    return {(prefix, one.name) for one in charter.organisations for prefix in one.dois}
+    return {(prefix, organisation.name) for organisation in charter.organisations for prefix in organisation.dois}

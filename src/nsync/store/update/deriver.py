@@ -30,7 +30,7 @@ from nsync.store.sql.queries import chunks
 from nsync.store.update.run_check import RunCheck
 
 PART_LINKS = 4096
-"""Says how many links of changed DIDs and RSEs are derived at once."""
+"""How many links of changed DIDs and RSEs are derived at once."""
 _LINKS = (fields.ATTACHMENT, fields.CONSTITUENT, fields.REPLICA)
 
 
@@ -48,15 +48,15 @@ class Deriver:
         self.late_attachments, self.claimants = catalogue.late_attachments, catalogue.claimants
         self.dids_in = catalogue.dids_in
         self.changed_keys: set[Any] = set()
-        """Holds the keys whose entries must be derived again, in their wire form."""
+        """The keys whose entries must be derived again, in their wire form."""
         self.sheets: list[SheetFiles] = []
-        """Holds the sheets that are not derived yet."""
+        """The sheets that are not derived yet."""
         self._single_files: list[SheetFiles] = []
         """New files in sheets about which the rules have decided one by one."""
         self._hidden: set[Fact] = set()
-        """Holds the links of files in `sheets` that were hidden before the turn of their sheet."""
+        """The links of files in `sheets` that were hidden before the turn of their sheet."""
         self._runs: list[LogPosition] = []
-        """Holds the ops of runs that a rebuild has not checked yet."""
+        """The ops of runs that a rebuild has not checked yet."""
 
     def links_to(self, nodes: Collection[LinkEnd]) -> Iterable[Link]:
         """Returns the links to `nodes`, without those in sheets and ops that come later."""
@@ -125,7 +125,7 @@ class Deriver:
         """Notes those of `links` that a waiting sheet may state. Their dataset or RSE may come in a
         later batch, and `links_to` will not return them then."""
         if links and self.sheets:
-            sheets = (self.catalogue.packed.read_sheet(one)[0] for one in self.sheets)
+            sheets = (self.catalogue.packed.read_sheet(sheet)[0] for sheet in self.sheets)
             files = {(sheet.scope, name) for sheet in sheets for name in sheet.names}
             self._hidden.update(link for link in links if anchor_of(link)[1:] in files)
 
@@ -150,7 +150,9 @@ class Deriver:
         the last one. If it is shown as stated, the others are too, unless something else is stated
         about them, and that has been derived already.
         """
-        ops = self.catalogue.statements.ops(LogPosition(one.branch, one.first + one.indexes[-1]) for one in sheets)
+        ops = self.catalogue.statements.ops(
+            LogPosition(sheet.branch, sheet.first + sheet.indexes[-1]) for sheet in sheets
+        )
         last: Any = {anchor_of(next(iter(op.values))): (position, op) for position, op in ops}
         keys = {key_of(key) for _, op in last.values() for key in op.values}
         stated, facts = self.catalogue.packed.entries_in(last), set(map(fact_of, keys))
@@ -220,7 +222,7 @@ class SheetCheck:
         """Prepares the check. `shows_all` asks the rules about a whole file of each sheet."""
         self._catalogue, self._shows_all = catalogue, shows_all
         self._samples = list(map(self._sample, sheets))
-        self._datasets = {edge.parent for one in self._samples for edge in one.attachments}
+        self._datasets = {edge.parent for sample in self._samples for edge in sample.attachments}
         self._known = CatalogueUpdate(state, SlotReader(catalogue.rulings))
 
     def _sample(self, files: SheetFiles) -> _Sample:
@@ -233,7 +235,7 @@ class SheetCheck:
         is_valid = author is not None and all(branches.charter.is_home(author, key[1]) for key in (file, *edges))
         if not (is_valid and branches.counts(position)):
             return _Sample(files, position, {})  # a kind of its own
-        archives = tuple(one for one in sheet.holders if one.kind == fields.CONSTITUENT)
+        archives = tuple(holder for holder in sheet.holders if holder.kind == fields.CONSTITUENT)
         rses, stated = (
             tuple((place.instance, place.rse) for place in sheet.places),
             frozenset((*sheet.same, *sheet.columns)),
@@ -248,20 +250,22 @@ class SheetCheck:
     def not_shown(self) -> set[tuple[int, int]]:
         """Returns the branch and the first number of each sheet that is not shown as stated. Call
         it when all else is derived."""
-        last_of_kind = {one.kind: one for one in self._samples}
+        last_of_kind = {sample.kind: sample for sample in self._samples}
         failed = self._failing(list(last_of_kind.values()))
-        others = [one for one in self._samples if one is not last_of_kind[one.kind]]
-        edges = {edge: slot for one in others for edge, slot in one.attachments.items()}
-        shown, kinds = shown_attachments_of_files(self._known, edges), {one.kind for one in failed}
-        failed += self._failing([one for one in others if one.kind in kinds or not shown.issuperset(one.attachments)])
-        return {(one.files.branch, one.files.first) for one in failed}
+        others = [sample for sample in self._samples if sample is not last_of_kind[sample.kind]]
+        edges = {edge: slot for sample in others for edge, slot in sample.attachments.items()}
+        shown, kinds = shown_attachments_of_files(self._known, edges), {sample.kind for sample in failed}
+        failed += self._failing(
+            [sample for sample in others if sample.kind in kinds or not shown.issuperset(sample.attachments)]
+        )
+        return {(sample.files.branch, sample.files.first) for sample in failed}
 
     def _failing(self, samples: Sequence[_Sample]) -> list[_Sample]:
         """Returns those of `samples` of which the rules do not show all that is stated."""
         failed, parts = [], list(chunks(samples, PART_SHEETS))
         while parts:
             some = parts.pop()
-            if self._shows_all([one.files for one in some]):
+            if self._shows_all([sample.files for sample in some]):
                 continue
             if len(some) == 1:
                 failed.append(some[0])

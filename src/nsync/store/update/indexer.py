@@ -42,12 +42,12 @@ class Indexer:
         self.catalogue, self._deriver = catalogue, deriver
         self.connection, self.branches, self.statements = catalogue.connection, catalogue.branches, catalogue.statements
         self.statement_count = 0
-        """Says how many statements were indexed."""
+        """How many statements were indexed."""
         self.revocations: list[LogPosition] = []
         self._unjudged: list[LogPosition] = []
-        """Holds the ops that may be void."""
+        """The ops that may be void."""
         self._runs: list[RunOp] = []
-        """Holds the ops of runs. They wait until all else is derived."""
+        """The ops of runs. They wait until all else is derived."""
 
     def index_segment(self, branch: BranchRow, header: Header, ops: Sequence[bytes]) -> None:
         """Indexes the ops of a segment, and hands their keys to the deriver."""

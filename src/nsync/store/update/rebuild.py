@@ -25,11 +25,11 @@ from nsync.store.update.deriver import Deriver
 PART_OPS = 1 << 11
 """After how many ops a part ends, with its last segment. Larger parts take longer for each op."""
 READ_SEGMENTS = 1024
-"""Says how many segments are read from the database at once."""
+"""How many segments are read from the database at once."""
 
 _SEGMENT, _ENTRY = schema.segment.c, schema.entry.c
 _RSE_KEYS = bytes([0x93, fields.RSE]), bytes([0x93, fields.RSE + 1])
-"""Holds the bytes between which the keys of all RSEs lie."""
+"""The bytes between which the keys of all RSEs lie."""
 
 
 class _SegmentOps(NamedTuple):

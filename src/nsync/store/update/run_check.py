@@ -36,7 +36,7 @@ from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.queries import chunks
 
 PART_OPS = 256
-"""Says how many ops are decided together: those about 16 384 files."""
+"""How many ops are decided together: those about 16 384 files."""
 
 
 class RunCheck:
@@ -106,7 +106,7 @@ class RunCheck:
         statements, home = self._catalogue.statements, self._catalogue.charter.home(op.topic.scope)
         is_home = home is not None and home.name == organisation_of(self._catalogue.packed.origin(op.position))
         grants = () if is_home or home is None else self._branches.grants_of(home)
-        prefixes = sorted({one.grant.prefix for one in grants if one.grant.scope == op.topic.scope} - {""})
+        prefixes = sorted({grant.grant.prefix for grant in grants if grant.grant.scope == op.topic.scope} - {""})
         kinds = {(value is None, *map(name.startswith, prefixes)): name for name, value in op.values.items()}
         decoded = statements.reader.op(op.position)
         found = {

@@ -50,7 +50,7 @@ _COUNTS = text(
 """Counts datasets, files and available replicas in the scopes that hold open data."""
 
 TITLE_WORD = "double"
-"""Holds a word that only the titles of the second instance have."""
+"""A word that only the titles of the second instance have."""
 
 _STREAM = """
 import json, sys, uproot
@@ -61,11 +61,11 @@ with Reader() as reader:
 with uproot.open(url) as file:
     print(json.dumps([url, len(file["Events"]["Muon_pt"].array())]))
 """
-"""Holds the reader's analysis. It reads one branch of the first file of a DOI."""
+"""The reader's analysis. It reads one branch of the first file of a DOI."""
 
 SCOPE = "atlas.common"
 SHARE = f"atlas={SCOPE}"
-"""Holds the scope that the testbed must share, in the form of 'nsync testbed up --share'."""
+"""The scope that the testbed must share, in the form of 'nsync testbed up --share'."""
 
 
 @dataclass(frozen=True)
@@ -79,7 +79,7 @@ class InstanceResult:
     replicas: int
     conflicts: int
     visible_s: float
-    """Holds the time from PUBLIC in its own database until the release is complete at the last
+    """The time from PUBLIC in its own database until the release is complete at the last
     peer. This is the slowest release, without the time of the partition."""
 
 
@@ -87,15 +87,15 @@ class InstanceResult:
 class Report:
     rows: tuple[InstanceResult, ...]
     downloaded_files: int
-    """Says how many files of other instances were downloaded with the correct SHA-256."""
+    """How many files of other instances were downloaded with the correct SHA-256."""
     healed_s: float
-    """Holds the time from the end of the partition until the rows are equal everywhere."""
+    """The time from the end of the partition until the rows are equal everywhere."""
     streamed_events: int
-    """Says how many events the reader has read while their home was down."""
+    """How many events the reader has read while their home was down."""
     repaired_files: int
-    """Says how many files were lost at their home, and came back from the mirror."""
+    """How many files were lost at their home, and came back from the mirror."""
     repaired_s: float
-    """Holds the time from the end of `nsync verify` until they were right again."""
+    """The time from the end of `nsync verify` until they were right again."""
 
 
 def run(layout: Layout, file_count: int, say: Say) -> Report:
@@ -296,7 +296,7 @@ def _raise_failures(futures: Iterable[Future[Made]]) -> None:
 class Recovery(NamedTuple):
     files: int
     seconds: float
-    """Holds the time from the end of `nsync verify` until the files are right again."""
+    """The time from the end of `nsync verify` until the files are right again."""
 
 
 @dataclass(frozen=True)

@@ -14,7 +14,7 @@ from nsync.testbed.layout import RucioInstance
 from nsync.testbed.snapshot import shared_rows
 
 VISIBLE_TIMEOUT_S = 90
-"""Says how long the demonstration waits for the instances to agree. Usually they need some
+"""How long the demonstration waits for the instances to agree. Usually they need some
 seconds."""
 
 POLL_S = 0.1

@@ -10,4 +10,4 @@ raw_env = ["RUCIO_HTTPD_ENCODED_SLASHES_NO_DECODE=True"]
 def pre_request(worker, request):
     request.path = request.path.replace("%2F", "%252F").replace("%2f", "%252f")  # gunicorn decodes it once
 """
-"""Holds the lines for gunicorn's configuration."""
+"""The lines for gunicorn's configuration."""

@@ -27,10 +27,10 @@ from nsync.testbed.layout import LOOPBACK, RucioInstance
 CHUNK_BYTES = 1 << 20
 
 SILENCE_S_MAX = 30
-"""Says how long a storage may send nothing. It is on the same machine."""
+"""How long a storage may send nothing. It is on the same machine."""
 
 XRDCP_S_MAX = 600
-"""Says how long XRootD's client may take for one file."""
+"""How long XRootD's client may take for one file."""
 
 
 class CopyFailed(NsyncError):

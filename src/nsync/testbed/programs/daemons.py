@@ -32,7 +32,7 @@ from nsync.testbed.programs import fts
 from nsync.testbed.programs.rounds import ROUNDS
 
 PAUSE_S = 2.0
-"""Holds the time between two rounds of a daemon. Rounds without work cost processor time too."""
+"""The time between two rounds of a daemon. Rounds without work cost processor time too."""
 
 ROUND_S_MAX = 300
 """After this time a round counts as hanging, and `nsync testbed status` says `silent`."""

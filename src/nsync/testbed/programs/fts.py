@@ -33,10 +33,10 @@ from nsync.testbed.programs.copying import CopyFailed, copy
 COPIES_AT_ONCE = 2
 
 JOBS_MAX = 100_000
-"""Says how many jobs are remembered. The poller asks for a job within seconds."""
+"""How many jobs are remembered. The poller asks for a job within seconds."""
 
 BODY_BYTES_MAX = 1 << 24
-"""Holds the size of a request. A file takes about 1 kB."""
+"""The size of a request. A file takes about 1 kB."""
 
 log = logging.getLogger("fts-stand-in")
 

@@ -21,7 +21,7 @@ from nsync.testbed.layout import LOOPBACK, RucioInstance
 
 POLL_S = 0.1
 BUFFER_BYTES = 1 << 16
-"""Says how many bytes are held for each direction. A slow reader slows down the writer, as in a
+"""How many bytes are held for each direction. A slow reader slows down the writer, as in a
 real network."""
 
 
@@ -48,7 +48,7 @@ class Network:
         self._partition = partition
         self._cut = read_cut(partition)
         self._links: dict[asyncio.Task[None], frozenset[object]] = {}
-        """Holds the task of each open connection, with the names of its two ends. The name is None
+        """The task of each open connection, with the names of its two ends. The name is None
         for a caller that is no node."""
         self._servers: list[asyncio.Server] = []
 

@@ -21,7 +21,7 @@ from rucio.daemons.transmogrifier import transmogrifier
 from rucio.daemons.undertaker import undertaker
 
 BULK = 1000
-"""Says how many rows a daemon takes in one round."""
+"""How many rows a daemon takes in one round."""
 
 TRANSFER_TOOL = "fts3"
 
@@ -30,7 +30,7 @@ class OnlyWorker:
     """Tells a daemon that it is the only one of its kind, in place of Rucio's heartbeats."""
 
     older_than = 600
-    """Holds the age in seconds from which the reaper takes the heartbeat of another one as dead."""
+    """The age in seconds from which the reaper takes the heartbeat of another one as dead."""
 
     def __init__(self, name: str) -> None:
         self.executable = name

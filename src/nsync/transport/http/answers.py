@@ -17,14 +17,14 @@ from nsync.transport.protocol import frame_stream, messages
 from nsync.transport.threads import OFFLOAD_BYTES_MIN, offload
 
 IDLE_S_MAX = 30.0
-"""Holds the time between two reads. The peer may be waiting for its database."""
+"""The time between two reads. The peer may be waiting for its database."""
 PIECE_BYTES_MIN = 1 << 20
-"""Says how much of a stream is decompressed at once. A piece is at most one frame longer."""
+"""How much of a stream is decompressed at once. A piece is at most one frame longer."""
 AHEAD_PIECES_MAX = 2
-"""Says how many pieces are decompressed while a batch is being stored. So a pull holds some 8
+"""How many pieces are decompressed while a batch is being stored. So a pull holds some 8
 MiB."""
 BATCH_MS_MAX = 1000
-"""Says how often frames are stored at least, however slowly they come."""
+"""How often frames are stored at least, however slowly they come."""
 
 
 class FrameBatch:

@@ -41,18 +41,18 @@ from nsync.transport.protocol.sync_plan import Have
 from nsync.transport.threads import offload
 
 CONNECT_S_MAX = 10.0
-"""Holds the time to connect to a peer."""
+"""The time to connect to a peer."""
 
 REQUEST_S_MAX = 30.0
-"""Holds the time for a whole request with one message as its answer."""
+"""The time for a whole request with one message as its answer."""
 TELL_S_MAX = 10.0
-"""Holds the time for the request `tell`. A slower peer learns of new segments from others."""
+"""The time for the request `tell`. A slower peer learns of new segments from others."""
 KEEPALIVE_S = 20.0
-"""Says how long an idle connection stays open. It is shorter than the server's time, so that no
+"""How long an idle connection stays open. It is shorter than the server's time, so that no
 request meets a connection that is being closed."""
 
 PEER_CONNECTIONS_MAX = 2
-"""Says how many connections go to one peer."""
+"""How many connections go to one peer."""
 
 T = TypeVar("T")
 
@@ -160,7 +160,7 @@ class PeerClient:
         self._roster = Roster(charter)
         self._why_not_called = why_not_called(peer)
         self.documents: Optional[bytes] = None
-        """Holds the digest of the documents that the peer knows, as it last reported it."""
+        """The digest of the documents that the peer knows, as it last reported it."""
 
     async def hello(self, digest: bytes, since: Optional[bytes] = None) -> messages.HelloReply:
         """Compares the heads here, which have `digest`, with the peer's. Unless they are the same,

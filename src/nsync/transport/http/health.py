@@ -22,10 +22,10 @@ from aiohttp import web
 logger = logging.getLogger("nsync.transport.http.health")
 
 CHECK_S_MIN = 1.0
-"""Says how long one answer is used."""
+"""How long one answer is used."""
 
 CHECK_S_MAX = 5.0
-"""Says how long the checks may take, with the time that they wait for the database."""
+"""How long the checks may take, with the time that they wait for the database."""
 
 Reasons = dict[str, str]
 """Stands for the problems of a node by name, each with what to do about it. Empty if there are

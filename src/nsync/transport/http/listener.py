@@ -40,7 +40,7 @@ from nsync.transport.http.quotas import Bucket, Budget, LimitReached
 HEADER_S_MAX = 5.0
 
 KEEPALIVE_S = 30.0
-"""Says how long an idle connection stays open. Clients close earlier, so they never write into a
+"""How long an idle connection stays open. Clients close earlier, so they never write into a
 closing connection."""
 
 CONNECTIONS_MAX = 512
@@ -50,21 +50,21 @@ SOURCE_CONNECTIONS_MAX = 128
 """Enough for several instances at one address."""
 
 SOURCE_RATE = Budget(50, 500)
-"""Says how fast one source may open connections. Others are closed at once, which costs a hundredth
+"""How fast one source may open connections. Others are closed at once, which costs a hundredth
 of a handshake."""
 
 SOURCES_MAX = 4096
-"""Says how many sources have their rate remembered. A forgotten source starts again with a full
+"""How many sources have their rate remembered. A forgotten source starts again with a full
 budget."""
 
 MEMBER_CONNECTIONS_MAX = 16
 """Enough for an instance with several nodes: each keeps at most two."""
 
 HEADER_BYTES_MAX = 2048
-"""Holds the length of one header line. Those of nsync have 400 bytes."""
+"""The length of one header line. Those of nsync have 400 bytes."""
 
 HEADERS_MAX = 32
-"""Says how many headers a request may have."""
+"""How many headers a request may have."""
 
 AHEAD_MAX = 4
 """Enough for any client: that of nsync waits for each answer."""
@@ -72,20 +72,20 @@ _WAITING_REQUESTS = "_messages"
 """Names the private queue of aiohttp's handler. `Listener.start` logs an error if it is gone."""
 
 LINGER_S = 1.0
-"""Says how long the rest of a refused body is read and dropped. So the client sees the answer
+"""How long the rest of a refused body is read and dropped. So the client sees the answer
 before the connection ends."""
 
 WRITE_S_MAX = 30.0
 WATCH_S = 5.0
-"""Says how often a connection is checked for WRITE_S_MAX."""
+"""How often a connection is checked for WRITE_S_MAX."""
 
 STOP_S_MAX = 5.0
-"""Says how long requests may take to end when the server stops. Then they are cancelled."""
+"""How long requests may take to end when the server stops. Then they are cancelled."""
 
 BACKLOG = 256
-"""Says how many connections the system holds until they are accepted."""
+"""How many connections the system holds until they are accepted."""
 FULL_PAUSE_S = 0.1
-"""Says how long nothing is accepted when the process has no file descriptors left."""
+"""How long nothing is accepted when the process has no file descriptors left."""
 
 _LOGGER = logging.getLogger("nsync.transport.http")
 

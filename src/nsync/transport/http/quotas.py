@@ -37,26 +37,26 @@ from typing import NamedTuple, Optional, Protocol
 from nsync.errors import TransportError
 
 REQUESTS, SIGNATURES, CPU_MS, BODY_BYTES = "requests", "signatures", "cpu_ms", "body_bytes"
-"""Holds the names of the budgets."""
+"""The names of the budgets."""
 BYTES, SEGMENTS = "bytes", "segments"
-"""Holds the names of the limits on reserved memory."""
+"""The names of the limits on reserved memory."""
 
 PEER_BYTES_MAX = 24 << 20
-"""Says how many bytes one peer may reserve: two pushes of one batch that cannot be compressed, each
+"""How many bytes one peer may reserve: two pushes of one batch that cannot be compressed, each
 as sent and as decompressed."""
 BYTES_MAX = 48 << 20
-"""Says how many bytes all peers may reserve."""
+"""How many bytes all peers may reserve."""
 SMALL_BYTES = 64 << 10
-"""Says how many bytes each request may reserve, whatever all others have reserved."""
+"""How many bytes each request may reserve, whatever all others have reserved."""
 PEER_SEGMENTS_MAX = 32_768
-"""Says how many segments of one peer may be on their way into the database."""
+"""How many segments of one peer may be on their way into the database."""
 RETRY_S_MAX = 60
-"""Holds the longest time that a peer is asked to wait."""
+"""The longest time that a peer is asked to wait."""
 
 BODY_GRACE_S = 5.0
-"""Holds the time in which a body may come at any rate."""
+"""The time in which a body may come at any rate."""
 BODY_BYTES_PER_S_MIN = 16 << 10
-"""Holds the slowest rate of a body after BODY_GRACE_S: 128 kbit/s are enough for the new segments
+"""The slowest rate of a body after BODY_GRACE_S: 128 kbit/s are enough for the new segments
 of any federation."""
 
 
@@ -75,7 +75,7 @@ PEER_BUDGETS = {
 }
 
 REFUSAL_LOG_BUDGET = Budget(0.2, 20)
-"""Says how many refused requests of one caller are logged. Unauthenticated clients can cause any
+"""How many refused requests of one caller are logged. Unauthenticated clients can cause any
 number of them."""
 
 

@@ -52,24 +52,24 @@ from nsync.transport.threads import ON_CPU_MS, offload
 logger = logging.getLogger("nsync.transport.http.server")
 
 REQUESTS_MAX = 16
-"""Says how many requests of members are answered at the same time, and how many streams. It bounds
+"""How many requests of members are answered at the same time, and how many streams. It bounds
 the queue before the log."""
 
 PEER_REQUESTS_MAX = 2
-"""Says how many of these request slots one peer may take."""
+"""How many of these request slots one peer may take."""
 
 RETRY_AFTER_S = 1
-"""Says how long a caller is asked to wait when this instance is busy."""
+"""How long a caller is asked to wait when this instance is busy."""
 
 LIMIT_DELAY_S = 1.0
-"""Says how long the answer to a member over its budget is delayed. It takes no request slot
+"""How long the answer to a member over its budget is delayed. It takes no request slot
 meanwhile."""
 
 UNAUTHENTICATED_BUDGET = Budget(5, 50)
-"""Says how many requests unauthenticated clients may make in all."""
+"""How many requests unauthenticated clients may make in all."""
 
 UNAUTHENTICATED = ""
-"""Holds the name for all callers who are not known."""
+"""The name for all callers who are not known."""
 
 
 class _CpuTime:

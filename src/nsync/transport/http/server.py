@@ -42,7 +42,7 @@ class Verb(NamedTuple):
 
     name: str
     bytes_max: int
-    """Holds the size of the body."""
+    """The size of the body."""
     answer: Answer
     streams: bool = False
     """Tells whether the answer is a stream, which can take minutes."""

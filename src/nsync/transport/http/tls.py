@@ -37,7 +37,7 @@ from nsync.core.charter.saved_text import decoded
 from nsync.errors import ConfigError
 
 CERTIFICATE_DAYS = 36_500
-"""Says how long a new certificate is valid. Peers compare its pin and ignore its dates. A new
+"""How long a new certificate is valid. Peers compare its pin and ignore its dates. A new
 manifest ends the use of a pin."""
 
 

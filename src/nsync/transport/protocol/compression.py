@@ -16,10 +16,10 @@ WINDOW_BYTES_LOG = 20
 """The window of the compression is 1 MiB: about one segment, and all that a receiver must keep."""
 
 LEVEL = 3
-"""Holds the compression level: the default of zstd."""
+"""The compression level: the default of zstd."""
 
 _SLICE_BYTES = 64
-"""Says how many compressed bytes are decompressed at once. A zstd block has at least 4 bytes and
+"""How many compressed bytes are decompressed at once. A zstd block has at least 4 bytes and
 decompresses to at most 128 KiB, so a slice decompresses to 2 MiB at most, whoever made it.
 (Measured: 0.1 s per 8 MiB more than without slices.)"""
 

@@ -28,7 +28,7 @@ class FrameWriter:
     def __init__(self) -> None:
         self._zstd = compression.compressor()
         self.bytes = 0
-        """Says how many bytes were written, before compression."""
+        """How many bytes were written, before compression."""
 
     def write_all(self, frames: Iterable[bytes]) -> bytes:
         """Writes `frames`, and returns all bytes that the reader needs to read them."""

@@ -16,15 +16,15 @@ from typing import Any, Optional
 from nsync.core.log.heads import EXAMPLES_MAX, PeerWord
 
 VERSION_HEADER = "Nsync-Version"
-"""Holds the header of every answer and request that names the release of nsync. 0.2.0 sends
+"""The header of every answer and request that names the release of nsync. 0.2.0 sends
 none."""
 COMPARED_HEADER = "Nsync-Compared"
-"""Holds the header of an answer to hello that tells what the peer has applied and compared."""
+"""The header of an answer to hello that tells what the peer has applied and compared."""
 
 WORD_BYTES_MAX = 2048
-"""Holds the size of the value of COMPARED_HEADER. Web proxies often allow 4 KiB for all headers."""
+"""The size of the value of COMPARED_HEADER. Web proxies often allow 4 KiB for all headers."""
 COUNT_MAX = (1 << 63) - 1
-"""Holds the greatest number of collections that a peer may report."""
+"""The greatest number of collections that a peer may report."""
 
 _VERSION = re.compile(r"[0-9][0-9A-Za-z.+!_-]{0,63}")
 _DIGEST = re.compile(r"[0-9a-f]{32}")

@@ -35,7 +35,7 @@ from nsync.errors import ProtocolError
 from nsync.transport.protocol.author_numbers import Roster
 
 VERSION = 3
-"""Holds the version of the messages here."""
+"""The version of the messages here."""
 
 
 class Versions(NamedTuple):
@@ -46,103 +46,103 @@ class Versions(NamedTuple):
 
 
 VERSIONS = Versions(VERSION, VERSION)
-"""Holds the versions that this nsync speaks."""
+"""The versions that this nsync speaks."""
 
 PATH = "/nsync/v1/"
-"""Holds the path of all requests. Its version says how requests are made and signed; the hello says
+"""The path of all requests. Its version says how requests are made and signed; the hello says
 which messages a peer speaks."""
 
 FRAME_BYTES_MIN = SIGNATURE_BYTES
-"""Holds the shortest frame. Every segment has a signature, so a body of N bytes holds at most N/64
+"""The shortest frame. Every segment has a signature, so a body of N bytes holds at most N/64
 frames."""
 
 BATCH_BYTES_MAX = 4 << 20
-"""Holds the size of the frames that the log stores at once, or one push holds: one commit of some
+"""The size of the frames that the log stores at once, or one push holds: one commit of some
 tens of milliseconds."""
 
 BATCH_FRAMES_MAX = 1024
-"""Says how many frames the log stores at once: about 0.1 s of signature checks."""
+"""How many frames the log stores at once: about 0.1 s of signature checks."""
 
 BODY_BYTES_MAX = 8 << 20
-"""Holds the size of the body of a push, as sent and as decompressed: twice the largest batch."""
+"""The size of the body of a push, as sent and as decompressed: twice the largest batch."""
 
 PULL_BYTES_MAX = 64 << 20
-"""Holds the size of one answer to a pull, decompressed. A caller that lacks more asks again, so no
+"""The size of one answer to a pull, decompressed. A caller that lacks more asks again, so no
 exchange lasts for ever."""
 
 BODY_S_MAX = 60.0
-"""Holds the time for a request's body: 8 MiB at 140 kB/s."""
+"""The time for a request's body: 8 MiB at 140 kB/s."""
 
 PULL_S_MAX = 300.0
-"""Holds the time for the answer to a pull: 64 MiB, compressed about fourfold, at 60 kB/s. A slower
+"""The time for the answer to a pull: 64 MiB, compressed about fourfold, at 60 kB/s. A slower
 caller keeps what has arrived, and continues from there."""
 
 DOCUMENTS_HEADER = "Nsync-Documents"
-"""Holds the header of an answer to hello that holds the digest of all documents known there."""
+"""The header of an answer to hello that holds the digest of all documents known there."""
 UNREACHED_HEADER = "Nsync-Unreached"
-"""Holds the header of an answer to hello that says why the peer cannot reach the caller, if it
+"""The header of an answer to hello that says why the peer cannot reach the caller, if it
 cannot."""
 
 HEADS_MAX = 4096
-"""Says how many heads or authors one message may hold: enough for a thousand members with some
+"""How many heads or authors one message may hold: enough for a thousand members with some
 instances, keys and branches each."""
 
 HELLO_BYTES_MAX = 128
-"""Holds the size of a hello. This version needs at most 57 bytes; newer ones may say more."""
+"""The size of a hello. This version needs at most 57 bytes; newer ones may say more."""
 HEADS_BYTES_MAX = HEADS_MAX * 48
-"""Holds the size of a message with heads. A head has at most 46 bytes: 18 for the author, 9 for the
+"""The size of a message with heads. A head has at most 46 bytes: 18 for the author, 9 for the
 seq, and 19."""
 TELL_REPLY_BYTES_MAX = 16
-"""Holds the size of an answer to tell."""
+"""The size of an answer to tell."""
 
 PLACES_MAX = 256
-"""Says how many positions of one author a pull may hold. Each branch has one per doubling of its
+"""How many positions of one author a pull may hold. Each branch has one per doubling of its
 length: 30 for a thousand million segments."""
 LIST_BYTES_MAX = 5
-"""Holds the bytes before the first entry of a list, with the version of its message."""
+"""The bytes before the first entry of a list, with the version of its message."""
 AUTHOR_BYTES_MAX = 1 + 18 + LIST_BYTES_MAX
-"""Holds the bytes of an author in a pull, without its positions."""
+"""The bytes of an author in a pull, without its positions."""
 PLACE_BYTES_MAX = 1 + 9 + 18
-"""Holds the bytes of a position."""
+"""The bytes of a position."""
 HAVE_BYTES_MAX = 1 << 18
-"""Holds the size of a pull's body: 9000 positions, or 4096 authors whose logs the caller does not
+"""The size of a pull's body: 9000 positions, or 4096 authors whose logs the caller does not
 have. A caller that wants more sends several pulls."""
 
 DOCUMENTS_MAX = 1 << 16
-"""Says how many documents one instance may know: some dozens for each of a thousand
+"""How many documents one instance may know: some dozens for each of a thousand
 organisations."""
 DOCUMENTS_BYTES_MAX = 4 << 20
-"""Holds the size of a message with documents: at least two of the greatest size, or some thousands
+"""The size of a message with documents: at least two of the greatest size, or some thousands
 of the usual size."""
 DOCUMENTS_TEXTS_BYTES_MAX = DOCUMENTS_BYTES_MAX - DOCUMENTS_MAX * (ID_BYTES + 2) - (1 << 16)
-"""Holds the size of all documents in one message, without the digests."""
+"""The size of all documents in one message, without the digests."""
 
 JOIN_BYTES_MAX = 1 << 14
-"""Holds the size of the request of an organisation that wants to join: its name, prefixes, root
+"""The size of the request of an organisation that wants to join: its name, prefixes, root
 keys and address, as JSON."""
 
 TEXT_BYTES_MAX = 512
-"""Holds the length of a refusal's text."""
+"""The length of a refusal's text."""
 REFUSALS_MAX = 32
-"""Says how many refusals a receipt may hold: enough to see what is wrong."""
+"""How many refusals a receipt may hold: enough to see what is wrong."""
 RECEIPT_BYTES_MAX = REFUSALS_MAX * (2 + 3 + TEXT_BYTES_MAX) + 16
-"""Holds the size of a receipt."""
+"""The size of a receipt."""
 
 
 class Hello(NamedTuple):
     """Asks a peer whether its logs end where the caller's do."""
 
     version_min: int
-    """Holds the oldest version that the caller speaks. The two versions come first in every
+    """The oldest version that the caller speaks. The two versions come first in every
     version."""
     version_max: int
-    """Holds the newest version that the caller speaks."""
+    """The newest version that the caller speaks."""
     digest: bytes
-    """Holds the digest of the caller's heads."""
+    """The digest of the caller's heads."""
     roster: bytes
-    """Holds the digest of the authors in the caller's charter (`Roster`)."""
+    """The digest of the authors in the caller's charter (`Roster`)."""
     since: Optional[bytes] = None
-    """Holds the digest of the peer's heads as the caller knows them. The peer then reports only
+    """The digest of the peer's heads as the caller knows them. The peer then reports only
     changes."""
 
 
@@ -150,9 +150,9 @@ class HelloReply(NamedTuple):
     """Answers a hello."""
 
     version: int
-    """Holds the highest version that both speak, to be used from now on."""
+    """The highest version that both speak, to be used from now on."""
     heads: Optional[list[Head]]
-    """Holds the peer's heads; None if the caller has the same."""
+    """The peer's heads; None if the caller has the same."""
     changed: bool = False
     """Tells whether `heads` has only the authors whose heads have changed since the caller's
     `since`."""

@@ -31,15 +31,15 @@ from nsync.errors import NotAuthorised
 from nsync.signing import SIGNATURE_BYTES, verify
 
 WINDOW_MS = 60_000
-"""Says how far the clocks of two peers may differ, with the time that the request needs."""
+"""How far the clocks of two peers may differ, with the time that the request needs."""
 
 NONCE_BYTES = 16
 NONCES_PER_PEER_MAX = 10_000
-"""Says how many requests one peer may make within 2 × WINDOW_MS: about 80 a second for two
+"""How many requests one peer may make within 2 × WINDOW_MS: about 80 a second for two
 minutes."""
 
 HEADER_LENGTH_MAX = 512
-"""Holds the length of the Authorization header's value."""
+"""The length of the Authorization header's value."""
 
 
 class Signer(Protocol):

@@ -48,21 +48,21 @@ ATTRIBUTE = "nsync_guest"
 name of their instance."""
 
 CONNECTIONS_MAX = 4
-"""Says how many connections to the database the checks of guests use, in each server process."""
+"""How many connections to the database the checks of guests use, in each server process."""
 
 TOKENS_MAX = 10_000
-"""Says how many stored tokens a server process remembers. It looks up all others in the
+"""How many stored tokens a server process remembers. It looks up all others in the
 database."""
 
 QUERY_S_MAX = 3
-"""Says how long PostgreSQL works on one query of a check or a search. An instance that queries
+"""How long PostgreSQL works on one query of a check or a search. An instance that queries
 another one waits longer, so that it gets the error."""
 TOO_LONG = "this takes too long; name a scope, and how the names begin"
 SETTINGS = (
     f"SET LOCAL statement_timeout = '{QUERY_S_MAX}s'; SET LOCAL jit = off; "
     "SET LOCAL max_parallel_workers_per_gather = 0; SET LOCAL plan_cache_mode = force_custom_plan"
 )
-"""Holds the settings of a transaction. To compile a query or to start workers for it takes longer
+"""The settings of a transaction. To compile a query or to start workers for it takes longer
 than the short queries here."""
 
 _PREFIX, _BANNED = "guest-", "banned guests"

@@ -36,7 +36,7 @@ from nsync.web.query.other_instances import Received
 
 TOKEN, EXPIRES, ACCOUNT = "X-Rucio-Auth-Token", "X-Rucio-Auth-Token-Expires", "X-Rucio-Auth-Account"
 WHY_JWT = "Nsync-Why-Jwt"
-"""Holds the header that says why a token is not opaque. `nsync login` shows it."""
+"""The header that says why a token is not opaque. `nsync login` shows it."""
 
 
 def log_in(instance: str, account: str, method: str) -> flask.Response:
@@ -98,7 +98,7 @@ def _exchanged(own: str, instance: str, account: str, answer: flask.Response) ->
         return refusal(401, CannotAuthenticate("Cannot authenticate with given credentials"))
     other = charter.by_name(instance)
     if other is None or instance == me.name:
-        others = ", ".join(one.name for one in charter.instances if one != me)
+        others = ", ".join(instance.name for instance in charter.instances if instance != me)
         return refusal(404, RucioException(f"there is no other instance {instance!r}; there are {others}"))
     token, until_s = tokens.issue(key, me.name, account, instance)
     until = datetime.fromtimestamp(until_s, timezone.utc).replace(tzinfo=None)
@@ -125,7 +125,7 @@ def _exchanged(own: str, instance: str, account: str, answer: flask.Response) ->
 LOG = logging.getLogger(__name__)
 
 FORMS = "Nsync-Token-Forms"
-"""Holds the header of `/nsync/instances` that lists the forms that a server reads."""
+"""The header of `/nsync/instances` that lists the forms that a server reads."""
 JWT, OPAQUE = "jwt", "opaque"
 
 

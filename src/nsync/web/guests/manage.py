@@ -19,7 +19,7 @@ class KnownGuest(NamedTuple):
     name: str
     """Holds ACCOUNT@INSTANCE."""
     until: Optional[datetime]
-    """Says when the last token expires, in UTC; None if it has."""
+    """When the last token expires, in UTC; None if it has."""
     is_banned: bool
 
 
@@ -29,7 +29,7 @@ def known() -> list[KnownGuest]:
     with reading(get_engine()) as connection:
         banned, ends = accounts.banned(connection), accounts.last_tokens(connection)
     until = {name: end for name, end in ends.items() if end > now}
-    return [KnownGuest(one, until.get(one), one in banned) for one in sorted({*until, *banned})]
+    return [KnownGuest(name, until.get(name), name in banned) for name in sorted({*until, *banned})]
 
 
 def set_banned(account: str, instance: str, is_banned: bool, dialogue: Dialogue) -> bool:

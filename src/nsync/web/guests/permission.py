@@ -48,10 +48,10 @@ VERBS = {
     "set_metadata": "meta",
     "set_metadata_bulk": "meta",
 }
-"""Holds the verb that a grant must have for each action of Rucio."""
+"""The verb that a grant must have for each action of Rucio."""
 
 _READS = "get_local_account_usage"
-"""Holds the only permission that Rucio asks for on a path where guests read. It is their own
+"""The only permission that Rucio asks for on a path where guests read. It is their own
 account's."""
 _NEVER = ("skip_availability_check", "get_signed_url")
 """Actions that Rucio asks about during other requests. Guests can never do them."""
@@ -130,9 +130,9 @@ def _uses_grants(session: Session, issuer: InternalAccount) -> bool:
 
 def _acts_for_others(issuer: InternalAccount, kwargs: Mapping[str, Any]) -> bool:
     """Tells whether the action also concerns another account, which no grant allows."""
-    rules = [rule for one in (kwargs, *kwargs.get("dids", ())) for rule in one.get("rules") or ()]
+    rules = [rule for arguments in (kwargs, *kwargs.get("dids", ())) for rule in arguments.get("rules") or ()]
     accounts = [kwargs.get("account"), *(rule.get("account") for rule in rules)]
-    return any(one is not None and one.external is not None and one != issuer for one in accounts)
+    return any(account is not None and account.external is not None and account != issuer for account in accounts)
 
 
 def _is_recursive() -> bool:
@@ -148,5 +148,5 @@ def _dids(kwargs: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     if "scope" in kwargs:
         yield swapped(kwargs["scope"].external), kwargs["name"]
         return
-    for one in (*kwargs.get("attachments", ()), *kwargs.get("dids", ())):
-        yield swapped(one["scope"].external), one["name"]
+    for item in (*kwargs.get("attachments", ()), *kwargs.get("dids", ())):
+        yield swapped(item["scope"].external), item["name"]

@@ -39,7 +39,7 @@ from nsync.web.limits.shares import OverLimit
 LOG = logging.getLogger(__name__)
 
 BODY_BYTES_MAX = 10 << 20
-"""Says how long the body of a guest's request may be. 1000 files fit, which is Rucio's own
+"""How long the body of a guest's request may be. 1000 files fit, which is Rucio's own
 limit."""
 
 _UNCHECKED = ("/auth/", "/nsync/")

@@ -20,7 +20,7 @@ from nsync.web.guests.accounts import Guest, reading
 from nsync.web.guests.rights import DidName, Rights
 
 LINES = 500
-"""Says how many lines of an answer are checked together."""
+"""How many lines of an answer are checked together."""
 
 
 Chunks = Iterable[bytes]
@@ -31,13 +31,13 @@ def lines(guest: Guest, chunks: Chunks) -> Iterator[bytes]:
     """Yields the lines about DIDs that the guest may see, without the values of private columns."""
     text = _split(chunks, "\n")
     while part := [json.loads(line) for line in islice(text, LINES)]:
-        named = {DidName(one["scope"], one["name"]) for one in part if "name" in one}
-        parents = {_did(parent) for one in part for parent in (one.get("parents") or ())}
+        named = {DidName(item["scope"], item["name"]) for item in part if "name" in item}
+        parents = {_did(parent) for item in part for parent in (item.get("parents") or ())}
         with reading() as session:
             seen, private = Rights(session, guest).seen(named | parents), private_values.stored(session.connection())
-        for one in part:
-            if "name" not in one or DidName(one["scope"], one["name"]) in seen:
-                yield (json.dumps(_without_private(one, seen, private)) + "\n").encode()
+        for item in part:
+            if "name" not in item or DidName(item["scope"], item["name"]) in seen:
+                yield (json.dumps(_without_private(item, seen, private)) + "\n").encode()
 
 
 def rules(guest: Guest, chunks: Chunks) -> Iterator[bytes]:
@@ -76,10 +76,10 @@ def metalink(guest: Guest, chunks: Chunks) -> Iterator[bytes]:
         yield _without_parents(element, hidden).encode()
 
 
-def _without_private(one: dict[str, Any], seen: set[DidName], private: PrivateKeys) -> dict[str, Any]:
+def _without_private(item: dict[str, Any], seen: set[DidName], private: PrivateKeys) -> dict[str, Any]:
     """Returns a line as a guest may see it. Rucio 38 adds a protocol's space token to replicas."""
-    shown = {key: None if key in PRIVATE_COLUMNS else value for key, value in one.items() if key != "space_token"}
-    for key in filter(private.has, one.keys() & set(COLUMNS)):
+    shown = {key: None if key in PRIVATE_COLUMNS else value for key, value in item.items() if key != "space_token"}
+    for key in filter(private.has, item.keys() & set(COLUMNS)):
         shown[key] = None
     parents = shown.get("parents")
     if parents:

@@ -47,7 +47,7 @@ _DIDS, _SHARED = models.DataIdentifier, schema.shared.c
 
 
 EXPRESSION_CHARS_MAX = 1000
-"""Says how long an RSE expression may be. Rucio needs a minute for one of some hundred
+"""How long an RSE expression may be. Rucio needs a minute for one of some hundred
 kilobytes."""
 
 
@@ -106,13 +106,13 @@ class Rights:
         """Returns the SQL condition that selects the DIDs of a scope that the guest may see."""
         shared = is_shared(self.session, self._swaps.get(scope, scope), _DIDS.name)
         queries = self.queries if by_grants else ()
-        granted = [_DIDS.name.startswith(one.prefix, autoescape=True) for one in queries if one.scope == scope]
+        granted = [_DIDS.name.startswith(grant.prefix, autoescape=True) for grant in queries if grant.scope == scope]
         return or_(_DIDS.account == self.guest.account, shared, *granted)
 
     def scopes(self) -> list[str]:
         """Returns the scopes in which the guest may see or do something."""
         shared = self.session.execute(select(_SHARED.scope).where(_SHARED.kind == fields.SCOPE)).scalars()
-        return sorted({*shared, *(one.scope for one in self._grants)})
+        return sorted({*shared, *(grant.scope for grant in self._grants)})
 
     def rses(self) -> set[str]:
         """Returns the names of the RSEs that the guest may see.
@@ -145,18 +145,18 @@ class Rights:
             return ()
         name = self.guest.visitor.instance.name
         return [
-            one.grant
-            for one in self._rulings.past.grants_of(self._home)
-            if one.grant.to == name and self.charter.home(one.grant.scope) == self._home
-            if not one.revocations and not one.has_ended(self._now_ms)
+            grant.grant
+            for grant in self._rulings.past.grants_of(self._home)
+            if grant.grant.to == name and self.charter.home(grant.grant.scope) == self._home
+            if not grant.revocations and not grant.has_ended(self._now_ms)
         ]
 
     @cached_property
     def queries(self) -> Sequence[Grant]:
-        return [one for one in self._grants if "query" in one.verbs]
+        return [grant for grant in self._grants if "query" in grant.verbs]
 
     def _covers(self, scope: str, name: str) -> bool:
-        return any(one.scope == scope and name.startswith(one.prefix) for one in self.queries)
+        return any(grant.scope == scope and name.startswith(grant.prefix) for grant in self.queries)
 
 
 # ---- a request
@@ -176,12 +176,12 @@ class Call:
 
     rights: Rights
     args: Mapping[str, Any]
-    """Holds the parts of the path."""
+    """The parts of the path."""
     body: Any
-    """Holds the JSON of the request. A check can replace it, for example to leave out private
+    """The JSON of the request. A check can replace it, for example to leave out private
     RSEs."""
     answer: Optional[flask.Response] = None
-    """Holds the whole answer, if the check has made it. Then Rucio does not get the request."""
+    """The whole answer, if the check has made it. Then Rucio does not get the request."""
 
     @property
     def did(self) -> DidName:
@@ -217,7 +217,7 @@ class Call:
             raise InvalidRSEExpression(f"an RSE expression has at most {EXPRESSION_CHARS_MAX} characters")
         if expression:
             try:
-                names &= {one["rse"] for one in parse_expression(expression, session=self.rights.session)}
+                names &= {rse["rse"] for rse in parse_expression(expression, session=self.rights.session)}
             except (InvalidRSEExpression, RSENotFound):
                 names = set()
         if not names:
@@ -227,12 +227,12 @@ class Call:
 
 def dids_in(values: Any) -> list[DidName]:
     """Returns the DIDs that a field of the JSON names. Raises InvalidObject."""
-    return [DidName(str(one["scope"]), str(one["name"])) for one in objects_in(values)]
+    return [DidName(str(item["scope"]), str(item["name"])) for item in objects_in(values)]
 
 
 def objects_in(values: Any) -> Sequence[Mapping[str, Any]]:
     """Returns a field of the JSON that must be a list of objects. Raises InvalidObject."""
-    if not isinstance(values, list) or not values or not all(isinstance(one, dict) for one in values):
+    if not isinstance(values, list) or not values or not all(isinstance(value, dict) for value in values):
         raise InvalidObject("the request should have a list of objects here")
     return values
 

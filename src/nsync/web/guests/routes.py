@@ -34,11 +34,11 @@ class Route:
 
     check: Callable[[Call], None]
     fields: Optional[Collection[str]] = ()
-    """Holds the query parameters of a GET, or the fields of the JSON otherwise, that Rucio may get.
+    """The query parameters of a GET, or the fields of the JSON otherwise, that Rucio may get.
     None if the check answers itself."""
     writes: bool = False
     filters: Mapping[str, Filter] = field(default_factory=dict)
-    """Holds the filter for each content type."""
+    """The filter for each content type."""
 
     def allowed(self, given: Mapping[str, Any]) -> dict[str, Any]:
         """Returns what Rucio may get of the parameters or fields `given`. Raises AccessDenied if a
@@ -98,7 +98,7 @@ def _search(call: Call) -> None:
 # ---- the table
 
 _IGNORED = ("ignore_availability", "notify", "priority")
-"""Says what Rucio's client says in each rule. Guests get the defaults."""
+"""What Rucio's client says in each rule. Guests get the defaults."""
 _ID = re.compile(r"[0-9a-f]{32}")
 _LINES = {"application/x-json-stream": response_filter.lines, "application/json": response_filter.lines}
 _RULES = dict.fromkeys(_LINES, response_filter.rules)

@@ -48,9 +48,9 @@ def list_addresses(call: Call) -> None:
         raise no_quota(call, rse)
     _refuse_lan(arguments.get("domain"))
     named = parse_qs(flask.request.environ["QUERY_STRING"]).get("lfn", [])  # `arguments` has only the first one
-    if not named or not all(":" in one for one in named):
+    if not named or not all(":" in name for name in named):
         raise InvalidObject("name each file as lfn=SCOPE:NAME")
-    dids = [DidName(*one.split(":", 1)) for one in named]
+    dids = [DidName(*name.split(":", 1)) for name in named]
     call.need("upload", dids)
     settings = _settings(call, rse)
     if not settings["deterministic"]:  # Rucio would look up replicas, also private ones
@@ -111,7 +111,7 @@ RSE_FIELDS = (
 PROTOCOL_FIELDS = ("scheme", "hostname", "port", "prefix", "impl")
 
 ASK_THE_SERVER = "computed-by-the-server"
-"""Holds a path algorithm that no client has. Rucio's client then asks `GET /rses/RSE/lfns2pfns`."""
+"""A path algorithm that no client has. Rucio's client then asks `GET /rses/RSE/lfns2pfns`."""
 _WITH_USER = ("rucio.rse.protocols.ssh.", "rucio.rse.protocols.rclone.")
 
 
@@ -123,11 +123,11 @@ def for_guest(settings: RseSettings, has_quota: bool) -> dict[str, Any]:
     the guest's client is made to ask this server for the paths.
     """
     shown = {name: settings.get(name) for name in RSE_FIELDS}
-    protocols = [_protocol_for_guest(one, has_quota) for one in settings["protocols"]]
-    pairs = [(own, its) for own, its in zip(settings["protocols"], protocols) if _can(its, READING + WRITING)]
-    if has_quota and any((own["extended_attributes"] or None) != its["extended_attributes"] for own, its in pairs):
+    protocols = [_protocol_for_guest(protocol, has_quota) for protocol in settings["protocols"]]
+    pairs = [(own, shown) for own, shown in zip(settings["protocols"], protocols) if _can(shown, READING + WRITING)]
+    if has_quota and any((own["extended_attributes"] or None) != shown["extended_attributes"] for own, shown in pairs):
         shown["lfn2pfn_algorithm"] = ASK_THE_SERVER
-    return {**shown, "credentials": None, "domain": ["wan"], "protocols": [its for _, its in pairs]}
+    return {**shown, "credentials": None, "domain": ["wan"], "protocols": [shown for _, shown in pairs]}
 
 
 def addresses(
@@ -138,9 +138,9 @@ def addresses(
     Rucio's client names only the scheme, also of a protocol that only reads or deletes. Raises
     RSEProtocolNotSupported. Rucio's own error of this name would have all settings in its text.
     """
-    fitting = [one for one in settings["protocols"] if scheme in (None, one["scheme"])]
+    fitting = [protocol for protocol in settings["protocols"] if scheme in (None, protocol["scheme"])]
     for tried in ("write", "delete", "read") if operation is None else (operation,):
-        if any(_can(one, [tried]) for one in fitting):
+        if any(_can(protocol, [tried]) for protocol in fitting):
             return dict(rsemanager.lfns2pfns({**settings, "protocols": fitting}, list(files), tried, domain="wan"))
     raise RSEProtocolNotSupported(f"{settings['rse']} has no such protocol for the WAN; name another scheme, or none")
 

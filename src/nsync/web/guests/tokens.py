@@ -26,12 +26,12 @@ from nsync.store.token_key import TokenKey, read_certificate
 from nsync.web.limits.shares import GuestName
 
 LIFETIME_S = 3600
-"""Says how long a token is valid."""
+"""How long a token is valid."""
 LEEWAY_S = 60
-"""Says how much the clocks of two instances may differ."""
+"""How much the clocks of two instances may differ."""
 TOKEN_CHARS_MAX = 2048
 ACCOUNT = re.compile(r"[\w.-]{1,64}", re.ASCII)
-"""Holds the form of an account's name."""
+"""The form of an account's name."""
 
 _TYPE, _ALGORITHM = "nsync", "EdDSA"
 _OPAQUE = "nsync~"
@@ -43,9 +43,9 @@ class Visitor(NamedTuple):
 
     instance: Instance
     account: str
-    """Holds the user's account at her own instance."""
+    """The user's account at her own instance."""
     until_s: int
-    """Says when the token ends."""
+    """When the token ends."""
 
     @property
     def name(self) -> str:

@@ -23,12 +23,12 @@ from nsync.web.uploads import missing, places
 _DID = models.DataIdentifier
 
 RULE = frozenset(("account", "copies", "rse_expression", "grouping", "lifetime", "activity", "comment"))
-"""Says what a guest can say about a rule."""
+"""What a guest can say about a rule."""
 FILE = frozenset(("scope", "name", "type", "bytes", "adler32", "md5", "meta", "state", "account"))
-"""Says what a guest can say about a file. `pfn` is missing: the RSE decides where the file is
+"""What a guest can say about a file. `pfn` is missing: the RSE decides where the file is
 stored."""
 OWN_COLUMNS = {"lifetime", "guid", "transient", *(set(DIDS.c.keys()) - set(COLUMNS))}
-"""Holds the metadata that only this instance or Rucio itself can set."""
+"""The metadata that only this instance or Rucio itself can set."""
 
 
 # ---- DIDs
@@ -52,9 +52,9 @@ def attach(call: Call) -> None:
 
 def attach_many(call: Call) -> None:
     attachments = call.body if isinstance(call.body, list) else call.body.get("attachments")
-    for one in objects_in(attachments):
-        _check_owner(call, one)
-        _check_children(call, DidName(one["scope"], one["name"]), objects_in(one.get("dids")))
+    for attachment in objects_in(attachments):
+        _check_owner(call, attachment)
+        _check_children(call, DidName(attachment["scope"], attachment["name"]), objects_in(attachment.get("dids")))
 
 
 def detach(call: Call) -> None:

@@ -23,7 +23,7 @@ from nsync.instance.server_limits import ServerLimits
 BURST_S = 10
 """After a pause, a guest can send the requests of so many seconds without one."""
 REQUEST_S, COUNTS_MAX = 0.025, 10
-"""Holds a long request counts once for each REQUEST_S, up to COUNTS_MAX times. So guests get less
+"""A long request counts once for each REQUEST_S, up to COUNTS_MAX times. So guests get less
 when their requests are expensive, and when the server is slow."""
 NAMES_MAX = 10_000
 """Above this number, the guests whose requests no longer count are forgotten."""
@@ -57,7 +57,7 @@ class ThreadShares:
         self._guests: Counter[str] = Counter()
         self._questions = 0
         self._paid_s: dict[GuestName, float] = {}
-        """Says when the requests so far would have ended at the allowed rate (the generic cell rate
+        """When the requests so far would have ended at the allowed rate (the generic cell rate
         algorithm). An instance as a whole has the account "*", which no user can have."""
 
     def check(self, caller: GuestName, now_s: float, can_wait: bool) -> None:

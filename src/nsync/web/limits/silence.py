@@ -16,10 +16,10 @@ from typing import Callable, Optional
 LOG = logging.getLogger(__name__)
 
 PAUSE_S, PAUSE_S_MAX = 1.0, 60.0
-"""Says how long a silent instance is left alone. The time doubles with each question that it fails
+"""How long a silent instance is left alone. The time doubles with each question that it fails
 to answer: its server can answer short requests while its questions hang."""
 WATCH_S = 600.0
-"""Says how long a silent instance is watched after the last user has wanted it."""
+"""How long a silent instance is watched after the last user has wanted it."""
 
 
 class SilentServers:

@@ -23,11 +23,11 @@ from nsync.web.limits.shares import READERS, GuestName, ThreadShares
 LOG = logging.getLogger(__name__)
 
 SHORT_BYTES_MAX = 16 << 10
-"""Holds an answer of this size fits into the buffer of a socket, so a slow reader holds no
+"""An answer of this size fits into the buffer of a socket, so a slow reader holds no
 thread."""
 
 _TURN = "nsync.turn"
-"""Holds the key in the WSGI environment. An inner request inherits it, and is not counted again."""
+"""The key in the WSGI environment. An inner request inherits it, and is not counted again."""
 
 
 class GuestTurn:
@@ -37,7 +37,7 @@ class GuestTurn:
         self._shares, self._caller, self._has_ended = shares(), caller, False
         self._begins_s = begins_s
         self.environ: Optional[object] = flask.request.environ
-        """Holds the request whose end ends the turn; None if the end of its answer does."""
+        """The request whose end ends the turn; None if the end of its answer does."""
 
     def end(self) -> None:
         """Gives the thread back. Does nothing the second time."""

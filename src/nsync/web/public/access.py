@@ -35,11 +35,11 @@ from nsync.web.public.view import PublicView
 LOG = logging.getLogger(__name__)
 
 CACHE_S = 60
-"""Says how long a cache may keep an answer, and so how long a suspension can take to show."""
+"""How long a cache may keep an answer, and so how long a suspension can take to show."""
 VALUE_CHARS_MAX = 4000
-"""Says how long a parameter may be. Servers take about 8000 characters in all."""
+"""How long a parameter may be. Servers take about 8000 characters in all."""
 QUERY_S_MAX = 15
-"""Says how long PostgreSQL works on one query about a collection. To count a million files takes
+"""How long PostgreSQL works on one query about a collection. To count a million files takes
 some seconds. A search has the shorter time of guests."""
 
 View = Callable[..., flask.Response]
@@ -50,7 +50,7 @@ _STATUS = {
     DataIdentifierNotFound: 404,
     **dict.fromkeys((InvalidObject, DIDFilterSyntaxError, UnsupportedOperation), 400),
 }
-"""Holds the errors that answer a request. Any other one is a failure of this member."""
+"""The errors that answer a request. Any other one is a failure of this member."""
 _OFF = "this server shows nothing without a login; its operator can set '[nsync] public = true', or ask another member"
 _TOO_LONG = "this takes too long; name a scope, or add a word to the search"
 

@@ -19,10 +19,10 @@ from nsync.web.public import storage
 from nsync.web.public.view import PublicView
 
 PAGE_MAX = 1000
-"""Says how many DIDs a page has at most, as Rucio's own requests do."""
+"""How many DIDs a page has at most, as Rucio's own requests do."""
 
 FILES_BELOW = "below b JOIN contents c ON c.scope = b.scope AND c.name = b.name AND b.did_type = 'D'"
-"""Holds the SQL for the attachments of all files below a collection (`Visibility.below_sql`)."""
+"""The SQL for the attachments of all files below a collection (`Visibility.below_sql`)."""
 
 
 def page(view: PublicView, scope: str, name: str, after: str = "", limit: int = PAGE_MAX) -> dict[str, Any]:
@@ -70,7 +70,7 @@ def _children(view: PublicView, did: Did, source: str, after: Did, limit: int) -
     found: dict[Did, Row[Any]] = {}
     while len(found) <= limit:
         rows = view.query(sql, did, {"after_scope": after.scope, "after_name": after.name}).all()
-        found.update((Did(one.scope, one.name), one) for one in rows if one.is_shown)
+        found.update((Did(row.scope, row.name), row) for row in rows if row.is_shown)
         if len(rows) <= PAGE_MAX:
             break
         after = Did(rows[-1].scope, rows[-1].name)

@@ -30,7 +30,7 @@ _FILES = f"""
     UNION ALL
     SELECT d.scope, d.name, d.bytes FROM dids d WHERE d.scope = :scope AND d.name = :name AND d.did_type = 'F'
     """
-"""Holds the SQL for each file in the DID, or for the DID itself if it is a file."""
+"""The SQL for each file in the DID, or for the DID itself if it is a file."""
 _IN_ARCHIVES = f"""
     packed (scope, name, child_scope, child_name) AS (
         SELECT a.scope, a.name, a.child_scope, a.child_name FROM {FILES_BELOW}
@@ -39,7 +39,7 @@ _IN_ARCHIVES = f"""
         SELECT a.scope, a.name, a.child_scope, a.child_name FROM packed p
         JOIN archive_contents a ON a.scope = p.child_scope AND a.name = p.child_name
     )"""
-"""Holds the SQL for what is in the archives among these files. An inventory counts it too."""
+"""The SQL for what is in the archives among these files. An inventory counts it too."""
 
 
 class FileCount(NamedTuple):
@@ -48,7 +48,7 @@ class FileCount(NamedTuple):
     shown: int
     bytes: int
     hidden: int
-    """Says how many files and collections this Rucio has in it and may not show."""
+    """How many files and collections this Rucio has in it and may not show."""
 
 
 def holdings(view: PublicView, found: Located) -> dict[str, Any]:
@@ -58,7 +58,7 @@ def holdings(view: PublicView, found: Located) -> dict[str, Any]:
         "length": count.shown,
         "bytes": count.bytes,
         "copies": _copies(view, found.did, not count.hidden, _found_bad(datasets)),
-        "holders": [one.as_json() for one in holders.together(datasets).holders],
+        "holders": [holder.as_json() for holder in holders.together(datasets).holders],
         "incomplete": _incomplete(view, found, count.hidden),
         "suspended": [] if view.audience is Audience.READER else _suspended(view, found.did),
     }
@@ -82,9 +82,11 @@ def _count(view: PublicView, did: Did) -> FileCount:
 def _found_bad(datasets: Iterable[PublicDataset]) -> Counter[tuple[str, str]]:
     """Counts by instance and RSE the files that are available in Rucio, and were found bad."""
     found = Counter[tuple[str, str]]()
-    for one in datasets:
-        for at in (at for holding in one.holdings for at in holding.rses):
-            found[at.instance, at.rse] += min(at.check.undeclared, holders.bad_files(at, one.files)) if at.check else 0
+    for dataset in datasets:
+        for at in (at for holding in dataset.holdings for at in holding.rses):
+            found[at.instance, at.rse] += (
+                min(at.check.undeclared, holders.bad_files(at, dataset.files)) if at.check else 0
+            )
     return found
 
 
@@ -113,7 +115,7 @@ def _suspended(view: PublicView, did: Did) -> list[dict[str, Any]]:
         """,
         did,
     )
-    return [view.named(one) for one in sorted(Did(external(scope), name) for scope, name in rows)]
+    return [view.named(did) for did in sorted(Did(external(scope), name) for scope, name in rows)]
 
 
 def _incomplete(view: PublicView, found: Located, hidden: int) -> Optional[str]:
@@ -143,7 +145,7 @@ def _lost_here(view: PublicView, did: Did) -> int:
         did,
     )
     me, counts = view.charter.by_name(view.me), {Did(external(scope), name): count for scope, name, count in rows}
-    own = {one: count for one, count in counts.items() if me is not None and view.charter.is_home(me, one.scope)}
+    own = {did: count for did, count in counts.items() if me is not None and view.charter.is_home(me, did.scope)}
     return sum(losses.lost(view.session, own).values())
 
 
@@ -187,7 +189,7 @@ def counts(view: PublicView, found: Located) -> list[PublicDataset]:
     if found.did_type == fields.CONTAINER:
         types = dict.fromkeys(counting.visibility.below(found.did), fields.DATASET)
     stored = copies.of(view.session.connection(), types) if _is_current(view) else {}
-    settled = {did: one for did, one in stored.items() if not one.is_due}
+    settled = {did: dataset for did, dataset in stored.items() if not dataset.is_due}
     rest = {did: kind for did, kind in types.items() if did not in settled}
     return [*settled.values(), *(counting.count(rest).values() if rest else ())]
 
@@ -196,4 +198,4 @@ def _is_current(view: PublicView) -> bool:
     """Tells whether a node runs, and has read all changes of this Rucio."""
     connection = view.session.connection()
     is_waiting = connection.execute(select(schema.outbox.c.kind).limit(1)).first() is not None
-    return not is_waiting and any(one.runs(wall_ms()) for one in running_nodes.load(connection))
+    return not is_waiting and any(node.runs(wall_ms()) for node in running_nodes.load(connection))

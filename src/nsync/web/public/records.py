@@ -29,9 +29,9 @@ from nsync.web.public.view import PublicView
 PARAMETERS = ("text", "filters", "doi", "record_id", "scope", "name", "type", "limit", "after")
 """Names the parameters of a search."""
 PAGE = 100
-"""Says how many records a page has, unless the request says it."""
+"""How many records a page has, unless the request says it."""
 QUERY_WORDS_MAX = 50
-"""Says how many words a search may have. A pasted title fits."""
+"""How many words a search may have. A pasted title fits."""
 
 _ROW = schema.record.c
 

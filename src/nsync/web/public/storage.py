@@ -23,19 +23,19 @@ from nsync.store import schema
 from nsync.web.public.view import PublicView
 
 PROBLEMS = ("storage-down", "tape", "damaged", "archive", "no-replica")
-"""Says why a file has no address. Of several causes the first is named, which ends soonest."""
+"""Why a file has no address. Of several causes the first is named, which ends soonest."""
 STORAGE_DOWN, TAPE, DAMAGED, ARCHIVE, NO_REPLICA = PROBLEMS
 
 _OF_TAPE = ("istape", "staging_required")
 _DAMAGED = ("BAD", "TEMPORARY_UNAVAILABLE")
-"""Holds the states of a replica that its owner has taken out of use."""
+"""The states of a replica that its owner has taken out of use."""
 
 
 class OpenRse(NamedTuple):
     """Describes an RSE that everybody may know."""
 
     rse: str
-    """Holds its name at its own instance."""
+    """Its name at its own instance."""
     instance: str
     is_tape: bool
     is_down: bool

@@ -31,12 +31,12 @@ from nsync.wording import NO_ANSWER_IN
 _POLICY = net.HttpPolicy.OTHER_INSTANCE
 
 ANSWER_S_MAX = _POLICY.wait_s_max
-"""Says how long an answer may take, from the first connection to its last byte."""
+"""How long an answer may take, from the first connection to its last byte."""
 SLOW_S = 1.0
-"""Holds an instance that fails later than this counts as silent. A quick failure holds no
+"""An instance that fails later than this counts as silent. A quick failure holds no
 thread."""
 SPREAD_S = 0.2
-"""Says how much later than `Retry-After` a question can be repeated, so that not all come
+"""How much later than `Retry-After` a question can be repeated, so that not all come
 together."""
 LINES_MAX = 100_000
 PROBLEM_CHARS_MAX = 200

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple, Optional
 from nsync.web.guests.rights import DidName
 
 Line = dict[str, Any]
-"""Says what Rucio says about a DID. `instances` has the names of those who say so."""
+"""What Rucio says about a DID. `instances` has the names of those who say so."""
 
 
 class Reply(NamedTuple):
@@ -21,7 +21,7 @@ class Reply(NamedTuple):
 
     lines: Sequence[Line] = ()
     problem: Optional[str] = None
-    """Says why it has no answer; None in the normal case."""
+    """Why it has no answer; None in the normal case."""
     has_more: bool = False
     """Tells whether more DIDs follow after these."""
     is_absent: bool = False

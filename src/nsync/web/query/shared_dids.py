@@ -25,7 +25,7 @@ from nsync.web.guests.rights import DidName
 from nsync.web.query.replies import Line
 
 DIDS_MAX = 1000
-"""Says how many DIDs a page has at most."""
+"""How many DIDs a page has at most."""
 
 _DID, _PARKED = schema.did.c, schema.parked.c
 
@@ -39,7 +39,7 @@ class Wanted(NamedTuple):
     type: str = "all"
     filters: Groups = ()
     after: Optional[DidName] = None
-    """Holds the last DID of the page before."""
+    """The last DID of the page before."""
     limit: int = DIDS_MAX
 
 
@@ -66,7 +66,7 @@ def page(session: Session, wanted: Wanted, names: Mapping[str, str], grants: Seq
             "limit": wanted.limit - len(found),
         }
         rows = set(session.execute(_shared(is_postgresql, wanted.type, wanted.filters), values).all())
-        for prefix in {one.prefix for one in grants if one.scope == scope}:
+        for prefix in {grant.prefix for grant in grants if grant.scope == scope}:
             low, high = prefix_range(prefix)
             private = _private(is_postgresql, wanted.type, wanted.filters)
             rows.update(session.execute(private, {**values, "low": low, "high": high}).all())
@@ -82,7 +82,7 @@ def _scopes(session: Session, wanted: Wanted, grants: Sequence[Grant]) -> list[s
     if wanted.scope is not None:
         return [wanted.scope]
     shared = session.execute(select(schema.entry.c.scope).where(schema.entry.c.scope.is_not(None))).scalars()
-    return sorted({*shared, *(one.scope for one in grants)})
+    return sorted({*shared, *(grant.scope for grant in grants)})
 
 
 @lru_cache(maxsize=100)

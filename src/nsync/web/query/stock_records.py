@@ -83,7 +83,7 @@ def _shown(session: Session) -> Select[Any]:
     if wanted is not None:
         if wanted.upper() not in OpenDataDIDState.__members__:
             raise InvalidObject(f"{wanted[:20]!r} is no state; use public or suspended")
-        states = [one for one in states if one.name == wanted.upper()]
+        states = [state for state in states if state.name == wanted.upper()]
     swaps, scope = stored_swaps(session.connection()), type_coerce(OPEN.c.scope, String)
     common = case(swaps, value=scope, else_=scope) if swaps else scope
     columns = (OPEN.c[name] for name in ("scope", "name", "state", "created_at", "updated_at"))

@@ -53,14 +53,14 @@ from nsync.web.query.shared_dids import DIDS_MAX, Wanted, page
 TOKEN = "X-Rucio-Auth-Token"  # noqa: S105 - the name of a header
 
 INSTANCES = "Nsync-Instances"
-"""Holds the header that tells for each instance how old its data are, or why it has not
+"""The header that tells for each instance how old its data are, or why it has not
 answered."""
 
 PARTS = ("dids", "files", "meta")
-"""Says what can be asked about a DID: its content, all files in it, and its metadata."""
+"""What can be asked about a DID: its content, all files in it, and its metadata."""
 
 ASKED = ("name", "type", "filters", "doi", "after")
-"""Holds the parameters of a search that other instances get too."""
+"""The parameters of a search that other instances get too."""
 
 
 class Asker(NamedTuple):
@@ -71,9 +71,9 @@ class Asker(NamedTuple):
     """None for own users."""
     host: Host
     swaps: Mapping[str, str]
-    """Holds the scopes that have another name in this Rucio."""
+    """The scopes that have another name in this Rucio."""
     instances: Optional[list[str]]
-    """Holds the instances to query; None if this one answers for all."""
+    """The instances to query; None if this one answers for all."""
 
 
 def answered(view: Callable[..., flask.Response]) -> Callable[..., flask.Response]:
@@ -223,7 +223,7 @@ def _asker(*parameters: str) -> Asker:
     named = [name for value in args.getlist("instance") for name in value.split(",") if name]
     if not named:
         return Asker(account, guest, here, swaps, None)
-    known = [one.name for one in here.charter.instances]
+    known = [instance.name for instance in here.charter.instances]
     if unknown := sorted({*named} - {*known, "all"}):
         raise InvalidObject(f"there is no instance {unknown[0]!r}; there are {', '.join(known)}")
     asked = known if "all" in named else [name for name in known if name in named]
@@ -307,7 +307,7 @@ def _response(asker: Asker, lines: Sequence[Line], answers: Mapping[str, Reply])
             ages = ages_s(session.connection(), here.charter, here.me, time.time_ns() // 1_000_000)
         told: dict[str, Any] = {name: {"age_s": age} for name, age in ages.items()}
     else:
-        told = {name: {} if one.problem is None else {"problem": one.problem} for name, one in answers.items()}
+        told = {name: {} if reply.problem is None else {"problem": reply.problem} for name, reply in answers.items()}
     text = []
     for line in lines:
         shown = dict(line)

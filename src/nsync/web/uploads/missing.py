@@ -26,11 +26,11 @@ class Missing(NamedTuple):
 
     rse_id: str
     new: UploadedFiles
-    """Holds the files that are not known yet."""
+    """The files that are not known yet."""
     stored: UploadedFiles
-    """Holds the files without a replica at the RSE."""
+    """The files without a replica at the RSE."""
     loose: UploadedFiles
-    """Holds the files that are not in the dataset."""
+    """The files that are not in the dataset."""
 
     @property
     def bytes(self) -> int:
@@ -41,7 +41,7 @@ class Missing(NamedTuple):
 def find(session: Session, upload: Upload) -> Missing:
     """Returns what is missing. Raises DataIdentifierAlreadyExists if a name has other content."""
     rse_id = places.id_of(session, upload.rse)
-    given = {(one["scope"], one["name"]): one for one in upload.files}
+    given = {(file["scope"], file["name"]): file for file in upload.files}
     known = {(row.scope, row.name): row for row in look_up(session, _OF_DIDS, "dids", _KEY, list(given))}
     replicas = {
         (row.scope, row.name): row.state

@@ -23,7 +23,7 @@ BYTES_MAX = 2**63 - 1
 """Limits a size, as Rucio's columns do."""
 
 NAMED = {"scope": str, "name": str, "bytes": int}
-"""Holds what is known of a file before it is read."""
+"""What is known of a file before it is read."""
 DESCRIBED = {**NAMED, "adler32": str, "md5": str}
 _CHECKSUMS = re.compile(r"[0-9a-f]{8} [0-9a-f]{32}")
 _PART = re.compile(r"[0-9a-f]{32}")
@@ -42,7 +42,7 @@ class Upload(NamedTuple):
     files: UploadedFiles
     issuer: str
     owner: str
-    """Holds the user: the account here, or ACCOUNT@INSTANCE for a user of another instance."""
+    """The user: the account here, or ACCOUNT@INSTANCE for a user of another instance."""
 
 
 def body() -> Mapping[str, Any]:
@@ -98,7 +98,7 @@ def bytes_before() -> int:
 
 def check_names(dids: UploadedFiles, kind: str) -> None:
     """Raises InvalidObject unless this Rucio's schema lets users make these DIDs."""
-    if unfit := [repr(one["name"][:300]) for one in dids if not _is_fit(one["name"])]:
+    if unfit := [repr(did["name"][:300]) for did in dids if not _is_fit(did["name"])]:
         raise InvalidObject(
             f"this Rucio's schema does not allow the name {some_of(unfit)}; choose another. Most allow 250 letters,"
             " digits and . _ - /, with a letter or digit first"

@@ -22,7 +22,7 @@ from nsync.web.uploads.missing import Missing
 from nsync.web.uploads.request import Upload, UploadedFiles
 
 RESERVED_S = 24 * 3600
-"""Says how long a name stays reserved. A client that needs longer reserves it again."""
+"""How long a name stays reserved. A client that needs longer reserves it again."""
 
 _UPLOAD, _PART, _DARK = schema.upload.c, schema.upload_part.c, models.QuarantinedReplica
 _OF_FILES = ("scope", "name", "adler32", "md5")
@@ -52,7 +52,7 @@ def begin(session: Session, upload: Upload, missing: Missing) -> int:
     left_uploads.hand_over(session, [row for row in before if row.rse_id != missing.rse_id])
     refuse_taken(session, upload, missing)
     _delete(session, before)  # not what another user has reserved since: then the insert fails
-    rows = [(*(one[key] for key in _OF_FILES), missing.rse_id, upload.owner, until_ms) for one in upload.files]
+    rows = [(*(file[key] for key in _OF_FILES), missing.rse_id, upload.owner, until_ms) for file in upload.files]
     session.execute(insert(schema.upload), [dict(zip(_COLUMNS, row)) for row in rows])
     return until_ms
 
@@ -61,9 +61,9 @@ def end(session: Session, owner: str, rse_id: str, files: UploadedFiles) -> None
     """Ends the reservations. Raises InvalidObject unless the user has them, for this content."""
     rows = list(_reserved(session, files))
     mine = {tuple(row[: len(_OF_FILES)]) for row in rows if (row.owner, row.rse_id) == (owner, rse_id)}
-    for one in files:
-        if tuple(one[key] for key in _OF_FILES) not in mine:
-            raise InvalidObject(f"{one['scope']}:{one['name']} is not reserved for you; upload it again")
+    for file in files:
+        if tuple(file[key] for key in _OF_FILES) not in mine:
+            raise InvalidObject(f"{file['scope']}:{file['name']} is not reserved for you; upload it again")
     _delete(session, rows)
 
 
@@ -89,7 +89,7 @@ def part(session: Session, owner: str, id_: str) -> UploadedFiles:
 
 
 def _reserved(session: Session, files: UploadedFiles) -> Iterator[Any]:
-    names = [(one["scope"], one["name"]) for one in files]
+    names = [(file["scope"], file["name"]) for file in files]
     return look_up(session, ", ".join(_COLUMNS), schema.upload.name, ("scope", "name"), names)
 
 

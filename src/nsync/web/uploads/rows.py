@@ -53,7 +53,7 @@ class UploadRows:
         new = {(one["scope"], one["name"]) for one in missing.new}
         for files in _by_scope(missing.stored):
             for are_new in (True, False):
-                if alike := [one for one in files if ((one["scope"], one["name"]) in new) == are_new]:
+                if alike := [file for file in files if ((file["scope"], file["name"]) in new) == are_new]:
                     self._store(missing.rse_id, alike, are_new, is_trial)
 
     def attach(self, files: UploadedFiles) -> None:
@@ -107,7 +107,8 @@ class UploadRows:
 
     def _put(self, files: UploadedFiles) -> None:
         rows = [
-            (one["scope"], one["name"], one.get("adler32"), one.get("md5"), uuid4().hex, one["bytes"]) for one in files
+            (file["scope"], file["name"], file.get("adler32"), file.get("md5"), uuid4().hex, file["bytes"])
+            for file in files
         ]
         self._stage.put(_STAGED, rows)
         self._staged = len(rows)

@@ -130,7 +130,7 @@ def _write(upload: Upload, parts: Sequence[str]) -> Iterator[int]:
     Only one part is in memory."""
     with _writing() as session:
         registration = UploadRegistration(session, upload)
-        for files in (reservations.part(session, upload.owner, one) for one in parts) if parts else [upload.files]:
+        for files in (reservations.part(session, upload.owner, part) for part in parts) if parts else [upload.files]:
             missing = registration.prepare(files)
             if missing.stored or missing.loose:
                 reservations.end(session, upload.owner, missing.rse_id, files)

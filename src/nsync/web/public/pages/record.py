@@ -41,7 +41,7 @@ _PROBLEMS = {
 }
 _DOWNLOADS: dict[str, tuple[str, str, Callable[[Citation], str]]] = {
     "bibtex": ("citation.bib", "text/plain; charset=utf-8", as_bibtex),
-    "datacite": ("datacite.json", "application/json", lambda one: json.dumps(as_datacite(one), indent=2)),
+    "datacite": ("datacite.json", "application/json", lambda citation: json.dumps(as_datacite(citation), indent=2)),
 }
 """Gives the file name, the media type and the writer for each value of the parameter `cite`."""
 
@@ -76,7 +76,7 @@ def show() -> flask.Response:
         citation=citation,
         text_citation=as_text(citation),
         bibtex=as_bibtex(citation),
-        schema_org=None if record["within"] else as_schema_org(citation, address, [one for one in rows if one["url"]]),
+        schema_org=None if record["within"] else as_schema_org(citation, address, [row for row in rows if row["url"]]),
     )
 
 
@@ -98,7 +98,7 @@ def _download(citation: Citation, form: str) -> flask.Response:
 
 def _server(view: PublicView) -> str:
     """Returns the address of this server. Behind a proxy, only the charter knows it."""
-    published = next(one.rucio for one in view.charter.instances if one.name == view.me)
+    published = next(instance.rucio for instance in view.charter.instances if instance.name == view.me)
     return (published or flask.request.url_root).rstrip("/")
 
 
@@ -129,7 +129,7 @@ def _commands(server: str, record: Mapping[str, Any], rows: list[dict[str, Any]]
         "Download and check the files": shlex.join(["nsync", "download", *where]),
         "List their addresses, for ROOT or coffea": shlex.join(["nsync", "files", *where]),
     }
-    for file in [one for one in rows if one["name"].endswith(".root") and one["replicas"]][:1]:
+    for file in [row for row in rows if row["name"].endswith(".root") and row["replicas"]][:1]:
         path = f"nsync://{file['scope']}:{file['name']}"
         lines = ["import os, uproot", f"os.environ['NSYNC_FROM'] = {server!r}", f"uproot.open({path!r})"]
         commands["Read a file in Python, without a download"] = "\n".join(lines)

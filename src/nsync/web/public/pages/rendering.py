@@ -17,7 +17,7 @@ from nsync import wording
 from nsync.records import doi, formulas
 
 _STYLE = files("nsync.web.public.pages").joinpath("style.css").read_text(encoding="utf-8")
-"""Holds the style. It is in each page, so that a page costs a reader one request."""
+"""The style. It is in each page, so that a page costs a reader one request."""
 _STYLE_HASH = base64.b64encode(hashlib.sha256(_STYLE.encode()).digest()).decode()
 HEADERS = {
     "Content-Security-Policy": f"default-src 'none'; style-src 'sha256-{_STYLE_HASH}'; img-src data:;"

@@ -29,7 +29,11 @@ def show() -> flask.Response:
     typed, after = _typed(), flask.request.args.get("after", "")
     with access.viewing(is_search=True) as view:
         found = _find(view, typed["text"], typed["filters"], after)
-    site = {"federation": view.charter.name, "me": view.me, "members": [one.name for one in view.charter.organisations]}
+    site = {
+        "federation": view.charter.name,
+        "me": view.me,
+        "members": [organisation.name for organisation in view.charter.organisations],
+    }
     return render("search.html", **site, **typed, **found, after=after, is_doi=doi.parse(typed["text"]) is not None)
 
 
