@@ -25,7 +25,9 @@ def test_a_peer_ends_equal_and_a_second_run_writes_no_row(site: ImportSite) -> N
         ImportedDid(site.did("alone"), fields.FILE, [site.file("alone")], opendata=PUBLIC),
     ]
     outcomes = site.importer().write(items)
-    assert [one[1:] for one in outcomes] == [("created", files, 10 * files, (), ()) for files in (2, 0, 2, 0, 1)]
+    assert outcomes == [
+        (item.did, "created", files, 10 * files, (), (), ()) for item, files in zip(items, (2, 0, 2, 0, 1))
+    ]
     site.settle()
     assert site.peer.names(site.scope) == {"d", "empty", "inner", "c", "alone", "f1", "f2", "f3"}
     assert site.shared_rows(site.peer) == site.shared_rows(site.home)

@@ -10,11 +10,12 @@ from sqlalchemy.exc import IntegrityError
 
 from nsync.store.sql import bulk_insert as bulk
 from nsync.store.sql.bulk_insert import bulk_insert
+from nsync.store.sql.queries import FEW_ROWS
 from nsync.store.sql.stand_alone import open_store
 from nsync.store.sql.transactions import writing
 
 COLUMNS = ("log", "seq", "raw", "note")
-SIZES = (0, 1, bulk.PARAMETERS_MAX // len(COLUMNS), 2 * bulk.FEW_ROWS + 7)
+SIZES = (0, 1, bulk.PARAMETERS_MAX // len(COLUMNS), 2 * FEW_ROWS + 7)
 """No row; one row; as many rows as one statement of SQLite inserts; more rows than PostgreSQL
 inserts one by one."""
 
