@@ -46,17 +46,17 @@ def copies_of(count: int) -> str:
 
 def meant(typed: str, known: Iterable[str], likeness: float = ALIKE) -> Optional[str]:
     """Returns the known name that is most like `typed`, whatever the case; None if none is."""
-    folded = {one.casefold(): one for one in known}
-    return next((folded[one] for one in difflib.get_close_matches(typed.casefold(), folded, 1, likeness)), None)
+    folded = {word.casefold(): word for word in known}
+    return next((folded[word] for word in difflib.get_close_matches(typed.casefold(), folded, 1, likeness)), None)
 
 
 def slip_of(typed: str, known: Iterable[str]) -> Optional[str]:
     """Returns the known name of which `typed` is probably a slip. Names that differ only in their
     digits are a series, such as run1 and run2."""
     series = re.sub("[0-9]", "", typed)
-    others = [one for one in known if re.sub("[0-9]", "", one) != series]
+    others = [word for word in known if re.sub("[0-9]", "", word) != series]
     swapped = {typed[:at] + typed[at + 1] + typed[at] + typed[at + 2 :] for at in range(len(typed) - 1)}
-    return meant(typed, others, MISTYPED) or next((one for one in others if one in swapped), None)
+    return meant(typed, others, MISTYPED) or next((word for word in others if word in swapped), None)
 
 
 def hint(typed: str, known: Iterable[str]) -> str:

@@ -221,7 +221,10 @@ def _print_rule(conflict: OpenConflict, me: str) -> None:
 
 def _conflict_text(conflict: OpenConflict) -> str:
     found = conflict.conflict
-    return f"{conflict.key}\n    in effect:  {found.winner}\n    overruled:  {found.loser}\n    to resolve: {found.resolve}"
+    return (
+        f"{conflict.key}\n    in effect:  {found.winner}\n    overruled:  {found.loser}\n"
+        f"    to resolve: {found.resolve}"
+    )
 
 
 def _print_parked(facts: Iterable[ParkedFact], all_: bool) -> None:

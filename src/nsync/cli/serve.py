@@ -69,9 +69,8 @@ def serve(
         as_json([report._asdict() for report in reports])
     else:
         for sync_report in reports:
-            click.echo(
-                f"{sync_report.peer}: {sync_report.error or f'pulled {sync_report.pulled} segments, pushed {sync_report.pushed}'}"
-            )
+            moved = f"pulled {sync_report.pulled} segments, pushed {sync_report.pushed}"
+            click.echo(f"{sync_report.peer}: {sync_report.error or moved}")
     failed = [report for report in reports if report.error]
     if failed:
         fail("; ".join(report.error for report in failed), exit_codes.UNREACHABLE)

@@ -83,7 +83,10 @@ def ago(then_ms: Optional[int], now_ms: int) -> str:
 
 def statement(statement: StatementReport) -> str:
     """Returns one entry of `nsync log`."""
-    return f"{statement.time} {statement.author} {statement.seq} {statement.about}: {statement.said}\n  {statement.standing}: {statement.why}"
+    return (
+        f"{statement.time} {statement.author} {statement.seq} {statement.about}: {statement.said}\n"
+        f"  {statement.standing}: {statement.why}"
+    )
 
 
 def did_title(found: DidStatus) -> str:
@@ -120,4 +123,5 @@ def did_lines(found: DidStatus) -> Iterator[str]:
     for fact, reason in found.parked.items():
         yield f"parked: {fact}\n  {reason}"
     for difference in (difference for difference in found.differences if difference.standing != "withheld"):
-        yield f"{difference.standing}: {difference.fact}: {shown(difference.field or difference.what)}\n  to resolve: {difference.resolve}"
+        what = shown(difference.field or difference.what)
+        yield f"{difference.standing}: {difference.fact}: {what}\n  to resolve: {difference.resolve}"

@@ -204,7 +204,8 @@ class InstanceSetup:
         for unshared in found.not_shared:
             share = worded(shared_rses.how_to_share(unshared.rse, config.rse_expression()))
             self.dialogue.note(
-                f"Nobody else can read {unshared.files} of the files, which are at {unshared.rse}; to share this RSE: '{share}'"
+                f"Nobody else can read {unshared.files} of the files, which are at {unshared.rse};"
+                f" to share this RSE: '{share}'"
             )
         self.dialogue.note("What becomes public later is shared too. What was published cannot be recalled.")
         for text in (
@@ -294,12 +295,12 @@ class InstanceSetup:
     def instance(self, federation: FederationId, before: Optional[Mapping[str, Any]] = None) -> dict[str, Any]:
         """Returns the entry of the instance for the manifest. Keys that it had before stay."""
         key = documents.key_entry(federation, self.wanted.name, self._valid_key(before["keys"] if before else ()))
-        old = [one for one in (before["keys"] if before else ()) if one["key"] != key["key"]]
+        old = [listed for listed in (before["keys"] if before else ()) if listed["key"] != key["key"]]
         entry: dict[str, Any] = {"name": self.wanted.name, "url": self.wanted.url, "keys": [*old, key]}
         pins = [*(before or {}).get("tls", ())]
         if self.does_tls or self.wanted.certificate:
             pin = tls.pin(self.wanted.certificate) if self.wanted.certificate else self.files.make_certificate()
-            others = [one for one in pins if one != pin.hex()]
+            others = [listed for listed in pins if listed != pin.hex()]
             pins = [*others[-1:], pin.hex()]  # peers may still meet the certificate before
         if pins:
             entry["tls"] = pins

@@ -67,8 +67,8 @@ def sign(
         for document in made:
             if document.hash not in there:
                 raise ConfigError(
-                    f"{signing.imported} has no signed {amendments.title(document)} as this command makes it now; export it"
-                    " again, and let 'nsync charter sign' sign it"
+                    f"{signing.imported} has no signed {amendments.title(document)} as this command makes it now;"
+                    " export it again, and let 'nsync charter sign' sign it"
                 )
         return _by_present_roots(known, [there[document.hash] for document in made])
     if signing.export is not None:

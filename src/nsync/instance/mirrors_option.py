@@ -28,7 +28,7 @@ def checked(source: str, value: str, charter: Optional[Charter], organisation: s
     words = tuple(dict.fromkeys(value.replace(",", " ").split()))
     if words in ((ALL,), (NONE,)):
         return () if words == (NONE,) else words
-    members = [one for one in (charter.organisations if charter else ()) if one.name != organisation]
+    members = [member for member in (charter.organisations if charter else ()) if member.name != organisation]
     others = sorted(
         {organisation.name for organisation in members}
         | {instance.name for organisation in members for instance in organisation.instances}

@@ -126,13 +126,15 @@ class ChangedFields:
         reader, slots = SlotReader(tx.catalogue.rulings), tx.catalogue.values([*wanted, *states])
         for key in wanted:
             entry, row = both[key.fact]
-            its = [*slots.get(key, ())]
+            stated = [*slots.get(key, ())]
             if key.field == fields.CLOSED:  # open data are closed too
-                its += slots.get(Attribute(key.fact, fields.OPENDATA), ())
-            is_mine = bool(its) and all(
-                reader.name(slot.dot.author) == tx.me.name for slot in maximal(its, reader.past)
+                stated += slots.get(Attribute(key.fact, fields.OPENDATA), ())
+            is_mine = bool(stated) and all(
+                reader.name(slot.dot.author) == tx.me.name for slot in maximal(stated, reader.past)
             )
-            has_no_room = key.field not in _LATER and key.field not in entry.stated() and _has_value(reader, key, its)
+            has_no_room = (
+                key.field not in _LATER and key.field not in entry.stated() and _has_value(reader, key, stated)
+            )
             if has_no_room or (is_mine and (self.is_captured or key.field in tx.private.public_values(row))):
                 yield key
 

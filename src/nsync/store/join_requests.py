@@ -93,7 +93,7 @@ def _name(secret: bytes) -> str:
 
 def _read(connection: Connection, now_ms: int) -> dict[str, Any]:
     found = json.loads(named_values.read(connection, _INVITATIONS) or b"{}")
-    return {name: one for name, one in found.items() if one["until_ms"] > now_ms}
+    return {name: request for name, request in found.items() if request["until_ms"] > now_ms}
 
 
 def _write(connection: Connection, found: dict[str, Any]) -> None:

@@ -136,7 +136,9 @@ class Gossip:
         async with self._connect() as make_client:
             clients = {name: make_client(link.peer, link.meter) for name, link in self._links.items()}
             work = [self._keep_in_sync(link, clients[name]) for name, link in self._links.items()]
-            tasks = [asyncio.ensure_future(one) for one in (*work, self._flood.run(clients), self._run_anti_entropy())]
+            tasks = [
+                asyncio.ensure_future(loop) for loop in (*work, self._flood.run(clients), self._run_anti_entropy())
+            ]
             self._is_running = True
             try:
                 await asyncio.gather(*tasks)

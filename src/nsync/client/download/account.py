@@ -88,9 +88,9 @@ class AccountSources(ReplicaSources):
             answer = self._client._checked(self._client._send_request(url, data=asked, **post))
             pfns = {pfn: replica for line in lines_of(answer) for pfn, replica in line["pfns"].items()}
         return [
-            {"rse": its["rse"], "pfn": pfn, "member": listed if its["client_extract"] else None}
-            for pfn, its in sorted(pfns.items(), key=lambda item: item[1]["priority"])
-            if its["type"] != "TAPE"
+            {"rse": details["rse"], "pfn": pfn, "member": listed if details["client_extract"] else None}
+            for pfn, details in sorted(pfns.items(), key=lambda item: item[1]["priority"])
+            if details["type"] != "TAPE"
         ]
 
     def why_unreadable(self, replica: Json) -> Optional[str]:

@@ -128,7 +128,10 @@ class StorageClient:
 
     def _login(self, rse: str, pfn: str) -> xrootd.XrootdLogin:
         self._check_host(urlsplit(origin(pfn)).hostname or "")
-        ways = ["ztn"] * bool(self._token(rse)) + ["gsi"] * bool(self._token_for or self._x509) + ["unix"]
+        ways = ["ztn"] if self._token(rse) else []
+        if self._token_for or self._x509:
+            ways.append("gsi")
+        ways.append("unix")
         return xrootd.XrootdLogin(",".join(ways), self._x509)
 
     def _watched(self, host: str, chunks: Generator[bytes, None, None]) -> Generator[bytes, None, None]:

@@ -46,7 +46,7 @@ def closed_collections(update: CatalogueUpdate, parents: Iterable[Did]) -> dict[
         found[parent] = collections.closed_collection(
             update.reader, parent, slots.get(close_key(parent), ()), slots.get(open_data_key(parent), ())
         )
-    return {parent: one for parent, one in found.items() if one is not None}
+    return {parent: value for parent, value in found.items() if value is not None}
 
 
 class _Attachments:
@@ -76,9 +76,9 @@ class _Attachments:
         self.update.load_entries(by_parent)
         closed, marks = closed_collections(self.update, by_parent), self._marks({edge[3] for edge in edges})
         shown = set()
-        for parent, its in by_parent.items():
+        for parent, of_parent in by_parent.items():
             above = self.update.did_entry(parent)
-            for edge in its if above is not None and FILE in collections.CHILD_TYPES[above.identity.type] else ():
+            for edge in of_parent if above is not None and FILE in collections.CHILD_TYPES[above.identity.type] else ():
                 slots = [edges[edge]]
                 if self._conflict(edge, slots, slots, slots[0], marks.get(edge[3], ()), closed.get(parent)) is None:
                     shown.add(edge)
@@ -91,31 +91,33 @@ class _Attachments:
         container if its content may change. Returns all of these attachments."""
         by_parent = _by_parent(edges)
         found = self._candidates(by_parent)
-        containers = {parent: its for parent, its in by_parent.items() if _is_container(self.update.did_entry(parent))}
-        wanted = [parent for parent, its in containers.items() if self._needs_the_rest(parent, its, found)]
+        containers = {
+            parent: of_parent for parent, of_parent in by_parent.items() if _is_container(self.update.did_entry(parent))
+        }
+        wanted = [parent for parent, of_parent in containers.items() if self._needs_the_rest(parent, of_parent, found)]
         siblings = self._attachments_in(wanted) - edges
         found.update(self._candidates(_by_parent(siblings)))
-        for parent, its in _by_parent(siblings).items():
-            containers[parent] += its
+        for parent, of_parent in _by_parent(siblings).items():
+            containers[parent] += of_parent
         self.complete.update(wanted)
         self.edges |= edges | siblings
         self.candidates.update(found)
-        for parent, its in containers.items():
-            self._choose_content(parent, {edge: found[edge] for edge in its if edge in found})
+        for parent, of_parent in containers.items():
+            self._choose_content(parent, {edge: found[edge] for edge in of_parent if edge in found})
         return edges | siblings
 
     def _candidates(self, by_parent: Mapping[Did, Collection[Attachment]]) -> dict[Attachment, Candidate]:
         """Applies the rules about one attachment alone. Returns those that they show."""
         update = self.update
-        pairs = [(edge, edge.child) for its in by_parent.values() for edge in its]
+        pairs = [(edge, edge.child) for of_parent in by_parent.values() for edge in of_parent]
         update.load_entries([*by_parent, *(child for _, child in pairs)])
         slots = update.state.slots([edge for edge, child in pairs if child not in update.statements])
         closed = closed_collections(update, by_parent)
         marks = self._marks({child.scope for _, child in pairs})
         found: dict[Attachment, Candidate] = {}
-        for parent, its in by_parent.items():
+        for parent, of_parent in by_parent.items():
             above = update.did_entry(parent)
-            for edge in its:
+            for edge in of_parent:
                 child = edge.child
                 standing_slots = self.reader.standing(
                     edge, (update.statements[child].slots if child in update.statements else slots).get(edge, ())
@@ -212,7 +214,10 @@ class _Attachments:
         by_parent = _by_parent(edges)
         self.update.load_entries(by_parent)
         pairs = [
-            (edge, edge.child) for parent, its in by_parent.items() if self._may_hold_containers(parent) for edge in its
+            (edge, edge.child)
+            for parent, of_parent in by_parent.items()
+            if self._may_hold_containers(parent)
+            for edge in of_parent
         ]
         self.update.load_entries(child for _, child in pairs)
         return {edge for edge, child in pairs if self.update.may_be_container(child)}
@@ -240,7 +245,7 @@ def _by_parent(edges: Collection[Attachment]) -> dict[Did, list[Attachment]]:
     found: dict[tuple[str, str], list[Attachment]] = {}
     for edge in edges:
         found.setdefault(edge.parent_names, []).append(edge)
-    return {Did(*parent): its for parent, its in found.items()}
+    return {Did(*parent): of_parent for parent, of_parent in found.items()}
 
 
 def _is_closed(entry: Optional[DidEntry]) -> bool:

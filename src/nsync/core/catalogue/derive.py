@@ -80,7 +80,7 @@ def key_batches(changed_keys: Collection[Key]) -> Iterator[Collection[Key]]:
     by_anchor: dict[Any, list[Key]] = {}
     for key in changed_keys:
         by_anchor.setdefault(anchor_of(key), []).append(key)
-    keys = [key for its in by_anchor.values() for key in its]
+    keys = [key for group in by_anchor.values() for key in group]
     yield from (keys[start : start + CHANGED_KEYS_MAX] for start in range(0, len(keys), CHANGED_KEYS_MAX))
 
 
@@ -196,7 +196,7 @@ class _Derivation:
     def _rses(self, rses: Sequence[Rse]) -> None:
         self.update.load_entries(rses)
         keys = {rse: [Attribute(rse, field) for field in _OF_RSES] for rse in rses}
-        slots = self.state.slots([*rses, *(key for its in keys.values() for key in its)])
+        slots = self.state.slots([*rses, *(key for group in keys.values() for key in group)])
         for rse in rses:
             if not self.reader.standing(rse, slots.get(rse, ())):
                 self.update.put(rse, None, [])

@@ -57,7 +57,7 @@ def derive_dids(update: CatalogueUpdate, dids: set[Did]) -> None:
         found[did] = _read_did(update.reader, did, update.statements[did])
         for field, slot in found[did].claims_by_field.items():
             claims.setdefault(opendata.unique_name(field, slot.value), []).append(NameClaim(did, slot))
-    winners = {name: opendata.winning_claim(update.reader, name[0], its) for name, its in claims.items()}
+    winners = {name: opendata.winning_claim(update.reader, name[0], claimed) for name, claimed in claims.items()}
     for did in [*dids, *rivals]:
         _put(update, did, found[did], winners)
 

@@ -162,15 +162,19 @@ class _Explaining:
             else ""
         )
         if slot not in self.slots:
-            later = [one for one in self.slots if self._same(one, slot) and self.reader.saw(one, slot)]
+            later = [other for other in self.slots if self._same(other, slot) and self.reader.saw(other, slot)]
             return f"superseded by {self._positions(later)}{claim}"
         if slot.retract:
-            silenced = [one for one in self.slots if one not in self.standing_slots and self._silences(slot, one)]
+            silenced = [
+                other for other in self.slots if other not in self.standing_slots and self._silences(slot, other)
+            ]
             return f"silences {self._positions(silenced)}" if silenced else "stands, and silences no other statement"
         if slot not in self.standing_slots:
-            return f"silenced by {self._positions([one for one in self.slots if self._silences(one, slot)])}{claim}"
+            return (
+                f"silenced by {self._positions([other for other in self.slots if self._silences(other, slot)])}{claim}"
+            )
         if slot not in self.maximal_slots:
-            answers = [one for one in self.maximal_slots if self.reader.saw(one, slot)]
+            answers = [other for other in self.maximal_slots if self.reader.saw(other, slot)]
             return f"answered by {self._positions(answers)}, which had seen it{claim}"
         return ("stands, and is shown" if self._is_shown(slot) else "stands, and is not shown") + claim
 

@@ -34,7 +34,7 @@ def merged(reader: SlotReader, did: Did, about: DidStatements) -> tuple[dict[Key
                 continue
             field = Attribute(did, large.field)
             others = found.get(field, about.slots.get(field, ()))
-            if any(_same(reader, one, slot) and reader.saw(one, slot) for one in others):
+            if any(_same(reader, other, slot) and reader.saw(other, slot) for other in others):
                 continue
             text = large_values.joined(large, partial(_values, reader, about, did, slot))
             if text is None:

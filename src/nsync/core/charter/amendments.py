@@ -22,7 +22,7 @@ def charter_with(known: KnownDocuments, entries: Iterable[ListedEntry]) -> Docum
     """Returns the next version of the charter, without signatures. `entries` replace those of the
     same organisations, or are added."""
     before = known.document(known.charter_chain()[-1])
-    organisations = {one["name"]: one for one in before.body["organisations"]}
+    organisations = {listed["name"]: listed for listed in before.body["organisations"]}
     organisations.update({entry["name"]: entry for entry in entries})
     body = {
         **before.body,
@@ -42,7 +42,9 @@ def leaving(known: KnownDocuments, organisation: str, ends: Ends) -> ListedEntry
     if member is None or member.has_left:
         raise ConfigError(f"the charter has no member {organisation!r}; 'nsync charter show' lists them")
     (entry,) = (
-        one for one in known.document(known.charter_chain()[-1]).body["organisations"] if one["name"] == organisation
+        entry
+        for entry in known.document(known.charter_chain()[-1]).body["organisations"]
+        if entry["name"] == organisation
     )
     left = [{"key": key.key.hex(), "ends": ends_json(ends.get(key.author, key.ends or ()))} for key in member.keys]
     return {**entry, "left": left}
@@ -100,11 +102,11 @@ def entry_with_key(known: KnownDocuments, organisation: str, public: bytes) -> d
 def close_keys(entry: dict[str, Any], ends: Ends, dropped: Collection[Place] = ()) -> None:
     """Revokes the keys of the authors in `ends` in the entry of an instance, at these positions.
     Positions that a key has stay, unless they are `dropped`."""
-    for number, one in enumerate(entry["keys"]):
-        author = author_id(bytes.fromhex(one["key"]))
+    for number, listed in enumerate(entry["keys"]):
+        author = author_id(bytes.fromhex(listed["key"]))
         if author in ends:
-            before = {Place(seq, bytes.fromhex(hash_)) for seq, hash_ in one.get("ends", ())}
-            entry["keys"][number] = {**one, "ends": ends_json(before.union(ends[author]).difference(dropped))}
+            before = {Place(seq, bytes.fromhex(hash_)) for seq, hash_ in listed.get("ends", ())}
+            entry["keys"][number] = {**listed, "ends": ends_json(before.union(ends[author]).difference(dropped))}
 
 
 def ends_json(ends: Iterable[Place]) -> list[list[Any]]:
@@ -123,8 +125,8 @@ def title(document: Document) -> str:
 def changed_in(document: Document, known: KnownDocuments) -> set[str]:
     """Returns the organisations that a charter admits, lets leave, or gives other prefixes, beyond
     the one in effect; none for a manifest."""
-    members = {one["name"]: known.member(one["name"]) for one in document.body.get("organisations", ())}
-    leaving_ = {one["name"] for one in document.body.get("organisations", ()) if "left" in one}
+    members = {entry["name"]: known.member(entry["name"]) for entry in document.body.get("organisations", ())}
+    leaving_ = {entry["name"] for entry in document.body.get("organisations", ()) if "left" in entry}
     moving = {
         name
         for name, organisation in members.items()

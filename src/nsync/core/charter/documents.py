@@ -186,7 +186,7 @@ def plain_document(value: Mapping[str, Any]) -> Document:
         if body["format"] != FORMAT:
             raise ConfigError(f"{kind} has format {body['format']!r}; this nsync reads format {FORMAT}")
         return Document(
-            kind, body, {bytes.fromhex(key): bytes.fromhex(its) for key, its in value["signatures"].items()}
+            kind, body, {bytes.fromhex(key): bytes.fromhex(signature) for key, signature in value["signatures"].items()}
         )
 
 

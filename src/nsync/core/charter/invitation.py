@@ -78,7 +78,9 @@ def _unwrapped(mailed: str) -> str:
     """Returns the text without the marks of a mail, white space and invisible characters."""
     before, mark, code = _MARKS.sub("", mailed).rpartition("#")
     text = before + mark + _AFTER.split(code)[0]
-    return "".join(one for one in text if not one.isspace() and unicodedata.category(one) != "Cf")
+    return "".join(
+        character for character in text if not character.isspace() and unicodedata.category(character) != "Cf"
+    )
 
 
 def _has_host(url: str) -> bool:

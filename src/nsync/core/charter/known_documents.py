@@ -163,9 +163,11 @@ class KnownDocuments:
             return
         body, deciding, others = self._body_and_roots(document)
         signatures |= {
-            key: its
-            for key, its in document.signatures.items()
-            if key in deciding | others and key not in signatures and verify(key, document.kind, document.signed, its)
+            key: signature
+            for key, signature in document.signatures.items()
+            if key in deciding | others
+            and key not in signatures
+            and verify(key, document.kind, document.signed, signature)
         }
         if deciding.isdisjoint(signatures):  # so outsiders can store nothing here
             raise ConfigError(f"{document.kind}: nobody who decides about it has signed it")
@@ -220,7 +222,7 @@ class KnownDocuments:
         signed it."""
         if not self._is_valid(document, body, self._charters):
             open_ones = [proposal.document.signatures for proposal in self.proposals]
-            if all(sum(signer in one for one in open_ones) >= PROPOSALS_MAX for signer in document.signatures):
+            if all(sum(signer in signers for signers in open_ones) >= PROPOSALS_MAX for signer in document.signatures):
                 raise ConfigError(
                     f"{document.kind}: those who signed it already have {PROPOSALS_MAX} proposals here that lack"
                     " signatures"
@@ -412,7 +414,7 @@ class KnownDocuments:
     def _ranked(self, organisation: str) -> list[tuple[int, Document]]:
         """Returns an organisation's manifests, the winning one last. With each comes the last
         version of the line in effect whose roots have signed it, or 0."""
-        listed = [self._charters[one].organisation(organisation) for one in self.charter_chain()]
+        listed = [self._charters[digest].organisation(organisation) for digest in self.charter_chain()]
         last_versions = {member: version for version, member in enumerate(listed, 1) if member is not None}
         ranked = []
         for hash_, body in sorted(self._manifests.items(), reverse=True):

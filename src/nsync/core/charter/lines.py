@@ -89,11 +89,15 @@ class CharterLines(NamedTuple):
     def _has_majority(self, anchor: Anchor, line: Sequence[bytes]) -> bool:
         held = self.versions[anchor.version]
         later = line[held.version - 1 :]
-        earlier_members = (member for one in self.line_to(anchor.version) for member in self.versions[one].present)
+        earlier_members = (
+            member for digest in self.line_to(anchor.version) for member in self.versions[digest].present
+        )
         retired = roots_of(earlier_members) - roots_of(held.present)
         if later and retired & roots_of(self.versions[later[0]].present):
             later = later[1:]  # else an expelled member could come back by completing an old proposal
-        voters = [member for member in held.present if any(has_signed(self.documents[one], member) for one in later)]
+        voters = [
+            member for member in held.present if any(has_signed(self.documents[digest], member) for digest in later)
+        ]
         return 2 * len(voters) > len(held.present)
 
     def keeps_member(self, anchor: Anchor, line: Sequence[bytes]) -> bool:
@@ -102,9 +106,11 @@ class CharterLines(NamedTuple):
         member = self.versions[anchor.version].organisation(anchor.organisation)
         if member is None:
             return True
-        admission = next(one for one in self.line_to(anchor.version) if self.versions[one].organisation(member.name))
-        listing = [one for one in line if self.versions[one].organisation(member.name)]
-        return admission in listing or any(has_signed(self.documents[one], member) for one in listing)
+        admission = next(
+            digest for digest in self.line_to(anchor.version) if self.versions[digest].organisation(member.name)
+        )
+        listing = [digest for digest in line if self.versions[digest].organisation(member.name)]
+        return admission in listing or any(has_signed(self.documents[digest], member) for digest in listing)
 
     def restored(self, stored: Anchor, saved: Anchor) -> Anchor:
         """Chooses between the anchor in a database, which may come from a backup, and the one that

@@ -65,19 +65,19 @@ def proposed_changes(document: Document, known: KnownDocuments) -> dict[str, str
     if document.kind != CHARTER or document.body["version"] == 1:
         return {}
     before = _entries(known.document(bytes.fromhex(document.body["previous"])))
-    since = [_entries(known.document(one)) for one in known.charter_chain()[document.body["version"] - 2 :]]
+    since = [_entries(known.document(digest)) for digest in known.charter_chain()[document.body["version"] - 2 :]]
     return {
         name: _in_words(before[name], entry)
         for name, entry in _entries(document).items()
         if name in before
         and "left" not in entry
         and _prefixes(entry) != _prefixes(before[name])
-        and all(one.get(name) == before[name] for one in since)
+        and all(entries.get(name) == before[name] for entries in since)
     }
 
 
 def _entries(charter: Document) -> dict[str, ListedEntry]:
-    return {one["name"]: one for one in charter.body["organisations"]}
+    return {entry["name"]: entry for entry in charter.body["organisations"]}
 
 
 def _prefixes(entry: ListedEntry) -> tuple[set[str], set[str]]:

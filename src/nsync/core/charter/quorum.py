@@ -52,7 +52,8 @@ class Quorum(NamedTuple):
         texts = [
             f"{organisation.name} has not signed"
             if organisation.threshold == 1
-            else f"{organisation.name} has {_count(document, organisation)} valid signatures of the {organisation.threshold} needed"
+            else f"{organisation.name} has {_count(document, organisation)} valid signatures"
+            f" of the {organisation.threshold} needed"
             for organisation in lacking
         ]
         signed = len(self.organisations) - len(lacking)

@@ -93,7 +93,7 @@ def result_in(value: Any) -> Optional[SignedCheck]:
     versions may add parts at its end, and at the end of a bad file."""
     if not _has_parts(value, str, str, int, str, int, int, int, int, tuple) or not all(map(_is_bad_file, value[8])):
         return None
-    found = SignedCheck(*value[:8])._replace(bad=tuple(BadFile(*one[:5]) for one in value[8]))
+    found = SignedCheck(*value[:8])._replace(bad=tuple(BadFile(*file[:5]) for file in value[8]))
     is_valid = (
         all(map(_is_name, (found.scope, found.name, found.method)))
         and 0 <= found.checked_ms <= TIME_MS_MAX
@@ -107,7 +107,7 @@ def _is_bad_file(value: Any) -> bool:
     return (
         _has_parts(value, str, str, str, bool, tuple)
         and all(map(_is_name, value[:3]))
-        and all(_has_parts(one, str, str) and len(one) == 2 and all(map(_is_name, one)) for one in value[4])
+        and all(_has_parts(pair, str, str) and len(pair) == 2 and all(map(_is_name, pair)) for pair in value[4])
     )
 
 

@@ -107,4 +107,4 @@ def joined(large: LargeValue, values_of: Callable[[str], Iterable[Any]]) -> Opti
 
 def _part(digest: bytes, values: Sequence[Any]) -> bytes:
     parts = (value for value in values if type(value) is tuple and tuple(map(type, value)) == (bytes, bytes))
-    return next((raw for its, raw in parts if its == digest), b"")
+    return next((raw for part_digest, raw in parts if part_digest == digest), b"")

@@ -168,7 +168,7 @@ def extremes(column: Sequence[Any]) -> tuple[Any, Any]:
         return min(column), max(column)
     lengths = set(map(len, column))
     least, most = min(lengths), max(lengths)
-    return next(one for one in column if len(one) == least), next(one for one in column if len(one) == most)
+    return next(value for value in column if len(value) == least), next(value for value in column if len(value) == most)
 
 
 def encode_sheet(sheet: Sheet) -> bytes:

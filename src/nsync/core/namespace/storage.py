@@ -85,7 +85,7 @@ def shown_storage(
     """
     if is_storage(stated) and stated[0] == _digest(protocols):
         size = len(StorageProtocol._fields)
-        found, attributes = [StorageProtocol(*one[:size]) for one in stated[1]], stated[2]
+        found, attributes = [StorageProtocol(*values[:size]) for values in stated[1]], stated[2]
     else:
         found = [
             StorageProtocol(*_endpoint(old), old.lan or None, old.wan or None, old.tpc or None) for old in protocols
@@ -158,6 +158,6 @@ def _from_one(priorities: Sequence[Optional[int]]) -> list[int]:
     """Returns priorities with the same order that begin at 1 or later, with "off" after all
     others."""
     used = sorted({priority for priority in priorities if priority is not None})
-    fit = all(0 < one < _OLD_PRIORITY_MAX for one in used)
-    new = {one: one if fit else rank for rank, one in enumerate(used, 1)}
+    fit = all(0 < priority < _OLD_PRIORITY_MAX for priority in used)
+    new = {priority: priority if fit else rank for rank, priority in enumerate(used, 1)}
     return [max(new.values(), default=0) + 1 if priority is None else new[priority] for priority in priorities]

@@ -37,8 +37,8 @@ def files_in(paths: Sequence[Path]) -> list[Path]:
         inside = list(_walk(path)) if path.is_dir() else [path]
         if not inside:
             raise ConfigError(f"{path} has no file that ends with {' or '.join(SUFFIXES)}; name other files one by one")
-        for one in inside:
-            found.setdefault(one.resolve(), one)
+        for child in inside:
+            found.setdefault(child.resolve(), child)
     return list(found.values())
 
 

@@ -156,7 +156,7 @@ class Planner:
     def _with_all_locked(self, marked: set[Did]) -> set[Did]:
         """Leaves out each container that has a dataset which no rule keeps at the chosen RSEs."""
         for did in sorted(marked):
-            datasets = [one for one in self._below([did]) if self._type(one) == DATASET]
+            datasets = [child for child in self._below([did]) if self._type(child) == DATASET]
             if other := next((did for did in datasets if did not in marked), None):
                 self.skipped[did] = f"it holds {other}, which has no rule at the chosen RSEs"
         return marked - self.skipped.keys()
@@ -177,7 +177,7 @@ class Planner:
                 self.skipped[did] = "it is a draft at the source, or lies in one"
         hidden = drafts | {did for did in stated if self._states[did] == SUSPENDED and did not in self._known}
         for did in marked - decided:
-            if other := next((one for one in self._below([did]) if one in hidden), None):
+            if other := next((child for child in self._below([did]) if child in hidden), None):
                 self.skipped[did] = f"it holds {other}, which is {self._states[other]} at the source"
         return marked - decided - self.skipped.keys()
 
@@ -266,7 +266,7 @@ class Planner:
             sums, depth = [self._calls.count(did) for did in datasets], "FILE"
         else:
             sums, depth = [(row.length or 0, row.bytes or 0) for row in datasets.values()], "DATASET"
-        return self._calls.count(did, depth) == (sum(one[0] for one in sums), sum(one[1] for one in sums))
+        return self._calls.count(did, depth) == (sum(total[0] for total in sums), sum(total[1] for total in sums))
 
     def _below(self, start: Iterable[Did], without: Collection[Did] = ()) -> dict[Did, None]:
         """Returns these DIDs and all collections in them, each container after its content."""
@@ -284,7 +284,7 @@ class Planner:
         return found
 
     def _planned(self, did: Did, is_marked: bool, is_content: bool) -> PlannedDid:
-        rows = (self._rows.get(one) for one in self._below([did]))
+        rows = (self._rows.get(child) for child in self._below([did]))
         is_finished = all(row is not None and not (row.is_open and row.did_type == DATASET) for row in rows)
         read = (self._rows[did], self._states[did], self._stamp(did), self._children.get(did, ()))
         may_have_state = self._has_states and (did in self._listed or is_marked or self._states[did] is not None)

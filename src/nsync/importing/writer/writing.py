@@ -123,8 +123,8 @@ class ImportWriter:
             if not wanting:
                 continue
             owners = opendata.dids_with_any_case(self.tx.session, column, {values[key] for *_, values in wanting})
-            for case, its in zip(cases, wishes):  # what they give up is free
-                if key in case.values and key in merged(case.values, case.parts, its, self.source).changed:
+            for case, desired in zip(cases, wishes):  # what they give up is free
+                if key in case.values and key in merged(case.values, case.parts, desired, self.source).changed:
                     owners.pop(unique_name(key, case.values[key]), None)
             for item, did, values in sorted(wanting, key=itemgetter(0)):  # the oldest item wins
                 if (owner := owners.setdefault(unique_name(key, values[key]), did)) != did:

@@ -134,7 +134,7 @@ class FileDoor(NamedTuple):
 
 def why_unmounted(path: Path, fstab: Path) -> Optional[str]:
     """Returns why the file system of an absent path seems not to be mounted; None if it is."""
-    there = next(one for one in (path, *path.parents) if os.path.lexists(one))
+    there = next(candidate for candidate in (path, *path.parents) if os.path.lexists(candidate))
     if not there.exists():
         return f"the link {there} leads nowhere; is its file system mounted?"
     listed = _mount_points(fstab)

@@ -87,7 +87,7 @@ class _Sums:
         self.by_checksum |= check.by_checksum
         left_out = list(check.left_out)
         if halt is not None and not check.is_done:
-            rest = job.share.files - check.files - sum(one.files for one in left_out)
+            rest = job.share.files - check.files - sum(part.files for part in left_out)
             left_out.append(progress.LeftOut(halt.cause, max(1, rest), halt.text))
         for cause, files, text in left_out:
             before = self.unchecked.get((job.rse.name, cause), Unchecked(job.rse.name, cause, 0, text))

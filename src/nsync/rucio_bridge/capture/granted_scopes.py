@@ -38,7 +38,7 @@ def shared(tx: RucioTransaction) -> set[str]:
     granted = tx.catalogue.rulings.granted_scopes(tx.me)
     if not granted:
         return set()
-    wanted = SCOPES.c.scope.in_([InternalScope(one) for one in granted])
+    wanted = SCOPES.c.scope.in_([InternalScope(scope) for scope in granted])
     owners = tx.session.execute(select(SCOPES.c.scope, SCOPES.c.account).where(wanted))
     names = [(scope.external, account.external) for scope, account in owners]
     return {scope for scope, account in names if account == account_of(_home(tx.charter, scope))}

@@ -61,7 +61,7 @@ _NUMBERS = {
 _LENGTH = func.length(_KEPT.value)
 _GLANCE = union_all(
     select(_KEPT.name, _LENGTH, case((literal_column(str(VALUE_BYTES_MAX)) >= _LENGTH, _KEPT.value))),
-    *(select(literal_column(f"'{name}'"), one.scalar_subquery(), null()) for name, one in _NUMBERS.items()),
+    *(select(literal_column(f"'{name}'"), number.scalar_subquery(), null()) for name, number in _NUMBERS.items()),
 )
 
 

@@ -120,7 +120,7 @@ def _publish_changes(
     changed = [rse_id for rse_id in sorted(now) if now[rse_id] != before.get(rse_id, now[rse_id])]
     former = [FORMER + was.name for rse_id, was in before.items() if was.name != now.get(rse_id, Offer("")).name]
     if changed or former:
-        connection.execute(insert(schema.outbox), [{"kind": RSE, "a": one} for one in (*changed, *former)])
+        connection.execute(insert(schema.outbox), [{"kind": RSE, "a": rse_id} for rse_id in (*changed, *former)])
     moved = (before[id_].paths != now[id_].paths for id_ in kept if id_ in now and now[id_].is_shared)
     if former or not before.keys() >= set(kept) or any(moved):
         audit.request(connection, audit.MOVED)

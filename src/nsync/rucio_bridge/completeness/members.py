@@ -69,7 +69,7 @@ def files(tx: RucioTransaction, dids: Collection[Did], rse_ids: Collection[str])
 
 
 def _readable(rse_ids: Collection[str], for_others: bool = False) -> str:
-    rses = ", ".join(f"'{one}'" for one in sorted(rse_ids)) or "NULL"
+    rses = ", ".join(f"'{rse_id}'" for rse_id in sorted(rse_ids)) or "NULL"
     archive = _READABLE.format(file="z", rses=rses)
     if for_others:
         archive = f"{_IS_SHARED} = 1 AND {archive}"

@@ -89,7 +89,7 @@ def beyond_the_limit(was: Optional[DidEntry], changed: Mapping[str, Any]) -> set
 
     count, total, refused = len(sizes), sum(sizes.values()), set()
     for field in sorted(wanted, key=turn):
-        more, grows = bool(wanted[field]) - (field in sizes), wanted[field] - sizes.get(field, 0)
+        more, grows = (1 if wanted[field] else 0) - (1 if field in sizes else 0), wanted[field] - sizes.get(field, 0)
         if grows > 0 and (count + more > META_FIELDS_MAX or total + grows > META_BYTES_MAX):
             refused.add(field)
         else:
@@ -104,7 +104,7 @@ def changed_content(did: Did, row: DidEntry, was: DidEntry) -> Iterable[Withheld
     """Lists the parts of an identity that a row has changed, added or lost (R3.6)."""
     for field, now, first in zip(("type", *fields.FILE_IDENTITY), row.identity, was.identity):
         if now != first:
-            here, there = (shown(one) if one is not None else "none" for one in (now, first))
+            here, there = (shown(value) if value is not None else "none" for value in (now, first))
             reason = f"it is {here} here, and was {there} when it was first shared; a name keeps its content for ever"
             yield Withheld(did, field, withheld.CONTENT, reason)
 

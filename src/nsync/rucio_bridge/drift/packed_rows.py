@@ -66,10 +66,12 @@ def compare_packed(tx: RucioTransaction, scope: Optional[str]) -> Iterator[Compa
     """Compares all packed files, or those in one scope, in parts."""
     is_packed = _DID.branch.is_not(None)
     query = select(_DID.name, _DID.branch, _DID.seq).where(is_packed).order_by(_DID.branch, _DID.seq)
-    for one in tx.catalogue.names.scopes(is_packed) if scope is None else [scope]:
-        with tx.connection.execute(query.where(_DID.scope == one).execution_options(stream_results=True)) as found:
+    for packed_scope in tx.catalogue.names.scopes(is_packed) if scope is None else [scope]:
+        with tx.connection.execute(
+            query.where(_DID.scope == packed_scope).execution_options(stream_results=True)
+        ) as found:
             for files in found.partitions(PART_FILES):
-                yield _compare_part(tx, one, files)
+                yield _compare_part(tx, packed_scope, files)
 
 
 def sheets_of(tx: RucioTransaction, scope: str, files: Collection[Sequence[Any]]) -> list[Sheet]:

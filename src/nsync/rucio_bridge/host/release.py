@@ -116,7 +116,9 @@ def anybody_publishes() -> Optional[str]:
     gateway = Path(package.origin).parent / "gateway" / "opendata.py"
     if not gateway.exists() or "has_permission" in gateway.read_text(encoding="utf-8"):
         return None
-    fixed = next((one for one in _ASKS_PERMISSION_SINCE if _numbers(one) > _numbers(installed())), TESTED[-1])
+    fixed = next(
+        (release for release in _ASKS_PERMISSION_SINCE if _numbers(release) > _numbers(installed())), TESTED[-1]
+    )
     return (
         f"Rucio {installed()} lets any account make any closed dataset PUBLIC, also a private one of somebody else,"
         f" and nsync then shares it with all members for ever; Rucio {fixed} fixes this"
@@ -206,8 +208,8 @@ def for_client(settings: Mapping[str, Any], user_agent: str) -> dict[str, Any]:
     this Rucio means it. None is off. A client that names a release before 39 gets no 0."""
     named = re.match(r"rucio[\w-]*/(\d[\w.]*)", user_agent)
     protocols = [
-        {**one, "domains": {domain: dict(uses) for domain, uses in one["domains"].items()}}
-        for one in settings["protocols"]
+        {**protocol, "domains": {domain: dict(uses) for domain, uses in protocol["domains"].items()}}
+        for protocol in settings["protocols"]
     ]
     for domain, use in {
         (domain, use) for protocol in protocols for domain, uses in protocol["domains"].items() for use in uses

@@ -131,7 +131,7 @@ def end(session: Session, keeping: Keeping) -> None:
     """
     container, origin = (KEPT_SCOPE, keeping.container), (keeping.scope, keeping.name)
     rules, did_type = rules_of(session, *container), _children(session, keeping.container).get(origin)
-    is_like = {(one.account, one.rse_expression, one.copies) for one in rules_of(session, *origin)}
+    is_like = {(rule.account, rule.rse_expression, rule.copies) for rule in rules_of(session, *origin)}
     staying = [
         rule for rule in rules if did_type is None or (rule.account, rule.rse_expression, rule.copies) in is_like
     ]
@@ -220,7 +220,9 @@ def _delete_unused(session: Session, name: str) -> None:
     """Deletes a collection of KEPT_SCOPE with its attachments, unless users have a use for it."""
     is_child = (CONTENTS.c.child_scope == InternalScope(KEPT_SCOPE)) & (CONTENTS.c.child_name == name)
     uses = [select(CONTENTS.c.name).where(is_child)]
-    uses += [select(one.name).where(_at(one, KEPT_SCOPE, name)) for one in (_Rule, models.DidFollowed, models.DidMeta)]
+    uses += [
+        select(table.name).where(_at(table, KEPT_SCOPE, name)) for table in (_Rule, models.DidFollowed, models.DidMeta)
+    ]
     if not any(session.execute(use.limit(1)).first() for use in uses):
         for table in (*_OF_DATASETS, CONTENTS, DIDS):
             session.execute(delete(table).where(_at(table.c, KEPT_SCOPE, name)))

@@ -45,7 +45,7 @@ class Inserts:
     def __init__(self, session: Session, stage: Stage, is_new: bool, is_imported: bool = False) -> None:
         """`is_new`: foreign collections are new to Rucio's transmogrifier, so local subscriptions
         match them. `is_imported`: files are new too, as those of users are, and each new replica
-        counts one lock (`importing.rows.writing`)."""
+        counts one lock (`importing.writer.writing`)."""
         self.session = session
         self.stage = stage
         self.is_new = is_new
@@ -128,7 +128,7 @@ def sums_by_rse(replicas: Sequence[Any]) -> dict[str, tuple[int, int]]:
     sizes: dict[str, list[int]] = {}
     for row in replicas:
         sizes.setdefault(row[0], []).append(row[1] or 0)
-    return {rse_id: (len(its), sum(its)) for rse_id, its in sizes.items()}
+    return {rse_id: (len(at_rse), sum(at_rse)) for rse_id, at_rse in sizes.items()}
 
 
 def _did_row(did: Did, entry: DidEntry, account: str, used: Sequence[str]) -> tuple[Any, ...]:

@@ -212,11 +212,11 @@ class Parking:
             if isinstance(cause, Rse) and cause.instance != self._instance:
                 batch = parked.batch_of_rse(cause)
             batches.setdefault(batch, {})[fact] = reason
-        for batch, its in batches.items():
-            waiting = {fact for fact in its if fact in self._dependants or self._end_without_row(fact) is not None}
-            if parked.park_each(self.session, batch, its, self.now_ms, had_row, waiting):
-                self._new_count += len(its)
-                self._new_reasons.update(sorted({reason.text for reason in its.values()})[:3])
+        for batch, of_batch in batches.items():
+            waiting = {fact for fact in of_batch if fact in self._dependants or self._end_without_row(fact) is not None}
+            if parked.park_each(self.session, batch, of_batch, self.now_ms, had_row, waiting):
+                self._new_count += len(of_batch)
+                self._new_reasons.update(sorted({reason.text for reason in of_batch.values()})[:3])
 
     def release(self, facts: Collection[Fact]) -> None:
         """Removes `facts` from the parked ones."""

@@ -76,16 +76,16 @@ class Removal:
         if not named:
             return {}
         found = look_up(
-            self.session, f"c.scope, c.name, {RSE_ID}, c.lock_cnt", _IN_USE, _NAMED, {one[:2] for one in named}
+            self.session, f"c.scope, c.name, {RSE_ID}, c.lock_cnt", _IN_USE, _NAMED, {replica[:2] for replica in named}
         )
         with using_indexes(self.session.connection()):  # `found` is read only now
             held = {(scope, name, at): locks for scope, name, at, locks in found if (scope, name, at) in named}
-        _STOP_OFFERING.run(self.session.connection(), [one for one, locks in held.items() if not locks])
-        self.delete_replicas([one for one in named if one not in held])
+        _STOP_OFFERING.run(self.session.connection(), [replica for replica, locks in held.items() if not locks])
+        self.delete_replicas([replica for replica in named if replica not in held])
         stays = "left the shared namespace and stays here, unshared, since"
         return {
-            named[one]: f"{named[one]} {stays} {'local rules lock it' if locks else 'a transfer reads it'}"
-            for one, locks in held.items()
+            named[replica]: f"{named[replica]} {stays} {'local rules lock it' if locks else 'a transfer reads it'}"
+            for replica, locks in held.items()
         }
 
     def delete_replicas(self, rows: Sequence[tuple[str, str, str]]) -> None:
@@ -130,12 +130,12 @@ class Removal:
     def written_by_nsync(self, facts: Collection[Fact]) -> set[Fact]:
         """Returns those of `facts` that name only DIDs of other organisations, whose rows no local
         account has made."""
-        named = {fact: [one for one in (fact, *ends_of(fact)) if isinstance(one, Did)] for fact in facts}
-        dids = {did for its in named.values() for did in its if not is_home(self.charter, self.instance, did)}
+        named = {fact: [end for end in (fact, *ends_of(fact)) if isinstance(end, Did)] for fact in facts}
+        dids = {did for ends in named.values() for did in ends if not is_home(self.charter, self.instance, did)}
         wanted = list(map(names_of, dids))
         rows = look_up(self.session, "d.scope, d.name, d.account", f"{DIDS.name} d", ("d.scope", "d.name"), wanted)
         written = {Did(external(scope), name) for scope, name, account in rows if account in self._foreign}
-        return {fact for fact, its in named.items() if its and written.issuperset(its)}
+        return {fact for fact, ends in named.items() if ends and written.issuperset(ends)}
 
     def dids(self, dids: Collection[Did]) -> dict[Did, str]:
         """Deletes those of the `removable` DIDs on which nothing local depends. Suspends the

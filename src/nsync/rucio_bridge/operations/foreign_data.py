@@ -128,7 +128,7 @@ class BroughtData:
 
     def _delete(self, tx: RucioTransaction, removal: Removal, page: set[Did]) -> bool:
         """Deletes the DIDs that nothing holds, with their replicas at other instances."""
-        inside = [one for one in tx.rows.links_to(page) if isinstance(one, Constituent) and one.archive in page]
+        inside = [link for link in tx.rows.links_to(page) if isinstance(link, Constituent) and link.archive in page]
         archives.remove(tx.session, inside)
         free = set(page) - self._count(removal.holders(page), ("replicas", "metadata"))
         removal.replicas(removal.foreign_replicas(free))

@@ -66,7 +66,7 @@ def write(session: Session, fact: Rse, entry: RseEntry, local: Optional[LocalRse
 
 def _parameters(protocol: StorageProtocol, off: Optional[int]) -> dict[str, Any]:
     """Returns a protocol as Rucio takes it. `off` is the priority of what it does not offer."""
-    lan, wan, tpc = (off if one is None else one for one in (protocol.lan, protocol.wan, protocol.tpc))
+    lan, wan, tpc = (off if priority is None else priority for priority in (protocol.lan, protocol.wan, protocol.tpc))
     writing = {"write": off, "delete": off}
     extended = {"web_service_path": protocol.web_service_path, "user": protocol.user}
     return {

@@ -36,7 +36,7 @@ _KEY = re.compile("[!-~]{1,250}")
 
 _RSES = text(
     " UNION ALL ".join(
-        f"SELECT count(*), max(updated_at) FROM {one}" for one in ("rses", "rse_attr_map", "rse_protocols")
+        f"SELECT count(*), max(updated_at) FROM {table}" for table in ("rses", "rse_attr_map", "rse_protocols")
     )
 )
 _CHANGES = text(
@@ -74,7 +74,9 @@ def _unless_stamped(what: str, stamp: str, forget: Callable[[], None]) -> None:
 def _forget_rses(connection: Connection) -> None:
     if expression := config_get("opendata", "rse_expression", raise_exception=False, default=None):
         rse_expression_parser.REGION.delete(_sha256(expression))
-    rse.RSE_REGION.delete_multi([f"rse_info_{one}" for one in connection.execute(select(models.RSE.id)).scalars()])
+    rse.RSE_REGION.delete_multi(
+        [f"rse_info_{rse_id}" for rse_id in connection.execute(select(models.RSE.id)).scalars()]
+    )
 
 
 def _forget_listing(did: Did) -> None:

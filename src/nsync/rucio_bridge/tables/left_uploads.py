@@ -53,7 +53,7 @@ def hand_over(session: Session, rows: Iterable[Any]) -> None:
             {"path": translation.path(file.scope, file.name), "scope": InternalScope(file.scope), "name": file.name}
             for file in files
         ]
-        left = [one for one in left if not _is_known(session, rse_id, one)]
+        left = [upload for upload in left if not _is_known(session, rse_id, upload)]
         if left:  # Rucio fails with an empty list
             add_quarantined_replicas(rse_id, left, session=session)
 

@@ -57,7 +57,7 @@ class PathRule:
             found = {stored or ""}
         else:
             found = {_tried(maker, swapped(scope), name) for maker in self._makers}
-        paths = {one.lstrip("/") for one in found}
+        paths = {path.lstrip("/") for path in found}
         if len(paths) == 1 and not any(map(_URL.match, found)):
             return paths.pop()
         self.misfit = (scope, name)
@@ -108,7 +108,7 @@ class PathRule:
                 for use in ("read", "third_party_copy_read")
             )
         ]
-        return [self._maker(self._settings, one) for one in outside or protocols[:1] or [{}]]
+        return [self._maker(self._settings, protocol) for protocol in outside or protocols[:1] or [{}]]
 
     def _maker(self, settings: dict[str, Any], protocol: dict[str, Any]) -> _Path:
         if protocol.get("impl", "").startswith(_OWN_PATHS):

@@ -137,10 +137,12 @@ class Rows:
     def rses(self, ids: Collection[str]) -> dict[str, LocalRse]:
         """Returns those of `ids` that exist, and perhaps others, by id."""
         wanted = set(ids) - self._rses.keys()
-        former = {one: one.removeprefix(FORMER) for one in wanted if one.startswith(FORMER)}
+        former = {rse_id: rse_id.removeprefix(FORMER) for rse_id in wanted if rse_id.startswith(FORMER)}
         if wanted := wanted - former.keys():
             self._read_rses(_RSES_BY_ID, ids=sorted(wanted))
-        gone = {one: LocalRse(one, name, Rse(self.instance, name), False, True, {}) for one, name in former.items()}
+        gone = {
+            rse_id: LocalRse(rse_id, name, Rse(self.instance, name), False, True, {}) for rse_id, name in former.items()
+        }
         return self._rses | gone if gone else self._rses
 
     def _read_rses(self, query: Select[Any], **values: Any) -> None:

@@ -151,7 +151,7 @@ class Catalogue:
             facts = run.topic.facts(run.columns()[0])
             before = self.packed.entries_of(facts, without=positions) if run.topic.rse is None else {}
             was = [codec.pack(before[fact]) if before else None for fact in facts]
-            self.changes.put([(fact.tag, *long_keys.key_columns(fact), one) for fact, one in zip(facts, was)])
+            self.changes.put([(fact.tag, *long_keys.key_columns(fact), entry) for fact, entry in zip(facts, was)])
         return bool(runs)
 
     def pages(self, scope: Optional[str], most: int) -> Iterator[dict[Fact, Entry]]:

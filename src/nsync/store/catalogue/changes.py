@@ -151,7 +151,7 @@ class Changes:
             known = self._read(listed)
         else:
             known = self._known
-            known.update(self._read([one for last in self._last.values() for one in last if one[0] not in known]))
+            known.update(self._read([item for last in self._last.values() for item in last if item[0] not in known]))
         found = ChangedEntries()
         for key, _, was in listed:
             fact, entry = known[key]

@@ -139,7 +139,7 @@ class DidNames:
             return
         for type_ in set(types.values()):
             for condition in among_dids(
-                self.connection, schema.did, [did for did, its in types.items() if its == type_]
+                self.connection, schema.did, [did for did, did_type in types.items() if did_type == type_]
             ):
                 differs = _DID.type.is_distinct_from(type_)
                 self.connection.execute(update(schema.did).where(condition, differs).values(type=type_))

@@ -177,7 +177,7 @@ class CatalogueTables:
                 types[fact] = entry.identity.type if isinstance(entry, DidEntry) else None
             elif entry is None:  # the ends of a shown link are shown, and so have their rows
                 named.update((fact, *ends_of(fact)))
-        self.names.put(types, [one for one in named if isinstance(one, Did) and one not in before])
+        self.names.put(types, [fact for fact in named if isinstance(fact, Did) and fact not in before])
 
     def _write_conflicts(self, derived: Derived, held: Mapping[Fact, list[Conflict]]) -> None:
         """Replaces the conflicts of every derived fact, if they differ."""

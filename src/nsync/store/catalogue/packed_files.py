@@ -54,9 +54,9 @@ class PackedFiles:
     def pages(self, scope: Optional[str], most: int) -> Iterator[dict[Fact, Entry]]:
         """Yields all entries of packed files, or those in one scope, of at most `most` files at
         once."""
-        for one in self._names.scopes(schema.did.c.branch.is_not(None)) if scope is None else [scope]:
+        for packed_scope in self._names.scopes(schema.did.c.branch.is_not(None)) if scope is None else [scope]:
             after = ""
-            while dids := self._names.next_packed(one, after, most):
+            while dids := self._names.next_packed(packed_scope, after, most):
                 after = dids[-1].name
                 yield self.entries_of(dids)
 
@@ -81,8 +81,8 @@ class PackedFiles:
         by_scope: dict[str, dict[str, LogPosition]] = defaultdict(dict)
         for did, position in files.items():
             by_scope[did.scope][did.name] = position
-        for scope, its in by_scope.items():
-            for op in self._statements.runs.ops(its, scope):
+        for scope, in_scope in by_scope.items():
+            for op in self._statements.runs.ops(in_scope, scope):
                 if waiting_too or not op.waits:
                     yield from zip(repeat(op.position), op.topic.keys(list(op.values)), op.values.values())
 

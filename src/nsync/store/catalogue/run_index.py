@@ -93,7 +93,7 @@ class RunIndex:
             if topic.scope == scope:
                 values = {name: value for name, value in topic.by_name(op.values).items() if name in files}
                 found += [(op.stamp, RunOp(position, topic, values, waits[position]))] if values else []
-        return [op for _, op in sorted(found, key=lambda one: (one[0], one[1].position))]
+        return [op for _, op in sorted(found, key=lambda pair: (pair[0], pair[1].position))]
 
     def add(self, ops: Sequence[tuple[RunOp, Collection[Block]]]) -> None:
         """Lists new ops under their blocks, and under their RSEs."""

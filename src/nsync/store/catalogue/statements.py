@@ -96,7 +96,7 @@ class Statements:
         branch. If that is the only valid one, it is the claim."""
         if len(slots) == 1 and oldest == {slots[0].dot.branch: slots[0].dot.seq}:
             return () if slots[0].retract else slots
-        first = [self._first(did, LogPosition(*one), newest=False) for one in sorted(oldest.items())]
+        first = [self._first(did, LogPosition(*position), newest=False) for position in sorted(oldest.items())]
         claims = [slot for slot in first if slot is not None]
         return earliest_per_instance(claims, self._branches, self._same) if len(claims) > 1 else claims
 
@@ -187,7 +187,7 @@ class Statements:
             between = range(end, last) if newest else range(last + 1, end + 1)
             positions = [
                 LogPosition(position.branch, seq)
-                for seq in sorted({*seqs, *(one for one in packed if one in between)}, reverse=newest)
+                for seq in sorted({*seqs, *(number for number in packed if number in between)}, reverse=newest)
             ]
             self.reader.load(positions)
             yield from (slot for position in positions if (slot := self._counts(key, position, newest)) is not None)
@@ -213,7 +213,9 @@ class Statements:
         """Returns the newest valid Assert about `key`, also if it was retracted since."""
         ends = (LogPosition(slot.dot.branch, slot.dot.seq) for slot in self.slots([key]).get(key, ()))
         found = (next((slot for slot in self._others(key, end, newest=True) if not slot.retract), None) for end in ends)
-        return max((one for one in found if one is not None), key=lambda slot: slot.order, default=None)
+        return max(
+            (found_slot for found_slot in found if found_slot is not None), key=lambda slot: slot.order, default=None
+        )
 
     def slot_of(self, key: Any, position: LogPosition, op: DecodedOp) -> Slot:
         """Returns the statement about `key` in `op`, which is at `position`."""

@@ -36,7 +36,7 @@ _DAMAGED = select(func.min(schema.damaged.c.first)).where(schema.damaged.c.branc
 _BETWEEN = (_STEP.branch == bindparam("branch"), _STEP.other == bindparam("other"))
 _FIRST = select(_STEP.seq).where(*_BETWEEN, _STEP.seq >= bindparam("seq")).order_by(_STEP.seq).limit(1)
 _BEFORE = select(_STEP.seq).where(*_BETWEEN, _STEP.seq < bindparam("seq")).order_by(_STEP.seq.desc()).limit(1)
-_STEP_OF = select(*(one.scalar_subquery() for one in (_FIRST, _BEFORE, _FIRST.with_only_columns(_STEP.position))))
+_STEP_OF = select(*(query.scalar_subquery() for query in (_FIRST, _BEFORE, _FIRST.with_only_columns(_STEP.position))))
 _LAST_SEEN = (
     select(_STEP.seq)
     .where(_STEP.branch == bindparam("branch"), _STEP.other == _BRANCH.id, _STEP.position <= bindparam("seq"))

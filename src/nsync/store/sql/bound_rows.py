@@ -307,5 +307,5 @@ def _array(values: Sequence[Any], sql_type: str) -> str:
     inner = json.dumps(values, ensure_ascii=False)[1:-1]
     if "\\" in inner:
         escaped = (None if value is None else str(value).replace("\\", "\\\\").replace('"', '\\"') for value in values)
-        inner = ",".join("NULL" if one is None else f'"{one}"' for one in escaped)
+        inner = ",".join("NULL" if item is None else f'"{item}"' for item in escaped)
     return f"{{{inner}}}"

@@ -95,7 +95,7 @@ def _compile(statement: SqlStatement, dialect: Dialect, names: tuple[str, ...], 
     compiled = clause.compile(dialect=dialect, column_keys=list(names), **options)
     for column in getattr(clause, "selected_columns", ()):
         assert column.type.dialect_impl(dialect).result_processor(dialect, None) is None, f"{column} is converted"
-    constants = {name: one.value for one, name in compiled.bind_names.items() if not one.required}
+    constants = {name: parameter.value for parameter, name in compiled.bind_names.items() if not parameter.required}
     return _Compiled(compiled.string, constants)
 
 

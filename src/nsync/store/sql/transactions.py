@@ -49,7 +49,7 @@ IDLE_TRANSACTION_S_MAX = 20
 was stopped or lost its network. Its transaction is rolled back.
 
 This is shorter than the others wait for the lock. A node that computes for longer is not idle
-(`writers.keep_alive`).
+(`watch`).
 """
 
 

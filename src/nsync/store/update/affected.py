@@ -69,7 +69,7 @@ class AffectedKeys:
         keys of those that need the rules."""
         check, seen, self._seen_runs = run_check.RunCheck(self._deriver.catalogue), self._seen_runs, []
         for some in chunks(seen, run_check.PART_OPS):
-            self._add_keys(check.show_seen([run for one in self._statements.ops(some) if (run := run_in(*one))]))
+            self._add_keys(check.show_seen([run for op in self._statements.ops(some) if (run := run_in(*op))]))
 
     def add_revoked(self, revocation: LogPosition) -> None:
         """Adds the keys of the statements that become void by a revocation: those of the grantee

@@ -106,7 +106,7 @@ class Deriver:
                 check.note(derived)
             yield self._write(derived)
             keys.difference_update(batch)
-            links = (one for one in self.links_to(derived.ends) if one not in derived.entries and one not in keys)
+            links = (link for link in self.links_to(derived.ends) if link not in derived.entries and link not in keys)
             while part := set(islice(links, PART_LINKS)):
                 yield self._write(derive(self, SlotReader(self.catalogue.rulings), part))
 

@@ -43,9 +43,9 @@ def encode_word(word: PeerWord) -> str:
     said = word._replace(examples=(), parked=(), parked_codes=())
     for batch, _ in word.parked:  # first all names, then the reasons that there is room for
         said = _if_it_fits(said._replace(parked=(*said.parked, (batch, ""))), said)
-    for place, one in enumerate(word.parked[: len(said.parked)]):
-        said = _if_it_fits(said._replace(parked=(*said.parked[:place], one, *said.parked[place + 1 :])), said)
-    for example in (one for one in word.examples[:EXAMPLES_MAX] if _is_example(list(one))):
+    for place, parked_batch in enumerate(word.parked[: len(said.parked)]):
+        said = _if_it_fits(said._replace(parked=(*said.parked[:place], parked_batch, *said.parked[place + 1 :])), said)
+    for example in (given for given in word.examples[:EXAMPLES_MAX] if _is_example(list(given))):
         said = _if_it_fits(said._replace(examples=(*said.examples, example)), said)
     for code in word.parked_codes:  # last, so that they take no room from what older nodes read
         said = _if_it_fits(said._replace(parked_codes=(*said.parked_codes, code)), said)
@@ -95,7 +95,7 @@ def _is_word(found: Any) -> bool:
 
 
 def _is_pair(found: Any) -> bool:
-    return isinstance(found, list) and len(found) == 2 and all(isinstance(one, str) for one in found)
+    return isinstance(found, list) and len(found) == 2 and all(isinstance(part, str) for part in found)
 
 
 def _is_example(found: Any) -> bool:

@@ -81,7 +81,7 @@ def documents_to_send(mine: Mapping[bytes, str], theirs: Collection[bytes]) -> l
     message. `mine` are the documents here, by digest; those without a text are not sent."""
     found: list[str] = []
     size = 0
-    for text in (mine[one] for one in sorted(mine.keys() - set(theirs)) if mine[one]):
+    for text in (mine[digest] for digest in sorted(mine.keys() - set(theirs)) if mine[digest]):
         size += len(text) + 5
         if size > messages.DOCUMENTS_TEXTS_BYTES_MAX:
             break

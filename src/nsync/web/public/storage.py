@@ -62,8 +62,8 @@ def describe(view: PublicView, files: Sequence[Did]) -> list[dict[str, Any]]:
     rses = open_rses(view)
     asked = [{"scope": InternalScope(swapped(did.scope)), "name": did.name} for did in files]
     listed = list_replicas(asked, all_states=True, domain="wan", resolve_archives=False, session=view.session)
-    found = {Did(swapped(one["scope"].external), one["name"]): _file(view, one, rses) for one in listed}
-    lost = [names_of(did) for did, one in found.items() if one["problem"] == NO_REPLICA]
+    found = {Did(swapped(file["scope"].external), file["name"]): _file(view, file, rses) for file in listed}
+    lost = [names_of(did) for did, file in found.items() if file["problem"] == NO_REPLICA]
     source, on = "archive_contents c", ("c.child_scope", "c.child_name")
     for scope, name, is_shown in look_up(
         view.session, f"{', '.join(on)}, {view.visibility.shows_sql('c.scope', 'c.name')}", source, on, lost
@@ -85,6 +85,6 @@ def _file(view: PublicView, listed: Mapping[str, Any], rses: Mapping[str, OpenRs
         else:
             pfns = (pfn for pfn in listed["rses"].get(rse_id, ()) if not pfn.startswith("file:"))
             replicas += [{"rse": rse.rse, "instance": rse.instance, "pfn": pfn} for pfn in pfns]
-    replicas.sort(key=lambda one: (one["instance"] != view.me, listed["pfns"][one["pfn"]]["priority"]))
+    replicas.sort(key=lambda replica: (replica["instance"] != view.me, listed["pfns"][replica["pfn"]]["priority"]))
     problem = None if replicas else min(problems, key=PROBLEMS.index)
     return {**{key: listed[key] for key in ("bytes", "adler32", "md5")}, "replicas": replicas, "problem": problem}

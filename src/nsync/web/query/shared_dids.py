@@ -88,7 +88,7 @@ def _scopes(session: Session, wanted: Wanted, grants: Sequence[Grant]) -> list[s
 @lru_cache(maxsize=100)
 def _shared(is_postgresql: bool, type_: str, filters: Groups) -> Select[Any]:
     """Returns the query for the shared DIDs of a scope. To make it takes longer than to run it."""
-    types = [one.value for one in TYPES[type_]]
+    types = [kind.value for kind in TYPES[type_]]
     # With another collation, PostgreSQL does not use Rucio's index.
     name = _DID.name.collate("default") if is_postgresql else _DID.name
     is_parked = exists().where(_PARKED.scope == _DID.scope, _PARKED.name == _DID.name)

@@ -102,7 +102,7 @@ def _files(guest: Guest, did: DidName, expression: Optional[str]) -> Iterator[di
     with reading() as session:
         rights, listed = Rights(session, guest), list_files(InternalScope(did.scope), did.name, session=session)
         while part := list(islice(listed, LINES)):
-            files = {DidName(one["scope"].external, one["name"]): one for one in part}
+            files = {DidName(file["scope"].external, file["name"]): file for file in part}
             seen = sorted(rights.seen(files))
             uris = _addresses(seen, expression) if seen and expression else {}
             for file in seen:
@@ -113,8 +113,8 @@ def _files(guest: Guest, did: DidName, expression: Optional[str]) -> Iterator[di
 def _addresses(files: list[DidName], expression: str) -> dict[DidName, list[str]]:
     dids = [file._asdict() for file in files]
     return {
-        DidName(one["scope"], one["name"]): [uri for uri, at in one["pfns"].items() if at["type"] == "DISK"]
-        for one in list_replicas(dids, rse_expression=expression, domain="wan", resolve_archives=False)
+        DidName(file["scope"], file["name"]): [uri for uri, at in file["pfns"].items() if at["type"] == "DISK"]
+        for file in list_replicas(dids, rse_expression=expression, domain="wan", resolve_archives=False)
     }
 
 

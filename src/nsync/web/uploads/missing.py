@@ -35,7 +35,7 @@ class Missing(NamedTuple):
     @property
     def bytes(self) -> int:
         """Returns how much the RSE gets."""
-        return sum(one["bytes"] for one in self.stored)
+        return sum(file["bytes"] for file in self.stored)
 
 
 def find(session: Session, upload: Upload) -> Missing:

@@ -58,7 +58,7 @@ class UploadRegistration:
         if kind not in (None, DIDType.DATASET):
             raise UnsupportedOperation(f"{upload.scope}:{upload.dataset} is a {kind.name.lower()}; name a dataset")
         if visit is None:
-            new = [DidName(one["scope"], one["name"]) for one in found.new]
+            new = [DidName(file["scope"], file["name"]) for file in found.new]
             check_grants(session, DidName(upload.scope, upload.dataset), new, upload.create and kind is None)
         if kind is None:
             self._add_dataset()
@@ -75,7 +75,7 @@ class UploadRegistration:
         if found.stored:
             places.refuse_foreign(self._session, upload.rse)
             self._need("add_replicas", rse)
-            if new := list({one["scope"]: one for one in found.new}.values()) if is_large else found.new:
+            if new := list({file["scope"]: file for file in found.new}.values()) if is_large else found.new:
                 self._need("add_dids", {**rse, "dids": list(map(did_of, new))})
             self._rows.store(found, is_trial)
             rule = {**RULE, "account": upload.issuer, "rse_expression": upload.rse}

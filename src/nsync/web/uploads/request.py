@@ -74,7 +74,7 @@ def files(fields: Mapping[str, type]) -> UploadedFiles:
         if not is_whole or not 0 <= file["bytes"] <= BYTES_MAX or not _has_fit_checksums(file):
             raise InvalidObject(f"each file should have {', '.join(fields)}")
     check_names(given, "FILE")
-    if len({(one["scope"], one["name"]) for one in given}) < len(given):
+    if len({(file["scope"], file["name"]) for file in given}) < len(given):
         raise InvalidObject("two files have the same name")
     return given
 
@@ -83,7 +83,7 @@ def parts() -> Sequence[str]:
     """Returns the ids of the parts that the request names. Raises InvalidObject."""
     given = body()["parts"]
     is_list = isinstance(given, list) and 0 < len(given) <= PARTS_MAX and "files" not in body()
-    if not is_list or not all(isinstance(one, str) and _PART.fullmatch(one) for one in given):
+    if not is_list or not all(isinstance(part, str) and _PART.fullmatch(part) for part in given):
         raise InvalidObject(f"one upload has either files, or the ids of 1 to {PARTS_MAX} parts")
     return sorted(set(given))  # two requests lock them in the same order
 
@@ -104,7 +104,7 @@ def check_names(dids: UploadedFiles, kind: str) -> None:
             " digits and . _ - /, with a letter or digit first"
         )
     for part in chunks(dids):
-        validate_schema("dids", [did_of(one, kind) for one in part], vo=DEFAULT_VO)
+        validate_schema("dids", [did_of(did, kind) for did in part], vo=DEFAULT_VO)
 
 
 def did_of(file: Mapping[str, Any], kind: str = "FILE") -> dict[str, Any]:

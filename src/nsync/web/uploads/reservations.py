@@ -35,7 +35,7 @@ def refuse_taken(session: Session, upload: Upload, missing: Missing) -> None:
     for row in _reserved(session, upload.files):
         if row.owner != upload.owner and row.until_ms > time.time() * 1000:
             raise DataIdentifierAlreadyExists(f"another user is uploading {row.scope}:{row.name}")
-    stored = {(one["scope"], one["name"]) for one in missing.stored}
+    stored = {(file["scope"], file["name"]) for file in missing.stored}
     for names in chunks([name for _, name in stored]):
         dark = select(_DARK.scope, _DARK.name).where(_DARK.rse_id == missing.rse_id, _DARK.name.in_(names))
         for scope, name in session.execute(dark).all():

@@ -50,7 +50,7 @@ class UploadRows:
     def store(self, missing: Missing, is_trial: bool) -> None:
         """Adds the files, and their replicas with a rule for each. A trial leaves out the rules
         that cannot be copied, which take longer than all else."""
-        new = {(one["scope"], one["name"]) for one in missing.new}
+        new = {(file["scope"], file["name"]) for file in missing.new}
         for files in _by_scope(missing.stored):
             for are_new in (True, False):
                 if alike := [file for file in files if ((file["scope"], file["name"]) in new) == are_new]:
@@ -60,9 +60,9 @@ class UploadRows:
         """Adds files to the dataset. Rucio's function also gets the archives, for which it marks
         the dataset."""
         scope, name, first = InternalScope(self._upload.scope), self._upload.dataset, _internal(files[0])
-        by_rucio = [files[0], *(one for one in files[1:] if one.get("is_archive"))]
+        by_rucio = [files[0], *(file for file in files[1:] if file.get("is_archive"))]
         attach_dids(scope, name, list(map(_internal, by_rucio)), self._account, session=self._session)
-        if others := [one for one in files[1:] if not one.get("is_archive")]:
+        if others := [file for file in files[1:] if not file.get("is_archive")]:
             self._put(others)
             values = {key: _DIDS.c[key] for key in ("bytes", "adler32", "md5", "guid", "events")}
             values.update(child_scope=_STAGED.c.scope, child_name=_STAGED.c.name)
@@ -85,10 +85,10 @@ class UploadRows:
         # Tape may need a request for each file, and ATLAS ends a rule by the metadata of its file.
         is_ok = session.scalar(select(_RULES[0].state).where(_RULES[0].id == rule_id)) == RuleState.OK
         are_alike = is_ok and (are_new or get_policy() != "atlas")
-        size = sum(one["bytes"] for one in others)
+        size = sum(file["bytes"] for file in others)
         if not are_alike:
             if not is_trial:
-                replicas = [{**_internal(one), **{key: one.get(key) for key in content}} for one in others]
+                replicas = [{**_internal(file), **{key: file.get(key) for key in content}} for file in others]
                 add_replicas(rse_id, replicas, self._account, False, session=session)
                 self._add_rules(others)
             return
@@ -118,8 +118,11 @@ class UploadRows:
         self._session.flush()
         table = model.__table__
         first = select(table).where(*(table.c[key] == value for key, value in like.items())).limit(1).subquery()
-        columns = [values.get(one.key, first.c[one.key]) for one in table.c]
-        columns = [as_column_value(to, one) if one is _STAGED.c.rule_id else one for to, one in zip(table.c, columns)]
+        columns = [values.get(column.key, first.c[column.key]) for column in table.c]
+        columns = [
+            as_column_value(to, column) if column is _STAGED.c.rule_id else column
+            for to, column in zip(table.c, columns)
+        ]
         rows = select(*columns).select_from(source.join(first, true()))
         statement = insert(table).from_select(list(table.c), rows).execution_options(preserve_rowcount=True)
         if self._session.connection().execute(statement).rowcount != self._staged:

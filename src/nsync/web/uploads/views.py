@@ -109,7 +109,7 @@ def _register() -> Any:
     if "parts" not in request.body():
         list(_write(request.upload(request.files(request.DESCRIBED)), ()))
         return _DONE
-    lines = (f"{json.dumps(one)}\n" for one in _progress(request.upload([]), request.parts()))
+    lines = (f"{json.dumps(line)}\n" for line in _progress(request.upload([]), request.parts()))
     headers = {"X-Accel-Buffering": "no"}
     return flask.Response(flask.stream_with_context(lines), content_type="application/x-json-stream", headers=headers)
 
