@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import dataclasses
+import importlib.util
 import inspect
 import pkgutil
 import re
@@ -17,7 +18,7 @@ import click
 
 import nsync
 
-MODULES = ("nsync", "nsync.client", "nsync.daemon")
+MODULES = ("nsync", "nsync.client", "nsync.crdt", "nsync.daemon")
 NAMED = ("nsync.rucio_bridge.plugin.NsyncDidMeta", "nsync.cli.main.main", "nsync.cli.main.daemon")
 """Names what is public beside the `__all__` of MODULES, the errors, and the documents' imports."""
 
@@ -31,7 +32,7 @@ def python_lines(root: Path) -> Iterator[str]:
     """Yields the public names with their signatures, and the types that they hand out. `root` has
     the documents and examples."""
     errors = [f"nsync.errors.{name}" for name, module in _types().items() if module == "nsync.errors"]
-    exported = [f"{module}.{name}" for module in MODULES for name in pkgutil.resolve_name(module).__all__]
+    exported = [f"{module}.{name}" for module in MODULES for name in _exported(module)]
     due = [*exported, *NAMED, *errors, *_imported(root)]
     first: dict[Any, str] = {}
     for path in due:  # it grows
@@ -42,6 +43,13 @@ def python_lines(root: Path) -> Iterator[str]:
             due += _handed_out(value)
         elif first[value] != path:
             yield f"python {path}"  # another name of the same
+
+
+def _exported(module: str) -> list[str]:
+    """Returns `__all__`, or nothing in a release in which the module was not public yet."""
+    if importlib.util.find_spec(module) is None:
+        return []
+    return getattr(pkgutil.resolve_name(module), "__all__", [])
 
 
 def _imported(root: Path) -> Iterator[str]:

@@ -1,9 +1,10 @@
 """Computes what a set of segments means, in the obvious way. Tests compare the SQL store with it.
 
 Every question is answered from the segments, by the text of the rules. Pasts are sets of segments,
-and branches are chains of them. There are no slots, only all statements. Nothing is kept between
-two questions, except results. The cost is quadratic and more, so this is for examples and tests,
-with histories of some dozens of segments.
+and branches are chains of them. All statements are judged anew, and the effective ones are merged
+into a `SlotTable`: the state of the public set and map, which the SQL store does not use. Nothing
+is kept between two questions, except results. The cost is quadratic and more, so this is for
+examples and tests, with histories of some dozens of segments.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from nsync.core.charter.verbs import REMOVE, closes, name_for_prefix, needs_ackn
 from nsync.core.log.segment import NO_HASH, Header, Segment
 from nsync.core.namespace.keys import Did, Key, Replica, Rse, fact_of, scope_of
 from nsync.core.namespace.ops import Grant, OpContent, Retract, Revoke, decode_ops
-from nsync.crdt import Dot, Slot
+from nsync.crdt import Dot, Slot, SlotTable
 from nsync.crdt.clock import Stamp
 
 Hash = bytes
@@ -185,22 +186,17 @@ class History:
         found = self._unreplaced(lambda earlier, later: self.saw(later.dot, earlier.dot), asserts_only=True)
         return {key: claims for key, claims in found.items() if isinstance(key, Did)}
 
-    def _unreplaced(self, replaced_by: Callable[[Slot, Slot], bool], asserts_only: bool) -> dict[Key, list[Slot]]:
+    def _unreplaced(self, replaces: Callable[[Slot, Slot], bool], asserts_only: bool) -> dict[Key, list[Slot]]:
         """Returns the effective statements about each key that no other one of the same instance
         replaces."""
-        by_key: dict[Key, list[Slot]] = {}
+        name = self.charter.name_of
+        table: SlotTable[Key] = SlotTable(
+            lambda slot, other: replaces(slot, other) and name(slot.dot.author) == name(other.dot.author)
+        )
         for statement, ruling in self.rulings:
             if ruling.effective and not (asserts_only and statement.slot.retract):
-                by_key.setdefault(statement.key, []).append(statement.slot)
-        name = self.charter.name_of
-        return {
-            key: [
-                s
-                for s in slots
-                if not any(name(o.dot.author) == name(s.dot.author) and replaced_by(o, s) for o in slots)
-            ]
-            for key, slots in by_key.items()
-        }
+                table.add(statement.key, statement.slot)
+        return table.slots_by_key
 
     def node_at(self, dot: Dot) -> SegmentNode:
         """Returns the segment that holds `dot`."""

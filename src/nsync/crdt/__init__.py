@@ -1,126 +1,25 @@
-"""Defines the replicated sets and maps that the shared namespace is made of. Read it from top to
-bottom.
+"""Offers a set and a map whose copies change independently and merge (docs/reference/crdt.md).
 
-Each author makes statements about keys: `Assert(key, value)` or `Retract(key)`. Only the author's
-own last statement about a key matters. So two copies are merged by keeping the greater number of
-each author: in any order, any number of times, with the same result. What a key shows is then a
-*reading* of these statements:
+    readings     statements, the state that holds them, and what a key shows; begin here
+    clock        the stamps that order concurrent values
+    delta        what one copy sends to another, and its bytes
+    containers   `ORSet` and `LWWMap`
 
-    standing    a set: what one author adds while another one removes it stays
-    maximal     a register: a value stays until a later statement has seen it
-    newest      a map: the causally last value shows, and of two concurrent values the one with
-                the greater stamp
-
-A reading asks only one question: had this statement seen that one? `Past` answers it. This module
-knows nothing of Rucio, signatures or networks.
+The names in `__all__` are public. The others are what the rest of nsync builds the namespace from.
 """
 
-from __future__ import annotations
+from nsync.crdt.containers import LWWMap, MissingChanges, ORSet
+from nsync.crdt.delta import Delta
+from nsync.crdt.readings import Dot as Dot
+from nsync.crdt.readings import Past as Past
+from nsync.crdt.readings import Silences as Silences
+from nsync.crdt.readings import Slot as Slot
+from nsync.crdt.readings import SlotTable as SlotTable
+from nsync.crdt.readings import earliest_per_instance as earliest_per_instance
+from nsync.crdt.readings import latest_per_instance as latest_per_instance
+from nsync.crdt.readings import maximal as maximal
+from nsync.crdt.readings import newest as newest
+from nsync.crdt.readings import silence_all as silence_all
+from nsync.crdt.readings import standing as standing
 
-from collections.abc import Sequence
-from typing import Any, Callable, NamedTuple, Optional, Protocol
-
-from nsync.crdt.clock import Stamp
-
-
-class Dot(NamedTuple):
-    """Names a statement by its position: number `seq`, from 1, in the log of `author`, on one of
-    its branches (R4.5)."""
-
-    author: bytes
-    seq: int
-    branch: int = 0
-    """Tells branches of one log apart. The number has a meaning only in the store that the dot was
-    read from."""
-
-
-class Past(Protocol):
-    """Tells which statements a statement had seen: its own log before it, and all that this log
-    names as seen (R3.2).
-
-    Along a branch, pasts only grow. So a store keeps the steps by which they grow, and no slot
-    needs a version vector of its own.
-    """
-
-    def saw(self, later: Dot, earlier: Dot) -> bool:
-        """Tells whether `earlier` is in the past of `later`."""
-        ...
-
-
-class Slot(NamedTuple):
-    """Holds the statement of one author about one key: it asserts `value`, or withdraws the
-    author's earlier value if `retract` is set (R3.3)."""
-
-    dot: Dot
-    stamp: Stamp
-    retract: bool
-    value: Any
-    segment: bytes = b""
-    """The hash of the segment, where the log has another branch at this position. Two clones
-    can sign at the same time."""
-
-    @property
-    def order(self) -> tuple[Stamp, bytes, int, bytes]:
-        """Returns the sort key of any two statements: stamp, author, number, segment (R3.5)."""
-        return (self.stamp, self.dot.author, self.dot.seq, self.segment)
-
-
-# ---- readings
-
-Silences = Callable[[Slot, Slot], bool]
-"""Tells for (retract, assert) whether the author of the retract may silence the assert."""
-
-
-def silence_all(retract: Slot, asserted: Slot) -> bool:
-    """Lets every retract silence every assert that it had seen, as in a plain observed-remove
-    set."""
-    return True
-
-
-def standing(slots: Sequence[Slot], past: Past, silences: Silences = silence_all) -> list[Slot]:
-    """Returns the asserts that no retract silences. A key is in the set if one of them is left
-    (R3.4)."""
-    retracts = [slot for slot in slots if slot.retract]
-    return [
-        slot
-        for slot in slots
-        if not slot.retract
-        and not any(past.saw(retract.dot, slot.dot) and silences(retract, slot) for retract in retracts)
-    ]
-
-
-def maximal(slots: Sequence[Slot], past: Past) -> list[Slot]:
-    """Returns the statements that no other one of `slots` had seen (R3.3).
-
-    Every reading uses only these. So slots give the same answer as the whole log, even where stamps
-    are wrong.
-    """
-    return [slot for slot in slots if not any(past.saw(other.dot, slot.dot) for other in slots)]
-
-
-def newest(standing: Sequence[Slot], past: Past) -> Optional[Slot]:
-    """Returns the statement whose value a map shows: the maximal one that is greatest in
-    `Slot.order` (R3.5)."""
-    return max(maximal(standing, past), key=lambda slot: slot.order, default=None)
-
-
-# ---- one instance with several branches
-
-SameInstance = Callable[[Slot, Slot], bool]
-"""Tells for two statements whether the same instance made them."""
-
-
-def latest_per_instance(slots: Sequence[Slot], past: Past, same: SameInstance) -> list[Slot]:
-    """Returns the last statement of each instance. There are several if the log of the instance has
-    branches.
-
-    After a fork, the order of arrival decides which branch continues the old log, and so which
-    slots there are. The result of this function does not depend on it.
-    """
-    return [slot for slot in slots if not any(same(other, slot) and past.saw(other.dot, slot.dot) for other in slots)]
-
-
-def earliest_per_instance(slots: Sequence[Slot], past: Past, same: SameInstance) -> list[Slot]:
-    """Returns the first statement of each instance. There are several if the log of the instance
-    has branches."""
-    return [slot for slot in slots if not any(same(other, slot) and past.saw(slot.dot, other.dot) for other in slots)]
+__all__ = ["Delta", "LWWMap", "MissingChanges", "ORSet"]

@@ -1,0 +1,157 @@
+"""Defines the replicated sets and maps that the shared namespace is made of. Read it from top to
+bottom.
+
+Each author makes statements about keys: `Assert(key, value)` or `Retract(key)`. Only the author's
+own last statement about a key matters. So two copies are merged by keeping the greater number of
+each author: in any order, any number of times, with the same result. What a key shows is then a
+*reading* of these statements:
+
+    standing    a set: what one author adds while another one removes it stays
+    maximal     a register: a value stays until a later statement has seen it
+    newest      a map: the causally last value shows, and of two concurrent values the one with
+                the greater stamp
+
+A reading asks only one question: had this statement seen that one? `Past` answers it. This module
+knows nothing of Rucio, signatures or networks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Callable, Generic, NamedTuple, Optional, Protocol, TypeVar
+
+from nsync.crdt.clock import Stamp
+
+
+class Dot(NamedTuple):
+    """Names a statement by its position: number `seq`, from 1, in the log of `author`, on one of
+    its branches (R4.5)."""
+
+    author: bytes
+    seq: int
+    branch: int = 0
+    """Tells branches of one log apart. The number has a meaning only in the store that the dot was
+    read from."""
+
+
+class Past(Protocol):
+    """Tells which statements a statement had seen: its own log before it, and all that this log
+    names as seen (R3.2).
+
+    Along a branch, pasts only grow. So a store keeps the steps by which they grow, and no slot
+    needs a version vector of its own.
+    """
+
+    def saw(self, later: Dot, earlier: Dot) -> bool:
+        """Tells whether `earlier` is in the past of `later`."""
+        ...
+
+
+class Slot(NamedTuple):
+    """Holds the statement of one author about one key: it asserts `value`, or withdraws the
+    author's earlier value if `retract` is set (R3.3)."""
+
+    dot: Dot
+    stamp: Stamp
+    retract: bool
+    value: Any
+    segment: bytes = b""
+    """The hash of the segment, where the log has another branch at this position. Two clones
+    can sign at the same time."""
+
+    @property
+    def order(self) -> tuple[Stamp, bytes, int, bytes]:
+        """Returns the sort key of any two statements: stamp, author, number, segment (R3.5)."""
+        return (self.stamp, self.dot.author, self.dot.seq, self.segment)
+
+
+# ---- the state
+
+K = TypeVar("K")
+
+
+class SlotTable(Generic[K]):
+    """Holds in memory the statements about each key that no other statement replaces.
+
+    `replaces(slot, other)` must be a strict partial order. Then the table holds the same slots in
+    whatever order, and however often, they are added.
+    """
+
+    def __init__(self, replaces: Callable[[Slot, Slot], bool]) -> None:
+        self._replaces = replaces
+        self.slots_by_key: dict[K, list[Slot]] = {}
+
+    def add(self, key: K, slot: Slot) -> list[Slot]:
+        """Merges a statement into the table. Returns the slots that are dropped: those that it
+        replaces, or itself if it is replaced already."""
+        kept, replaced = [], []
+        for other in self.slots_by_key.get(key, ()):
+            if self._replaces(other, slot):
+                return [slot]
+            if self._replaces(slot, other):
+                replaced.append(other)
+            elif other != slot:
+                kept.append(other)
+        self.slots_by_key[key] = [*kept, slot]
+        return replaced
+
+
+# ---- readings
+
+Silences = Callable[[Slot, Slot], bool]
+"""Tells for (retract, assert) whether the author of the retract may silence the assert."""
+
+
+def silence_all(retract: Slot, asserted: Slot) -> bool:
+    """Lets every retract silence every assert that it had seen, as in a plain observed-remove
+    set."""
+    return True
+
+
+def standing(slots: Sequence[Slot], past: Past, silences: Silences = silence_all) -> list[Slot]:
+    """Returns the asserts that no retract silences. A key is in the set if one of them is left
+    (R3.4)."""
+    retracts = [slot for slot in slots if slot.retract]
+    return [
+        slot
+        for slot in slots
+        if not slot.retract
+        and not any(past.saw(retract.dot, slot.dot) and silences(retract, slot) for retract in retracts)
+    ]
+
+
+def maximal(slots: Sequence[Slot], past: Past) -> list[Slot]:
+    """Returns the statements that no other one of `slots` had seen (R3.3).
+
+    Every reading uses only these. So slots give the same answer as the whole log, even where stamps
+    are wrong.
+    """
+    return [slot for slot in slots if not any(past.saw(other.dot, slot.dot) for other in slots)]
+
+
+def newest(standing: Sequence[Slot], past: Past) -> Optional[Slot]:
+    """Returns the statement whose value a map shows: the maximal one that is greatest in
+    `Slot.order` (R3.5)."""
+    return max(maximal(standing, past), key=lambda slot: slot.order, default=None)
+
+
+# ---- one instance with several branches
+
+SameInstance = Callable[[Slot, Slot], bool]
+"""Tells for two statements whether the same instance made them."""
+
+
+def latest_per_instance(slots: Sequence[Slot], past: Past, same: SameInstance) -> list[Slot]:
+    """Returns the last statement of each instance. There are several if the log of the instance has
+    branches.
+
+    After a fork, the order of arrival decides which branch continues the old log, and so which
+    slots there are. The result of this function does not depend on it.
+    """
+    return [slot for slot in slots if not any(same(other, slot) and past.saw(other.dot, slot.dot) for other in slots)]
+
+
+def earliest_per_instance(slots: Sequence[Slot], past: Past, same: SameInstance) -> list[Slot]:
+    """Returns the first statement of each instance. There are several if the log of the instance
+    has branches."""
+    return [slot for slot in slots if not any(same(other, slot) and past.saw(slot.dot, other.dot) for other in slots)]

@@ -1,0 +1,156 @@
+"""Tests that the public set and map are lattices, and show what an obvious oracle shows.
+
+The oracle keeps every change, with the set of all changes that its copy knew. The laws compare
+whole states, as bytes, and not only what is shown.
+"""
+
+from __future__ import annotations
+
+from itertools import permutations
+from typing import NamedTuple, Optional
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from nsync.crdt import LWWMap, MissingChanges, ORSet
+from nsync.crdt.clock import Stamp, next_stamp
+from tests.support.plugins.repetitions import times
+
+COPY = st.integers(0, 2)
+WRITE = st.tuples(st.just("write"), COPY, st.sampled_from("xy"), st.none() | st.integers(0, 9), st.integers(0, 5))
+PULL = st.tuples(st.just("pull"), COPY, COPY)
+STEPS = st.lists(WRITE | PULL) | st.lists(WRITE | PULL, min_size=25, max_size=40)
+
+pytestmark = pytest.mark.parametrize("kind", [ORSet, LWWMap])
+often = settings(max_examples=times(30, 500))
+
+
+class Change(NamedTuple):
+    stamp: Stamp
+    writer: int
+    key: str
+    value: Optional[int]
+    knew: frozenset[int]
+
+
+class Story:
+    """Plays steps on three copies, whose clocks jump, and compares each with the oracle."""
+
+    def __init__(self, kind, steps):
+        self.kind = kind
+        self.now_s = 0
+        options = {"clock": lambda: self.now_s} if kind is LWWMap else {}
+        self.copies = [kind(name=name, **options) for name in "abc"]
+        self.changes = []
+        self.known = [set() for _ in self.copies]
+        self.deltas = []
+        for action, index, *arguments in steps:
+            copy = self.copies[index]
+            before = copy.version
+            getattr(self, action)(index, *arguments)
+            self.deltas.append((copy.delta(since=before).to_bytes(), set(self.known[index])))
+            assert shown(copy) == self.expected(self.known[index])
+
+    def write(self, index, key, value, now_s):
+        copy, known = self.copies[index], self.known[index]
+        self.now_s = now_s
+        if value is None and key not in copy:
+            return
+        if value is None:
+            remove = copy.remove if self.kind is ORSet else copy.pop
+            remove(key)
+        elif self.kind is ORSet:
+            copy.add(key)
+            value = True
+        else:
+            copy[key] = value
+        stamp = next_stamp(now_s * 1000, [self.changes[number].stamp for number in known])
+        self.changes.append(Change(stamp, index, key, value, frozenset(known)))
+        known.add(len(self.changes) - 1)
+
+    def pull(self, index, sender):
+        before = shown(self.copies[index])
+        changed = self.copies[index].merge(self.copies[sender])
+        assert changed == {key for key, _ in before.items() ^ shown(self.copies[index]).items()}
+        self.known[index] |= self.known[sender]
+
+    def expected(self, known):
+        """A value stays until a change of its key has known it. The greatest stamp shows."""
+        changes = {number: self.changes[number] for number in known}
+        left = [
+            change
+            for number, change in changes.items()
+            if not any(later.key == change.key and number in later.knew for later in changes.values())
+        ]
+        return {change.key: change.value for change in sorted(left) if change.value is not None}
+
+
+def shown(copy):
+    return dict.fromkeys(copy, True) if isinstance(copy, ORSet) else dict(copy)
+
+
+def state(copy):
+    return copy.delta().to_bytes(), shown(copy)
+
+
+def join(first, *others):
+    joined = first.copy()
+    for other in others:
+        joined.merge(other.delta())
+    return joined
+
+
+@often
+@given(steps=STEPS)
+def test_merging_is_commutative_associative_and_idempotent(kind, steps):
+    for first, second, third in permutations(Story(kind, steps).copies):
+        assert state(join(first, second)) == state(join(second, first))
+        assert state(join(join(first, second), third)) == state(join(first, join(second, third)))
+        assert state(join(first, first)) == state(first)
+
+
+@often
+@given(steps=STEPS)
+def test_every_change_is_an_inflation(kind, steps):
+    story = Story(kind, [])
+    for action, index, *arguments in steps:
+        copy = story.copies[index]
+        before = copy.copy()
+        getattr(story, action)(index, *arguments)
+        assert state(join(before, copy)) == state(copy)
+
+
+@often
+@given(steps=STEPS)
+def test_a_delta_does_what_a_full_merge_does(kind, steps):
+    for receiver, sender in permutations(Story(kind, steps).copies, 2):
+        by_delta = receiver.copy()
+        by_delta.merge(sender.delta(since=receiver.version).to_bytes())
+        assert state(by_delta) == state(join(receiver, sender))
+        assert not sender.delta(since=by_delta.version)
+
+
+@often
+@given(steps=STEPS)
+def test_an_addition_wins_over_all_that_had_not_seen_it(kind, steps):
+    story = Story(kind, steps)
+    assert shown(join(*story.copies)) == story.expected(range(len(story.changes)))
+
+
+@often
+@given(steps=STEPS, rng=st.randoms(use_true_random=True))
+def test_repeated_and_reordered_deltas_are_merged_rightly_or_refused(kind, steps, rng):
+    story = Story(kind, steps)
+    receiver, known = kind(), set()
+    shuffled = story.deltas * 3
+    rng.shuffle(shuffled)
+    for data, known_to_sender in shuffled + story.deltas:
+        before = state(receiver)
+        try:
+            receiver.merge(data)
+            known |= known_to_sender
+        except MissingChanges:
+            assert state(receiver) == before
+        assert shown(receiver) == story.expected(known)
+    assert state(receiver) == state(join(*story.copies))

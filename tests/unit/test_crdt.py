@@ -1,0 +1,148 @@
+"""Tests the public set and map as Python containers, and with bad input."""
+
+from __future__ import annotations
+
+import copy
+import json
+import os
+import pickle
+import time
+import zlib
+from concurrent.futures import ThreadPoolExecutor
+
+import msgpack
+import pytest
+
+from nsync.crdt import Delta, LWWMap, MissingChanges, ORSet
+from nsync.crdt.clock import STAMP_MAX
+from nsync.errors import ProtocolError
+
+CONTENT = [1, "map", [["a", 0, 1, []], ["b", 0, 2, [[1, 5, 0, "k", b"\x07", [[0, 1]]], [2, 5, 1, "gone", None, []]]]]]
+
+
+def sealed(content):
+    body = msgpack.packb(content)
+    return body + zlib.crc32(body).to_bytes(4, "big")
+
+
+def test_the_set_behaves_like_a_set():
+    files = ORSet([1, "a", ("scope", b"name")])
+    files |= {2, 3}
+    files -= {"a", "absent"}
+    files.discard(1.0)
+    assert files.copy() == {2, 3, ("scope", b"name")}
+    assert type(files & {2}) is set
+    with pytest.raises(KeyError):
+        files.remove(1)
+
+
+def test_the_map_behaves_like_a_dict_that_copies_its_values():
+    runs = [1]
+    metadata = LWWMap({"runs": runs, "doi": None, "old": 1})
+    runs.append(2)
+    metadata["runs"].append(3)
+    assert metadata.pop("old") == 1
+    assert repr(metadata.copy()) == "LWWMap({'runs': [1], 'doi': None})"
+    with pytest.raises(KeyError):
+        del metadata["old"]
+
+
+@pytest.mark.parametrize(
+    ("key", "value"), [(1.5, 0), (True, 0), ([], 0), (1 << 70, 0), ("\ud800", 0), ("k", {1}), ("k", {(1,): 2})]
+)
+def test_what_cannot_be_sent_is_refused_at_once(key, value):
+    metadata = LWWMap()
+    with pytest.raises(TypeError, match="cannot be a"):
+        metadata[key] = value
+    assert metadata.version == {}
+
+
+def test_wrong_arguments_are_named():
+    with pytest.raises(TypeError, match="a map cannot be merged into a set"):
+        ORSet().merge(LWWMap())
+    with pytest.raises(TypeError, match="not set"):
+        ORSet().merge({1})
+    with pytest.raises(TypeError, match="since"):
+        LWWMap().delta(LWWMap())
+    with pytest.raises(ValueError, match="seconds"):
+        LWWMap({"k": 1}, clock=time.time_ns)
+
+
+@pytest.mark.parametrize(
+    "clone", [ORSet.copy, copy.copy, copy.deepcopy, lambda files: pickle.loads(pickle.dumps(files))]
+)
+def test_a_clone_is_another_author(clone):
+    files = ORSet([0], name="atlas")
+    twin = clone(files)
+    files.add(1)
+    twin.add(2)
+    assert files.merge(twin) == {2} and twin.merge(files) == {1}
+
+
+def test_a_forked_process_is_another_author(monkeypatch):
+    files = ORSet([0])
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "getpid", lambda: -1)
+        files.add(1)
+    assert len(files.version) == 2
+
+
+def test_threads_lose_no_change():
+    files = ORSet()
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(files.update, [range(start, 8000, 4) for start in range(4)]))
+    assert files.copy() == set(range(8000))
+
+
+def test_a_delta_holds_only_the_change_and_needs_what_came_before():
+    files = ORSet(range(1000))
+    version = json.loads(json.dumps(files.version))
+    for _ in range(100):
+        files.add(5)
+    delta = files.delta(version)
+    assert len(delta) == 1 and len(bytes(delta)) < 64
+    with pytest.raises(MissingChanges, match="follows change 1000"):
+        ORSet().merge(delta)
+
+
+def test_the_format_stays():
+    metadata = LWWMap()
+    metadata.merge(sealed(CONTENT))
+    assert metadata == {"k": 7} and metadata.delta().to_bytes() == sealed(CONTENT)
+
+
+def test_cut_and_damaged_bytes_are_refused():
+    data = sealed(CONTENT)
+    for index, byte in enumerate(data):
+        for damaged in (data[:index], data[:index] + bytes([byte ^ 1]) + data[index + 1 :]):
+            with pytest.raises(ProtocolError, match="no delta"):
+                Delta.from_bytes(damaged)
+
+
+def variants(content):
+    """Yields `content` with each of its parts replaced by each odd value."""
+    yield from (None, True, -1, 0, 3, (1 << 64) - 1, 1.5, "a", b"\xc1", [], [[]], {"a": 1}, msgpack.ExtType(1, b"x"))
+    if isinstance(content, list):
+        for index, part in enumerate(content):
+            for variant in variants(part):
+                yield [*content[:index], variant, *content[index + 1 :]]
+
+
+def test_odd_content_is_refused_or_leaves_a_working_copy():
+    last_stamp = [1, "map", [["a", 0, 1, [[1, STAMP_MAX, STAMP_MAX, "k", b"\x07", []]]]]]
+    for content in [last_stamp, *variants(CONTENT)]:
+        metadata = LWWMap()
+        try:
+            metadata.merge(sealed(content))
+        except ProtocolError:
+            assert metadata.version == {}
+        assert metadata.copy() == metadata
+        metadata["k"] = "mine"
+        assert metadata.copy()["k"] == "mine"
+
+
+def test_changes_that_this_copy_never_made_are_refused():
+    files = ORSet([0])
+    (author,) = files.version
+    with pytest.raises(ProtocolError, match="has made only 1"):
+        files.merge(sealed([1, "set", [[author, 0, 9, []]]]))
