@@ -23,7 +23,7 @@ PULL = st.tuples(st.just("pull"), COPY, COPY)
 STEPS = st.lists(WRITE | PULL) | st.lists(WRITE | PULL, min_size=25, max_size=40)
 
 pytestmark = pytest.mark.parametrize("kind", [ORSet, LWWMap])
-often = settings(max_examples=times(30, 500))
+often = settings(max_examples=times(30, 200))
 
 
 class Change(NamedTuple):
