@@ -28,7 +28,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Optional
 
 from nsync.errors import CharterChanged, ConfigError, NsyncError
-from nsync.instance.config import KEY_CHECK_S
+from nsync.signing import KEY_CHECK_S
 
 if TYPE_CHECKING:
     from nsync.instance.config import Settings

@@ -18,6 +18,8 @@ from nsync.errors import ConfigError
 
 PUBLIC_BYTES = 32
 SIGNATURE_BYTES = 64
+KEY_CHECK_S = 2.0
+"""How often the node looks whether its key file was replaced ('nsync key rotate')."""
 
 
 class SigningKey:

@@ -25,6 +25,9 @@ PROGRAM = """
 import json, sys, time
 from nsync import Namespace, SigningKey, dataset
 from nsync.node import config, start
+from nsync.rucio_bridge.host.engine import get_engine
+from nsync.store import migrations
+migrations.upgrade(get_engine())
 bridge, now_ms = start.bridge_of(config.read()), int(time.time() * 1000)
 for text in json.loads(sys.argv[1]):
     bridge.adopt(text, now_ms)
@@ -45,6 +48,7 @@ def released_cms(make: Callable[[str], NewMember], later: Sequence[Document]) ->
     (cms.home / "nsync.key.documents").write_text(joined.text())
     with cms.config.open("a") as file:
         file.write(f"instance = cms\nkey = {path}\nlisten = 127.0.0.1:{cms.port}\n")
+    cms.says("bridge", "remove", "--tables", "--yes")
     cms.add_scope("cms.open")
     texts = json.dumps([joined.text(), known(later, joined).text()])
     released.python(COMMIT, PROGRAM, texts, STRAY.seed.hex(), environment=cms.environment())

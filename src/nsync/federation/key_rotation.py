@@ -30,10 +30,10 @@ from nsync.federation.branch_ends import applied_ends, branch_ends
 from nsync.federation.signing import Signing, sign
 from nsync.federation.stored import DocumentState
 from nsync.instance import config
-from nsync.instance.config import KEY_CHECK_S, Settings
+from nsync.instance.config import Settings
 from nsync.instance.dialogue import Dialogue
 from nsync.rucio_bridge.host.engine import get_engine
-from nsync.signing import SigningKey
+from nsync.signing import KEY_CHECK_S, SigningKey
 from nsync.store.peers import peer_table
 from nsync.store.peers.peer_progress import peer_progress
 from nsync.store.transaction import Transaction

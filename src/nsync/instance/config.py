@@ -29,9 +29,6 @@ from nsync.signing import SigningKey
 from nsync.store import documents, migrations
 from nsync.transport.http import tls
 
-KEY_CHECK_S = 2.0
-"""How often the node looks whether its key file was replaced ('nsync key rotate')."""
-
 BULK = 8192
 """Limits the rows that an audit reads in one transaction by default. More rows make it no
 faster, and keep Rucio's writers waiting."""

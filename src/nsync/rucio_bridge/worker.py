@@ -252,15 +252,15 @@ class Worker:
 
     # ---- what others published
 
-    def _apply(self, published: WorkReport, now_ms: int, newest: int, turn: Turn) -> WorkReport:
+    def _apply(self, publishing: WorkReport, now_ms: int, newest: int, turn: Turn) -> WorkReport:
         """Applies changesets, and returns the report of the whole step."""
-        mine, began = list(published.applied), time.monotonic()
+        mine, began = list(publishing.applied), time.monotonic()
         write = partial(self._apply_some, now_ms=now_ms, turn=turn, has_published=bool(mine))
         try:
             done = retry_conflicts(lambda: self.publisher.merge(write, now_ms, mine))
         except (RowsInUse, DBAPIError) as error:
             if failures.is_in_use(error):
-                self._applier.postpone(error, now_ms + int(published.held_ms + _ms_since(began)))
+                self._applier.postpone(error, now_ms + int(publishing.held_ms + _ms_since(began)))
             raise
         finally:
             self._report_failures()
@@ -270,8 +270,8 @@ class Worker:
         return done._replace(
             published=count_ops(mine) + done.published,
             applied=(*mine, *done.applied),
-            held_ms=published.held_ms + done.held_ms,
-            audited=published.audited,
+            held_ms=publishing.held_ms + done.held_ms,
+            audited=publishing.audited,
         )
 
     def _report_failures(self) -> None:

@@ -80,7 +80,7 @@ class Answers(BaseHTTPRequestHandler):
         if not me:
             self.send_header("ExceptionClass", "AccessDenied")
         self.end_headers()
-        self.wfile.write(json.dumps({"instances": [{"name": me, "me": True}]}).encode())
+        self.wfile.write(json.dumps({"instances": [{"name": me, "rucio": None, "me": True}]}).encode())
 
     def log_message(self, *_: object) -> None:
         pass

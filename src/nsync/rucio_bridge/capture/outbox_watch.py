@@ -173,9 +173,9 @@ class WatchConnection:
             version = connection.exec_driver_sql("PRAGMA data_version").scalar_one()
             if version == self._version:
                 return False
-        is_full = direct.scalars(connection, _CAPTURED) != [None]
+        has_rows = direct.scalars(connection, _CAPTURED) != [None]
         self._version = version  # only now: a failed check is repeated
-        return is_full
+        return has_rows
 
     def glance(self) -> Glance:
         """Reads the outbox and all else that can give the node work."""

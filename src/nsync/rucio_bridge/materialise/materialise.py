@@ -87,8 +87,8 @@ class Materialise:
             is_settled = self._try(attempt)
             drafts |= attempt.published_drafts
         self.parking.report()
-        is_news = not self.is_captured or attempt.has_changed_rows  # otherwise the drain has followed it up
-        if is_news and not self.parking.is_as_before:
+        needs_follow_up = not self.is_captured or attempt.has_changed_rows  # otherwise the drain has followed it up
+        if needs_follow_up and not self.parking.is_as_before:
             self._follow_up(of_runs | attempt.sheet_rows.holders, drafts)
         self.catalogue.changes.clear()  # last, since the follow-up reads them
         return self.parking.is_whole
