@@ -282,10 +282,15 @@ class Exchange:
         """Pushes what the peer lacks, if it is little. Otherwise notifies the peer of it, which
         then pulls it if it can. Tells whether it lacked nothing, or has stored the little."""
         lacking = sorted({head for head in mine if head.author in have}.difference(theirs))
-        little, before = await self._if_little(have, lacking, theirs), self.pushed
-        if little is not None or not await self._client.tell(lacking):
-            await self._push(have, theirs, lacking, little or ())
-        return little is not None and self.pushed - before == len(little)
+        few_segments = await self._if_little(have, lacking, theirs)
+        if few_segments is None:
+            will_pull = await self._client.tell(lacking)
+            if not will_pull:
+                await self._push(have, theirs, lacking, ())
+            return False
+        pushed_before = self.pushed
+        await self._push(have, theirs, lacking, few_segments)
+        return self.pushed - pushed_before == len(few_segments)
 
     async def _if_little(
         self, have: sync_plan.Have, lacking: Collection[Head], theirs: Sequence[Head]

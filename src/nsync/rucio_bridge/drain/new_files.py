@@ -131,8 +131,8 @@ class NewFiles:
         Nobody needs to look for others in them."""
         large = [did for did in dids if self._attached[did] >= COUNTED_FILES_MIN]
         count_of = partial(look_up, self.session, "count(*)", f"{CONTENTS.name} c", ("c.scope", "c.name"))
-        counts = (count_of([names_of(did)]) for did in large)
-        return {did for did, ((count,),) in zip(large, counts) if count == self._attached[did]}
+        counts = {did: count for did in large for (count,) in count_of([names_of(did)])}
+        return {did for did in large if counts[did] == self._attached[did]}
 
     def without_taken(self, facts: Collection[Fact]) -> set[Fact]:
         """Leaves out the facts of the files that `take_below` has put into sheets. The outbox may
@@ -354,19 +354,19 @@ def unchanged_files(
 ) -> Iterator[str]:
     """Yields those files in `rows` of which the catalogue shows the same, apart from the replicas
     of other instances. They are of one scope, and `positions` has the op of each."""
-    places = {name: (number, index) for number, sheet in enumerate(rows) for index, name in enumerate(sheet.names)}
-    files = {name: position for name in places if (position := positions[name]) is not None}
+    index_of = {name: (number, index) for number, sheet in enumerate(rows) for index, name in enumerate(sheet.names)}
+    files = {name: position for name in index_of if (position := positions[name]) is not None}
     if not files:
         return
     for sheet in tx.catalogue.packed.columns(rows[0].scope, files).sheets():
         shown = sheet._replace(places=tuple(place for place in sheet.places if place.instance == tx.me.name))
-        number, _ = places[shown.names[0]]
+        number, _ = index_of[shown.names[0]]
         if shown == rows[number]:
             yield from shown.names
             continue
         pairs: dict[int, list[tuple[int, int]]] = defaultdict(list)
         for shown_index, name in enumerate(shown.names):
-            number, row_index = places[name]
+            number, row_index = index_of[name]
             pairs[number].append((row_index, shown_index))
         for number, indexes in pairs.items():
             yield from _equal_files(rows[number], shown, indexes)

@@ -129,4 +129,4 @@ def _is_unexpected(fact: Fact, entry: Optional[Entry], row: Optional[Entry]) -> 
         return entry is not None and row is None  # a batch would bring it back
     if isinstance(fact, Did):
         return entry is not None and row is not None
-    return (entry is None) == (row is None)
+    return (entry is None) == (row is None)  # the row has come or gone before the batch did it
