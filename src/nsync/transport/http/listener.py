@@ -25,6 +25,7 @@ import logging
 import socket
 import ssl
 from collections import Counter, OrderedDict
+from contextlib import suppress
 from functools import partial
 from typing import Any, Optional
 
@@ -335,6 +336,8 @@ class Listener:
             task.exception()  # a failed handshake or a broken connection need not be logged
         if connection.transport is not None and not connection.closed.done():  # a lost one cannot be aborted
             connection.transport.abort()
+            with suppress(OSError):  # asyncio ignores the abort of a TLS connection that was closed twice
+                connected.shutdown(socket.SHUT_RDWR)
         elif not connection.is_begun:
             connected.close()
         assert connection.timer is not None
