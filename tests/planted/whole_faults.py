@@ -3,10 +3,10 @@ each of these."""
 
 from __future__ import annotations
 
-from nsync.core.catalogue import large_fields
+from nsync.core.catalogue import inventory, large_fields
 from nsync.monitoring import headline
 from nsync.rucio_bridge.changed_fields import ChangedFields
-from nsync.rucio_bridge.completeness import inspection, members
+from nsync.rucio_bridge.completeness import members
 from nsync.rucio_bridge.drain import withholding
 from nsync.rucio_bridge.drain.statements import StatementMaker
 from nsync.rucio_bridge.tables import metadata
@@ -54,6 +54,6 @@ WHOLE_FAULTS = [
         f"{KNOWN}[a file outside]",
     ),
     Fault("every file counts as readable", function(members._readable, lambda *_: "1"), f"{KNOWN}[a bad replica]"),
-    Fault("all rows count as equal", function(inspection._digest, lambda _: 0), f"{KNOWN}[an edit]"),
+    Fault("all rows count as equal", function(inventory._digest, lambda _: 0), f"{KNOWN}[an edit]"),
     Fault("a peer's word is not asked for", function(headline._at_peers, lambda _: []), f"{KNOWN}[an edit]"),
 ]

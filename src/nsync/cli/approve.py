@@ -16,7 +16,7 @@ from nsync.core.charter.known_documents import KnownDocuments
 from nsync.federation.signing import Signing
 
 if TYPE_CHECKING:
-    from nsync.federation.approval import Asked
+    from nsync.federation.proposals import Asked
 
 
 @click.command(epilog=examples("nsync approve", "nsync approve dune"))

@@ -5,22 +5,19 @@ Each step does only what is missing. So a procedure that was interrupted can be 
 
 from __future__ import annotations
 
-import asyncio
 import secrets
-import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any, NamedTuple, Optional, TypeVar
+from typing import Any, NamedTuple, Optional
 
 from nsync.clocks import wall_ms
 from nsync.core.charter import amendments, documents, prefixes, splits
-from nsync.core.charter.charter import Organisation
 from nsync.core.charter.documents import CHARTER, Document
 from nsync.core.charter.invitation import SECRET_BYTES, Invitation
 from nsync.core.charter.known_documents import KnownDocuments
-from nsync.core.charter.lines import Anchor
-from nsync.errors import ConfigError, TransportError
+from nsync.errors import ConfigError, NsyncError
 from nsync.federation import stored
+from nsync.federation.admission import Admission, member_of
 from nsync.federation.instance_files import InstanceFiles
 from nsync.federation.instance_setup import InstanceSetup, SiteOptions, Wishes, wishes
 from nsync.federation.signing import Signing, check_competing, sign
@@ -30,20 +27,11 @@ from nsync.instance.config import egress_proxy
 from nsync.instance.dialogue import Dialogue
 from nsync.rucio_bridge.capture import triggers
 from nsync.rucio_bridge.host.engine import get_engine
-from nsync.signing import verify
 from nsync.store import join_requests, migrations
-from nsync.store.join_requests import JoinRequest, encode
 from nsync.store.sql.transactions import writing
-from nsync.transport.http.client import ask_unauthenticated, fetch_documents
 
 FEDERATION = "opendata"
 """Names a new federation if its founder does not."""
-POLL_S = 2.0
-"""Sets how often a newcomer polls whether it is admitted."""
-TRIES = 3
-"""Limits the requests to a node that does not answer. It may be restarting."""
-
-T = TypeVar("T")
 
 
 class Joined(NamedTuple):
@@ -105,7 +93,8 @@ def join(invited: Invitation, given: SiteOptions, signing: Signing, dialogue: Di
     changes to the invitation's line of charters. Raises ConfigError, and TransportError if the
     inviting node does not answer."""
     site = InstanceSetup(given.directory, dialogue)
-    mine, theirs = site.known(), _fetch(invited, site)
+    admission = Admission(invited, site.known, egress_proxy(), dialogue)
+    mine, theirs = site.known(), admission.fetch()
     is_again = bool(len(mine)) and mine.federation == theirs.federation
     # An organisation that only its own line has admitted asks for the same again.
     is_left_out = is_again and mine.anchor is not None and theirs.member(mine.anchor.organisation) is None
@@ -115,31 +104,24 @@ def join(invited: Invitation, given: SiteOptions, signing: Signing, dialogue: Di
     if is_again:
         _confirm_line(mine, theirs, dialogue)
     entry = _entry(own, site, signing) if is_again else site.organisation(signing)
-    amended = _other_prefixes(theirs, site.wanted) if _member(theirs, entry) else []
+    amended = _other_prefixes(theirs, site.wanted) if member_of(theirs, entry) else []
     made = [*amended, *_manifest(own, site, [])]
     check_competing(theirs, amended, site.wanted.organisation, signing, dialogue)
     site.preview(theirs, bool(amended))
     signed = sign(theirs, made, signing, site.files.root, dialogue)
     site.decide_public(theirs)
     site.decide_mirrors(theirs)
-    _ask_to_join(invited, theirs, entry, site)  # nothing has changed here if this is refused
+    admission.request(theirs, entry, site.wanted.url)  # nothing has changed here if this is refused
     _leave_own_federation(site, theirs)
     site.install()
-    theirs = _await_admission(invited, theirs, entry, site)
+    theirs = admission.wait(theirs, entry)
     assert theirs.anchor is not None
     anchor = theirs.anchor._replace(organisation=site.wanted.organisation)
     known = stored.save(site.engine, [*theirs, *signed], site.files.key, anchor)
     if splits.unsettled_lines(known):
         dialogue.warn("this invitation is too old to decide between the lines of the charter; ask for a new one")
-    with suppress(TransportError):  # the node sends them too
-        stored.send(
-            known,
-            [
-                instance
-                for instance in known.charter().instances
-                if instance.url == invited.url and not instance.is_closed
-            ],
-        )
+    with suppress(NsyncError):  # the node sends them too
+        admission.send(known)
     if not amended and _other_prefixes(known, site.wanted):
         raise ConfigError(
             f"the members have approved an earlier request of {site.wanted.organisation}, with other prefixes; run this"
@@ -232,29 +214,6 @@ def _outcome(site: InstanceSetup, known: KnownDocuments, made: Sequence[Document
     return Joined(site.wanted.name, charter.name, others, stored.states(known, made), site.files)
 
 
-async def ask(request: Callable[[], Awaitable[T]]) -> T:
-    """Returns the answer of another node. Asks again if there is none, since a node restarts when
-    documents change."""
-    for _ in range(TRIES - 1):
-        with suppress(TransportError):
-            return await request()
-        await asyncio.sleep(POLL_S)
-    return await request()
-
-
-def _fetch(invited: Invitation, site: InstanceSetup) -> KnownDocuments:
-    """Returns the documents of the inviting member, and those of this instance if it is in the same
-    federation, on the line of the invitation. Raises ConfigError if the member lacks that line."""
-    texts = asyncio.run(ask(lambda: fetch_documents(invited.url, invited.pins, egress_proxy())))
-    found, _ = KnownDocuments().with_documents(map(documents.decode, texts), verify)
-    if invited.charter not in found.lines.versions:
-        raise ConfigError(f"{invited.url} is not in the federation of this invitation; ask for a new one")
-    mine, anchor = site.known(), Anchor(invited.charter)
-    if mine.anchor is not None and mine.federation == found.federation:
-        found, anchor = found.with_documents(mine, verify)[0], mine.anchor
-    return found.anchored(found.lines.invited(anchor, invited.charter, wall_ms()))
-
-
 def _leave_own_federation(site: InstanceSetup, theirs: KnownDocuments) -> None:
     """Makes the nsync tables anew if this Rucio is alone in a federation of its own. Raises
     ConfigError if it is not alone."""
@@ -276,58 +235,3 @@ def _leave_own_federation(site: InstanceSetup, theirs: KnownDocuments) -> None:
     triggers.remove_live(site.engine)
     migrations.drop(site.engine)
     saved_charter.anchor_file(site.files.key).unlink(missing_ok=True)
-
-
-def _ask_to_join(invited: Invitation, theirs: KnownDocuments, entry: dict[str, Any], site: InstanceSetup) -> None:
-    """Asks the inviting member to admit this organisation, unless it is a member already."""
-    if _member(theirs, entry) is None:
-        _require_one_line(invited, theirs, theirs, entry)
-        request = encode(invited.secret, JoinRequest(entry, site.wanted.url))
-        asyncio.run(ask(lambda: ask_unauthenticated(invited.url, invited.pins, "join", request, egress_proxy())))
-        site.dialogue.note(
-            f"{entry['name']} has asked to join. A member approves with 'nsync approve {entry['name']}', and should"
-            f" compare your root key by another way: {', '.join(entry['roots'])}"
-        )
-
-
-def _await_admission(
-    invited: Invitation, theirs: KnownDocuments, entry: dict[str, Any], site: InstanceSetup
-) -> KnownDocuments:
-    """Waits until enough members have approved. Returns the documents by which the organisation is
-    a member."""
-    at_first = theirs
-    while _member(theirs, entry) is None:
-        _require_one_line(invited, at_first, theirs, entry)
-        time.sleep(POLL_S)
-        with suppress(TransportError):
-            theirs = _fetch(invited, site)
-    return theirs
-
-
-def _require_one_line(
-    invited: Invitation, at_first: KnownDocuments, theirs: KnownDocuments, entry: dict[str, Any]
-) -> None:
-    """Raises ConfigError if another line than the one followed admits the organisation, and the
-    invitation has not decided against that admission. The inviting member may be on that line, and
-    would then never approve again."""
-    for end in theirs.lines.ends():
-        line = theirs.lines.line_to(end)
-        admission = next((hash_ for hash_ in line if theirs.lines.versions[hash_].organisation(entry["name"])), None)
-        if admission is not None and (invited.charter in line or admission not in at_first.lines.versions):
-            raise ConfigError(
-                f"the charter has split into two lines, and only one admits {entry['name']}. This invitation is too"
-                " old to decide between them. The members see 'other-charter' in 'nsync status'. When they have agreed"
-                " on a line, ask for a new invitation, and run this command with it"
-            )
-
-
-def _member(known: KnownDocuments, entry: dict[str, Any]) -> Optional[Organisation]:
-    """Returns the organisation as a member; None if it is none yet. Raises ConfigError if somebody
-    else has its name."""
-    member = known.member(entry["name"])
-    if member is not None and member.roots.isdisjoint(map(bytes.fromhex, entry["roots"])):
-        raise ConfigError(
-            f"the federation has a member {entry['name']!r} with other root keys. If it is yours, give its root key"
-            " with --root; if not, choose another name"
-        )
-    return member

@@ -19,7 +19,7 @@ from nsync.rucio_bridge.capture import audit, polling, shared_rses
 from nsync.rucio_bridge.capture.polling import Poller, PollingSettings
 from nsync.rucio_bridge.completeness import due, losses
 from nsync.rucio_bridge.database import Merging, RucioDatabase, RucioTransaction
-from nsync.rucio_bridge.drain.drain import Capture, NamedBy, outbox_is_empty
+from nsync.rucio_bridge.drain.drain import Drain, NamedBy, outbox_is_empty
 from nsync.rucio_bridge.drain.withdraw import next_withdrawal
 from nsync.rucio_bridge.failures import UnpublishedChanges
 from nsync.rucio_bridge.row_writer import RowWriter
@@ -147,19 +147,19 @@ class Publisher:
         if shared_rses.is_renewal_requested(tx.connection):
             self.renew_shared_rses(tx)
             self._close_foreign_rses(tx, now_ms)
-        capture = Capture(tx)
-        drained = capture.drain(named_by)
+        drain = Drain(tx)
+        drained = drain.drain(named_by)
         failpoint("publish-drained")
         if drained is None:
             return []
         has_misfits = offers.note_misfits(tx.rows)
         published = self._publish(tx, drained.ops, now_ms, is_captured=True, catalogue=catalogue)
-        capture.forget(drained.until)
-        losses.note_erased(tx.connection, capture.erased, now_ms)
+        drain.forget(drained.until)
+        losses.note_erased(tx.connection, drain.erased, now_ms)
         if has_misfits:  # after `forget`: this request is for the next drain
             shared_rses.request_renewal(tx.connection)
         if published and self.poll is None and tx.connection.dialect.name == "postgresql":
-            audit.request_for_dids(tx.connection, capture.sharing.opened_unseen)
+            audit.request_for_dids(tx.connection, drain.sharing.opened_unseen)
         return published
 
     def merge(

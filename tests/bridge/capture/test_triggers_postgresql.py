@@ -21,7 +21,7 @@ from nsync.clocks import wait_for_event
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.capture import audit, triggers
 from nsync.rucio_bridge.capture.outbox_watch import LOOK_S
-from nsync.rucio_bridge.drain.drain import Capture
+from nsync.rucio_bridge.drain.drain import Drain
 from nsync.rucio_bridge.drain.new_files import NewFiles
 from nsync.rucio_bridge.dry_run import dry_run
 from nsync.rucio_bridge.materialise.materialise import Materialise
@@ -201,16 +201,16 @@ def test_a_change_that_commits_amid_a_drain_is_not_lost(
     atlas: PostgresInstance, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The late change has a smaller number in the outbox than what is published at this moment."""
-    forget = Capture.forget
+    forget = Drain.forget
 
-    def meanwhile(capture: Capture, until: int) -> None:
+    def meanwhile(capture: Drain, until: int) -> None:
         late.commit()
         forget(capture, until)
 
     with atlas.engine.connect() as late:
         late.execute(text("INSERT INTO nsync_outbox (kind, a, b) VALUES ('did', 'atlas', 'late')"))
         atlas.add_did("atlas", "d1")
-        monkeypatch.setattr(Capture, "forget", meanwhile)
+        monkeypatch.setattr(Drain, "forget", meanwhile)
         assert atlas.bridge.work(atlas.now_ms).published == 1
     assert outbox(atlas) == [("did", "atlas", "late", None, None)]
 
@@ -306,7 +306,7 @@ async def _wakes(atlas: PostgresInstance) -> None:
 
 
 def test_a_watch_whose_connection_was_ended_looks_again(
-    atlas: PostgresInstance, caplog: pytest.LogCaptureFixture
+    atlas: PostgresInstance, caplog: pytest.LogDrainFixture
 ) -> None:
     caplog.set_level("INFO", "nsync.rucio_bridge.capture.outbox_watch")
     asyncio.run(_killed(atlas))

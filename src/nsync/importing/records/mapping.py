@@ -15,10 +15,9 @@ from typing import Any, NamedTuple, Optional
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.core.namespace.large_values import DOCUMENT_BYTES_MAX
-from nsync.importing.records import places
 from nsync.importing.records.places import Places
 from nsync.importing.writer.items import ImportedDid, ImportedFile, OpenDataValues
-from nsync.records import doi
+from nsync.records import addresses, doi
 from nsync.rucio_bridge.host.naming_rules import is_valid, name_problem
 from nsync.wording import meant
 
@@ -131,7 +130,7 @@ def _file(listed: Any, scope: str, where: Places, applied: dict[str, list[str]])
     if not isinstance(listed, dict) or not isinstance(uri := listed.get("uri"), str):
         raise BadRecord(f"its file {fields.show(listed)} has no 'uri'")
     try:
-        address = places.parse(uri)
+        address = addresses.parse(uri)
         if not address.path or address.path.endswith("/"):
             raise ValueError("is a folder")
         if (size := _whole(listed.get("size"))) is None or size > fields.BYTES_MAX:

@@ -25,6 +25,7 @@ from nsync.importing.writer.importer import Importer
 from nsync.importing.writer.items import REFUSED, ImportedDid, ImportedRse, ImportOutcome
 from nsync.instance import config, names
 from nsync.instance.dialogue import Dialogue
+from nsync.records import addresses
 from nsync.rucio_bridge.database import RucioDatabase
 from nsync.rucio_bridge.host.engine import get_engine
 from nsync.rucio_bridge.host.naming_rules import is_valid, name_problem
@@ -199,7 +200,7 @@ class RecordImport:
             if name is not None and not is_valid("rse", name):
                 raise ConfigError(f"--rse {name!r} should have capital letters and digits, with '_' or '-' between")
             try:
-                rse = places.rse_at(list(map(places.parse, self._options.storage)), name)
+                rse = places.rse_at(list(map(addresses.parse, self._options.storage)), name)
             except ValueError as error:
                 raise ConfigError(f"--storage {' '.join(self._options.storage)}: {error}") from error
             chosen = Places({rse.name: rse.protocols}, may_add=False)

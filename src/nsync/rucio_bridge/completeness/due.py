@@ -9,7 +9,7 @@ from typing import Optional
 from sqlalchemy import select, text
 
 from nsync.core.catalogue.entries import DidEntry, Entry, values_without_inventory
-from nsync.core.charter.charter import Charter
+from nsync.core.catalogue.inventory import is_compared, keeper_of
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Constituent, Did, Fact, Replica, Rse, Scope, child_of, did_of
 from nsync.rucio_bridge.database import RucioTransaction
@@ -77,10 +77,10 @@ class DueCollections:
         self._waiting = {}
         while rows:
             found, rows = _ABOVE.rows(connection, rows, scopes=scopes), []
-            for scope, name, is_in_archive, is_compared, is_counted in found:
+            for scope, name, is_in_archive, has_comparison, is_counted in found:
                 if is_in_archive:
                     rows.append((scope, name, False))
-                if is_compared:
+                if has_comparison:
                     self._found.add(Did(scope, name))
                 if is_counted and self._datasets_too:
                     self._datasets.add(Did(scope, name))
@@ -108,22 +108,6 @@ class DueCollections:
         comparisons.add(connection, [did for did, kind in self._public.items() if kind != fields.FILE])
         COUNTS.mark(connection, self.datasets)
         add_to_counts(connection, self._tx.charter, self._public)
-
-
-def is_compared(entry: Optional[Entry]) -> bool:
-    """Tells whether this is the entry of a PUBLIC collection."""
-    return isinstance(entry, DidEntry) and entry.opendata == fields.PUBLIC and entry.closed is not None
-
-
-def keeper_of(charter: Charter, did: Did, entry: DidEntry) -> Optional[str]:
-    """Returns the instance that states the inventory: the one of the home that made the collection,
-    or else the first one of the home."""
-    names = sorted(
-        instance.name
-        for instance in charter.instances
-        if not instance.is_closed and charter.is_home(instance, did.scope)
-    )
-    return entry.origin if entry.origin in names else next(iter(names), None)
 
 
 def mark_all(tx: RucioTransaction) -> None:

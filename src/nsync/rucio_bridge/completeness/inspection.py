@@ -10,22 +10,21 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from functools import cached_property
-from hashlib import blake2b
 from itertools import chain, islice
-from operator import attrgetter
 from typing import Any, NamedTuple, Optional
 
 from sqlalchemy import select
 
 from nsync.core.catalogue.entries import DidEntry, Entry
+from nsync.core.catalogue.inventory import InventorySum, compared_values, is_compared, keeper_of
 from nsync.core.charter.charter import organisation_of
 from nsync.core.namespace import codec, fields
-from nsync.core.namespace.fields import INVENTORY_DIGEST_BYTES, Identity, Inventory
+from nsync.core.namespace.fields import Identity, Inventory
 from nsync.core.namespace.keys import Attachment, Did, Fact, anchor_of, key_of
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.completeness import losses
 from nsync.rucio_bridge.completeness.causes import AT_HOME, Causes, Troubles, fix_of_unreadable
-from nsync.rucio_bridge.completeness.due import is_compared, keeper_of, readable_rses
+from nsync.rucio_bridge.completeness.due import readable_rses
 from nsync.rucio_bridge.completeness.members import Member, members
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables.metadata import NoJsonEntry, agree
@@ -178,23 +177,19 @@ class _Inspection:
 
     def _sum_up(self, thorough: bool) -> Inventory:
         """Sums up the rows. `thorough`: each of them is compared with the catalogue."""
-        files = content = metadata = 0
+        total = InventorySum()
         self.counts.clear()
         for part in _parts(chain([self.root], members(self.tx, self.collections, self.rse_ids, self.is_keeper))):
             doubtful = [member for member in part if thorough or self._is_doubtful(member)]
             shared = self._as_shared(doubtful) if doubtful else {}
             for link, did, row, is_readable in part:
-                identity, values = shared.get(did) or (row.identity, _values(row))
+                identity, values = shared.get(did) or (row.identity, compared_values(row))
+                total.add(link, did, identity, values)
                 if link is not None:
-                    content += _digest((link, identity))
-                    if identity.type == fields.FILE:
-                        files += 1
                     self.counts[link.parent_names] += 1
-                if values:
-                    metadata += _digest((did, sorted(values.items())))
                 if not is_readable:
                     self._add_unreadable(did)
-        return Inventory(files, _bytes(content), _bytes(metadata))
+        return total.inventory()
 
     def _add_unreadable(self, did: Did) -> None:
         is_example = not self.is_keeper and codes.UNREADABLE not in self.causes.found
@@ -222,7 +217,7 @@ class _Inspection:
                 troubles.add(self.causes, link, f"{link} is in this Rucio, and not in the shared namespace")
             if isinstance(entry, DidEntry):
                 found[did] = identity, values = self._shared_values(did, row, entry)
-                wanted = _values(entry)
+                wanted = compared_values(entry)
                 names = sorted(wanted.keys() | values.keys())
                 wrong = [field for field in names if not agree(field, wanted.get(field), values.get(field))]
                 if identity != entry.identity:
@@ -234,7 +229,7 @@ class _Inspection:
     def _shared_values(self, did: Did, row: DidEntry, entry: DidEntry) -> tuple[Identity, dict[str, Any]]:
         """Returns what is compared of a row: at the home all that is not private, and elsewhere the
         fields that are shared."""
-        values, wanted = _values(row), _values(entry)
+        values, wanted = compared_values(row), compared_values(entry)
         if not self._is_own(did):
             parts = (None if there is None else here for here, there in zip(row.identity, entry.identity))
             return Identity._make(parts), {field: values[field] for field in values.keys() & wanted.keys()}
@@ -253,28 +248,6 @@ def _absent(fact: Fact, waits: Optional[Reason], is_hidden: bool = False) -> tup
     if is_hidden or waits.code is ReasonCode.HIDDEN:
         return codes.HIDDEN, f"{fact.child if isinstance(fact, Attachment) else fact} is hidden here"
     return codes.PARKED, f"{fact} is parked: {waits.text}"
-
-
-def _values(entry: DidEntry) -> dict[str, Any]:
-    """Returns the fields that are compared. A reopening changes no data."""
-    if _compared_values(entry) == _NOTHING:
-        return {}
-    values = entry.stated()
-    values.pop(fields.CLOSED, None)
-    return values
-
-
-_compared_values = attrgetter("opendata", "doi", "record", "opendata_meta", "monotonic", "hidden", "obsolete", "meta")
-_NOTHING = _compared_values(DidEntry(Identity(fields.FILE), "", None, None, None))
-
-
-def _digest(value: Any) -> int:
-    return int.from_bytes(blake2b(codec.pack(value), digest_size=INVENTORY_DIGEST_BYTES).digest(), "big")
-
-
-def _bytes(total: int) -> bytes:
-    """Returns a sum of digests. Unlike a hash of all, it does not depend on the order of rows."""
-    return (total % (1 << 8 * INVENTORY_DIGEST_BYTES)).to_bytes(INVENTORY_DIGEST_BYTES, "big")
 
 
 def _parts(stream: Iterable[Member]) -> Iterator[list[Member]]:

@@ -13,12 +13,13 @@ from typing import NamedTuple, Optional
 from sqlalchemy import select
 
 from nsync.core.catalogue.entries import DidEntry
+from nsync.core.catalogue.inventory import is_compared
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.capture.captured_tables import RANGE, RSE
 from nsync.rucio_bridge.capture.outbox_facts import facts_in
 from nsync.rucio_bridge.completeness import members
 from nsync.rucio_bridge.completeness.causes import Causes, Troubles, fix_of_unreadable
-from nsync.rucio_bridge.completeness.due import DueCollections, is_compared, readable_rses
+from nsync.rucio_bridge.completeness.due import DueCollections, readable_rses
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables.metadata import NoJsonEntry, agree
 from nsync.store import comparisons, schema

@@ -22,6 +22,7 @@ from sqlalchemy import bindparam, delete, func, select
 from sqlalchemy.orm import Session
 
 from nsync.core.catalogue.entries import DidEntry, Entry
+from nsync.core.catalogue.inventory import is_compared
 from nsync.core.namespace import codec, fields, keys
 from nsync.core.namespace.keys import (
     Attachment,
@@ -39,7 +40,7 @@ from nsync.core.namespace.ops import Retract, Statement
 from nsync.rucio_bridge.capture.captured_tables import CLOSURE, DID
 from nsync.rucio_bridge.capture.outbox_facts import facts_in
 from nsync.rucio_bridge.completeness import losses
-from nsync.rucio_bridge.completeness.due import DueCollections, is_compared
+from nsync.rucio_bridge.completeness.due import DueCollections
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drain.new_files import NewFiles
 from nsync.rucio_bridge.drain.ordering import Phase, group_of, ops_of
@@ -78,7 +79,7 @@ class Drained(NamedTuple):
     until: int
 
 
-class Capture:
+class Drain:
     """Reads the outbox within one transaction."""
 
     def __init__(self, tx: RucioTransaction) -> None:
@@ -184,7 +185,11 @@ class Capture:
         self._note_losses([statement.key for statement in found if isinstance(statement, Retract)], shown, staying)
 
         entries = {**shown, **rows}.items()
-        files = {(Phase.DIDS, did) for did, entry in entries if isinstance(entry, DidEntry) and entry.closed is None}
+        files = {
+            (Phase.DIDS, did)
+            for did, entry in entries
+            if isinstance(entry, DidEntry) and entry.identity.type == fields.FILE
+        }
         of_files, others = list[Statement](), list[Statement]()
         for statement in (*found, *self._maker.context(found)):
             is_of_a_file = group_of(statement.key) in files and statement.key not in self.sharing.late

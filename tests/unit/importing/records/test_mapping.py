@@ -10,6 +10,7 @@ from rucio.common.schema import validate_schema
 from nsync.importing.records import mapping, places
 from nsync.importing.records.mapping import BadRecord
 from nsync.importing.records.places import Places
+from nsync.records import addresses
 from tests.support.documentation import ROOT
 
 FILE = {"uri": "root://eos.example.org//open/a.root", "size": 7, "checksum": "adler32:0a1b2c3d"}
@@ -115,9 +116,9 @@ def test_a_file_at_two_servers_has_two_replicas_and_one_content():
 
 def test_a_file_lies_at_the_rse_with_the_longest_prefix_however_its_address_is_spelt():
     folders = {"ALL": "davs://eos.example.org/", "OPEN": "https://eos.example.org:443/open"}
-    where = Places({name: places.rse_at([places.parse(url)]).protocols for name, url in folders.items()}, False)
-    assert where.replica(places.parse("HTTPS://EOS.example.org//open/a%20b"))[:2] == ("OPEN", "a b")
-    assert where.replica(places.parse("https://eos.example.org/opener/a"))[:2] == ("ALL", "opener/a")
+    where = Places({name: places.rse_at([addresses.parse(url)]).protocols for name, url in folders.items()}, False)
+    assert where.replica(addresses.parse("HTTPS://EOS.example.org//open/a%20b"))[:2] == ("OPEN", "a b")
+    assert where.replica(addresses.parse("https://eos.example.org/opener/a"))[:2] == ("ALL", "opener/a")
     with pytest.raises(BadRecord, match="does not lie at the RSE ALL, OPEN"):
         mapped(where=where)
 

@@ -7,12 +7,12 @@ import asyncio
 import pytest
 
 from nsync.errors import TransportError
-from nsync.federation import membership
+from nsync.federation import admission
 
 
-@pytest.mark.parametrize("failures", [0, membership.TRIES - 1, membership.TRIES])
+@pytest.mark.parametrize("failures", [0, admission.TRIES - 1, admission.TRIES])
 def test_a_node_that_restarts_is_asked_again(monkeypatch: pytest.MonkeyPatch, failures: int) -> None:
-    monkeypatch.setattr(membership, "POLL_S", 0.0)
+    monkeypatch.setattr(admission, "POLL_S", 0.0)
     answers = iter([*[TransportError("refused")] * failures, None])
 
     async def request() -> str:
@@ -20,8 +20,8 @@ def test_a_node_that_restarts_is_asked_again(monkeypatch: pytest.MonkeyPatch, fa
             raise error
         return "documents"
 
-    if failures < membership.TRIES:
-        assert asyncio.run(membership.ask(request)) == "documents"
+    if failures < admission.TRIES:
+        assert asyncio.run(admission.ask(request)) == "documents"
     else:
         with pytest.raises(TransportError, match="refused"):
-            asyncio.run(membership.ask(request))
+            asyncio.run(admission.ask(request))

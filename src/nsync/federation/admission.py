@@ -1,0 +1,128 @@
+"""Asks the member who has invited an organisation to admit it, and waits for the approval."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Any, Optional, TypeVar
+
+from nsync.clocks import wall_ms
+from nsync.core.charter import documents
+from nsync.core.charter.charter import Organisation
+from nsync.core.charter.invitation import Invitation
+from nsync.core.charter.known_documents import KnownDocuments
+from nsync.core.charter.lines import Anchor
+from nsync.errors import ConfigError, TransportError
+from nsync.instance.dialogue import Dialogue
+from nsync.net import EgressProxy
+from nsync.signing import verify
+from nsync.store.join_requests import JoinRequest, encode
+from nsync.transport.http.client import ask_unauthenticated, fetch_documents
+from nsync.transport.protocol import messages
+
+POLL_S = 2.0
+"""Sets how often a newcomer polls whether it is admitted."""
+TRIES = 3
+"""Limits the requests to a node that does not answer. It may be restarting."""
+
+T = TypeVar("T")
+
+
+class Admission:
+    """Talks to the node of an invitation. Its methods raise ConfigError, and TransportError if they
+    can be tried again."""
+
+    def __init__(
+        self, invited: Invitation, mine: Callable[[], KnownDocuments], proxy: EgressProxy, dialogue: Dialogue
+    ) -> None:
+        """`mine` reads the documents that this instance has."""
+        self._invited, self._mine, self._proxy, self._dialogue = invited, mine, proxy, dialogue
+
+    def fetch(self) -> KnownDocuments:
+        """Returns the documents of the inviting member, and those of this instance if it is in the
+        same federation, on the line of the invitation."""
+        invited = self._invited
+        texts = asyncio.run(ask(lambda: fetch_documents(invited.url, invited.pins, self._proxy)))
+        found, _ = KnownDocuments().with_documents(map(documents.decode, texts), verify)
+        if invited.charter not in found.lines.versions:
+            raise ConfigError(f"{invited.url} is not in the federation of this invitation; ask for a new one")
+        mine, anchor = self._mine(), Anchor(invited.charter)
+        if mine.anchor is not None and mine.federation == found.federation:
+            found, anchor = found.with_documents(mine, verify)[0], mine.anchor
+        return found.anchored(found.lines.invited(anchor, invited.charter, wall_ms()))
+
+    def request(self, theirs: KnownDocuments, entry: dict[str, Any], url: str) -> None:
+        """Asks to admit the organisation `entry`, unless it is a member already."""
+        if member_of(theirs, entry) is None:
+            _require_one_line(self._invited, theirs, theirs, entry)
+            self._post("join", encode(self._invited.secret, JoinRequest(entry, url)))
+            self._dialogue.note(
+                f"{entry['name']} has asked to join. A member approves with 'nsync approve {entry['name']}', and should"
+                f" compare your root key by another way: {', '.join(entry['roots'])}"
+            )
+
+    def wait(self, theirs: KnownDocuments, entry: dict[str, Any], wait_s: float = math.inf) -> KnownDocuments:
+        """Waits until enough members have approved. Returns the documents by which the organisation
+        is a member."""
+        at_first, end_s = theirs, time.monotonic() + wait_s
+        while member_of(theirs, entry) is None:
+            _require_one_line(self._invited, at_first, theirs, entry)
+            if time.monotonic() >= end_s:
+                raise TransportError(
+                    f"not enough members have run 'nsync approve {entry['name']}' yet; try again later"
+                )
+            time.sleep(POLL_S)
+            with suppress(TransportError):
+                theirs = self.fetch()
+        return theirs
+
+    def send(self, known: KnownDocuments) -> None:
+        """Gives the inviting member the documents, with the manifest of the newcomer."""
+        self._post(
+            "documents", messages.encode_documents(sorted(known.digests), [document.text() for document in known])
+        )
+
+    def _post(self, verb: str, body: bytes) -> None:
+        asyncio.run(ask(lambda: ask_unauthenticated(self._invited.url, self._invited.pins, verb, body, self._proxy)))
+
+
+async def ask(request: Callable[[], Awaitable[T]]) -> T:
+    """Returns the answer of another node. Asks again if there is none, since a node restarts when
+    documents change."""
+    for _ in range(TRIES - 1):
+        with suppress(TransportError):
+            return await request()
+        await asyncio.sleep(POLL_S)
+    return await request()
+
+
+def _require_one_line(
+    invited: Invitation, at_first: KnownDocuments, theirs: KnownDocuments, entry: dict[str, Any]
+) -> None:
+    """Raises ConfigError if another line than the one followed admits the organisation, and the
+    invitation has not decided against that admission. The inviting member may be on that line, and
+    would then never approve again."""
+    for end in theirs.lines.ends():
+        line = theirs.lines.line_to(end)
+        admission = next((hash_ for hash_ in line if theirs.lines.versions[hash_].organisation(entry["name"])), None)
+        if admission is not None and (invited.charter in line or admission not in at_first.lines.versions):
+            raise ConfigError(
+                f"the charter has split into two lines, and only one admits {entry['name']}. This invitation is too"
+                " old to decide between them. The members see 'other-charter' in 'nsync status'. When they have agreed"
+                " on a line, ask for a new invitation, and run this command with it"
+            )
+
+
+def member_of(known: KnownDocuments, entry: dict[str, Any]) -> Optional[Organisation]:
+    """Returns the organisation as a member; None if it is none yet. Raises ConfigError if somebody
+    else has its name."""
+    member = known.member(entry["name"])
+    if member is not None and member.roots.isdisjoint(map(bytes.fromhex, entry["roots"])):
+        raise ConfigError(
+            f"the federation has a member {entry['name']!r} with other root keys. If it is yours, give its root key"
+            " with --root; if not, choose another name"
+        )
+    return member
