@@ -15,7 +15,6 @@ from nsync.errors import ConfigError
 from nsync.instance import config, mirrors_option, names
 from nsync.instance.dialogue import Dialogue
 from nsync.instance.open import bridge_of
-from nsync.rucio_bridge.capture import granted_scopes
 from nsync.rucio_bridge.database import RucioDatabase
 from nsync.rucio_bridge.grants import mirror_grants
 from nsync.rucio_bridge.host.engine import get_engine
@@ -150,7 +149,7 @@ def not_renewed(grants: Sequence[ListedGrant]) -> list[Grant]:
 
 def _listed(tx: Transaction, organisation: str) -> Iterator[ListedGrant]:
     of_mirrors = {grant.recorded.name: grant for grant in mirror_grants.of(tx, organisation)}
-    for recorded in granted_scopes.grants_of(tx, organisation):
+    for recorded in tx.grants_of(organisation):
         mirror_grant = of_mirrors.get(recorded.name)
         kept_by = mirror_grant.kept_by.name if mirror_grant is not None and mirror_grant.kept_by is not None else None
         yield ListedGrant(organisation, recorded, kept_by, mirror_grant is not None and mirror_grant.is_revoked_by_hand)
@@ -186,4 +185,4 @@ def _question_scope(scope: str, known: Collection[str], dialogue: Dialogue) -> N
 def _recorded_grants(database: RucioDatabase, organisation: str) -> list[RecordedGrant]:
     """Returns all grants of an organisation."""
     with database.quick_read() as tx:
-        return list(granted_scopes.grants_of(tx, organisation))
+        return list(tx.grants_of(organisation))

@@ -16,7 +16,7 @@ from sqlalchemy.orm import Session
 
 from nsync.core.namespace.keys import Attachment, Attribute, Did, Fact, Key, Rse, key_bytes
 from nsync.errors import ConfigError
-from nsync.store import schema
+from nsync.store import feed, schema
 from nsync.store.catalogue.changes import PART_FACTS, Changes
 from nsync.store.parked_codes import POLICIES, BatchKind, Reason, ReasonCode
 from nsync.store.sql import query_cache
@@ -335,6 +335,7 @@ def hide(session: Session, did: Did, links: Collection[Fact], now_ms: int) -> No
     """Parks `did` until `unhide`, with the attachments, constituents and replicas that need it."""
     reasons = {did: _HIDDEN, **dict.fromkeys(links, waits_for(did, "is hidden here"))}
     _put(session, _hiding_batch(did), reasons, now_ms, (), {did})
+    feed.add_facts(session.connection(), "hidden by the operator", reasons)
 
 
 def unhide(session: Session, did: Did) -> bool:
@@ -394,8 +395,14 @@ def _put(
 
 def release(session: Session, facts: Collection[Fact]) -> None:
     """Removes `facts` from the parked ones. What the operator hides stays hidden."""
+    released: list[Fact] = []
     for chunk in chunks(sorted(map(key_column, facts))):
-        session.execute(delete(schema.parked).where(_among(session, chunk), ~_IS_HIDDEN))
+        is_released = (_among(session, chunk), ~_IS_HIDDEN)
+        if rows := session.execute(select(_PARKED.key, _PARKED.whole).where(*is_released)).all():
+            released += map(_fact, rows)
+            session.execute(delete(schema.parked).where(*is_released))
+    if released:
+        feed.add_facts(session.connection(), "no longer parked", released)
 
 
 def _is_empty(session: Session) -> bool:

@@ -9,6 +9,7 @@ transaction writes Rucio's rows. An own changeset takes the same way, in one tra
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 from typing import NamedTuple, Optional
@@ -16,6 +17,7 @@ from typing import NamedTuple, Optional
 from sqlalchemy import Connection, select
 
 from nsync.core.charter.charter import AuthorId, Charter, Place, Verify
+from nsync.core.charter.permissions import RecordedGrant
 from nsync.core.log.branches import LogPosition
 from nsync.core.log.heads import Head, Receipt, StoredSegment
 from nsync.core.log.segment import (
@@ -28,10 +30,11 @@ from nsync.core.log.segment import (
     build_changeset,
     split_into_changesets,
 )
+from nsync.core.namespace.ops import encode_revoke
 from nsync.crdt.clock import Stamp, next_stamp
 from nsync.errors import RejectedSegment
 from nsync.failpoints import failpoint
-from nsync.store import schema
+from nsync.store import feed, schema
 from nsync.store.catalogue import rules_version
 from nsync.store.catalogue.acknowledgements import requested_closes
 from nsync.store.catalogue.catalogue import Catalogue
@@ -176,7 +179,9 @@ class Transaction:
         void = Updater(self.catalogue).apply(changeset, deps, catalogue)
         failpoint("log-catalogue-shown")
         first, last = _span(changeset)
-        return Applied(AuthorId(changeset.branch.author), first, last, len(self.catalogue.changes), void)
+        applied = Applied(AuthorId(changeset.branch.author), first, last, len(self.catalogue.changes), void)
+        feed.add_changes(self.catalogue, self.name_of(applied), self.charter.name_of(applied.author))
+        return applied
 
     def name_of(self, applied: Applied) -> str:
         """Returns the name of a changeset in texts and in the parked table."""
@@ -187,6 +192,7 @@ class Transaction:
     def rebuild(self) -> int:
         """Derives the catalogue again from all valid statements, in bounded memory. Returns how
         many ops were read."""
+        feed.add_read_all(self.connection, "the catalogue was rebuilt")
         return rebuild(self.catalogue)
 
     def rebuild_with_changes(self) -> int:
@@ -194,7 +200,7 @@ class Transaction:
         (`Catalogue.changes`)."""
         catalogue = self.catalogue
         catalogue.tables.save_copy()
-        rebuild(catalogue)
+        self.rebuild()
         failpoint("rebuild-derived")
         catalogue.changes.add_differences()
         catalogue.tables.drop_copy()
@@ -207,13 +213,33 @@ class Transaction:
         record_index.catch_up(self.connection)
         if rules_version.is_outdated(self.connection):
             Updater(self.catalogue).update({})
+            feed.add_changes(self.catalogue, "an upgrade of nsync")
         return len(self.catalogue.changes)
 
     def adopt(self, charter: Charter) -> int:
         """Changes to a new version of the charter. Returns how many entries change by it
         (`Catalogue.changes`)."""
         adopt(self.catalogue, charter)
+        feed.add_changes(self.catalogue, f"charter version {charter.version}")
         return len(self.catalogue.changes)
+
+    # ---- grants
+
+    def grants_of(self, organisation: str) -> Sequence[RecordedGrant]:
+        """Returns the grants of an organisation, as far as its logs are applied here."""
+        home = self.charter.organisation(organisation)
+        return self.branches.grants_of(home) if home is not None else ()
+
+    def ended_grants(self, organisation: str, now_ms: int) -> tuple[list[bytes], float]:
+        """Returns revocations of an organisation's grants whose time is over, and the time (ms)
+        when the next one ends."""
+        limited = [
+            (grant, grant.grant.not_after_ms)
+            for grant in self.grants_of(organisation)
+            if not grant.revocations and grant.grant.not_after_ms is not None
+        ]
+        revocations = [encode_revoke(grant.revoke) for grant, until_ms in limited if until_ms <= now_ms]
+        return revocations, min((until_ms for _, until_ms in limited if until_ms > now_ms), default=math.inf)
 
     # ---- publishing
 

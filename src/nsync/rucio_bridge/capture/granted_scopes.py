@@ -12,22 +12,18 @@ Whenever such a grant comes or goes, an audit reads those that are older.
 from __future__ import annotations
 
 import json
-import math
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 
 from rucio.common.types import InternalScope
 from sqlalchemy import select
 
 from nsync.core.charter.charter import Charter
-from nsync.core.charter.permissions import RecordedGrant
-from nsync.core.namespace.ops import encode_revoke
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables.accounts import account_of
 from nsync.rucio_bridge.tables.rows import SCOPES
 from nsync.store import schema
 from nsync.store.sql import named_values
-from nsync.store.transaction import Transaction
 
 _FOLLOWED = "replica grants"
 """Names the stored value that says for which grants the replicas have been audited."""
@@ -42,18 +38,6 @@ def shared(tx: RucioTransaction) -> set[str]:
     owners = tx.session.execute(select(SCOPES.c.scope, SCOPES.c.account).where(wanted))
     names = [(scope.external, account.external) for scope, account in owners]
     return {scope for scope, account in names if account == account_of(_home(tx.charter, scope))}
-
-
-def ended(tx: RucioTransaction, now_ms: int) -> tuple[list[bytes], float]:
-    """Returns revocations of this organisation's grants whose time is over, and the time (ms) when
-    the next one ends."""
-    limited = [
-        (grant, grant.grant.not_after_ms)
-        for grant in grants_of(tx, tx.me.organisation)
-        if not grant.revocations and grant.grant.not_after_ms is not None
-    ]
-    revocations = [encode_revoke(grant.revoke) for grant, until_ms in limited if until_ms <= now_ms]
-    return revocations, min((until_ms for _, until_ms in limited if until_ms > now_ms), default=math.inf)
 
 
 def with_other_replica_grants(tx: RucioTransaction) -> list[str]:
@@ -84,12 +68,6 @@ def _replica_grants(tx: RucioTransaction) -> dict[str, list[str]]:
         if "replica" in grant.grant.verbs:
             found.setdefault(grant.grant.scope, []).extend([] if grant.revocations else [grant.name])
     return found
-
-
-def grants_of(tx: Transaction, organisation: str) -> Sequence[RecordedGrant]:
-    """Returns the grants of an organisation, as far as its logs are applied here."""
-    home = tx.charter.organisation(organisation)
-    return tx.branches.grants_of(home) if home is not None else ()
 
 
 def _home(charter: Charter, scope: str) -> str:

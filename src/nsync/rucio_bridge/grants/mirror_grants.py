@@ -25,7 +25,6 @@ from nsync.core.charter.charter import Charter, Instance
 from nsync.core.charter.permissions import RecordedGrant
 from nsync.core.namespace.keys import Attribute, Scope
 from nsync.core.namespace.ops import Assert, Grant, encode_grant, encode_op, encode_revoke
-from nsync.rucio_bridge.capture import granted_scopes
 from nsync.store.transaction import Transaction
 
 ALL, NONE = "all", "none"
@@ -61,9 +60,7 @@ def grant_for(instance: str, scope: str) -> Grant:
 def of(tx: Transaction, organisation: str) -> list[MirrorGrant]:
     """Returns the mirror grants of an organisation, revoked ones included."""
     grants = [
-        grant
-        for grant in granted_scopes.grants_of(tx, organisation)
-        if grant.grant == grant_for(grant.grant.to, grant.grant.scope)
+        grant for grant in tx.grants_of(organisation) if grant.grant == grant_for(grant.grant.to, grant.grant.scope)
     ]
     marked = {
         (mark.position.branch, mark.position.seq + 1)

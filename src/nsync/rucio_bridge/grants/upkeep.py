@@ -89,7 +89,7 @@ class GrantUpkeep:
                 self._is_done = True
                 return GrantStep()
             if is_news:
-                seen = _Seen(grants, granted_scopes.ended(tx, now_ms)[1], self._settled(tx))
+                seen = _Seen(grants, tx.ended_grants(tx.me.organisation, now_ms)[1], self._settled(tx))
             scopes, is_searched = self._with_public_data(tx, seen.settled, now_ms)
             signs = bool((is_news or scopes) and self._ops(tx, scopes, now_ms))
             seen = seen._replace(grants=None) if is_news and self.option and _lacks_own_ops(tx) else seen
@@ -128,7 +128,7 @@ class GrantUpkeep:
         return found, True
 
     def _ops(self, tx: RucioTransaction, scopes: Collection[str], now_ms: int) -> list[bytes]:
-        return [*granted_scopes.ended(tx, now_ms)[0], *mirror_grants.ops_of(*self._changes(tx, scopes))]
+        return [*tx.ended_grants(tx.me.organisation, now_ms)[0], *mirror_grants.ops_of(*self._changes(tx, scopes))]
 
     def _changes(self, tx: RucioTransaction, scopes: Collection[str]) -> tuple[list[Grant], list[RecordedGrant]]:
         """Returns what the option grants and revokes now.

@@ -18,7 +18,7 @@ from nsync.rucio_bridge.tables.lookup import names_of
 from nsync.store import withdrawn
 from nsync.store.sql.transactions import retry_conflicts
 
-Change = Callable[[RucioTransaction], None]
+WithdrawalChange = Callable[[RucioTransaction], None]
 
 
 class Withdrawn(NamedTuple):
@@ -59,7 +59,9 @@ def undo(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int) -
     return _commit(database, publisher, did, now_ms, change)
 
 
-def _commit(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int, change: Change) -> Withdrawn:
+def _commit(
+    database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int, change: WithdrawalChange
+) -> Withdrawn:
     def transaction() -> Withdrawn:
         with database.writing_known_rucio("nothing is changed") as tx:
             return _publish(tx, publisher, did, now_ms, change)
@@ -67,7 +69,7 @@ def _commit(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int
     return retry_conflicts(transaction)
 
 
-def _publish(tx: RucioTransaction, publisher: Publisher, did: Did, now_ms: int, change: Change) -> Withdrawn:
+def _publish(tx: RucioTransaction, publisher: Publisher, did: Did, now_ms: int, change: WithdrawalChange) -> Withdrawn:
     home = tx.charter.home(did.scope)
     if not tx.charter.is_home(tx.me, did.scope):
         who = "no member" if home is None else home.name

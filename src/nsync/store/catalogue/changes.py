@@ -14,6 +14,7 @@ import os
 import weakref
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
+from itertools import chain
 from tempfile import SpooledTemporaryFile
 from typing import IO, Any, Callable, NamedTuple, Optional
 
@@ -88,7 +89,7 @@ class Changes:
         """The start and length of each full part in `_file`."""
         self._part_facts = PART_FACTS
         self._known: dict[bytes, tuple[Fact, Optional[Entry]]] = {}
-        """Holds facts and their entries by their keys, while all lists together are one part."""
+        """Facts and their entries by their keys, while all lists together are one part."""
         self.sheets: list[SheetFiles] = []
         """The new files that came in sheets, and are shown as these state them. Their facts
         are in no list."""
@@ -132,6 +133,13 @@ class Changes:
                 for kind, key, whole, was, now in rows
                 if was is None or now is None or not _is_older_form(whole or key, was, now)
             )
+
+    def keys_in_parts(self) -> Iterator[list[bytes]]:
+        """Yields the bytes of the keys in all lists."""
+        full = (self._load(*place) for places in self._full.values() for place in places)
+        last = [listed for part in self._last.values() for listed in part]
+        for part in chain(full, [last] if last else []):
+            yield sorted(whole or key for key, whole, _ in part)
 
     def parts(self, list_: int) -> Iterator[ChangedEntries]:
         """Reads a list in parts, each fact with its entry or None. Facts that are added meanwhile

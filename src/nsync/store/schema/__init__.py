@@ -27,7 +27,7 @@ from nsync.store.schema.bridge import (
     withdrawn,
     withheld,
 )
-from nsync.store.schema.catalogue import conflict, did, entry, shared
+from nsync.store.schema.catalogue import conflict, did, entry, feed, shared
 from nsync.store.schema.columns import metadata
 from nsync.store.schema.imports import imported, imported_part, source, source_did
 from nsync.store.schema.logs import about, branch, damaged, decider, grant, op, revocation, segment, step
@@ -52,6 +52,7 @@ __all__ = [
     "did",
     "entry",
     "expired",
+    "feed",
     "grant",
     "imported",
     "imported_part",

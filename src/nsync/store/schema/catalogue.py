@@ -17,7 +17,7 @@ from sqlalchemy import (
     table,
 )
 
-from nsync.store.schema.columns import SERIAL, by_bytes, metadata, partial_index
+from nsync.store.schema.columns import ID, SERIAL, by_bytes, metadata, partial_index
 
 entry = Table(
     "nsync_entry",
@@ -65,6 +65,15 @@ conflict = Table(
     Index("nsync_conflict_key", "key"),
 )
 """The statements that a rule of the catalogue has overruled."""
+
+feed = Table(
+    "nsync_feed",
+    metadata,
+    Column("ends_at", BigInteger, primary_key=True, autoincrement=False),
+    Column("token", ID, nullable=False),
+    Column("body", LargeBinary, nullable=False),
+)
+"""The latest changes of the catalogue, for programs that follow them (store.feed)."""
 
 
 # ---- Defines the view `nsync_shared`, which is made and dropped with the tables.

@@ -22,7 +22,7 @@ from sqlalchemy import (
     make_url,
 )
 from sqlalchemy.exc import ArgumentError, DBAPIError, NoSuchModuleError
-from sqlalchemy.pool import StaticPool
+from sqlalchemy.pool import QueuePool
 
 from nsync.errors import ConfigError
 from nsync.store import schema
@@ -73,7 +73,9 @@ def _options(url: URL, only_writer: bool) -> dict[str, Any]:
     if url.get_backend_name() != "sqlite":
         return {}
     if url.database in (None, "", ":memory:"):
-        return {"poolclass": StaticPool}
+        # Its only connection is the database. Threads wait in the pool for their turn.
+        one_at_a_time = {"poolclass": QueuePool, "pool_size": 1, "max_overflow": 0, "pool_timeout": None}
+        return {**one_at_a_time, "connect_args": {"check_same_thread": False}}
     return {"connect_args": {"factory": _OnlyWriter if only_writer else _Durable, "timeout": WRITE_LOCK_WAIT_S_MAX}}
 
 

@@ -1,0 +1,158 @@
+"""Keeps the feed of changes: for each change of the catalogue, which facts it concerned (ADR 36).
+
+A record is written in the transaction that makes the change, with one statement. It lists single
+facts by their keys, and sheets and runs by their positions in the logs.
+
+The records are laid end to end, and each is numbered by the byte at which it ends. So the oldest
+ones are deleted by one comparison, and a reader sees each gap. A cursor also has the token of its
+record: a hash of the state after it. A database that was restored, and has since written other
+records under the same numbers, does not know that cursor.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from hashlib import blake2b
+from typing import Any, NamedTuple, Optional
+
+import zstandard
+from sqlalchemy import Connection, delete, func, select
+
+from nsync.core.log.branches import LogPosition
+from nsync.core.namespace import codec
+from nsync.core.namespace.keys import Fact, fact_of, key_bytes, key_of
+from nsync.core.namespace.sheets import Sheet
+from nsync.store import schema
+from nsync.store.catalogue.catalogue import Catalogue
+from nsync.store.sql import direct
+
+FEED_BYTES_MAX = 64 << 20
+"""How much of the feed is kept: about 300 000 small changesets."""
+RECORD_BYTES_MAX = FEED_BYTES_MAX // 4
+"""A larger record says only that all must be read again."""
+ROW_BYTES = 100
+"""About what a row takes beside its body. Stored numbers depend on it, so it never changes."""
+PRUNE_EVERY_BYTES = 1 << 16
+"""After how many new bytes, on average, the oldest records are deleted."""
+TOKEN_BYTES = 8
+
+_FEED = schema.feed.c
+_APPEND = (
+    "INSERT INTO nsync_feed (ends_at, token, body)"
+    " VALUES (coalesce((SELECT max(ends_at) FROM nsync_feed), 0) + :size, :token, :body)"
+)
+
+
+class FeedCursor(NamedTuple):
+    """Names the last record that a reader has got."""
+
+    ends_at: int = 0
+    token: bytes = bytes(TOKEN_BYTES)
+
+    @classmethod
+    def read(cls, text: str) -> FeedCursor:
+        """Reads what `str` makes. Raises ValueError."""
+        found = re.fullmatch(r"\ufeff?\s*([0-9]{1,18})-([0-9a-f]{16})\s*", text) if isinstance(text, str) else None
+        if found is None:
+            raise ValueError(f"since={text!r} is no cursor; give the cursor of a change, or None to read all")
+        return cls(int(found[1]), bytes.fromhex(found[2]))
+
+    def __str__(self) -> str:
+        return f"{self.ends_at}-{self.token.hex()}"
+
+
+class FeedRecord(NamedTuple):
+    """Describes one change of the catalogue."""
+
+    name: str
+    instance: Optional[str] = None
+    """The author, if the change is a changeset."""
+    read_all: bool = False
+    listed: Sequence[bytes] = ()
+    """Compressed lists of keys."""
+    sheet_positions: Sequence[tuple[int, int]] = ()
+    run_positions: Sequence[tuple[int, int]] = ()
+
+    def facts(self, catalogue: Catalogue) -> Iterator[Any]:
+        """Yields the changed facts that are in no sheet."""
+        for part in self.listed:
+            for key in codec.load(zstandard.decompress(part)):
+                yield key_of(codec.load(key))
+        for _, op in catalogue.statements.ops(map(LogPosition._make, self.run_positions)):
+            yield from (fact_of(key_of(key)) for key in op.values)
+
+    def sheets(self, catalogue: Catalogue) -> Iterator[Sheet]:
+        """Yields the sheets of the new files."""
+        for position in self.sheet_positions:
+            yield catalogue.statements.reader.sheet_with(LogPosition(*position)).sheet
+
+
+# ---- writing, under the write lock
+
+
+def add_changes(catalogue: Catalogue, name: str, instance: Optional[str] = None) -> None:
+    """Adds a record with all that is in `catalogue.changes`."""
+    changes = catalogue.changes
+    record = FeedRecord(
+        name,
+        instance,
+        listed=_compressed(changes.keys_in_parts()),
+        sheet_positions=[(sheet.branch, sheet.first) for sheet in changes.sheets],
+        run_positions=[position for run in changes.runs for position in run.positions],
+    )
+    heads = sorted(branch.head for branch in catalogue.branches.by_id.values() if branch.head is not None)
+    _append(catalogue.connection, record, codec.pack((catalogue.charter.hash, heads)))
+
+
+def add_facts(connection: Connection, name: str, facts: Collection[Fact]) -> None:
+    """Adds a record about facts that have changed in this database alone."""
+    record = FeedRecord(name, listed=_compressed([sorted(map(key_bytes, facts))]))
+    _append(connection, record, newest(connection).token)
+
+
+def add_read_all(connection: Connection, reason: str) -> None:
+    """Adds a record which says that anything may have changed."""
+    _append(connection, FeedRecord(reason, read_all=True), newest(connection).token)
+
+
+def _compressed(parts: Iterable[list[bytes]]) -> list[bytes]:
+    return [zstandard.compress(codec.pack(part), 1) for part in parts]
+
+
+def _append(connection: Connection, record: FeedRecord, state: bytes) -> None:
+    body = codec.pack(record)
+    if len(body) > RECORD_BYTES_MAX:
+        body = codec.pack(FeedRecord(record.name, record.instance, read_all=True))
+    size, token = ROW_BYTES + len(body), blake2b(state + body, digest_size=TOKEN_BYTES).digest()
+    direct.run(connection, _APPEND, {"size": size, "token": token, "body": body})
+    # The token serves as a random number, so that no statement is needed to decide this.
+    if int.from_bytes(token, "big") % PRUNE_EVERY_BYTES < size:
+        oldest = select(func.max(_FEED.ends_at) - FEED_BYTES_MAX).scalar_subquery()
+        connection.execute(delete(schema.feed).where(_FEED.ends_at < oldest))
+
+
+# ---- reading
+
+
+def newest(connection: Connection) -> FeedCursor:
+    """Returns the cursor after all records."""
+    row = connection.execute(select(_FEED.ends_at, _FEED.token).order_by(_FEED.ends_at.desc()).limit(1)).first()
+    return FeedCursor() if row is None else FeedCursor(*row)
+
+
+def next_after(connection: Connection, cursor: Optional[FeedCursor]) -> Optional[tuple[FeedCursor, FeedRecord]]:
+    """Returns the next record with its cursor; None if there is none yet. If the feed cannot
+    continue at `cursor`, the record says that all must be read."""
+    if cursor is None:
+        return newest(connection), FeedRecord("there is no cursor yet", read_all=True)
+    token = connection.execute(select(_FEED.token).where(_FEED.ends_at == cursor.ends_at)).scalar()
+    if token == cursor.token or cursor == FeedCursor():
+        later = select(schema.feed).where(_FEED.ends_at > cursor.ends_at)
+        row = connection.execute(later.order_by(_FEED.ends_at).limit(1)).first()
+        if row is None:
+            return None
+        if row.ends_at == cursor.ends_at + ROW_BYTES + len(row.body):
+            return FeedCursor(row.ends_at, row.token), FeedRecord(*codec.load(row.body))
+    reason = "the cursor is too old, or the database was restored or replaced"
+    return newest(connection), FeedRecord(reason, read_all=True)
