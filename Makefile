@@ -68,5 +68,5 @@ $(OLDEST)/stamp: pyproject.toml constraints.txt
 	$(OLDEST_PYTHON) -c 'import sys; assert sys.version_info[:2] == (3, 9), "OLDEST_PYTHON must be Python 3.9"'
 	$(OLDEST_PYTHON) -m venv --clear $(OLDEST)
 	$(OLDEST)/bin/python -m pip install --quiet --upgrade pip
-	$(OLDEST)/bin/python -m pip install --quiet --constraint constraints.txt --editable '.[testbed]' pytest pytest-timeout hypothesis
+	$(OLDEST)/bin/python -m pip install --quiet --constraint constraints.txt --editable '.[testbed]' pytest pytest-timeout hypothesis matplotlib
 	touch $@

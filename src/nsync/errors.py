@@ -7,6 +7,7 @@ NsyncError
  ├─ TransportError    try again later
  ├─ NotAuthorised     refuse the request, and give the caller no details
  ├─ CharterChanged    start again with the charter in effect
+ ├─ NoEffect          correct the statements, and publish again
  └─ ConfigError       let the operator correct the configuration or the charter
 
 Every text says what happened, to which object, and what to do.
@@ -55,6 +56,27 @@ class CharterChanged(NsyncError):
 
 class ConfigError(NsyncError):
     """Reports a configuration, a key file or a charter that cannot be used."""
+
+
+class _WithoutEffect(Exception):
+    def __init__(self, outcome: str, reasons: Sequence[str], count: int) -> None:
+        super().__init__(outcome, reasons, count)
+        self.reasons = list(reasons)
+        """The first hundred statements, each with its reason."""
+        self.count = count
+
+    def __str__(self) -> str:
+        first = self.reasons[:3]
+        more = f"; and {self.count - len(first)} more" if self.count > len(first) else ""
+        return f"{self.args[0]}. Without effect: {'; '.join(first)}{more}"
+
+
+class NoEffect(_WithoutEffect, NsyncError):
+    """Reports statements that would have no effect. Nothing was signed."""
+
+
+class NoEffectWarning(_WithoutEffect, UserWarning):
+    """Reports statements that are published, and have no effect, or none yet."""
 
 
 def some_of(names: Sequence[str], most: int = 3) -> str:

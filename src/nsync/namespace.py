@@ -1,60 +1,71 @@
-"""Lets programs read the shared namespace and publish in it, with or without a Rucio.
+"""Lets programs read the shared namespace, follow its changes and publish in it.
 
-with Namespace.open("sqlite:///here.db", charter, key) as here:    # in a database of its own
-with Namespace.of_rucio() as namespace:                            # beside a Rucio, to read
+Namespace.open("sqlite:///here.db", charter, key)    in a database of its own
+Namespace.join("directory", invitation, …)           the same, as a member of a federation
+Namespace.of_rucio()                                 beside a Rucio, to read
 """
 
 from __future__ import annotations
 
-import time
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
-from itertools import chain
-from typing import Optional, Union
+import math
+import warnings
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Optional, Union
 
-from sqlalchemy import Connection, Select, select, tuple_
+from sqlalchemy import Engine
 from sqlalchemy.exc import DBAPIError
 
-from nsync.core.catalogue.entries import Conflict, DidEntry
+from nsync.clocks import wall_ms
+from nsync.core.catalogue.entries import Conflict, DidEntry, RseEntry
 from nsync.core.catalogue.explain import Explanation
-from nsync.core.charter.charter import Charter, author_id
-from nsync.core.charter.verbs import VERB_SETS
+from nsync.core.catalogue.opendata import unique_name
+from nsync.core.charter.charter import Charter, organisation_of
+from nsync.core.charter.invitation import Invitation
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Attachment, Attribute, Did, Identity, Key
-from nsync.core.namespace.ops import Assert, Grant, Retract, Statement, encode_grant, encode_op
-from nsync.errors import ConfigError, RejectedSegment
+from nsync.core.namespace.keys import Attribute, Did, Key, Rse
+from nsync.core.namespace.ops import Grant
+from nsync.errors import ConfigError, NoEffectWarning, RejectedSegment
+from nsync.library import arguments, packing, reading
+from nsync.library.arguments import Name
+from nsync.library.changes import Change, follow
+from nsync.library.database import LibraryDatabase
+from nsync.library.publishing import Publication
+from nsync.library.reading import FileReplica
+from nsync.library.statements import Said, attach, container, dataset, detach, file, grant
+from nsync.net import EgressProxy
+from nsync.records.doi import keys as doi_keys
 from nsync.signing import SigningKey, verify
-from nsync.store import migrations, schema
-from nsync.store.catalogue import rules_version
+from nsync.store import feed, migrations, schema
+from nsync.store.feed import FeedCursor
 from nsync.store.logs import progress
 from nsync.store.peer_log import PeerLog
 from nsync.store.peers import peer_table
-from nsync.store.records import index as record_index
-from nsync.store.sql.name_patterns import matches_later, parameters
-from nsync.store.sql.queries import chunks
+from nsync.store.sql import transactions
+from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.stand_alone import open_store
-from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Transaction
+
+if TYPE_CHECKING:  # these load aiohttp
+    from nsync.federation.instance_files import InstanceFiles
+    from nsync.library.gossiping import Gossiping
+
+__all__ = ["Namespace", "attach", "container", "dataset", "detach", "file", "grant"]
 
 PULL_BYTES = 8 << 20
 """How many bytes one step of `pull` copies at most."""
-PAGE_DIDS = 1000
-"""How many DIDs are read at once."""
-
-Name = Union[str, Did]
-"""Stands for a DID, or its text "scope:name"."""
 
 
 class Namespace:
-    """Reads the shared namespace from one database, and publishes in it."""
+    """Reads the shared namespace from one database, and publishes in it. Any thread may use it."""
 
     def __init__(self, log: PeerLog, key: Optional[SigningKey] = None, moment: Optional[Transaction] = None) -> None:
         self.log = log
         """The logs in this database, as peers read and extend them."""
-        self._key = key
-        self._moment = moment
-        """The transaction that answers all questions from one snapshot. If it is None, each
-        question has a transaction of its own."""
+        self._database = LibraryDatabase(log, key, moment)
+        self._files: Optional[InstanceFiles] = None
+        self._proxy = EgressProxy()
         self._opened = ExitStack()
 
     @classmethod
@@ -65,39 +76,72 @@ class Namespace:
         `url` is `sqlite:///FILE`, `sqlite://` for memory, or `postgresql+psycopg://…`. `key` is the
         key of the instance that publishes here. Raises ConfigError.
         """
-        engine = open_store(url)
         with ExitStack() as stack:
-            stack.callback(engine.dispose)
-            try:
-                migrations.upgrade_stand_alone(engine)
-            except DBAPIError as error:
-                raise ConfigError(
-                    f"the nsync tables in {engine.url} cannot be made or upgraded: {error.orig}; nothing was changed."
-                    " Open the database once with the right to create tables"
-                ) from error
-            opened = cls(PeerLog(engine, charter, verify), key)
-            opened._upgrade()
+            opened = cls(PeerLog(_engine(url, stack), charter, verify), key)
+            opened._database.upgrade()
             opened._opened = stack.pop_all()
         return opened
 
     @classmethod
-    def of_rucio(cls) -> Namespace:
-        """Opens the namespace beside the Rucio of rucio.cfg, to read one snapshot of it. Raises
-        ConfigError."""
+    def join(
+        cls,
+        directory: Union[str, Path],
+        invitation: str,
+        *,
+        name: str,
+        url: str,
+        scopes: Sequence[str],
+        dois: Sequence[str] = (),
+        database: Optional[str] = None,
+        own_tls: bool = True,
+        proxy: Optional[str] = None,
+        wait: float = math.inf,
+    ) -> Namespace:
+        """Joins the federation of an invitation, as the home of the prefixes `scopes` and `dois`.
+        Called again, it only opens the database.
+
+        `directory` gets the keys, and the database unless `database` is the URL of another one.
+        Peers will call `url`; without `own_tls`, a web server ends TLS there. `proxy` is the URL of
+        a web proxy for calls to peers. Raises ConfigError, and TransportError if the members have
+        not approved within `wait` seconds.
+        """
+        from nsync.library import joining
+
+        if isinstance(scopes, str) or isinstance(dois, str):
+            raise TypeError("scopes and dois are lists of prefixes, such as ['ska.']")
+        invited, me = Invitation.read(invitation), joining.Applicant(name, url, scopes, dois, own_tls)
+        files = joining.files_in(Path(directory).resolve())
+        with ExitStack() as stack:
+            engine = _engine(database or f"sqlite:///{files.directory / 'nsync.db'}", stack)
+            charter = joining.join(engine, files, invited, me, EgressProxy(proxy), wait)
+            opened = cls(PeerLog(engine, charter, verify), SigningKey.load(files.key))
+            opened._database.upgrade()
+            opened._database.adopt_documents(organisation_of(name))
+            opened._files, opened._proxy, opened._opened = files, EgressProxy(proxy), stack.pop_all()
+        return opened
+
+    @classmethod
+    def of_rucio(cls, live: bool = False) -> Namespace:
+        """Opens the namespace beside the Rucio of rucio.cfg, to read one snapshot of it. With
+        `live`, each call sees what its node has applied since. Raises ConfigError."""
         from nsync.instance import config
-        from nsync.rucio_bridge.database import RucioDatabase
         from nsync.rucio_bridge.host.engine import get_engine
 
         settings, engine = config.read_public(), get_engine()
         with ExitStack() as stack:
-            moment = stack.enter_context(RucioDatabase(engine, settings.charter, settings.me).reading())
+            moment = None if live else Transaction(stack.enter_context(transactions.reading(engine)), settings.charter)
             opened = cls(PeerLog(engine, settings.charter, verify), moment=moment)
+            opened._database.rucio_instance = settings.me.name
+            opened.cursor()  # the first read takes the snapshot
             opened._opened = stack.pop_all()
         return opened
 
     def close(self) -> None:
-        """Closes the database."""
-        self._opened.close()
+        """Ends the gossip and each wait for changes, and closes the database."""
+        with self._opened:
+            self._database.closed.set()
+            if self._database.gossip is not None:
+                self._database.gossip.__exit__(None, None, None)
 
     def __enter__(self) -> Namespace:
         return self
@@ -105,24 +149,32 @@ class Namespace:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    # ---- write
+    @property
+    def instance(self) -> Optional[str]:
+        """Returns the name of this instance; None if it was opened without a key."""
+        return self._database.instance
 
-    def publish(self, *said: Union[Statement, Grant]) -> str:
-        """Signs the statements and grants in `said` as one changeset, and returns its name. Every
-        instance applies a changeset as a whole, or not at all. Raises ConfigError."""
-        me = self.log.charter.by_author(author_id(self._key.public)) if self._key is not None else None
-        if self._key is None or me is None:
-            raise ConfigError(
-                "nothing can be published here: open the database with the key of an instance of the charter. Beside a"
-                " Rucio, only its node publishes"
-            )
-        me = me.with_key(self._key.public)
-        if me is None or me.is_closed:
-            raise ConfigError("nothing can be published with a revoked key: open the database with the newest one")
-        ops = [encode_grant(grant) if isinstance(grant, Grant) else encode_op([grant]) for grant in said]
-        with writing(self.log.engine) as connection:
-            tx = Transaction(connection, self.log.charter)
-            return tx.name_of(tx.publish(ops, me.author, self._key.sign, _now_ms()))
+    # ---- publish and exchange
+
+    def publish(self, *said: Said, strict: bool = False) -> str:
+        """Signs the statements in `said`, and in the lists and streams among them, as one
+        changeset. Returns its name. Every instance applies a changeset as a whole, or not at all.
+
+        Statements without effect cause a NoEffectWarning. With `strict` they raise NoEffect, and
+        nothing is signed. Also raises ConfigError, and RejectedSegment if no peer would accept one.
+        """
+        me, key = self._database.signer()
+        packed = packing.pack(said, me.name)  # before the lock, since a stream may read the namespace
+        if self._database.held_back is not None:
+            raise ConfigError(f"nothing is published: {self._database.held_back}")
+        with self._database.writing() as tx:
+            me, key = self._database.signer()  # again, by the charter that is in effect now
+            publication = Publication(tx, me, wall_ms())
+            name = publication.run(packed, key.sign, strict)
+        self._database.wake_gossip()
+        if publication.count:
+            warnings.warn(NoEffectWarning(f"{name} is published", publication.reasons, publication.count), stacklevel=2)
+        return name
 
     def pull(self, other: Namespace) -> int:
         """Copies the segments that `other` has and this database lacks. Returns how many changesets
@@ -142,137 +194,228 @@ class Namespace:
                 break
         return applied
 
-    def _upgrade(self) -> None:
-        """Shows what an earlier nsync has stored and could not read."""
-        with self._reading() as tx:
-            is_outdated = rules_version.is_outdated(tx.connection) or record_index.is_behind(tx.connection)
-        if is_outdated:
-            with writing(self.log.engine) as connection:
-                Transaction(connection, self.log.charter).upgrade()
-
     def _apply(self) -> int:
-        count = 0
-        with writing(self.log.engine) as connection:
-            while Transaction(connection, self.log.charter).apply_next(_now_ms()) is not None:
-                count += 1
-        return count
+        return sum(iter(self._database.apply_some, 0))
+
+    def gossip(
+        self,
+        listen: Optional[str] = None,
+        *,
+        interval: float = 5.0,
+        tls_cert: Union[str, Path, None] = None,
+        tls_key: Union[str, Path, None] = None,
+    ) -> Gossiping:
+        """Returns a context, for `with` or `async with`, in which this serves its peers, exchanges
+        with them, and does the duties of a home.
+
+        It listens at its URL in the charter, or at `listen`, "HOST:PORT". New changesets are sent
+        at once; about every `interval` seconds it also asks for what it has missed. After `join`,
+        the certificate in the directory is used. Raises ConfigError.
+        """
+        from nsync.library.gossiping import Gossiping, GossipOptions
+        from nsync.transport.http import tls
+
+        me, _ = self._database.signer()
+        if not isinstance(interval, (int, float)) or not 0 < interval < math.inf:
+            raise ValueError(f"interval={interval!r} is no positive number of seconds")
+        if tls_cert is None and self._files is not None and me.tls:
+            tls_cert, tls_key = self._files.directory / "tls.pem", self._files.directory / "tls.key"
+        context = tls.listener_context(me, Path(tls_cert) if tls_cert else None, Path(tls_key) if tls_key else None)
+        return Gossiping(self._database, GossipOptions(listen, interval, context, self._proxy))
+
+    def proposals(self) -> dict[str, str]:
+        """Returns the changes of the charter that wait for approval: a text for each id."""
+        from nsync.library import joining
+
+        with self._database.reading() as tx:
+            return joining.open_proposals(tx)
+
+    def approve(self, proposal: str) -> None:
+        """Signs one of the `proposals` with the root key. The gossip sends it. Raises
+        ConfigError."""
+        from nsync.library import joining
+
+        if self._files is None:
+            raise ConfigError("only a namespace of Namespace.join can approve; beside a Rucio, run 'nsync approve'")
+        me, _ = self._database.signer()
+        with self._database.writing() as tx:
+            joining.approve(tx, self._files, me.organisation, proposal)
+        self._database.wake_gossip()
+
+    # ---- follow changes
+
+    def changes(self, since: Optional[str] = None, wait: float = 0) -> Iterator[Change]:
+        """Yields each change after the cursor `since`, and ends when none has come for `wait`
+        seconds. Without a cursor, the first change has all that is shown."""
+        if isinstance(wait, bool) or not isinstance(wait, (int, float)) or not wait >= 0:
+            raise ValueError(f"wait={wait!r} is no number of seconds; math.inf waits until the namespace is closed")
+        if wait and self._database.moment is not None:
+            raise ValueError("wait: a snapshot never changes; open it with Namespace.of_rucio(live=True)")
+        return follow(self._database, None if since is None else FeedCursor.read(since), wait)
+
+    def cursor(self) -> str:
+        """Returns the cursor after all changes so far."""
+        with self._database.reading() as tx:
+            return str(feed.newest(tx.connection))
 
     # ---- read
 
-    @contextmanager
-    def _reading(self) -> Iterator[Transaction]:
-        if self._moment is not None:
-            yield self._moment
-            return
-        with self.log.engine.connect() as connection:
-            yield Transaction(connection, self.log.charter)
-
     def __getitem__(self, did: Name) -> DidEntry:
         """Returns what the namespace shows of a DID. Raises KeyError if it shows nothing."""
-        wanted = _did(did)
-        with self._reading() as tx:
-            entry = tx.catalogue.entries([wanted]).get(wanted)
-        if not isinstance(entry, DidEntry):
-            raise KeyError(f"the namespace shows no {wanted}")
-        return entry
+        with self._database.reading() as tx:
+            return _shown(tx, did)[1]
+
+    def get(self, did: Name, default: Any = None) -> Any:
+        """Returns the `DidEntry` of a DID, or `default` if the namespace does not show it."""
+        ((_, entry),) = reading.entries(self._database, [[arguments.did(did)]])
+        return default if entry is None else entry
+
+    def __contains__(self, did: Name) -> bool:
+        return self.get(did) is not None
+
+    def __iter__(self) -> Iterator[Did]:
+        return (did for part in reading.names(self._database, None, "*", arguments.did_types("all")) for did in part)
 
     def dids(
         self, scope: Optional[str] = None, opendata: Optional[str] = None, name: str = "*", did_type: str = ""
     ) -> Iterator[tuple[Did, DidEntry]]:
         """Reads the DIDs of one scope or of all scopes, each with its entry.
 
-        In `name`, `*` stands for any text. `did_type` is "FILE", "DATASET" or "CONTAINER".
-        `opendata` is the state "PUBLIC" or "SUSPENDED".
+        In `name`, `*` stands for any text. `did_type` is "file", "dataset", "container",
+        "collection" or "all". `opendata` is the state "PUBLIC" or "SUSPENDED".
         """
-        column = schema.did.c
-        query = select(column.scope, column.name).where(column.type.is_not(None))
-        if scope is not None:
-            query = query.where(column.scope == scope)
-        if name != "*":
-            query = query.where(matches_later(column.name)).params(parameters(name))
-        if did_type:
-            query = query.where(column.type == did_type[0])
-        with self._reading() as tx:
-            others = tx.catalogue.tables.long_dids(scope) if name == "*" else []
-            for names in chain(_pages(tx.connection, query), chunks(others)):
-                entries = tx.catalogue.entries(names)
-                for did in names:
-                    entry = entries.get(did)
-                    if not isinstance(entry, DidEntry) or opendata not in (None, entry.opendata):
-                        continue
-                    if not did_type or entry.identity.type == did_type[0]:  # `others` were not chosen by their type
-                        yield did, entry
+        types, name = arguments.did_types(did_type), arguments.text(name, "name")
+        scope = None if scope is None else arguments.scope_name(scope)
+        state = None if opendata is None else arguments.choice(opendata, "opendata", (fields.PUBLIC, fields.SUSPENDED))
+        found = reading.shown(self._database, reading.names(self._database, scope, name, types, state))
+        return (
+            (did, entry) for did, entry in found if entry.identity.type in types and state in (None, entry.opendata)
+        )
+
+    def content(self, did: Name) -> Iterator[tuple[Did, DidEntry]]:
+        """Reads what is directly in a collection or an archive. Raises KeyError."""
+        with self._database.reading() as tx:
+            holder, _ = _shown(tx, did)
+            found = FactSet(link.child for link, _ in reading.children(tx.catalogue, [holder]))
+        return reading.shown(self._database, found.parts())
+
+    def files(self, did: Name) -> Iterator[tuple[Did, DidEntry]]:
+        """Reads each file in a collection once, at any depth; of a file, itself. Raises
+        KeyError."""
+        with self._database.reading() as tx:
+            found = reading.files(tx.catalogue, *_shown(tx, did))
+        return reading.shown(self._database, found.parts())
+
+    def parents(self, did: Name) -> Iterator[tuple[Did, DidEntry]]:
+        """Reads the collections and archives that hold a DID directly. Raises KeyError."""
+        with self._database.reading() as tx:
+            child, _ = _shown(tx, did)
+            found = sorted(reading.parents(tx.catalogue, [child]))
+        return reading.shown(self._database, [found])
+
+    def replicas(self, did: Name) -> Iterator[FileReplica]:
+        """Reads the replicas of all `files` of a DID, in any state. Raises KeyError."""
+        with self._database.reading() as tx:
+            found = reading.files(tx.catalogue, *_shown(tx, did))
+        return (replica for part in found.parts() for replica in self._replicas(part))
+
+    def _replicas(self, files: Sequence[Did]) -> list[FileReplica]:
+        with self._database.reading() as tx:
+            return reading.replicas(tx.catalogue, files)
+
+    def urls(self, did: Name) -> list[str]:
+        """Returns the addresses at which a file can be read from disk now, as curl and ROOT take
+        them. Raises KeyError."""
+        with self._database.reading() as tx:
+            wanted, entry = _shown(tx, did)
+            if entry.identity.type != fields.FILE:
+                raise ValueError(f"did={str(wanted)!r} is no file; ask for each of its files()")
+            return reading.urls(tx.catalogue, wanted)
+
+    def rses(self) -> dict[Rse, RseEntry]:
+        """Returns the RSEs that the instances share."""
+        with self._database.reading() as tx:
+            return reading.rses(tx.catalogue)
+
+    def scopes(self) -> list[str]:
+        """Returns the scopes that have a DID."""
+        with self._database.reading() as tx:
+            return list(tx.catalogue.names.scopes(schema.did.c.type.is_not(None)))
+
+    def grants(self) -> list[Grant]:
+        """Returns the grants of all homes that are not revoked."""
+        with self._database.reading() as tx:
+            given = (given for instance in tx.charter.instances for given in tx.catalogue.rulings.grants_to(instance))
+            return sorted({recorded.grant for recorded in given if not recorded.revocations}, key=str)
+
+    def by_doi(self, doi: str) -> Did:
+        """Returns the DID that has a DOI, which may be written as a URL. Raises KeyError."""
+        exact, *without_full_stop = doi_keys(arguments.text(doi, "doi"))
+        try:
+            return self._by_name(fields.DOI, exact)
+        except KeyError:
+            if not without_full_stop:
+                raise
+            return self._by_name(fields.DOI, without_full_stop[0])
+
+    def by_record_id(self, record_id: int) -> Did:
+        """Returns the DID that has this number in the open-data portal. Raises KeyError."""
+        return self._by_name(fields.RECORD, arguments.number(record_id, "record_id"))
+
+    def _by_name(self, field: str, value: Union[str, int]) -> Did:
+        wanted = unique_name(field, value)
+        with self._database.reading() as tx:
+            claimants = list(tx.catalogue.claimants([wanted]))
+        for did, entry in reading.shown(self._database, [claimants]):
+            if (shown := getattr(entry, field)) is not None and unique_name(field, shown) == wanted:
+                return did
+        raise KeyError(f"the namespace shows no DID with the {field} {value}")
+
+    def in_rucio(self, did: Name) -> Optional[Did]:
+        """Returns the name that a shown DID has in this Rucio, which may give its scope another
+        one. Returns None if it is not shown, parked or hidden here. Raises ConfigError without a
+        Rucio."""
+        if self._database.rucio_instance is None:
+            raise ConfigError("only a namespace of Namespace.of_rucio has a Rucio")
+        with self._database.reading() as tx:
+            return reading.in_rucio(tx.catalogue, arguments.did(did))
 
     def explain(self, did: Name, field: Optional[str] = None) -> Explanation:
         """Explains why the namespace shows what it shows of a DID, or of one field of it."""
-        wanted = _did(did)
-        with self._reading() as tx:
+        wanted = arguments.did(did)
+        with self._database.reading() as tx:
             return tx.catalogue.explain(wanted if field is None else Attribute(wanted, field))
 
     def conflicts(self) -> list[tuple[Key, Conflict]]:
         """Returns the statements that a rule has overruled, each with what resolves the
         conflict."""
-        with self._reading() as tx:
+        with self._database.reading() as tx:
             return progress.conflicts(tx.connection)
 
     def progress(self) -> progress.Progress:
         """Returns how much this database has of all that this instance and its peers have."""
-        with self._reading() as tx:
+        with self._database.reading() as tx:
             theirs = progress.believed_heads(peer_table.load(tx.connection), self.log.charter)
             return progress.progress(tx.connection, theirs)
 
 
-# ---- statements
+def _engine(url: str, stack: ExitStack) -> Engine:
+    """Opens a database without a Rucio until the end of `stack`, with current tables."""
+    engine = open_store(url)
+    stack.callback(engine.dispose)
+    try:
+        migrations.upgrade_stand_alone(engine)
+    except DBAPIError as error:
+        raise ConfigError(
+            f"the nsync tables in {engine.url} cannot be made or upgraded: {error.orig}; nothing was changed."
+            " Open the database once with the right to create tables"
+        ) from error
+    return engine
 
 
-def dataset(name: Name) -> Assert:
-    """Returns the statement that a dataset exists."""
-    return Assert(_did(name), Identity(fields.DATASET))
-
-
-def container(name: Name) -> Assert:
-    """Returns the statement that a container exists."""
-    return Assert(_did(name), Identity(fields.CONTAINER))
-
-
-def file(name: Name, size: int, adler32: Optional[str] = None) -> Assert:
-    """Returns the statement that a file of `size` bytes exists."""
-    return Assert(_did(name), Identity(fields.FILE, size, None if adler32 is None else bytes.fromhex(adler32)))
-
-
-def attach(parent: Name, child: Name) -> Assert:
-    """Returns the statement that the DID `child` is in the collection `parent`."""
-    return Assert(Attachment(_did(parent), _did(child)), True)
-
-
-def detach(parent: Name, child: Name) -> Retract:
-    """Returns the statement that the DID `child` is no longer in the collection `parent`."""
-    return Retract(Attachment(_did(parent), _did(child)))
-
-
-def grant(instance: str, scope: str, *what: str) -> Grant:
-    """Returns a grant that lets `instance` do `what` in `scope`: "read", "write", "publish" or
-    "remove". Only the home of the scope can publish it."""
-    return Grant(instance, scope, "", tuple(sorted({verb for one in what for verb in VERB_SETS[one]})), None)
-
-
-def _pages(connection: Connection, query: Select[tuple[str, str]]) -> Iterator[list[Did]]:
-    """Reads the DIDs whose scopes and names `query` selects, part by part."""
-    column, after = schema.did.c, ("", "")
-    query = query.order_by(column.scope, column.name).limit(PAGE_DIDS)
-    while page := connection.execute(query.where(tuple_(column.scope, column.name) > after)).all():
-        after = (page[-1].scope, page[-1].name)
-        yield [Did(*row) for row in page]
-
-
-def _did(name: Name) -> Did:
-    if isinstance(name, Did):
-        return name
-    scope, colon, rest = name.partition(":")
-    if not (scope and colon and rest):
-        raise ValueError(f"{name!r} is no DID: write scope:name")
-    return Did(scope, rest)
-
-
-def _now_ms() -> int:
-    return time.time_ns() // 1_000_000
+def _shown(tx: Transaction, name: Name) -> tuple[Did, DidEntry]:
+    did = arguments.did(name)
+    entry = tx.catalogue.entries([did]).get(did)
+    if not isinstance(entry, DidEntry):
+        raise KeyError(f"the namespace shows no {did}")
+    return did, entry

@@ -71,8 +71,8 @@ def test_help_messages_and_manual_use_the_words_of_the_field() -> None:
     assert found == {}
 
 
-def test_examples_import_only_the_package_nsync() -> None:
+def test_examples_import_only_public_packages() -> None:
     for path in sorted((ROOT / "examples").glob("*.py")):
         for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
             if isinstance(node, ast.ImportFrom) and (node.module or "").startswith("nsync"):
-                assert node.module == "nsync", f"{path.name} imports {node.module}"
+                assert node.module in ("nsync", "nsync.client", "nsync.crdt"), f"{path.name} imports {node.module}"

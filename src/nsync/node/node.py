@@ -218,10 +218,7 @@ class Node:
         """
         while True:
             latest, has_applied = await self._exchange_and_apply()
-            reports = [
-                SyncReport(new.peer, total.pulled + new.pulled, total.pushed + new.pushed, new.error)
-                for total, new in zip(reports, latest)
-            ]
+            reports = [total.then(new) for total, new in zip(reports, latest)]
             has_progressed = has_applied or any(report.pulled for report in latest)
             if not has_progressed or not await self.gossip.count_missing_ops():
                 return list(reports)

@@ -90,6 +90,10 @@ class SyncReport(NamedTuple):
     error: str
     """The failure; empty when all went well."""
 
+    def then(self, later: SyncReport) -> SyncReport:
+        """Returns the report of this exchange and a later one together."""
+        return later._replace(pulled=self.pulled + later.pulled, pushed=self.pushed + later.pushed)
+
 
 class Gossip:
     """Exchanges segments with all peers of one instance."""

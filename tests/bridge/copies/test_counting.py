@@ -18,7 +18,6 @@ from nsync.core.namespace.ops import Assert, Grant, Retract, encode_grant, encod
 from nsync.preservation.copies import count, job
 from nsync.preservation.copies import tables as copies
 from nsync.preservation.copies.tables import CopyCount, DamageReport
-from nsync.rucio_bridge.capture import granted_scopes
 from tests.support.bridge import storage
 from tests.support.bridge.curating import PUBLIC, key, settle_and_compare
 from tests.support.databases.instances import REFUSALS, ROOT, settle
@@ -36,7 +35,7 @@ def grant(atlas, to, prefix=""):
 
 def revoke(atlas):
     with atlas.bridge.database.quick_read() as tx:
-        given = [one for one in granted_scopes.grants_of(tx, "atlas") if one.grant.verbs == ("replica",)]
+        given = [one for one in tx.grants_of("atlas") if one.grant.verbs == ("replica",)]
     atlas.bridge.publish_ops([encode_revoke(one.revoke) for one in given], atlas.now_ms)
 
 

@@ -20,6 +20,7 @@ SAID = {
         "the type, size and checksums of a DID never change",
         "atlas: file of 1 bytes is kept, cms: file of 2 bytes is not",
     ],
+    "three_peers.py": ["cut off, cms shows ['cms.root'] {'checked_by': 'cms'}", "in the end"],
     "stand_alone_store.py": [
         "a gap",
         "its ops are not those that its header signs",
@@ -28,6 +29,8 @@ SAID = {
     ],
 }
 """What each example prints, in this order."""
+ON_A_TESTBED = {"rule_daemon.py", "doi_to_plot.py"}
+"""The examples that tests/integration/library/test_on_a_testbed.py runs."""
 
 
 def run(path: Path, directory: Path) -> str:
@@ -48,7 +51,7 @@ def run(path: Path, directory: Path) -> str:
 
 
 def test_every_example_is_listed_here() -> None:
-    assert {path.name for path in EXAMPLES.glob("*.py")} == set(SAID)
+    assert {path.name for path in EXAMPLES.glob("*.py")} == {*SAID, *ON_A_TESTBED}
 
 
 @pytest.mark.parametrize("name", sorted(SAID))
@@ -57,9 +60,12 @@ def test_an_example_runs_and_says_what_it_should(name: str, tmp_path: Path) -> N
     places = [said.find(text) for text in SAID[name]]
     assert -1 not in places and places == sorted(places), said
     assert list(tmp_path.iterdir()) == []
+    if name == "three_peers.py":
+        first, *others = re.findall(r"in the end, \w+ shows (.*)", said)
+        assert others == [first, first] and first.startswith("['atlas.root', 'cms.root', 'dune.root']")
 
 
-@pytest.mark.parametrize("name", sorted(SAID))
+@pytest.mark.parametrize("name", sorted({*SAID, *ON_A_TESTBED}))
 def test_an_example_is_short_and_needs_nothing_of_the_tests(name: str) -> None:
     text = (EXAMPLES / name).read_text(encoding="utf-8")
     assert len(text.splitlines()) <= LINES_MAX

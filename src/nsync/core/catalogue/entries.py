@@ -3,6 +3,7 @@ report."""
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
 from datetime import datetime, timezone
 from operator import attrgetter
@@ -14,6 +15,9 @@ from nsync.core.namespace.keys import Fact, Wire, key_of
 from nsync.core.namespace.storage import StorageProtocol
 from nsync.crdt import Slot
 from nsync.crdt.clock import Stamp
+
+FLAGS = (fields.MONOTONIC, fields.HIDDEN, fields.OBSOLETE)
+_TYPE_NAMES = {fields.FILE: "FILE", fields.DATASET: "DATASET", fields.CONTAINER: "CONTAINER"}
 
 
 class ScopeEntry(NamedTuple):
@@ -48,6 +52,44 @@ class DidEntry(NamedTuple):
     inventory: Optional[fields.Inventory] = None
     """What the Rucio of its home holds in this public collection, if the home has stated
     that."""
+
+    @property
+    def did_type(self) -> str:
+        """Returns "FILE", "DATASET" or "CONTAINER"."""
+        return _TYPE_NAMES[self.identity.type]
+
+    @property
+    def size(self) -> Optional[int]:
+        """Returns the bytes of a file."""
+        return self.identity.size
+
+    @property
+    def adler32(self) -> Optional[str]:
+        """Returns the adler32 of a file, in hexadecimal digits."""
+        return None if self.identity.adler32 is None else self.identity.adler32.hex()
+
+    @property
+    def md5(self) -> Optional[str]:
+        """Returns the md5 of a file, in hexadecimal digits."""
+        return None if self.identity.md5 is None else self.identity.md5.hex()
+
+    @property
+    def metadata(self) -> dict[str, Any]:
+        """Returns the columns, flags and JSON keys that are set, as plain values. A JSON key with
+        the name of a column keeps its prefix "json."."""
+        found: dict[str, Any] = {flag: True for flag in FLAGS if getattr(self, flag)}
+        for field, value in self.meta:
+            key = field.removeprefix(fields.JSON_PREFIX)
+            if key == field:
+                found[key] = value.hex() if isinstance(value, bytes) else value
+            else:
+                found[field if key in fields.METADATA or key in FLAGS else key] = json.loads(value)
+        return found
+
+    @property
+    def document(self) -> dict[str, Any]:
+        """Returns the open-data document; empty if there is none."""
+        return dict(json.loads(self.opendata_meta or "{}"))
 
     def stated(self) -> dict[str, Any]:
         """Returns the value of each field that a row of Rucio stands for, and that has one. A flag

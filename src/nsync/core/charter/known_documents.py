@@ -425,15 +425,21 @@ class KnownDocuments:
         return sorted(ranked, key=lambda pair: (pair[0], pair[1].body["number"]))
 
 
-def trial_charter(keys: Mapping[str, KeyHolder]) -> Charter:
+def trial_charter(keys: Mapping[str, KeyHolder], urls: Optional[Mapping[str, str]] = None) -> Charter:
     """Returns the charter of a federation for trying things out: one organisation for each name,
-    which is the home of all scopes that begin with it, and whose one key signs for everything."""
+    which is the home of all scopes that begin with it, and whose one key signs for everything.
+    `urls` says where each gossips. Raises ConfigError."""
+    if urls is not None and urls.keys() != keys.keys():
+        raise ConfigError(f"urls needs one address for each of {', '.join(keys)}")
     entries = [
         {"name": name, "roots": [key.public.hex()], "threshold": 1, "scopes": [name]} for name, key in keys.items()
     ]
     charter = reduce(Document.with_signature, keys.values(), new_charter("trial", entries))
     federation, documents = FederationId(charter.hash), [charter]
     for name, key in keys.items():
-        instance = {"name": name, "url": "http://localhost", "keys": [key_entry(federation, name, key)]}
+        url = "http://localhost" if urls is None else urls[name]
+        instance = {"name": name, "url": url, "keys": [key_entry(federation, name, key)]}
         documents.append(new_manifest(federation, name, 1, [instance]).with_signature(key))
+        if urls is not None:
+            manifest_body(documents[-1])  # it checks the address
     return KnownDocuments().with_documents(documents, lambda *_: True)[0].charter()

@@ -1,0 +1,1 @@
+"""Implements `nsync.Namespace`. Nothing here needs Rucio."""

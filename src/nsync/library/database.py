@@ -1,0 +1,149 @@
+"""Begins the transactions of a `Namespace`, from any thread, by the charter that is in effect."""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, suppress
+from typing import Optional
+
+from sqlalchemy import Connection
+
+from nsync.clocks import wall_ms
+from nsync.core.charter.charter import Instance, author_id
+from nsync.errors import ConfigError, DamagedSegment
+from nsync.signing import SigningKey
+from nsync.store import documents
+from nsync.store.catalogue import rules_version
+from nsync.store.peer_log import PeerLog
+from nsync.store.records import index as record_index
+from nsync.store.sql import named_values, transactions
+from nsync.store.transaction import Transaction
+
+LOG = logging.getLogger(__name__)
+
+APPLY_MS_MAX = 500
+"""After how long a transaction begins no further changeset, so that others get the write lock."""
+
+_GIVEN = "given charter"
+"""Names the stored federation and hash of the charter that a program has given last."""
+
+
+class LibraryDatabase:
+    """Holds the database of one `Namespace`, and the key with which it signs there."""
+
+    def __init__(self, log: PeerLog, key: Optional[SigningKey], moment: Optional[Transaction]) -> None:
+        self.log = log
+        self._key = key
+        self.moment = moment
+        """The one snapshot that answers all questions, if there is one."""
+        self._moment_lock = threading.RLock()
+        self.rucio_instance: Optional[str] = None
+        """The name of the instance, if this is the database of its Rucio."""
+        self.closed = threading.Event()
+        self.held_back: Optional[str] = None
+        """Why nothing may be signed for now; the gossip sets it (R3.7)."""
+        self.gossip: Optional[AbstractContextManager[object]] = None
+        """The gossip that runs on this database."""
+        self.on_published: Optional[Callable[[], object]] = None
+
+    def wake_gossip(self) -> None:
+        """Lets a running gossip send what was just published."""
+        if (wake := self.on_published) is not None:
+            with suppress(RuntimeError):  # its loop has just ended
+                wake()
+
+    @contextmanager
+    def reading(self) -> Iterator[Transaction]:
+        """Begins a transaction that sees one moment. Never yield to a caller within it: a database
+        in memory has only one connection."""
+        if self.moment is not None:
+            with self._moment_lock:
+                yield self.moment
+        else:
+            with transactions.reading(self.log.engine) as connection:
+                yield self._transaction(connection)
+
+    @contextmanager
+    def writing(self) -> Iterator[Transaction]:
+        """Begins a transaction with the write lock. Raises ConfigError beside a Rucio."""
+        if self.rucio_instance is not None:
+            raise ConfigError("beside a Rucio, only its node writes the namespace")
+        with transactions.writing(self.log.engine) as connection:
+            tx = self._transaction(connection)
+            if documents.hash_in_effect(connection) is None:
+                self._note_given_charter(tx)
+            yield tx
+
+    def _transaction(self, connection: Connection) -> Transaction:
+        charter = self.log.charter
+        if documents.hash_in_effect(connection) not in (None, charter.hash):
+            charter = self.log.charter = documents.in_effect(connection) or charter
+        return Transaction(connection, charter)
+
+    @property
+    def instance(self) -> Optional[str]:
+        """Returns the name of the instance that this database belongs to, if it is known."""
+        return self.rucio_instance if self._key is None else self.log.charter.name_of(author_id(self._key.public))
+
+    def signer(self) -> tuple[Instance, SigningKey]:
+        """Returns the instance that publishes here, with its key. Raises ConfigError."""
+        me = self.log.charter.by_author(author_id(self._key.public)) if self._key is not None else None
+        if self._key is None or me is None:
+            raise ConfigError(
+                "nothing can be published here: open the database with the key of an instance of the charter. Beside a"
+                " Rucio, only its node publishes"
+            )
+        me = me.with_key(self._key.public)
+        if me is None or me.is_closed:
+            raise ConfigError("nothing can be published with a revoked key: open the database with the newest one")
+        return me, self._key
+
+    def upgrade(self) -> None:
+        """Shows what an earlier nsync could not read, or what another charter judges otherwise."""
+        with self.reading() as tx:
+            is_outdated = rules_version.is_outdated(tx.connection) or record_index.is_behind(tx.connection)
+            is_outdated = is_outdated or _was_given_another_version(tx)
+        if is_outdated:
+            with self.writing() as tx:
+                tx.upgrade()
+
+    def _note_given_charter(self, tx: Transaction) -> None:
+        if _was_given_another_version(tx):
+            tx.rebuild()
+        if named_values.read(tx.connection, _GIVEN) != (given := tx.charter.federation + tx.charter.hash):
+            named_values.write(tx.connection, _GIVEN, given)
+
+    def adopt_documents(self, organisation: str) -> None:
+        """Lets the charters and manifests take effect that peers have brought."""
+        with self.reading() as tx:
+            if not documents.has_newer(tx.connection):
+                return
+        with self.writing() as tx:
+            charter = documents.put_in_effect(tx.connection, organisation)
+            if charter.hash != tx.charter.hash:
+                tx.adopt(charter)
+                LOG.info("version %d of the charter is in effect, with the newest manifests", charter.version)
+        self.log.charter = charter
+
+    def apply_some(self) -> int:
+        """Applies waiting changesets in one transaction, and returns their number."""
+        count, began_ms = 0, wall_ms()
+        try:
+            with self.writing() as tx:
+                while tx.apply_next(wall_ms()) is not None:
+                    count += 1
+                    if wall_ms() - began_ms > APPLY_MS_MAX:
+                        break
+        except DamagedSegment as error:
+            self.log.record_damage(error)  # so that it is pulled again
+            raise
+        return count
+
+
+def _was_given_another_version(tx: Transaction) -> bool:
+    given = named_values.read(tx.connection, _GIVEN)
+    if given is None or documents.hash_in_effect(tx.connection) is not None:
+        return False
+    return given.startswith(tx.charter.federation) and not given.endswith(tx.charter.hash)

@@ -1,0 +1,123 @@
+"""Does for a program what a node does as the home of its scopes.
+
+It acknowledges grantees and closes what they ask (R5.6), revokes grants whose time is over (R5.2),
+states the scopes that it uses, and states the inventory of each of its public collections (R7.9).
+It finds the last two by following the feed of changes, with a cursor in the database.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Optional
+
+from sqlalchemy import func, select
+
+from nsync.clocks import wall_ms
+from nsync.core.catalogue.entries import DidEntry
+from nsync.core.catalogue.inventory import InventorySum, compared_values, is_compared, keeper_of
+from nsync.core.charter.charter import Instance
+from nsync.core.log.heads import PeerWord, heads_digest
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import Attribute, Did, Scope
+from nsync.core.namespace.ops import ACKNOWLEDGE, Assert, encode_op
+from nsync.library import reading
+from nsync.library.changes import changed_dids
+from nsync.library.database import LibraryDatabase
+from nsync.store import feed, schema
+from nsync.store.catalogue.acknowledgements import owes_acknowledgement
+from nsync.store.feed import FeedCursor
+from nsync.store.logs import progress
+from nsync.store.sql import named_values
+from nsync.store.sql.fact_set import FactSet
+from nsync.store.sql.queries import chunks
+from nsync.store.transaction import Transaction
+
+_CURSOR = "duties cursor"
+_RECORD = schema.record.c
+
+
+def answer_grantees(database: LibraryDatabase) -> None:
+    """Publishes the acknowledgement and the revocations that are due."""
+    me, key = database.signer()
+    with database.reading() as tx:
+        if not _owed(tx, me):
+            return
+    with database.writing() as tx:
+        list(tx.publish_all(_owed(tx, me), me.author, key.sign, wall_ms()))  # it adds the closes
+
+
+def _owed(tx: Transaction, me: Instance) -> list[bytes]:
+    revocations, _ = tx.ended_grants(me.organisation, wall_ms())
+    return revocations or ([ACKNOWLEDGE] if owes_acknowledgement(tx.catalogue, me) else [])
+
+
+def describe_own_data(database: LibraryDatabase) -> None:
+    """Publishes the scopes and inventories that have changed. They are summed up without the write
+    lock. What changes meanwhile lies after the cursor, and is summed up again by the next call."""
+    me, key = database.signer()
+    with database.reading() as tx:
+        before, cursor = _cursor(tx), feed.newest(tx.connection)
+        if before == cursor:
+            return
+        scopes = [scope for scope in tx.catalogue.names.scopes() if tx.charter.is_home(me, scope)]
+        statements = [*_unstated_scopes(tx, scopes), *_inventories(tx, me, _concerned(tx, scopes, before))]
+    with database.writing() as tx:
+        is_unchanged = feed.newest(tx.connection) == cursor and not _owed(tx, me)
+        list(tx.publish_all((encode_op([statement]) for statement in statements), me.author, key.sign, wall_ms()))
+        if is_unchanged:  # these statements need no new sums
+            cursor = feed.newest(tx.connection)
+        named_values.write(tx.connection, _CURSOR, str(cursor).encode())
+
+
+def _cursor(tx: Transaction) -> Optional[FeedCursor]:
+    stored = named_values.read(tx.connection, _CURSOR)
+    return None if stored is None else FeedCursor.read(stored.decode())
+
+
+def _unstated_scopes(tx: Transaction, scopes: list[str]) -> Iterator[Assert]:
+    stated = tx.catalogue.slots(list(map(Scope, scopes)))
+    for scope in scopes:
+        if Scope(scope) not in stated and any(tx.catalogue.names.shown_in([scope])):
+            yield Assert(Scope(scope), True)
+
+
+def _concerned(tx: Transaction, scopes: list[str], cursor: Optional[FeedCursor]) -> set[Did]:
+    """Returns the PUBLIC DIDs of `scopes` in which something has changed after `cursor`."""
+    query = select(_RECORD.scope, _RECORD.name).where(_RECORD.scope.in_(scopes), _RECORD.state == fields.PUBLIC)
+    public, changed = {Did(*row) for row in tx.connection.execute(query)}, FactSet()
+    while public and (found := feed.next_after(tx.connection, cursor)) is not None:
+        cursor, record = found
+        if record.read_all:
+            return public
+        changed.update(changed_dids(tx.catalogue, record, new_files_too=False))
+    above: set[Did] = set()
+    for level in changed.parts():
+        while level:
+            level = list(reading.parents(tx.catalogue, level) - above)
+            above.update(level)
+    return changed.among(public) | (above & public)
+
+
+def _inventories(tx: Transaction, me: Instance, dids: set[Did]) -> Iterator[Assert]:
+    for some in chunks(sorted(dids)):
+        for did, entry in tx.catalogue.entries(some).items():
+            assert isinstance(did, Did) and isinstance(entry, DidEntry)
+            if not is_compared(entry) or keeper_of(tx.charter, did, entry) != me.name:
+                continue
+            total = InventorySum()
+            total.add(None, did, entry.identity, compared_values(entry))
+            for link, child in reading.below(tx.catalogue, did, into_archives=True):
+                total.add(link, link.child, child.identity, compared_values(child))
+            if total.inventory() != entry.inventory:
+                yield Assert(Attribute(did, fields.INVENTORY), total.inventory())
+
+
+def word(tx: Transaction) -> PeerWord:
+    """Returns what a program tells its peers: it has no Rucio, and so compares no collection."""
+    did = schema.did.c
+    public = select(func.count()).where(_RECORD.state == fields.PUBLIC, did.type != fields.FILE)
+    count = tx.connection.execute(public.where(did.scope == _RECORD.scope, did.name == _RECORD.name)).scalar_one()
+    is_busy = progress.has_work(tx.connection) or _cursor(tx) != feed.newest(tx.connection)
+    return PeerWord(
+        heads_digest(tx.stored_heads()), pending=1 if is_busy else 0, uncompared=count, incomplete=0, examples=()
+    )

@@ -1,0 +1,167 @@
+"""Makes a program a member of a federation, and lets it vote on changes of the charter.
+
+Its directory has the files of a node: `nsync.key`, `root.key`, `tls.pem` and `tls.key`. Each step
+does only what is missing, so a join can be repeated.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any, NamedTuple, Optional
+
+from sqlalchemy import Engine
+
+from nsync.core.charter import amendments, documents, splits
+from nsync.core.charter.charter import Charter, Instance, author_id, organisation_of
+from nsync.core.charter.documents import Document
+from nsync.core.charter.invitation import Invitation
+from nsync.core.charter.known_documents import KnownDocuments
+from nsync.errors import ConfigError
+from nsync.federation import proposals
+from nsync.federation.admission import Admission, member_of
+from nsync.federation.instance_files import InstanceFiles
+from nsync.federation.signing import Signing, check_competing, sign
+from nsync.instance.dialogue import Dialogue
+from nsync.net import EgressProxy
+from nsync.signing import SigningKey, verify
+from nsync.store import documents as stored
+from nsync.store.sql.transactions import writing
+from nsync.store.transaction import Transaction
+from nsync.transport.http import tls
+
+LOG = logging.getLogger(__name__)
+
+
+class Applicant(NamedTuple):
+    """The arguments of `Namespace.join` that describe the program."""
+
+    name: str
+    url: str
+    scopes: Sequence[str]
+    dois: Sequence[str]
+    own_tls: bool
+
+
+class _Aloud(Dialogue):
+    """Logs the steps as warnings, which Python shows by default: the program waits for people."""
+
+    def note(self, text: str) -> None:
+        LOG.warning("%s", text)
+
+
+def files_in(directory: Path) -> InstanceFiles:
+    """Returns the files of a member without a rucio.cfg, and makes their directory."""
+    try:
+        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    except OSError as error:
+        raise ConfigError(f"directory={str(directory)!r} cannot be made: {error.strerror}") from error
+    return InstanceFiles(directory / "rucio.cfg", directory / "nsync.key")
+
+
+def join(
+    engine: Engine, files: InstanceFiles, invited: Invitation, me: Applicant, proxy: EgressProxy, wait_s: float
+) -> Charter:
+    """Joins, unless this has joined by the same invitation and with the same address before.
+    Returns the charter in effect. Raises ConfigError, and TransportError if it can be tried
+    again."""
+    with engine.connect() as connection:
+        known, charter = stored.known(connection), stored.in_effect(connection)
+    if charter is not None:
+        _require_same_member(charter, me, SigningKey.load(files.key))
+        is_settled = invited.charter in known.charter_chain() and not splits.unsettled_lines(known)
+        if is_settled and _manifest(known, files, me) is None:
+            return charter
+    organisation, root = organisation_of(me.name), files.make_root()
+    entry = {
+        "name": organisation,
+        "roots": [root.public.hex()],
+        "threshold": 1,
+        "scopes": [*me.scopes],
+        "dois": [*me.dois],
+    }
+    admission = Admission(invited, lambda: known, proxy, _Aloud())
+    theirs = admission.fetch()
+    with engine.connect() as connection:
+        if (
+            known.federation != theirs.federation
+            if charter
+            else Transaction(connection, theirs.charter()).stored_heads()
+        ):
+            raise ConfigError("this database belongs to another federation; join with a new directory and database")
+    manifest = _manifest(theirs, files, me)  # before the request, since it checks the arguments
+    if member_of(theirs, entry) is None:
+        documents.charter_body(amendments.charter_with(theirs, [entry]))
+    admission.request(theirs, entry, me.url)
+    theirs = admission.wait(theirs, entry, wait_s)
+    if manifest is not None:
+        theirs, refused = theirs.with_documents([manifest.with_signature(root)], verify)
+        if refused:
+            raise ConfigError("; ".join(refused))
+    _require_same_member(theirs.charter(), me, files.make_key())
+    admission.send(theirs)
+    with writing(engine) as connection:
+        stored.store(connection, theirs)
+        return charter or stored.put_in_effect(connection, organisation)
+
+
+def _require_same_member(charter: Charter, me: Applicant, key: SigningKey) -> None:
+    listed, member = charter.by_author(author_id(key.public)), charter.organisation(organisation_of(me.name))
+    if listed is None or member is None or listed.name != me.name:
+        raise ConfigError(f"name={me.name!r}: no manifest lists the key in this directory under that name")
+    if missing := sorted({*me.scopes}.difference(member.scopes) | {*me.dois}.difference(member.dois)):
+        raise ConfigError(f"{member.name} was admitted without the prefixes {', '.join(missing)}; leave them out")
+
+
+def _manifest(known: KnownDocuments, files: InstanceFiles, me: Applicant) -> Optional[Document]:
+    """Returns the next manifest, without signatures; None if the program is listed as it is."""
+    before = amendments.instance_entries(known, organisation_of(me.name)).get(me.name)
+    keys = [] if before is None else list(before["keys"])
+    key = documents.key_entry(known.federation, me.name, files.make_key())
+    if all(listed["key"] != key["key"] for listed in keys):
+        keys.append(key)
+    entry: dict[str, Any] = {"name": me.name, "url": me.url.rstrip("/"), "keys": keys}
+    if me.url.startswith("https://") and me.own_tls:
+        entry["tls"] = [files.make_certificate().hex()]
+    if entry == before:
+        return None
+    if (reason := tls.why_not_called(Instance(me.name, me.url, ()))) is not None:
+        raise ConfigError(f"url={me.url!r}: {reason}")
+    manifest = amendments.manifest_with(known, organisation_of(me.name), entry)
+    documents.manifest_body(manifest)
+    return manifest
+
+
+# ---- votes
+
+
+def open_proposals(tx: Transaction) -> dict[str, str]:
+    """Returns what each proposal would change, by its id."""
+    found: dict[str, list[str]] = {}
+    for asked in proposals.waiting(stored.known(tx.connection), {}):
+        found.setdefault(str(asked.proposal), []).append(str(asked))
+    return {proposal: "; ".join(changes) for proposal, changes in found.items()}
+
+
+class _Refusing(Dialogue):
+    """Signs nothing of which an operator would be warned first."""
+
+    def warn(self, text: str) -> None:
+        raise ConfigError(f"nothing is signed: {text}")
+
+
+def approve(tx: Transaction, files: InstanceFiles, organisation: str, proposal: str) -> None:
+    """Signs a proposal with the root key. Raises ConfigError."""
+    known = stored.known(tx.connection)
+    chosen = [asked for asked in proposals.waiting(known, {}) if asked.proposal == proposal]
+    if not chosen:
+        raise ConfigError(f"proposal={proposal!r} is not open; proposals() lists those that are")
+    (charter,) = (found.document for found in known.proposals if found.document.hash.hex().startswith(proposal))
+    if charter.body["previous"] != known.charter_chain()[-1].hex():
+        charter = amendments.charter_with(known, [asked.entry for asked in chosen])
+    proposals.review(tx.connection, known, charter, _Refusing())
+    check_competing(known, [charter], organisation, Signing(), Dialogue())
+    _, refused = stored.learn(tx.connection, sign(known, [charter], Signing(), files.root, Dialogue()))
+    if refused:
+        raise ConfigError("; ".join(refused))

@@ -1,0 +1,310 @@
+"""Makes the statements that `Namespace.publish` takes, in Rucio's nouns.
+
+Each function returns a statement, a list of them, or a `Deferred` whose statements depend on what
+the namespace holds when it is published. A wrong argument raises ValueError or TypeError.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from datetime import datetime
+from functools import partial
+from typing import Any, Optional, Union
+
+from nsync.core.catalogue.entries import FLAGS, DidEntry
+from nsync.core.charter.charter import Instance
+from nsync.core.charter.verbs import VERB_SETS
+from nsync.core.namespace import canonical_json, fields, large_values, storage
+from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Identity, Key, Replica, Rse
+from nsync.core.namespace.ops import VERBS, Assert, Grant, OpContent, Retract, Revoke, Statement
+from nsync.core.namespace.sheets import hashed_paths
+from nsync.errors import RejectedSegment
+from nsync.library import arguments, reading
+from nsync.library.arguments import Name
+from nsync.records import addresses
+from nsync.store.transaction import Transaction
+
+OWN = ""
+"""Stands in the key of an RSE for the instance that publishes it."""
+
+_RSE_NAME = re.compile(r"[A-Z0-9]+([_-][A-Z0-9]+)*")
+"""The names that Rucio's generic schema allows."""
+
+
+class NothingToState(Exception):
+    """Says why a `Deferred` has no statements, although the caller expects some."""
+
+
+@dataclass(frozen=True)
+class Deferred:
+    """Stands for statements that depend on what the namespace holds before the changeset."""
+
+    make: Callable[[Transaction, Instance], Iterable[OpContent]]
+
+
+Said = Union[OpContent, Deferred, Iterable["Said"]]
+
+
+# ---- DIDs and their content
+
+
+def dataset(name: Name) -> Assert:
+    """Returns the statement that a dataset exists."""
+    return Assert(arguments.did(name, "name"), Identity(fields.DATASET))
+
+
+def container(name: Name) -> Assert:
+    """Returns the statement that a container exists."""
+    return Assert(arguments.did(name, "name"), Identity(fields.CONTAINER))
+
+
+def file(name: Name, size: int, adler32: Optional[str] = None, md5: Optional[str] = None) -> Assert:
+    """Returns the statement that a file of `size` bytes exists. These values never change."""
+    identity = Identity(
+        fields.FILE,
+        arguments.number(size, "size"),
+        arguments.checksum(adler32, "adler32", fields.ADLER32_BYTES),
+        arguments.checksum(md5, "md5", fields.MD5_BYTES),
+    )
+    return Assert(arguments.did(name, "name"), identity)
+
+
+def attach(parent: Name, child: Name, *, archive: bool = False) -> Assert:
+    """Returns the statement that the DID `child` is in the collection `parent`, or with `archive`
+    in the file `parent`."""
+    link = Constituent if archive else Attachment
+    return Assert(link(arguments.did(parent, "parent"), arguments.did(child, "child")), True)
+
+
+def detach(parent: Name, child: Name, *, archive: bool = False) -> Retract:
+    """Returns the statement that the DID `child` is no longer in `parent`."""
+    return Retract(attach(parent, child, archive=archive).key)
+
+
+def close(did: Name) -> Assert:
+    """Returns the statement that a collection is closed, with all that was attached before it."""
+    return Assert(Attribute(arguments.did(did), fields.CLOSED), True)
+
+
+def reopen(did: Name) -> Assert:
+    """Returns the statement that a collection is open again. Open data cannot be reopened."""
+    return Assert(Attribute(arguments.did(did), fields.CLOSED), False)
+
+
+def remove(did: Name) -> Deferred:
+    """Returns the statements that take a DID out of the namespace, with its metadata, attachments
+    and own replicas. What was in it stays."""
+    return Deferred(partial(_removal, arguments.did(did)))
+
+
+def _removal(did: Did, tx: Transaction, me: Instance) -> list[Statement]:
+    """Retracts all about a DID, so that a new one of the same name inherits nothing."""
+    stated = tx.catalogue.about([did])[did].slots
+    keys: set[Key] = {key for key, slots in stated.items() if any(not slot.retract for slot in slots)}
+    for links in reading.links_from(tx.catalogue, [did]).parts():
+        keys.update(key for key, slots in tx.catalogue.slots(links).items() if any(not slot.retract for slot in slots))
+    return [Retract(did), *tx.catalogue.allowed_statements(me, map(Retract, sorted(keys - {did})))]
+
+
+# ---- metadata and open data
+
+
+def set_metadata(did: Name, key: Union[str, Mapping[str, Any]], value: Any = ...) -> list[Statement]:
+    """Returns the statements that set one key of a DID's metadata, or each key of a dict. A shared
+    column of Rucio needs a value of its type. Any other key takes any JSON value."""
+    if isinstance(key, Mapping) != (value is ...):
+        raise TypeError("give set_metadata a key and a value, or only a dict")
+    about, found = arguments.did(did), []
+    for name, given in key.items() if isinstance(key, Mapping) else [(key, value)]:
+        field = _field(name)
+        found += _setting(about, field, _stored(field, given, name), name)
+    return found
+
+
+def delete_metadata(did: Name, key: str) -> Retract:
+    """Returns the statement that a key of a DID's metadata has no value any more."""
+    return Retract(Attribute(arguments.did(did), _field(key)))
+
+
+def opendata(
+    did: Name,
+    state: Optional[str] = None,
+    *,
+    doi: Optional[str] = None,
+    record_id: Optional[int] = None,
+    meta: Optional[Mapping[str, Any]] = None,
+) -> list[Said]:
+    """Returns the statements that set what is given: the state "PUBLIC" or "SUSPENDED", which also
+    closes a collection, the DOI, the record id, and the whole open-data document `meta`."""
+    about, found = arguments.did(did), list[Said]()
+    if state is not None:
+        state = arguments.choice(state, "state", (fields.PUBLIC, fields.SUSPENDED))
+        found += [Deferred(partial(_close_if_open, about)), Assert(Attribute(about, fields.OPENDATA), state)]
+    if doi is not None:
+        found += _setting(about, fields.DOI, doi, "doi")
+    if record_id is not None:
+        found += _setting(about, fields.RECORD, arguments.number(record_id, "record_id"), "record_id")
+    if meta is not None:
+        found += _setting(about, fields.OPENDATA_META, _json(meta, "meta"), "meta")
+    if not found:
+        raise TypeError("give opendata a state, such as 'PUBLIC', or a doi, a record_id or meta")
+    return found
+
+
+def _close_if_open(did: Did, tx: Transaction, _: Instance) -> Iterator[Statement]:
+    """Only a close accepts the content (R6.2). A second one would accept late attachments too."""
+    entry = tx.catalogue.entries([did]).get(did)
+    if not isinstance(entry, DidEntry) or entry.closed is False:
+        yield close(did)
+
+
+def _field(key: str) -> str:
+    if not fields.is_text(arguments.text(key, "key"), fields.TEXT_CHARS_MAX):
+        raise ValueError(f"key={key!r} needs 1 to {fields.TEXT_CHARS_MAX} characters, and no control character")
+    column = key.removeprefix(fields.JSON_PREFIX)  # see `DidEntry.metadata`
+    return key if column in fields.METADATA or column in FLAGS else f"{fields.JSON_PREFIX}{key}"
+
+
+def _stored(field: str, value: Any, argument: str) -> Any:
+    """Returns a value of the metadata as statements have it."""
+    if field.startswith(fields.JSON_PREFIX):
+        return _json(value, argument)
+    if field == "guid":
+        return arguments.checksum(str(value).replace("-", ""), argument, fields.GUID_BYTES)
+    if hasattr(value, "__index__") and not isinstance(value, bool):
+        return arguments.number(value, argument)
+    return value
+
+
+def _json(value: Any, argument: str) -> str:
+    try:
+        return canonical_json.written(value)
+    except (TypeError, ValueError, RecursionError) as error:
+        raise ValueError(f"{argument} cannot be written as JSON: {error}") from None
+
+
+def _setting(did: Did, field: str, value: Any, argument: str) -> list[Statement]:
+    """Returns the statement that sets a field, or the parts of a large value (R3.8)."""
+    key = Attribute(did, field)
+    try:
+        fields.check_value(key, value)
+    except RejectedSegment as error:
+        if not large_values.can_be_large(field) or (field in large_values.TEXT_COLUMNS and value != ""):
+            raise ValueError(f"{argument}: {error}") from None
+        if (problem := large_values.value_problem(field, value)) is not None:
+            raise ValueError(f"{argument} cannot be shared: {problem}") from None
+        return large_values.statements(did, field, value)
+    return [Assert(key, value)]
+
+
+def large_values_again(did: Did, entry: DidEntry) -> Iterator[Statement]:
+    """Yields the large values of an entry. To state its DID again would end them."""
+    for field, value in entry.stated().items():
+        if large_values.can_be_large(field) and len(parts := _setting(did, field, value, field)) > 1:
+            yield from parts
+
+
+# ---- storage
+
+
+def rse(name: str, *urls: str, rse_type: str = "DISK", availability_read: bool = True) -> Deferred:
+    """Returns the statements that this instance has an RSE. `urls` are the addresses of its folder,
+    the best first, by root, https or http."""
+    if not _RSE_NAME.fullmatch(arguments.text(name, "name")):
+        raise ValueError(f"name={name!r} is no name of an RSE: write capitals and digits, as in SITE_DISK")
+    if not urls:
+        raise TypeError("give rse the urls at which its files can be read")
+    try:
+        protocols = addresses.protocols_at([addresses.parse(arguments.text(url, "urls")) for url in urls])
+    except ValueError as error:
+        raise ValueError(f"urls: {error}") from None
+    attributes = [("OpenData", "True")]
+    if not availability_read:
+        attributes.append(storage.DOWN)
+    if arguments.choice(rse_type, "rse_type", ("DISK", "TAPE")) == "TAPE":
+        attributes.append(storage.TAPE)
+
+    def define(_: Transaction, me: Instance) -> Iterator[Statement]:
+        yield Assert(key := Rse(me.name, name), True)
+        for field, value in storage.stated_fields(storage.in_order(protocols), tuple(attributes)).items():
+            yield Assert(Attribute(key, field), value)
+
+    return Deferred(define)
+
+
+def remove_rse(name: str) -> Deferred:
+    """Returns the statement that an RSE of this instance is no longer shared. Its replicas are
+    hidden until it is stated again."""
+    return Deferred(lambda _, me: [Retract(Rse(me.name, name))])
+
+
+def replica(did: Name, rse: Union[str, Rse], path: Optional[str] = None) -> Assert:
+    """Returns the statement that a file is at an RSE of this instance, at `path` below its folder.
+    The default is the path of Rucio's deterministic RSEs."""
+    key = _replica(did, rse)
+    if path is None:
+        (path,) = hashed_paths(key.did.scope, [key.did.name])
+    elif "://" in arguments.text(path, "path") or "/../" in f"/{path}/":
+        raise ValueError(f"path={path!r} is no path below the folder of the RSE")
+    return Assert(key, path.lstrip("/"))
+
+
+def replica_state(did: Name, rse: Union[str, Rse], state: str) -> Deferred:
+    """Returns the statement that a replica is "AVAILABLE", "BAD" or "TEMPORARY_UNAVAILABLE"."""
+    key, state = _replica(did, rse), arguments.choice(state, "state", fields.STATES)
+    return Deferred(lambda _, me: [Assert(Attribute(at_own_rse(key, me.name), fields.STATE), state)])
+
+
+def remove_replica(did: Name, rse: Union[str, Rse]) -> Deferred:
+    """Returns the statements that a file is no longer at an RSE of this instance."""
+    return Deferred(partial(_replica_removal, _replica(did, rse)))
+
+
+def _replica_removal(key: Replica, tx: Transaction, me: Instance) -> Iterator[Statement]:
+    yield Retract(key := at_own_rse(key, me.name))
+    state = Attribute(key, fields.STATE)
+    if any(not slot.retract for slot in tx.catalogue.slots([state]).get(state, ())):
+        yield Retract(state)
+
+
+def _replica(did: Name, rse: Union[str, Rse]) -> Replica:
+    return Replica(arguments.did(did), rse if isinstance(rse, Rse) else Rse(OWN, arguments.text(rse, "rse")))
+
+
+def at_own_rse(key: Replica, instance: str) -> Replica:
+    """Returns the key with `instance` in place of OWN."""
+    place = key.rse
+    return Replica(key.did, Rse(instance, place.rse)) if place.instance == OWN else key
+
+
+# ---- grants
+
+
+def grant(instance: str, scope: str, *what: str, prefix: str = "", until: Optional[datetime] = None) -> Grant:
+    """Returns a grant that lets `instance` do `what` in `scope`: "read", "write", "publish",
+    "remove", or single verbs such as "replica". It covers the names that begin with `prefix`, and
+    its home revokes it at `until`. Only the home of the scope can publish it."""
+    verbs: set[str] = set()
+    for word in what:
+        word = arguments.choice(word, "what", dict.fromkeys((*VERB_SETS, *VERBS)))
+        verbs.update(VERB_SETS.get(word, [word]))
+    if until is not None and (not isinstance(until, datetime) or until.tzinfo is None):
+        raise TypeError(f"until={until!r} is no datetime with a time zone")
+    until_ms = None if until is None else int(until.timestamp() * 1000)
+    return Grant(instance, arguments.scope_name(scope), prefix, tuple(sorted(verbs)), until_ms)
+
+
+def revoke(instance: str, scope: str) -> Deferred:
+    """Returns the revocation of all grants to `instance` in `scope`. What it has stated and is not
+    applied here yet becomes void."""
+    return Deferred(partial(_revocations, instance, arguments.scope_name(scope)))
+
+
+def _revocations(instance: str, scope: str, tx: Transaction, me: Instance) -> list[Revoke]:
+    in_force = [given for given in tx.grants_of(me.organisation) if not given.revocations]
+    found = [given.revoke for given in in_force if (given.grant.to, given.grant.scope) == (instance, scope)]
+    if not found:
+        raise NothingToState(f"revocation: {me.organisation} has no grant to {instance} in scope {scope}")
+    return found

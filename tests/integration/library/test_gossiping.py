@@ -1,0 +1,63 @@
+"""Tests programs that gossip with each other over HTTP."""
+
+from __future__ import annotations
+
+import asyncio
+from datetime import datetime, timezone
+
+import pytest
+
+import nsync
+from nsync import ConfigError, Namespace, NoEffectWarning, SigningKey, attach, dataset, file
+from nsync.testbed.layout import free_ports
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.quick
+
+D = "atlas.o:d"
+
+
+@pytest.fixture
+def pair(store_url):
+    keys = {name: SigningKey.generate() for name in ("atlas", "cms")}
+    charter = nsync.trial_charter(keys, {name: f"http://127.0.0.1:{port}" for name, port in zip(keys, free_ports(2))})
+    with (
+        Namespace.open(store_url, charter, keys["atlas"]) as atlas,
+        Namespace.open("sqlite://", charter, keys["cms"]) as cms,
+    ):
+        yield atlas, cms
+
+
+def test_a_program_does_the_duties_of_a_home(pair):
+    atlas, cms = pair
+    lasting = nsync.grant("cms", "atlas.o", "write", "publish")
+    with atlas.gossip(), cms.gossip():
+        atlas.publish(dataset(D), lasting, nsync.grant("cms", "atlas.x", "read", until=datetime.now(timezone.utc)))
+        wait_until(lambda: cms.grants() == [lasting], "the revocation")
+        with pytest.warns(NoEffectWarning, match="once atlas acknowledges it"):
+            cms.publish(file("cms:f", 1), attach(D, "cms:f"), nsync.opendata(D, "PUBLIC"), strict=True)
+        wait_until(lambda: cms[D].inventory, "the inventory")
+        first = cms[D]
+        assert (first.opendata, first.closed, first.inventory.files) == ("PUBLIC", True, 1)
+        cms.publish(nsync.set_metadata("cms:f", "events", 5))
+        wait_until(lambda: cms[D].inventory.metadata != first.inventory.metadata, "the next inventory")
+
+
+def test_async_code_gossips_and_learns_who_was_not_reached(pair, caplog):
+    atlas, cms = pair
+
+    async def main():
+        async with cms.gossip() as gossip:
+            (report,) = await gossip.sync_async()
+            assert report.peer == "atlas" and report.error
+            with pytest.raises(ConfigError, match="cannot listen"), cms.gossip():
+                pass
+            async with atlas.gossip():
+                atlas.publish(dataset(D))  # the end of the block sends it
+            await gossip.sync_async()
+            assert D in cms
+        with pytest.raises(ConfigError, match="only within"):
+            gossip.sync()
+
+    asyncio.run(main())
+    assert "peers may lack what was published here: atlas" in caplog.text

@@ -1,0 +1,161 @@
+"""Tests a program without Rucio as a member of a real federation, and the examples that need
+one."""
+
+from __future__ import annotations
+
+import json
+import re
+import subprocess
+import sys
+from contextlib import contextmanager
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+import nsync
+from nsync.producer import content
+from nsync.testbed import layout
+from nsync.testbed.instance import reader_environment, server_environment
+from nsync.testbed.site import lent_rse
+from tests.support.testbeds import NSYNC, open_directory, operate, rucio, run, running
+from tests.support.waiting import wait_until
+
+pytestmark = [pytest.mark.servers, pytest.mark.postgres, pytest.mark.timeout(600)]
+
+EXAMPLES = Path(__file__).parents[3] / "examples"
+PROGRAM = """
+import json, pathlib, sys, zlib
+sys.modules["rucio"] = sys.modules["requests"] = None  # as if they were not installed
+from nsync import *
+
+joining, storage, folder = json.loads(sys.argv[1]), sys.argv[2], pathlib.Path(sys.argv[3])
+with Namespace.join(**joining) as namespace, namespace.gossip():
+    said = [rse("DISK", storage), dataset("lab.open:muons"), container("lab.open:all")]
+    for path in folder.iterdir():
+        did, data = f"lab.open:{path.name}", path.read_bytes()
+        said += [file(did, len(data), f"{zlib.adler32(data):x}"), attach("lab.open:muons", did)]
+        said += [replica(did, "DISK", path.name), set_metadata(did, {"events": 300, "beam": {"GeV": 6.5e3}})]
+    said += [file("lab.open:inner", 1, "1"), attach("lab.open:0.root", "lab.open:inner", archive=True)]
+    said += [opendata("lab.open:muons", "PUBLIC", doi="10.5072/lab.1", meta={"title": "Muons"})]
+    namespace.publish(said, attach("lab.open:all", "lab.open:muons"), opendata("lab.open:all", "PUBLIC"), strict=True)
+"""
+
+
+@pytest.fixture(scope="module")
+def bed():
+    with open_directory() as directory, running(layout.plan(directory, 2, "postgresql", "https")) as made:
+        yield made
+
+
+@contextmanager
+def process(*arguments, **options):
+    with subprocess.Popen([sys.executable, *map(str, arguments)], **options) as started:
+        try:
+            yield started
+        finally:
+            started.kill()
+
+
+def approve(instance, name):
+    wait_until(lambda: f"{name} wants to join" in operate(instance, "approve"), f"the request of {name}")
+    operate(instance, "approve", name, "--yes")
+
+
+def joining(bed, name):
+    invitation = json.loads(operate(bed.instances[0], "invite", "--json"))["invitation"]
+    url, directory = f"https://127.0.0.1:{layout.free_ports(1)[0]}", str(bed.directory / name)
+    return {"directory": directory, "invitation": invitation, "name": name, "url": url, "scopes": [f"{name}."]}
+
+
+@pytest.fixture(scope="module")
+def lab(bed):
+    """Lets the program join and publish, and then gossips on its database."""
+    atlas, cms = bed.instances
+    (folder := atlas.storage / "lab").mkdir()  # any web server would do
+    for number in range(8):
+        content._write_collisions(folder / f"{number}.root", np.random.default_rng(number), 300)
+    arguments = joining(bed, "lab")
+    with process(
+        "-c", PROGRAM, json.dumps(arguments), f"https://127.0.0.1:{atlas.storage_port}/lab", folder
+    ) as program:
+        approve(atlas, "lab")
+        approve(cms, "lab")
+        assert program.wait() == 0
+    wait_until(lambda: "lab.open:all" in rucio(cms, "opendata", "did", "list"), "the data at cms")
+    with nsync.Namespace.join(**arguments) as namespace, namespace.gossip(interval=1):
+        yield namespace
+
+
+def test_rucio_downloads_what_a_program_has_published_and_status_settles(bed, lab, tmp_path):
+    atlas, cms = bed.instances
+    rucio(cms, "download", "lab.open:muons", "--dir", str(tmp_path), "--no-subdir")
+    published = {path.name: path.read_bytes() for path in (atlas.storage / "lab").iterdir()}
+    assert {path.name: path.read_bytes() for path in tmp_path.iterdir()} == published
+    assert rucio(cms, "replica", "list", "file", "--pfns", "lab.open:1.root").split() == lab.urls("lab.open:1.root")
+
+    def status():
+        return run(server_environment(cms), *NSYNC, "status").stdout
+
+    wait_until(lambda: "complete here, not compared at lab · nothing to do" in status(), status)
+
+
+def test_a_doi_gives_a_plot(bed, lab, tmp_path):
+    atlas, cms = bed.instances
+    environment = {**reader_environment(cms, tmp_path), "SSL_CERT_FILE": str(atlas.home / "etc" / "tls.pem")}
+    command = [sys.executable, EXAMPLES / "doi_to_plot.py", "10.5072/lab.1", tmp_path / "mass.png"]
+    printed = subprocess.check_output(command, env=environment, text=True)
+    assert re.search("the peak at 9[01] GeV\nCite: .*Muons", printed)
+    assert (tmp_path / "mass.png").read_bytes().startswith(b"\x89PNG")
+
+
+def test_the_daemon_is_killed_and_misses_nothing(bed, lab, tmp_path):
+    cms = bed.instances[1]
+    daemon = (EXAMPLES / "rule_daemon.py", "lab.open:run*", lent_rse(cms), tmp_path / "cursor")
+
+    def publish(*names):
+        for did in (f"lab.open:{name}" for name in names):
+            lab.publish(nsync.dataset(did), nsync.attach(did, "lab.open:1.root"), nsync.opendata(did, "PUBLIC"))
+
+    def rules():
+        return sorted(re.findall(r"lab\.open:(\w+)", rucio(cms, "rule", "list", "--account", "root")))
+
+    publish("run1")
+    with process(*daemon, env=server_environment(cms)):
+        wait_until(lambda: rules() == ["run1"] and daemon[-1].exists(), "the first rule")
+        publish("run2", "run3")
+    publish("other", "run4")
+    wait_until(lambda: "run4" in rucio(cms, "opendata", "did", "list"), "what comes while it is dead")
+    with process(*daemon, env=server_environment(cms)) as again:
+        publish("run5")
+        wait_until(lambda: "run5" in rules(), "the last rule")
+        again.terminate()
+        assert again.wait() == 0
+    assert rules() == [f"run{number}" for number in range(1, 6)]
+
+
+def test_any_thread_reads_the_snapshot_beside_rucio(bed, lab):
+    program = (
+        "import concurrent.futures, nsync; namespace = nsync.Namespace.of_rucio();"
+        " threads = concurrent.futures.ThreadPoolExecutor(4);"
+        " print(set(threads.map(lambda _: len(list(namespace.replicas('lab.open:all'))), range(20))));"
+        " threads.submit(namespace.close).result()"
+    )
+    assert (
+        subprocess.check_output([sys.executable, "-c", program], env=server_environment(bed.instances[1])) == b"{8}\n"
+    )
+
+
+def test_a_program_votes_and_follows_the_next_charter(bed, lab):
+    arguments, cursor = joining(bed, "dune"), lab.cursor()
+    with pytest.raises(nsync.TransportError, match="nsync approve dune"):
+        nsync.Namespace.join(**arguments, wait=0)
+    approve(bed.instances[0], "dune")
+    wait_until(lab.proposals, "the proposal")
+    ((proposal, text),) = lab.proposals().items()
+    assert text == "dune wants to join, with the scopes dune."
+    lab.approve(proposal)  # two of three
+    with nsync.Namespace.join(**arguments) as dune, dune.gossip():
+        dune.publish(nsync.dataset("dune.open:d"))
+        wait_until(lambda: "dune.open:d" in lab and "lab.open:all" in dune, "the exchange")
+    assert "charter version 4" in [change.name for change in lab.changes(cursor)]

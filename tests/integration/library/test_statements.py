@@ -1,0 +1,157 @@
+"""Tests that a program reads back what it has said, or is told why not."""
+
+from __future__ import annotations
+
+from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime
+
+import numpy as np
+import pytest
+from rucio.common.types import InternalScope
+from rucio.db.sqla.constants import DIDType
+
+import nsync
+from nsync import Did, Namespace, NoEffect, NoEffectWarning, Rse, SigningKey, attach, dataset, file, set_metadata
+
+pytestmark = [pytest.mark.quick, pytest.mark.filterwarnings("error::nsync.NoEffectWarning")]
+
+KEYS = {name: SigningKey.generate() for name in ("atlas", "cms")}
+CHARTER = nsync.trial_charter(KEYS)
+D, C, F = "atlas.o:d", "atlas.o:c", "atlas.o:f0"
+
+
+def release(prefix="atlas.o:f", parent=D, count=10):
+    for number in range(count):
+        name = f"{prefix}{number}"
+        yield file(name, number, "abcdef1"), attach(parent, name), nsync.replica(name, "DISK", f"a b/{number}")
+
+
+def filled(url):
+    namespace = Namespace.open(url, CHARTER, KEYS["atlas"])
+    disk = nsync.rse("DISK", "root://eos.example.org//open", "https://eos.example.org/open/")
+    namespace.publish(disk, dataset(D), nsync.container(C), attach(C, D), release(), strict=True)
+    return namespace
+
+
+@pytest.fixture
+def atlas():
+    with filled("sqlite://") as namespace:
+        yield namespace
+
+
+def names(pairs):
+    return sorted(str(did) for did, _ in pairs)
+
+
+def test_all_that_is_said_can_be_read(store_url):
+    metadata = {"project": "", "run_number": np.int64(7), "hidden": True, "a": {"é": [None, 2**70]}, "json.version": 1}
+    document = {"title": "Muons", "abstract": "x" * 100_000}
+    with filled(store_url) as atlas:
+        atlas.publish(
+            [
+                dataset("atlas.o:e"),
+                attach("atlas.o:e", F),
+                attach(C, "atlas.o:e"),
+                attach("atlas.o:f1", F, archive=True),
+            ],
+            [set_metadata(D, metadata), set_metadata(F, "guid", "AB" * 16), nsync.grant("cms", "atlas.o", "replica")],
+            nsync.opendata(D, "public", doi="10.5072/Muons", record_id=5, meta=document),
+        )
+        assert F in atlas and "atlas.o:x" not in atlas and len(list(atlas)) == 13 and atlas.scopes() == ["atlas.o"]
+        assert (atlas[D].metadata, atlas[D].document, atlas[D].closed) == (metadata, document, True)
+        assert (atlas[F].did_type, atlas[F].adler32, atlas[F].metadata) == ("FILE", "0abcdef1", {"guid": "ab" * 16})
+        assert names(atlas.content(C)) == [D, "atlas.o:e"] and names(atlas.content("atlas.o:f1")) == [F]
+        assert names(atlas.files(C)) == names(atlas.content(D)) == [f"atlas.o:f{number}" for number in range(10)]
+        assert names(atlas.parents(F)) == [D, "atlas.o:e", "atlas.o:f1"]
+        assert list(atlas.replicas(F)) == [(Did("atlas.o", "f0"), Rse("atlas", "DISK"), "a b/0", "AVAILABLE")]
+        assert atlas.urls(F) == ["root://eos.example.org:1094//open/a b/0", "https://eos.example.org:443/open/a%20b/0"]
+        assert atlas.by_doi("https://doi.org/10.5072/MUONS.") == atlas.by_record_id(5) == Did("atlas.o", "d")
+        assert names(atlas.dids(InternalScope("atlas.o"), "public", did_type=DIDType.DATASET)) == [D]
+        assert names(atlas.dids(did_type="collection")) == [C, D, "atlas.o:e"]
+        assert atlas.grants() == [nsync.grant("cms", "atlas.o", "replica")]
+
+        atlas.publish(dataset(D), nsync.replica_state(F, "DISK", "bad"), nsync.revoke("cms", "atlas.o"))
+        assert atlas[{"scope": "atlas.o", "name": "d"}].document == document, "stating it again keeps large values"
+        assert atlas.urls(F) == [] == atlas.grants()
+
+        atlas.publish(nsync.remove(D), nsync.remove_replica(F, "DISK"))
+        atlas.publish(dataset(D), nsync.replica(F, "DISK"))
+        assert atlas[D] == atlas["atlas.o:e"] and not [*atlas.content(D), *atlas.parents(D)] and atlas.urls(F)
+
+
+WITHOUT_EFFECT = {
+    "cms has granted atlas none of create": dataset("cms.o:d"),
+    "scope lhcb to nobody.* and 27 more": list(release("lhcb:f", "lhcb:d")),
+    "shows no atlas.o:typo.* and 7 more": list(release("atlas.o:g", "atlas.o:typo")),
+    "what a closed collection holds": [nsync.close(D), *release("atlas.o:g")],
+    "shows no RSE TAPE of atlas": nsync.replica(F, "TAPE"),
+    "shows no atlas.o:x": set_metadata("atlas.o:x", "a", 1),
+    "never change": file(F, 99),
+    "it stays a file of 0 bytes": file(F, 0, md5="00" * 16),
+    "a dataset holds files": attach(C, F),
+    "stays closed": [nsync.opendata(D, "PUBLIC"), nsync.reopen(D)],
+    "a DOI names only one": [nsync.opendata(did, doi="10.5072/a") for did in (C, D)],
+    "does not show this field": set_metadata(D, "events", 1),
+    "removal of atlas.o:x: the namespace does not have it": nsync.remove("atlas.o:x"),
+    "is not the home": nsync.grant("cms", "cms.o", "read"),
+    "no manifest lists": nsync.grant("csm", "atlas.o", "read"),
+    "has no grant to cms": nsync.revoke("cms", "atlas.o"),
+}
+
+
+@pytest.mark.parametrize("reason", WITHOUT_EFFECT)
+def test_what_has_no_effect_is_told_or_refused_before_anything_is_signed(atlas, reason, monkeypatch):
+    said = [dataset("atlas.o:fine"), WITHOUT_EFFECT[reason]]
+    with monkeypatch.context() as patch, pytest.raises(NoEffect, match=reason):
+        patch.setattr(SigningKey, "sign", None)
+        atlas.publish(said, strict=True)
+    assert "atlas.o:fine" not in atlas
+    with pytest.warns(NoEffectWarning, match=reason):
+        atlas.publish(said)
+    assert "atlas.o:fine" in atlas
+
+
+def test_what_is_repeated_or_replaced_causes_no_warning(atlas):
+    atlas.publish(release(), set_metadata(D, "a", 1), set_metadata(D, "a", 2), attach(C, C), nsync.detach(C, C))
+    assert atlas[D].metadata == {"a": 2}
+
+
+WRONG = {
+    "child='f'": lambda _: attach(D, "f"),
+    "did=5": lambda atlas: 5 in atlas,
+    "size=1.5": lambda _: file(F, 1.5),
+    "adler32='xyz'": lambda _: file(F, 1, "xyz"),
+    "md5='ab'": lambda _: file(F, 1, md5="ab"),
+    "did_type='datset'": lambda atlas: atlas.dids(did_type="datset"),
+    "state='draft'": lambda _: nsync.opendata(D, "draft"),
+    "doi: 'x'": lambda _: nsync.opendata(D, doi="x"),
+    "run_number: 'x'": lambda _: set_metadata(D, "run_number", "x"),
+    "a cannot be written as JSON": lambda _: set_metadata(D, "a", float("nan")),
+    "what='wirte'": lambda _: nsync.grant("cms", "atlas.o", "wirte"),
+    "until=": lambda _: nsync.grant("cms", "atlas.o", "read", until=datetime.fromisoformat("2030-01-01")),
+    "path='../x'": lambda _: nsync.replica(F, "DISK", "../x"),
+    "urls: ": lambda _: nsync.rse("DISK", "/data"),
+    "since=''": lambda atlas: atlas.changes(""),
+    "is no statement": lambda atlas: atlas.publish(D),
+}
+
+
+def test_a_wrong_argument_is_named_at_once(atlas):
+    for text, call in WRONG.items():
+        with pytest.raises((ValueError, TypeError), match=text):
+            call(atlas)
+    with pytest.raises(nsync.RejectedSegment, match="o:bad"):
+        atlas.publish([file(f"atlas.o:g{number}", 1) for number in range(20)], file("atlas.o:bad", -1))
+    assert "atlas.o:g0" not in atlas
+
+
+def test_threads_read_and_publish_while_streams_are_open(atlas):
+    def work(number):
+        atlas.publish(set_metadata(did, f"by {number}", True) for did, _ in atlas.files(C))
+
+    unfinished = atlas.dids()
+    next(unfinished)
+    with ThreadPoolExecutor(4) as threads:
+        list(threads.map(work, range(8)))
+        assert len(threads.submit(list, unfinished).result()) == 11
+    assert len(atlas[F].metadata) == 8
