@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple, Optional
 
-from benchmarks import copies, crdt, diff, importing, live
+from benchmarks import copies, crdt, diff, importing, library, live
 from benchmarks.life import family as life
 from benchmarks.life import first_share, stock_client, triggers
 from benchmarks.memory import ROOT
@@ -48,6 +48,7 @@ FAMILIES: Mapping[str, Family] = {
     "guests": Family(guests.NAMES, guests.measure, guests.GOALS),
     "busy_host": Family(busy_host.NAMES, busy_host.measure, busy_host.GOALS),
     "crdt": Family(crdt.NAMES, crdt.measure, crdt.GOALS),
+    "library": Family(library.NAMES, library.measure, library.GOALS),
 }
 GOALS: Mapping[str, Goal] = {name: goal for family in FAMILIES.values() for name, goal in family.goals.items()}
 
