@@ -8,6 +8,7 @@ build_database.
 from __future__ import annotations
 
 import configparser
+import gc
 import os
 import shutil
 import sqlite3
@@ -73,6 +74,11 @@ collect_ignore = (
 def pytest_report_header() -> list[str]:
     """Says that tests are left out because Rucio is not installed."""
     return [] if HAS_RUCIO else [f"rucio is not installed here: only the tests in {', '.join(_NO_RUCIO)} are run"]
+
+
+def pytest_collection_finish() -> None:
+    """Keeps the garbage collector from searching all modules and tests again and again."""
+    gc.freeze()
 
 
 def pytest_sessionfinish() -> None:

@@ -7,6 +7,7 @@ removed at the end, also if this process is killed.
 from __future__ import annotations
 
 import json
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -24,6 +25,9 @@ from nsync.testbed.programs.postgresql import NoServer, ServerPlan
 
 SCHEMA = "dev"
 """The schema of Rucio's tables, as in Rucio's own CI."""
+
+MEMORY, MEMORY_BYTES_MIN = "/dev/shm", 6 << 30
+"""Each test copies a thousand files for each database. That is several times faster in memory."""
 
 NOT_DURABLE = {"fsync": "off", "full_page_writes": "off", "max_wal_size": "4GB", "checkpoint_timeout": "1h"}
 """Settings that make the server faster. Data then survive the death of any process, but not of the
@@ -51,7 +55,9 @@ class Server:
         """Yields the URL of a new database, which is a copy of `template`. It is dropped at the
         end, even if somebody is still connected."""
         name = f"test_{next(self._names)}"
-        self.execute(f"CREATE DATABASE {name} TEMPLATE {template}")
+        # From release 15 on, PostgreSQL by default copies through its WAL, which is slower here.
+        release = int(Path(self.plan.data, "PG_VERSION").read_text())
+        self.execute(f"CREATE DATABASE {name} TEMPLATE {template}{' STRATEGY FILE_COPY' if release >= 15 else ''}")
         try:
             yield self.url(name)
         finally:
@@ -77,7 +83,7 @@ def serve(durable: bool = False, settings: Optional[Mapping[str, str]] = None) -
     """Runs a new server until the end of the block. With `durable`, committed data also survive a
     crash of the machine. Raises NoServer."""
     wanted = {"max_connections": "40", **({} if durable else NOT_DURABLE), **(settings or {})}
-    plan = postgresql.make_plan(make_directory(), wanted, is_temporary=True)
+    plan = postgresql.make_plan(make_directory(in_memory=not durable), wanted, is_temporary=True)
     keeper = subprocess.Popen(
         [sys.executable, "-m", "nsync.testbed.programs.postgresql", json.dumps(plan._asdict())],
         stdin=subprocess.PIPE,
@@ -97,10 +103,13 @@ def _await_ready(keeper: subprocess.Popen[str]) -> None:
         raise NoServer(f"{said}{keeper.stdout.read()}")
 
 
-def make_directory() -> Path:
+def make_directory(in_memory: bool = False) -> Path:
     """Makes a new directory in a place that the user of the server can reach. Raises NoServer."""
     user = postgresql.find_user()
-    for base in (tempfile.gettempdir(), "/tmp", "/var/tmp"):
+    bases = [tempfile.gettempdir(), "/tmp", "/var/tmp"]
+    if in_memory and Path(MEMORY).is_dir() and shutil.disk_usage(MEMORY).free >= MEMORY_BYTES_MIN:
+        bases.insert(0, MEMORY)
+    for base in bases:
         if user.can("/bin/sh", "-c", 'cd "$0"', base):
             return Path(tempfile.mkdtemp(prefix="nsync-pg-", dir=base))
     raise NoServer(f"PostgreSQL's user can use neither {tempfile.gettempdir()} nor /tmp nor /var/tmp; set TMPDIR")
