@@ -20,10 +20,10 @@ test: .venv/dev.stamp  ## the property suite, each promise once, and the demonst
 	$(PYTEST) --tier=quick $(TESTS)
 
 test-system: .venv/dev.stamp  ## the other tests that each change must pass: processes, servers, sites and older releases
-	$(PYTEST) --tier=system $(TESTS)
+	$(PYTEST) --tier=system --numprocesses 3 $(TESTS)  # these tests often wait for servers
 
 test-oldest: $(OLDEST)/stamp  ## the library and the daemon on Python 3.9, which Rucio's images have
-	$(OLDEST)/bin/python -m pytest -rfE tests/conformance tests/integration/library \
+	$(OLDEST)/bin/python -m pytest --numprocesses 2 --dist loadfile -rfE tests/conformance tests/integration/library \
 		tests/integration/documentation/test_examples.py tests/integration/node/test_daemon.py
 
 test-long: .venv/dev.stamp  ## both tiers with full numbers, and the long tests, such as planted faults; always the same cases
@@ -68,5 +68,5 @@ $(OLDEST)/stamp: pyproject.toml constraints.txt
 	$(OLDEST_PYTHON) -c 'import sys; assert sys.version_info[:2] == (3, 9), "OLDEST_PYTHON must be Python 3.9"'
 	$(OLDEST_PYTHON) -m venv --clear $(OLDEST)
 	$(OLDEST)/bin/python -m pip install --quiet --upgrade pip
-	$(OLDEST)/bin/python -m pip install --quiet --constraint constraints.txt --editable '.[testbed]' pytest pytest-timeout hypothesis matplotlib
+	$(OLDEST)/bin/python -m pip install --quiet --constraint constraints.txt --editable '.[testbed]' pytest pytest-timeout pytest-xdist hypothesis matplotlib
 	touch $@

@@ -16,8 +16,6 @@ from tests.support.scenarios.daemons_histories import FIRST_STEPS, choose
 from tests.support.scenarios.daemons_steps import DaemonStory, check_promises
 from tests.support.scenarios.histories import act, everybody_hears, run_history, run_seed
 
-pytestmark = pytest.mark.system
-
 
 def play(prepared: Prepared, seed: int) -> None:
     done = run_seed(prepared, seed, DaemonStory, check_promises, choose)

@@ -11,8 +11,6 @@ from rucio.db.sqla.constants import BadPFNStatus
 from tests.support.databases.instances import ROOT, Instance, settle
 from tests.support.scenarios import daemons
 
-pytestmark = pytest.mark.system
-
 STATES = "SELECT r.name, r.state FROM replicas r JOIN rses s ON s.id = r.rse_id WHERE s.rse = 'DISK' ORDER BY 1"
 
 

@@ -22,8 +22,6 @@ from tests.support.databases.bulk_rows import load_files
 from tests.support.databases.instances import ROOT, Instance, cycle, settle
 from tests.support.databases.prepared import Prepared
 
-pytestmark = pytest.mark.system
-
 FILES = 10_000
 READ = "SELECT sum(pg_stat_get_xact_tuples_returned(one)) FROM unnest(CAST(%s AS oid[])) one"
 """How many rows this session has read from some tables and indexes."""

@@ -32,8 +32,6 @@ from tests.support.programs.postgres import Server
 from tests.support.scenarios import bulk_histories as bulk
 from tests.support.stores.database import differences_to_schema
 
-pytestmark = pytest.mark.system
-
 STORED = Path(__file__).with_name("releases")
 SUFFIXES = {"sqlite": ".db.gz", "postgresql": ".sql.gz"}
 

@@ -27,7 +27,7 @@ from tests.support.databases.instances import Instance, common_rows
 from tests.support.databases.rucio_postgres import PostgresInstance
 from tests.support.programs.postgres import Server
 
-pytestmark = [pytest.mark.system, pytest.mark.postgres]
+pytestmark = [pytest.mark.postgres]
 
 ONE, OTHER = "atlas", "cms"
 

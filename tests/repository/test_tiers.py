@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.plugins.tiers import ROOT, SYSTEM_FOLDERS, TIERS, tier_of
 
-NAMED_BY_A_RULE = "test_a_grant_ends_in_time"
+NAMED_BY_A_RULE = "test_who_was_granted_a_scope_writes_in_it_until_it_is_revoked"
 WITH_ANY_MARKERS = f"""
 import itertools, pytest
 markers = [getattr(pytest.mark, tier) for tier in {TIERS}]
@@ -28,7 +28,7 @@ def test_marked(case): pass
         ("a_new_folder", "test_any", ["postgres"], "quick"),
         ("integration", "test_any", [], "system"),
         ("integration", "test_any", ["quick"], "quick"),
-        ("bridge", "test_any", ["system"], "system"),
+        ("unit", "test_any", ["system"], "system"),
         ("bridge", "test_any", ["quick", "system"], "quick"),
         ("integration", NAMED_BY_A_RULE, ["system"], "quick"),
         ("bridge", NAMED_BY_A_RULE, ["quick", "long"], "long"),

@@ -29,7 +29,7 @@ from tests.support.programs.postgres import Server
 
 __all__ = ["atlas"]  # a fixture
 
-pytestmark = [pytest.mark.system, pytest.mark.postgres]
+pytestmark = [pytest.mark.postgres]
 
 OWNER, WRITER = "nsync_test_owner", "nsync_test_writer"
 

@@ -20,8 +20,6 @@ from nsync.store.update import affected, deriver
 from tests.support.databases.instances import Instance, cycle, settle
 from tests.support.databases.prepared import Prepared
 
-pytestmark = pytest.mark.system
-
 PRIVATE, PART = "atlas.private", 6
 NAMES = [f"f{number:02}" for number in range(5 * PART)]
 

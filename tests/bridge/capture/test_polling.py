@@ -29,8 +29,6 @@ from tests.support.scenarios.one_instance import acts
 from tests.support.scenarios.steps import Story
 from tests.support.scenarios.user_actions import do
 
-pytestmark = pytest.mark.system
-
 OVERLAP_S = 60.0
 
 

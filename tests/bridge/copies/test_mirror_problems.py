@@ -19,8 +19,6 @@ from tests.support.databases.instances import Instance
 from tests.support.databases.prepared import Prepared
 from tests.support.scenarios import daemons
 
-pytestmark = pytest.mark.system
-
 LONG_AGO = "'2000-01-01 00:00:00'"
 
 

@@ -17,8 +17,6 @@ from tests.support.bridge.held_files import content, exchange, holders, mirrored
 from tests.support.databases.instances import settle
 from tests.support.scenarios.daemons import as_rucio
 
-pytestmark = pytest.mark.system
-
 DAY_MS = 86_400_000
 
 

@@ -49,8 +49,6 @@ from tests.support.databases.killed_processes import (
 from tests.support.fixed_keys import AUTHOR
 from tests.support.plugins.repetitions import times
 
-pytestmark = pytest.mark.system
-
 RECEIVE = (
     "receive-verified",
     "intake-headers-written",

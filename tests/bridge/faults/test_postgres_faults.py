@@ -41,7 +41,7 @@ from tests.support.plugins.repetitions import times
 from tests.support.programs.pg_proxy import PgProxy, at_commit, at_message
 from tests.support.programs.postgres import Server
 
-pytestmark = [pytest.mark.system, pytest.mark.postgres]
+pytestmark = [pytest.mark.postgres]
 
 SEED = 20_260_101
 RANDOM_CUTS = 3

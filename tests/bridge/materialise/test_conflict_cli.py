@@ -13,8 +13,6 @@ from tests.support.cli_process import run
 from tests.support.databases.instances import Instance, everything
 from tests.support.fixed_keys import KEYS, URLS, learn_documents
 
-pytestmark = pytest.mark.system
-
 
 @pytest.fixture
 def cms(instances: list[Instance], tmp_path: Path) -> Instance:

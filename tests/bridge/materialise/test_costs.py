@@ -17,8 +17,6 @@ from tests.support.databases.bulk_rows import load_files
 from tests.support.databases.instances import Instance, settle
 from tests.support.databases.prepared import Prepared
 
-pytestmark = pytest.mark.system
-
 FILES = 120
 ATTACH = (
     "INSERT INTO contents (scope, name, child_scope, child_name, did_type, child_type, created_at, updated_at)"

@@ -8,15 +8,11 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from nsync.rucio_bridge import parked
 from nsync.store.parked_codes import Reason, ReasonCode
 from tests.support.databases.instances import Instance
 from tests.support.databases.rucio_process import ask
 from tests.support.fixed_keys import charter_document
-
-pytestmark = pytest.mark.system
 
 ASKED = """
 import json, sys

@@ -23,8 +23,6 @@ from nsync.core.namespace.keys import Attribute, Did, Identity, Protocol, Replic
 from nsync.core.namespace.ops import Assert, Retract
 from tests.support.databases.instances import Instance, everything, settle
 
-pytestmark = pytest.mark.system
-
 PROXY = InternalAccount("nsync-cms")
 DISK = Rse("cms", "DISK")
 F1 = Did("cms", "f1")

@@ -19,8 +19,6 @@ from tests.support import cli
 from tests.support.bridge.remote import Fault, RemoteSite, cut
 from tests.support.bridge.storage import subject_of
 
-pytestmark = pytest.mark.system
-
 FREELY = ("--max-removals", "100")
 STREAMS = ("/dids/bulkmeta", "/dids/bulkfiles", "/replicas/list", "/c/dids", "/rses/")
 

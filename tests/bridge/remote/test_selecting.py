@@ -18,8 +18,6 @@ from tests.support import cli
 from tests.support.bridge.remote import RemoteSite, cut, protocol
 from tests.support.databases.instances import ROOT, everything
 
-pytestmark = pytest.mark.system
-
 GUID = "0123456789abcdef0123456789abcdef"
 BY_SCOPE = ("--select", "scope")
 

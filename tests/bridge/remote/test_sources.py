@@ -31,8 +31,6 @@ from tests.support.bridge.storage import subject_of
 from tests.support.fixed_keys import learn_documents
 from tests.support.json_page import undocumented
 
-pytestmark = pytest.mark.system
-
 
 def expire_tokens(site: RemoteSite) -> None:
     site.source.edit("UPDATE tokens SET expired_at = '2000-01-01'")

@@ -31,8 +31,6 @@ from tests.support.databases.instances import ROOT
 from tests.support.web.recording_storage import protocol
 from tests.support.web.storage_site import SCOPE, SESSION, Site, described, running
 
-pytestmark = pytest.mark.system
-
 DOI, OTHER = "10.5072/OPENDATA.LHCb.E7EJ", "atlas.other"
 DATASETS = {
     "whole": ["a.root", "b.root"],

@@ -24,7 +24,7 @@ from tests.support.web.described_server import FAR, FOREIGN, OPEN, VARIED, Descr
 
 __all__ = ["described"]  # a fixture
 
-pytestmark = [pytest.mark.system, pytest.mark.postgres]
+pytestmark = [pytest.mark.postgres]
 
 TEXTS = ["AOD", '"AOD"', "'AOD'", "aod", "a b", "mc16", "'12'", "été", "8TeV", '"8TeV"', "8_TeV", "none"]
 PATTERNS = ["AOD*", "AOD_*", "%2", "*TeV", "8_*", "'mc%'", "* *", "d1*"]

@@ -27,8 +27,6 @@ from tests.support.web.odd_names import NAMES, answers, by_nsync, by_stock_clien
 from tests.support.web.odd_names_site import PRIVATE, filled
 from tests.support.web.storage_site import SCOPE, SESSION, Site, described
 
-pytestmark = pytest.mark.system
-
 
 @pytest.fixture(scope="module")
 def site(template_database: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:

@@ -21,8 +21,6 @@ from tests.support.databases.instances import Instance
 from tests.support.plugins.repetitions import times
 from tests.support.web.guest_server import application, guest_token, listening, serving
 
-pytestmark = pytest.mark.system
-
 DOCUMENT = Path(__file__).parents[3] / "docs/developer/openapi.yaml"
 SCOPE = "atlas.shared"
 

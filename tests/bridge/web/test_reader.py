@@ -27,8 +27,6 @@ from tests.support.web.guest_server import application, guest_token, listening, 
 from tests.support.web.made_up_members import FAILURES
 from tests.support.web.public_world import OPEN, World
 
-pytestmark = pytest.mark.system
-
 TOKEN = "root-ddmlab-unknown-0123456789abcdef"
 WORLD = World(0)
 

@@ -23,7 +23,7 @@ from tests.support.web.guest_server import application
 from tests.support.web.recording_storage import STRICT
 from tests.support.web.storage_site import SCOPE, SESSION, Patch, Site, running
 
-pytestmark = [pytest.mark.system, pytest.mark.filterwarnings("ignore:Unverified HTTPS request")]
+pytestmark = [pytest.mark.filterwarnings("ignore:Unverified HTTPS request")]
 
 TREE = {"README": b"text", ".hidden": b"", "a/b/c/d/e/x.root": b"deep", "a/x.root": b"same name", "b/meta": b"m"}
 

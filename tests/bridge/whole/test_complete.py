@@ -33,7 +33,7 @@ from tests.support.databases.instances import ROOT
 from tests.support.fixed_keys import CHARTER
 from tests.support.scenarios.user_actions import undertaker
 
-pytestmark = [pytest.mark.system, pytest.mark.postgres]
+pytestmark = [pytest.mark.postgres]
 
 D = Did("atlas", "d")
 FILE = Did("atlas", "d.f0")

@@ -30,7 +30,7 @@ from tests.support.bridge.curating import (
 )
 from tests.support.databases.instances import settle
 
-pytestmark = [pytest.mark.system, pytest.mark.postgres]
+pytestmark = [pytest.mark.postgres]
 
 D = Did("atlas", "d")
 

@@ -9,7 +9,7 @@ from nsync.core.namespace.keys import Did
 from nsync.monitoring import overview
 from tests.support.bridge.curating import PUBLIC, set_meta, settle_and_compare, status
 
-pytestmark = [pytest.mark.system, pytest.mark.postgres]
+pytestmark = [pytest.mark.postgres]
 
 
 def grouped(at, instances):

@@ -19,7 +19,7 @@ ROOT = Path(__file__).parents[3]
 
 TIERS = ("quick", "system", "long", "installation")
 """The names of the tiers, and of their markers."""
-SYSTEM_FOLDERS = ("compatibility", "deploy", "integration", "sites")
+SYSTEM_FOLDERS = ("bridge", "compatibility", "deploy", "integration", "sites")
 
 
 def tier_of(folder: str, function: str, markers: Sequence[str]) -> str:
@@ -38,11 +38,9 @@ def tier_of(folder: str, function: str, markers: Sequence[str]) -> str:
 
 @cache
 def tests_of_promises() -> frozenset[str]:
-    """Returns the names of the tests that a rule or a planted fault names. The faults are read as
-    text, because importing them needs Rucio."""
-    paths = [*ROOT.glob("docs/developer/rules.md"), *ROOT.glob("tests/planted/*faults.py")]
-    text = "\n".join(path.read_text(encoding="utf-8") for path in paths)
-    return frozenset(re.findall(r"\btest_\w+", text))
+    """Returns the name of the first test of each rule."""
+    rules = (ROOT / "docs/developer/rules.md").read_text(encoding="utf-8").split("\n## ")
+    return frozenset(found[1] for rule in rules if (found := re.search(r"::(test_\w+)", rule)))
 
 
 # ---- the hooks of pytest
