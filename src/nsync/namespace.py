@@ -249,6 +249,8 @@ class Namespace:
         seconds. Without a cursor, the first change has all that is shown."""
         if isinstance(wait, bool) or not isinstance(wait, (int, float)) or not wait >= 0:
             raise ValueError(f"wait={wait!r} is no number of seconds; math.inf waits until the namespace is closed")
+        if self._database.closed.is_set():
+            raise ValueError("the namespace is closed")
         if wait and self._database.moment is not None:
             raise ValueError("wait: a snapshot never changes; open it with Namespace.of_rucio(live=True)")
         return follow(self._database, None if since is None else FeedCursor.read(since), wait)

@@ -6,6 +6,8 @@ import time
 from collections.abc import Iterator
 from typing import Optional
 
+from sqlalchemy.exc import SQLAlchemyError
+
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did, Rse, ends_of
@@ -71,12 +73,19 @@ def changed_dids(catalogue: Catalogue, record: FeedRecord, new_files_too: bool) 
 def follow(database: LibraryDatabase, cursor: Optional[FeedCursor], wait_s: float) -> Iterator[Change]:
     """Yields the changes after `cursor`, until none has come for `wait_s`."""
     end_s = time.monotonic() + wait_s
-    while True:
-        with database.reading() as tx:
-            found = feed.next_after(tx.connection, cursor)
+    while not database.closed.is_set():
+        try:
+            with database.reading() as tx:
+                found = feed.next_after(tx.connection, cursor)
+        except SQLAlchemyError:
+            if database.closed.is_set():  # by another thread, just now
+                return
+            raise
         if found is not None:
             cursor, record = found
             yield Change(database, cursor, record)
             end_s = time.monotonic() + wait_s
+        elif database.gossip_failure is not None:  # nothing more can come
+            raise database.gossip_failure
         elif (left_s := end_s - time.monotonic()) <= 0 or database.closed.wait(min(left_s, POLL_S)):
             return

@@ -46,6 +46,8 @@ class LibraryDatabase:
         """Why nothing may be signed for now; the gossip sets it (R3.7)."""
         self.gossip: Optional[AbstractContextManager[object]] = None
         """The gossip that runs on this database."""
+        self.gossip_failure: Optional[Exception] = None
+        """What has ended it before the end of its block."""
         self.on_published: Optional[Callable[[], object]] = None
 
     def wake_gossip(self) -> None:

@@ -59,7 +59,8 @@ def describe_own_data(database: LibraryDatabase) -> None:
         before, cursor = _cursor(tx), feed.newest(tx.connection)
         if before == cursor:
             return
-        scopes = [scope for scope in tx.catalogue.names.scopes() if tx.charter.is_home(me, scope)]
+        used = tx.catalogue.names.scopes(schema.did.c.type.is_not(None))
+        scopes = [scope for scope in used if tx.charter.is_home(me, scope)]
         statements = [*_unstated_scopes(tx, scopes), *_inventories(tx, me, _concerned(tx, scopes, before))]
     with database.writing() as tx:
         is_unchanged = feed.newest(tx.connection) == cursor and not _owed(tx, me)
@@ -77,25 +78,30 @@ def _cursor(tx: Transaction) -> Optional[FeedCursor]:
 def _unstated_scopes(tx: Transaction, scopes: list[str]) -> Iterator[Assert]:
     stated = tx.catalogue.slots(list(map(Scope, scopes)))
     for scope in scopes:
-        if Scope(scope) not in stated and any(tx.catalogue.names.shown_in([scope])):
+        if Scope(scope) not in stated:
             yield Assert(Scope(scope), True)
 
 
 def _concerned(tx: Transaction, scopes: list[str], cursor: Optional[FeedCursor]) -> set[Did]:
-    """Returns the PUBLIC DIDs of `scopes` in which something has changed after `cursor`."""
-    query = select(_RECORD.scope, _RECORD.name).where(_RECORD.scope.in_(scopes), _RECORD.state == fields.PUBLIC)
-    public, changed = {Did(*row) for row in tx.connection.execute(query)}, FactSet()
-    while public and (found := feed.next_after(tx.connection, cursor)) is not None:
+    """Returns at least the PUBLIC collections of `scopes` in which something has changed after
+    `cursor`."""
+    public = select(_RECORD.scope, _RECORD.name).where(_RECORD.scope.in_(scopes), _RECORD.state == fields.PUBLIC)
+    if tx.connection.execute(public.limit(1)).first() is None:
+        return set()
+    changed = FactSet()
+    while (found := feed.next_after(tx.connection, cursor)) is not None:
         cursor, record = found
         if record.read_all:
-            return public
+            return {Did(*row) for row in tx.connection.execute(public)}
         changed.update(changed_dids(tx.catalogue, record, new_files_too=False))
-    above: set[Did] = set()
+    concerned: set[Did] = set()
     for level in changed.parts():
+        entries = tx.catalogue.tables.entries(level)  # a packed file is no collection
+        concerned.update(did for did in level if is_compared(entries.get(did)))
         while level:
-            level = list(reading.parents(tx.catalogue, level) - above)
-            above.update(level)
-    return changed.among(public) | (above & public)
+            level = list(reading.parents(tx.catalogue, level) - concerned)
+            concerned.update(level)
+    return concerned
 
 
 def _inventories(tx: Transaction, me: Instance, dids: set[Did]) -> Iterator[Assert]:

@@ -67,7 +67,6 @@ class Gossiping:
         self._database, self._options = database, options
         self._thread = threading.Thread(target=self._run, name="nsync-gossip", daemon=True)
         self._started: Future[None] = Future()
-        self._failure: Optional[Exception] = None
         self._loop: Optional[asyncio.AbstractEventLoop] = None
         self._requests: asyncio.Queue[Optional[Future[list[SyncReport]]]]
         """The calls of `sync`, and None for the end."""
@@ -86,9 +85,10 @@ class Gossiping:
         """Hands the peers what they lack, and stops. Raises what has ended the gossip before."""
         self._request(None)
         self._thread.join()
-        self._database.gossip = None
-        if self._failure is not None:
-            raise self._failure
+        failure = self._database.gossip_failure
+        self._database.gossip = self._database.gossip_failure = None
+        if failure is not None:
+            raise failure
 
     async def __aenter__(self) -> Gossiping:
         return await asyncio.to_thread(self.__enter__)
@@ -103,7 +103,9 @@ class Gossiping:
         if self._request(answer):
             wait([answer, self._ended], return_when=FIRST_COMPLETED)
         if not answer.done():
-            raise self._failure or ConfigError("the gossip runs only within 'with namespace.gossip() as gossip:'")
+            raise self._database.gossip_failure or ConfigError(
+                "the gossip runs only within 'with namespace.gossip() as gossip:'"
+            )
         return answer.result()
 
     async def sync_async(self) -> list[SyncReport]:
@@ -124,7 +126,7 @@ class Gossiping:
         except Exception as error:
             if self._started.done():
                 LOG.error("the gossip has ended: %s", error, exc_info=not isinstance(error, NsyncError))
-                self._failure = error
+                self._database.gossip_failure = error
             else:
                 self._started.set_exception(error)
         finally:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from datetime import datetime, timezone
 
 import pytest
 
 import nsync
 from nsync import ConfigError, Namespace, NoEffectWarning, SigningKey, attach, dataset, file
+from nsync.library import duties
 from nsync.testbed.layout import free_ports
 from tests.support.waiting import wait_until
 
@@ -61,3 +63,13 @@ def test_async_code_gossips_and_learns_who_was_not_reached(pair, caplog):
 
     asyncio.run(main())
     assert "peers may lack what was published here: atlas" in caplog.text
+
+
+def test_a_waiting_reader_learns_that_the_gossip_has_ended(pair, monkeypatch):
+    _, cms = pair
+    cms.gossip().__enter__()
+    monkeypatch.setattr(duties, "answer_grantees", lambda _: 1 / 0)
+    with pytest.raises(ZeroDivisionError):
+        list(cms.changes(wait=math.inf))
+    with pytest.raises(ZeroDivisionError):
+        cms.close()
