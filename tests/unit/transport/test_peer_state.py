@@ -10,7 +10,7 @@ import random
 from typing import Optional
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from nsync.core.log.heads import Head
@@ -176,6 +176,7 @@ def test_ahead_of_the_median_of_the_peers(offsets: list[Optional[int]], ahead: O
 @given(
     st.lists(st.integers(-1000, 1000), min_size=1, max_size=9), st.lists(st.integers(-(1 << 48), 1 << 48), max_size=8)
 )
+@example([0], [-(10**9)])
 def test_half_of_the_peers_keep_nobody_from_signing(honest: list[int], lies: list[int]) -> None:
     ahead = median_ahead_ms([*honest, *lies[: len(honest)]])
     assert ahead is not None and ahead <= 1000
