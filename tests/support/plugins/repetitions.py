@@ -23,7 +23,13 @@ def times(sample: int, full: int) -> int:
 
 
 settings.register_profile(
-    "nsync", deadline=None, max_examples=times(10, 200), derandomize=not RANDOM, database=None, print_blob=True
+    "nsync",
+    deadline=None,
+    max_examples=times(10, 200),
+    derandomize=not RANDOM,
+    database=None,
+    print_blob=True,
+    report_multiple_bugs=False,
 )
 settings.load_profile("nsync")
 
