@@ -121,6 +121,14 @@ def rucio_on_postgres(postgres_server: postgres.Server, tmp_path_factory: pytest
         yield name
 
 
+@pytest.fixture(scope="module")
+def collecting_sockets() -> Iterator[None]:
+    """For modules that end a gossip: aiohttp leaves the socket of a cancelled connect to the
+    garbage collector. They ignore its warning, which must not reach the next module."""
+    yield
+    gc.collect()
+
+
 @pytest.fixture
 def cache() -> Iterator[Callable[[], str]]:
     """Provides a function that starts a memcached and returns its address. Each instance needs its

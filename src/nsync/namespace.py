@@ -26,8 +26,8 @@ from nsync.core.charter.invitation import Invitation
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attribute, Did, Key, Rse
 from nsync.core.namespace.ops import Grant
-from nsync.errors import ConfigError, NoEffectWarning, RejectedSegment
-from nsync.library import arguments, packing, reading
+from nsync.errors import ConfigError, NoEffectWarning, RejectedSegment, TransportError
+from nsync.library import arguments, duties, packing, reading
 from nsync.library.arguments import Name
 from nsync.library.changes import Change, follow
 from nsync.library.database import LibraryDatabase
@@ -241,6 +241,28 @@ class Namespace:
         with self._database.writing() as tx:
             joining.approve(tx, self._files, me.organisation, proposal)
         self._database.wake_gossip()
+
+    def rotate_key(self, **gossip: Any) -> None:
+        """Replaces the key of a member of `join`, as is needed after a restore. All that the old
+        one has signed stays valid, so every peer is asked first, by `self.gossip(**gossip)`.
+
+        Raises TransportError if a peer does not answer, and ConfigError.
+        """
+        from nsync.library import joining
+
+        if self._files is None or self._database.gossip is not None:
+            raise ConfigError("only a namespace of Namespace.join can rotate its key, and not while it gossips")
+        with self.gossip(**gossip) as running:
+            if errors := [report.error for report in running.sync() if report.error]:
+                raise TransportError(f"the key stays, since a peer may have more that it signed: {'; '.join(errors)}")
+        with self._database.writing() as tx:
+            joining.list_new_key(tx, self._files, self._database.signer()[0])
+        self.log.charter, self._database.key = tx.charter, joining.newest_key(tx.charter, self._files)
+
+    def problems(self) -> list[str]:
+        """Returns what this instance must correct, by what its peers have reported last."""
+        with self._database.reading() as tx:
+            return duties.problems(tx, self.instance or "")
 
     # ---- follow changes
 

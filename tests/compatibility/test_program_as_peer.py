@@ -7,7 +7,12 @@ import pytest
 import nsync
 from tests.support import nodes, released
 
-pytestmark = [pytest.mark.postgres, pytest.mark.timeout(300)]
+pytestmark = [
+    pytest.mark.postgres,
+    pytest.mark.timeout(300),
+    pytest.mark.usefixtures("collecting_sockets"),
+    pytest.mark.filterwarnings("ignore:unclosed:ResourceWarning"),
+]
 
 
 @pytest.mark.parametrize("commit", [pytest.param("f882d60", marks=pytest.mark.long), "7a2bc27c"])

@@ -54,7 +54,7 @@ statements = st.one_of(
     plain,
     st.builds(lambda did, pair: nsync.set_metadata(did, *pair), dids, values),
     st.builds(nsync.opendata, dids, st.sampled_from(["public", "suspended"]), doi=st.sampled_from([None, "10.5072/a"])),
-    st.builds(nsync.remove, dids),
+    st.builds(nsync.remove, dids, recursive=st.booleans()),
     st.builds(nsync.remove_replica, files, st.just("DISK")),
     st.builds(nsync.replica_state, files, st.just("DISK"), st.sampled_from(["bad", "available"])),
     st.sampled_from([DISK, nsync.remove_rse("DISK"), nsync.rse("DISK", "root://other.example.org//")]),

@@ -35,7 +35,7 @@ class LibraryDatabase:
 
     def __init__(self, log: PeerLog, key: Optional[SigningKey], moment: Optional[Transaction]) -> None:
         self.log = log
-        self._key = key
+        self.key = key
         self.moment = moment
         """The one snapshot that answers all questions, if there is one."""
         self._moment_lock = threading.RLock()
@@ -87,20 +87,20 @@ class LibraryDatabase:
     @property
     def instance(self) -> Optional[str]:
         """Returns the name of the instance that this database belongs to, if it is known."""
-        return self.rucio_instance if self._key is None else self.log.charter.name_of(author_id(self._key.public))
+        return self.rucio_instance if self.key is None else self.log.charter.name_of(author_id(self.key.public))
 
     def signer(self) -> tuple[Instance, SigningKey]:
         """Returns the instance that publishes here, with its key. Raises ConfigError."""
-        me = self.log.charter.by_author(author_id(self._key.public)) if self._key is not None else None
-        if self._key is None or me is None:
+        me = self.log.charter.by_author(author_id(self.key.public)) if self.key is not None else None
+        if self.key is None or me is None:
             raise ConfigError(
                 "nothing can be published here: open the database with the key of an instance of the charter. Beside a"
                 " Rucio, only its node publishes"
             )
-        me = me.with_key(self._key.public)
+        me = me.with_key(self.key.public)
         if me is None or me.is_closed:
             raise ConfigError("nothing can be published with a revoked key: open the database with the newest one")
-        return me, self._key
+        return me, self.key
 
     def upgrade(self) -> None:
         """Shows what an earlier nsync could not read, or what another charter judges otherwise."""

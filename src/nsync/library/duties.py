@@ -19,7 +19,7 @@ from nsync.core.charter.charter import Instance
 from nsync.core.log.heads import PeerWord, heads_digest
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attribute, Did, Scope
-from nsync.core.namespace.ops import ACKNOWLEDGE, Assert, encode_op
+from nsync.core.namespace.ops import ACKNOWLEDGE, Assert, Retract, Statement, encode_op
 from nsync.library import reading
 from nsync.library.changes import changed_dids
 from nsync.library.database import LibraryDatabase
@@ -27,6 +27,7 @@ from nsync.store import feed, schema
 from nsync.store.catalogue.acknowledgements import owes_acknowledgement
 from nsync.store.feed import FeedCursor
 from nsync.store.logs import progress
+from nsync.store.peers import peer_table
 from nsync.store.sql import named_values
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.queries import chunks
@@ -61,7 +62,7 @@ def describe_own_data(database: LibraryDatabase) -> None:
             return
         used = tx.catalogue.names.scopes(schema.did.c.type.is_not(None))
         scopes = [scope for scope in used if tx.charter.is_home(me, scope)]
-        statements = [*_unstated_scopes(tx, scopes), *_inventories(tx, me, _concerned(tx, scopes, before))]
+        statements = [*_changed_scopes(tx, me, scopes), *_inventories(tx, me, _concerned(tx, scopes, before))]
     with database.writing() as tx:
         is_unchanged = feed.newest(tx.connection) == cursor and not _owed(tx, me)
         list(tx.publish_all((encode_op([statement]) for statement in statements), me.author, key.sign, wall_ms()))
@@ -75,11 +76,16 @@ def _cursor(tx: Transaction) -> Optional[FeedCursor]:
     return None if stored is None else FeedCursor.read(stored.decode())
 
 
-def _unstated_scopes(tx: Transaction, scopes: list[str]) -> Iterator[Assert]:
-    stated = tx.catalogue.slots(list(map(Scope, scopes)))
-    for scope in scopes:
-        if Scope(scope) not in stated:
-            yield Assert(Scope(scope), True)
+def _changed_scopes(tx: Transaction, me: Instance, used: list[str]) -> Iterator[Statement]:
+    """States the scopes that have DIDs, and takes back those that have none any more: a peer may
+    have parked one for its name."""
+    column = schema.entry.c
+    shown = set(tx.connection.execute(select(column.scope).where(column.scope.is_not(None))).scalars())
+    yield from (Assert(Scope(scope), True) for scope in used if scope not in shown)
+    unused = [Scope(scope) for scope in sorted(shown.difference(used)) if tx.charter.is_home(me, scope)]
+    for key, slots in tx.catalogue.slots(unused).items():
+        if all(tx.charter.name_of(slot.dot.author) == me.name for slot in slots):
+            yield Retract(key)
 
 
 def _concerned(tx: Transaction, scopes: list[str], cursor: Optional[FeedCursor]) -> set[Did]:
@@ -127,3 +133,18 @@ def word(tx: Transaction) -> PeerWord:
     return PeerWord(
         heads_digest(tx.stored_heads()), pending=1 if is_busy else 0, uncompared=count, incomplete=0, examples=()
     )
+
+
+def problems(tx: Transaction, instance: str) -> list[str]:
+    """Returns what `nsync status` at the peers asks of this instance."""
+    found, me = [], tx.charter.by_name(instance)
+    if me is not None and len(tx.branches.of(me.author)) > 1:
+        found.append(
+            "two databases have signed with this key, as after a restore; stop the other one, and rotate the key"
+        )
+    for peer in peer_table.load(tx.connection):
+        parked = None if peer.compared is None else peer.compared.parked_of(instance)[0]
+        if parked is not None:
+            batch, reason = parked
+            found.append(f"changeset {batch} is parked at {peer.name}: {reason or 'ask its operator why'}")
+    return found

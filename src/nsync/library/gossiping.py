@@ -186,6 +186,7 @@ class _Session:
         self._told: object = None
         """The state of the database that `Gossip.word` describes."""
         self._own_heads: object = None
+        self._problems: set[str] = set()
         log = (PeerLog if self._follows_documents else _GivenCharterLog)(database.log.engine, charter, verify)
         self._gossip = Gossip(
             charter,
@@ -280,6 +281,9 @@ class _Session:
             state = (heads, feed.newest(tx.connection))
             if state != self._told or word is None or word.pending:
                 self._told, self._gossip.word = state, duties.word(tx)
+            before, self._problems = self._problems, set(duties.problems(tx, self._me.name))
+        for problem in sorted(self._problems - before):
+            LOG.warning("%s", problem)
         return [head for head in heads if head.author == self._me.author]
 
     # ---- whole exchanges
@@ -306,6 +310,7 @@ class _Session:
             failures = [f"{report.peer}: {report.error}" for report in reports if report.error]
         except asyncio.TimeoutError:
             failures = [f"the last exchange took over {LAST_SYNC_S_MAX:g} s"]
+        await self._peer_table.write()
         await self._work()
         if failures:
             LOG.warning("the gossip ends, and peers may lack what was published here: %s", "; ".join(failures))

@@ -1,4 +1,4 @@
-"""Makes a program a member of a federation, and lets it vote on changes of the charter.
+"""Makes a program a member of a federation, and lets it vote and rotate its key.
 
 Its directory has the files of a node: `nsync.key`, `root.key`, `tls.pem` and `tls.key`. Each step
 does only what is missing, so a join can be repeated.
@@ -21,8 +21,10 @@ from nsync.core.charter.known_documents import KnownDocuments
 from nsync.errors import ConfigError
 from nsync.federation import proposals
 from nsync.federation.admission import Admission, member_of
+from nsync.federation.branch_ends import applied_ends
 from nsync.federation.instance_files import InstanceFiles
 from nsync.federation.signing import Signing, check_competing, sign
+from nsync.files import take_place
 from nsync.instance.dialogue import Dialogue
 from nsync.net import EgressProxy
 from nsync.signing import SigningKey, verify
@@ -69,7 +71,7 @@ def join(
     with engine.connect() as connection:
         known, charter = stored.known(connection), stored.in_effect(connection)
     if charter is not None:
-        _require_same_member(charter, me, SigningKey.load(files.key))
+        _require_same_member(charter, me, newest_key(charter, files))
         is_settled = invited.charter in known.charter_chain() and not splits.unsettled_lines(known)
         if is_settled and _manifest(known, files, me) is None:
             return charter
@@ -133,6 +135,35 @@ def _manifest(known: KnownDocuments, files: InstanceFiles, me: Applicant) -> Opt
     return manifest
 
 
+# ---- keys
+
+
+def list_new_key(tx: Transaction, files: InstanceFiles, me: Instance) -> None:
+    """Lists a new key, and revokes the old ones after all that they have signed on any branch. Call
+    `newest_key` after the COMMIT. Raises ConfigError."""
+    if any(branch.applied < branch.last for key in me.keys for branch in tx.branches.of(key.author)):
+        raise ConfigError("the key stays, since not all that it has signed is applied here; try again later")
+    known = stored.known(tx.connection)
+    entry = amendments.instance_entry(known, me.name, me.organisation)
+    ends = applied_ends(tx.connection, tx.charter)
+    amendments.close_keys(entry, {key.author: ends[key.author] for key in me.keys if key.ends is None})
+    entry["keys"].append(documents.key_entry(known.federation, me.name, _fresh(files).make_key()))
+    _sign_and_store(tx, files, amendments.manifest_with(known, me.organisation, entry))
+    tx.adopt(stored.put_in_effect(tx.connection, me.organisation))
+
+
+def newest_key(charter: Charter, files: InstanceFiles) -> SigningKey:
+    """Returns the key to sign with. A new one takes the place of the old once it is listed."""
+    fresh = _fresh(files).key
+    if fresh.exists() and charter.by_author(author_id(SigningKey.load(fresh).public)) is not None:
+        take_place(fresh, files.key)
+    return SigningKey.load(files.key)
+
+
+def _fresh(files: InstanceFiles) -> InstanceFiles:
+    return files._replace(key=files.key.with_name(f"{files.key.name}.new"))
+
+
 # ---- votes
 
 
@@ -162,6 +193,11 @@ def approve(tx: Transaction, files: InstanceFiles, organisation: str, proposal: 
         charter = amendments.charter_with(known, [asked.entry for asked in chosen])
     proposals.review(tx.connection, known, charter, _Refusing())
     check_competing(known, [charter], organisation, Signing(), Dialogue())
-    _, refused = stored.learn(tx.connection, sign(known, [charter], Signing(), files.root, Dialogue()))
+    _sign_and_store(tx, files, charter)
+
+
+def _sign_and_store(tx: Transaction, files: InstanceFiles, document: Document) -> None:
+    signed = sign(stored.known(tx.connection), [document], Signing(), files.root, Dialogue())
+    _, refused = stored.learn(tx.connection, signed)
     if refused:
         raise ConfigError("; ".join(refused))

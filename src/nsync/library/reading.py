@@ -119,8 +119,13 @@ def files(catalogue: Catalogue, did: Did, entry: DidEntry) -> FactSet:
 
 def parents(catalogue: Catalogue, dids: Collection[Did]) -> set[Did]:
     """Returns the collections and archives that hold one of `dids` directly."""
+    return set(map(did_of, links_to_parents(catalogue, dids)))
+
+
+def links_to_parents(catalogue: Catalogue, dids: Collection[Did]) -> Iterable[Any]:
+    """Returns the shown attachments and constituents whose children are `dids`."""
     stated = (key for about in catalogue.about(dids).values() for key in about.slots)
-    return set(map(did_of, catalogue.entries([key for key in stated if isinstance(key, (Attachment, Constituent))])))
+    return catalogue.entries([key for key in stated if isinstance(key, (Attachment, Constituent))])
 
 
 def replicas(catalogue: Catalogue, dids: Collection[Did]) -> list[FileReplica]:

@@ -7,6 +7,7 @@ the namespace holds when it is published. A wrong argument raises ValueError or 
 from __future__ import annotations
 
 import re
+import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import datetime
@@ -17,13 +18,14 @@ from nsync.core.catalogue.entries import FLAGS, DidEntry
 from nsync.core.charter.charter import Instance
 from nsync.core.charter.verbs import VERB_SETS
 from nsync.core.namespace import canonical_json, fields, large_values, storage
-from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Identity, Key, Replica, Rse
+from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Identity, Replica, Rse, did_of
 from nsync.core.namespace.ops import VERBS, Assert, Grant, OpContent, Retract, Revoke, Statement
 from nsync.core.namespace.sheets import hashed_paths
 from nsync.errors import RejectedSegment
 from nsync.library import arguments, reading
 from nsync.library.arguments import Name
 from nsync.records import addresses
+from nsync.store.sql.queries import chunks
 from nsync.store.transaction import Transaction
 
 OWN = ""
@@ -93,19 +95,45 @@ def reopen(did: Name) -> Assert:
     return Assert(Attribute(arguments.did(did), fields.CLOSED), False)
 
 
-def remove(did: Name) -> Deferred:
+def remove(did: Name, *, recursive: Optional[bool] = None) -> Deferred:
     """Returns the statements that take a DID out of the namespace, with its metadata, attachments
-    and own replicas. What was in it stays."""
-    return Deferred(partial(_removal, arguments.did(did)))
+    and own replicas. With `recursive`, the own DIDs in it go too, unless they are PUBLIC themselves
+    or in another collection. For SUSPENDED data, `recursive` must be given."""
+    return Deferred(partial(_removal, arguments.did(did), recursive))
 
 
-def _removal(did: Did, tx: Transaction, me: Instance) -> list[Statement]:
-    """Retracts all about a DID, so that a new one of the same name inherits nothing."""
-    stated = tx.catalogue.about([did])[did].slots
-    keys: set[Key] = {key for key, slots in stated.items() if any(not slot.retract for slot in slots)}
-    for links in reading.links_from(tx.catalogue, [did]).parts():
-        keys.update(key for key, slots in tx.catalogue.slots(links).items() if any(not slot.retract for slot in slots))
-    return [Retract(did), *tx.catalogue.allowed_statements(me, map(Retract, sorted(keys - {did})))]
+def _removal(did: Did, recursive: Optional[bool], tx: Transaction, me: Instance) -> Iterator[Statement]:
+    """Retracts all about the DIDs, so that new ones of the same names inherit nothing."""
+    catalogue = tx.catalogue
+    entry = catalogue.entries([did]).get(did)
+    is_suspended = isinstance(entry, DidEntry) and entry.opendata == fields.SUSPENDED
+    if is_suspended and recursive is None and any(reading.children(catalogue, [did])):
+        raise ValueError(
+            f"{did} is SUSPENDED, and what is in it could be read again after its removal; remove that too with"
+            " recursive=True, or keep it with recursive=False"
+        )
+    yield Retract(did)
+    going = _with_own_content(did, tx, me) if recursive else {did}
+    for some in chunks(sorted(going)):
+        stated = {key: slots for about in catalogue.about(some).values() for key, slots in about.slots.items()}
+        for links in reading.links_from(catalogue, some).parts():
+            stated.update(catalogue.slots([link for link in links if link.child not in going]))
+        keys = [key for key, slots in stated.items() if key != did and any(not slot.retract for slot in slots)]
+        yield from catalogue.allowed_statements(me, map(Retract, sorted(keys)))
+
+
+def _with_own_content(root: Did, tx: Transaction, me: Instance) -> set[Did]:
+    going, level = {root}, {root}
+    while level:
+        own = {
+            link.child
+            for link, entry in reading.children(tx.catalogue, level)
+            if tx.charter.is_home(me, link.child.scope) and entry.opendata != fields.PUBLIC
+        }
+        links = (link for some in chunks(own) for link in reading.links_to_parents(tx.catalogue, some))
+        level = own - going - {link.child for link in links if did_of(link) not in going}
+        going |= level
+    return going
 
 
 # ---- metadata and open data
@@ -220,6 +248,8 @@ def rse(name: str, *urls: str, rse_type: str = "DISK", availability_read: bool =
         protocols = addresses.protocols_at([addresses.parse(arguments.text(url, "urls")) for url in urls])
     except ValueError as error:
         raise ValueError(f"urls: {error}") from None
+    if all(protocol.scheme == "http" for protocol in protocols):
+        warnings.warn(f"'rucio download' cannot read {name} by http; add an https or root address", stacklevel=2)
     attributes = [("OpenData", "True")]
     if not availability_read:
         attributes.append(storage.DOWN)
@@ -286,6 +316,8 @@ def grant(instance: str, scope: str, *what: str, prefix: str = "", until: Option
     """Returns a grant that lets `instance` do `what` in `scope`: "read", "write", "publish",
     "remove", or single verbs such as "replica". It covers the names that begin with `prefix`, and
     its home revokes it at `until`. Only the home of the scope can publish it."""
+    if not what:
+        raise TypeError(f"give grant what it allows: {', '.join(VERB_SETS)}")
     verbs: set[str] = set()
     for word in what:
         word = arguments.choice(word, "what", dict.fromkeys((*VERB_SETS, *VERBS)))

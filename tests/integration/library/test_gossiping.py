@@ -14,7 +14,11 @@ from nsync.library import duties
 from nsync.testbed.layout import free_ports
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.quick
+pytestmark = [
+    pytest.mark.quick,
+    pytest.mark.usefixtures("collecting_sockets"),
+    pytest.mark.filterwarnings("ignore:unclosed:ResourceWarning"),
+]
 
 D = "atlas.o:d"
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import json
 import re
+import shutil
 import subprocess
 import sys
 from contextlib import contextmanager
@@ -21,7 +22,13 @@ from nsync.testbed.site import lent_rse
 from tests.support.testbeds import NSYNC, open_directory, operate, rucio, run, running
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.servers, pytest.mark.postgres, pytest.mark.timeout(600)]
+pytestmark = [
+    pytest.mark.servers,
+    pytest.mark.postgres,
+    pytest.mark.timeout(600),
+    pytest.mark.usefixtures("collecting_sockets"),
+    pytest.mark.filterwarnings("ignore:unclosed:ResourceWarning"),
+]
 
 EXAMPLES = Path(__file__).parents[3] / "examples"
 PROGRAM = """
@@ -100,6 +107,14 @@ def test_rucio_downloads_what_a_program_has_published_and_status_settles(bed, la
     wait_until(lambda: "complete here, not compared at lab · nothing to do" in status(), status)
 
 
+def test_a_program_learns_what_peers_have_parked_and_can_take_it_back(lab):
+    did = f"lab.{'x' * 30}:d"
+    lab.publish(nsync.dataset(did))
+    wait_until(lambda: "is parked at cms" in str(lab.problems()), "the report")
+    lab.publish(nsync.remove(did))
+    wait_until(lambda: not lab.problems(), lambda: str(lab.problems()))
+
+
 def test_a_doi_gives_a_plot(bed, lab, tmp_path):
     atlas, cms = bed.instances
     environment = {**reader_environment(cms, tmp_path), "SSL_CERT_FILE": str(atlas.home / "etc" / "tls.pem")}
@@ -146,7 +161,7 @@ def test_any_thread_reads_the_snapshot_beside_rucio(bed, lab):
     )
 
 
-def test_a_program_votes_and_follows_the_next_charter(bed, lab):
+def test_a_program_votes_for_another_one_which_is_restored_and_rotates_its_key(bed, lab, tmp_path):
     arguments, cursor = joining(bed, "dune"), lab.cursor()
     with pytest.raises(nsync.TransportError, match="nsync approve dune"):
         nsync.Namespace.join(**arguments, wait=0)
@@ -155,7 +170,24 @@ def test_a_program_votes_and_follows_the_next_charter(bed, lab):
     ((proposal, text),) = lab.proposals().items()
     assert text == "dune wants to join, with the scopes dune."
     lab.approve(proposal)  # two of three
+    nsync.Namespace.join(**arguments).close()
+    shutil.copytree(arguments["directory"], tmp_path / "backup")
     with nsync.Namespace.join(**arguments) as dune, dune.gossip():
         dune.publish(nsync.dataset("dune.open:d"))
         wait_until(lambda: "dune.open:d" in lab and "lab.open:all" in dune, "the exchange")
     assert "charter version 4" in [change.name for change in lab.changes(cursor)]
+
+    with nsync.Namespace.join(**{**arguments, "directory": tmp_path / "backup"}) as restored:
+        restored.publish(nsync.dataset("dune.open:e"))
+        with restored.gossip() as gossip:
+            wait_until(lambda: not any(report.error for report in gossip.sync()), "all peers")
+        assert "rotate the key" in str(restored.problems())
+        restored.rotate_key()
+        with restored.gossip():
+            restored.publish(nsync.dataset("dune.open:f"))
+            wait_until(lambda: "dune.open:f" in lab, "what the new key has signed")
+        assert not restored.problems() and [did.name for did, _ in lab.dids("dune.open")] == ["d", "e", "f"]
+    environment = server_environment(bed.instances[0])
+    wait_until(
+        lambda: "branched-log" not in run(environment, *NSYNC, "status", "--json").stdout, "the end of the alarm"
+    )

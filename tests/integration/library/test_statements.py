@@ -155,3 +155,16 @@ def test_threads_read_and_publish_while_streams_are_open(atlas):
         list(threads.map(work, range(8)))
         assert len(threads.submit(list, unfinished).result()) == 11
     assert len(atlas[F].metadata) == 8
+
+
+def test_a_removal_does_not_end_a_suspension_by_a_slip(atlas):
+    atlas.publish(dataset("atlas.o:e"), attach("atlas.o:e", F), nsync.opendata(C, "suspended"))
+    with pytest.raises(ValueError, match="recursive=True"):
+        atlas.publish(nsync.remove(C))
+    atlas.publish(nsync.remove(C, recursive=True))
+    assert names(atlas.dids()) == ["atlas.o:e", F] and atlas.urls(F)
+
+
+def test_an_rse_that_rucio_cannot_read_is_told():
+    with pytest.warns(UserWarning, match="cannot read WEB by http"):
+        nsync.rse("WEB", "http://data.example.org/")

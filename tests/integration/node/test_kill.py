@@ -404,7 +404,9 @@ def test_a_receiver_killed_as_what_was_parked_fits_at_last(bed: Federation, stor
     seq = applied(cms.path, story.author.author)
     wait_until(lambda: not ask(cms.path, "SELECT key FROM nsync_parked"), node.said)
     node.stop()
-    assert state(cms.path) == story.states[seq]
+    found, expected = state(cms.path), story.states[seq]
+    assert set(found["nsync_feed"]) > set(expected["nsync_feed"]), "unparking is a change too"
+    assert {**found, "nsync_feed": expected["nsync_feed"]} == expected
 
 
 # ---- a node that publishes
