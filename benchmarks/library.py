@@ -32,6 +32,7 @@ GOALS = {
 KEY = SigningKey.generate()
 DATASET = "atlas.open:d"
 SMALL_CHANGESETS = 200
+READ_FILES_MAX = 100_000
 
 
 def opened(directory: Path) -> Namespace:
@@ -55,7 +56,9 @@ def bulk(directory: Path, count: int) -> dict[str, float]:
 
     with opened(directory) as here, opened(directory) as there:
         spent = {"ours": timed(lambda: (here.publish(dataset(DATASET), statements()), there.pull(here)))}
-        spent["read"] = timed(read)
+        assert there.progress().applied == count + 1
+        if count <= READ_FILES_MAX:
+            spent["read"] = timed(read)
     mebibytes = resident_bytes_max() / (1 << 20)
     rows = list(files(count))
     spent["bare"] = timed(lambda: [bare_rows(directory, rows) for _ in ("here", "there")])
@@ -110,18 +113,18 @@ class Stored:
 
 
 def measure(directory: Path, entries: int) -> Iterator[Row]:
-    count = max(entries // 10, 100)
+    count = min(max(entries // 10, 100), 10 * READ_FILES_MAX)
     small, large = (in_own_process(__name__, directory, size) for size in (count // 10, count))
     both = f"{number(large['ours'])} and {number(large['bare'])} µs"
     what = f"times the CPU of the bare rows to publish and pull a file, in a stream of {count:,}: {both}"
     yield Row("library_bulk", large["ours"] / large["bare"], what)
     yield Row("library_growth", large["ours"] / small["ours"], "times the CPU for a file as in a tenth of them")
     yield Row("library_memory", large["MiB"], f"MiB for both namespaces; {number(small['MiB'])} for a tenth")
-    yield Row("library_read", large["read"], "µs of CPU to read a file of this dataset")
+    yield Row("library_read", small["read"], "µs of CPU to read a file of that tenth")
     yield Row(
         "library_feed", feed_percent(directory), "% of the CPU go to the feed, for changesets of one empty dataset"
     )
-    size = max(entries // 100, 100)
+    size = max(entries // 1000, 100)
     for kind in ("set", "map"):
         with ExitStack() as stack:
             ours = crdt.steps_us(partial(Stored, directory, stack), kind, size)

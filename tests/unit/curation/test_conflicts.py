@@ -38,6 +38,7 @@ def test_each_merge_rule_has_a_row() -> None:
     assert rules - never_a_conflict | set(opendata.UNIQUE_RULES.values()) == set(conflicts.RESOLVED_BY)
 
 
+@pytest.mark.filterwarnings("ignore::nsync.NoEffectWarning")
 def test_the_instance_whose_statement_lost_must_act(both: list[Namespace]) -> None:
     atlas, cms = both
     atlas.publish(dataset("atlas:paper"), doi("atlas", "paper", "10.5072/a"), dataset("atlas:d"), file("atlas:f", 1))
@@ -57,6 +58,7 @@ def test_the_instance_whose_statement_lost_must_act(both: list[Namespace]) -> No
         }
 
 
+@pytest.mark.filterwarnings("ignore::nsync.NoEffectWarning")
 def test_of_too_many_conflicts_the_own_ones_are_read(both: list[Namespace]) -> None:
     atlas, cms = both
     atlas.publish(*(one for name in "abcd" for one in (dataset(f"atlas:{name}"), doi("atlas", name, "10.5072/a"))))
