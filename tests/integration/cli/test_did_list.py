@@ -9,7 +9,7 @@ from typing import Optional
 import pytest
 from sqlalchemy import insert
 
-from nsync import Did, Namespace, SigningKey, attach, dataset, file, trial_charter
+from nsync import Did, Namespace, NoEffectWarning, SigningKey, attach, dataset, file, trial_charter
 from nsync.core.namespace.keys import Attachment, Attribute, Fact
 from nsync.core.namespace.ops import Assert
 from nsync.curation import did_list, did_search
@@ -88,7 +88,8 @@ def test_a_search_finds_each_did_with_a_part_in_its_name_once(
     names = ["a_b", "axb", "a%b", "A_B", "a\\b", "a?b", "a[x]b", "Ärger", "run1", "run10", "run2"]
     datasets = [f"{scope}:{name}" for scope in ("atlas", "atlas.x") for name in sorted(names)]
     files = [f"{did}.f" for did in datasets]
-    store.publish(*map(dataset, datasets), *(file(did, 1) for did in files), attach("atlas:run1", "atlas:absent"))
+    with pytest.warns(NoEffectWarning):
+        store.publish(*map(dataset, datasets), *(file(did, 1) for did in files), attach("atlas:run1", "atlas:absent"))
 
     assert searched(store, "") == datasets
     for part in ("a_b", "%", "_", "\\", "?", "[x]", "RUN1", "x:run", "Ärg", ".f", "atlas", "absent", "\0", "\ud800"):

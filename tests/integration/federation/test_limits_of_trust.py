@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from nsync import Assert, Did, Grant, Namespace, Retract, attach, dataset, file
+import pytest
+
+from nsync import Assert, Did, Grant, Namespace, NoEffectWarning, Retract, attach, dataset, file
 from nsync.core.namespace.keys import Attribute, Replica, Rse
 from nsync.signing import verify
 from nsync.store.sql.transactions import writing
@@ -44,7 +46,8 @@ def test_a_mirror_changes_no_did_no_metadata_and_no_replica_of_others() -> None:
         home.publish(file(did, 1), dataset(parent), Grant("cms", "atlas.open", "", ("replica",), None))
         mirror.pull(home)
         refused = [dataset("atlas.open:new"), attach(parent, did), Assert(Attribute(did, "meta.project"), "x")]
-        mirror.publish(*refused, Retract(did), Retract(there), Retract(mirrored))
+        with pytest.warns(NoEffectWarning):
+            mirror.publish(*refused, Retract(did), Retract(there), Retract(mirrored))
         segments = mirror.log.segments_after({KNOWN.charter().by_name("cms").author: []}, 1 << 20)
         home.log.receive([segment.frame for segment in segments], "cms")
         with writing(home.log.engine) as connection:
