@@ -55,7 +55,8 @@ def test_open_data_are_listed_with_what_is_missing_here(store: Namespace) -> Non
     names = [f"atlas:d{number}" for number in range(5)]
     public = [Assert(Attribute(Did("atlas", f"d{number}"), "opendata"), "PUBLIC") for number in range(4)]
     shared = [dataset("atlas.x:d"), file("atlas:f", 1), *(attach(name, "atlas:f") for name in names)]
-    store.publish(Assert(Did("atlas", "-"), dataset("atlas:-").value), *map(dataset, names), *shared, *public)
+    with pytest.warns(NoEffectWarning):
+        store.publish(Assert(Did("atlas", "-"), dataset("atlas:-").value), *map(dataset, names), *shared, *public)
     park(store, Did("atlas", "d1"), Attachment(Did("atlas", "d2"), Did("atlas", "f")))
     park(store, Did("atlas", "d3"), batch="hidden: atlas:d3 rest", kind="hidden")
 
