@@ -58,7 +58,13 @@ class Admission:
         """Asks to admit the organisation `entry`, unless it is a member already."""
         if member_of(theirs, entry) is None:
             _require_one_line(self._invited, theirs, theirs, entry)
-            self._post("join", encode(self._invited.secret, JoinRequest(entry, url)))
+            try:
+                self._post("join", encode(self._invited.secret, JoinRequest(entry, url)))
+            except ConfigError:
+                # An earlier request may have got its last vote since `theirs` was fetched.
+                if member_of(self.fetch(), entry) is None:
+                    raise
+                return
             self._dialogue.note(
                 f"{entry['name']} has asked to join. A member approves with 'nsync approve {entry['name']}', and should"
                 f" compare your root key by another way: {', '.join(entry['roots'])}"

@@ -15,6 +15,7 @@ import numpy as np
 import pytest
 
 import nsync
+from nsync.federation.admission import Admission
 from nsync.producer import content
 from nsync.testbed import layout
 from nsync.testbed.instance import reader_environment, server_environment
@@ -161,7 +162,7 @@ def test_any_thread_reads_the_snapshot_beside_rucio(bed, lab):
     )
 
 
-def test_a_program_votes_for_another_one_which_is_restored_and_rotates_its_key(bed, lab, tmp_path):
+def test_a_program_votes_for_another_one_which_is_restored_and_rotates_its_key(bed, lab, tmp_path, monkeypatch):
     arguments, cursor = joining(bed, "dune"), lab.cursor()
     with pytest.raises(nsync.TransportError, match="nsync approve dune"):
         nsync.Namespace.join(**arguments, wait=0)
@@ -169,8 +170,16 @@ def test_a_program_votes_for_another_one_which_is_restored_and_rotates_its_key(b
     wait_until(lab.proposals, "the proposal")
     ((proposal, text),) = lab.proposals().items()
     assert text == "dune wants to join, with the scopes dune."
-    lab.approve(proposal)  # two of three
-    nsync.Namespace.join(**arguments).close()
+    request = Admission.request
+
+    def request_after_the_last_vote(admission, theirs, entry, url):
+        lab.approve(proposal)  # two of three
+        admission.wait(theirs, entry, 60)
+        request(admission, theirs, entry, url)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Admission, "request", request_after_the_last_vote)
+        nsync.Namespace.join(**arguments).close()
     shutil.copytree(arguments["directory"], tmp_path / "backup")
     with nsync.Namespace.join(**arguments) as dune, dune.gossip():
         dune.publish(nsync.dataset("dune.open:d"))

@@ -49,7 +49,7 @@ def engine(store_url):
 
 @pytest.fixture
 def session(engine):
-    schema.parked.create(engine)
+    migrations.upgrade(engine)
     with Session(engine) as session:
         yield session
 
