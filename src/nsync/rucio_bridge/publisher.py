@@ -11,12 +11,13 @@ from typing import Optional, TypeVar
 
 from nsync.core.catalogue.entries import Entry
 from nsync.core.log.segment import Sign
-from nsync.core.namespace.keys import Fact
+from nsync.core.namespace.keys import Attachment, Did, Fact, did_of
 from nsync.core.namespace.ops import ACKNOWLEDGE
 from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
-from nsync.rucio_bridge.capture import audit, polling, shared_rses
+from nsync.rucio_bridge.capture import audit, polling, shared_rses, withdrawal_parts
 from nsync.rucio_bridge.capture.polling import Poller, PollingSettings
+from nsync.rucio_bridge.capture.withdrawal_parts import WHOLE, PartPlan, WithdrawalPart
 from nsync.rucio_bridge.completeness import due, losses
 from nsync.rucio_bridge.database import Merging, RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.drain.drain import Drain, NamedBy, outbox_is_empty
@@ -64,6 +65,9 @@ class Publisher:
         self._sign = sign
         self._rse_expression = rse_expression
         self._audit_rows = audit_rows
+        self.links_max = max(1, audit_rows // withdrawal_parts.ROWS_PER_LINK)
+        """How many links one part of a withdrawal has."""
+        self._has_skipped_a_part = False
         self._private_metadata = private_metadata
         self._storage = storage
         self.poll = None if polling is None else Poller(polling)
@@ -134,20 +138,25 @@ class Publisher:
     # ---- what users did
 
     def publish(
-        self, tx: RucioTransaction, now_ms: int, catalogue: bool = True, named_by: NamedBy = NamedBy.CAPTURE
+        self,
+        tx: RucioTransaction,
+        now_ms: int,
+        catalogue: bool = True,
+        named_by: NamedBy = NamedBy.CAPTURE,
+        plan: PartPlan = WHOLE,
     ) -> list[Applied]:
         """Publishes what was captured, as one changeset unless it is very large (R7.1).
 
         Without `catalogue` the catalogue does not change; a rebuild must follow.
         """
-        if not self.may_sign() or outbox_is_empty(tx.session):
+        if not self.may_sign() or (outbox_is_empty(tx.session) and not plan.hidden_links):
             return []
         # The settings come before the drain, since they decide what it shares.
         self.keep_private(tx)
         if shared_rses.is_renewal_requested(tx.connection):
             self.renew_shared_rses(tx)
             self._close_foreign_rses(tx, now_ms)
-        drain = Drain(tx)
+        drain = Drain(tx, plan)
         drained = drain.drain(named_by)
         failpoint("publish-drained")
         if drained is None:
@@ -227,6 +236,8 @@ class Publisher:
         audit.request_if_old(tx.connection, now_ms, self.audit_interval_ms)
         if audit.reason_to_run(tx.connection, now_ms) is None or not self.may_sign():
             return False
+        if self.continue_withdrawal(tx, now_ms, mine):
+            return True
         named_by = NamedBy.FULL_AUDIT if audit.is_next_full(tx.connection, now_ms) else NamedBy.AUDIT
         ended = audit.ended_ms(tx.connection)
         done = audit.fill_outbox(
@@ -249,3 +260,49 @@ class Publisher:
         while part := {row.fact for row in islice(listed, self._audit_rows)}:
             polling.capture_again(tx.connection, part, tx.me.name)
         due.mark_all(tx)
+
+    # ---- large withdrawals
+
+    def continue_withdrawal(self, tx: RucioTransaction, now_ms: int, mine: list[Applied]) -> bool:
+        """Publishes the next part of a withdrawal or an undo, after what was captured. `mine` has
+        the changesets of this transaction, and gets the new ones. Tells whether any part waited."""
+        part = withdrawal_parts.next_part(tx.connection)
+        if part is None:
+            return False
+        self._require_may_sign()
+        # What users did is committed without a part. Not twice in a row, since they may never rest.
+        self._has_skipped_a_part = bool(mine) and not self._has_skipped_a_part
+        if self._has_skipped_a_part:
+            return True
+        if part.reason == withdrawal_parts.LEAVES:
+            mine += self._publish_leaving(tx, part, now_ms)
+        elif part.reason == withdrawal_parts.RETURNS:
+            mine += self._publish_returning(tx, part, now_ms)
+        else:
+            polling.capture_again(tx.connection, part.collections, tx.me.name)
+            mine += self.publish(tx, now_ms, plan=PartPlan(public_again=part.collections))
+        withdrawal_parts.finish(tx.connection, part)  # only now, since the drain reads the marks
+        return True
+
+    def _publish_leaving(self, tx: RucioTransaction, part: WithdrawalPart, now_ms: int) -> list[Applied]:
+        # A collection may be shared again by now. Then its links are compared like any others.
+        shared_again = tx.catalogue.entries(part.collections)
+        hidden = {link for link in part.links if did_of(link) not in shared_again}
+        polling.capture_again(tx.connection, set(part.links) - hidden, tx.me.name)
+        return self.publish(tx, now_ms, plan=PartPlan(self.links_max, hidden_links=hidden))
+
+    def _publish_returning(self, tx: RucioTransaction, part: WithdrawalPart, now_ms: int) -> list[Applied]:
+        children = {link.child for link in part.links if isinstance(link, Attachment)}
+        if withdrawal_parts.is_large(tx.session, children, self.links_max):
+            later = children
+        else:  # a drain brings only the content of what it shares anew
+            later = children.intersection(tx.catalogue.entries(children))
+        polling.capture_again(tx.connection, part.links, tx.me.name)
+        published = self.publish(tx, now_ms, plan=PartPlan(without_content=later, returns_content=True))
+        self.request_content(tx, later)
+        return published
+
+    def request_content(self, tx: RucioTransaction, dids: set[Did]) -> None:
+        """Lets the content of those `dids` that are shared return in parts."""
+        shared = dids.intersection(tx.catalogue.entries(dids))
+        withdrawal_parts.request(tx.session, withdrawal_parts.RETURNS, shared, self.links_max)

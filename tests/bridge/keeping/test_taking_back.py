@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import patch
+
 import pytest
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
@@ -10,6 +12,7 @@ from nsync.errors import ConfigError
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.rucio_bridge.operations import withdrawing
+from nsync.rucio_bridge.tables.visibility import Audience, Visibility
 from tests.support.bridge.curating import causes, set_meta, settle_and_compare, signed, withheld_at
 from tests.support.bridge.kept_copies import deleted, found, kept, mirror
 from tests.support.databases.instances import settle
@@ -213,3 +216,120 @@ def test_only_the_home_withdraws_and_only_what_is_shared(published):
     with pytest.raises(ConfigError, match="is not withdrawn here"):
         withdraw(atlas, D, undo=True)
     assert withdraw(atlas, D) == withdraw(atlas, D)
+
+
+# ---- in parts
+
+
+class Killed(BaseException):
+    pass
+
+
+def only_begin(at, did, undo=False):
+    """Runs the command with parts of one link, and ends it after its first transaction."""
+    at.bridge.publisher.links_max = 1
+    with patch.object(at.bridge.publisher, "continue_withdrawal", side_effect=Killed), pytest.raises(Killed):
+        withdraw(at, did, undo)
+
+
+def step(atlas, cms):
+    """Lets the node of atlas do one step, and cms apply it."""
+    atlas.bridge.work(atlas.now_ms)
+    cms.fetch(atlas)
+    cms.work()
+
+
+def waiting(at):
+    with at.bridge.database.reading() as tx:
+        return audit.pending(tx.connection)
+
+
+def offered(at):
+    with at.bridge.database.reading() as tx:
+        found = Visibility(tx.session, Audience.READER).above(SCOPE, ["d", "d.f0", "d.f1"])
+        return {did for did, located in found.items() if located.state == "PUBLIC"}
+
+
+def test_a_suspension_passes_the_parts_of_a_withdrawal_and_no_part_is_offered(published):
+    atlas, cms = published
+    atlas.publish_dataset("atlas", "urgent", files=1)
+    settle(published)
+    rows = own_rows(atlas)
+    only_begin(atlas, D)
+    assert waiting(atlas) == ["withdrawn content leaves (parts to do: 3)"]
+    atlas.set_open_data("atlas", "urgent", state=OpenDataDIDState.SUSPENDED)
+    step(atlas, cms)
+    assert cms.query("SELECT name, state FROM dids_opendata") == [("urgent", "S")]
+    for files in (3, 2, 1):
+        assert len(cms.names(SCOPE)) == files and offered(atlas) == offered(cms) == set()
+        step(atlas, cms)
+    assert cms.names(SCOPE) == set() and waiting(atlas) == []
+
+    only_begin(atlas, D, undo=True)
+    for files in (1, 2, 3):
+        step(atlas, cms)
+        assert len(cms.children(*D[1:])) == files and offered(atlas) == offered(cms) == set()
+    assert withdraw(atlas, D, undo=True) == (True, (D,), True)
+    assert causes(published, D) == ["", ""] and offered(cms) == {D, F0, F1} and withheld_at(atlas) == []
+    assert own_rows(atlas)[:3] == rows[:3] and differences(atlas) == differences(cms) == []
+
+
+def suspend(at):
+    at.set_open_data(*D[1:], state=OpenDataDIDState.SUSPENDED)
+
+
+def detach_and_undo(at):
+    change(at, D, detach=[F0])
+    at.bridge.work(at.now_ms)
+    withdraw(at, D, undo=True)
+
+
+def suspend_for_a_part(at):
+    suspend(at)
+    at.bridge.work(at.now_ms)
+    at.bridge.work(at.now_ms)
+    at.set_open_data(*D[1:], state=OpenDataDIDState.PUBLIC)
+
+
+@pytest.mark.parametrize(
+    ("undo", "event", "names"),
+    [
+        pytest.param(False, lambda at: at.delete_did(*D[1:]), set(), id="erased"),
+        pytest.param(False, lambda at: audited([at]), set(), id="audited"),
+        pytest.param(False, lambda at: publish(at, E, [F1]), {"e", "d.f1"}, id="held by other data"),
+        pytest.param(False, detach_and_undo, ALL - {"d.f0"}, id="undone"),
+        pytest.param(True, lambda at: withdraw(at, D), set(), id="withdrawn again"),
+        pytest.param(True, suspend, {"d"}, id="suspended"),
+        pytest.param(True, suspend_for_a_part, ALL, id="suspended for a part"),
+    ],
+)
+def test_parts_follow_what_happens_between_them(federation, undo, event, names):
+    pair = atlas, cms = federation[:2]
+    atlas.publish_dataset(*D[1:])
+    settle(pair)
+    if undo:
+        withdraw(atlas, D)
+    only_begin(atlas, D, undo)
+    event(atlas)
+    settle(pair)
+    assert cms.names(SCOPE) == names and waiting(atlas) == [] and atlas.parked() == cms.parked() == {}
+
+
+def test_a_mirror_keeps_a_container_that_leaves_and_returns_in_parts(either):
+    pair = atlas, cms = either[:2]
+    atlas.add_files(SCOPE, ["d.f0", "d.f1"])
+    for dataset, files in ((D, [F0, F1]), (E, [F1])):
+        atlas.add_did(*dataset[1:])
+        atlas.attach(*dataset[1:], [file[1:] for file in files])
+    publish(atlas, C, [D, E], DIDType.CONTAINER)
+    settle(pair)
+    mirror(cms, C)
+    atlas.bridge.publisher.links_max = 1
+    assert withdraw(atlas, C) == (False, (C,), False)
+    settle(pair)
+    assert not {C, D, E, F0, F1} & cms.catalogue().keys()
+    assert deleted(cms) == set() and set(kept(cms)) == {str(F0), str(F1)}
+    atlas.detach(*D[1:], [F1[1:]])
+    assert withdraw(atlas, C, undo=True) == (True, (C,), True)
+    assert causes(pair, C) == ["", ""] and cms.children(*D[1:]) == {"d.f0"}
+    assert deleted(cms) == set() and kept(cms) == {} and cms.parked() == {}

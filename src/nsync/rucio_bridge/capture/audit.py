@@ -20,7 +20,8 @@ audit follows, which also finds the replicas under the former name.
 An audit only names rows. What agrees with the catalogue makes no op, so a needless audit only costs
 reading. Each part passes at most ROWS_MAX rows of a table (or `--bulk`), and no private one
 (R7.14). The column `place` of the mark says where the next part begins, so an audit survives a
-restart. The node applies the changesets of others between the parts.
+restart. The node applies the changesets of others between the parts. The marks of
+`withdrawal_parts` are in the same table, and come before all audits.
 
 On PostgreSQL, a transaction may have changed rows before its triggers knew the reason for the mark.
 Others see these changes only after its commit. So an audit begins when all transactions of this
@@ -37,6 +38,7 @@ from typing import Any, NamedTuple, Optional
 from sqlalchemy import Connection, Row, delete, insert, select, update
 
 from nsync.core.namespace.keys import Did
+from nsync.rucio_bridge.capture import withdrawal_parts
 from nsync.rucio_bridge.capture.audit_parts import AuditPart, MayWriteIn, Unit
 from nsync.rucio_bridge.capture.captured_tables import (
     CLOSURE,
@@ -75,6 +77,8 @@ GATHERED_MAX = 100
 
 _AUDITED = "audited"
 """The name of the stored value that says when the last full audit ended (ms)."""
+
+_AUDITS = select(schema.audit).where(schema.audit.c.reason.not_in(withdrawal_parts.REASONS))
 
 
 class _Progress(NamedTuple):
@@ -141,8 +145,8 @@ def is_next_full(connection: Connection, now_ms: int) -> bool:
 
 def pending(connection: Connection) -> list[str]:
     """Describes the requested audits, and how far they are."""
-    found = []
-    for mark in connection.execute(select(schema.audit).order_by(schema.audit.c.id)):
+    found = [f"{reason} (parts to do: {count})" for reason, count in withdrawal_parts.remaining(connection).items()]
+    for mark in connection.execute(_AUDITS.order_by(schema.audit.c.id)):
         progress, scope = _progress_of(mark), "" if mark.scope is None else f" (scope {mark.scope})"
         begun = "" if progress.unit is None else ": begun"
         waits = "" if progress.transaction is None else _waits_for(connection, progress.transaction)
@@ -160,7 +164,7 @@ def waiting_roots(connection: Connection) -> Optional[set[Did]]:
 
 def held_up(connection: Connection) -> Optional[str]:
     """Describes an audit that waits for open transactions; None if none does."""
-    for mark in connection.execute(select(schema.audit)):
+    for mark in connection.execute(_AUDITS):
         if (transaction := _progress_of(mark).transaction) is not None:
             return f"{_text_of(mark)}{_waits_for(connection, transaction)}"
     return None
@@ -237,7 +241,7 @@ def fill_outbox(
 ) -> bool:
     """Puts the next part of an audit, `rows_max` rows, into the outbox. Returns False if there is
     none, or if it waits for other transactions. `once_shared` has the ids of the RSEs that are no
-    longer shared."""
+    longer shared. No part of a withdrawal may wait."""
     connection = catalogue.connection
     mark = _next(connection, now_ms)
     if mark is None:

@@ -37,8 +37,10 @@ from nsync.core.namespace.keys import (
     ends_of,
 )
 from nsync.core.namespace.ops import Retract, Statement
+from nsync.rucio_bridge.capture import withdrawal_parts
 from nsync.rucio_bridge.capture.captured_tables import CLOSURE, DID
 from nsync.rucio_bridge.capture.outbox_facts import facts_in
+from nsync.rucio_bridge.capture.withdrawal_parts import WHOLE, PartPlan
 from nsync.rucio_bridge.completeness import losses
 from nsync.rucio_bridge.completeness.due import DueCollections
 from nsync.rucio_bridge.database import RucioTransaction
@@ -82,11 +84,12 @@ class Drained(NamedTuple):
 class Drain:
     """Reads the outbox within one transaction."""
 
-    def __init__(self, tx: RucioTransaction) -> None:
+    def __init__(self, tx: RucioTransaction, plan: PartPlan = WHOLE) -> None:
+        self._plan = plan
         self.tx, self.session, self.catalogue = tx, tx.session, tx.catalogue
-        self.sharing = Sharing(tx)
+        self.sharing = Sharing(tx, plan)
         self._maker = StatementMaker(tx, self.sharing.scopes)
-        self._leaving = Leaving(tx, self.sharing)
+        self._leaving = Leaving(tx, self.sharing, plan)
         self._withheld = WithheldList(tx.connection)
         self._due = DueCollections(tx)
         self._restated = DueCollections(tx, datasets_too=False)
@@ -97,8 +100,8 @@ class Drain:
     def drain(self, named_by: NamedBy = NamedBy.CAPTURE) -> Optional[Drained]:
         """Returns ops for all that has changed; None if the outbox is empty. Call `forget` once
         they are in the log."""
-        until = _newest_id(self.session)
-        if until is None:
+        until = _newest_id(self.session) or 0
+        if not until and not self._plan.hidden_links:
             return None
 
         # Runs and sheets take their files first. Only the rest is read fact by fact.
@@ -178,8 +181,9 @@ class Drain:
         rows, shown = self.tx.rows.read(facts), self.catalogue.entries(facts)
         self._due.add(facts, rows)
         staying = {fact: rows.pop(fact) for fact in self._leaving.among(rows)}
-        found, left_out = self._maker.about(facts, rows, shown, self.sharing.late)
-        self._withheld.replace(facts, [*left_out, *self._leaving.withheld(staying)])
+        not_yet_public = self._hold_back_open_data(rows)
+        found, left_out = self._maker.about(facts, rows, shown, self.sharing.late, self._plan.hidden_links)
+        self._withheld.replace(facts, [*left_out, *not_yet_public, *self._leaving.withheld(staying)])
         stated = {keys.fact_of(statement.key) for statement in found}
         self._restated.add(fact for fact in stated if not isinstance(fact, Replica))
         self._note_losses([statement.key for statement in found if isinstance(statement, Retract)], shown, staying)
@@ -199,6 +203,16 @@ class Drain:
                 others.append(statement)
         return of_files, others
 
+    def _hold_back_open_data(self, rows: dict[Fact, Entry]) -> list[Withheld]:
+        """Changes the `rows` of collections whose content still returns into those of plain ones.
+        So no reader gets a part of a record for the whole. They stay listed as withheld."""
+        held_back = []
+        for did in self.sharing.returning.difference(self._plan.public_again):
+            if isinstance(row := rows.get(did), DidEntry):
+                rows[did] = row._replace(opendata=None, doi=None, record=None, opendata_meta=None)
+                held_back.append(_withdrawn(did))
+        return held_back
+
     def _note_losses(self, retracted: Sequence[Key], shown: Mapping[Fact, Entry], staying: Collection[Fact]) -> None:
         """Notes what was detached, and the PUBLIC DIDs whose rows are gone."""
         if detached := [key for key in retracted if isinstance(key, Attachment)]:
@@ -217,6 +231,10 @@ class Drain:
         return self.catalogue.allowed_statements(
             self.tx.me, (Retract(Attribute(did, fields.INVENTORY)) for did in stated)
         )
+
+
+def _withdrawn(fact: Fact) -> Withheld:
+    return Withheld(fact, "", WITHDRAWN, "the operator has withdrawn it")
 
 
 def outbox_is_empty(session: Session) -> bool:
@@ -245,8 +263,8 @@ _PARENT, _CHILD = ("c.scope", "c.name"), ("c.child_scope", "c.child_name")
 class Leaving:
     """Decides within one drain."""
 
-    def __init__(self, tx: RucioTransaction, sharing: Sharing) -> None:
-        self._tx, self._sharing = tx, sharing
+    def __init__(self, tx: RucioTransaction, sharing: Sharing, plan: PartPlan) -> None:
+        self._tx, self._sharing, self._plan = tx, sharing, plan
         self._dids = FactSet()
 
     def add_to(self, shared: FactSet) -> None:
@@ -257,6 +275,9 @@ class Leaving:
             gone = self._sharing.withdrawn(named_dids(part))
             level.update(self._shown(gone))
             level.update(self._detached(part))
+        self._dids.update(set(map(did_of, self._plan.hidden_links)))
+        shared.update(self._plan.hidden_links)
+        level.update(link.child for link in self._plan.hidden_links if self._may_leave(link.child))
         while level:
             below = FactSet()
             for part in level.parts():
@@ -265,6 +286,10 @@ class Leaving:
                 leaving |= self._unheld(dids - leaving, shared)
                 self._dids.update(leaving)
                 shared.update({*leaving, *self._stated_links(leaving)})
+                links_max = self._plan.links_max
+                if links_max is not None and withdrawal_parts.is_large(self._tx.session, leaving, links_max):
+                    withdrawal_parts.request(self._tx.session, withdrawal_parts.LEAVES, leaving, links_max)
+                    continue
                 for link in self._links(_PARENT, leaving):
                     shared.update([link])
                     if self._may_leave(link.child):
@@ -288,7 +313,7 @@ class Leaving:
         out = self.among(set(links.values()))
         lacking = [link for link, parent in links.items() if parent not in out and child_of(link) in gone]
         public = [did for did in gone if is_public(rows.get(did))]
-        return [Withheld(fact, "", WITHDRAWN, "the operator has withdrawn it") for fact in (*public, *lacking)]
+        return [_withdrawn(fact) for fact in (*public, *lacking)]
 
     def _may_leave(self, did: Did) -> bool:
         return did.scope not in self._sharing.scopes and self._tx.charter.is_home(self._tx.me, did.scope)

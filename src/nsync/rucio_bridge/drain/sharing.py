@@ -13,6 +13,8 @@ from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Rse, Scope, did_of, ends_of
 from nsync.core.namespace.ops import Assert
+from nsync.rucio_bridge.capture import withdrawal_parts
+from nsync.rucio_bridge.capture.withdrawal_parts import WHOLE, PartPlan
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drain.new_files import NewFiles
 from nsync.rucio_bridge.tables.rows import Excluded
@@ -28,7 +30,8 @@ _SHARED_SCOPES = select(schema.shared_scope.c.scope)
 class Sharing:
     """Decides within one transaction."""
 
-    def __init__(self, tx: RucioTransaction) -> None:
+    def __init__(self, tx: RucioTransaction, plan: PartPlan = WHOLE) -> None:
+        self._plan = plan
         self.session, self.catalogue, self.rows = tx.session, tx.catalogue, tx.rows
         self.charter, self.me = tx.charter, tx.me
         self.scopes = set(direct.scalars(tx.connection, _SHARED_SCOPES))
@@ -46,6 +49,20 @@ class Sharing:
     def has_withdrawn(self) -> bool:
         """Tells whether the operator has withdrawn any DID."""
         return withdrawn.has_any(self.session.connection())
+
+    @cached_property
+    def returning(self) -> set[Did]:
+        """Returns the DIDs that share their content as PUBLIC ones do, and are stated as open data
+        only after it (`withdrawal_parts`). A suspension or a reopening ends that."""
+        dids = withdrawal_parts.returning(self.session.connection())
+        if not dids:
+            return set()
+        rows, shown = self.rows.read_dids(dids - self.withdrawn(dids)), self.catalogue.entries(dids)
+        stated = {did for did, entry in shown.items() if isinstance(entry, DidEntry) and entry.opendata is not None}
+        return {did for did, row in rows.items() if is_public(row) and row.closed is not False and did not in stated}
+
+    def _public(self, dids: Collection[Did], shown: Mapping[Fact, Entry]) -> set[Did]:
+        return {did for did in dids if is_public(shown.get(did)) or did in self.returning}
 
     @property
     def _in_sheets(self) -> Excluded:
@@ -68,7 +85,9 @@ class Sharing:
         for part in closure.parts():
             facts.update(part)
             if any(did.scope not in self.scopes for did in part):
-                self.opened_unseen = opened
+                self.opened_unseen |= opened
+                if self._plan.returns_content:
+                    self.opened_unseen.update(part)
         return FactSet(fact for part in facts.parts() for fact in self._shared_of(set(part), closure))
 
     def in_public(self, collections: set[Did]) -> set[Did]:
@@ -77,8 +96,7 @@ class Sharing:
         return self._in_public(collections, self.catalogue.entries(collections))
 
     def _in_public(self, dids: set[Did], shown: Mapping[Fact, Entry]) -> set[Did]:
-        public = {did for did in dids if is_public(shown.get(did))}
-        return self._attachable(public | self._inside_public(dids & shown.keys()))
+        return self._attachable(self._public(dids, shown) | self._inside_public(dids & shown.keys()))
 
     @collector_paused()
     def _shared_of(self, facts: set[Fact], closure: FactSet) -> set[Fact]:
@@ -98,7 +116,7 @@ class Sharing:
         for part in facts.parts():
             named = named_dids(part)
             shown, rows = self.catalogue.entries(named), self.rows.read_dids(named)
-            public = {did for did in named if is_public(shown.get(did))}
+            public = self._public(named, shown)
             opened |= {did for did, row in rows.items() if is_public(row)} - public
             self._find_late({did for did, row in rows.items() if row.opendata is not None and row.closed is False})
             links = (fact for fact in part if isinstance(fact, (Attachment, Constituent)) and fact not in self.late)
@@ -131,7 +149,7 @@ class Sharing:
     def _followed(self, dids: set[Did]) -> set[Did]:
         """Returns those of `dids` whose whole content is shared with them."""
         self._find_late(dids)
-        return self._attachable(dids) - self._reopened - self.withdrawn(dids)
+        return self._attachable(dids).difference(self._reopened, self.withdrawn(dids), self._plan.without_content)
 
     def _find_late(self, dids: set[Did]) -> None:
         reopened = self._attachable(self.rows.reopened(dids - self._reopened))
@@ -142,11 +160,7 @@ class Sharing:
         """Returns those of `dids` that lie in something PUBLIC, at any depth."""
         held = self.rows.held_by(dids)
         self._find_late(set(held))
-        frontier = {
-            did
-            for did, entry in self.catalogue.entries(held.keys()).items()
-            if isinstance(did, Did) and is_public(entry)
-        }
+        frontier = self._public(held, self.catalogue.entries(held.keys()))
         found: set[Did] = set()
         while frontier:
             frontier = {

@@ -43,13 +43,20 @@ class StatementMaker:
         self._shared_scopes = shared_scopes
 
     def about(
-        self, facts: Sequence[Fact], rows: Entries, shown: Entries, late: Collection[Fact]
+        self,
+        facts: Sequence[Fact],
+        rows: Entries,
+        shown: Entries,
+        late: Collection[Fact],
+        hidden: Collection[Fact] = (),
     ) -> tuple[list[Statement], list[Withheld]]:
         """Returns what must be stated about `facts`, and what of them is withheld. A DID must be
-        among them together with its links. `late`: see `Sharing.late`."""
+        among them together with its links. `late`: see `Sharing.late`. The links in `hidden` are
+        retracted although the catalogue does not show them."""
         rows = {**rows, **self.without_private(rows, shown)}
         found = [s for fact in facts for s in differences(fact, rows.get(fact), shown.get(fact), self.me.name)]
         found = [*self._taken_back(facts, rows, shown), *self._closed_again(rows), *self._set_back(rows, shown), *found]
+        found += [Retract(fact) for fact in facts if fact in hidden]
         wanted = {s.key: s for s in found if can_leave(self.charter, keys.fact_of(s.key))}
         allowed = self.catalogue.allowed_statements(self.me, wanted.values())
         untrue = self._untrue_replicas(wanted.keys() - {s.key for s in allowed}, rows, shown)

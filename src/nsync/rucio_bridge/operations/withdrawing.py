@@ -2,21 +2,26 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
-from typing import NamedTuple
+from typing import NamedTuple, Optional
 
 from sqlalchemy import text
 
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
-from nsync.rucio_bridge.capture import polling
+from nsync.rucio_bridge.capture import polling, withdrawal_parts
 from nsync.rucio_bridge.capture.captured_tables import CAPTURED, CLOSURE
+from nsync.rucio_bridge.capture.withdrawal_parts import PartPlan
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.drain.sharing import is_public
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.tables.lookup import names_of
 from nsync.store import withdrawn
 from nsync.store.sql.transactions import retry_conflicts
+
+SQLITE_PAUSE_S = 0.11
+"""The pause between two parts. SQLite has no queue for its lock: who waits tries every 0.1 s."""
 
 WithdrawalChange = Callable[[RucioTransaction], None]
 
@@ -35,41 +40,72 @@ class Withdrawn(NamedTuple):
 def withdraw(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int) -> Withdrawn:
     """Publishes that `did` leaves, and keeps it out. Raises ConfigError."""
 
-    def change(tx: RucioTransaction) -> None:
-        if withdrawn.among(tx.connection, [did]):
-            return
-        if not tx.catalogue.entries([did]):
-            raise ConfigError(f"the shared namespace shows no {did}, so there is nothing to withdraw")
-        withdrawn.add(tx.connection, did, now_ms)
+    def begin(tx: RucioTransaction) -> None:
+        if not withdrawn.among(tx.connection, [did]):
+            if not tx.catalogue.entries([did]):
+                raise ConfigError(f"the shared namespace shows no {did}, so there is nothing to withdraw")
+            withdrawn.add(tx.connection, did, now_ms)
+        _capture(tx, did)
+        publisher.publish(tx, now_ms, plan=PartPlan(publisher.links_max))
 
-    return _commit(database, publisher, did, now_ms, change)
+    return _run(database, publisher, did, now_ms, begin)
 
 
 def undo(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int) -> Withdrawn:
     """Lets `did` be shared like any other DID again. Raises ConfigError."""
 
-    def change(tx: RucioTransaction) -> None:
+    def begin(tx: RucioTransaction) -> None:
         if not withdrawn.remove(tx.connection, did):
+            if did in withdrawal_parts.returning(tx.connection):
+                return  # an undo was interrupted, and this one goes on with it
             raise ConfigError(f"{did} is not withdrawn here; 'nsync did withdrawn' lists what is")
+        _capture(tx, did)
         polling.put_in_outbox(tx.connection, [(CLOSURE, *names_of(did), None, None)])
-        for table in (table for table in CAPTURED if "child_name" in table.names):
-            named = text(table.insert_names("r.scope = :scope AND r.name = :name"))
-            tx.connection.execute(named, dict(zip(("scope", "name"), names_of(did))))
+        # Reopened open data return whole: their state must come before the late attachments (R6.5).
+        if withdrawal_parts.is_large(tx.session, [did], publisher.links_max) and not tx.rows.reopened([did]):
+            withdrawal_parts.request_public_again(tx.connection, did)
+            publisher.publish(tx, now_ms, plan=PartPlan(without_content=[did]))
+            publisher.request_content(tx, {did})
+        else:
+            _capture_content(tx, did)
+            publisher.publish(tx, now_ms)
 
-    return _commit(database, publisher, did, now_ms, change)
+    return _run(database, publisher, did, now_ms, begin)
 
 
-def _commit(
-    database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int, change: WithdrawalChange
-) -> Withdrawn:
-    def transaction() -> Withdrawn:
+def _capture(tx: RucioTransaction, did: Did) -> None:
+    polling.capture_again(tx.connection, {did, *tx.rows.links_of([did])}, tx.me.name)
+
+
+def _capture_content(tx: RucioTransaction, did: Did) -> None:
+    for table in (table for table in CAPTURED if "child_name" in table.names):
+        named = text(table.insert_names("r.scope = :scope AND r.name = :name"))
+        tx.connection.execute(named, dict(zip(("scope", "name"), names_of(did))))
+
+
+def _run(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int, begin: WithdrawalChange) -> Withdrawn:
+    """Commits `begin`, and then each part that waits. A running node does some of them."""
+
+    def first_part() -> Optional[Withdrawn]:
         with database.writing_known_rucio("nothing is changed") as tx:
-            return _publish(tx, publisher, did, now_ms, change)
+            _require_right(tx, publisher, did)
+            begin(tx)
+            return _result(tx, did)
 
-    return retry_conflicts(transaction)
+    def next_part() -> Optional[Withdrawn]:
+        with database.writing_known_rucio("the node does the remaining parts later") as tx:
+            publisher.continue_withdrawal(tx, now_ms, publisher.publish(tx, now_ms))
+            return _result(tx, did)
+
+    result = retry_conflicts(first_part)
+    while result is None:
+        if database.engine.dialect.name == "sqlite":
+            time.sleep(SQLITE_PAUSE_S)
+        result = retry_conflicts(next_part)
+    return result
 
 
-def _publish(tx: RucioTransaction, publisher: Publisher, did: Did, now_ms: int, change: WithdrawalChange) -> Withdrawn:
+def _require_right(tx: RucioTransaction, publisher: Publisher, did: Did) -> None:
     home = tx.charter.home(did.scope)
     if not tx.charter.is_home(tx.me, did.scope):
         who = "no member" if home is None else home.name
@@ -79,9 +115,12 @@ def _publish(tx: RucioTransaction, publisher: Publisher, did: Did, now_ms: int, 
         )
     if not publisher.may_sign():
         raise ConfigError("nothing is changed, since this instance may not sign now; 'nsync status' says why")
-    change(tx)
-    polling.capture_again(tx.connection, {did, *tx.rows.links_of([did])}, tx.me.name)
-    publisher.publish(tx, now_ms)
+
+
+def _result(tx: RucioTransaction, did: Did) -> Optional[Withdrawn]:
+    """Returns how `did` is now; None while parts wait."""
+    if withdrawal_parts.remaining(tx.connection):
+        return None
     above = tx.rows.read_dids({did, *tx.rows.held_by([did])})
     children = tx.connection.execute(_SHARED_CHILD, dict(zip(("scope", "name"), names_of(did))))
     return Withdrawn(

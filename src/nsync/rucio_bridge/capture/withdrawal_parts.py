@@ -1,0 +1,157 @@
+"""Keeps what remains to be published of a large withdrawal, or of its undo (R7.10, ADR 38).
+
+    withdrawal    the collection leaves; then its content leaves, part by part
+    undo          the collection returns as a plain one; then its content, part by part; then it
+                  becomes PUBLIC
+
+Each part is a mark in nsync_audit. So it survives a kill, `status` shows it, and the node does it
+between other changes. `roots` names the collections, and `place` the links to their content. The
+links are stored because users may detach them, or erase the collection, before their turn.
+
+A part only names links. The drain decides by the rows of its own moment what is shared.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Iterator, Sequence
+from itertools import islice
+from typing import NamedTuple, Optional, Union
+
+from sqlalchemy import Connection, delete, func, insert, select
+from sqlalchemy.orm import Session
+
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import Attachment, Constituent, Did, did_of
+from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
+from nsync.store import schema
+from nsync.store.sql import query_cache
+
+LEAVES = "withdrawn content leaves"
+RETURNS = "withdrawn content returns"
+PUBLIC_AGAIN = "a collection becomes public again after its content"
+REASONS = (LEAVES, RETURNS, PUBLIC_AGAIN)
+"""The reasons of the marks, in the order in which they are done. They are stored."""
+
+ROWS_PER_LINK = 8
+"""For how many rows of an audit one link counts. Its file goes fact by fact, and not in a sheet."""
+
+ContentLink = Union[Attachment, Constituent]
+
+_MARK = schema.audit.c
+_KINDS: dict[int, type[ContentLink]] = {fields.ATTACHMENT: Attachment, fields.CONSTITUENT: Constituent}
+_CONTENT_SIZE = """
+    CASE WHEN c.child_type = 'F' THEN 0
+    ELSE (SELECT count(*) FROM contents i WHERE i.scope = c.child_scope AND i.name = c.child_name) END
+    """
+_SOURCES = ((Attachment, "contents c", _CONTENT_SIZE), (Constituent, "archive_contents c", "0"))
+
+
+class WithdrawalPart(NamedTuple):
+    """A mark that waits."""
+
+    id: int
+    reason: str
+    collections: set[Did]
+    links: list[ContentLink]
+
+
+class PartPlan(NamedTuple):
+    """Tells a drain how it differs from others, since it publishes a part."""
+
+    links_max: Optional[int] = None
+    """How much content may leave at once with its collections; None for any amount."""
+    hidden_links: Collection[ContentLink] = ()
+    """Links of collections that have left. They are retracted now, and their children may leave."""
+    without_content: Collection[Did] = ()
+    """The DIDs whose content returns in later parts."""
+    public_again: Collection[Did] = ()
+    """The collections whose content has returned."""
+    returns_content: bool = False
+
+
+WHOLE = PartPlan()
+
+
+def is_large(session: Session, dids: Collection[Did], links_max: int) -> bool:
+    """Tells whether `dids` hold more than one part, at any depth."""
+    room, level = links_max, set(dids)
+    while level:
+        links = [link for link, _ in islice(_content(session, level), room + 1)]
+        room -= len(links)
+        if room < 0:
+            return True
+        level = {link.child for link in links}
+    return False
+
+
+def request(session: Session, reason: str, dids: Collection[Did], links_max: int) -> None:
+    """Adds parts for what `dids` hold directly. A collection among that counts with its own links,
+    since the rules derive all of them when it comes or goes."""
+    links: list[ContentLink] = []
+    size = 0
+    for link, content_size in _content(session, dids):
+        if links and size + 1 + content_size > links_max:
+            _add(session.connection(), reason, set(map(did_of, links)), links)
+            links, size = [], 0
+        links.append(link)
+        size += 1 + content_size
+    if links:
+        _add(session.connection(), reason, set(map(did_of, links)), links)
+
+
+def request_public_again(connection: Connection, did: Did) -> None:
+    """Adds the last part of an undo."""
+    _add(connection, PUBLIC_AGAIN, [did], [])
+
+
+def returning(connection: Connection) -> set[Did]:
+    """Returns the DIDs whose undo has not ended."""
+    if query_cache.is_known_empty(connection, schema.audit):
+        return set()
+    marks = connection.execute(select(_MARK.roots).where(_MARK.reason == PUBLIC_AGAIN)).scalars()
+    return {did for roots in marks for did in _dids_in(roots)}
+
+
+def remaining(connection: Connection) -> dict[str, int]:
+    """Returns how many parts wait, for each reason that has any."""
+    query = select(_MARK.reason, func.count()).where(_MARK.reason.in_(REASONS)).group_by(_MARK.reason)
+    counts = dict(connection.execute(query).tuples().all())
+    return {reason: counts[reason] for reason in REASONS if reason in counts}
+
+
+def next_part(connection: Connection) -> Optional[WithdrawalPart]:
+    """Returns the part whose turn it is, or None."""
+    reason = next(iter(remaining(connection)), None)
+    if reason is None:
+        return None
+    mark = connection.execute(select(schema.audit).where(_MARK.reason == reason).order_by(_MARK.id).limit(1)).one()
+    links = [
+        _KINDS[kind](Did(scope, name), Did(child_scope, child_name))
+        for kind, scope, name, child_scope, child_name in json.loads(mark.place)
+    ]
+    return WithdrawalPart(mark.id, reason, _dids_in(mark.roots), links)
+
+
+def finish(connection: Connection, part: WithdrawalPart) -> None:
+    """Deletes the mark of a part that is published."""
+    connection.execute(delete(schema.audit).where(_MARK.id == part.id))
+
+
+def _add(connection: Connection, reason: str, collections: Collection[Did], links: Sequence[ContentLink]) -> None:
+    roots = json.dumps(sorted(map(names_of, collections)))
+    connection.execute(insert(schema.audit).values(reason=reason, roots=roots, place=json.dumps(links)))
+
+
+def _dids_in(roots: str) -> set[Did]:
+    return {Did(external(scope), name) for scope, name in json.loads(roots)}
+
+
+def _content(session: Session, dids: Collection[Did]) -> Iterator[tuple[ContentLink, int]]:
+    """Yields the links in Rucio to what `dids` hold, each with the number of attachments in it."""
+    names = list(map(names_of, dids))
+    for kind, source, content_size in _SOURCES:
+        columns = f"c.scope, c.name, c.child_scope, c.child_name, {content_size} AS content_size"
+        rows = look_up(session, columns, source, ("c.scope", "c.name"), names, many=True)
+        for scope, name, child_scope, child_name, size in rows:
+            yield kind(Did(external(scope), name), Did(external(child_scope), child_name)), size
