@@ -51,10 +51,11 @@ def derive_dids(update: CatalogueUpdate, dids: set[Did]) -> None:
         update, _load_names(update, rivals) - names, dids | rivals
     )  # they compete with the rivals for other names
     _load_names(update, others)
+    update.load_entries(others)
     claims: dict[UniqueName, list[NameClaim]] = {}
     found = {}
     for did in [*dids, *rivals, *others]:
-        found[did] = _read_did(update.reader, did, update.statements[did])
+        found[did] = _read_did(update.reader, did, update.statements[did], update.did_entry_before(did))
         for field, slot in found[did].claims_by_field.items():
             claims.setdefault(opendata.unique_name(field, slot.value), []).append(NameClaim(did, slot))
     winners = {name: opendata.winning_claim(update.reader, name[0], claimed) for name, claimed in claims.items()}
@@ -101,7 +102,7 @@ def _put(update: CatalogueUpdate, did: Did, found: _DidReading, winners: Mapping
     update.put(did, entry, conflicts)
 
 
-def _read_did(reader: SlotReader, did: Did, about: DidStatements) -> _DidReading:
+def _read_did(reader: SlotReader, did: Did, about: DidStatements, before: Optional[DidEntry]) -> _DidReading:
     standing_slots = reader.standing(did, about.slots.get(did, ()))
     if not standing_slots:
         return _NOT_SHOWN
@@ -118,7 +119,7 @@ def _read_did(reader: SlotReader, did: Did, about: DidStatements) -> _DidReading
     }
     if not attributes:
         return _DidReading(entry, conflicts, {})
-    large, broken = large_fields.merged(reader, did, about)
+    large, broken = large_fields.merged(reader, did, about, None if before is None else before.opendata_meta)
     return _with_attributes(reader, did, entry, {**attributes, **large}, conflicts + broken)
 
 

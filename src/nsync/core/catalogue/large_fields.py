@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, Optional
 
 from nsync.core.catalogue.entries import Conflict, stamps_of
 from nsync.core.catalogue.readings import SlotReader
@@ -20,9 +20,10 @@ from nsync.crdt import Slot, latest_per_instance
 RULE = "a large value counts only if all its parts are there"  # R3.8
 
 
-def merged(reader: SlotReader, did: Did, about: DidStatements) -> tuple[dict[Key, Sequence[Slot]], list[Conflict]]:
+def merged(reader: SlotReader, did: Did, about: DidStatements, shown_document: Optional[str] = None) -> tuple[dict[Key, Sequence[Slot]], list[Conflict]]:
     """Returns the slots of each field of `did` that has a large value, with the text as its value.
-    Also returns a conflict for each large value that is not whole."""
+    Also returns a conflict for each large value that is not whole. `shown_document` is the
+    open-data document that is shown so far, and so is not validated again."""
     found: dict[Key, Sequence[Slot]] = {}
     conflicts = []
     for key, slots in about.slots.items():
@@ -36,7 +37,7 @@ def merged(reader: SlotReader, did: Did, about: DidStatements) -> tuple[dict[Key
             others = found.get(field, about.slots.get(field, ()))
             if any(_same(reader, other, slot) and reader.saw(other, slot) for other in others):
                 continue
-            text = large_values.joined(large, partial(_values, reader, about, did, slot))
+            text = large_values.joined(large, partial(_values, reader, about, did, slot), shown_document)
             if text is None:
                 conflicts.append(_conflict(reader, field, slot))
             else:

@@ -93,16 +93,20 @@ def named_by(field: str, value: Any) -> Optional[LargeValue]:
     return found if fields.is_text(found.field, FIELD_CHARS_MAX) else None
 
 
-def joined(large: LargeValue, values_of: Callable[[str], Iterable[Any]]) -> Optional[str]:
+def joined(large: LargeValue, values_of: Callable[[str], Iterable[Any]], document: Optional[str] = None) -> Optional[str]:
     """Returns the text of a large value; None unless it is whole and valid. `values_of` gives what
-    its author states about a field."""
+    its author states about a field. `document` is an open-data document that is known to be valid."""
     name = large_field(large.field)
     raw = b"".join(_part(large.digest, list(values_of(f"{name}.{n}"))) for n in range(large.parts))
     try:
         text = raw.decode()
     except UnicodeDecodeError:
         return None
-    return text if sha256(raw).digest() == large.digest and value_problem(large.field, text) is None else None
+    if sha256(raw).digest() != large.digest:
+        return None
+    if large.field == fields.OPENDATA_META and text == document:
+        return text
+    return text if value_problem(large.field, text) is None else None
 
 
 def _part(digest: bytes, values: Sequence[Any]) -> bytes:
