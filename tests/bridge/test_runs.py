@@ -3,6 +3,7 @@ result as fact by fact (rucio_bridge.runs)."""
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -13,7 +14,7 @@ from nsync.core.namespace.keys import Attribute, Did, Replica, Rse
 from nsync.core.namespace.ops import Assert, encode_op
 from nsync.rucio_bridge.runs import outbox
 from nsync.store.update import deriver, run_check, updater
-from tests.support.bridge.curating import causes, settle_and_compare, signed, withheld_at
+from tests.support.bridge.curating import causes, keep_private, settle_and_compare, signed, withheld_at
 from tests.support.bridge.drift import diff
 from tests.support.databases.instances import Instance, common_rows, settle
 from tests.support.databases.prepared import Prepared
@@ -64,6 +65,33 @@ def test_files_stay_packed_through_their_whole_life(sites: list[Instance]) -> No
     settle(sites)
     assert (signed(atlas), signed(cms)) == published and packed(belle2) == len(NAMES)
     assert not any(diff(one).differences for one in sites)
+
+
+@pytest.mark.postgres
+@pytest.mark.parametrize("sites", ["postgresql"], indirect=True)
+def test_json_keys_come_and_go_as_runs_and_local_and_private_ones_stay(sites: list[Instance]) -> None:
+    pair = atlas, cms = sites[:2]
+    bulk.set_json(cms, '{"local": 1}', SCOPE)
+    for keys in ({"a": 1, "b": [2]}, {"b": "x"}):
+        bulk.set_json(atlas, json.dumps(keys), SCOPE)
+        settle(pair)
+        assert cms.query("SELECT DISTINCT meta FROM did_meta") == [({"local": 1, **keys},)]
+    assert packed(atlas) == packed(cms) == len(NAMES) and ops_in_runs(cms) == 4
+    keep_private(atlas, "secret")
+    settle(pair)
+    bulk.set_json(atlas, '{"secret": 1}', SCOPE)
+    settle(pair)
+    assert cms.query("SELECT DISTINCT meta FROM did_meta") == [({"local": 1},)]
+
+
+def test_a_run_of_json_fits_a_rucio_without_json_and_a_long_value_needs_the_rules(sites: list[Instance]) -> None:
+    atlas, cms, _ = sites
+    for value, still_packed in (("1", len(NAMES)), (json.dumps("x" * runs.JSON_CHARS_MAX), 0)):
+        ((_, run),) = runs.ops_of_run(runs.RunTopic(SCOPE, column="json.a"), dict.fromkeys(NAMES, value))
+        atlas.bridge.publish_ops([run], atlas.now_ms)
+        settle([atlas, cms])
+        assert cms.catalogue()[FIRST].meta == (("json.a", value),)
+        assert packed(cms) == still_packed and not cms.parked()
 
 
 def test_an_audit_finds_a_change_back_and_the_lost_replicas_of_a_mirror(sites: list[Instance]) -> None:

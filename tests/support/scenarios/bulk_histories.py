@@ -41,6 +41,7 @@ VALUES: Sequence[tuple[str, Sequence[Any]]] = (
     ("hidden", (True, False)),
     ("adler32", ("00000001", "00000002")),
 )
+DOCUMENTS = (None, '{"a": 1}', '{"a": [2.0], "b": null}', '{"datatype": "x"}', f'{{"a": "{"x" * 1001}"}}')
 
 _AT = "scope = :scope AND name IN :names"
 _RSE = "(SELECT id FROM rses WHERE rse = :rse)"
@@ -54,6 +55,7 @@ _ADD_REPLICAS = f"""
     """
 _SEEN = {
     "dids": ", ".join(("scope", "name", "is_open", "bytes", "length", *dict(VALUES))),
+    "did_meta WHERE meta <> '{}'": "scope, name, meta",
     "contents": "scope, name, child_name, events, guid",
     "replicas t JOIN rses s ON s.id = t.rse_id": "rse, scope, name, path, state, bytes",
     "collection_replicas t JOIN rses s ON s.id = t.rse_id": "rse, scope, name, state, length, available_replicas_cnt",
@@ -81,6 +83,14 @@ def delete_replicas(at: Instance, rse: str, *where: Any) -> None:
 
 def set_column(at: Instance, column: str, value: Any, *where: Any) -> None:
     edit(at, f"UPDATE dids SET {column} = :value WHERE {_AT}", *where, value=value)
+
+
+def set_json(at: Instance, document: str | None, *where: Any) -> None:
+    """Replaces the JSON metadata. Rucio keeps them only on PostgreSQL."""
+    edit(at, f"DELETE FROM did_meta WHERE {_AT}", *where)
+    if document is not None:
+        rows = f"SELECT scope, name, CAST(:document AS jsonb), now(), now() FROM dids WHERE {_AT}"
+        edit(at, f"INSERT INTO did_meta (scope, name, meta, created_at, updated_at) {rows}", *where, document=document)
 
 
 def grant_mirror(atlas: Instance, scope: str, prefix: str = "") -> None:
@@ -117,6 +127,8 @@ class BulkHistory:
     def run(self) -> None:
         begin(self.instances, self.scopes)
         often = [self.replicas, self.replicas, self.column, self.network]
+        if self.atlas.engine.dialect.name == "postgresql":
+            often.append(self.json)
         rare = [self.state, self.rights, self.leave, self.local, self.mend]
         for _ in range(self.rng.randint(12, 30)):
             self.rng.choice(often if self.rng.random() < 0.75 else rare)()
@@ -154,6 +166,10 @@ class BulkHistory:
         at = self.rng.choice((self.atlas, self.atlas, self.atlas, self.cms))
         most = 2 if column in ("hidden", "adler32") else len(NAMES)
         self.change(at, partial(set_column, at, column, self.rng.choice(values)), most)
+
+    def json(self) -> None:
+        at = self.rng.choice((self.atlas, self.atlas, self.atlas, self.cms))
+        self.change(at, partial(set_json, at, self.rng.choice(DOCUMENTS)))
 
     def network(self) -> None:
         one, other = self.rng.sample(self.instances, 2)

@@ -1,5 +1,5 @@
 """Encodes and recognises runs. A run says the same kind of thing about many files of one scope:
-where they are at one RSE, or what one of their columns is.
+where they are at one RSE, or what one of their columns or JSON keys is.
 
 A run travels as plain ops of statements, so no rule of the catalogue knows runs, and every release
 reads them. They only let the store keep files packed (`store.catalogue.run_index`).
@@ -7,7 +7,7 @@ reads them. They only let the store keep files packed (`store.catalogue.run_inde
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple, Optional
 
 from nsync.core.namespace import codec, fields
@@ -21,13 +21,23 @@ ops about it and its neighbours, so they must not become many."""
 COLUMNS = frozenset(fields.METADATA) - {"transient"}
 """The columns that a run can change. A flag is none of them, since false is no value."""
 
+JSON_CHARS_MAX = 1000
+"""How long the value of a JSON key may be in a run. A packed file has few ops of runs, so it stays
+within the limit for the metadata of a DID, which only the rules apply."""
+
 
 class RunTopic(NamedTuple):
-    """Says what a run is about. It has either a `column`, or an `rse`."""
+    """Says what a run is about. It has either an `rse`, or a `column`, which may also be the field
+    of a JSON key."""
 
     scope: str
     column: Optional[str] = None
     rse: Optional[Rse] = None
+
+    @property
+    def is_json(self) -> bool:
+        """Tells whether the run is about a JSON key."""
+        return self.column is not None and self.column.startswith(fields.JSON_PREFIX)
 
     def keys(self, names: Sequence[str]) -> list[Wire]:
         """Returns the wire key for each file."""
@@ -51,8 +61,10 @@ def topic_of(key: Wire) -> Optional[RunTopic]:
     """Returns the topic of a run that can have a statement about `key`; None if none can."""
     if key[0] == fields.REPLICA:
         return RunTopic(key[1], rse=key_of((fields.RSE, *key[3:])))  # type: ignore[arg-type]
-    is_column = key[0] == fields.ATTRIBUTE and key[2] == fields.DID and key[1] in COLUMNS
-    return RunTopic(key[3], column=key[1]) if is_column else None
+    if key[0] != fields.ATTRIBUTE or key[2] != fields.DID:
+        return None
+    topic = RunTopic(key[3], column=key[1])
+    return topic if topic.column in COLUMNS or topic.is_json else None
 
 
 def common_topic(stated: Mapping[Wire, Any]) -> Optional[RunTopic]:
@@ -61,7 +73,14 @@ def common_topic(stated: Mapping[Wire, Any]) -> Optional[RunTopic]:
         return None
     if set(map(len, stated)) != {len(first)}:
         return None
-    return topic if topic.keys(list(topic.by_name(stated))) == list(stated) else None
+    if topic.keys(list(topic.by_name(stated))) != list(stated):
+        return None
+    return None if topic.is_json and not are_short(stated.values()) else topic
+
+
+def are_short(json_values: Iterable[Optional[str]]) -> bool:
+    """Tells whether a run can have each of these values of JSON keys."""
+    return all(value is None or len(value) <= JSON_CHARS_MAX for value in json_values)
 
 
 def ops_of_run(topic: RunTopic, values: Mapping[str, Any]) -> Iterator[tuple[Sequence[str], bytes]]:

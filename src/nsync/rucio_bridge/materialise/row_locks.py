@@ -103,7 +103,7 @@ def _wanted(tx: RucioTransaction) -> Iterator[_Locks]:
     for run in changes.runs:
         if run.topic.column is not None:
             scope = internal(run.topic.scope)
-            yield _COLUMNS, [(scope, name) for name in run.columns()[0]]
+            yield _DIDS if run.topic.is_json else _COLUMNS, [(scope, name) for name in run.columns()[0]]
 
 
 def _keeps_all_but_columns(was: Optional[Entry], entry: Optional[Entry]) -> bool:

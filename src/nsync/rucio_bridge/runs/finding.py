@@ -22,14 +22,19 @@ from nsync.core.namespace.sheets import hashed_paths
 from nsync.errors import RejectedSegment
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.runs import files
-from nsync.rucio_bridge.runs.outbox import CapturedFiles, OutboxGroup, OutboxReader
+from nsync.rucio_bridge.runs.outbox import JSON, CapturedFiles, OutboxGroup, OutboxReader
 from nsync.rucio_bridge.tables.lookup import external
-from nsync.rucio_bridge.tables.metadata import COLUMNS, shared_values
+from nsync.rucio_bridge.tables.metadata import COLUMNS, agree, holds_json, of_json, shared_values
 from nsync.rucio_bridge.tables.paths import PathRule
 from nsync.rucio_bridge.tables.scope_names import swapped
 from nsync.store.catalogue.packed_columns import PackedColumns
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.gc_pause import collector_paused
+
+JSON_KEYS_MAX = 64
+"""How many JSON keys a file in a run may have. With short values, it is far from any limit."""
+CHANGED_KEYS_MAX = 4
+"""How many of them may change at once. Peers write the JSON of a file once for each run."""
 
 _AVAILABLE = ReplicaState.AVAILABLE.value
 _OTHER_STATES = {ReplicaState[state].value for state in fields.STATES} - {_AVAILABLE}
@@ -128,11 +133,32 @@ class RunFinder:
                 others.update(different)
             elif different:
                 changed[RunTopic(scope, column=field)] = different
+        if holds_json(self._tx.session):
+            others |= self._compare_json(shown, part, changed)
         names = {name for values in changed.values() for name in values}
         others |= self._not_plain(RunTopic(scope), list(names), shown)
         self._add({topic: _without(values, others) for topic, values in changed.items()})
         self.restated |= files.holders(self._tx, RunTopic(scope), names := names - others)
         return names
+
+    def _compare_json(
+        self, shown: PackedColumns, part: CapturedFiles, changed: dict[RunTopic, dict[str, Any]]
+    ) -> set[str]:
+        """Adds the JSON keys that differ to `changed`. Returns the files that are not plain."""
+        stated, others = shown.json_keys(), set[str]()
+        for name, document in zip(shown.names, part.columns[JSON]):
+            if document is None and name not in stated:
+                continue
+            was, now = stated.get(name, {}), dict(of_json(self._tx.session, document))
+            different = [field for field in sorted({*was, *now}) if not agree(field, was.get(field), now.get(field))]
+            is_private = any(self._tx.private.has(field.removeprefix(fields.JSON_PREFIX)) for field in (*was, *now))
+            is_small = len(now) <= JSON_KEYS_MAX and len(different) <= CHANGED_KEYS_MAX and runs.are_short(now.values())
+            if is_private or not is_small:
+                others.add(name)
+                continue
+            for field in different:
+                changed.setdefault(RunTopic(shown.scope, column=field), {})[name] = now.get(field)
+        return others
 
     # ---- replicas
 

@@ -24,7 +24,8 @@ from nsync.store.sql.watch import BY_KEY
 PART_FILES = 1 << 14
 """How many rows of the outbox are read at once."""
 
-OF_FILES = (*fields.FILE_IDENTITY, *COLUMNS)
+JSON = "json"
+OF_FILES = (*fields.FILE_IDENTITY, *COLUMNS, JSON)
 """The columns that are read for a changed DID."""
 OF_REPLICAS = (*fields.FILE_IDENTITY, "state", "path")
 """Those for a changed replica. The identity is that of its file."""
@@ -71,7 +72,7 @@ class OutboxReader:
         """Yields the packed files of a group in parts, with their replicas at `rse_id` if the group
         is about replicas. Then deletes the rows about those that were marked as `done`.
 
-        DIDs of which more is shared than a sheet can say are left out.
+        DIDs of which more is shared than sheets and runs can say are left out.
         """
         values = {**group._asdict(), "scope": external(group.local_scope), "until": self._until, "at": rse_id or ""}
         names, last = OF_FILES if group.rse_id is None else OF_REPLICAS, None
@@ -108,9 +109,10 @@ class OutboxReader:
         conditions = [_in(group), _ANY_KNOWN, "k.branch IS NOT NULL"]
         if group.rse_id is None:
             source.append(join("dids", "d", _of_file("d")))
-            columns = [_GUID if name == "guid" else f"d.{name}" for name in OF_FILES]
+            source.append(join("did_meta", "m", _of_file("m"), is_outer=True))
+            columns = [_AS_TEXT.get(name, f"d.{name}") for name in OF_FILES]
             conditions += ["d.did_type = 'F'", *(f"d.{flag} IS NOT TRUE" for flag in FLAGS)]
-            conditions += map(_has_none, ("dids_opendata", "did_meta"))
+            conditions.append(_has_none("dids_opendata"))
         else:
             source.append(join("replicas", "c", f"{_of_file('c')} AND {RSE_ID} = :at", is_outer=True))
             source.append(join("dids", "d", "d.scope = c.scope AND d.name = c.name AND d.bytes = c.bytes", True))
@@ -134,7 +136,7 @@ def _has_none(table: str) -> str:
     return f"NOT {has_row(table, 'x', _of_file('x'))}"
 
 
-_GUID = "replace(CAST(d.guid AS VARCHAR(36)), '-', '')"
+_AS_TEXT = {"guid": "replace(CAST(d.guid AS VARCHAR(36)), '-', '')", JSON: "CAST(m.meta AS text)"}
 _GROUPS = f"""
     SELECT a, c, min({{name}}), max({{name}}), count(*) FROM nsync_outbox
     WHERE kind IN ('{DID}', '{REPLICA}') AND id <= :until GROUP BY a, c HAVING count(*) >= :least ORDER BY a, c

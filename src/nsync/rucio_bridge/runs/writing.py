@@ -82,6 +82,11 @@ def _fits(
 def _write(tx: RucioTransaction, run: ChangedRun) -> bool:
     (scope, column, _), (names, values, sizes, *checksums) = run.topic, run.columns()
     local, texts = internal(scope), [[value and value.hex() for value in checksum] for checksum in checksums]
+    if run.topic.is_json:
+        if len(_SAME_FILES.rows(tx.connection, list(zip(names, sizes, *texts)), scope=local)) != len(names):
+            return False
+        metadata.write_json(tx.session, {Did(scope, name): {str(column): value} for name, value in zip(names, values)})
+        return True
     values = [value and value.hex() for value in values] if column == "guid" else values
     if _changing_files(column).run(tx.connection, list(zip(names, values, sizes, *texts)), scope=local) != len(names):
         return False
@@ -92,11 +97,15 @@ def _write(tx: RucioTransaction, run: ChangedRun) -> bool:
     return True
 
 
+_IDENTITY = ("bytes bigint", "adler32", "md5")
+_SAME_IDENTITY = " AND ".join(f"(s.{name} IS NULL OR t.{name} = s.{name})" for name in fields.FILE_IDENTITY)
+_IS_SAME_FILE = f"t.scope = :scope AND t.name = s.name AND t.did_type = 'F' AND {_SAME_IDENTITY}"
+_SAME_FILES = BoundQuery(("name", *_IDENTITY), lambda sql: sql.select("t.name", "dids t", _IS_SAME_FILE))
+
+
 @lru_cache
 def _changing_files(column: str) -> BoundQuery:
-    same = " AND ".join(f"(s.{name} IS NULL OR t.{name} = s.{name})" for name in fields.FILE_IDENTITY)
-    found = f"t.scope = :scope AND t.name = s.name AND t.did_type = 'F' AND {same}"
-    return _changing("dids", column, found, "bytes bigint", "adler32", "md5")
+    return _changing("dids", column, _IS_SAME_FILE, *_IDENTITY)
 
 
 @lru_cache

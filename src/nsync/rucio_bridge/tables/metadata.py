@@ -227,7 +227,7 @@ def write(session: Session, desired: Mapping[Fact, Optional[Entry]], actual: Map
     and adds up the events of the collections that hold it.
     """
     changed: dict[tuple[str, ...], list[tuple[Any, ...]]] = {}
-    documents, files, eventful = [], [], []
+    documents, files, eventful = {}, [], []
     for did, entry in desired.items():
         if not isinstance(did, Did) or not isinstance(entry, DidEntry):
             continue
@@ -245,15 +245,21 @@ def write(session: Session, desired: Mapping[Fact, Optional[Entry]], actual: Map
             if "events" in moved:
                 eventful.append(names)
         if any(field.startswith(fields.JSON_PREFIX) for field in moved):
-            documents.append(_document(did, moved))
+            documents[did] = moved
     connection = session.connection()
     for columns, rows in changed.items():
         _changing(columns).run(connection, rows)
     _CHANGE_ATTACHMENTS.run(connection, files)
     add_up_events(session, eventful)
-    if documents and holds_json(session):
-        _REPLACE_JSON.run(connection, documents)
-        _ADD_JSON.run(connection, documents)
+    write_json(session, documents)
+
+
+def write_json(session: Session, changed: Mapping[Did, Mapping[str, Any]]) -> None:
+    """Writes the JSON keys among the changed fields of DIDs. None removes a key."""
+    if changed and holds_json(session):
+        documents = [_document(did, values) for did, values in changed.items()]
+        _REPLACE_JSON.run(session.connection(), documents)
+        _ADD_JSON.run(session.connection(), documents)
 
 
 def add_up_events(session: Session, files: Collection[Names]) -> None:

@@ -45,6 +45,16 @@ class PackedColumns:
         """Returns a metadata column, or a part of the identities."""
         return self.shown(RunTopic(self.scope, column=field))
 
+    def json_keys(self) -> dict[str, dict[str, str]]:
+        """Returns the JSON metadata of the files that have any, by field. No sheet states them."""
+        found: dict[str, dict[str, str]] = {}
+        for topic, values in self._later.items():
+            if topic.is_json:
+                for name, value in values.items():
+                    if value is not None:
+                        found.setdefault(name, {})[str(topic.column)] = value
+        return found
+
     def shown(self, topic: RunTopic) -> list[Any]:
         """Returns the values of a column, or the paths at an RSE."""
         stated = self.stated(topic)

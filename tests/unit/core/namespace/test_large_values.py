@@ -51,6 +51,12 @@ def test_a_later_small_value_or_removal_wins(shared, first):
     assert shown(shared) is None and shared.atlas.state.conflicts == {}
 
 
+def test_a_document_is_not_validated_again_for_a_new_inventory(shared, monkeypatch):
+    say(shared.atlas, document("a"))
+    monkeypatch.setattr(large_values, "json_problem", lambda *_: pytest.fail("it was validated again"))
+    shared.atlas.say(field("d1", fields.INVENTORY, (1, bytes(16), bytes(16), "")))
+
+
 def test_a_did_that_is_made_again_inherits_no_large_value(shared):
     say(shared.atlas, document("a"))
     shared.atlas.say(Retract(did("d1")))
