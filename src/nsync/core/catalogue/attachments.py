@@ -20,6 +20,10 @@ from nsync.core.namespace.fields import CONTAINER, FILE
 from nsync.core.namespace.keys import Attachment, Did, Scope
 from nsync.crdt import Slot
 
+FEW_ATTACHMENTS = 64
+"""For more attachments, the collections are read first: nothing is read of what a hidden one
+holds."""
+
 _SHOWN = AttachmentEntry()
 
 
@@ -110,7 +114,11 @@ class _Attachments:
         """Applies the rules about one attachment alone. Returns those that they show."""
         update = self.update
         pairs = [(edge, edge.child) for of_parent in by_parent.values() for edge in of_parent]
+        if len(pairs) > FEW_ATTACHMENTS:
+            update.load_entries(by_parent)
+            pairs = [(edge, child) for edge, child in pairs if update.did_entry(edge.parent) is not None]
         update.load_entries([*by_parent, *(child for _, child in pairs)])
+        pairs = [(edge, child) for edge, child in pairs if update.did_entry(child) is not None]
         slots = update.state.slots([edge for edge, child in pairs if child not in update.statements])
         closed = closed_collections(update, by_parent)
         marks = self._marks({child.scope for _, child in pairs})
@@ -119,12 +127,14 @@ class _Attachments:
             above = update.did_entry(parent)
             for edge in of_parent:
                 child = edge.child
+                if above is None or (below := update.did_entry(child)) is None:
+                    update.put(edge, None, [])  # dangling: it waits, invisible (R6.4)
+                    continue
                 standing_slots = self.reader.standing(
                     edge, (update.statements[child].slots if child in update.statements else slots).get(edge, ())
                 )
-                below = update.did_entry(child)
-                if not standing_slots or above is None or below is None:
-                    update.put(edge, None, [])  # withdrawn, or dangling: it waits, invisible (R6.4)
+                if not standing_slots:
+                    update.put(edge, None, [])
                     continue
                 maximal_slots = self.reader.maximal(standing_slots) if len(standing_slots) > 1 else standing_slots
                 statement = (

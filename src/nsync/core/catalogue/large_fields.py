@@ -20,7 +20,9 @@ from nsync.crdt import Slot, latest_per_instance
 RULE = "a large value counts only if all its parts are there"  # R3.8
 
 
-def merged(reader: SlotReader, did: Did, about: DidStatements, shown_document: Optional[str] = None) -> tuple[dict[Key, Sequence[Slot]], list[Conflict]]:
+def merged(
+    reader: SlotReader, did: Did, about: DidStatements, shown_document: Optional[str] = None
+) -> tuple[dict[Key, Sequence[Slot]], list[Conflict]]:
     """Returns the slots of each field of `did` that has a large value, with the text as its value.
     Also returns a conflict for each large value that is not whole. `shown_document` is the
     open-data document that is shown so far, and so is not validated again."""

@@ -93,9 +93,12 @@ def named_by(field: str, value: Any) -> Optional[LargeValue]:
     return found if fields.is_text(found.field, FIELD_CHARS_MAX) else None
 
 
-def joined(large: LargeValue, values_of: Callable[[str], Iterable[Any]], document: Optional[str] = None) -> Optional[str]:
+def joined(
+    large: LargeValue, values_of: Callable[[str], Iterable[Any]], document: Optional[str] = None
+) -> Optional[str]:
     """Returns the text of a large value; None unless it is whole and valid. `values_of` gives what
-    its author states about a field. `document` is an open-data document that is known to be valid."""
+    its author states about a field. `document` is an open-data document that is known to be
+    valid."""
     name = large_field(large.field)
     raw = b"".join(_part(large.digest, list(values_of(f"{name}.{n}"))) for n in range(large.parts))
     try:

@@ -51,7 +51,10 @@ def _removal(fact: Fact, shown: Entry, me: str) -> list[Statement]:
     inherits nothing."""
     found: list[Statement] = [Retract(fact)]
     if isinstance(fact, Did):
-        stated = dict.fromkeys((keys.CLOSED, keys.OPENDATA, *UNIQUE_FIELDS, *metadata.FLAGS, *stated_values(shown)))
+        # Each field costs a look-up. A file shows its state and flags, but no name that it has lost.
+        is_file = isinstance(shown, DidEntry) and shown.identity.type == fields.FILE and shown.opendata is None
+        perhaps_stated = UNIQUE_FIELDS if is_file else (keys.CLOSED, keys.OPENDATA, *UNIQUE_FIELDS, *metadata.FLAGS)
+        stated = dict.fromkeys((*perhaps_stated, *stated_values(shown)))
         found += [Retract(Attribute(fact, field)) for field in stated]
         found += [Retract(Attribute(fact, fields.INVENTORY))] if getattr(shown, "inventory", None) else []
     if isinstance(shown, ReplicaEntry) and shown.state != fields.AVAILABLE:

@@ -333,7 +333,7 @@ class Leaving:
     def _unheld(self, dids: set[Did], shared: FactSet) -> set[Did]:
         """Returns those of `dids` that are no open data themselves, and that nothing shared holds.
         A collection that is SUSPENDED is shared."""
-        entries, rows = self._tx.catalogue.entries(dids), self._tx.rows.read_dids(dids)
+        entries, rows = self._tx.catalogue.entries(dids), self._tx.rows.read_states(dids)
         plain = {
             did
             for did, row in rows.items()

@@ -268,7 +268,7 @@ class NewFiles:
         """Returns those of `dids`, and of the DIDs above them, that are PUBLIC in Rucio or lie in
         something that is."""
         held, found = self.rows.held_by(dids), set[Did]()
-        rows = self.rows.read_dids(dids.union(held))
+        rows = self.rows.read_states(dids.union(held))
         frontier = {did for did, row in rows.items() if row.opendata == fields.PUBLIC}
         while frontier:
             found |= frontier

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
 from functools import cached_property
-from typing import Optional
+from typing import Optional, Union
 
 from sqlalchemy import select
 
@@ -17,6 +17,7 @@ from nsync.rucio_bridge.capture import withdrawal_parts
 from nsync.rucio_bridge.capture.withdrawal_parts import WHOLE, PartPlan
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drain.new_files import NewFiles
+from nsync.rucio_bridge.tables.did_rows import DidState
 from nsync.rucio_bridge.tables.rows import Excluded
 from nsync.store import schema, withdrawn
 from nsync.store.sql import direct
@@ -57,7 +58,7 @@ class Sharing:
         dids = withdrawal_parts.returning(self.session.connection())
         if not dids:
             return set()
-        rows, shown = self.rows.read_dids(dids - self.withdrawn(dids)), self.catalogue.entries(dids)
+        rows, shown = self.rows.read_states(dids - self.withdrawn(dids)), self.catalogue.entries(dids)
         stated = {did for did, entry in shown.items() if isinstance(entry, DidEntry) and entry.opendata is not None}
         return {did for did, row in rows.items() if is_public(row) and row.closed is not False and did not in stated}
 
@@ -115,7 +116,7 @@ class Sharing:
         start, opened = FactSet(), set[Did]()
         for part in facts.parts():
             named = named_dids(part)
-            shown, rows = self.catalogue.entries(named), self.rows.read_dids(named)
+            shown, rows = self.catalogue.entries(named), self.rows.read_states(named)
             public = self._public(named, shown)
             opened |= {did for did, row in rows.items() if is_public(row)} - public
             self._find_late({did for did, row in rows.items() if row.opendata is not None and row.closed is False})
@@ -195,6 +196,6 @@ def named_dids(facts: Iterable[Fact]) -> set[Did]:
     return {did for fact in facts for did in (fact, *ends_of(fact)) if isinstance(did, Did)}
 
 
-def is_public(entry: Optional[Entry]) -> bool:
-    """Tells whether this is the entry of a PUBLIC DID."""
-    return isinstance(entry, DidEntry) and entry.opendata == fields.PUBLIC
+def is_public(entry: Union[Entry, DidState, None]) -> bool:
+    """Tells whether this is the entry or state of a PUBLIC DID."""
+    return isinstance(entry, (DidEntry, DidState)) and entry.opendata == fields.PUBLIC

@@ -290,7 +290,7 @@ class StatementMaker:
         asserted = [s.key for s in statements if isinstance(s, Assert)]
         scopes = {Scope(key.scope) for key in asserted if isinstance(key, Did)}
         rses = {key.rse for key in asserted if isinstance(key, Replica)}
-        parents = self.rows.read_dids({key.parent for key in asserted if isinstance(key, Attachment)})
+        parents = self.rows.read_states({key.parent for key in asserted if isinstance(key, Attachment)})
         needed: set[Fact] = {*scopes, *rses}
         known = self.catalogue.entries(needed)
         fresh = [fact for fact in needed if fact not in known]
@@ -312,7 +312,7 @@ class StatementMaker:
         """Returns what is stated about open and closed for those of `dids` that become open data
         while their rows are open. The home states a reopening as what it is. It accepts the same as
         a close, and a later one would accept the late attachments too."""
-        rows = {did for did, row in self.rows.read_dids(dids).items() if row.closed is False}
+        rows = {did for did, row in self.rows.read_states(dids).items() if row.closed is False}
         rows -= {
             did for did, entry in self.catalogue.entries(rows).items() if stated_values(entry).get(fields.OPENDATA)
         }

@@ -105,8 +105,11 @@ class Removal:
         """
         ends = {link: ends_of(link) for link in gone if is_home(self.charter, self.instance, did_of(link))}
         here = self.rows.read(ends).keys()
-        left = self.retracted({end for link in here for end in ends[link]} if is_captured else ())
-        stated = {link for link, last in self._last_statements(here).items() if not last.retract}
+        # The collections come first, since one answer about them settles all their links.
+        left = self.retracted(set(map(did_of, here)) if is_captured else ())
+        others = [link for link in here if did_of(link) not in left]
+        left |= self.retracted(set(map(child_of, others)) if is_captured else ())
+        stated = {link for link, last in self._last_statements(others).items() if not last.retract}
         own = {child for link in stated if is_home(self.charter, self.instance, child := child_of(link))}
         deleted = self.removable(own - self.catalogue.entries(own).keys())
         stated = {link for link in stated if child_of(link) not in deleted}

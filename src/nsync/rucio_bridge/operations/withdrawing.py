@@ -121,7 +121,7 @@ def _result(tx: RucioTransaction, did: Did) -> Optional[Withdrawn]:
     """Returns how `did` is now; None while parts wait."""
     if withdrawal_parts.remaining(tx.connection):
         return None
-    above = tx.rows.read_dids({did, *tx.rows.held_by([did])})
+    above = tx.rows.read_states({did, *tx.rows.held_by([did])})
     children = tx.connection.execute(_SHARED_CHILD, dict(zip(("scope", "name"), names_of(did))))
     return Withdrawn(
         shared=bool(tx.catalogue.entries([did])),

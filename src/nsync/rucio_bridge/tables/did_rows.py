@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
-from typing import Any, Optional, TypeVar
+from typing import Any, NamedTuple, Optional, TypeVar
 
 from sqlalchemy.orm import Session
 
@@ -39,7 +39,9 @@ def _left_join(table: str, alias: str, on: str) -> str:
 _RECORD, _RECORDS = (
     ("r.record_id", _left_join(release.RECORD_TABLE, "r", "o")) if release.keeps_record_ids() else ("NULL", "")
 )
-_STATE = f"d.scope, d.name, d.did_type, d.is_open, d.bytes, d.adler32, d.md5, o.state, n.doi, {_RECORD}"
+STATE_COLUMNS = "d.scope, d.name, d.did_type, d.is_open, d.bytes, d.adler32, d.md5, o.state"
+STATE_SOURCE = f"{DIDS.name} d{_left_join(OPEN.name, 'o', 'd')}"
+_STATE = f"{STATE_COLUMNS}, n.doi, {_RECORD}"
 _STATE_AT, _RECORD_AT = 7, 9
 _PLAIN = 13
 """How many columns come before those of the metadata."""
@@ -48,6 +50,13 @@ _COLUMNS = ", ".join((_STATE, *(f"d.{name}" for name in (*metadata.FLAGS, *metad
 _JSON_COLUMNS = ", CAST(w.meta AS text) AS document, CAST(m.meta AS text) AS keys"
 _OPEN_DATA = _left_join(OPEN.name, "o", "d") + _left_join(DOIS.name, "n", "o") + _RECORDS
 _JSON = _left_join(DOCUMENTS.name, "w", "o") + _left_join(DID_META.name, "m", "d")
+
+
+class DidState(NamedTuple):
+    """The two fields of a row's entry that decide what is shared."""
+
+    closed: Optional[bool]
+    opendata: Optional[str]
 
 
 class DidRows:
@@ -69,6 +78,15 @@ class DidRows:
             for row in part:
                 did, entry = self._entry(row)
                 yield row, did, entry._replace(record=records[did]) if did in records else entry
+
+    def states(self, rows: Iterable[Sequence[Any]]) -> dict[Did, DidState]:
+        """Returns the states in rows that begin with `columns` or with STATE_COLUMNS."""
+        found = {}
+        for row in rows:
+            scope, name, kind, is_open, *_ = row
+            closed = None if kind == fields.FILE else not is_open
+            found[Did(external(scope), name)] = DidState(closed, STATES.get(row[_STATE_AT]))
+        return found
 
     def _entry(self, row: Sequence[Any]) -> tuple[Did, DidEntry]:
         scope, name, kind, is_open, size, adler32, md5, state, doi, record, monotonic, hidden, obsolete = row[:_PLAIN]

@@ -29,7 +29,7 @@ from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replic
 from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.tables import metadata, rse_rows
 from nsync.rucio_bridge.tables.archives import ARCHIVES
-from nsync.rucio_bridge.tables.did_rows import AT_DID, DidRows, SharedRecords
+from nsync.rucio_bridge.tables.did_rows import AT_DID, STATE_COLUMNS, STATE_SOURCE, DidRows, DidState, SharedRecords
 from nsync.rucio_bridge.tables.lookup import (
     Names,
     Search,
@@ -54,6 +54,7 @@ from nsync.rucio_bridge.tables.rse_rows import (
 from nsync.store import schema
 from nsync.store.sql import direct
 from nsync.store.sql.fact_set import FactSet
+from nsync.store.sql.queries import FEW_ROWS
 from nsync.store.sql.watch import BY_KEY
 
 REPLICAS = models.RSEFileAssociation.__table__
@@ -213,6 +214,13 @@ class Rows:
     def read_dids(self, facts: Collection[Did]) -> dict[Did, DidEntry]:
         """Returns the entries of those of `facts` that have rows."""
         return dict(self._dids(facts))
+
+    def read_states(self, dids: Collection[Did]) -> dict[Did, DidState]:
+        """Does the same for only their states, so it decodes no metadata and no document."""
+        reader, search = DidRows(self.session, self.shared_records), Search(STATE_COLUMNS, STATE_SOURCE, AT_DID)
+        if len(dids) <= FEW_ROWS:  # then `read_dids` needs no query of its own for them
+            search = Search(reader.columns, reader.source, AT_DID)
+        return reader.states(look_up_once(self.session, (search,), list(map(names_of, dids))))
 
     def _dids(self, facts: Collection[Did]) -> Iterable[tuple[Did, DidEntry]]:
         if not facts:
