@@ -65,8 +65,8 @@ class Publisher:
         self._sign = sign
         self._rse_expression = rse_expression
         self._audit_rows = audit_rows
-        self.links_max = max(1, audit_rows // withdrawal_parts.ROWS_PER_LINK)
-        """How many links one part of a withdrawal has."""
+        self.links_max = min(max(1, audit_rows // withdrawal_parts.ROWS_PER_LINK), audit.ROOTS_MAX)
+        """How many links one part of a withdrawal has. One mark then audits what has returned."""
         self._has_skipped_a_part = False
         self._private_metadata = private_metadata
         self._storage = storage
