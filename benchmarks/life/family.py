@@ -7,7 +7,7 @@ databases, in turn with release 0.2.0.
 from __future__ import annotations
 
 import statistics
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import ExitStack
 from pathlib import Path
 from typing import NamedTuple
@@ -20,6 +20,7 @@ from benchmarks.life.workloads import BULK, SINGLE, WORKLOADS, Change, Writer
 from benchmarks.results import Goal, Row, number, say
 
 NAMES = (
+    "life_release_vs_logical",
     *(f"life_{name}" for name in BULK),
     "life_wire_bytes",
     "life_disk_bytes",
@@ -30,6 +31,7 @@ NAMES = (
     *(f"life_{name}{end}" for name in SINGLE for end in ("", "_statements", "_vs_released")),
 )
 GOALS = {
+    "life_release_vs_logical": Goal(most=2),
     **{f"life_{name}": Goal(most=workload.goal) for name, workload in BULK.items()},
     "life_wire_bytes": Goal(most=60),
     "life_disk_bytes": Goal(most=250),
@@ -59,6 +61,7 @@ def measure(directory: Path, entries: int) -> Iterator[Row]:
     del directory  # the servers have their own
     files = max(FILES_MIN, entries // 100)
     tenth, whole = _life(files // 10), _life(files)
+    yield headline(_row("release", whole.costs["release"]).figures)
     for name, cost in whole.costs.items():
         disk = whole.disks.get(name)
         sizes = {"nsync_bytes": disk.nsync / files, "rucio_bytes": disk.rucio / files} if disk else {}
@@ -66,6 +69,28 @@ def measure(directory: Path, entries: int) -> Iterator[Row]:
     yield from _sizes(whole, files)
     yield from _growth(tenth, whole, files)
     yield from _single(max(CHANGESETS_MIN, min(files // 1000, CHANGESETS_MAX)))
+
+
+def _triggers_us(figures: Mapping[str, float]) -> float:
+    return max(0.0, figures["writer"] - figures["floor"])
+
+
+def whole_us(figures: Mapping[str, float]) -> float:
+    """Returns all CPU that nsync adds for a unit: the triggers, both sides, and the checks."""
+    return _triggers_us(figures) + figures["sender"] + figures["receiver"] + figures["checks"]
+
+
+def times_logical(figures: Mapping[str, float]) -> float:
+    return whole_us(figures) / figures["logical"]
+
+
+def headline(figures: Mapping[str, float]) -> Row:
+    """Returns the first row of the family, from the figures of the release."""
+    parts = ", ".join(f"{part} {number(figures[part])}" for part in ("sender", "receiver", "checks"))
+    what = (
+        f"times logical replication for a release of new files, all included: triggers {number(_triggers_us(figures))}"
+    )
+    return Row("life_release_vs_logical", times_logical(figures), f"{what}, {parts} µs a file")
 
 
 def _row(name: str, cost: Cost, **more: float) -> Row:
@@ -83,7 +108,7 @@ def _row(name: str, cost: Cost, **more: float) -> Row:
     }
     figures = {key: value / cost.units * 1e6 for key, value in seconds.items()}
     title, unit, _ = WORKLOADS[name]
-    what = f"times the bare rows, and {number(cost.nsync.cpu_s / cost.logical_s)} times logical replication: {title}"
+    what = f"times the bare rows, and with triggers and checks {number(times_logical(figures))} times logical replication: {title}"
     spent = f"{number(figures['sender'])} + {number(figures['receiver'])} µs a {unit}"
     figures |= {"units": cost.units, **more}
     return Row(f"life_{name}", cost.nsync.cpu_s / cost.floor_s, f"{what}, {spent}", figures)

@@ -9,6 +9,7 @@ import textwrap
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Optional
 
+from benchmarks.life.family import times_logical, whole_us
 from benchmarks.life.workloads import BULK
 from benchmarks.report.recorded import Result
 from benchmarks.results import Row
@@ -30,10 +31,6 @@ def fill(text: str, first: str = "") -> list[str]:
 def table(heads: Sequence[str], lines: Sequence[Sequence[str]]) -> list[str]:
     first, *others = (f"| {' | '.join(cells)} |" for cells in (heads, *lines))
     return [first, "|---" * len(heads) + "|", *others]
-
-
-def times_logical(row: Row) -> float:
-    return (row.figures["sender"] + row.figures["receiver"]) / row.figures["logical"]
 
 
 def _by_name(results: Results) -> dict[str, Row]:
@@ -90,24 +87,18 @@ def _headlines(rows: Mapping[str, Row]) -> Iterator[str]:
 
 def _life(rows: Mapping[str, Row]) -> Iterator[str]:
     def times(*workloads: str) -> str:
-        return _about(*(times_logical(rows[f"life_{name}"]) for name in workloads))
-
-    def checks(*workloads: str) -> str:
-        figures = (rows[f"life_{name}"].figures for name in workloads)
-        return _about(*(us["checks"] / (us["sender"] + us["receiver"]) for us in figures))
+        return _about(*(times_logical(rows[f"life_{name}"].figures) for name in workloads))
 
     release = rows["life_release"]
-    rate = 1e6 / (release.figures["sender"] + release.figures["receiver"])
+    rate = 1e6 / whole_us(release.figures)
     yield (
         f"A release of {release.figures['units']:,.0f} new files goes from one Rucio database to another at {_about(rate)} files"
-        f" a CPU second. That is {_about(release.value)} times the CPU of writing the bare rows once."
+        " a CPU second. That includes the triggers, and comparing and counting at both sides."
     )
     yield (
         f"PostgreSQL's logical replication signs, checks and merges nothing. nsync takes {times('release')} times its CPU for new"
         f" files, {times(*CHANGES)} times for a change of each file, {times('datasets_public', 'datasets_shared')} times for many"
-        f" small datasets, and {times('one_file', 'one_dataset')} times for a single small change."
-        f" Afterwards the nodes compare and count public data, which takes {checks('release')} times as much again for a release,"
-        f" and {checks('datasets_public', 'datasets_shared')} times for small datasets."
+        f" small datasets, and {times('one_file', 'one_dataset')} times for a single small change, the last without comparing and counting."
     )
     yield (
         f"nsync's tables take {_about(rows['life_disk_bytes'].value)} bytes for a new file. After four changes of each file"

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 
 from benchmarks.families import FAMILIES, verdict
+from benchmarks.life.family import times_logical
 from benchmarks.life.workloads import WORKLOADS
 from benchmarks.report import headlines, picture, recorded
 from benchmarks.report.headlines import Results, fill, table
@@ -53,7 +54,14 @@ def _workloads(results: Results) -> Iterator[str]:
         return
     rows = _workload_rows(results)
     yield from (f"![The CPU of each workload with nsync and with logical replication.]({Path(PICTURE).name})", "")
-    heads: tuple[str, ...] = ("workload", "× bare rows", "goal", "× logical replication", "triggers", "checks")
+    heads: tuple[str, ...] = (
+        "workload",
+        "all, × logical replication",
+        "transfer, × bare rows",
+        "its goal",
+        "triggers",
+        "checks",
+    )
     yield from table(heads, [_ratios(name, row) for name, row in rows.items()])
     yield from ("", "The same in CPU microseconds for each file, dataset or changeset:", "")
     heads = ("workload", "size", "sender", "receiver", "logical replication", "bare rows (least to most)", "growth")
@@ -65,9 +73,9 @@ def _ratios(name: str, row: Row) -> tuple[str, ...]:
     beside = [number(us[key] / us["floor"]) if us[key] else "" for key in ("writer", "checks")]
     return (
         WORKLOADS[name].title,
-        f"**{number(row.value)}**",
+        f"**{number(times_logical(us))}**",
+        number(row.value),
         verdict(row),
-        number(headlines.times_logical(row)),
         *beside,
     )
 

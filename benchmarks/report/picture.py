@@ -81,7 +81,7 @@ def _grid(axis: _Axis, bottom: int) -> Iterator[str]:
     yield from (_circle(NSYNC_X - 8, TOP - 12), _square(LOGICAL_X - 8, TOP - 12))
     yield _text(axis.x(1), TOP - 12, "the bare rows", "middle")
     yield _text(
-        (LEFT + RIGHT) / 2, bottom + 35, "CPU of both sides, in times that of the bare rows; less is better", "middle"
+        (LEFT + RIGHT) / 2, bottom + 35, "CPU of the transfer, in times that of the bare rows; less is better", "middle"
     )
 
 
