@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 from sqlalchemy import Connection, text
 
-from nsync.rucio_bridge.capture.captured_tables import CapturedTable
+from nsync.rucio_bridge.capture.captured_tables import RSE, CapturedTable
 from nsync.store.sql import direct
 
 _ORIGIN = "current_setting('nsync.origin', true) IS NOT DISTINCT FROM 'bridge'"
@@ -111,7 +111,9 @@ def _into(schema: str, table: CapturedTable, event: str) -> str:
     values = ", ".join(f"replace(r.{name}::text, '-', '')" if name in _UUIDS else f"r.{name}" for name in table.names)
     into = f"INSERT INTO {schema}.nsync_outbox (kind, {', '.join('abcd'[: len(table.names)])})"
     where = table.shared.format(row="r", schema=f"{schema}.")
-    return f"{into} SELECT DISTINCT '{table.kind}', {values} FROM {_source(table, event)} r WHERE {where}"
+    # Only an RSE has several rows in one table. The others need no sorting.
+    select = "SELECT DISTINCT" if table.kind == RSE else "SELECT"
+    return f"{into} {select} '{table.kind}', {values} FROM {_source(table, event)} r WHERE {where}"
 
 
 def _source(table: CapturedTable, event: str) -> str:
