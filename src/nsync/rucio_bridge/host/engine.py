@@ -16,10 +16,10 @@ from configparser import NoOptionError, NoSectionError
 from contextlib import contextmanager
 from typing import Optional
 
-from rucio.common.config import config_get_bool
+from rucio.common.config import config_get_bool, get_config
 from rucio.common.exception import RucioException
 from rucio.db.sqla import session
-from sqlalchemy import Connection, Engine, event, text
+from sqlalchemy import Connection, Engine, QueuePool, event, text
 from sqlalchemy.exc import ArgumentError, DBAPIError, NoSuchModuleError
 
 from nsync.errors import ConfigError
@@ -28,6 +28,10 @@ from nsync.store.sql import pooler, single_statements
 
 OLDEST = 14
 """The oldest PostgreSQL that the tests run with."""
+
+NODE_POOL_SIZE, NODE_POOL_OVERFLOW = 12, 3
+"""The pool of a node, with a connection for each thread that can be at work. SQLAlchemy's default
+allows 15 too, but keeps only 5: it opens and closes the others for single statements."""
 
 _SIDECAR = "A sidecar can publish its data (docs/operator/sidecar.md)"
 
@@ -39,6 +43,18 @@ def get_engine() -> Engine:
     if problem is not None:
         raise ConfigError(problem)
     return engine
+
+
+def use_node_pool(engine: Engine) -> None:
+    """Gives `engine` the pool of a node on PostgreSQL, unless the operator has configured one."""
+    options = ("pool_size", "max_overflow", "poolclass")
+    is_configured = any(get_config().has_option("database", option) for option in options)
+    if is_configured or engine.dialect.name != "postgresql" or not isinstance(engine.pool, QueuePool):
+        return
+    # Rucio makes its engine while it is imported, and SQLAlchemy has no call that resizes a pool.
+    engine.pool._pool.maxsize = NODE_POOL_SIZE
+    engine.pool._max_overflow = NODE_POOL_OVERFLOW
+    engine.dispose()  # makes a new pool with these sizes
 
 
 def any_engine() -> Engine:
