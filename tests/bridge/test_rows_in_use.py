@@ -24,6 +24,7 @@ from nsync.rucio_bridge.failures import RowsInUse
 from nsync.rucio_bridge.materialise import materialise, row_locks
 from nsync.rucio_bridge.materialise.local_changes import LocalChanges
 from nsync.rucio_bridge.operations import withdrawing
+from nsync.rucio_bridge.worker import Turn
 from nsync.store.sql.bound_rows import BoundQuery, same
 from nsync.store.sql.transactions import retry_conflicts
 from nsync.testbed.programs.rounds import ROUNDS
@@ -186,6 +187,17 @@ def test_rows_that_a_snapshot_cannot_write_are_left_to_the_next_retry(members):
     assert list(cms.parked().values()) == [materialise.IN_USE.text]
     cms.bridge.retry_parked(cms.now_ms)
     assert value(cms, FILES[0], "project") == "theirs" and cms.parked() == {}
+
+
+@with_triggers
+def test_a_pause_ends_for_a_change_that_a_changeset_would_overwrite(members):
+    atlas, cms, _ = members
+    set_meta(atlas, FILES[0], {"project": "theirs"})
+    send(atlas, cms)
+    set_meta(cms, FILES[0], {"project": "ours"})
+
+    worked = cms.bridge.work(max(atlas.now_ms, cms.now_ms), turn=Turn.PAUSED)
+    assert [applied.author for applied in worked.applied] == [cms.bridge.me.author, atlas.bridge.me.author]
 
 
 def test_a_change_of_another_field_is_no_conflict(members):

@@ -31,6 +31,7 @@ from nsync.node.working import Working
 from nsync.preservation.mirrors.job import Mirroring
 from nsync.rucio_bridge.bridge import WorkReport
 from nsync.rucio_bridge.capture.outbox_watch import Watch
+from nsync.rucio_bridge.host.engine import use_node_pool
 from nsync.rucio_bridge.host.sidecar import is_sidecar
 from nsync.store.peers.peer_table import PeerTable
 from nsync.transport.gossip import Gossip, SyncReport
@@ -56,6 +57,7 @@ class Node:
         self.settings = settings
         self.bridge = bridge_of(settings)
         engine = self.bridge.engine
+        use_node_pool(engine)
 
         self._threads = JobThreads(self.bridge.database.writers.claim)
         # Requests from outside have threads of their own, so that no flood of them holds up a job.
@@ -104,7 +106,7 @@ class Node:
         return listed
 
     def _note_segments(self) -> None:
-        self._working.wake()
+        self._working.note_segments()
 
     def _note_changed_tables(self) -> None:
         self._working.wake()

@@ -28,7 +28,7 @@ from nsync.rucio_bridge.capture import partitions
 from nsync.rucio_bridge.capture.outbox_watch import Watch
 from nsync.rucio_bridge.host import database_metrics
 from nsync.rucio_bridge.tables import left_uploads
-from nsync.rucio_bridge.worker import HOLD_MS_MAX, PAUSED, Turn
+from nsync.rucio_bridge.worker import HOLD_MS_MAX, Turn
 from nsync.store import schema, token_key
 from nsync.store.sql import single_statements
 from nsync.transport.gossip import Gossip
@@ -69,10 +69,11 @@ class Working:
         self._threads = threads
         self._watch = watch
         self._observing = observing
-        self.pace = Pace()
+        self.pace = Pace(len(gossip.status()))
         self.listeners: list[Callable[[WorkReport], None]] = []
         """They get the report of each transaction."""
         self._woken = asyncio.Event()
+        self._received = asyncio.Event()
         self._publish_only = False
         self._next_upkeep_s = -math.inf
 
@@ -83,7 +84,13 @@ class Working:
         return Job(self._step, on_error, begins_after=self.meet_peers, once=self._retry_all_parked)
 
     def wake(self) -> None:
-        """Notes that segments have arrived, or that the database has changed."""
+        """Notes that the database has changed."""
+        self._woken.set()
+
+    def note_segments(self) -> None:
+        """Notes that segments or documents have arrived."""
+        self.pace.is_behind = True
+        self._received.set()
         self._woken.set()
 
     async def meet_peers(self) -> None:
@@ -117,6 +124,7 @@ class Working:
 
     async def _step(self) -> Pause:
         self._woken.clear()  # first, so that a change during the step leads to another one
+        self._received.clear()
         worked = await self._publish_and_apply()
         await asyncio.sleep(SEND_S if worked.published else 0)
         await self._update_grants()
@@ -124,13 +132,15 @@ class Working:
             await self._upkeep()
 
         self._publish_only = False
-        self.pace.is_behind = worked.is_behind
+        self.pace.is_behind = worked.is_behind or self._received.is_set()
         self._observing.note_success()
 
         await self._leave_lock_free(worked)
-        if worked is PAUSED:
-            return Pause(self.pace.wait_s(time.monotonic()))
-        if not self._other_authors(worked):  # all captured rows are published
+        if worked.is_behind:
+            return Pause()
+        if worked.left_captured:  # the watch reports these rows again and again
+            await wait_for_event(self._received, self.pace.wait_s(time.monotonic()))
+        else:
             await self._wait_for_work()
         return Pause()
 
@@ -138,13 +148,12 @@ class Working:
         turn = Turn.PAUSED if self.pace.wait_s(time.monotonic()) else Turn.LONG
         with self.pace.stepping(time.monotonic()):
             worked = await self.transact(partial(self._bridge.work, wall_ms(), self._publish_only, turn))
-        if worked.found_captured and worked is not PAUSED:
-            self.pace.charge(worked.held_ms / 1000, time.monotonic(), self._other_authors(worked))
+        others = {applied.author for applied in worked.applied} - {self._bridge.me.author}
+        if worked.found_captured and not worked.left_captured:
+            self.pace.charge(worked.held_ms / 1000, time.monotonic(), others)
+        else:
+            self.pace.note_applying(worked.held_ms / 1000, others, worked.left_captured)
         return worked
-
-    def _other_authors(self, worked: WorkReport) -> int:
-        """Counts the others whose changesets were applied."""
-        return len({applied.author for applied in worked.applied} - {self._bridge.me.author})
 
     async def _update_grants(self) -> WorkReport:
         return await self.transact(lambda: self._bridge.update_grants(self._settings.shared_scopes, wall_ms()))

@@ -6,8 +6,7 @@
 4. A second one applies the changesets of others, and acknowledges those of grantees. It has no
    snapshot, so Rucio's own work does not disturb it (ADR 34).
 
-While users write all the time, each step must publish before it applies. So a step that has
-published applies many changesets. Otherwise members would make them faster than they apply them.
+While users write all the time, most steps leave out 3 (`node.pace`).
 """
 
 from __future__ import annotations
@@ -56,12 +55,6 @@ it longer."""
 POSTGRESQL_HOLD_MS_MAX = 500
 """How long a node applies changesets in one transaction on PostgreSQL. There the write lock
 keeps only nsync waiting."""
-CHANGESETS_PER_MEMBER = 5
-"""How many changesets for each member a node applies in a step that has published: as many as
-one publishes at once before it begins to gather changes."""
-PUBLISHED_HOLD_MS_MAX = {"sqlite": 5000, "postgresql": 15_000}
-"""Limits how long it holds the write lock for these. Others give up waiting after 30 s. If
-the steps of all members end here before each has applied one of every other, they fall behind."""
 
 _IS_BEHIND = exists().where(schema.branch.c.applied < schema.branch.c.last, schema.branch.c.refused.is_(None))
 _WAITING = select(
@@ -82,7 +75,7 @@ class Turn(Enum):
     LONG = auto()
     """Publishes, and applies many changesets."""
     PAUSED = auto()
-    """Does the same if the outbox is empty, and otherwise nothing."""
+    """Does the same if the outbox is empty, and otherwise only applies."""
 
 
 class WorkReport(NamedTuple):
@@ -101,6 +94,8 @@ class WorkReport(NamedTuple):
     on."""
     found_captured: bool = False
     """Whether the step began with rows in the outbox."""
+    left_captured: bool = False
+    """Whether it has left them there because of a pause."""
     is_behind: bool = False
     """Whether the time of the step was over before all changesets were applied."""
 
@@ -111,7 +106,6 @@ class WorkReport(NamedTuple):
 
 
 IDLE = WorkReport(0, (), 0.0)
-PAUSED = WorkReport(0, (), 0.0, found_captured=True)
 
 
 class _Stuck(NamedTuple):
@@ -163,23 +157,24 @@ class Worker:
         do."""
         self._resting_ms = range(0)
         due = self._read_due(now_ms)
+        leaves_captured = False
         # Documents come first, since they decide which statements are valid.
         if due.has_newer_documents and now_ms >= self._retry_documents_at:
             if not self.apply_documents(now_ms):
                 self._retry_documents_at = now_ms + STUCK_MS
             due = due._replace(publishes=True, applies=True)
         elif due.has_captured and turn is Turn.PAUSED:
-            return PAUSED
+            leaves_captured = True
         elif not due.publishes and not due.applies:
             if due.can_rest:
                 self._resting_ms = range(now_ms, now_ms + REST_MS_MAX)
             return IDLE
         try:
-            # Publishing comes before applying, so that the merge rules see the changes of users.
-            report = self._publish(now_ms) if due.publishes else IDLE
+            # Publishing comes first: a changeset that meets an unpublished change is applied twice.
+            report = self._publish(now_ms) if due.publishes and not leaves_captured else IDLE
             if due.applies and not publish_only:
                 report = self._apply(report, now_ms, due.newest, turn)
-            return report._replace(found_captured=due.has_captured)
+            return report._replace(found_captured=due.has_captured, left_captured=leaves_captured)
         except DamagedSegment as error:
             self.peer_log.record_damage(error)  # it is applied once a peer has brought it again
             return IDLE
@@ -287,7 +282,7 @@ class Worker:
             return IDLE
         began = time.monotonic()
         failpoint("work-locked")
-        theirs, is_behind = self._apply_changesets(tx, now_ms, turn, has_published, began)
+        theirs, is_behind = self._apply_changesets(tx, now_ms, turn, began)
         # After them, so that one acknowledgement has them all in its past.
         mine = self._acknowledge(tx, now_ms, has_applied=bool(theirs))
         # Counting waits for a step that applies nothing. Under steady writes there is no such step.
@@ -298,7 +293,7 @@ class Worker:
         return WorkReport(count_ops(mine), (*mine, *theirs), _ms_since(began), is_behind=is_behind)
 
     def _apply_changesets(
-        self, tx: RucioTransaction, now_ms: int, turn: Turn, has_published: bool, began: float
+        self, tx: RucioTransaction, now_ms: int, turn: Turn, began: float
     ) -> tuple[list[Applied], bool]:
         """Applies changesets until there are no more, or the turn is over, but at least one if
         there is one. Returns them, and whether the turn was over first."""
@@ -309,7 +304,7 @@ class Worker:
             theirs.append(applied)
             if not _has_unapplied(tx):
                 break
-            if _ms_since(began) >= _hold_ms_max(tx, turn, has_published, len(theirs)):
+            if _ms_since(began) >= _hold_ms_max(tx, turn):
                 return theirs, True
             applied = _unless_in_use(tx, lambda: self._applier.apply_one(tx, now_ms))
         return theirs, False
@@ -377,14 +372,11 @@ def _unless_in_use(tx: RucioTransaction, write: Callable[[], T]) -> Optional[T]:
     return None
 
 
-def _hold_ms_max(tx: RucioTransaction, turn: Turn, has_published: bool, applied: int) -> int:
+def _hold_ms_max(tx: RucioTransaction, turn: Turn) -> int:
     """Returns until when a transaction may begin another changeset."""
-    dialect = tx.connection.dialect.name
-    if turn is Turn.SHORT:
+    if turn is Turn.SHORT or tx.connection.dialect.name == "sqlite":
         return HOLD_MS_MAX
-    if has_published and applied < CHANGESETS_PER_MEMBER * len(tx.charter.instances):
-        return PUBLISHED_HOLD_MS_MAX[dialect]
-    return POSTGRESQL_HOLD_MS_MAX if dialect == "postgresql" else HOLD_MS_MAX
+    return POSTGRESQL_HOLD_MS_MAX
 
 
 def _ms_since(began: float) -> float:

@@ -66,7 +66,7 @@ async def _broken(atlas: Instance, caplog: pytest.LogCaptureFixture) -> None:
 
 
 def test_it_looks_more_often_only_for_a_while_after_a_change() -> None:
-    assert [look_s(empty_s) for empty_s in (0, 1, ALERT_S)] == [LOOK_S, ALERT_LOOK_S, LOOK_S]
+    assert [look_s(empty_s) for empty_s in (0, ALERT_S / 2, ALERT_S)] == [LOOK_S, ALERT_LOOK_S, LOOK_S]
 
 
 def rename(engine: Engine, old: str, new: str) -> None:

@@ -12,7 +12,7 @@ from nsync.core.namespace.ops import Grant, encode_grant
 from nsync.rucio_bridge import worker
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.capture.outbox_watch import WatchConnection
-from nsync.rucio_bridge.worker import CHANGESETS_PER_MEMBER, PAUSED, REST_MS_MAX, Turn
+from nsync.rucio_bridge.worker import REST_MS_MAX, Turn
 from nsync.store.sql.transactions import writing
 from tests.support.databases.instances import Instance
 from tests.support.fixed_keys import learn_documents
@@ -26,32 +26,28 @@ def waiting(source: Instance, target: Instance, count: int) -> None:
     target.fetch(source)
 
 
-def test_in_a_pause_the_changesets_of_others_wait_only_for_those_of_users(either: list[Instance]) -> None:
-    atlas, cms, belle2 = either
+def test_in_a_pause_changesets_are_applied_and_the_changes_of_users_gather(either: list[Instance]) -> None:
+    atlas, cms, _ = either
     waiting(atlas, cms, 1)
-    belle2.fetch(atlas)
     cms.add_did("cms", "mine")
 
-    assert belle2.bridge.work(atlas.now_ms, turn=Turn.PAUSED).applied
-    assert cms.bridge.work(atlas.now_ms, turn=Turn.PAUSED) is PAUSED
-    assert "d0" not in cms.names("atlas")
+    paused = cms.bridge.work(atlas.now_ms, turn=Turn.PAUSED)
+    assert paused.left_captured and not paused.published
+    assert "d0" in cms.names("atlas")
     worked = cms.bridge.work(atlas.now_ms, turn=Turn.LONG)
-    assert [one.author for one in worked.applied] == [cms.bridge.me.author, atlas.bridge.me.author]
-    assert worked.found_captured and not worked.is_behind
+    assert worked.published and worked.found_captured and not worked.left_captured
 
 
-def test_a_step_that_publishes_applies_more_than_all_members_make(
+def test_a_step_that_publishes_holds_the_write_lock_no_longer_than_others(
     federation: list[Instance], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(worker, "HOLD_MS_MAX", 0)
-    monkeypatch.setattr(worker, "PUBLISHED_HOLD_MS_MAX", dict.fromkeys(worker.PUBLISHED_HOLD_MS_MAX, 600_000))
     atlas, cms, _ = federation
-    owed = CHANGESETS_PER_MEMBER * len(federation)
-    waiting(atlas, cms, owed + 2)
+    waiting(atlas, cms, 3)
     cms.add_did("cms", "mine")
 
     steps = [cms.bridge.work(atlas.now_ms, turn=Turn.LONG) for _ in range(3)]
-    assert [(len(one.applied), one.is_behind) for one in steps] == [(1 + owed, True), (1, True), (1, False)]
+    assert [(len(step.applied), step.is_behind) for step in steps] == [(2, True), (1, True), (1, False)]
 
 
 def rests(one: Instance, after_ms: int = 0) -> bool:

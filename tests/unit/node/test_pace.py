@@ -5,6 +5,8 @@ from __future__ import annotations
 import pytest
 
 from nsync.node.pace import (
+    APPLYING_TIMES,
+    CATCH_UP_S_MAX,
     CREDIT_S,
     INTERVAL_S_MAX,
     INTERVAL_S_MIN,
@@ -13,6 +15,8 @@ from nsync.node.pace import (
     STEP_TIMES,
     Pace,
 )
+
+SEVEN = [bytes([number]) for number in range(7)]
 
 
 def steady(pace: Pace, step_s: float, count: int) -> list[float]:
@@ -39,7 +43,7 @@ def test_steady_writes_get_an_interval_by_what_a_step_costs(step_s: float, inter
 
 def test_the_interval_grows_at_once_when_others_write_too() -> None:
     waits = []
-    for others in (0, 1):
+    for others in ([], SEVEN[:1]):
         pace = Pace()
         pace.charge(0.1, 100)
         pace.charge(1.5, 101.6, others)
@@ -49,9 +53,9 @@ def test_the_interval_grows_at_once_when_others_write_too() -> None:
 
 def test_a_fast_node_takes_only_its_share_of_the_changesets_of_all() -> None:
     pace = Pace()
-    pace.charge(0.01, 100, others=7)
+    pace.charge(0.01, 100, SEVEN)
     assert pace.wait_s(100) == 0, "the first changes do not wait"
-    pace.charge(0.01, 100.1, others=7)
+    pace.charge(0.01, 100.1, SEVEN)
     assert pace.wait_s(100.5) == pytest.approx(8 * INTERVAL_S_MIN - CREDIT_S)
 
 
@@ -67,12 +71,26 @@ def test_inventories_wait_before_the_changes_of_users_do() -> None:
     assert pace.wait_s(now_s) == 0 < pace.busy_s(now_s)
 
 
-def test_a_node_that_is_behind_applies_without_a_pause_and_compares_later() -> None:
-    pace = Pace()
-    now_s = steady(pace, 0.01, 30)[-1]
-    assert pace.wait_s(now_s) > 0
+@pytest.mark.parametrize(("peers", "catch_up_s"), [(1, 2), (30, CATCH_UP_S_MAX)])
+def test_a_node_that_is_behind_publishes_once_and_then_catches_up_for_a_while(peers: int, catch_up_s: float) -> None:
+    pace = Pace(peers)
     pace.is_behind = True
-    assert pace.wait_s(now_s) == 0 < pace.busy_s(now_s + 60)
+    assert pace.wait_s(100) == 0
+    pace.charge(0.01, 100)
+    assert pace.wait_s(100) == catch_up_s
+    assert pace.busy_s(160) > 0
+    pace.is_behind = False
+    assert pace.wait_s(101) == 0
+
+
+@pytest.mark.parametrize(("applying_s", "interval_s"), [(1, 8 * INTERVAL_S_MIN), (4, 4 * APPLYING_TIMES)])
+def test_the_steps_that_only_apply_count_for_the_next_interval(applying_s: float, interval_s: float) -> None:
+    pace = Pace()
+    pace.charge(0, 100)
+    for author in SEVEN:
+        pace.note_applying(applying_s / 7, [author], is_gathering=True)
+    pace.charge(0, 100 + applying_s)
+    assert pace.wait_s(100 + applying_s) == pytest.approx(interval_s - CREDIT_S)
 
 
 def test_a_long_step_under_steady_writes_is_no_moment_to_compare() -> None:

@@ -49,6 +49,8 @@ class Mirroring:
         self._threads = threads
         self._changed = asyncio.Event()
         self._seen: dict[str, Mirror] = {}
+        self._has_mirrors = True
+        """False if the last round has found none. A new one is planned when a round finds it."""
         self._is_behind = False
         """Tells whether the last round has seen datasets that were not counted yet."""
         self._retried_s = self._planned_s = -math.inf
@@ -61,7 +63,8 @@ class Mirroring:
 
     def wake(self) -> None:
         """Notes that a changeset has taken effect."""
-        self._changed.set()
+        if self._has_mirrors:
+            self._changed.set()
 
     async def step(self) -> Pause:
         """Brings all mirrors up to date, if something may have changed. An error of one mirror is
@@ -80,6 +83,7 @@ class Mirroring:
         seen_before = self._seen
         self._seen = {}  # if the reading fails, the next round takes each mirror for new
         mirrors = await self._read(self._mirrors)
+        self._has_mirrors = bool(mirrors)
         for mirror in mirrors:
             self._seen[mirror.name] = mirror
             may_differ = plans_all or mirror != seen_before.get(mirror.name)

@@ -30,10 +30,11 @@ LOG = logging.getLogger(__name__)
 
 LOOK_S = 0.15
 """The time between two statements, and the shortest time between two wake-ups."""
-ALERT_LOOK_S = 0.025
+ALERT_LOOK_S = 0.05
 """The time between two statements while the outbox is empty again after a change."""
-ALERT_S = 10.0
-"""How long this lasts. Users who publish make several changes, one after the other."""
+ALERT_S = 1.0
+"""How long this lasts. A script that publishes makes several changes, one after the other. Each
+statement costs about a hundredth of a small changeset."""
 GLANCE_S = 0.5
 """The longest time between two statements that read more than the outbox."""
 SILENT_S_MAX = 2.0
