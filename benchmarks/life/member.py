@@ -155,14 +155,17 @@ class Member:
 
     def check(self) -> None:
         """Compares the public collections that are due, and counts their copies."""
-        try:
-            from nsync.preservation.copies import job
-        except ImportError:  # an older commit is measured
-            from nsync.rucio_bridge.copies import counter as job
+        if hasattr(self._bridge, "read_due"):  # a release is measured
+            from nsync.rucio_bridge.copies import counter
 
-        while results := self._bridge.read_due():
-            self._bridge.record_compared(results, _now_ms())
-        job.count_all(self._bridge.database, _now_ms())
+            while results := self._bridge.read_due():
+                self._bridge.record_compared(results, _now_ms())
+            counter.count_all(self._bridge.database, _now_ms())
+            return
+        from nsync.node import follow_up
+
+        while found := follow_up.read(self._bridge):
+            follow_up.record(self._bridge, found, _now_ms())
 
     def wire_bytes(self) -> int:
         """Returns the size of all logs, compressed as between peers."""

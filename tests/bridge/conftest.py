@@ -10,6 +10,7 @@ from sqlalchemy import make_url
 
 from nsync.core.namespace import runs
 from nsync.rucio_bridge.drain import new_files
+from nsync.rucio_bridge.sums import summing
 from tests.support.databases.filled import GROWN, grow
 from tests.support.databases.instances import Instance, settle
 from tests.support.databases.killed_processes import DatabaseCopier
@@ -32,11 +33,12 @@ from tests.support.programs.postgres import Server
 @pytest.fixture(scope="module", autouse=True)
 def small_sheets() -> Iterator[None]:
     """Publishes new files in sheets if there are two of them, and their changes in runs, so that
-    many tests have some."""
+    many tests have some. For the same reason a range of sums has two files."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(new_files, "FILES_MIN", 2)
         patch.setattr(new_files, "COUNTED_FILES_MIN", 2)
         patch.setattr(runs, "STATEMENTS_MIN", 2)
+        patch.setattr(summing, "LINKS_MAX", 2)
         yield
 
 

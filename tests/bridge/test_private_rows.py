@@ -15,7 +15,6 @@ from nsync.clocks import wall_ms
 from nsync.instance.checks import Subject
 from nsync.monitoring.checks import anonymous_read
 from nsync.monitoring.checks.table import CHECKS
-from nsync.preservation.copies import job
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.capture.polling import Poller, PollingSettings
 from nsync.rucio_bridge.drift.compare import Comparison
@@ -65,7 +64,6 @@ def counting(instance, tables=OF_RUCIO):
 def full_audit(at):
     ask_for_audit(at)
     settle_and_compare([at])
-    job.count_all(at.bridge.database, at.now_ms)
 
 
 def audit_of_rses(at):

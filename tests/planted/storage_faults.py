@@ -68,7 +68,7 @@ STORAGE_FAULTS = [
     Fault("a stored path is ignored", wrapped(PathRule, "path", _ignores_the_row), f"{KNOWN}[stored paths]"),
     Fault("new paths are not published", wrapped(audit, "request", _no_audit_of_paths), f"{KNOWN}[another algorithm]"),
     Fault("a new name is not published", function(shared_rses._publish_changes, lambda *_: None), f"{KNOWN}[renamed]"),
-    Fault("no dataset replicas", function(dataset_replicas.update, lambda *_: None), f"{KNOWN}[deleted]"),
+    Fault("no dataset replicas", function(dataset_replicas.write, lambda *_: None), f"{KNOWN}[deleted]"),
     Fault(
         "signed URLs are shared without their signature",
         function(limits.why_not_shared, lambda *_: None),

@@ -11,24 +11,23 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Optional
 
-from sqlalchemy import Connection
+from sqlalchemy import Connection, func, select, text
 
 from nsync.clocks import wall_ms
 from nsync.core.charter.charter import Charter
 from nsync.core.log.heads import EXAMPLES_MAX, PeerWord, heads_digest
 from nsync.core.namespace.keys import Did
 from nsync.instance.jobs import ErrorPolicy, Job, JobThreads, Pause
+from nsync.node import follow_up
+from nsync.node.follow_up import FollowUp
 from nsync.node.working import Working
-from nsync.preservation.copies import job as counting
-from nsync.preservation.copies import tables as copies
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.comparer import COLLECTIONS_MAX
 from nsync.rucio_bridge.storage import listing_cache
 from nsync.rucio_bridge.tables.scope_names import swapped
-from nsync.rucio_bridge.worker import IDLE
-from nsync.store import comparisons
+from nsync.store import comparisons, schema
 from nsync.store.logs import progress
 from nsync.store.parked_codes import POLICIES
 from nsync.store.sql import single_statements
@@ -45,8 +44,16 @@ LOOK_S = 5.0
 HOLDS_S_MAX = 300.0
 """After how long it makes a whole round, although nothing seems to have changed."""
 
+ROUNDS_MIN = 1000
+"""How many rounds `--run-once` may make, besides one for each row that is due. A round can make
+further rows due, such as those of the datasets in a container."""
 REASON_CHARS_MAX = 300
 """How much of the reason of a parked batch a peer is told."""
+
+_QUEUES = (schema.sums, schema.comparison, schema.dataset)
+_DUE_ROWS = select(
+    *(select(func.count()).select_from(table).where(text("due > 0")).scalar_subquery() for table in _QUEUES)
+)
 
 
 class Comparing:
@@ -59,8 +66,8 @@ class Comparing:
         self._threads = threads
         self._working = working
         self._pace = working.pace
-        self._has_worked = False
-        """Whether the last round has compared or counted something."""
+        self._goes_on = False
+        """Whether the last round has done something, and left something."""
         self._changed = asyncio.Event()
         self._cache_fails = False
         self._is_behind = False
@@ -88,29 +95,23 @@ class Comparing:
 
     async def catch_up(self) -> None:
         """Compares and counts what is due now. What changes meanwhile is left for the next run."""
-        for _ in range(await self._threads.run(self._count_due)):
-            if not await self._compare_some():
+        for _ in range(ROUNDS_MIN + await self._threads.run(self._count_due)):
+            if not await self._round():
                 break
-        while await self._count_some():
-            pass
 
     async def _step(self) -> Pause:
         await self._wait_while_busy()
         began_s = time.monotonic()
-        if self._has_worked or self._changed.is_set() or not await self._still_holds():
+        if self._goes_on or self._changed.is_set() or not await self._still_holds():
             self._holds_until_s = began_s + HOLDS_S_MAX
-            self._is_behind = False
-            has_compared = await self._compare_some()
-            has_counted = await self._count_some()
-            self._has_worked = has_compared or has_counted
-        if self._has_worked:
-            return Pause(rest_s=time.monotonic() - began_s)
-        return Pause(wait_s=LOOK_S, settle_s=QUIET_S)
+            self._goes_on = await self._round()
+        rest_s = time.monotonic() - began_s
+        return Pause(rest_s) if self._goes_on else Pause(rest_s, LOOK_S, QUIET_S)
 
     def _note_failure(self, _: Exception) -> None:
         """Tells peers nothing any more. The collections stay due, so nothing is called complete."""
         self._gossip.word = None
-        self._has_worked = False
+        self._goes_on = False
 
     async def _wait_while_busy(self) -> None:
         """Waits while users write steadily, or changesets wait. Many inventories then share one
@@ -131,47 +132,35 @@ class Comparing:
 
         def read() -> bool:
             with single_statements.connect(self._bridge.engine) as connection:
-                return comparisons.tally(connection) == self._tally and not copies.has_due(connection)
+                return comparisons.tally(connection) == self._tally and not any(_due_rows(connection))
 
         return await self._threads.run(read)
 
-    async def _compare_some(self) -> bool:
-        """Compares some collections. Tells whether there were any."""
-        results = await self._threads.run(self._bridge.read_due)
-        worked = IDLE
-        if results:
-            began_s = time.monotonic()
-            worked = await self._working.transact(partial(self._bridge.record_compared, results, wall_ms()))
-            if worked.published:
-                self._pace.charge(time.monotonic() - began_s, time.monotonic())
-        if listing_cache.is_in_use():
-            await self._threads.run(self._refresh_listings, [result.did for result in results])
-        await self._tell_peers()
-        return not worked.idle
-
-    async def _tell_peers(self) -> None:
-        was_changed = self._changed.is_set()
+    async def _round(self) -> bool:
+        """Does some of what is due. Tells whether the next round should follow at once."""
         self._changed.clear()  # before the reading, so that a change during it is noticed
-        word = await self._threads.run(self._read_word)
+        found = await self._threads.run(follow_up.read, self._bridge)
+        if found is not None:
+            await self._record(found)
+        if listing_cache.is_in_use():
+            compared = [] if found is None else [result.did for result in found.compared]
+            await self._threads.run(self._refresh_listings, compared)
+        word, waiting = await self._threads.run(self._read_word)
         self._gossip.word = word
-        is_outdated = self._changed.is_set()
-        if is_outdated or (was_changed and word.pending):
+        if self._changed.is_set():
             self.wake()
-        if word.pending >= COLLECTIONS_MAX:
-            self._is_behind = True
+        self._is_behind = found is not None and waiting >= COLLECTIONS_MAX
+        return found is not None and waiting > 0
 
-    async def _count_some(self) -> bool:
-        """Counts the copies of some datasets. Tells whether there were any."""
-        recount = await counting.count_some(self._bridge.database, self._threads)
-        if recount is None:
-            return False
-        if len(recount.datasets) >= counting.DATASETS_MAX:
-            self._is_behind = True
-        return True
+    async def _record(self, found: FollowUp) -> None:
+        began_s = time.monotonic()
+        worked = await self._working.transact(partial(follow_up.record, self._bridge, found, wall_ms()))
+        if worked.published:
+            self._pace.charge(time.monotonic() - began_s, time.monotonic())
 
     def _count_due(self) -> int:
         with self._bridge.engine.connect() as connection:
-            return comparisons.tally(connection).due
+            return sum(_due_rows(connection))
 
     def _refresh_listings(self, dids: Sequence[Did]) -> None:
         try:
@@ -184,10 +173,16 @@ class Comparing:
         else:
             self._cache_fails = False
 
-    def _read_word(self) -> PeerWord:
+    def _read_word(self) -> tuple[PeerWord, int]:
+        """Returns what peers are told, and the length of the longest queue."""
         with reading(self._bridge.engine) as connection:
             self._tally = comparisons.tally(connection)
-            return word_of(connection, self._bridge.charter, self._tally)
+            return word_of(connection, self._bridge.charter, self._tally), max(_due_rows(connection))
+
+
+def _due_rows(connection: Connection) -> Sequence[int]:
+    """Returns how many sums, comparisons and counts are due."""
+    return tuple(connection.execute(_DUE_ROWS).one())
 
 
 def word_of(connection: Connection, charter: Charter, tally: Optional[comparisons.Tally] = None) -> PeerWord:

@@ -212,14 +212,9 @@ class Bridge:
 
     # ---- whether public collections are complete
 
-    def read_due(self) -> list[Compared]:
-        """Compares some of the collections that are due. It takes no lock, and may run beside the
-        other methods."""
-        return comparer.read_due(self.database) if self.publisher.held_back is None else []
-
     @retried
     def record_compared(self, results: Sequence[Compared], now_ms: int) -> WorkReport:
-        """Stores what `read_due` has found, and publishes the inventories of own collections."""
+        """Stores the results of comparisons, and publishes the inventories of own collections."""
         if not results or not self.publisher.may_sign():
             return IDLE  # what users changed is not published, so nobody knows whether the results still hold
         with self.database.writing_rucio() as tx:
@@ -319,10 +314,8 @@ class Bridge:
             self.database.writing_known_rucio("nothing is hidden", snapshot=False) as tx,
             triggers.not_captured(tx.connection),
         ):
-            parents = dataset_replicas.holding(tx, [did])
-            dataset_replicas.remove(tx, did)
+            dataset_replicas.remove(tx, [did])
             hiding.hide(tx, did, now_ms)
-            dataset_replicas.count(tx, parents)
 
     def unhide(self, did: Did) -> None:
         """Lets the next retry show a hidden DID again. Raises ConfigError if it is not hidden."""

@@ -1,6 +1,6 @@
 """Compares the collections that are due, stores the results, and states the inventories (R7.9).
 
-The rows are read without a lock, which can take a minute for a very large collection. A short
+The rows are read without a lock, which can take a minute for a very large new collection. A short
 transaction then stores each result, unless the collection has changed in the meantime.
 """
 
@@ -14,13 +14,14 @@ from typing import NamedTuple, Optional
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attribute, Did
 from nsync.core.namespace.ops import Assert, encode_op
+from nsync.rucio_bridge.completeness.digests import RowDigester
 from nsync.rucio_bridge.completeness.inspection import Inspected, Inspector
-from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
+from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.publisher import Publisher
+from nsync.rucio_bridge.sums.summing import Sums
 from nsync.store import comparisons
 from nsync.store.comparisons import COMPLETE, INCOMPLETE, Verdict
 from nsync.store.due import COMPARISONS, DueRow
-from nsync.store.sql import query_cache
 from nsync.store.transaction import Applied
 
 LOG = logging.getLogger(__name__)
@@ -39,17 +40,14 @@ class Compared(NamedTuple):
     result: Inspected
 
 
-def read_due(database: RucioDatabase) -> list[Compared]:
+def read_due(sums: Sums, digester: RowDigester) -> list[Compared]:
     """Compares the collections that have waited longest. It writes nothing."""
-    found, began = [], time.monotonic()
-    with database.reading() as tx:
-        due = {row.did: row for row in COMPARISONS.take(tx.connection, COLLECTIONS_MAX)}
-        if not due or not database.is_known(tx):
-            return []
-        query_cache.allow(tx.connection)
-        for did, result in Inspector(tx).inspect(due):
-            found.append(Compared(did, due[did], result))
-            if time.monotonic() - began > READ_S_MAX:
+    found: list[Compared] = []
+    began_s = time.monotonic()
+    if due := {row.did: row for row in COMPARISONS.take(sums.tx.connection, COLLECTIONS_MAX)}:
+        for results in Inspector(sums, digester).inspect(due):
+            found += [Compared(did, due[did], result) for did, result in results.items()]
+            if time.monotonic() - began_s > READ_S_MAX:
                 break
     return found
 

@@ -130,7 +130,7 @@ class Publisher:
         for applied in tx.publish_all(ops, tx.me.author, self._sign, now_ms, catalogue):
             failpoint("publish-logged")
             if is_captured:  # own datasets may hold files at foreign RSEs
-                dataset_replicas.update(tx, ())
+                dataset_replicas.remove_gone(tx)
             self._writer.write(tx, tx.name_of(applied), now_ms, is_captured)
             published.append(applied)
         return published

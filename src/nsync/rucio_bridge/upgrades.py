@@ -12,11 +12,13 @@ from typing import NamedTuple
 
 from sqlalchemy import Connection
 
+from nsync.rucio_bridge.completeness import due
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.host import release, rows_release
 from nsync.rucio_bridge.operations import release_change
 from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.rucio_bridge.storage import released_rows
+from nsync.rucio_bridge.sums import table as sums
 from nsync.store.catalogue import rules_version
 from nsync.store.records import index as record_index
 
@@ -65,6 +67,12 @@ UPGRADES = (
         UpgradeMoment.AFTER_PUBLISHING,
         is_needed=released_rows.may_exist,
         list_changes=lambda tx, _: released_rows.list_again(tx),
+    ),
+    Upgrade(
+        "sums",
+        UpgradeMoment.AFTER_PUBLISHING,
+        is_needed=sums.must_begin_again,
+        list_changes=lambda tx, _: due.begin_sums(tx),
     ),
 )
 

@@ -32,7 +32,6 @@ from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.failures import RowsInUse
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.row_writer import RowWriter
-from nsync.rucio_bridge.storage import dataset_replicas
 from nsync.rucio_bridge.upgrades import UpgradeMoment, Upgrader
 from nsync.store import comparisons, documents, schema
 from nsync.store.catalogue.acknowledgements import owes_acknowledgement
@@ -138,7 +137,6 @@ class Worker:
     ) -> None:
         self.database, self.peer_log, self.publisher = database, peer_log, publisher
         self._applier, self._writer = applier, writer
-        self._large_datasets = dataset_replicas.LargeDatasets()
         self._upgrader = Upgrader(writer)
         self._may_owe = True
         """Whether statements of grantees may be applied and not acknowledged."""
@@ -195,10 +193,8 @@ class Worker:
                 publishes = self._is_audit_due(tx, now_ms)
 
             acknowledges = self._is_acknowledgement_due(tx)
-            counts = self._large_datasets.are_due(tx.connection, now_ms, is_busy=has_captured)
-            counts_soon = self._large_datasets.are_due(tx.connection, soon_ms)
-        applies = self._has_segments_to_try(newest, now_ms) or acknowledges or counts
-        can_rest = not (newest or has_newer_documents or audits_soon or counts_soon)
+        applies = self._has_segments_to_try(newest, now_ms) or acknowledges
+        can_rest = not (newest or has_newer_documents or audits_soon)
         return _Due(newest, has_captured, has_newer_documents, publishes, applies, can_rest)
 
     def _has_segments_to_try(self, newest: int, now_ms: int) -> bool:
@@ -285,9 +281,6 @@ class Worker:
         theirs, is_behind = self._apply_changesets(tx, now_ms, turn, began)
         # After them, so that one acknowledgement has them all in its past.
         mine = self._acknowledge(tx, now_ms, has_applied=bool(theirs))
-        # Counting waits for a step that applies nothing. Under steady writes there is no such step.
-        if not theirs or (has_published and not is_behind):
-            self._large_datasets.count(tx, now_ms, is_busy=has_published)
         failpoint("work-before-commit")
         is_behind = is_behind and turn is not Turn.SHORT
         return WorkReport(count_ops(mine), (*mine, *theirs), _ms_since(began), is_behind=is_behind)

@@ -162,8 +162,8 @@ def recount_checked(connection: Connection, keys: Iterable[Any]) -> None:
     recount(connection, {digest for digest in digests if digest})
 
 
-def recount_all(connection: Connection, basis: bytes = b"") -> None:
-    """Notes a change that can concern any dataset. Without a `basis`, the node also looks for
+def recount_all(connection: Connection) -> None:
+    """Notes a change that can concern any dataset. The node also looks for
     public data that have no row."""
     COUNTS.mark_all(connection)
-    named_values.write(connection, COUNT_BASIS, basis)
+    named_values.write(connection, COUNT_BASIS, b"")

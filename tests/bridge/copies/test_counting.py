@@ -15,7 +15,8 @@ from nsync.core.namespace import checks
 from nsync.core.namespace.checks import BadFile, SignedCheck
 from nsync.core.namespace.keys import Did, Rse
 from nsync.core.namespace.ops import Assert, Grant, Retract, encode_grant, encode_op, encode_revoke
-from nsync.preservation.copies import count, job
+from nsync.node import follow_up
+from nsync.preservation.copies import count
 from nsync.preservation.copies import tables as copies
 from nsync.preservation.copies.tables import CopyCount, DamageReport
 from tests.support.bridge import storage
@@ -171,7 +172,7 @@ def test_a_single_file_is_judged_by_the_checks_of_its_datasets(federation):
     sign(cms, "d.f1")
     settle(federation)
     with atlas.bridge.database.reading() as tx:
-        found = [count.count(tx.session, tx.catalogue, tx.me, Did("atlas", name)) for name in FILES]
+        found = [count.count(tx, Did("atlas", name)) for name in FILES]
     assert [one.copies for (one,) in found] == [2, 1, 2]
 
 
@@ -261,10 +262,10 @@ def test_a_change_during_the_count_leaves_the_dataset_due(federation):
     atlas, cms = mirrored(federation)
     cms.edit("UPDATE replicas SET state = 'T' WHERE name = 'd.f0' AND path IS NULL")
     cms.work()
-    found = job.read_due(cms.bridge.database)
+    found = follow_up.read(cms.bridge)
     cms.edit("UPDATE replicas SET state = 'A' WHERE state = 'T'")
     cms.work()
-    job.record(cms.bridge.database, found, cms.now_ms)
+    follow_up.record(cms.bridge, found, cms.now_ms)
     assert (counted(cms)["d"].is_due, counted(cms)["d"].copies) == (True, 1)
     assert agreed([atlas, cms]).copies == 2
 

@@ -7,13 +7,15 @@ from rucio.common.types import InternalScope
 from rucio.core import replica
 
 from nsync.core.namespace.keys import Did
-from nsync.rucio_bridge.storage import dataset_replicas
+from nsync.rucio_bridge.sums import summing
+from tests.support.bridge.curating import compare
 from tests.support.bridge.storage import update
 from tests.support.databases.instances import Instance, settle
 from tests.support.scenarios.daemons import abacus
 
 
 def counted(at: Instance, name: str = "d") -> list[tuple[object, ...]]:
+    compare(at)
     with at.session() as session:
         found = replica.list_dataset_replicas(InternalScope("atlas"), name, session=session)
         return [(one["rse"], one["state"].name, one["available_length"], one["length"]) for one in found]
@@ -23,9 +25,7 @@ def counted(at: Instance, name: str = "d") -> list[tuple[object, ...]]:
 def test_dataset_replicas_follow_the_files(
     either: list[Instance], monkeypatch: pytest.MonkeyPatch, files_max: int
 ) -> None:
-    monkeypatch.setattr(dataset_replicas, "FILES_MAX", files_max)
-    monkeypatch.setattr(dataset_replicas, "PAUSE_TIMES", 0)
-    monkeypatch.setattr(dataset_replicas, "BUSY_PAUSE_TIMES", 0)
+    monkeypatch.setattr(summing, "LINKS_MAX", files_max)
     atlas, cms, _ = either
     atlas.publish_dataset("atlas", "d")
     settle([atlas, cms])
@@ -47,32 +47,6 @@ def test_dataset_replicas_follow_the_files(
     atlas.delete_did("atlas", "d")
     settle([atlas, cms])
     assert "d" not in cms.names("atlas") and cms.parked() == {}
-
-
-def test_a_large_dataset_is_counted_later_while_users_write_and_soon_after_they_stop(
-    federation: list[Instance], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(dataset_replicas, "FILES_MAX", 1)
-    monkeypatch.setattr(dataset_replicas, "COUNT_S_MIN", 60)
-    atlas, cms, _ = federation
-    atlas.publish_dataset("atlas", "d")
-    settle([atlas, cms])
-
-    def available_after(minutes: int, own: str = "") -> object:
-        cms.now_ms += minutes * 60_000
-        if own:
-            cms.publish_dataset("cms", own)
-        cms.bridge.work(cms.now_ms)
-        return counted(cms)[0][2]
-
-    def lose(name: str) -> None:
-        atlas.edit("UPDATE replicas SET state = 'T' WHERE name = :name", name=name)
-        settle([atlas, cms])
-
-    lose("d.f0")
-    assert [available_after(5), available_after(15, "one"), available_after(90, "two")] == [3, 3, 2]
-    lose("d.f1")
-    assert [available_after(5), available_after(15)] == [2, 1]
 
 
 def test_an_own_dataset_of_foreign_files_has_a_dataset_replica(federation: list[Instance]) -> None:

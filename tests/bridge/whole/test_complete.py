@@ -14,6 +14,7 @@ from sqlalchemy import event
 
 from nsync.core.namespace.keys import Did
 from nsync.curation import did_list
+from nsync.node import follow_up
 from nsync.rucio_bridge.completeness.causes import FIX_UNREADABLE_HERE
 from nsync.rucio_bridge.completeness.verdicts import CurrentVerdicts
 from tests.support.bridge.curating import (
@@ -312,9 +313,9 @@ def test_a_change_during_the_comparison_voids_its_result(whole):
     atlas, _ = whole
     set_meta(atlas, D, {"project": "one"})
     atlas.work()
-    results = atlas.bridge.read_due()
+    results = follow_up.read(atlas.bridge)
     declare_bad(atlas)
-    atlas.bridge.record_compared(results, atlas.now_ms)
+    follow_up.record(atlas.bridge, results, atlas.now_ms)
     assert verdict(atlas, D).cause == "due" and atlas.catalogue()[D].inventory is None
 
 

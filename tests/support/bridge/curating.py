@@ -23,9 +23,9 @@ from nsync.instance.config import PublicSettings
 from nsync.instance.state import InstanceSummary
 from nsync.monitoring.checks.outputs import checked_report
 from nsync.monitoring.headline import sentence
+from nsync.node import follow_up
 from nsync.node.comparing import word_of
 from nsync.peer_record import PeerRecord
-from nsync.preservation.copies import job
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.signing import verify
 from nsync.store import comparisons, documents, withheld
@@ -113,10 +113,9 @@ def authors(count: int) -> list[dict[str, str]]:
 def compare(at: Instance) -> bool:
     """Compares and counts all that is due. Tells whether there was anything to compare."""
     found = False
-    while results := at.bridge.read_due():
+    while due := follow_up.read(at.bridge):
         at.now_ms += 1
-        found |= not at.bridge.record_compared(results, at.now_ms).idle
-    job.count_all(at.bridge.database, at.now_ms)
+        found |= not follow_up.record(at.bridge, due, at.now_ms).idle
     return found
 
 

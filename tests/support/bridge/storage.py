@@ -26,6 +26,7 @@ from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.rucio_bridge.storage import offers
 from nsync.rucio_bridge.storage.settings import StorageSettings
 from nsync.signing import verify
+from tests.support.bridge.curating import compare
 from tests.support.databases.instances import EXPRESSION, Instance
 from tests.support.databases.prepared import SHARED
 from tests.support.fixed_keys import KEYS
@@ -171,6 +172,7 @@ def _one_slash(pfn: str) -> str:
 def answers(at: Instance, names: dict[str, str], is_origin: bool) -> dict[str, Any]:
     """Returns all that is compared. A Rucio has a dataset replica only where a rule has made one,
     so the origin is asked to count the files."""
+    compare(at)
     found = {
         "best": addresses(at, names),
         "all schemes": addresses(at, names, schemes=list(CLASSES), all_states=True),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from hashlib import blake2b
 from operator import attrgetter
 from typing import Any, Optional
@@ -32,6 +32,16 @@ class InventorySum:
     def inventory(self) -> Inventory:
         """Returns the sum."""
         return Inventory(self._files, _bytes(self._content), _bytes(self._metadata))
+
+
+def added(parts: Iterable[Inventory]) -> Inventory:
+    """Returns the sum of sums."""
+    files = content = metadata = 0
+    for part in parts:
+        files += part.files
+        content += int.from_bytes(part.content, "big")
+        metadata += int.from_bytes(part.metadata, "big")
+    return Inventory(files, _bytes(content), _bytes(metadata))
 
 
 def is_compared(entry: Optional[Entry]) -> bool:

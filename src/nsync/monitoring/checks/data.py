@@ -9,7 +9,10 @@ from sqlalchemy.orm import Session
 from nsync.errors import ConfigError
 from nsync.instance.checks import Fault, Needs, Subject
 from nsync.rucio_bridge.capture import shared_rses
-from nsync.rucio_bridge.capture.outgoing import outgoing
+from nsync.rucio_bridge.capture.outgoing import at_private_rses
+from nsync.rucio_bridge.completeness.verdicts import current_sums
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.tables import scope_names
 from nsync.store import documents
 from nsync.store.logs import retries
 from nsync.store.logs.damage import list_damage
@@ -86,16 +89,16 @@ def misnamed_rses(subject: Subject) -> Iterator[Fault]:
 
 
 def unreadable_files(subject: Subject) -> Iterator[Fault]:
-    """Finds public files that are at no shared RSE. It reads all public files."""
+    """Finds public files that are at no shared RSE."""
     settings = subject.settings
-    organisation = settings.charter.organisation(settings.me.organisation)
-    prefixes = () if organisation is None else organisation.scopes
+    tx = RucioTransaction(Session(bind=subject.connection), settings.charter, settings.me)
     try:
-        found = outgoing(Session(bind=subject.connection), prefixes, settings.rse_expression)
+        with scope_names.in_effect(subject.connection):
+            found = at_private_rses(current_sums(tx), settings.rse_expression)
     except ConfigError as error:
         yield Fault(f"they were not checked: {error}", "nsync doctor")
         return
-    for unshared in found.not_shared:
+    for unshared in found:
         yield Fault(
             f"others cannot read {unshared.files} of the public files, which are only at {unshared.rse}:"
             f" '{settings.rse_expression}' does not select it",

@@ -1,80 +1,50 @@
 """Counts the copies of public datasets in the rows of this Rucio (R7.13). It writes nothing.
 
-The files are read as a stream, for many datasets with one statement. Only what is in the shared
-namespace is counted, at RSEs that others can read. So all members find the same numbers.
+It adds up the sums of ranges. Only what is in the shared namespace is counted, at RSEs that others
+can read. So all members find the same numbers.
 """
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from functools import cached_property
-from typing import Any, NamedTuple, Optional
-
-from rucio.db.sqla.constants import ReplicaState
-from sqlalchemy.orm import Session
+from typing import NamedTuple, Optional
 
 from nsync.core.catalogue.readings import SlotReader
-from nsync.core.charter.charter import Instance
 from nsync.core.namespace import checks, fields, storage
 from nsync.core.namespace.checks import SignedCheck
 from nsync.core.namespace.keys import Did, Rse
 from nsync.preservation.copies.tables import DISK, MIXED, TAPE, DamageReport, Holding, PublicDataset, RseHolding
 from nsync.rucio_bridge.completeness.due import readable_rses
-from nsync.rucio_bridge.tables.lookup import Names, external, look_up, names_of
-from nsync.rucio_bridge.tables.rows import Rows
+from nsync.rucio_bridge.completeness.verdicts import current_sums
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.sums.summing import Sums
+from nsync.rucio_bridge.sums.values import SHOWN, Amount, Spread, by_spread, files_in
 from nsync.rucio_bridge.tables.rse_rows import own_entry
 from nsync.rucio_bridge.tables.visibility import Audience, Located, Visibility
 from nsync.store.catalogue.catalogue import Catalogue
-from nsync.store.sql.queries import using_indexes
 from nsync.store.transaction import Transaction
 
 REPLICA = "replica"
-_PARENT, _CHILD, _ITSELF = ("c.scope", "c.name"), ("c.child_scope", "c.child_name"), ("d.scope", "d.name")
-_AVAILABLE, _BAD = ReplicaState.AVAILABLE.value, ReplicaState.BAD.value + ReplicaState.TEMPORARY_UNAVAILABLE.value
 
-
-class _Spread(NamedTuple):
-    """All of a file that decides where it counts."""
-
-    scope: str
-    """The scope as Rucio's column has it."""
-    prefix: str
-    """The longest prefix of any grant with which its name begins."""
-    replicas: Optional[str]
-    """The state and the RSE id of each replica, with commas."""
-    archives: Optional[str]
-    """The same for the archives that it is in."""
-    bad_at: frozenset[Rse] = frozenset()
-
-
-@dataclass
-class _Sum:
-    """The files that have one spread."""
-
-    files: int = 0
-    bytes: int = 0
-
-
-Spreads = dict[_Spread, _Sum]
+Spreads = dict[Spread, Amount]
 
 
 class Counting:
     """Counts within one snapshot, in which the map of scopes is in effect."""
 
-    def __init__(self, session: Session, catalogue: Catalogue, me: Instance) -> None:
-        self._session = session
-        self._catalogue = catalogue
-        self._charter = catalogue.charter
-        self._me = me
-        self.visibility = Visibility(session, Audience.PRESERVATION)
+    def __init__(self, sums: Sums) -> None:
+        self._sums = sums
+        self._catalogue = sums.tx.catalogue
+        self._charter = sums.tx.charter
+        self._me = sums.tx.me
+        self.visibility = Visibility(sums.tx.session, Audience.PRESERVATION)
         self._may: dict[tuple[str, str, str], bool] = {}
 
     @cached_property
     def rses(self) -> dict[str, CountedRse]:
         """Returns the RSEs that others can read, by their ids."""
-        rows = Rows(self._session, self._me.name)
+        rows = self._sums.tx.rows
         ids = [rse_id for rse_id, is_open in readable_rses(rows).items() if is_open]
         known = rows.rses(ids)
         counted = {}
@@ -86,17 +56,6 @@ class Counting:
                 counted[rse.id] = CountedRse(rse.fact, owner.organisation, is_tape=not is_disk)
         return counted
 
-    @cached_property
-    def grants(self) -> list[tuple[str, str, str]]:
-        """Returns the instance, scope and prefix of each grant of `replica` that is not revoked."""
-        found = []
-        for home in self._charter.organisations:
-            for recorded in self._catalogue.branches.grants_of(home):
-                grant = recorded.grant
-                if REPLICA in grant.verbs and not recorded.revocations:
-                    found.append((grant.to, grant.scope, grant.prefix))
-        return sorted(found)
-
     def countable(self, dids: Collection[Did]) -> dict[Did, Located]:
         """Returns those of `dids` that are shared and not SUSPENDED, each with its own state."""
         shared = self.visibility.state(self._catalogue, dids)
@@ -104,59 +63,21 @@ class Counting:
 
     def count(self, types: Mapping[Did, str]) -> dict[Did, PublicDataset]:
         """Counts datasets and single files, by their types."""
-        spreads: dict[Did, Spreads] = {did: defaultdict(_Sum) for did in types}
-        files = [did for did, kind in types.items() if kind == fields.FILE]
-        datasets = [did for did, kind in types.items() if kind != fields.FILE]
-        with using_indexes(self._session.connection()):
-            self._add(spreads, self._files(_PARENT, [names_of(did) for did in datasets]))
-            self._add(spreads, self._files(_ITSELF, [names_of(did) for did in files]))
-        checks = self._checks(spreads, files)
+        datasets = self._sums.of({did: kind for did, kind in types.items() if kind != fields.FILE})
+        files = self._sums.of_files(types.keys() - datasets.keys())
+        spreads = {did: _shown([files[did]] if did in files else files_in(datasets.get(did, ()))) for did in types}
+        checks = self._checks(spreads, {did: spread.datasets for did, (spread, _) in files.items()})
         return {did: self._counted(did, types[did], spreads[did], checks[did]) for did in types}
 
-    # ---- the files
-
-    def _files(self, on: Names, wanted: Sequence[Names]) -> Iterator[Any]:
-        """Yields a row for each file whose columns `on` have wanted values. These are the key of a
-        single file, of a dataset, or of an attachment."""
-        joined = "string_agg" if self._session.connection().dialect.name == "postgresql" else "group_concat"
-        listed = f"{joined}(CAST(p.state AS VARCHAR(1)) || replace(CAST(p.rse_id AS VARCHAR(36)), '-', ''), ',')"
-        if on == _ITSELF:
-            table, holder, file, size = "dids d", _ITSELF, _ITSELF, "d.bytes"
-        else:
-            table, holder, file, size = "contents c", _PARENT, _CHILD, "c.bytes"
-        shows = self.visibility.shows_sql
-        columns = f"""
-            {holder[0]} AS in_scope, {holder[1]} AS in_name, {file[0]}, {file[1]}, {size}, {shows(*file)},
-            (SELECT {listed} FROM replicas p WHERE p.scope = {file[0]} AND p.name = {file[1]} AND p.bytes = {size}),
-            (SELECT {listed} FROM archive_contents a JOIN replicas p ON p.scope = a.scope AND p.name = a.name
-             WHERE a.child_scope = {file[0]} AND a.child_name = {file[1]} AND {shows("a.scope", "a.name")})
-            """
-        return look_up(self._session, columns, table, on, wanted, many=True)
-
-    def _add(self, spreads: Mapping[Did, Spreads], rows: Iterable[Any]) -> None:
-        by_names = {names_of(did): spreads[did] for did in spreads}
-        has_prefixes = any(prefix for _, _, prefix in self.grants)
-        for in_scope, in_name, scope, name, size, is_shown, replicas, archives in rows:
-            if is_shown:
-                prefix = self._prefix(name) if has_prefixes else ""
-                sums = by_names[in_scope, in_name][_Spread(scope, prefix, replicas, archives)]
-                sums.files += 1
-                sums.bytes += size or 0
-
-    def _prefix(self, name: str) -> str:
-        return max((prefix for _, _, prefix in self.grants if name.startswith(prefix)), key=len, default="")
-
-    # ---- what was found of them
-
-    def _checks(self, spreads: Mapping[Did, Spreads], files: Collection[Did]) -> dict[Did, dict[Rse, SignedCheck]]:
+    def _checks(
+        self, spreads: Mapping[Did, Spreads], datasets_of: Mapping[Did, Sequence[Did]]
+    ) -> dict[Did, dict[Rse, SignedCheck]]:
         """Returns the results of the RSEs that have a replica, right or bad. For a single file,
         this is the newest of its own result and those of its datasets."""
-        checked_as = self._checked_as(spreads, files)
         asked: set[tuple[Did, Rse, Did]] = set()
         for did in spreads:
-            for spread in spreads[did]:
-                for place in self._at(spread.replicas, _AVAILABLE + _BAD):
-                    asked.update((did, place.rse, holder) for holder in checked_as[did])
+            for place in self._at(at.rse_id for spread in spreads[did] for at in spread.replicas if not at.archive):
+                asked.update((did, place.rse, holder) for holder in (did, *datasets_of.get(did, ())))
         results = signed_in(self._catalogue, {(rse, holder) for _, rse, holder in asked})
         newest: dict[Did, dict[Rse, SignedCheck]] = {did: {} for did in spreads}
         for did, rse, holder in asked:
@@ -165,20 +86,13 @@ class Counting:
                 newest[did][rse] = max(so_far, result, key=lambda check: (check.checked_ms, check))
         return newest
 
-    def _checked_as(self, dids: Iterable[Did], files: Collection[Did]) -> dict[Did, list[Did]]:
-        """Returns the names under which each DID may have been checked: its own, and for `files`
-        also those of their datasets."""
-        checked_as = {did: [did] for did in dids}
-        columns = ", ".join((*_PARENT, *_CHILD))
-        attachments = look_up(self._session, columns, "contents c", _CHILD, [names_of(did) for did in files])
-        for scope, name, file_scope, file_name in attachments:
-            checked_as[Did(external(file_scope), file_name)].append(Did(external(scope), name))
-        return checked_as
-
     def _counted(self, did: Did, kind: str, spreads: Spreads, checks: Checks) -> PublicDataset:
-        self._set_bad_apart(did, kind, spreads, bad_at(checks))
-        distrusted = distrusted_copies(checks)
-        groups = [self._group(spread, sums, distrusted) for spread, sums in spreads.items() if sums.files]
+        distrusted, bad = distrusted_copies(checks), bad_at(checks)
+        groups = []
+        for file, (spread, amount) in self._sums.of_files(bad).items():
+            if spread.visibility == SHOWN and did in (file, *spread.datasets) and _take_out(spreads, spread, amount):
+                groups.append(self._group(spread, amount, distrusted | bad[file]))
+        groups += [self._group(spread, amount, distrusted) for spread, amount in spreads.items()]
         found = holdings(groups, checks)
         home = self._charter.home(did.scope)
         return PublicDataset(
@@ -192,36 +106,16 @@ class Counting:
             reports=reports(checks, self._me.name),
         )
 
-    def _set_bad_apart(self, did: Did, kind: str, spreads: Spreads, bad: Mapping[Did, set[Rse]]) -> None:
-        """Moves each bad file that is still in the dataset to a spread of its own."""
-        if kind == fields.FILE:
-            rows = self._files(_ITSELF, [names_of(did)] if did in bad else [])
-        else:
-            rows = self._files((*_PARENT, *_CHILD), [(*names_of(did), *names_of(file)) for file in bad])
-        for _, _, scope, name, size, is_shown, replicas, archives in list(rows):
-            if not is_shown:
-                continue
-            spread = _Spread(scope, self._prefix(name), replicas, archives)
-            spreads[spread].files -= 1
-            spreads[spread].bytes -= size or 0
-            bad_spread = spread._replace(bad_at=frozenset(bad[Did(external(scope), name)]))
-            spreads[bad_spread].files += 1
-            spreads[bad_spread].bytes += size or 0
-
-    def _group(self, spread: _Spread, sums: _Sum, distrusted: Collection[Rse]) -> FileGroup:
-        available = self._at(spread.replicas, _AVAILABLE) | self._at(spread.archives, _AVAILABLE)
-        right = {place for place in available if place.rse not in spread.bad_at and place.rse not in distrusted}
-        ungranted = {
-            place for place in right if not self._may_state(place.rse.instance, external(spread.scope), spread.prefix)
-        }
+    def _group(self, spread: Spread, amount: Amount, bad: Collection[Rse]) -> FileGroup:
+        available = self._at(spread.available_at([SHOWN]))
+        right = {place for place in available if place.rse not in bad}
+        ungranted = {place for place in right if not self._may_state(place.rse.instance, spread.scope, spread.prefix)}
         counted = right - {place for place in ungranted if place.rse.instance != self._me.name}
-        known = available | self._at(spread.replicas, _BAD)
-        return FileGroup(sums.files, sums.bytes, frozenset(counted), frozenset(ungranted), frozenset(known))
+        known = available | self._at(at.rse_id for at in spread.replicas if not at.archive)
+        return FileGroup(amount.files, amount.bytes, frozenset(counted), frozenset(ungranted), frozenset(known))
 
-    def _at(self, listed: Optional[str], states: str) -> set[CountedRse]:
-        """Returns the RSEs of the listed replicas in these states, by Rucio's letters."""
-        ids = (replica[1:] for replica in (listed or "").split(",") if replica[:1] in states)
-        return {self.rses[rse_id] for rse_id in ids if rse_id in self.rses}
+    def _at(self, rse_ids: Iterable[str]) -> set[CountedRse]:
+        return {self.rses[rse_id] for rse_id in rse_ids if rse_id in self.rses}
 
     def _may_state(self, name: str, scope: str, prefix: str) -> bool:
         if (asked := (name, scope, prefix)) not in self._may:
@@ -234,9 +128,28 @@ class Counting:
         return self._may[asked]
 
 
-def count(session: Session, catalogue: Catalogue, me: Instance, did: Did) -> list[PublicDataset]:
+def _shown(files: Iterable[tuple[Spread, Amount]]) -> Spreads:
+    """Adds up the files that readers get, in whatever other datasets they are."""
+    return by_spread((spread._replace(datasets=()), amount) for spread, amount in files if spread.visibility == SHOWN)
+
+
+def _take_out(spreads: Spreads, spread: Spread, file: Amount) -> bool:
+    """Takes one file out of the sums, unless they have none. If its replicas have changed since it
+    was summed, another one goes in its place: a bad file must not count as a right one."""
+    if not spreads:
+        return False
+    spread = spread._replace(datasets=())
+    if spread not in spreads:
+        spread = max(spreads, key=spreads.__getitem__)
+    amount = spreads.pop(spread)
+    if amount.files > 1:
+        spreads[spread] = amount._replace(files=amount.files - 1, bytes=amount.bytes - file.bytes)
+    return True
+
+
+def count(tx: RucioTransaction, did: Did) -> list[PublicDataset]:
     """Counts a shared DID now: a file, a dataset, or each dataset of a container."""
-    counting = Counting(session, catalogue, me)
+    counting = Counting(current_sums(tx))
     located = counting.countable([did]).get(did)
     if located is None:
         return []

@@ -1,35 +1,37 @@
 """Counts the datasets that are due, and stores the results (R7.13).
 
 The rows are read without a lock, and a short transaction stores the counts. What the counts depend
-on beside the files is summed up in one digest: the RSEs, the grants and the members. When that
-changes, everything is due.
+on beside the files is their *basis*: the RSEs, the grants and the members. When that changes, the
+datasets at the RSEs concerned are due.
 """
 
 from __future__ import annotations
 
+import json
 import time
 from hashlib import blake2b
+from itertools import groupby
+from operator import itemgetter
 from typing import NamedTuple, Optional
 
-from nsync.clocks import wall_ms
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
-from nsync.instance.jobs import JobThreads
 from nsync.preservation.copies import tables as copies
 from nsync.preservation.copies.count import Counting
 from nsync.preservation.copies.tables import PublicDataset
-from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.sums.summing import Sums, replica_grants
+from nsync.rucio_bridge.sums.table import holders_at
 from nsync.rucio_bridge.tables import opendata
-from nsync.store import due
+from nsync.store import due, schema
 from nsync.store.due import DueRow
-from nsync.store.sql import query_cache
+from nsync.store.sql import named_values
 from nsync.store.sql.queries import chunks
-from nsync.store.sql.transactions import retried
 
 DATASETS_MAX = 500
 """How many datasets are read in one snapshot."""
 PART_DATASETS = 50
-"""How many datasets one statement reads."""
+"""How many datasets are counted together."""
 READ_S_MAX = 2.0
 """After how long no further part is begun in one snapshot."""
 
@@ -43,55 +45,36 @@ class Recount(NamedTuple):
     gone: list[DueRow]
     """What is not public any more."""
     basis: Optional[bytes] = None
-    """The digest of the RSEs, grants and members, if it has changed."""
+    """The basis, if it has changed."""
 
 
-async def count_some(database: RucioDatabase, threads: JobThreads) -> Optional[Recount]:
-    """Does one round for the node, and returns what it has stored; None if nothing was due."""
-    found = await threads.run(read_due, database)
-    if found is not None:
-        await threads.write(lambda: record(database, found, wall_ms()))
-    return found
-
-
-def read_due(database: RucioDatabase) -> Optional[Recount]:
+def read_due(sums: Sums) -> Optional[Recount]:
     """Counts the datasets that have waited longest; None if none is due. It writes nothing."""
-    found, began = Recount({}, {}, []), time.monotonic()
-    with database.reading() as tx:
-        before = copies.basis(tx.connection)
-        if (before and not copies.has_any(tx.connection)) or not database.is_known(tx):
-            return None
-        counting = Counting(tx.session, tx.catalogue, tx.me)
-        if (basis := _basis(tx, counting)) != before:
-            return found._replace(basis=basis)
-        query_cache.allow(tx.connection)
-        for part in chunks(due.COUNTS.take(tx.connection, DATASETS_MAX), PART_DATASETS):
-            _read(tx, counting, list(part), found)
-            if time.monotonic() - began > READ_S_MAX:
-                break
+    tx, found, began_s = sums.tx, Recount({}, {}, []), time.monotonic()
+    before = copies.basis(tx.connection)
+    if before and not copies.has_any(tx.connection):
+        return None
+    counting = Counting(sums)
+    if (basis := _basis(tx, counting)) != before:
+        return found._replace(basis=basis)
+    for part in chunks(due.COUNTS.take(tx.connection, DATASETS_MAX), PART_DATASETS):
+        _read(tx, counting, list(part), found)
+        if time.monotonic() - began_s > READ_S_MAX:
+            break
     return found if any(found) else None
 
 
-@retried
-def record(database: RucioDatabase, found: Recount, now_ms: int) -> None:
+def record(tx: RucioTransaction, found: Recount, now_ms: int) -> None:
     """Stores what `read_due` has found."""
-    with database.writing_rucio() as tx:
-        if found.basis is not None:
-            due.recount_all(tx.connection, found.basis)
-            due.add_to_counts(tx.connection, tx.charter, opendata.public_dids(tx.connection))
-        for row in found.gone:
-            if row.did_type == fields.CONTAINER:
-                copies.link(tx.connection, tx.charter, row.did, ())
-        listed = {row: PublicDataset(row.did, fields.CONTAINER, _home(tx, row.did)) for row in found.containers}
-        copies.save(tx.connection, {**found.datasets, **listed, **dict.fromkeys(found.gone)}, now_ms)
-        for row, datasets in found.containers.items():
-            copies.link(tx.connection, tx.charter, row.did, datasets)
-
-
-def count_all(database: RucioDatabase, now_ms: int) -> None:
-    """Counts until nothing is due."""
-    while (found := read_due(database)) is not None:
-        record(database, found, now_ms)
+    if found.basis is not None:
+        _change_basis(tx, found.basis)
+    for row in found.gone:
+        if row.did_type == fields.CONTAINER:
+            copies.link(tx.connection, tx.charter, row.did, ())
+    listed = {row: PublicDataset(row.did, fields.CONTAINER, _home(tx, row.did)) for row in found.containers}
+    copies.save(tx.connection, {**found.datasets, **listed, **dict.fromkeys(found.gone)}, now_ms)
+    for row, datasets in found.containers.items():
+        copies.link(tx.connection, tx.charter, row.did, datasets)
 
 
 def has_old_basis(tx: RucioTransaction) -> bool:
@@ -99,7 +82,7 @@ def has_old_basis(tx: RucioTransaction) -> bool:
     before = copies.basis(tx.connection)
     if not before or not copies.has_any(tx.connection):
         return False
-    return before != _basis(tx, Counting(tx.session, tx.catalogue, tx.me))
+    return before != _basis(tx, Counting(Sums(tx)))
 
 
 def _read(tx: RucioTransaction, counting: Counting, rows: list[DueRow], found: Recount) -> None:
@@ -119,9 +102,32 @@ def _read(tx: RucioTransaction, counting: Counting, rows: list[DueRow], found: R
 
 
 def _basis(tx: RucioTransaction, counting: Counting) -> bytes:
-    members = sorted((member.name, member.organisation, member.is_closed) for member in tx.charter.instances)
-    homes = sorted((home.name, sorted(home.scopes)) for home in tx.charter.organisations)
-    return blake2b(repr((sorted(counting.rses.items()), counting.grants, members, homes)).encode()).digest()[:16]
+    """Returns a digest for each member, and for each RSE with the grants of its instance."""
+    members = [_digest(member.name, member.organisation, member.is_closed) for member in tx.charter.instances]
+    members += [_digest(home.name, sorted(home.scopes)) for home in tx.charter.organisations]
+    grants = {name: _digest(*its) for name, its in groupby(replica_grants(tx.catalogue), itemgetter(0))}
+    rses = {rse_id: _digest(place, grants.get(place.rse.instance)) for rse_id, place in counting.rses.items()}
+    return json.dumps([sorted(members), rses], sort_keys=True).encode()
+
+
+def _change_basis(tx: RucioTransaction, basis: bytes) -> None:
+    """Stores a new basis, and marks what may count differently by it. A new member holds
+    nothing."""
+    members, rses = json.loads(basis)
+    old_members, old_rses = json.loads(copies.basis(tx.connection) or b"[[], {}]")
+    if old_members and set(old_members) <= set(members):
+        changed = {rse_id for rse_id, _ in rses.items() ^ old_rses.items()}
+        # A single file has no sums, and those of a dataset that is due may not name the RSE yet.
+        due.COUNTS.mark_all(tx.connection, (schema.dataset.c.type == fields.FILE) | (schema.dataset.c.due > 0))
+        due.COUNTS.mark(tx.connection, holders_at(tx.connection, changed))
+    else:
+        due.COUNTS.mark_all(tx.connection)
+        due.add_to_counts(tx.connection, tx.charter, opendata.public_dids(tx.connection))
+    named_values.write(tx.connection, due.COUNT_BASIS, basis)
+
+
+def _digest(*values: object) -> str:
+    return blake2b(repr(values).encode(), digest_size=8).hexdigest()
 
 
 def _home(tx: RucioTransaction, did: Did) -> str:

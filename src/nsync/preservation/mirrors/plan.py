@@ -210,7 +210,7 @@ def _in_order(tx: RucioTransaction, mirror: Mirror, new: list[PublicDataset]) ->
     take room, and may never arrive."""
 
     def holders(dataset: PublicDataset) -> float:
-        counts = [dataset] if dataset.counted_ms else counting.count(tx.session, tx.catalogue, tx.me, dataset.did)
+        counts = [dataset] if dataset.counted_ms else counting.count(tx, dataset.did)
         return sum(count.copies for count in counts) or math.inf
 
     return sorted(new, key=lambda dataset: (holders(dataset) if mirror.is_rare_first else 0, dataset.did))

@@ -11,8 +11,12 @@ from rucio.db.sqla.constants import DIDType
 from sqlalchemy import text
 from sqlalchemy.orm import Session
 
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.capture import shared_rses
 from nsync.rucio_bridge.capture.captured_tables import rse_ids
+from nsync.rucio_bridge.sums.summing import Sums
+from nsync.rucio_bridge.sums.values import distinct_files
 from nsync.rucio_bridge.tables.lookup import external
 from nsync.rucio_bridge.tables.rows import RSE_ID
 from nsync.rucio_bridge.tables.visibility import Audience, Visibility
@@ -47,7 +51,8 @@ class Outgoing(NamedTuple):
 
 def outgoing(session: Session, prefixes: Sequence[str], expression: str) -> Outgoing:
     """Returns what is public in the scopes that begin with one of `prefixes`, with everything in
-    it. `expression` selects the RSEs that are shared."""
+    it. `expression` selects the RSEs that are shared. It reads all these files, since it runs
+    before nsync has tables."""
     connection, shared_at = session.connection(), list(shared_rses.selected(session, expression))
     names = {rse_id: name for name, rse_id in rse_ids(connection).items()}
     collections, files, scopes, not_shared = 0, 0, set[str](), Counter[str]()
@@ -71,6 +76,25 @@ def outgoing(session: Session, prefixes: Sequence[str], expression: str) -> Outg
         shared_at=tuple(sorted(names[rse_id] for rse_id in shared_at)),
         not_shared=tuple(NotShared(rse, count) for rse, count in sorted(not_shared.items())),
     )
+
+
+def at_private_rses(sums: Sums, expression: str) -> list[NotShared]:
+    """Counts the own public files that are only at RSEs which `expression` does not select."""
+    tx = sums.tx
+    shared_at = set(shared_rses.selected(tx.session, expression))
+    query = f"{Visibility(tx.session, Audience.OUTGOING).below_public_sql()} SELECT * FROM below"
+    with using_indexes(tx.connection):
+        types = {Did(external(scope), name): did_type for scope, name, did_type in tx.connection.execute(text(query))}
+    datasets = sums.of({did: did_type for did, did_type in types.items() if did_type == fields.DATASET})
+    files = list(distinct_files(datasets))
+    for spread, amount in sums.of_files([did for did in types if types[did] == fields.FILE]).values():
+        if not any(dataset in datasets for dataset in spread.datasets):
+            files.append((spread, amount))
+    names, found = {rse_id: name for name, rse_id in rse_ids(tx.connection).items()}, Counter[str]()
+    for spread, amount in files:
+        if shared_at.isdisjoint(spread.available_at()) and tx.charter.is_home(tx.me, spread.scope):
+            found.update({names.get(rse_id, rse_id): amount.files for rse_id in spread.available_at()})
+    return [NotShared(rse, count) for rse, count in sorted(found.items())]
 
 
 def _public(session: Session) -> str:

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from functools import cached_property
-from typing import NamedTuple, Optional
+from typing import Optional
 
 from nsync.core.catalogue.entries import Conflict, ReplicaEntry
 from nsync.core.catalogue.readings import shown
@@ -13,6 +12,7 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did, Fact, Replica
 from nsync.rucio_bridge import changed_fields, parked
 from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.sums.values import CauseCount
 from nsync.rucio_bridge.tables.metadata import is_json
 from nsync.store import comparisons as codes
 from nsync.store import withheld
@@ -68,45 +68,41 @@ def fix_of_unreadable(tx: RucioTransaction, did: Did) -> str:
 _PARKED, _MORE = "parked: ", " (and "
 
 
-class Example(NamedTuple):
-    """Describes the first case of a cause."""
-
-    text: str
-    fix: str
-
-
 class Causes:
-    """Collects the causes for one collection."""
+    """Collects the causes for one collection, or for a part of it."""
 
-    def __init__(self, root: Did, home: str) -> None:
-        self._names = {"scope": root.scope, "home": home}
-        self._counts: Counter[str] = Counter()
-        self._examples: dict[str, Example] = {}
+    def __init__(self) -> None:
+        self._counts: dict[str, CauseCount] = {}
 
-    def add(self, cause: str, text: str, fix: str = "") -> None:
-        """Adds one case. Without `fix`, the usual advice for the cause is given."""
-        self._counts[cause] += 1
-        if cause not in self._examples:
+    def add(self, cause: str, text: str, fix: str = "", cases: int = 1) -> None:
+        """Adds cases. Without `fix`, the usual advice for the cause is given."""
+        if (before := self._counts.get(cause)) is None:
             printable = text if text.isprintable() else ascii(text)
-            self._examples[cause] = Example(printable[:TEXT_CHARS_MAX], fix or FIXES[cause].format(**self._names))
+            self._counts[cause] = CauseCount(cause, cases, printable[:TEXT_CHARS_MAX], fix)
+        else:
+            self._counts[cause] = before._replace(cases=before.cases + cases)
 
-    def add_of_home(self, cause: str) -> None:
+    def add_of_home(self, cause: str, home: str) -> None:
         """Adds what the inventory names. A later version may know other causes."""
         known = cause if cause in AT_HOME else codes.WITHHELD
-        self.add(known, AT_HOME[known].format(**self._names))
+        self.add(known, AT_HOME[known].format(home=home))
 
     @property
     def found(self) -> list[str]:
         """Returns the causes, in their order."""
         return [cause for cause in codes.CAUSES if cause in self._counts]
 
-    def verdict(self, files: int) -> Optional[Verdict]:
+    def counts(self) -> tuple[CauseCount, ...]:
+        """Returns the causes with their first cases."""
+        return tuple(self._counts[cause] for cause in self.found)
+
+    def verdict(self, root: Did, home: str, files: int) -> Optional[Verdict]:
         """Returns the verdict; None if there is no cause."""
-        if not self.found:
+        if not (counts := self.counts()):
             return None
-        more = {cause: f"{_MORE}{count - 1} more)" if count > 1 else "" for cause, count in self._counts.items()}
-        text = "; ".join(f"{self._examples[cause].text}{more[cause]}" for cause in self.found)
-        return Verdict(INCOMPLETE, self.found[0], text, self._examples[self.found[0]].fix, files)
+        texts = (f"{count.text}{_MORE}{count.cases - 1} more)" if count.cases > 1 else count.text for count in counts)
+        fix = counts[0].fix or FIXES[counts[0].cause].format(scope=root.scope, home=home)
+        return Verdict(INCOMPLETE, counts[0].cause, "; ".join(texts), fix, files)
 
 
 def first_reason(verdict: Verdict) -> str:

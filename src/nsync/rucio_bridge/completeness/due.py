@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Optional
 
 from sqlalchemy import select, text
@@ -14,6 +14,8 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Constituent, Did, Fact, Replica, Rse, Scope, child_of, did_of
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.host import release
+from nsync.rucio_bridge.sums import table as sums
+from nsync.rucio_bridge.sums.table import ChangedRanges
 from nsync.rucio_bridge.tables import opendata, scope_names
 from nsync.rucio_bridge.tables.lookup import Names, internal
 from nsync.rucio_bridge.tables.rows import Rows
@@ -35,10 +37,12 @@ class DueCollections:
 
     def __init__(self, tx: RucioTransaction, datasets_too: bool = True) -> None:
         self._tx, self._datasets_too = tx, datasets_too
+        self.ranges = ChangedRanges(tx)
         self._found: set[Did] = set()
         self._datasets: set[Did] = set()
         self._waiting: dict[Names, bool] = {}
-        """The DIDs whose holders are not read yet, each with whether a replica changed."""
+        """The DIDs whose holders are not read yet, each with whether the change concerns the files
+        in it, if it is an archive."""
         self._public: dict[Did, str] = {}
 
     @property
@@ -53,16 +57,21 @@ class DueCollections:
         self._read()
         return self._datasets
 
-    def add(self, facts: Iterable[Fact], entries: Optional[Mapping[Fact, Optional[Entry]]] = None) -> None:
-        """Adds the collections that `facts` concern. Those among `entries` that are PUBLIC may be
-        new."""
+    def add(self, facts: Collection[Fact], entries: Optional[Mapping[Fact, Optional[Entry]]] = None) -> None:
+        """Adds the ranges and collections that `facts` concern. Those among `entries` that are
+        PUBLIC may be new."""
         self._public.update(
             (did_of(did), entry.identity.type)
             for did, entry in (entries or {}).items()
             if isinstance(entry, DidEntry) and entry.opendata == fields.PUBLIC
         )
+        self.ranges.add(facts)
+        self.add_above(facts)
+
+    def add_above(self, facts: Iterable[Fact]) -> None:
+        """Adds only the collections that `facts` concern."""
         for fact in facts:
-            if isinstance(fact, Replica):
+            if isinstance(fact, Replica) or (isinstance(fact, Did) and self._datasets_too):
                 self._waiting[did_of(fact).names] = True
             elif not isinstance(fact, (Scope, Rse)):
                 self._waiting.setdefault(did_of(fact).names, False)  # an attachment begins with its parent
@@ -73,7 +82,7 @@ class DueCollections:
 
     def _read(self) -> None:
         connection, scopes = self._tx.session.connection(), json.dumps(scope_names.swaps())
-        rows = [(internal(scope), name, is_replica) for (scope, name), is_replica in self._waiting.items()]
+        rows = [(internal(scope), name, with_content) for (scope, name), with_content in self._waiting.items()]
         self._waiting = {}
         while rows:
             found, rows = _ABOVE.rows(connection, rows, scopes=scopes), []
@@ -100,10 +109,12 @@ class DueCollections:
                 if entry.inventory is None or keeper_of(tx.charter, did, entry) != tx.me.name:
                     self._found.add(did)
         self.add(others, part)
+        self.ranges.add_whole([did for did, entry in part.items() if isinstance(did, Did) and entry is None])
 
     def mark(self) -> None:
         """Marks all that was found."""
         connection = self._tx.connection
+        self.ranges.mark()
         COMPARISONS.mark(connection, self.found)
         comparisons.add(connection, [did for did, kind in self._public.items() if kind != fields.FILE])
         COUNTS.mark(connection, self.datasets)
@@ -111,16 +122,26 @@ class DueCollections:
 
 
 def mark_all(tx: RucioTransaction) -> None:
-    """Marks all collections that are PUBLIC in this Rucio or in the catalogue."""
+    """Marks all sums, and all collections that are PUBLIC in this Rucio or in the catalogue."""
     comparisons.mark_all_due(tx.connection)
     recount_all(tx.connection)
     comparisons.add(
         tx.connection, [did for did, kind in opendata.public_dids(tx.connection).items() if kind != fields.FILE]
     )
     named = select(schema.did.c.scope, schema.did.c.name).where(text("type IN ('C', 'D')"))
-    for some in chunks([Did(*row) for row in tx.session.execute(named)]):
+    collections = [Did(*row) for row in tx.session.execute(named)]
+    sums.mark_all(tx.connection, collections)
+    for some in chunks(collections):
         entries = tx.catalogue.entries(some)
         comparisons.add(tx.connection, [did for did in some if is_compared(entries.get(did))])
+
+
+def begin_sums(tx: RucioTransaction) -> bool:
+    """Marks everything if the sums must be made anew. Returns False: no row of Rucio changes."""
+    if sums.must_begin_again(tx.connection):
+        mark_all(tx)
+        sums.note_begun(tx.connection)
+    return False
 
 
 def readable_rses(rows: Rows) -> dict[str, bool]:
@@ -131,14 +152,19 @@ def readable_rses(rows: Rows) -> dict[str, bool]:
 
 
 def note_rses(tx: RucioTransaction) -> None:
-    """Marks what a change of RSEs can concern. An RSE more can only make collections complete."""
-    readable = readable_rses(tx.rows)
-    rses = tx.rows.rses(readable)
-    now = {rses[rse_id].name: is_shared for rse_id, is_shared in readable.items()}
+    """Marks the collections with files at RSEs that can be read now, or no longer."""
+    now = readable_rses(tx.rows)
     before = json.loads(named_values.read(tx.connection, _READABLE) or b"{}")
-    if now != before:
-        comparisons.mark_all_due(tx.connection, complete_too=not before.items() <= now.items())
-        named_values.write(tx.connection, _READABLE, json.dumps(now, sort_keys=True).encode())
+    if now == before:
+        return
+    changed = {rse_id for rse_id, _ in now.items() ^ before.items()}
+    with scope_names.in_effect(tx.connection):
+        due = DueCollections(tx, datasets_too=False)
+        due.add_above(sums.holders_at(tx.connection, changed))
+        # The sums of those that are due may not name the RSE yet, and may be being compared.
+        COMPARISONS.mark_all(tx.connection, schema.comparison.c.due > 0)
+        COMPARISONS.mark(tx.connection, due.found)
+    named_values.write(tx.connection, _READABLE, json.dumps(now, sort_keys=True).encode())
 
 
 _PUBLIC_TABLES = (schema.comparison, schema.dataset)
@@ -177,11 +203,11 @@ def _above(sql: KeyedSql) -> str:
         SELECT s.scope, s.name, FALSE, {compared}, {counted} FROM shared s WHERE {compared} OR {counted}
         UNION ALL
         SELECT c.child_scope, c.child_name, TRUE, FALSE, FALSE
-        FROM named s {sql.join("archive_contents", "c", f"s.is_replica AND {same('c', 'scope', 'name')}")}
+        FROM named s {sql.join("archive_contents", "c", f"s.with_content AND {same('c', 'scope', 'name')}")}
         """
 
 
-_ABOVE = BoundQuery(("scope", "name", "is_replica boolean"), _above)
+_ABOVE = BoundQuery(("scope", "name", "with_content boolean"), _above)
 _WAN, _LAN = release.priority_sql("p.read_wan"), release.priority_sql("p.read_lan")
 _READABLE_RSES = text(
     f"""

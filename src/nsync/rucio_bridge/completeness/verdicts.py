@@ -6,6 +6,7 @@ compared with the catalogue when it is asked for.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from functools import cached_property
 from typing import NamedTuple, Optional
@@ -17,16 +18,21 @@ from nsync.core.catalogue.inventory import is_compared
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.capture.captured_tables import RANGE, RSE
 from nsync.rucio_bridge.capture.outbox_facts import facts_in
-from nsync.rucio_bridge.completeness import members
 from nsync.rucio_bridge.completeness.causes import Causes, Troubles, fix_of_unreadable
 from nsync.rucio_bridge.completeness.due import DueCollections, readable_rses
 from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.sums.content import ContentReader
+from nsync.rucio_bridge.sums.summing import Sums
+from nsync.rucio_bridge.sums.table import ChangedRanges
+from nsync.rucio_bridge.sums.values import PRIVATE, SHOWN, SUSPENDED
 from nsync.rucio_bridge.tables.metadata import NoJsonEntry, agree
 from nsync.store import comparisons, schema
 from nsync.store.comparisons import COMPLETE, IS_DUE, Verdict
 
 OUTBOX_MAX = 10_000
 """How many captured changes are read. With more, no result is valid."""
+UNMARKED_MAX = 1000
+"""How many of them are read for a reader's request. The others count once they are published."""
 
 
 class Concerned(NamedTuple):
@@ -49,6 +55,17 @@ def concerned_by_outbox(tx: RucioTransaction) -> Optional[Concerned]:
     due.add(facts)
     named = {fact for fact in facts if isinstance(fact, Did)}
     return Concerned(due.found, due.datasets | named)
+
+
+def current_sums(tx: RucioTransaction, read_s_max: float = math.inf) -> Sums:
+    """Returns sums that include the newest changes in the outbox, which the node has yet to
+    mark."""
+    box = schema.outbox.c
+    query = select(box.kind, box.a, box.b, box.c, box.d).order_by(box.id.desc()).limit(UNMARKED_MAX)
+    ranges = ChangedRanges(tx)
+    if rows := tx.session.execute(query).all():
+        ranges.add(facts_in(tx, rows))
+    return Sums(tx, changed=ranges.keys(), read_s_max=read_s_max)
 
 
 class CurrentVerdicts:
@@ -74,19 +91,20 @@ class CurrentVerdicts:
     def _of_files(self, entries: Mapping[Did, DidEntry]) -> dict[Did, Verdict]:
         if not entries:
             return {}
-        found, rows = {}, members.files(self._tx, entries, readable_rses(self._tx.rows))
+        found, rows = {}, ContentReader(self._tx, with_entries=True).named(entries)
+        readable = readable_rses(self._tx.rows)
         troubles = Troubles(self._tx, entries)
         for did, entry in entries.items():
-            causes, one = Causes(did, entry.origin), rows.get(did)
-            if one is None:
+            causes, file = Causes(), rows.get(did)
+            if file is None or file.entry is None:
                 troubles.add(causes, did, f"{did} was removed from this Rucio", comparisons.REMOVED)
             elif not troubles.is_withheld(causes, did):
-                values = one.row.stated()
+                values = file.entry.stated()
                 wrong = [field for field, value in entry.stated().items() if not agree(field, value, values.get(field))]
-                wrong += [] if one.row.identity.agrees(entry.identity) else ["size or checksum"]
-                troubles.add_fields(causes, did, wrong, isinstance(one.row, NoJsonEntry))
-            if one is not None and not one.is_readable:
+                wrong += [] if file.entry.identity.agrees(entry.identity) else ["size or checksum"]
+                troubles.add_fields(causes, did, wrong, isinstance(file.entry, NoJsonEntry))
+            if file is not None and file.spread.available_at((SHOWN, SUSPENDED, PRIVATE)).isdisjoint(readable):
                 text = f"{did} has no replica that users here can read"
                 causes.add(comparisons.UNREADABLE, text, fix_of_unreadable(self._tx, did))
-            found[did] = causes.verdict(int(one is not None)) or Verdict(COMPLETE, files=1)
+            found[did] = causes.verdict(did, entry.origin, 0 if file is None else 1) or Verdict(COMPLETE, files=1)
         return found

@@ -105,19 +105,21 @@ class Drain:
             return None
 
         # Runs and sheets take their files first. Only the rest is read fact by fact.
-        runs = RunFinder(self.tx)
+        runs = RunFinder(self.tx, self._due.ranges)
         # An audit names a file for its links and replicas too; a run compares only columns.
         runs.take_captured(until, with_columns=named_by is NamedBy.CAPTURE)
-        new_files = self.sharing.new_files = NewFiles(self.tx, self.sharing.scopes, bool(self._withheld.codes))
+        new_files = self.sharing.new_files = NewFiles(
+            self.tx, self.sharing.scopes, bool(self._withheld.codes), self._due.ranges
+        )
         shared = self._shared_facts(until, new_files, runs)
         single_file_ops, others = self._compare(shared)
 
         # Only now is it known which collections this changeset changes.
-        self._restated.add(new_files.holders | runs.restated)
+        self._restated.add_above(new_files.holders | runs.restated)
         context = self._maker.context([*new_files.samples, *runs.samples.values()])
         for statement in (*context, *self._outdated_inventories()):
             others[statement.key] = statement
-        self._due.add(new_files.holders | new_files.compared_in | runs.holders | runs.restated)
+        self._due.add_above(new_files.holders | new_files.compared_in | runs.holders | runs.restated)
 
         file_ops = chain(single_file_ops, new_files.ops, runs.ops())
         ops = iter(ops_of(others.values(), file_ops, self.sharing.late))
@@ -185,7 +187,7 @@ class Drain:
         found, left_out = self._maker.about(facts, rows, shown, self.sharing.late, self._plan.hidden_links)
         self._withheld.replace(facts, [*left_out, *not_yet_public, *self._leaving.withheld(staying)])
         stated = {keys.fact_of(statement.key) for statement in found}
-        self._restated.add(fact for fact in stated if not isinstance(fact, Replica))
+        self._restated.add_above(fact for fact in stated if not isinstance(fact, Replica))
         self._note_losses([statement.key for statement in found if isinstance(statement, Retract)], shown, staying)
 
         entries = {**shown, **rows}.items()
@@ -215,6 +217,7 @@ class Drain:
 
     def _note_losses(self, retracted: Sequence[Key], shown: Mapping[Fact, Entry], staying: Collection[Fact]) -> None:
         """Notes what was detached, and the PUBLIC DIDs whose rows are gone."""
+        self._due.ranges.add_whole([key for key in retracted if isinstance(key, Did)])
         if detached := [key for key in retracted if isinstance(key, Attachment)]:
             losses.note_detached(self.tx, detached)
         for key in retracted:

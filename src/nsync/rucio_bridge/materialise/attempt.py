@@ -38,6 +38,7 @@ from nsync.rucio_bridge.materialise.removals import Removal, made_here
 from nsync.rucio_bridge.materialise.sheet_rows import SheetRows
 from nsync.rucio_bridge.runs import writing
 from nsync.rucio_bridge.storage import dataset_replicas
+from nsync.rucio_bridge.sums.table import ChangedRanges
 from nsync.rucio_bridge.tables import archives, metadata, opendata
 from nsync.rucio_bridge.tables.private_values import OF_DRAFTS
 from nsync.rucio_bridge.tables.staging import Stage
@@ -78,23 +79,22 @@ class Attempt:
         prerequisites: Prerequisites,
         is_new: bool,
         is_captured: bool,
-        of_runs: set[Did],
+        ranges: ChangedRanges,
     ) -> None:
-        """Prepares the try. `is_new` and `is_captured` are those of `Materialise`. `of_runs` has
-        the collections that runs concern."""
+        """Prepares the try. `is_new` and `is_captured` are those of `Materialise`. `ranges` gets
+        the files of sheets."""
         self.tx, self.instance = tx, tx.me.name
         self.session, self.catalogue, self.rows, self.charter = tx.session, tx.catalogue, tx.rows, tx.charter
         self.parking, self.checks, self.changed = parking, parking.checks, parking.changed
         self.prerequisites, self.is_captured = prerequisites, is_captured
         stage = Stage(self.session)
         self.inserts = Inserts(self.session, stage, is_new)
-        self.sheet_rows = SheetRows(tx, self.inserts, self.checks, prerequisites)
+        self.sheet_rows = SheetRows(tx, self.inserts, self.checks, prerequisites, ranges)
         self.collections = CollectionWriter(self.session, stage)
         self.removal = Removal(tx, stage)
         self.keeper = Keeper(tx, stage)
         self.published_drafts: set[Fact] = set()
         """The drafts here that others have made open data."""
-        self._of_runs = of_runs
         self._added: dict[Fact, DidEntry] = {}
         """The rows of up to PART_FACTS DIDs that this try has added, and that are still to be
         closed or to become open data. They need not be read."""
@@ -141,9 +141,7 @@ class Attempt:
         self._write_kind(fields.REPLICA, in_runs=writing.replicas(self.tx))
         failpoint("rows-replicas")
 
-        # Both sum up the content, so it must be complete.
-        self._close()
-        self._update_dataset_replicas()
+        self._close()  # it sums up the content, so that must be complete
         failpoint("rows-closed")
 
         self._write_open_data()
@@ -155,18 +153,12 @@ class Attempt:
         for part in chain(in_runs, self.catalogue.changes.parts(kind)):
             self._write_part(kind, part)
 
-    def _update_dataset_replicas(self) -> None:
-        if self.parking.reasons or self.is_captured:
-            return
-        datasets = set(self.sheet_rows.datasets)
-        if any(run.topic.rse for run in self.catalogue.changes.runs):
-            datasets |= self._of_runs
-        dataset_replicas.update(self.tx, datasets)
-
     def _remove_dids(self) -> None:
         """Removes the DIDs that left the namespace, and records those that must stay."""
         for part in self._listed(_Later.GONE):
             dids = _of(Did, part)
+            if not self.is_captured:
+                dataset_replicas.remove(self.tx, dids)
             leaving = self.removal.removable(dids) - self.removal.retracted(dids if self.is_captured else ())
             metadata.delete_json(self.session, self.catalogue.about, leaving)
             own = {} if self.is_captured else made_here(self._read(set(dids) - leaving))

@@ -30,6 +30,7 @@ from nsync.rucio_bridge.materialise.parking import FACTS, Parking
 from nsync.rucio_bridge.materialise.prerequisites import Prerequisites
 from nsync.rucio_bridge.parked import Batch
 from nsync.rucio_bridge.runs import writing
+from nsync.rucio_bridge.sums import table as sums
 from nsync.store import comparisons, withdrawn, withheld
 from nsync.store.due import recount_all
 from nsync.store.parked_codes import BatchKind, Reason, ReasonCode
@@ -66,6 +67,7 @@ class Materialise:
         self.sees_all = sees_all
         self.is_captured = is_captured
         self.checks = EntryChecks(tx)
+        self.due = DueCollections(tx)
         self.prerequisites = Prerequisites(tx, self.checks)
         self.changed = ChangedFields(tx, is_captured, repairs)
         self.to_read_again: set[Fact] = set()
@@ -83,7 +85,7 @@ class Materialise:
             # that no user changes a row between the check and the write (ADR 34).
             row_locks.lock_changed(self.tx)
             LocalChanges(self.tx).require_published()
-            attempt = Attempt(self.tx, self.parking, self.prerequisites, self.is_new, self.is_captured, of_runs)
+            attempt = Attempt(self.tx, self.parking, self.prerequisites, self.is_new, self.is_captured, self.due.ranges)
             is_settled = self._try(attempt)
             drafts |= attempt.published_drafts
         self.parking.report()
@@ -101,14 +103,18 @@ class Materialise:
         self.parking.report()
         comparisons.mark_all_due(self.tx.connection)
         recount_all(self.tx.connection)
+        sums.mark_all(self.tx.connection)
         self.catalogue.changes.clear()
 
     def _follow_up(self, holders: Collection[Fact], drafts: Collection[Fact]) -> None:
         """Lets the node compare the collections again in which something changed. Lets it read
         again what was withheld of these facts, and `drafts`, which others have published. `holders`
         has the collections of the files in sheets and runs."""
-        due, changes = DueCollections(self.tx), self.catalogue.changes
-        due.add(holders)
+        due, changes = self.due, self.catalogue.changes
+        due.add_above(holders)
+        for run in changes.runs:
+            names, *_ = run.columns()
+            due.ranges.add_files(run.topic.scope, names)
         withholds, again = bool(withheld.codes(self.tx.connection)), set(drafts)
         for part in (part for kind in FACTS for part in changes.parts(kind)):
             due.add_changed(part)

@@ -26,6 +26,7 @@ from nsync.rucio_bridge.host.naming_rules import accepts_names
 from nsync.rucio_bridge.materialise.checks import EntryChecks, is_path_below
 from nsync.rucio_bridge.materialise.inserts import Inserts
 from nsync.rucio_bridge.materialise.prerequisites import Prerequisites
+from nsync.rucio_bridge.sums.table import ChangedRanges
 from nsync.rucio_bridge.tables.lookup import internal, utc_now
 from nsync.rucio_bridge.tables.metadata import COLUMNS, FLAGS
 from nsync.rucio_bridge.tables.rows import CONTENTS, DIDS, REPLICAS
@@ -51,7 +52,10 @@ _Values = Mapping[str, ColumnElement[Any]]
 class SheetRows:
     """Adds rows within one transaction."""
 
-    def __init__(self, tx: RucioTransaction, inserts: Inserts, checks: EntryChecks, needed: Prerequisites) -> None:
+    def __init__(
+        self, tx: RucioTransaction, inserts: Inserts, checks: EntryChecks, needed: Prerequisites, ranges: ChangedRanges
+    ) -> None:
+        self._ranges = ranges
         self.session, self.rows, self.instance, self.packed = tx.session, tx.rows, tx.me.name, tx.catalogue.packed
         self.inserts, self.checks, self.prerequisites = inserts, checks, needed
         self.datasets: set[Did] = set()
@@ -91,6 +95,7 @@ class SheetRows:
                     self._stage(sheets, rse_index)
                 self._insert_replicas(sheets, values, rse_index)
         for sheet in sheets:
+            self._ranges.add_sheet(sheet)
             self.holders.update(Did(holder.scope, holder.name) for holder in sheet.holders)
             for archive in _holders(sheet, fields.CONSTITUENT):
                 self.inserts.constituents([Constituent(archive, Did(sheet.scope, name)) for name in sheet.names])

@@ -30,6 +30,7 @@ def hide(tx: RucioTransaction, did: Did, now_ms: int) -> None:
         return
     stage, due = Stage(tx.session), DueCollections(tx)
     due.add([did])
+    due.ranges.add_whole([did])
     due.mark()
     removal, collections = Removal(tx, stage), CollectionWriter(tx.session, stage)
     row_locks.lock_facts(tx, [did, *removal.foreign_replicas([did])])

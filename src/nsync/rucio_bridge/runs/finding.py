@@ -23,6 +23,7 @@ from nsync.errors import RejectedSegment
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.runs import files
 from nsync.rucio_bridge.runs.outbox import JSON, CapturedFiles, OutboxGroup, OutboxReader
+from nsync.rucio_bridge.sums.table import ChangedRanges
 from nsync.rucio_bridge.tables.lookup import external
 from nsync.rucio_bridge.tables.metadata import COLUMNS, agree, holds_json, of_json, shared_values
 from nsync.rucio_bridge.tables.paths import PathRule
@@ -43,8 +44,9 @@ _OTHER_STATES = {ReplicaState[state].value for state in fields.STATES} - {_AVAIL
 class RunFinder:
     """Finds the runs of one drain."""
 
-    def __init__(self, tx: RucioTransaction) -> None:
+    def __init__(self, tx: RucioTransaction, ranges: ChangedRanges) -> None:
         self._tx = tx
+        self._ranges = ranges
         self._found: list[tuple[RunTopic, bytes]] = []
         """The names and new values of some files, compressed."""
         self._ops: list[bytes] = []
@@ -139,6 +141,7 @@ class RunFinder:
         others |= self._not_plain(RunTopic(scope), list(names), shown)
         self._add({topic: _without(values, others) for topic, values in changed.items()})
         self.restated |= files.holders(self._tx, RunTopic(scope), names := names - others)
+        self._ranges.add_files(scope, names)
         return names
 
     def _compare_json(
@@ -183,6 +186,7 @@ class RunFinder:
             others.update(name for name in _other_identities(shown, part) if different.get(name))
         self._add({topic: _without(different, others)})
         self.holders |= files.holders(self._tx, topic, names)
+        self._ranges.add_files(topic.scope, names)
         return set(names) - others
 
     def _not_allowed(self, topic: RunTopic, paths: Mapping[str, Optional[str]]) -> set[str]:

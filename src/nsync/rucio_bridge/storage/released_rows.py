@@ -9,7 +9,6 @@ from sqlalchemy import Connection, select, update
 
 from nsync.core.namespace.keys import Did, Replica
 from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.storage import dataset_replicas
 from nsync.rucio_bridge.tables.lookup import external, utc_now
 from nsync.rucio_bridge.tables.rows import REPLICAS
 from nsync.rucio_bridge.tables.rse_names import ORIGIN
@@ -51,6 +50,5 @@ def list_again(tx: RucioTransaction) -> bool:
         with tx.session.execute(buried.execution_options(stream_results=True)) as found:
             for part in found.partitions(FETCHED_ROWS):
                 tx.catalogue.changes.add(Replica(Did(external(scope.internal), name), rse.fact) for scope, name in part)
-    dataset_replicas.count_all(tx)
     named_values.write(tx.connection, _DONE, b"")
     return True

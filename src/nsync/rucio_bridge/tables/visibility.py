@@ -136,7 +136,7 @@ class Visibility:
         key = ("d.scope", "d.name")
         columns = f"""
             d.scope, d.name, CAST(d.did_type AS TEXT) AS did_type,
-            {_row_state_sql(*key)} AS row_state, {_is_shared_sql(self._session, *key)} AS is_shared
+            {_row_state_sql(*key)} AS row_state, {is_shared_sql(self._session, *key)} AS is_shared
             """
         rows = look_up(self._session, columns, "dids d", key, [names_of(did) for did in dids])
         shared = {Did(external(row.scope), row.name): row for row in rows if row.is_shared}
@@ -204,7 +204,7 @@ class Visibility:
         return {did: _located(did, located.did_type, nearest[did]) for did, located in shared.items()}
 
     def _above_sql(self) -> str:
-        is_found = "1 = 1" if self.policy.finds is Finds.ALL else _is_shared_sql(self._session, "d.scope", "d.name")
+        is_found = "1 = 1" if self.policy.finds is Finds.ALL else is_shared_sql(self._session, "d.scope", "d.name")
         return f"""
             WITH RECURSIVE above (asked, asked_type, scope, name, state) AS (
                 SELECT d.name, CAST(d.did_type AS TEXT), {_as_text("d.scope", "d.name")},
@@ -213,7 +213,7 @@ class Visibility:
                 UNION
                 SELECT a.asked, a.asked_type, {_as_text("c.scope", "c.name")}, {self.state_sql("c.scope", "c.name")}
                 FROM above a JOIN contents c ON c.child_scope = a.scope AND c.child_name = a.name
-                WHERE a.state IS NULL AND {_is_shared_sql(self._session, "c.scope", "c.name")}
+                WHERE a.state IS NULL AND {is_shared_sql(self._session, "c.scope", "c.name")}
             ) SELECT * FROM above WHERE name = asked OR state IS NOT NULL
             """
 
@@ -259,7 +259,7 @@ class Visibility:
         """
         conditions = []
         if self.policy.hides_private:
-            conditions.append(_is_shared_sql(self._session, scope, name))
+            conditions.append(is_shared_sql(self._session, scope, name))
         if self.policy.hides_suspended:
             conditions.append(f"coalesce({_row_state_sql(scope, name)}, '') <> 'S'")
         return f"({' AND '.join(conditions)})" if conditions else "1 = 1"
@@ -315,7 +315,8 @@ def is_parked(common_scope: Any, name: Any) -> ColumnElement[bool]:
     return exists().where(schema.parked.c.scope == common_scope, schema.parked.c.name == name)
 
 
-def _is_shared_sql(session: Session, scope: str, name: str) -> str:
+def is_shared_sql(session: Session, scope: str, name: str) -> str:
+    """Returns the same as `is_shared` in SQL, for two columns of Rucio."""
     scope, name = as_in_nsync(session, scope, name)
     is_in_catalogue = f"e.scope = {scope} AND e.name = {name} AND e.type IS NOT NULL"
     return has_row("nsync_did", "e", f"{is_in_catalogue} AND NOT {_is_parked_sql('e')}")

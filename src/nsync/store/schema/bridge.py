@@ -213,3 +213,20 @@ comparison = Table(
 )
 """The public collections, each with the result of its last comparison with what its home
 holds. `due` counts the changes since then (store.comparisons)."""
+
+sums = Table(
+    "nsync_sum",
+    metadata,
+    Column("scope", Text, primary_key=True),
+    Column("name", Text, primary_key=True),
+    Column("start_scope", Text, primary_key=True),
+    Column("start_name", Text, primary_key=True),
+    Column("due", BigInteger, nullable=False),
+    Column("saved_ms", BigInteger, nullable=False),
+    Column("rse_ids", Text, nullable=False),
+    Column("sums", Text),
+    Index("nsync_sum_due", "saved_ms", **partial_index("due > 0")),
+)
+"""What a collection or an archive holds from one name up to that of its next row
+(`rucio_bridge.sums`). Names and their order are those of Rucio's tables. `due` counts the changes
+since `sums` were read, and `rse_ids` repeats the RSEs that they name."""

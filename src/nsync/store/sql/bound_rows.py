@@ -77,6 +77,14 @@ class KeyedSql(NamedTuple):
         found = f"{kind} JOIN {_lateral('*', f'{table} {alias}', on)} {alias}"
         return f"{found} ON TRUE" if is_outer else found
 
+    def join_first(self, table: str, alias: str, on: str, order: str, most: int, is_outer: bool = False) -> str:
+        """Returns the same join with only the first rows in `order`."""
+        kind, first = "LEFT" if is_outer else "CROSS", f"FROM {table} {alias} WHERE {on} ORDER BY {order} LIMIT {most}"
+        if not self.is_postgresql:
+            return f"{kind} JOIN {table} {alias} ON {alias}.rowid IN (SELECT {alias}.rowid {first})"
+        found = f"{kind} JOIN LATERAL (SELECT * {first}) {alias}"
+        return f"{found} ON TRUE" if is_outer else found
+
     def select(self, columns: str, source: str, on: str) -> str:
         """Returns a query for the rows of `source` that `on` finds for each bound row. `source`
         may have joins."""

@@ -41,6 +41,10 @@ class GuestName(NamedTuple):
     account: str
 
 
+COPIES = GuestName(READERS, "copies")
+"""Stands for the readers who get the copy of a page. They take a thread, and no part of a rate."""
+
+
 class OverLimit(Exception):
     """A request gets no thread now. It can be sent again after `wait_s`."""
 
@@ -103,11 +107,13 @@ class ThreadShares:
             self._questions -= 1
 
     def _rates(self, caller: GuestName) -> list[tuple[GuestName, int]]:
+        if caller == COPIES:
+            return []
         rate = self._limits.public_requests_per_s if caller.instance == READERS else self._limits.guest_requests_per_s
         return [(caller, rate), (GuestName(caller.instance, "*"), 2 * rate)]
 
     def _wait_s(self, caller: GuestName, now_s: float, can_wait: bool) -> float:
-        wait_s = max(0, *(self._paid_s.get(who, now_s) - now_s - BURST_S for who, _ in self._rates(caller)))
+        wait_s = max([0, *(self._paid_s.get(who, now_s) - now_s - BURST_S for who, _ in self._rates(caller))])
         is_reader, limits = caller.instance == READERS, self._limits
         who = "readers" if is_reader else "users of your instance"
         at_once = limits.public_requests_at_once if is_reader else limits.guest_requests_at_once

@@ -18,7 +18,7 @@ import flask
 
 from nsync.errors import ConfigError
 from nsync.instance import server_limits
-from nsync.web.limits.shares import READERS, GuestName, ThreadShares
+from nsync.web.limits.shares import COPIES, READERS, GuestName, ThreadShares
 
 LOG = logging.getLogger(__name__)
 
@@ -97,6 +97,12 @@ def begin_reader() -> None:
     caller = GuestName(READERS, f"at {address}"[:64])
     shares().enter(caller, time.monotonic(), can_wait=False)
     request.environ[_TURN] = GuestTurn(caller, time.monotonic())
+
+
+def begin_copy() -> None:
+    """Counts a reader who gets the copy of a page. Raises OverLimit."""
+    shares().enter(COPIES, time.monotonic(), can_wait=False)
+    flask.request.environ[_TURN] = GuestTurn(COPIES, time.monotonic())
 
 
 def hold_while_sent(response: flask.Response) -> None:

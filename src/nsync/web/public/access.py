@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial, wraps
@@ -30,7 +31,8 @@ from nsync.web.guests import accounts
 from nsync.web.guests.request_filter import refusal, retry_after
 from nsync.web.limits import turns
 from nsync.web.limits.shares import OverLimit
-from nsync.web.public.view import PublicView
+from nsync.web.public.recent_pages import RecentPages
+from nsync.web.public.view import QUERY_S_MAX, PublicView
 
 LOG = logging.getLogger(__name__)
 
@@ -38,9 +40,6 @@ CACHE_S = 60
 """How long a cache may keep an answer, and so how long a suspension can take to show."""
 VALUE_CHARS_MAX = 4000
 """How long a parameter may be. Servers take about 8000 characters in all."""
-QUERY_S_MAX = 15
-"""How long PostgreSQL works on one query about a collection. To count a million files takes
-some seconds. A search has the shorter time of guests."""
 
 View = Callable[..., flask.Response]
 OnError = Callable[[int, str], flask.Response]
@@ -61,15 +60,18 @@ class _Refused(Exception):
         self.status, self.error = status, error
 
 
-def public(view: Optional[View] = None, *, on_error: Optional[OnError] = None) -> Any:
-    """Makes a view a public route. `on_error` makes the answer to an error, in place of JSON."""
+def public(
+    view: Optional[View] = None, *, on_error: Optional[OnError] = None, recent: Optional[RecentPages] = None
+) -> Any:
+    """Makes a view a public route. `on_error` makes the answer to an error, in place of JSON.
+    `recent` keeps its answers for a crowd."""
     if view is None:
-        return partial(public, on_error=on_error)
+        return partial(public, on_error=on_error, recent=recent)
 
     @wraps(view)
     def answer(**args: str) -> flask.Response:
         try:
-            response = _cached(_admitted(partial(view, **args)))
+            response = _cached(_admitted(partial(view, **args), recent))
         except _Refused as refused:
             status, error = refused.status, refused.error
             response = refusal(status, error) if on_error is None else on_error(status, str(error.args[0]))
@@ -82,11 +84,13 @@ def public(view: Optional[View] = None, *, on_error: Optional[OnError] = None) -
     return answer
 
 
-def _admitted(view: Callable[[], flask.Response]) -> flask.Response:
+def _admitted(view: Callable[[], flask.Response], recent: Optional[RecentPages]) -> flask.Response:
     """Runs a view if it may run. Its errors name nothing of the installation."""
     try:
         if not server_limits.is_public():
             raise AccessDenied(_OFF)
+        if recent is not None:
+            return _made_or_copied(view, recent)
         turns.begin_reader()
         check_values()
         return view()
@@ -98,6 +102,30 @@ def _admitted(view: Callable[[], flask.Response]) -> flask.Response:
         raise _Refused(_STATUS[type(error)], error) from error
     except (ConfigError, DBAPIError, TimeoutError) as error:
         raise _not_ready(error) from error
+
+
+def _made_or_copied(view: Callable[[], flask.Response], recent: RecentPages) -> flask.Response:
+    """Makes a page. If that is being done already, or is over a limit, a recent copy will do."""
+    url, began_s = flask.request.url, time.monotonic()
+    copy = recent.get(url, began_s)
+    if copy is not None and recent.is_in_work(url):
+        turns.begin_copy()
+        return copy
+    try:
+        turns.begin_reader()
+    except OverLimit:
+        if copy is None:
+            raise
+        turns.begin_copy()
+        return copy
+    check_values()
+    page = None
+    with recent.in_work(url):
+        try:
+            page = view()
+        finally:
+            recent.put(url, began_s, page)
+    return page
 
 
 def _not_ready(error: Exception) -> _Refused:

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
-from typing import Any, NamedTuple, Optional
+from collections.abc import Iterable, Sequence
+from typing import Any, Optional
 
 from sqlalchemy import select
 
@@ -17,66 +17,45 @@ from nsync.preservation.copies import tables as copies
 from nsync.preservation.copies.count import Counting
 from nsync.preservation.copies.tables import PublicDataset
 from nsync.rucio_bridge.completeness import losses
+from nsync.rucio_bridge.sums.values import PRIVATE, SHOWN, SUSPENDED, Amount, Spread, distinct_files
 from nsync.rucio_bridge.tables.lookup import external
 from nsync.rucio_bridge.tables.visibility import Audience, Located
 from nsync.store import comparisons, schema
 from nsync.store.peers import running_nodes
-from nsync.web.public.files import FILES_BELOW
 from nsync.web.public.storage import open_rses
 from nsync.web.public.view import PublicView
 
-_FILES = f"""
-    SELECT c.child_scope AS scope, c.child_name AS name, max(c.bytes) AS bytes FROM {FILES_BELOW} GROUP BY 1, 2
-    UNION ALL
-    SELECT d.scope, d.name, d.bytes FROM dids d WHERE d.scope = :scope AND d.name = :name AND d.did_type = 'F'
-    """
-"""The SQL for each file in the DID, or for the DID itself if it is a file."""
-_IN_ARCHIVES = f"""
-    packed (scope, name, child_scope, child_name) AS (
-        SELECT a.scope, a.name, a.child_scope, a.child_name FROM {FILES_BELOW}
-        JOIN archive_contents a ON a.scope = c.child_scope AND a.name = c.child_name
-        UNION
-        SELECT a.scope, a.name, a.child_scope, a.child_name FROM packed p
-        JOIN archive_contents a ON a.scope = p.child_scope AND a.name = p.child_name
-    )"""
-"""The SQL for what is in the archives among these files. An inventory counts it too."""
-
-
-class FileCount(NamedTuple):
-    """Counts the files of a DID."""
-
-    shown: int
-    bytes: int
-    hidden: int
-    """How many files and collections this Rucio has in it and may not show."""
+Files = Sequence[tuple[Spread, Amount]]
 
 
 def holdings(view: PublicView, found: Located) -> dict[str, Any]:
     """Returns the keys of a record that are about its files."""
-    count, datasets = _count(view, found.did), counts(view, found)
+    if found.did_type == fields.FILE:
+        files = list(view.sums.of_files([found.did]).values())
+    else:
+        files = list(distinct_files(view.sums.of(view.datasets_in(found.did))))
+    policy = view.visibility.policy
+    is_hidden = {PRIVATE: policy.hides_private, SUSPENDED: policy.hides_suspended, SHOWN: False}
+    shown = [(spread, amount) for spread, amount in files if not is_hidden[spread.visibility]]
+    hidden = sum(amount.files for spread, amount in files if is_hidden[spread.visibility])
+    if found.did_type == fields.CONTAINER:
+        hidden += _hidden_collections(view, found.did)
+    datasets = counts(view, found)
     return {
-        "length": count.shown,
-        "bytes": count.bytes,
-        "copies": _copies(view, found.did, not count.hidden, _found_bad(datasets)),
+        "length": sum(amount.files for _, amount in shown),
+        "bytes": sum(amount.bytes for _, amount in shown),
+        "copies": _copies(view, shown, _found_bad(datasets)),
         "holders": [holder.as_json() for holder in holders.together(datasets).holders],
-        "incomplete": _incomplete(view, found, count.hidden),
-        "suspended": [] if view.audience is Audience.READER else _suspended(view, found.did),
+        "incomplete": _incomplete(view, found, hidden),
+        "suspended": [] if view.audience is Audience.READER else _suspended(view, found.did, files),
     }
 
 
-def _count(view: PublicView, did: Did) -> FileCount:
-    rows = view.query(
-        f"""{view.visibility.below_sql()}
-        SELECT {view.visibility.shows_sql("f.scope", "f.name")} AS is_shown, count(*), sum(f.bytes)
-        FROM ({_FILES}) f GROUP BY 1
-        UNION ALL
-        SELECT 1 = 0, count(*), 0 FROM below b JOIN contents c ON c.scope = b.scope AND c.name = b.name
-        WHERE b.did_type = 'C' AND NOT {view.visibility.shows_sql("c.child_scope", "c.child_name")}
-        """,
-        did,
-    ).all()
-    files, size = next((row[1:] for row in rows if row.is_shown), (0, 0))
-    return FileCount(files, int(size or 0), sum(row[1] for row in rows if not row.is_shown))
+def _hidden_collections(view: PublicView, did: Did) -> int:
+    """Counts the collections that this Rucio has in a container and may not show."""
+    shown = view.collections_in(did)
+    containers = view.sums.of({found: kind for found, kind in shown.items() if kind == fields.CONTAINER})
+    return len({inner for ranges in containers.values() for sums in ranges for inner in sums.inner} - shown.keys())
 
 
 def _found_bad(datasets: Iterable[PublicDataset]) -> Counter[tuple[str, str]]:
@@ -90,28 +69,24 @@ def _found_bad(datasets: Iterable[PublicDataset]) -> Counter[tuple[str, str]]:
     return found
 
 
-def _copies(view: PublicView, did: Did, shows_all: bool, bad: Counter[tuple[str, str]]) -> list[dict[str, Any]]:
-    is_shown = "1 = 1" if shows_all else view.visibility.shows_sql("f.scope", "f.name")
-    rows = view.query(
-        f"""{view.visibility.below_sql()}
-        SELECT replace(CAST(p.rse_id AS VARCHAR(36)), '-', ''), count(*)
-        FROM ({_FILES}) f JOIN replicas p ON p.scope = f.scope AND p.name = f.name
-        WHERE p.state = 'A' AND {is_shown} GROUP BY p.rse_id
-        """,
-        did,
-    ).all()
+def _copies(view: PublicView, shown: Files, bad: Counter[tuple[str, str]]) -> list[dict[str, Any]]:
+    files_at = Counter[str]()
+    for spread, amount in shown:
+        files_at.update(dict.fromkeys(spread.available_at(), amount.files))
     rses = open_rses(view)
-    right = {rse: files - bad[rse.instance, rse.rse] for rse_id, files in rows if (rse := rses.get(rse_id))}
+    right = {rse: files - bad[rse.instance, rse.rse] for rse_id, files in files_at.items() if (rse := rses.get(rse_id))}
     found = sorted((-files, rse.instance, rse) for rse, files in right.items() if files > 0)
     return [{"rse": rse.rse, "instance": at, "files": -files, "tape": rse.is_tape} for files, at, rse in found]
 
 
-def _suspended(view: PublicView, did: Did) -> list[dict[str, Any]]:
+def _suspended(view: PublicView, did: Did, files: Files) -> list[dict[str, Any]]:
+    """Names what is SUSPENDED in a DID. It looks into datasets only if a file may be."""
+    is_opened = "b.did_type = 'C'" if all(spread.visibility == SHOWN for spread, _ in files) else "TRUE"
     rows = view.query(
         f"""{view.visibility.below_sql()}
         SELECT DISTINCT o.scope, o.name FROM below b JOIN contents c ON c.scope = b.scope AND c.name = b.name
         JOIN dids_opendata o ON o.scope = c.child_scope AND o.name = c.child_name
-        WHERE o.state = 'S' AND {view.visibility.shows_sql("o.scope", "o.name")}
+        WHERE {is_opened} AND o.state = 'S' AND {view.visibility.shows_sql("o.scope", "o.name")}
         """,
         did,
     )
@@ -137,16 +112,10 @@ def _incomplete(view: PublicView, found: Located, hidden: int) -> Optional[str]:
 def _lost_here(view: PublicView, did: Did) -> int:
     """Counts what Rucio's daemons have taken out of the own collections in a DID. The node may not
     have noticed it yet."""
-    rows = view.query(
-        f"""{view.visibility.below_sql()}
-        SELECT b.scope, b.name, (SELECT count(*) FROM contents c WHERE c.scope = b.scope AND c.name = b.name)
-        FROM below b
-        """,
-        did,
-    )
-    me, counts = view.charter.by_name(view.me), {Did(external(scope), name): count for scope, name, count in rows}
-    own = {did: count for did, count in counts.items() if me is not None and view.charter.is_home(me, did.scope)}
-    return sum(losses.lost(view.session, own).values())
+    me = view.sums.tx.me
+    own = {found: kind for found, kind in view.collections_in(did).items() if view.charter.is_home(me, found.scope)}
+    counts = {found: sum(sums.links for sums in ranges) for found, ranges in view.sums.of(own).items()}
+    return sum(losses.lost(view.session, counts).values()) if counts else 0
 
 
 def _inventory(view: PublicView, did: Did) -> Optional[fields.Inventory]:
@@ -164,10 +133,7 @@ def _lacks(view: PublicView, did: Did) -> Optional[str]:
     since the node's last comparison may be older than the last change."""
     if (stated := _inventory(view, did)) is None:
         return None
-    below = view.visibility.below_sql()
-    held = view.query(f"{below} SELECT count(*) FROM {FILES_BELOW}", did).scalar_one()
-    if held < stated.files:
-        held += view.query(f"{below}, {_IN_ARCHIVES} SELECT count(*) FROM packed", did).scalar_one()
+    held = sum(sums.links for ranges in view.sums.below(view.datasets_in(did)).values() for sums in ranges)
     if held < stated.files:
         return f"{stated.files - held} of the {stated.files} files at its home cannot be listed at {view.me}"
     return "some files were lost at its home after it was published" if stated.lacks == comparisons.LOST else None
@@ -182,11 +148,13 @@ def counts(view: PublicView, found: Located) -> list[PublicDataset]:
     A stored count costs one row, however many files it is about. What the node has not counted
     since its last change is counted now.
     """
-    if (me := view.charter.by_name(view.me)) is None or found.state == fields.SUSPENDED:
+    if found.state == fields.SUSPENDED:
         return []
-    counting = Counting(view.session, view.catalogue, me)
+    counting = Counting(view.sums)
     types = {found.did: found.did_type}
-    if found.did_type == fields.CONTAINER:
+    if found.did_type == fields.CONTAINER and view.audience is Audience.READER:
+        types = view.datasets_in(found.did)
+    elif found.did_type == fields.CONTAINER:
         types = dict.fromkeys(counting.visibility.below(found.did), fields.DATASET)
     stored = copies.of(view.session.connection(), types) if _is_current(view) else {}
     settled = {did: dataset for did, dataset in stored.items() if not dataset.is_due}

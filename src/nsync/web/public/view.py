@@ -12,12 +12,19 @@ from sqlalchemy import Result, text
 from sqlalchemy.orm import Session
 
 from nsync.core.charter.charter import Charter
+from nsync.core.namespace.fields import DATASET
 from nsync.core.namespace.keys import Did
-from nsync.rucio_bridge.tables.lookup import internal
+from nsync.rucio_bridge.completeness.verdicts import current_sums
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.sums.summing import Sums
+from nsync.rucio_bridge.tables.lookup import external, internal
 from nsync.rucio_bridge.tables.scope_names import swapped
 from nsync.rucio_bridge.tables.visibility import Audience, Located, Visibility
 from nsync.store.catalogue.catalogue import Catalogue
-from nsync.store.transaction import Transaction
+
+QUERY_S_MAX = 15
+"""How long PostgreSQL works on one query about a collection, and how long a request reads files
+that the node has not summed up yet. A search has the shorter time of guests."""
 
 
 class PublicView:
@@ -30,11 +37,34 @@ class PublicView:
         self.me = me
         self.visibility = Visibility(session, audience)
         self.is_postgresql = session.connection().dialect.name == "postgresql"
+        self._collections: dict[Did, dict[Did, str]] = {}
 
     @cached_property
+    def _tx(self) -> RucioTransaction:
+        me = self.charter.by_name(self.me)
+        assert me is not None, "the name was read from the charter"
+        return RucioTransaction(self.session, self.charter, me)
+
+    @property
     def catalogue(self) -> Catalogue:
         """Returns the catalogue, which has only shared values."""
-        return Transaction(self.session.connection(), self.charter).catalogue
+        return self._tx.catalogue
+
+    @cached_property
+    def sums(self) -> Sums:
+        """Returns the sums of what collections hold."""
+        return current_sums(self._tx, QUERY_S_MAX)
+
+    def collections_in(self, did: Did) -> dict[Did, str]:
+        """Returns a collection and those that are shown in it, with their types."""
+        if did not in self._collections:
+            rows = self.query(f"{self.visibility.below_sql()} SELECT scope, name, did_type FROM below", did)
+            self._collections[did] = {Did(external(scope), name): did_type for scope, name, did_type in rows}
+        return self._collections[did]
+
+    def datasets_in(self, did: Did) -> dict[Did, str]:
+        """Returns the datasets among these."""
+        return {found: did_type for found, did_type in self.collections_in(did).items() if did_type == DATASET}
 
     def rename(self, scope: str) -> str:
         """Translates a scope between the catalogue and the request, in both directions.

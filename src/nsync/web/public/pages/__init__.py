@@ -13,6 +13,7 @@ import flask
 
 from nsync.web.public import access
 from nsync.web.public.pages import record, search
+from nsync.web.public.recent_pages import RecentPages
 
 
 def add_to(blueprint: flask.Blueprint) -> None:
@@ -20,4 +21,6 @@ def add_to(blueprint: flask.Blueprint) -> None:
     # Flask's own redirection names a host and a scheme, which are wrong behind a proxy.
     blueprint.add_url_rule("", "without_slash", lambda: flask.redirect("public/"))
     blueprint.add_url_rule("/", "search_page", access.public(search.show, on_error=search.show_error))
-    blueprint.add_url_rule("/page", "record_page", access.public(record.show, on_error=search.show_error))
+    blueprint.add_url_rule(
+        "/page", "record_page", access.public(record.show, on_error=search.show_error, recent=RecentPages())
+    )

@@ -1,0 +1,65 @@
+"""Does one round of the work that follows a change: sums, comparisons and counts (ADR 37).
+
+One snapshot without a lock reads for all three, so each changed range is read once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple, Optional
+
+from nsync.preservation.copies import job as counting
+from nsync.preservation.copies.job import Recount
+from nsync.rucio_bridge import comparer
+from nsync.rucio_bridge.bridge import Bridge
+from nsync.rucio_bridge.comparer import Compared
+from nsync.rucio_bridge.completeness.digests import RowDigester
+from nsync.rucio_bridge.storage import dataset_replicas
+from nsync.rucio_bridge.sums import summing
+from nsync.rucio_bridge.sums.summing import Renewed, Sums
+from nsync.rucio_bridge.worker import WorkReport
+from nsync.store.sql import query_cache
+from nsync.store.sql.transactions import retried
+
+
+class FollowUp(NamedTuple):
+    """What one snapshot has shown."""
+
+    compared: Sequence[Compared]
+    recount: Optional[Recount]
+    renewed: Renewed
+
+    @property
+    def has_numbers(self) -> bool:
+        """Tells whether there are sums or counts to store."""
+        return self.recount is not None or any(self.renewed)
+
+
+def read(bridge: Bridge) -> Optional[FollowUp]:
+    """Works on what has waited longest; None if nothing is due. It writes nothing."""
+    with bridge.database.reading() as tx:
+        query_cache.allow(tx.connection)
+        if not bridge.database.is_known(tx):
+            return None
+        digester = RowDigester(tx)
+        sums = Sums(tx, digester)
+        # While the changes of users cannot be published, nobody knows whether a result holds.
+        compared = comparer.read_due(sums, digester) if bridge.publisher.may_sign() else []
+        found = FollowUp(compared, counting.read_due(sums), sums.renew_due())
+    return found if found.compared or found.has_numbers else None
+
+
+def record(bridge: Bridge, found: FollowUp, now_ms: int) -> WorkReport:
+    """Stores what `read` has found, and publishes the inventories that have changed."""
+    # The sums come first: a change of an RSE finds the results that it voids through them.
+    if found.has_numbers:
+        _record_numbers(bridge, found, now_ms)
+    return bridge.record_compared(found.compared, now_ms)
+
+
+@retried
+def _record_numbers(bridge: Bridge, found: FollowUp, now_ms: int) -> None:
+    with bridge.database.writing_known_rucio("nothing is counted", snapshot=False) as tx:
+        dataset_replicas.write(tx, summing.save(tx, found.renewed, now_ms))
+        if found.recount is not None:
+            counting.record(tx, found.recount, now_ms)

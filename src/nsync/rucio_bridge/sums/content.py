@@ -1,0 +1,175 @@
+"""Reads the DIDs in ranges of names from Rucio's rows, each with its replicas.
+
+Ranges follow the database's own collation, since Rucio's indexes have that order. So only the
+database compares their ends with names.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from functools import lru_cache
+from itertools import groupby
+from operator import itemgetter
+from typing import Any, NamedTuple, Optional
+
+from nsync.core.catalogue.entries import DidEntry
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import Did
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.sums.values import AVAILABLE, BAD, PRIVATE, SHOWN, SUSPENDED, Spread, StoredAt
+from nsync.rucio_bridge.tables.did_rows import DidRows
+from nsync.rucio_bridge.tables.lookup import Names, external, look_up, names_of
+from nsync.rucio_bridge.tables.visibility import is_shared_sql
+from nsync.store.sql.bound_rows import BoundQuery, BoundRows, KeyedSql, has_row, same
+
+FIRST: Names = ("", "")
+"""Where the first range of a holder starts."""
+
+_SPAN = ("scope", "name", "start_scope", "start_name", "end_scope", "end_name")
+SPANS = BoundRows(*_SPAN)
+"""The bound rows of `links_sql`, each made by `Span.row`."""
+
+
+class Span(NamedTuple):
+    """A range of names within a holder. Its ends are a scope and a name as Rucio has them."""
+
+    holder: Did
+    start: Names = FIRST
+    end: Optional[Names] = None
+    """The first name that is not in it."""
+
+    def row(self) -> tuple[Optional[str], ...]:
+        """Returns it as a bound row."""
+        return (*names_of(self.holder), *self.start, *(self.end or (None, None)))
+
+
+class Child(NamedTuple):
+    """A DID as its rows describe it."""
+
+    did: Did
+    did_type: str
+    bytes: int
+    is_holder: bool
+    spread: Spread
+    """Without the prefix of a grant."""
+    entry: Optional[DidEntry]
+    """None unless it was asked for."""
+
+
+class ContentReader:
+    """Reads within one transaction."""
+
+    def __init__(self, tx: RucioTransaction, with_entries: bool) -> None:
+        self._tx = tx
+        self._sql = KeyedSql.of(tx.connection)
+        self._entries = DidRows(tx.session, tx.shared_records) if with_entries else None
+        self._source = f"dids d LEFT JOIN dids_opendata o ON {same('o', 'scope', 'name', of='d')}"
+        if self._entries is not None:
+            self._source = self._entries.source
+
+    def first_in(self, spans: Sequence[Span], holder_type: str, most: int) -> list[list[Child]]:
+        """Returns the first DIDs of each span, in the order of the database."""
+        table = "archive_contents" if holder_type == fields.FILE else "contents"
+        columns = self._columns(is_other=f"NOT ({same('h', 'scope', 'name')})")
+        bound = [(number, *span.row()) for number, span in enumerate(spans)]
+        found: list[list[Child]] = [[] for _ in spans]
+        rows = _first_children(table, columns, self._source, most).rows(self._tx.connection, bound)
+        for number, its_rows in groupby(rows, itemgetter(-1)):
+            found[number].extend(self._children(list(its_rows)))
+        return found
+
+    def named(self, dids: Collection[Did]) -> dict[Did, Child]:
+        """Returns those of `dids` that have a row."""
+        columns, names = f"{self._columns(is_other='TRUE')}, 0 AS span", [names_of(did) for did in dids]
+        rows = list(look_up(self._tx.session, columns, self._source, ("d.scope", "d.name"), names))
+        return {child.did: child for child in self._children(rows)}
+
+    def _children(self, rows: Sequence[Any]) -> Iterator[Child]:
+        read: Iterable[tuple[Any, Did, Optional[DidEntry]]]
+        if self._entries is None:
+            read = ((row, Did(external(row[0]), row[1]), None) for row in rows)
+        else:
+            read = self._entries.entries(rows)
+        spreads: dict[tuple[Any, ...], Spread] = {}
+        for row, did, entry in read:
+            did_type, size, is_archive, visibility, replicas, archives, datasets, _ = row[-8:]
+            listed = (did.scope, visibility, replicas, archives, datasets)
+            if listed not in spreads:
+                spreads[listed] = _spread(*listed)
+            yield Child(did, did_type, size or 0, bool(is_archive) or did_type != fields.FILE, spreads[listed], entry)
+
+    def _columns(self, is_other: str) -> str:
+        """Returns the columns about a DID `d`. `is_other` selects among its attachments `h`."""
+        joined, array = "group_concat", "json_group_array(json_array(h.scope, h.name))"
+        if self._sql.is_postgresql:
+            joined, array = "string_agg", "CAST(json_agg(json_build_array(h.scope, h.name)) AS text)"
+        replica = "CAST(p.rse_id AS VARCHAR(36)) || ' ' || CAST(p.state AS VARCHAR(1))"
+        archive_state = f"(SELECT y.state FROM dids_opendata y WHERE {same('y', 'scope', 'name', of='z')})"
+        return f"""
+            {"d.scope, d.name" if self._entries is None else self._entries.columns},
+            CAST(d.did_type AS text) AS letter, d.bytes AS size,
+            {has_row("archive_contents", "a", same("a", "scope", "name", of="d"))} AS holds,
+            {self._visibility("d", "o.state")} AS visibility,
+            (SELECT {joined}({replica}, ',') FROM replicas p
+             WHERE {same("p", "scope", "name", "bytes", of="d")}) AS stored,
+            (SELECT {joined}({replica} || ' ' || {self._visibility("z", archive_state)}, ',') FROM archive_contents a
+             {self._sql.join("dids", "z", same("z", "scope", "name", of="a"))}
+             {self._sql.join("replicas", "p", same("p", "scope", "name", "bytes", of="z"))}
+             WHERE a.child_scope = d.scope AND a.child_name = d.name) AS archived,
+            (SELECT {array} FROM contents h WHERE h.child_scope = d.scope AND h.child_name = d.name AND {is_other}
+             AND {is_shared_sql(self._tx.session, "h.scope", "h.name")}) AS datasets
+            """
+
+    def _visibility(self, did: str, state: str) -> str:
+        is_shared = is_shared_sql(self._tx.session, f"{did}.scope", f"{did}.name")
+        return f"CASE WHEN NOT {is_shared} THEN '{PRIVATE}' WHEN {state} = 'S' THEN '{SUSPENDED}' ELSE '{SHOWN}' END"
+
+
+def _spread(
+    scope: str, visibility: str, replicas: Optional[str], archives: Optional[str], datasets: Optional[str]
+) -> Spread:
+    listed = f"{replicas or ''},{archives or ''}".replace("-", "").split(",")
+    stored = {StoredAt(*replica.split()) for replica in listed if replica}
+    summed = sorted(at for at in stored if at.state == AVAILABLE or at.state in BAD)
+    holders = sorted(Did(external(its_scope), name) for its_scope, name in json.loads(datasets or "[]"))
+    return Spread(scope, "", visibility, tuple(summed), tuple(holders))
+
+
+def _child_of(sql: KeyedSql) -> tuple[str, str]:
+    """Returns the child of a link `c`, in the collation of `nsync_sum`."""
+    collation = ' COLLATE "default"' if sql.is_postgresql else ""
+    return f"c.child_scope{collation}", f"c.child_name{collation}"
+
+
+@lru_cache(maxsize=64)
+def _first_children(table: str, columns: str, source: str, most: int) -> BoundQuery:
+    def spell(sql: KeyedSql) -> str:
+        child = ", ".join(_child_of(sql))
+        from_start = f"{same('c', 'scope', 'name')} AND ({child}) >= (s.start_scope, s.start_name)"
+        # PostgreSQL does not end the scan of an index at a pair of values. The LIMIT ends it.
+        links = f"{sql.rows} {sql.join_first(table, 'c', from_start, child, most)}"
+        is_within = f"(s.end_scope IS NULL OR ({child}) < (s.end_scope, s.end_name))"
+        is_child = "d.scope = c.child_scope AND d.name = c.child_name"
+        if not sql.is_postgresql:
+            rows = f"{links} CROSS JOIN {source} WHERE {is_child} AND {is_within}"
+            return f"SELECT {columns}, s.number FROM {rows} ORDER BY s.number, {child}"
+        dids = f"CROSS JOIN LATERAL (SELECT {columns} FROM {source} WHERE {is_child} OFFSET 0) f"
+        return f"SELECT f.*, s.number FROM {links} {dids} WHERE {is_within} ORDER BY s.number, {child}"
+
+    return BoundQuery(("number bigint", *_SPAN), spell)
+
+
+def links_sql(sql: KeyedSql) -> str:
+    """Returns a query for the children of collections within SPANS. Each of its parts has an end at
+    which the scan of an index stops."""
+    scope, name = _child_of(sql)
+    from_start = f"({scope}, {name}) >= (s.start_scope, s.start_name)"
+    start_name = "CASE WHEN s.start_scope = s.end_scope THEN s.start_name ELSE '' END"
+    parts = (
+        f"s.end_scope IS NULL AND {from_start}",
+        f"s.end_scope <> s.start_scope AND {from_start} AND {scope} < s.end_scope",
+        f"{scope} = s.end_scope AND {name} >= {start_name} AND {name} < s.end_name",
+    )
+    columns, in_holder = "c.child_scope, c.child_name, c.child_type", same("c", "scope", "name")
+    return " UNION ALL ".join(sql.select(columns, "contents c", f"{in_holder} AND {part}") for part in parts)

@@ -1,0 +1,255 @@
+"""Gives the sums of holders: the stored ones, and for each range that has changed those of its
+rows now. So its answers are right also before the node has caught up."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from functools import cached_property
+from typing import NamedTuple, Optional, Protocol
+
+from sqlalchemy import select
+
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import Did
+from nsync.errors import ConfigError
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.sums import table
+from nsync.rucio_bridge.sums.content import Child, ContentReader
+from nsync.rucio_bridge.sums.table import SummedRange
+from nsync.rucio_bridge.sums.values import Amount, Digest, RangeSums, Spread, joined
+from nsync.rucio_bridge.tables.lookup import Names, names_of
+from nsync.store import schema
+from nsync.store.catalogue.catalogue import Catalogue
+from nsync.store.sql.bound_rows import among_dids
+from nsync.store.sql.gc_pause import collector_paused
+from nsync.store.sql.queries import chunks
+
+LINKS_MAX = 1000
+"""How many DIDs a range has at most. Two neighbours together have more."""
+SPANS_AT_ONCE = {fields.DATASET: 16, fields.FILE: 16, fields.CONTAINER: 2}
+"""How many ranges one statement reads, by the type of their holders. Collections have documents,
+which take far more memory than a file."""
+DUE_MAX = 500
+"""Of how many marked ranges the node takes the holders in one snapshot."""
+READ_S_MAX = 2.0
+"""After how long it begins no further ones."""
+
+
+class Digester(Protocol):
+    """Computes the shares of ranges in inventories."""
+
+    def usual_way(self, holder: Did) -> str:
+        """Returns the way in which the content of a holder is most likely to be compared."""
+
+    def digest(self, way: str, holder: Did, holder_type: str, children: Sequence[Child]) -> Digest:
+        """Sums up DIDs that were read with their entries."""
+
+
+class Renewed(NamedTuple):
+    """What the node has read in one snapshot."""
+
+    ranges: Mapping[Did, Sequence[SummedRange]]
+    """All ranges of each holder of which any was read."""
+    unshared: Collection[Did]
+    """The holders that are marked, and were not read since they are not shared."""
+
+
+class Sums:
+    """Answers within one transaction, in which the map of scopes is in effect. It writes
+    nothing."""
+
+    def __init__(
+        self,
+        tx: RucioTransaction,
+        digester: Optional[Digester] = None,
+        changed: Collection[Names] = (),
+        read_s_max: float = math.inf,
+    ) -> None:
+        """Only the node needs a `digester`. `changed` has the keys of rows that are not marked yet.
+        After `read_s_max`, to read a further range raises ConfigError."""
+        self.tx = tx
+        self._digester = digester
+        self._changed = changed
+        self._ends_s = time.monotonic() + read_s_max
+        self._ranges: dict[Did, list[SummedRange]] = {}
+
+    def of(self, holders: Mapping[Did, str], way: Optional[str] = None) -> dict[Did, list[RangeSums]]:
+        """Returns the sums of holders, which are given with their types. With `way`, each has that
+        digest."""
+        ranges = self.as_stored(holders)
+        for holder_type in SPANS_AT_ONCE:
+            of_type = (summed for did in holders if holders[did] == holder_type for summed in ranges[did])
+            self._renew([summed for summed in of_type if not self._answers(summed, way)], holder_type, way)
+        return {did: [summed.sums for summed in self._ranges[did] if summed.sums is not None] for did in holders}
+
+    def below(self, holders: Mapping[Did, str], way: Optional[str] = None) -> dict[Did, list[RangeSums]]:
+        """Does the same for these holders and all holders in them, at any depth."""
+        found: dict[Did, list[RangeSums]] = {}
+        while holders:
+            found.update(self.of(holders, way))
+            inner = (item for did in holders for sums in found[did] for item in sums.inner.items())
+            holders = {did: did_type for did, did_type in inner if did not in found}
+        return found
+
+    def as_stored(self, holders: Collection[Did]) -> dict[Did, list[SummedRange]]:
+        """Returns the ranges of holders, valid or not. It reads no row of Rucio."""
+        unknown = [did for did in holders if did not in self._ranges]
+        self._ranges.update(table.load(self.tx.connection, unknown, self._changed))
+        return {did: self._ranges[did] for did in holders}
+
+    def of_files(self, files: Collection[Did]) -> dict[Did, tuple[Spread, Amount]]:
+        """Reads single files now. Their spreads name all their shared datasets."""
+        children = ContentReader(self.tx, with_entries=False).named(files) if files else {}
+        return {did: item for did, child in children.items() for item in self._spreads([child]).items()}
+
+    def renew_due(self) -> Renewed:
+        """Reads the marked ranges that have waited longest. Returns them with all that was read
+        before."""
+        began_s = time.monotonic()
+        due = [did for did in table.due_holders(self.tx.connection, DUE_MAX) if did not in self._ranges]
+        types = shared_types(self.tx, due)
+        for some in chunks([did for did in due if did in types], SPANS_AT_ONCE[fields.DATASET]):
+            self.of({did: types[did] for did in some})
+            if time.monotonic() - began_s > READ_S_MAX:
+                break
+        read = {did: ranges for did, ranges in self._ranges.items() if not all(summed.is_saved for summed in ranges)}
+        return Renewed(read, set(due) - types.keys())
+
+    # ---- reading ranges again
+
+    def _answers(self, summed: SummedRange, way: Optional[str]) -> bool:
+        sums = summed.sums
+        if sums is None or not summed.is_valid:
+            return False
+        return (way is None or way in sums.digests) and sums.prefixes == self._prefixes_for(sums.spreads)
+
+    def _renew(self, outdated: Sequence[SummedRange], holder_type: str, way: Optional[str]) -> None:
+        """Replaces ranges by those that their rows make now. Then it joins small neighbours."""
+        pieces: dict[tuple[Did, Optional[Names]], list[SummedRange]] = {}
+        unread = list(outdated)
+        while unread:
+            if time.monotonic() > self._ends_s:
+                raise ConfigError(f"the node has not summed up {unread[0].span.holder} yet; see 'nsync status'")
+            count = SPANS_AT_ONCE[holder_type]
+            some, unread = unread[:count], unread[count:]
+            for summed, piece in zip(some, self._read(some, holder_type, way)):
+                # What is left of a range has the same end, so that names it.
+                pieces.setdefault((summed.span.holder, summed.span.end), []).append(piece)
+                if piece.span.end is not None and piece.span.end != summed.span.end:
+                    unread.append(summed._replace(span=summed.span._replace(start=piece.span.end)))
+        for holder in {summed.span.holder for summed in outdated}:
+            ranges = [piece for old in self._ranges[holder] for piece in pieces.get((holder, old.span.end), [old])]
+            self._ranges[holder] = list(_joining_small(ranges))
+
+    @collector_paused()
+    def _read(self, outdated: Sequence[SummedRange], holder_type: str, way: Optional[str]) -> list[SummedRange]:
+        """Reads the first LINKS_MAX DIDs of each range."""
+        reader = ContentReader(self.tx, with_entries=self._digester is not None)
+        read = reader.first_in([summed.span for summed in outdated], holder_type, LINKS_MAX + 1)
+        pieces = []
+        for summed, children in zip(outdated, read):
+            span = summed.span
+            if len(children) > LINKS_MAX:
+                span = span._replace(end=names_of(children.pop().did))
+            dids, spreads = [child.did for child in children], self._spreads(children)
+            sums = RangeSums(
+                links=len(children),
+                bounds=(min(dids), max(dids)) if dids else None,
+                spreads=spreads,
+                inner={child.did: child.did_type for child in children if child.is_holder},
+                digests=self._digests(summed, holder_type, children, way),
+                prefixes=self._prefixes_for(spreads),
+            )
+            pieces.append(SummedRange(span, sums, is_valid=True, versions=summed.versions))
+        return pieces
+
+    def _digests(
+        self, old: SummedRange, holder_type: str, children: Sequence[Child], asked: Optional[str]
+    ) -> dict[str, Digest]:
+        """Returns each digest that is likely to be asked for, so that the rows are read once."""
+        if self._digester is None:
+            return {}
+        holder = old.span.holder
+        usual = self._digester.usual_way(holder)
+        ways = {usual, asked or usual, *(old.sums.digests if old.sums else ())}
+        return {way: self._digester.digest(way, holder, holder_type, children) for way in ways}
+
+    def _spreads(self, children: Sequence[Child]) -> dict[Spread, Amount]:
+        groups: dict[Spread, list[Child]] = {}
+        for child in children:
+            if child.did_type == fields.FILE:
+                spread = child.spread
+                for prefix in self._prefixes.get(spread.scope, ()):
+                    if child.did.name.startswith(prefix):
+                        spread = spread._replace(prefix=prefix)
+                groups.setdefault(spread, []).append(child)
+        return {
+            spread: Amount(len(files), sum(file.bytes for file in files), files[0].did.name)
+            for spread, files in groups.items()
+        }
+
+    @cached_property
+    def _prefixes(self) -> dict[str, list[str]]:
+        """Returns the prefixes of grants by their scope, each before those that begin with it."""
+        found: dict[str, set[str]] = {}
+        for _, scope, prefix in replica_grants(self.tx.catalogue):
+            if prefix:
+                found.setdefault(scope, set()).add(prefix)
+        return {scope: sorted(prefixes) for scope, prefixes in found.items()}
+
+    def _prefixes_for(self, spreads: Collection[Spread]) -> tuple[tuple[str, str], ...]:
+        scopes = sorted({spread.scope for spread in spreads})
+        return tuple((scope, prefix) for scope in scopes for prefix in self._prefixes.get(scope, ()))
+
+
+def _joining_small(ranges: Sequence[SummedRange]) -> Iterator[SummedRange]:
+    last, *others = ranges
+    for summed in others:
+        assert last.sums is not None and summed.sums is not None, "all ranges of a holder are renewed together"
+        if last.sums.links + summed.sums.links <= LINKS_MAX:
+            span, versions = last.span._replace(end=summed.span.end), last.versions | summed.versions
+            last = SummedRange(span, joined(last.sums, summed.sums), is_valid=True, versions=versions)
+        else:
+            yield last
+            last = summed
+    yield last
+
+
+def save(tx: RucioTransaction, renewed: Renewed, now_ms: int) -> dict[Did, list[RangeSums]]:
+    """Stores what the node has read. Returns the new sums of the datasets among it.
+
+    Only shared holders keep rows, since the changes of others are not captured.
+    """
+    holders = {*renewed.ranges, *renewed.unshared}
+    types = shared_types(tx, holders)
+    table.remove(tx.connection, holders - types.keys())
+    saved = table.save(tx.connection, {did: ranges for did, ranges in renewed.ranges.items() if did in types}, now_ms)
+    return {
+        did: [summed.sums for summed in renewed.ranges[did] if summed.sums is not None]
+        for did in saved
+        if types[did] == fields.DATASET
+    }
+
+
+def shared_types(tx: RucioTransaction, dids: Collection[Did]) -> dict[Did, str]:
+    """Returns the types of those DIDs that the catalogue shows."""
+    query = select(schema.did.c.scope, schema.did.c.name, schema.did.c.type)
+    found = {}
+    for is_named in among_dids(tx.connection, schema.did, dids):
+        for scope, name, did_type in tx.connection.execute(query.where(is_named)):
+            if did_type is not None:
+                found[Did(scope, name)] = did_type
+    return found
+
+
+def replica_grants(catalogue: Catalogue) -> list[tuple[str, str, str]]:
+    """Returns the instance, scope and prefix of each grant of `replica` that is not revoked."""
+    found = []
+    for home in catalogue.charter.organisations:
+        for recorded in catalogue.branches.grants_of(home):
+            grant = recorded.grant
+            if "replica" in grant.verbs and not recorded.revocations:
+                found.append((grant.to, grant.scope, grant.prefix))
+    return sorted(found)

@@ -1,0 +1,275 @@
+"""Marks, loads and saves the rows of `nsync_sum`.
+
+A row names only where its range starts, so the rows of a holder cover all names. As in `store.due`,
+a change adds 1 to `due`, the node reads without a lock, and what was marked meanwhile stays due.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import NamedTuple, Optional
+
+from sqlalchemy import Connection, or_, select, text, update
+
+from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replica, did_of
+from nsync.core.namespace.sheets import Sheet
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.sums import values
+from nsync.rucio_bridge.sums.content import FIRST, Span
+from nsync.rucio_bridge.sums.values import RangeSums
+from nsync.rucio_bridge.tables.lookup import Names, external, internal, names_of
+from nsync.store import schema
+from nsync.store.sql import named_values
+from nsync.store.sql.bound_rows import KEYS_MAX, BoundQuery, KeyedSql, same
+from nsync.store.sql.long_keys import name_column
+from nsync.store.sql.queries import chunks
+
+_ROW = schema.sums.c
+_HOLDER = ("scope", "name")
+_KEY = (*_HOLDER, "start_scope", "start_name")
+
+
+class RowVersion(NamedTuple):
+    """A row as it was when it was loaded."""
+
+    start: Names
+    marks: int
+    saved_ms: int
+
+
+class SummedRange(NamedTuple):
+    """A range with its sums."""
+
+    span: Span
+    sums: Optional[RangeSums] = None
+    is_valid: bool = False
+    """Whether nothing in it is known to have changed since."""
+    versions: frozenset[RowVersion] = frozenset()
+    """The rows from which it was loaded, split or joined."""
+    is_saved: bool = False
+
+
+# ---- marking
+
+
+class ChangedRanges:
+    """Collects ranges within one transaction. It writes nothing before `mark`."""
+
+    def __init__(self, tx: RucioTransaction) -> None:
+        self._tx = tx
+        self._keys: set[Names] = set()
+        self._children: set[Names] = set()
+        self._links: list[Names] = []
+
+    def add(self, facts: Iterable[Fact]) -> None:
+        """Adds the ranges in which these facts are summed."""
+        for fact in facts:
+            if isinstance(fact, (Did, Replica)):
+                self._children.add(names_of(did_of(fact)))
+            elif isinstance(fact, (Attachment, Constituent)):
+                self._children.add(names_of(fact.child))  # its other holders have summed where else it is
+                self._links.append((*names_of(did_of(fact)), *names_of(fact.child)))
+        self._look_up(unless_below=KEYS_MAX)
+
+    def add_files(self, scope: str, names: Iterable[str]) -> None:
+        """Adds the ranges that have these files."""
+        local = internal(scope)
+        self._children.update((local, name) for name in names)
+        self._look_up(unless_below=KEYS_MAX)
+
+    def add_sheet(self, sheet: Sheet) -> None:
+        """Does the same for files whose shared holders are all known."""
+        for holder in sheet.holders:
+            begins = (*names_of(holder.did), internal(sheet.scope))
+            self._links += [(*begins, name) for name in sheet.names]
+        self._look_up(unless_below=KEYS_MAX)
+
+    def add_whole(self, holders: Collection[Did]) -> None:
+        """Adds all ranges of these DIDs, since they leave."""
+        self._keys.update(map(tuple, _OF_HOLDERS.rows(self._tx.connection, [names_of(did) for did in holders])))
+
+    def keys(self) -> set[Names]:
+        """Returns the keys of the rows."""
+        self._look_up()
+        return self._keys
+
+    def mark(self) -> None:
+        """Marks the ranges. A holder without a row gets its first one."""
+        _mark(self._tx.connection, self.keys())
+
+    def _look_up(self, unless_below: int = 1) -> None:
+        if len(self._children) + len(self._links) >= unless_below:
+            connection = self._tx.session.connection()
+            self._keys.update(map(tuple, _WITH_CHILDREN.rows(connection, self._children)))
+            self._keys.update(map(tuple, _WITH_LINKS.rows(connection, self._links)))
+            self._children, self._links = set(), []
+
+
+def mark_all(connection: Connection, holders: Collection[Did] = ()) -> None:
+    """Drops all sums, and lets the node sum up `holders` too."""
+    connection.execute(update(schema.sums).values(due=_ROW.due + 1, sums=None))
+    _mark(connection, [(*names_of(did), *FIRST) for did in holders])
+
+
+def _mark(connection: Connection, keys: Collection[Names]) -> None:
+    _MARK.run(connection, sorted((scope, name, *start) for scope, name, *start in keys if name_column(name)))
+
+
+def _ranges_of(sql: KeyedSql, link: str, is_outer: bool = False) -> str:
+    """Returns the join that finds the range `t` of a link."""
+    collation = ' COLLATE "default"' if sql.is_postgresql else ""
+    child = f"{link}.child_scope{collation}, {link}.child_name{collation}"
+    starts_before = f"{same('t', *_HOLDER, of=link)} AND (t.start_scope, t.start_name) <= ({child})"
+    return sql.join_first("nsync_sum", "t", starts_before, "t.start_scope DESC, t.start_name DESC", 1, is_outer)
+
+
+def _with_children(sql: KeyedSql) -> str:
+    """Spells the query for the ranges with some DIDs, and with the files in them if they are
+    archives: these can be read through them."""
+    holds = "c.child_scope = n.scope AND c.child_name = n.name"
+    found = " UNION ".join(
+        f"SELECT {_COLUMNS} FROM named n {sql.join(table, 'c', holds)} {_ranges_of(sql, 'c')}"
+        for table in ("contents", "archive_contents")
+    )
+    return f"""
+        WITH named (scope, name) AS (
+            SELECT s.scope, s.name FROM {sql.rows}
+            UNION ALL
+            SELECT a.child_scope, a.child_name FROM {sql.rows} {sql.join("archive_contents", "a", same("a", *_HOLDER))}
+        ) {found}
+        """
+
+
+_COLUMNS = ", ".join(f"t.{name}" for name in _KEY)
+_INSERT = f"INSERT INTO nsync_sum ({', '.join(_KEY)}, due, saved_ms, rse_ids, sums)"
+_WITH_CHILDREN = BoundQuery(_HOLDER, _with_children)
+_WITH_LINKS = BoundQuery(
+    (*_HOLDER, "child_scope", "child_name"),
+    lambda sql: (
+        "SELECT DISTINCT s.scope, s.name, coalesce(t.start_scope, ''), coalesce(t.start_name, '')"
+        f" FROM {sql.rows} {_ranges_of(sql, 's', is_outer=True)}"
+    ),
+)
+_OF_HOLDERS = BoundQuery(_HOLDER, lambda sql: sql.select(_COLUMNS, "nsync_sum t", same("t", *_HOLDER)))
+_MARK = BoundQuery(
+    _KEY,
+    lambda sql: (
+        f"{_INSERT} SELECT s.*, 1, 0, '', NULL FROM {sql.rows} WHERE TRUE"
+        f" ON CONFLICT ({', '.join(_KEY)}) DO UPDATE SET due = nsync_sum.due + 1"
+    ),
+)
+
+
+# ---- reading
+
+
+def load(
+    connection: Connection, holders: Collection[Did], changed: Collection[Names] = ()
+) -> dict[Did, list[SummedRange]]:
+    """Returns the ranges of each holder in their order. The rows with the keys `changed` count as
+    marked."""
+    found: dict[Did, list[SummedRange]] = {did: [] for did in holders}
+    for scope, name, *start, marks, saved_ms, stored in _LOAD.rows(connection, [names_of(did) for did in holders]):
+        holder = Did(external(scope), name)
+        later = found[holder]
+        span = Span(holder, tuple(start), later[-1].span.start if later else None)
+        sums = None if stored is None else values.decode(stored)
+        is_valid = not marks and (scope, name, *start) not in changed
+        versions = frozenset([RowVersion(span.start, marks, saved_ms)])
+        later.append(SummedRange(span, sums, is_valid, versions, is_saved=True))
+    return {did: ranges[::-1] or [SummedRange(Span(did))] for did, ranges in found.items()}
+
+
+def due_holders(connection: Connection, most: int) -> list[Did]:
+    """Returns the holders of the marked ranges that have waited longest."""
+    rows = connection.execute(select(_ROW.scope, _ROW.name).where(_ROW.due > 0).order_by(_ROW.saved_ms).limit(most))
+    return list(dict.fromkeys(Did(external(scope), name) for scope, name in rows))
+
+
+def holders_at(connection: Connection, rse_ids: Collection[str]) -> set[Did]:
+    """Returns the holders that had a replica at one of these RSEs when they were summed."""
+    found = set()
+    for some in chunks(rse_ids):
+        is_there = or_(*(_ROW.rse_ids.contains(rse_id) for rse_id in some))
+        for scope, name in connection.execute(select(_ROW.scope, _ROW.name).where(is_there)):
+            found.add(Did(external(scope), name))
+    return found
+
+
+def _rows_of(sql: KeyedSql, columns: str) -> str:
+    return f"SELECT {_COLUMNS}, {columns} FROM {sql.rows} {sql.join('nsync_sum', 't', same('t', *_HOLDER))}"
+
+
+_LOAD = BoundQuery(
+    _HOLDER, lambda sql: f"{_rows_of(sql, 't.due, t.saved_ms, t.sums')} ORDER BY t.start_scope DESC, t.start_name DESC"
+)
+_VERSIONS = BoundQuery(_HOLDER, lambda sql: _rows_of(sql, "t.due, t.saved_ms"))
+
+
+# ---- saving
+
+
+def save(connection: Connection, holders: Mapping[Did, Sequence[SummedRange]], now_ms: int) -> set[Did]:
+    """Stores the new ranges among all of these holders. Returns the holders for which it has done
+    so: all but those that another node has saved since they were loaded."""
+    stored: dict[Did, set[RowVersion]] = {did: set() for did in holders}
+    for scope, name, *start, marks, saved_ms in _VERSIONS.rows(connection, [names_of(did) for did in holders]):
+        stored[Did(external(scope), name)].add(RowVersion(tuple(start), marks, saved_ms))
+    saved, old_keys, new_rows = set(), set[Names](), []
+    for did, ranges in holders.items():
+        if _saves(version for summed in ranges for version in summed.versions) != _saves(stored[did]):
+            continue
+        saved.add(did)
+        saved_ms = max([now_ms, *(version.saved_ms + 1 for version in stored[did])])
+        for summed in ranges:
+            if not summed.is_saved and summed.sums is not None:
+                old_keys.update((*names_of(did), *version.start) for version in summed.versions)
+                # Without a row, no change could have left its mark.
+                due = 0 if summed.versions and summed.versions <= stored[did] else 1
+                rse_ids, encoded = " ".join(sorted(summed.sums.rse_ids)), values.encode(summed.sums)
+                new_rows.append((*names_of(did), *summed.span.start, due, saved_ms, rse_ids, encoded))
+    _DELETE.run(connection, old_keys)
+    _SAVE.run(connection, new_rows)
+    return saved
+
+
+def remove(connection: Connection, holders: Collection[Did]) -> None:
+    """Deletes all rows of these holders."""
+    _REMOVE.run(connection, [names_of(did) for did in holders])
+
+
+def _saves(versions: Iterable[RowVersion]) -> set[tuple[Names, int]]:
+    return {(version.start, version.saved_ms) for version in versions}
+
+
+_DELETE = BoundQuery(_KEY, lambda sql: sql.delete("nsync_sum", same("t", *_KEY)))
+_REMOVE = BoundQuery(_HOLDER, lambda sql: sql.delete("nsync_sum", same("t", *_HOLDER)))
+_SAVE = BoundQuery(
+    (*_KEY, "due bigint", "saved_ms bigint", "rse_ids", "sums"), lambda sql: f"{_INSERT} SELECT s.* FROM {sql.rows}"
+)
+
+
+# ---- the order of names
+
+_ORDER = "collation of the sums"
+_COLLATION = text(
+    """
+    SELECT concat_ws(' ', j ->> 'datcollate', j ->> 'daticulocale', j ->> 'datlocale', j ->> 'datcollversion')
+    FROM pg_database d, to_json(d) j WHERE d.datname = current_database()
+    """
+)
+"""Not every version of PostgreSQL has each of these columns."""
+
+
+def must_begin_again(connection: Connection) -> bool:
+    """Tells whether the table was never filled, or in a database that orders names differently."""
+    return named_values.read(connection, _ORDER) != _collation(connection)
+
+
+def note_begun(connection: Connection) -> None:
+    """Records that all holders were marked in this database."""
+    named_values.write(connection, _ORDER, _collation(connection))
+
+
+def _collation(connection: Connection) -> bytes:
+    return str(connection.scalar(_COLLATION)).encode() if connection.dialect.name == "postgresql" else b"bytes"

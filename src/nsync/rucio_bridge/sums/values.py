@@ -1,0 +1,179 @@
+"""Defines the sums of a range, and adds them up. It does no I/O.
+
+Sums name RSEs by their ids, and do not depend on their state. So a downtime reads no file.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from typing import NamedTuple, Optional
+
+from nsync.core.catalogue.inventory import added
+from nsync.core.namespace.fields import Inventory
+from nsync.core.namespace.keys import Did
+
+PRIVATE, SUSPENDED, SHOWN = "private", "suspended", "shown"
+"""What a file or an archive is to readers. A suspended one is shared."""
+
+AVAILABLE = "A"
+BAD = ("B", "T")
+"""Rucio's letters for BAD and TEMPORARY_UNAVAILABLE. Replicas in other states are not summed."""
+
+
+class StoredAt(NamedTuple):
+    """A replica with the size of its file."""
+
+    rse_id: str
+    state: str
+    archive: str = ""
+    """Empty for a replica of the file itself; otherwise what its archive is to readers."""
+
+
+class Spread(NamedTuple):
+    """All that decides where a file counts. Most files of a dataset have the same."""
+
+    scope: str
+    prefix: str
+    """The longest prefix of a grant of `replica` with which its name begins."""
+    visibility: str
+    replicas: tuple[StoredAt, ...]
+    datasets: tuple[Did, ...]
+    """The shared datasets that hold it, besides the holder that was read."""
+
+    def available_at(self, archives: Collection[str] = ()) -> set[str]:
+        """Returns the ids of the RSEs that have the file, or an archive of these kinds with it."""
+        return {at.rse_id for at in self.replicas if at.state == AVAILABLE and at.archive in ("", *archives)}
+
+
+class Amount(NamedTuple):
+    """The files that have one spread."""
+
+    files: int
+    bytes: int
+    example: str
+    """The name of one of them."""
+
+
+class CauseCount(NamedTuple):
+    """How often rows differ from the catalogue for one cause, and the first case."""
+
+    cause: str
+    cases: int
+    text: str
+    fix: str
+    """Empty for the usual advice."""
+
+
+class Digest(NamedTuple):
+    """The share of some DIDs in an inventory."""
+
+    inventory: Inventory
+    causes: tuple[CauseCount, ...]
+
+
+class RangeSums(NamedTuple):
+    """What a holder has within a range of names."""
+
+    links: int
+    """How many DIDs these are."""
+    bounds: Optional[tuple[Did, Did]]
+    """The least and the greatest of them by their bytes, which is the order of readers' pages."""
+    spreads: Mapping[Spread, Amount]
+    inner: Mapping[Did, str]
+    """The holders among them, with their types."""
+    digests: Mapping[str, Digest]
+    """By the way in which they were compared (`completeness.digests`)."""
+    prefixes: tuple[tuple[str, str], ...]
+    """The scopes and prefixes of the grants by which the spreads were made."""
+
+    @property
+    def rse_ids(self) -> set[str]:
+        """Returns the RSEs with a replica."""
+        return {at.rse_id for spread in self.spreads for at in spread.replicas}
+
+
+def joined(first: RangeSums, second: RangeSums) -> RangeSums:
+    """Returns the sums of two ranges as one."""
+    ends = [*(first.bounds or ()), *(second.bounds or ())]
+    digests = {}
+    for way in first.digests.keys() & second.digests.keys():
+        ours, theirs = first.digests[way], second.digests[way]
+        digests[way] = Digest(added([ours.inventory, theirs.inventory]), ours.causes + theirs.causes)
+    return RangeSums(
+        first.links + second.links,
+        (min(ends), max(ends)) if ends else None,
+        by_spread([*first.spreads.items(), *second.spreads.items()]),
+        {**first.inner, **second.inner},
+        digests,
+        tuple(sorted({*first.prefixes, *second.prefixes})),
+    )
+
+
+def by_spread(amounts: Iterable[tuple[Spread, Amount]]) -> dict[Spread, Amount]:
+    """Adds up the amounts with the same spread."""
+    found: dict[Spread, Amount] = {}
+    for spread, amount in amounts:
+        before = found.get(spread, Amount(0, 0, amount.example))
+        found[spread] = Amount(before.files + amount.files, before.bytes + amount.bytes, before.example)
+    return found
+
+
+def files_in(ranges: Iterable[RangeSums]) -> Iterator[tuple[Spread, Amount]]:
+    """Yields the files of these ranges."""
+    for sums in ranges:
+        yield from sums.spreads.items()
+
+
+def distinct_files(datasets: Mapping[Did, Iterable[RangeSums]]) -> Iterator[tuple[Spread, Amount]]:
+    """Yields the files of several datasets. A file that is in more than one counts in the first."""
+    for dataset, ranges in datasets.items():
+        for spread, amount in files_in(ranges):
+            if not any(other < dataset and other in datasets for other in spread.datasets):
+                yield spread, amount
+
+
+# ---- as JSON, since a sum of bytes may have more than 64 bits
+
+
+def encode(sums: RangeSums) -> str:
+    """Returns the stored form."""
+    spreads = [
+        (spread.scope, spread.prefix, spread.visibility, spread.replicas, _names(spread.datasets), amount)
+        for spread, amount in sums.spreads.items()
+    ]
+    inner = [(*did.names, did_type) for did, did_type in sums.inner.items()]
+    digests = {
+        way: (inventory.files, inventory.content.hex(), inventory.metadata.hex(), causes)
+        for way, (inventory, causes) in sorted(sums.digests.items())
+    }
+    values = [sums.links, _names(sums.bounds or ()), spreads, inner, digests, sums.prefixes]
+    return json.dumps(values, separators=(",", ":"))
+
+
+def decode(text: str) -> RangeSums:
+    """Reads the stored form."""
+    links, bounds, listed_spreads, inner, listed_digests, prefixes = json.loads(text)
+    spreads, digests = {}, {}
+    for scope, prefix, visibility, replicas, datasets, amount in listed_spreads:
+        spread = Spread(scope, prefix, visibility, tuple(map(StoredAt._make, replicas)), _dids(datasets))
+        spreads[spread] = Amount(*amount)
+    for way, (files, content, metadata, causes) in listed_digests.items():
+        inventory = Inventory(files, bytes.fromhex(content), bytes.fromhex(metadata))
+        digests[way] = Digest(inventory, tuple(map(CauseCount._make, causes)))
+    return RangeSums(
+        links,
+        (Did(*bounds[0]), Did(*bounds[1])) if bounds else None,
+        spreads,
+        {Did(scope, name): did_type for scope, name, did_type in inner},
+        digests,
+        tuple(map(tuple, prefixes)),
+    )
+
+
+def _names(dids: Iterable[Did]) -> list[tuple[str, str]]:
+    return [did.names for did in dids]
+
+
+def _dids(names: Iterable[Iterable[str]]) -> tuple[Did, ...]:
+    return tuple(Did(scope, name) for scope, name in names)
