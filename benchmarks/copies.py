@@ -1,9 +1,8 @@
-"""Measures `nsync copies` and `nsync status` with few and with many public files, the node's count
-of them, and `nsync verify --read` beside a plain download. These are whole commands on testbeds.
+"""Measures `nsync copies` and `nsync status` with few and with many public files, and
+`nsync verify --read` beside a plain download. These are whole commands on testbeds.
 
-    python -m benchmarks.copies nsync ARGUMENT...   # the command; its last line is its peak memory
-    python -m benchmarks.copies download ADLER32    # reads the URLs of the standard input
-    python -m benchmarks.copies rucio DATASET...    # prints the seconds of Rucio's own count
+   python -m benchmarks.copies nsync ARGUMENT...   # the command; its last line is its peak memory
+   python -m benchmarks.copies download ADLER32    # reads the URLs of the standard input
 """
 
 from __future__ import annotations
@@ -23,12 +22,11 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
-from benchmarks.memory import ROOT, in_own_process, resident_bytes_max
+from benchmarks.memory import ROOT, resident_bytes_max
 from benchmarks.results import Goal, Row, say
 from benchmarks.testbeds import SCOPE, execute, publish, ratio, testbed
 
 NAMES = (
-    "count_files_per_s",
     "copies_growth",
     "copies_json_growth",
     "status_growth",
@@ -69,9 +67,6 @@ _ROWS = (
     f"""INSERT INTO dids_opendata (scope, name, state, created_at, updated_at)
     SELECT :scope, {_DATASET.format("n")}, 'P', now(), now() {_DATASETS}""",
 )
-_COMPARED = f"""UPDATE nsync_comparison SET due = 0, state = 'complete', cause = '', files = {DATASET_FILES} WHERE (scope, name) IN
-    (SELECT scope, name FROM nsync_comparison WHERE due > 0 AND name LIKE 'data.%' FOR UPDATE SKIP LOCKED)"""
-"""Spares the node the comparisons, which `life` measures."""
 _COUNTED = """SELECT coalesce(sum(files), 0) FROM nsync_dataset WHERE due = 0 AND copies = 1
     AND NOT EXISTS (SELECT 1 FROM nsync_comparison WHERE due > 0)"""
 
@@ -91,7 +86,6 @@ def measure(directory: Path, entries: int) -> Iterator[Row]:
         with testbed(directory / "many", _SHARE) as (large, _, _):
             for atlas, files in ((small, many // 10), (large, many)):
                 _fill(atlas, files)
-            yield _count(large, many)
             yield from _growth(small, large, many)
         yield from _verify(small, users["reader"], many)
 
@@ -105,7 +99,6 @@ def _fill(atlas: Any, files: int) -> None:
     add_options(atlas.server_config, {"nsync": {"copies_min": "2"}})  # so `status` has to name all of them
     for first in range(0, files, STEP_FILES):
         execute(atlas, *_ROWS, scope=SCOPE, rse=lent_rse(atlas), first=first, end=min(files, first + STEP_FILES))
-        execute(atlas, _COMPARED)
     execute(atlas, "ANALYZE")
     written = time.perf_counter() - began
     _wait_for_count(atlas, files)
@@ -115,21 +108,9 @@ def _fill(atlas: Any, files: int) -> None:
 
 def _wait_for_count(atlas: Any, files: int) -> None:
     until = time.monotonic() + COUNTED_S_MAX
-    while (counted := execute(atlas, _COMPARED, _COUNTED)) != files:
+    while (counted := execute(atlas, _COUNTED)) != files:
         assert time.monotonic() < until, f"only {counted} of {files} files are counted"
         time.sleep(0.5)
-
-
-def _count(atlas: Any, files: int) -> Row:
-    from nsync.testbed.instance import client_environment
-
-    began = time.perf_counter()
-    execute(atlas, "UPDATE nsync_dataset SET due = due + 1, files = 0")
-    _wait_for_count(atlas, files)
-    seconds, some = time.perf_counter() - began, [f"data.{n:06}" for n in range(min(50, files // DATASET_FILES))]
-    rival = len(some) * DATASET_FILES / in_own_process(__name__, "rucio", *some, environment=client_environment(atlas))
-    what = f"files a second when the node counts all {files:,} anew, in datasets of {DATASET_FILES}"
-    return Row(NAMES[0], files / seconds, f"{what}; Rucio's client with `list_dataset_replicas(deep)`: {rival:,.0f}")
 
 
 def _growth(small: Any, large: Any, many: int) -> Iterator[Row]:
@@ -217,16 +198,5 @@ def _download(adler32: str) -> None:
         list(threads.map(read, (urls[first::THREADS] for first in range(THREADS))))
 
 
-def _rucio(*datasets: str) -> None:
-    from rucio.client import Client
-
-    client = Client()
-    began = time.perf_counter()
-    for name in datasets:
-        (replica,) = client.list_dataset_replicas(SCOPE, name, deep=True)
-        assert replica["available_length"] == DATASET_FILES
-    print(time.perf_counter() - began)
-
-
 if __name__ == "__main__":
-    {"nsync": _command, "download": _download, "rucio": _rucio}[sys.argv[1]](*sys.argv[2:])
+    {"nsync": _command, "download": _download}[sys.argv[1]](*sys.argv[2:])

@@ -17,6 +17,7 @@ from benchmarks import copies, crdt, diff, importing, library, live
 from benchmarks.life import family as life
 from benchmarks.life import first_share, stock_client, triggers
 from benchmarks.memory import ROOT
+from benchmarks.real_size import family as real_size
 from benchmarks.results import Goal, Row, number
 from benchmarks.web import busy_host, downloads, guests, query, readers, uploads
 
@@ -32,6 +33,7 @@ class Family(NamedTuple):
 
 FAMILIES: Mapping[str, Family] = {
     "life": Family(life.NAMES, life.measure, life.GOALS),
+    "real_size": Family(real_size.NAMES, real_size.measure, real_size.GOALS),
     "live": Family(live.NAMES, live.measure, live.GOALS),
     "first_share": Family(first_share.NAMES, first_share.measure, first_share.GOALS),
     "stock_client": Family(stock_client.NAMES, stock_client.measure, stock_client.GOALS),

@@ -109,6 +109,23 @@ def _life(rows: Mapping[str, Row]) -> Iterator[str]:
 # ---- capacity
 
 
+def portal(results: Results) -> Iterator[str]:
+    if "real_size" not in results:
+        yield f"This is {NOT_MEASURED}."
+        return
+    rows = _by_name(results)
+    load, sizes = rows["real_load_minutes"], rows["real_disk_bytes"].figures
+    largest_ms = rows["real_unit_ms"].value * rows["real_replica_largest"].value
+    lines = [
+        ("publishing, receiving, comparing and counting them", f"{_about(load.value)} CPU minutes"),
+        ("one new replica in the largest record, with all that follows", f"{_about(largest_ms)} CPU ms"),
+        ("the memory of a node, at most", f"{rows['real_memory_mib'].value:.0f} MiB"),
+        ("nsync's tables at one member", f"{_about(sizes['nsync_bytes'] / 1e9)} GB"),
+        ("Rucio's tables there", f"{_about(sizes['rucio_bytes'] / 1e9)} GB"),
+    ]
+    yield from table((f"{load.figures['units']:,.0f} public files, two members", "measured"), lines)
+
+
 def disk(results: Results) -> Iterator[str]:
     if "life" not in results:
         yield f"The size of the tables is {NOT_MEASURED}."

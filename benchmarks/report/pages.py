@@ -115,6 +115,7 @@ _BLOCKS: Mapping[str, Callable[[Results], Iterator[str]]] = {
     "rows": _rows,
     "run": _run,
     "headlines": headlines.readme,
+    "portal": headlines.portal,
     "disk": headlines.disk,
     "memory": headlines.memory,
     "time": headlines.time,

@@ -3,13 +3,11 @@
 The private rows lie in the scope of the public ones, at the same RSE, and between their names.
 """
 
-from collections import Counter
-from contextlib import contextmanager
 from unittest.mock import patch
 
 import pytest
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
-from sqlalchemy import event, text
+from sqlalchemy import text
 
 from nsync.clocks import wall_ms
 from nsync.instance.checks import Subject
@@ -25,40 +23,12 @@ from tests.support.bridge.held_copies import settings_of
 from tests.support.databases.bulk_rows import load_datasets, load_files
 from tests.support.databases.instances import settle
 from tests.support.databases.polled import ask_for_audit
+from tests.support.databases.read_rows import OF_RUCIO, counting
 
 pytestmark = pytest.mark.postgres
 
 SCOPE = "atlas.private"
 SHARED, PRIVATE = 800, 1500
-READ = "SELECT sum(pg_stat_get_xact_tuples_returned(one)) FROM unnest(CAST(%s AS oid[])) one"
-RELATIONS = """
-    SELECT DISTINCT unnest(ARRAY[indrelid, indexrelid]) FROM pg_index WHERE indrelid::regclass::text = ANY(:tables)
-    """
-OF_RUCIO = ["dids", "did_meta", "contents", "archive_contents", "replicas", "collection_replicas", "rules", "locks"]
-
-
-@contextmanager
-def counting(instance, tables=OF_RUCIO):
-    """Yields how many rows of `tables` and their indexes each statement has read."""
-    relations, found, last = [oid for (oid,) in instance.query(RELATIONS, tables=tables)], Counter(), {}
-
-    def note(connection, _cursor=None, statement=None, *_):
-        # A streamed result is read after its statement. So each is counted when the next begins.
-        if connection not in last and "FROM" not in (statement or ""):
-            return  # a query would take the snapshot too early
-        driver = connection.connection.dbapi_connection
-        (read,) = driver.execute(READ, [relations]).fetchone()
-        if connection in last:
-            earlier, before = last.pop(connection)
-            found[" ".join(earlier.split())] += int(read - before)
-        if statement is not None and not driver.autocommit:
-            last[connection] = statement, read
-
-    for name in ("before_cursor_execute", "commit", "rollback"):
-        event.listen(instance.engine, name, note)
-    yield found
-    for name in ("before_cursor_execute", "commit", "rollback"):
-        event.remove(instance.engine, name, note)
 
 
 def full_audit(at):

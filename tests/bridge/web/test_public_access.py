@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import time
 from contextlib import closing
+from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 from rucio.common.config import config_remove_option, config_set
@@ -23,8 +25,8 @@ from nsync.store.migrations import COLUMNS_OF_0001
 from nsync.store.peers import peer_table, running_nodes
 from nsync.store.schema.records import WORDS
 from nsync.web.limits import shares, turns
-from nsync.web.limits.shares import READERS, GuestName
-from nsync.web.public import records
+from nsync.web.limits.shares import READERS, GuestName, OverLimit
+from nsync.web.public import access, records
 from tests.support.bridge.curating import key, set_open_data, settle_and_compare
 from tests.support.bridge.storage import restart
 from tests.support.databases.instances import ROOT, Instance, settle
@@ -96,6 +98,27 @@ def test_one_address_has_half_of_the_rate_of_all_readers_and_a_refusal_costs_no_
         refused = client.get(RECORD)
     assert codes == [200, 200, 429, 200, 200, 429]
     assert (refused.status_code, refused.headers["Retry-After"]) == (429, "1")
+
+
+def test_a_class_gets_a_recent_copy_of_a_page_and_none_after_a_suspension_was_seen(atlas, monkeypatch):
+    page, now_s = RECORD.replace("/record?", "/page?"), [time.monotonic()]
+    monkeypatch.setattr(access, "time", SimpleNamespace(monotonic=lambda: now_s[0]))
+    over_the_rate = patch.object(turns, "begin_reader", side_effect=OverLimit("too many"))
+    with serving(atlas) as client:
+        with over_the_rate:
+            assert client.get(page).status_code == 429
+        made = client.get(page)
+        with over_the_rate:
+            now_s[0] += 10.5
+            copy = client.get(page)
+            assert (copy.data, {**copy.headers, "Date": ""}) == (made.data, {**made.headers, "Date": "", "Age": "11"})
+            now_s[0] += 10
+            assert client.get(page).status_code == 429
+        assert "Age" not in client.get(page).headers
+        set_open_data(atlas, Did(SCOPE, "DoubleMu2012"), state=OpenDataDIDState.SUSPENDED)
+        assert client.get(page).status_code == 404
+        with over_the_rate:
+            assert client.get(page).status_code == 429
 
 
 def test_readers_leave_threads_to_guests_and_own_users_and_give_theirs_back(atlas):

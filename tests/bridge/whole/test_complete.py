@@ -292,7 +292,7 @@ def test_notes_of_the_peer_and_what_it_hides_are_no_fault(whole):
 def test_a_change_that_no_trigger_has_reported_is_found_by_the_peer(whole):
     atlas, cms = whole
     atlas.edit("UPDATE dids SET campaign = 'unseen' WHERE name = 'd.f1'", unheard=True)
-    set_meta(atlas, D, {"project": "seen"})
+    set_meta(atlas, Did("atlas", "d.f0"), {"project": "seen"})  # in the same range
     assert causes(whole, D) == ["", "differs"] and "nsync bridge audit" in verdict(cms, D).fix
 
 

@@ -9,6 +9,8 @@ import json
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import NamedTuple, Optional
 
+from rucio.db.sqla.constants import ReplicaState
+
 from nsync.core.catalogue.inventory import added
 from nsync.core.namespace.fields import Inventory
 from nsync.core.namespace.keys import Did
@@ -16,9 +18,9 @@ from nsync.core.namespace.keys import Did
 PRIVATE, SUSPENDED, SHOWN = "private", "suspended", "shown"
 """What a file or an archive is to readers. A suspended one is shared."""
 
-AVAILABLE = "A"
-BAD = ("B", "T")
-"""Rucio's letters for BAD and TEMPORARY_UNAVAILABLE. Replicas in other states are not summed."""
+AVAILABLE: str = ReplicaState.AVAILABLE.value
+BAD = (ReplicaState.BAD.value, ReplicaState.TEMPORARY_UNAVAILABLE.value)
+"""Replicas in other states than these three are not summed."""
 
 
 class StoredAt(NamedTuple):
