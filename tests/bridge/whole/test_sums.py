@@ -6,6 +6,7 @@ from __future__ import annotations
 import random
 from collections import Counter
 from contextlib import ExitStack, suppress
+from functools import partial
 from unittest.mock import patch
 
 import pytest
@@ -13,6 +14,7 @@ from rucio.core.did import attach_dids
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState, ReplicaState
 from sqlalchemy import update
 
+from nsync.clocks import wall_ms
 from nsync.core.catalogue.inventory import InventorySum, compared_values
 from nsync.core.namespace.keys import Attachment, Constituent, Did
 from nsync.errors import ConfigError
@@ -28,9 +30,10 @@ from nsync.web.public import files as file_pages
 from nsync.web.public.view import PublicView
 from tests.support.bridge import storage
 from tests.support.bridge.curating import PUBLIC, causes, compare, key, set_meta, settle_and_compare, verdict
+from tests.support.databases import polled
 from tests.support.databases.bulk_rows import load_files
 from tests.support.databases.instances import REFUSALS, ROOT, settle
-from tests.support.databases.polled import ask_for_audit, poll
+from tests.support.databases.polled import ask_for_audit
 from tests.support.databases.prepared import SHARED, copied, database_of, introduce
 from tests.support.databases.read_rows import counting
 from tests.support.databases.rucio_postgres import build
@@ -55,7 +58,8 @@ def members(request, tmp_path):
     if request.param != "icu":
         instances = request.getfixturevalue("federation")[:2]
         for instance in instances if request.param == "poll" else ():
-            poll(instance)
+            polled.poll(instance, overlap_s=0.002)
+            instance.now_ms, instance.work = wall_ms(), partial(polled.work, instance)  # by Rucio's clock
         yield instances
         return
     server, template = map(request.getfixturevalue, ("postgres_server", "in_dictionary_order"))
