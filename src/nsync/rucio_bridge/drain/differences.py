@@ -51,7 +51,8 @@ def _removal(fact: Fact, shown: Entry, me: str) -> list[Statement]:
     inherits nothing."""
     found: list[Statement] = [Retract(fact)]
     if isinstance(fact, Did):
-        # Each field costs a look-up. A file shows its state and flags, but no name that it has lost.
+        # Each field costs a look-up. A file shows its state and flags, but no name that it has
+        # lost.
         is_file = isinstance(shown, DidEntry) and shown.identity.type == fields.FILE and shown.opendata is None
         perhaps_stated = UNIQUE_FIELDS if is_file else (keys.CLOSED, keys.OPENDATA, *UNIQUE_FIELDS, *metadata.FLAGS)
         stated = dict.fromkeys((*perhaps_stated, *stated_values(shown)))
