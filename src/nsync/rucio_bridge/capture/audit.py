@@ -47,6 +47,7 @@ from nsync.rucio_bridge.tables.scope_names import swapped
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.sql import named_values, query_cache, running_transactions
+from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.queries import chunks
 
 LOG = logging.getLogger(__name__)
@@ -257,8 +258,7 @@ def fill_outbox(
         else:
             _save_progress(connection, mark, _Progress(*stop))
         return True
-    rows = [{"kind": CLOSURE, "a": scope, "b": name} for scope, name in roots]
-    connection.execute(insert(schema.outbox), rows)
+    bulk_insert(connection, schema.outbox.name, ("kind", "a", "b"), [(CLOSURE, scope, name) for scope, name in roots])
     connection.execute(delete(schema.audit).where(schema.audit.c.id == mark.id))
     return True
 

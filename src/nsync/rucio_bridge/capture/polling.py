@@ -34,7 +34,7 @@ from collections.abc import Collection, Sequence
 from datetime import datetime, timedelta, timezone
 from typing import NamedTuple, Optional
 
-from sqlalchemy import Connection, DateTime, TextClause, bindparam, column, insert, text
+from sqlalchemy import Connection, DateTime, TextClause, bindparam, column, text
 
 from nsync.core.namespace.keys import Fact
 from nsync.rucio_bridge.capture import audit, shared_rses
@@ -43,6 +43,7 @@ from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables.scope_rows import ScopeRows, all_scopes
 from nsync.store import schema
 from nsync.store.sql import named_values
+from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.queries import using_indexes
 
 ROWS_MAX = 20_000
@@ -173,4 +174,4 @@ def capture_again(connection: Connection, facts: Collection[Fact], instance: str
 def put_in_outbox(connection: Connection, rows: Sequence[OutboxRow]) -> None:
     """Puts names into the outbox."""
     if rows:
-        connection.execute(insert(schema.outbox), [dict(zip(("kind", *"abcd"), row)) for row in rows])
+        bulk_insert(connection, schema.outbox.name, ("kind", *"abcd"), rows)

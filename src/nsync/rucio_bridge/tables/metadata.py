@@ -123,10 +123,6 @@ def normal_json(document: str) -> str:
         return document
 
 
-def _loaded(document: str) -> Any:
-    return json.loads(document, parse_int=_whole, parse_float=_fraction)
-
-
 def _whole(digits: Any) -> Any:
     """Reads a whole number. PostgreSQL writes 1e+20 with all its digits; beyond 64 bits, the short
     form is taken if it is exactly the same number."""
@@ -139,6 +135,9 @@ def _whole(digits: Any) -> Any:
 def _fraction(digits: str) -> Any:
     """Reads a number as PostgreSQL returns it: 1e+16 is whole there, and zero has no sign."""
     return _whole(Decimal(digits)) if "e+" in digits else float(digits) + 0.0
+
+
+_loaded = json.JSONDecoder(parse_int=_whole, parse_float=_fraction).decode
 
 
 # ---- comparing
