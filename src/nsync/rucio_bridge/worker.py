@@ -246,7 +246,7 @@ class Worker:
     def _apply(self, publishing: WorkReport, now_ms: int, newest: int, turn: Turn) -> WorkReport:
         """Applies changesets, and returns the report of the whole step."""
         mine, began = list(publishing.applied), time.monotonic()
-        write = partial(self._apply_some, now_ms=now_ms, turn=turn, has_published=bool(mine))
+        write = partial(self._apply_some, now_ms=now_ms, turn=turn)
         try:
             done = retry_conflicts(lambda: self.publisher.merge(write, now_ms, mine))
         except (RowsInUse, DBAPIError) as error:
@@ -272,7 +272,7 @@ class Worker:
             with suppress(DBAPIError), self.database.writing() as tx:
                 self._applier.report_failures(tx)
 
-    def _apply_some(self, tx: RucioTransaction, now_ms: int, turn: Turn, has_published: bool) -> WorkReport:
+    def _apply_some(self, tx: RucioTransaction, now_ms: int, turn: Turn) -> WorkReport:
         """Does the work of the second transaction."""
         if not self.database.is_known(tx, goes_on=False):
             return IDLE
