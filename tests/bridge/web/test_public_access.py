@@ -7,6 +7,7 @@ from contextlib import closing
 from types import SimpleNamespace
 from unittest.mock import patch
 
+import flask
 import pytest
 from rucio.common.config import config_remove_option, config_set
 from rucio.common.exception import RSENotFound
@@ -27,6 +28,7 @@ from nsync.store.schema.records import WORDS
 from nsync.web.limits import shares, turns
 from nsync.web.limits.shares import READERS, GuestName, OverLimit
 from nsync.web.public import access, records
+from nsync.web.public.recent_pages import RecentPages
 from tests.support.bridge.curating import key, set_open_data, settle_and_compare
 from tests.support.bridge.storage import restart
 from tests.support.databases.instances import ROOT, Instance, settle
@@ -119,6 +121,18 @@ def test_a_class_gets_a_recent_copy_of_a_page_and_none_after_a_suspension_was_se
         assert client.get(page).status_code == 404
         with over_the_rate:
             assert client.get(page).status_code == 429
+
+
+def test_a_crowd_shares_one_copy_and_a_slow_request_brings_no_suspended_page_back():
+    recent, page = RecentPages(), flask.Response("a page")
+    recent.put("url", 100, page)
+    assert not recent.joins_crowd("url", 100.1)
+    with recent.in_work("url"):
+        assert recent.joins_crowd("url", 103)
+    assert [recent.joins_crowd("url", now_s) for now_s in (103.9, 104.8, 105.1)] == [True, True, False]
+    recent.put("url", 106, None)
+    recent.put("url", 105.1, page)
+    assert recent.get("url", 107) is None
 
 
 def test_readers_leave_threads_to_guests_and_own_users_and_give_theirs_back(atlas):

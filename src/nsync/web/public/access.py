@@ -105,10 +105,10 @@ def _admitted(view: Callable[[], flask.Response], recent: Optional[RecentPages])
 
 
 def _made_or_copied(view: Callable[[], flask.Response], recent: RecentPages) -> flask.Response:
-    """Makes a page. If that is being done already, or is over a limit, a recent copy will do."""
+    """Makes a page. For a crowd, or above a limit, a recent copy will do."""
     url, began_s = flask.request.url, time.monotonic()
     copy = recent.get(url, began_s)
-    if copy is not None and recent.is_in_work(url):
+    if copy is not None and recent.joins_crowd(url, began_s):
         turns.begin_copy()
         return copy
     try:

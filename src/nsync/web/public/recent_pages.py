@@ -1,7 +1,7 @@
 """Keeps the last answer for each record's page, for when many readers open it at once.
 
-A copy is sent only while another thread makes that page, or to a reader who would be refused. Its
-header `Age` counts against the time for which other caches may keep it.
+A copy is sent only to a reader who would be refused, or who is one of a crowd. Its header `Age`
+counts against the time for which other caches may keep it.
 """
 
 from __future__ import annotations
@@ -15,6 +15,10 @@ import flask
 
 AGE_S_MAX = 20
 """How old a copy may be. It must be less than `access.CACHE_S`."""
+RENEW_S = 5
+"""After how long one reader of a crowd makes the page again."""
+CROWD_S = 1
+"""For how long a crowd lasts after its last reader."""
 PAGES_MAX, PAGE_BYTES_MAX = 32, 1 << 20
 """How many pages a process keeps, and how large each may be."""
 
@@ -25,6 +29,7 @@ class _Copy(NamedTuple):
     body: Optional[bytes] = None
     """None if that request has found no page."""
     headers: tuple[tuple[str, str], ...] = ()
+    crowd_until_s: float = 0
 
 
 class RecentPages:
@@ -49,13 +54,21 @@ class RecentPages:
             copy = _Copy(began_s, page.get_data(), tuple(page.headers.items()))
         with self._lock:
             before = self._copies.pop(url, copy)
-            self._copies[url] = before if before.began_s > began_s else copy
+            self._copies[url] = (
+                before if before.began_s > began_s else copy._replace(crowd_until_s=before.crowd_until_s)
+            )
             if len(self._copies) > PAGES_MAX:
                 del self._copies[next(iter(self._copies))]
 
-    def is_in_work(self, url: str) -> bool:
-        """Tells whether a thread is making this page."""
-        return url in self._in_work
+    def joins_crowd(self, url: str, now_s: float) -> bool:
+        """Tells whether a reader is to get the copy. A crowd begins when two ask at once."""
+        with self._lock:
+            copy = self._copies.get(url, _Copy(now_s))
+            if url not in self._in_work and now_s >= min(copy.crowd_until_s, copy.began_s + RENEW_S):
+                return False
+            if url in self._copies:
+                self._copies[url] = copy._replace(crowd_until_s=now_s + CROWD_S)
+            return True
 
     @contextmanager
     def in_work(self, url: str) -> Iterator[None]:
