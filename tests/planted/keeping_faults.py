@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from nsync.rucio_bridge import failures
-from nsync.rucio_bridge.drain.drain import Leaving
+from nsync.rucio_bridge.drain.leaving import Leaving
 from nsync.rucio_bridge.drain.sharing import Sharing
 from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.rucio_bridge.keeping import containers

@@ -116,7 +116,9 @@ class Working:
             if worked.applied:
                 has_applied = True
             granted = await self._update_grants()
-            if worked.idle and granted.idle:
+            if rest_s := self._bridge.publisher.rest_s():  # between the parts of a withdrawal
+                await asyncio.sleep(rest_s)
+            elif worked.idle and granted.idle:
                 return has_applied
             await self._leave_lock_free(worked)
 

@@ -4,6 +4,7 @@ is applied here."""
 from __future__ import annotations
 
 import logging
+import time
 from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import cache
 from itertools import islice
@@ -37,6 +38,10 @@ LOG = logging.getLogger(__name__)
 
 MERGE_TRIES = 3
 """How often `merge` tries at once. Each try repeats all its work, and all else waits meanwhile."""
+REST_TIMES, REST_LINKS_MIN = 3, 100
+"""How many times as long as a part of a withdrawal took a process rests, and from how many links
+on. Peers apply a log in its order: if they fell behind, a suspension would wait for all parts
+before it. The command and the node together so work half of the time."""
 
 T = TypeVar("T")
 
@@ -68,6 +73,7 @@ class Publisher:
         self.links_max = min(max(1, audit_rows // withdrawal_parts.ROWS_PER_LINK), audit.ROOTS_MAX)
         """How many links one part of a withdrawal has. One mark then audits what has returned."""
         self._has_skipped_a_part = False
+        self._rests_until_s = 0.0
         self._private_metadata = private_metadata
         self._storage = storage
         self.poll = None if polling is None else Poller(polling)
@@ -236,6 +242,8 @@ class Publisher:
         audit.request_if_old(tx.connection, now_ms, self.audit_interval_ms)
         if audit.reason_to_run(tx.connection, now_ms) is None or not self.may_sign():
             return False
+        if self.rest_s() and withdrawal_parts.remaining(tx.connection):
+            return False
         if self.continue_withdrawal(tx, now_ms, mine):
             return True
         named_by = NamedBy.FULL_AUDIT if audit.is_next_full(tx.connection, now_ms) else NamedBy.AUDIT
@@ -274,19 +282,32 @@ class Publisher:
         self._has_skipped_a_part = bool(mine) and not self._has_skipped_a_part
         if self._has_skipped_a_part:
             return True
+        began_s = time.monotonic()
         if part.reason == withdrawal_parts.LEAVES:
             mine += self._publish_leaving(tx, part, now_ms)
+        elif part.reason == withdrawal_parts.EMPTIED:
+            polling.capture_again(tx.connection, part.collections, tx.me.name)
+            mine += self.publish(tx, now_ms, plan=PartPlan(emptied=part.collections))
+            # Users may have put it into other open data meanwhile. Then the next drain shares it.
+            polling.capture_again(tx.connection, {*part.collections, *tx.rows.links_of(part.collections)}, tx.me.name)
         elif part.reason == withdrawal_parts.RETURNS:
             mine += self._publish_returning(tx, part, now_ms)
         else:
             polling.capture_again(tx.connection, part.collections, tx.me.name)
             mine += self.publish(tx, now_ms, plan=PartPlan(public_again=part.collections))
         withdrawal_parts.finish(tx.connection, part)  # only now, since the drain reads the marks
+        if len(part.links) >= REST_LINKS_MIN:
+            self._rests_until_s = time.monotonic() + REST_TIMES * (time.monotonic() - began_s)
         return True
+
+    def rest_s(self) -> float:
+        """Returns how long the next part should wait."""
+        return max(0.0, self._rests_until_s - time.monotonic())
 
     def _publish_leaving(self, tx: RucioTransaction, part: WithdrawalPart, now_ms: int) -> list[Applied]:
         # A collection may be shared again by now. Then its links are compared like any others.
-        shared_again = tx.catalogue.entries(part.collections)
+        emptying = withdrawal_parts.waiting_for(tx.connection, withdrawal_parts.EMPTIED)
+        shared_again = tx.catalogue.entries(part.collections - emptying)
         hidden = {link for link in part.links if did_of(link) not in shared_again}
         polling.capture_again(tx.connection, set(part.links) - hidden, tx.me.name)
         return self.publish(tx, now_ms, plan=PartPlan(self.links_max, hidden_links=hidden))

@@ -256,12 +256,16 @@ def test_a_suspension_passes_the_parts_of_a_withdrawal_and_no_part_is_offered(pu
     settle(published)
     rows = own_rows(atlas)
     only_begin(atlas, D)
-    assert waiting(atlas) == ["withdrawn content leaves (parts to do: 3)"]
+    assert waiting(atlas) == [
+        "withdrawn content leaves (parts to do: 3)",
+        "a collection leaves after its content (parts to do: 1)",
+    ]
     atlas.set_open_data("atlas", "urgent", state=OpenDataDIDState.SUSPENDED)
     step(atlas, cms)
-    assert cms.query("SELECT name, state FROM dids_opendata") == [("urgent", "S")]
-    for files in (3, 2, 1):
-        assert len(cms.names(SCOPE)) == files and offered(atlas) == offered(cms) == set()
+    assert sorted(cms.query("SELECT name, state FROM dids_opendata")) == [("d", "S"), ("urgent", "S")]
+    for files in (3, 2, 1, 0):
+        assert len(cms.children(*D[1:])) == files == len(cms.names(SCOPE)) - 1, "no changeset has more than a part"
+        assert offered(atlas) == offered(cms) == set()
         step(atlas, cms)
     assert cms.names(SCOPE) == set() and waiting(atlas) == []
 
@@ -313,6 +317,42 @@ def test_parts_follow_what_happens_between_them(federation, undo, event, names):
     event(atlas)
     settle(pair)
     assert cms.names(SCOPE) == names and waiting(atlas) == [] and atlas.parked() == cms.parked() == {}
+
+
+@pytest.mark.parametrize("scope", [SCOPE, "atlas"], ids=["shared by the dataset", "in a shared scope"])
+def test_the_home_keeps_all_its_rows_while_a_dataset_is_emptied(either, scope):
+    pair = atlas, cms = either[:2]
+    dataset = Did(scope, "d")
+    atlas.publish_dataset(*dataset.names)
+    publish(atlas, C, [dataset], DIDType.CONTAINER)
+    publish(atlas, E, [Did(scope, "d.f1")])
+    settle_and_compare(pair)
+    queries = [f"SELECT * FROM {table}" for table in ("contents", "replicas", "dids_opendata")]
+    queries.append("SELECT name, is_open, length FROM dids")
+    before = [set(atlas.query(query)) for query in queries]
+    only_begin(atlas, dataset)
+    while waiting(atlas):
+        step(atlas, cms)
+        assert [set(atlas.query(query)) for query in queries] == before
+    audited(pair)
+    assert [set(atlas.query(query)) for query in queries] == before
+    assert "d" not in cms.names(scope) and causes(pair, C) == ["withheld"] * 2 and causes(pair, E) == ["", ""]
+    withdraw(atlas, dataset, undo=True)
+    assert causes(pair, C) == causes(pair, dataset) == ["", ""] and len(cms.children(*dataset.names)) == 3
+
+
+def test_a_dataset_that_comes_into_other_open_data_while_it_is_emptied_returns(federation):
+    pair = atlas, cms = federation[:2]
+    atlas.add_files(SCOPE, ["d.f0", "d.f1"])
+    atlas.add_did(*D[1:])
+    atlas.attach(*D[1:], [F0[1:], F1[1:]])
+    publish(atlas, C, [D], DIDType.CONTAINER)
+    settle(pair)
+    only_begin(atlas, C)
+    while len(cms.children(*D[1:])) == 2:
+        step(atlas, cms)
+    publish(atlas, E, [D], DIDType.CONTAINER)
+    assert causes(pair, E) == ["", ""] and cms.names(SCOPE) == {"e", "d", "d.f0", "d.f1"}
 
 
 def test_a_mirror_keeps_a_container_that_leaves_and_returns_in_parts(either):

@@ -5,27 +5,34 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from itertools import chain
 from typing import Any, Optional
 
 from rucio.common.constants import RseAttr
-from sqlalchemy import Row, bindparam, text
+from sqlalchemy import Row, text
 from sqlalchemy.orm import Session
 
-from nsync.core.namespace import storage
+from nsync.core.namespace import fields, storage
+from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.instance import config
 from nsync.instance.checks import Fault, Subject
 from nsync.monitoring.checks import anonymous_read
 from nsync.rucio_bridge.capture import shared_rses
+from nsync.rucio_bridge.completeness.verdicts import current_sums
+from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.storage import offers
-from nsync.rucio_bridge.tables import rse_rows
+from nsync.rucio_bridge.sums.summing import shared_types
+from nsync.rucio_bridge.sums.table import due_holders, holders_at
+from nsync.rucio_bridge.sums.values import PRIVATE, files_in
+from nsync.rucio_bridge.tables import opendata, rse_rows, scope_names
+from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
 from nsync.rucio_bridge.tables.rows import RSE_ID, RSES, Rows
 from nsync.rucio_bridge.tables.rse_rows import LocalRse
-from nsync.rucio_bridge.tables.scope_rows import all_scopes
-from nsync.store.sql.queries import using_indexes
-from nsync.store.transaction import Transaction
 
+SAMPLES_MAX = 100
+"""In how many datasets a file to read is looked for, at each RSE."""
 READS_MAX = 8
 """Limits the RSEs that are called at the same time."""
 
@@ -122,19 +129,28 @@ def closed_rses(subject: Subject) -> Iterator[Fault]:
 
 
 def _shared_paths(subject: Subject, rows: Rows, rses: Collection[LocalRse]) -> dict[str, str]:
-    """Returns the path of one shared file at each of `rses` that has any, by the id of the RSE."""
-    connection, settings = subject.connection, subject.settings
-    lacking, paths = {rse.id: rse for rse in rses}, {}
-    for scope in all_scopes(Transaction(connection, settings.charter).catalogue, settings.me):
-        replicas = scope._replace(is_whole=False).source("replicas", "c")  # only of DIDs that are shown
-        query = text(
-            f"SELECT {RSE_ID}, c.name, c.path FROM {replicas}"  # noqa: S608 - constants
-            f" AND CAST(c.state AS text) = 'A' AND c.bytes > 0 AND {RSE_ID} IN :rses LIMIT 1"
-        ).bindparams(bindparam("rses", expanding=True))
-        with using_indexes(connection):
-            while lacking and (row := connection.execute(query, {**scope.values, "rses": list(lacking)}).first()):
-                rse_id, name, path = row
-                paths[rse_id] = rows.path_rule(lacking.pop(rse_id)).path(scope.scope, name, path)
+    """Returns the path of one shared file at each of `rses` that has any, by the id of the RSE. It
+    looks at the files that the sums name, and at those that are open data themselves."""
+    tx = RucioTransaction(rows.session, subject.settings.charter, subject.settings.me)
+    paths = {}
+    with scope_names.in_effect(tx.connection):
+        sums, public = current_sums(tx), opendata.public_dids(tx.connection)
+        singles = sums.of_files([did for did in public if public[did] == fields.FILE])
+        unsummed = due_holders(tx.connection, SAMPLES_MAX)
+        for rse in rses:
+            holders = shared_types(tx, sorted(holders_at(tx.connection, [rse.id]))[:SAMPLES_MAX] or unsummed)
+            files = [*files_in(chain.from_iterable(sums.of(holders).values())), *singles.values()]
+            examples = [
+                names_of(Did(spread.scope, amount.example))
+                for spread, amount in files
+                if spread.visibility != PRIVATE and rse.id in spread.available_at()
+            ]
+            columns = f"{RSE_ID}, c.scope, c.name, c.path, c.bytes"
+            for rse_id, scope, name, path, size in look_up(
+                tx.session, columns, "replicas c", ("c.scope", "c.name"), examples
+            ):
+                if rse_id == rse.id and size and rse_id not in paths:
+                    paths[rse_id] = rows.path_rule(rse).path(external(scope), name, path)
     return paths
 
 

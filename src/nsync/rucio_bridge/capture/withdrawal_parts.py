@@ -1,6 +1,7 @@
 """Keeps what remains to be published of a large withdrawal, or of its undo (R7.10, ADR 38).
 
-    withdrawal    the collection leaves; then its content leaves, part by part
+    withdrawal    the collection is suspended and detached; then its content leaves, part by part;
+                  then it leaves itself
     undo          the collection returns as a plain one; then its content, part by part; then it
                   becomes PUBLIC
 
@@ -28,9 +29,10 @@ from nsync.store import schema
 from nsync.store.sql import query_cache
 
 LEAVES = "withdrawn content leaves"
+EMPTIED = "a collection leaves after its content"
 RETURNS = "withdrawn content returns"
 PUBLIC_AGAIN = "a collection becomes public again after its content"
-REASONS = (LEAVES, RETURNS, PUBLIC_AGAIN)
+REASONS = (LEAVES, EMPTIED, RETURNS, PUBLIC_AGAIN)
 """The reasons of the marks, in the order in which they are done. They are stored."""
 
 ROWS_PER_LINK = 8
@@ -62,7 +64,9 @@ class PartPlan(NamedTuple):
     links_max: Optional[int] = None
     """How much content may leave at once with its collections; None for any amount."""
     hidden_links: Collection[ContentLink] = ()
-    """Links of collections that have left. They are retracted now, and their children may leave."""
+    """Links of collections that leave. They are retracted now, and their children may leave."""
+    emptied: Collection[Did] = ()
+    """The collections whose content has left."""
     without_content: Collection[Did] = ()
     """The DIDs whose content returns in later parts."""
     public_again: Collection[Did] = ()
@@ -100,16 +104,23 @@ def request(session: Session, reason: str, dids: Collection[Did], links_max: int
         _add(session.connection(), reason, set(map(did_of, links)), links)
 
 
-def request_public_again(connection: Connection, did: Did) -> None:
-    """Adds the last part of an undo."""
-    _add(connection, PUBLIC_AGAIN, [did], [])
+def holding_more(session: Session, dids: Collection[Did], links_max: int) -> set[Did]:
+    """Returns the collections among `dids` that have more than one part of attachments."""
+    beyond = f"(SELECT 1 FROM contents c WHERE c.scope = d.scope AND c.name = d.name LIMIT 1 OFFSET {links_max})"
+    rows = look_up(session, f"d.scope, d.name, {beyond}", "dids d", ("d.scope", "d.name"), list(map(names_of, dids)))
+    return {Did(external(scope), name) for scope, name, has_more in rows if has_more}
 
 
-def returning(connection: Connection) -> set[Did]:
-    """Returns the DIDs whose undo has not ended."""
+def request_last(connection: Connection, reason: str, did: Did) -> None:
+    """Adds the last part of a withdrawal or of an undo: EMPTIED or PUBLIC_AGAIN."""
+    _add(connection, reason, [did], [])
+
+
+def waiting_for(connection: Connection, reason: str) -> set[Did]:
+    """Returns the DIDs that wait for such a last part."""
     if query_cache.is_known_empty(connection, schema.audit):
         return set()
-    marks = connection.execute(select(_MARK.roots).where(_MARK.reason == PUBLIC_AGAIN)).scalars()
+    marks = connection.execute(select(_MARK.roots).where(_MARK.reason == reason)).scalars()
     return {did for roots in marks for did in _dids_in(roots)}
 
 

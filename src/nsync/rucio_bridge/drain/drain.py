@@ -15,7 +15,7 @@ import logging
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from enum import Enum, auto
 from itertools import chain, islice
-from typing import NamedTuple, Optional, Union
+from typing import NamedTuple, Optional
 
 import zstandard
 from sqlalchemy import bindparam, delete, func, select
@@ -27,38 +27,32 @@ from nsync.core.namespace import codec, fields, keys
 from nsync.core.namespace.keys import (
     Attachment,
     Attribute,
-    Constituent,
     Did,
     Fact,
     Key,
     Replica,
-    child_of,
     did_of,
-    ends_of,
 )
-from nsync.core.namespace.ops import Retract, Statement
-from nsync.rucio_bridge.capture import withdrawal_parts
+from nsync.core.namespace.ops import Assert, Retract, Statement
 from nsync.rucio_bridge.capture.captured_tables import CLOSURE, DID
 from nsync.rucio_bridge.capture.outbox_facts import facts_in
 from nsync.rucio_bridge.capture.withdrawal_parts import WHOLE, PartPlan
 from nsync.rucio_bridge.completeness import losses
 from nsync.rucio_bridge.completeness.due import DueCollections
 from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.drain.leaving import Leaving, as_withdrawn
 from nsync.rucio_bridge.drain.new_files import NewFiles
 from nsync.rucio_bridge.drain.ordering import Phase, group_of, ops_of
-from nsync.rucio_bridge.drain.sharing import Sharing, is_public, named_dids
+from nsync.rucio_bridge.drain.sharing import Sharing, is_public
 from nsync.rucio_bridge.drain.statements import StatementMaker
 from nsync.rucio_bridge.drain.withholding import WithheldList
 from nsync.rucio_bridge.runs.finding import RunFinder
-from nsync.rucio_bridge.tables.archives import ARCHIVES
-from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
-from nsync.rucio_bridge.tables.metadata import CONTENTS
 from nsync.store import schema, withheld
 from nsync.store.sql import direct, query_cache
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.watch import BY_KEY
-from nsync.store.withheld import WITHDRAWN, Withheld
+from nsync.store.withheld import Withheld
 
 LOG = logging.getLogger(__name__)
 
@@ -184,7 +178,12 @@ class Drain:
         self._due.add(facts, rows)
         staying = {fact: rows.pop(fact) for fact in self._leaving.among(rows)}
         not_yet_public = self._hold_back_open_data(rows)
-        found, left_out = self._maker.about(facts, rows, shown, self.sharing.late, self._plan.hidden_links)
+        emptying = self._leaving.emptying
+        compared = [fact for fact in facts if fact not in emptying]
+        found, left_out = self._maker.about(compared, rows, shown, self.sharing.late, self._plan.hidden_links)
+        found += [
+            Assert(Attribute(did, fields.OPENDATA), fields.SUSPENDED) for did in emptying if is_public(shown.get(did))
+        ]
         self._withheld.replace(facts, [*left_out, *not_yet_public, *self._leaving.withheld(staying)])
         stated = {keys.fact_of(statement.key) for statement in found}
         self._restated.add_above(fact for fact in stated if not isinstance(fact, Replica))
@@ -212,7 +211,7 @@ class Drain:
         for did in self.sharing.returning.difference(self._plan.public_again):
             if isinstance(row := rows.get(did), DidEntry):
                 rows[did] = row._replace(opendata=None, doi=None, record=None, opendata_meta=None)
-                held_back.append(_withdrawn(did))
+                held_back.append(as_withdrawn(did))
         return held_back
 
     def _note_losses(self, retracted: Sequence[Key], shown: Mapping[Fact, Entry], staying: Collection[Fact]) -> None:
@@ -236,10 +235,6 @@ class Drain:
         )
 
 
-def _withdrawn(fact: Fact) -> Withheld:
-    return Withheld(fact, "", WITHDRAWN, "the operator has withdrawn it")
-
-
 def outbox_is_empty(session: Session) -> bool:
     """Tells whether nothing waits to be published. It takes no lock."""
     return _newest_id(session) is None
@@ -251,112 +246,3 @@ def _newest_id(session: Session) -> Optional[int]:
         connection, None, _NEWEST, lambda: direct.scalars(connection, _NEWEST)
     )
     return newest[0]
-
-
-# ---- Finds the DIDs that leave the shared namespace although their rows stay at home (R7.10).
-#
-# A DID leaves if the operator has withdrawn it. It also leaves if it was shared only because of the
-# collections that held it, and the last of them lets it go or leaves itself. The drain then reads
-# such a DID, and each link to it, as if it had no row.
-
-
-_PARENT, _CHILD = ("c.scope", "c.name"), ("c.child_scope", "c.child_name")
-
-
-class Leaving:
-    """Decides within one drain."""
-
-    def __init__(self, tx: RucioTransaction, sharing: Sharing, plan: PartPlan) -> None:
-        self._tx, self._sharing, self._plan = tx, sharing, plan
-        self._dids = FactSet()
-
-    def add_to(self, shared: FactSet) -> None:
-        """Finds the DIDs that leave because of the facts in `shared`, and adds them and their links
-        there."""
-        level = FactSet()
-        for part in shared.parts():
-            gone = self._sharing.withdrawn(named_dids(part))
-            level.update(self._shown(gone))
-            level.update(self._detached(part))
-        self._dids.update(set(map(did_of, self._plan.hidden_links)))
-        shared.update(self._plan.hidden_links)
-        level.update(link.child for link in self._plan.hidden_links if self._may_leave(link.child))
-        while level:
-            below = FactSet()
-            for part in level.parts():
-                dids = set(part) - self._dids.among(part)
-                leaving = self._sharing.withdrawn(dids)
-                leaving |= self._unheld(dids - leaving, shared)
-                self._dids.update(leaving)
-                shared.update({*leaving, *self._stated_links(leaving)})
-                links_max = self._plan.links_max
-                if links_max is not None and withdrawal_parts.is_large(self._tx.session, leaving, links_max):
-                    withdrawal_parts.request(self._tx.session, withdrawal_parts.LEAVES, leaving, links_max)
-                    continue
-                for link in self._links(_PARENT, leaving):
-                    shared.update([link])
-                    if self._may_leave(link.child):
-                        below.update([link.child])
-            level = below
-
-    def among(self, facts: Collection[Fact]) -> set[Fact]:
-        """Returns those of `facts` that are not shared because they, or one of their ends, leave or
-        are withdrawn."""
-        if not self._dids and not self._sharing.has_withdrawn:
-            return set()
-        named = named_dids(facts)
-        out = self._dids.among(named) | self._sharing.withdrawn(named)
-        return {fact for fact in facts if fact in out or not out.isdisjoint(ends_of(fact))}
-
-    def withheld(self, rows: Mapping[Fact, Entry]) -> list[Withheld]:
-        """Returns what others lack because of a withdrawal, of these rows that are not shared: DIDs
-        that are PUBLIC here, and what shared collections hold here."""
-        gone = self._sharing.withdrawn(named_dids(rows))
-        links = {fact: did_of(fact) for fact in rows if isinstance(fact, (Attachment, Constituent))}
-        out = self.among(set(links.values()))
-        lacking = [link for link, parent in links.items() if parent not in out and child_of(link) in gone]
-        public = [did for did in gone if is_public(rows.get(did))]
-        return [_withdrawn(fact) for fact in (*public, *lacking)]
-
-    def _may_leave(self, did: Did) -> bool:
-        return did.scope not in self._sharing.scopes and self._tx.charter.is_home(self._tx.me, did.scope)
-
-    def _shown(self, dids: Collection[Did]) -> set[Did]:
-        return {did for did in self._tx.catalogue.entries(dids) if isinstance(did, Did)} if dids else set()
-
-    def _detached(self, facts: Collection[Fact]) -> set[Did]:
-        """Returns the children of those links that the catalogue shows, that have no row, and that
-        this instance may take back."""
-        links = [fact for fact in facts if isinstance(fact, (Attachment, Constituent)) and self._may_leave(fact.child)]
-        shown = self._tx.catalogue.entries(links) if links else {}
-        gone = shown.keys() - self._tx.rows.read(shown).keys()
-        allowed = self._tx.catalogue.allowed_statements(self._tx.me, map(Retract, gone))
-        return {retract.key.child for retract in allowed if isinstance(retract.key, (Attachment, Constituent))}
-
-    def _unheld(self, dids: set[Did], shared: FactSet) -> set[Did]:
-        """Returns those of `dids` that are no open data themselves, and that nothing shared holds.
-        A collection that is SUSPENDED is shared."""
-        entries, rows = self._tx.catalogue.entries(dids), self._tx.rows.read_states(dids)
-        plain = {
-            did
-            for did, row in rows.items()
-            if isinstance(entry := entries.get(did), DidEntry) and entry.opendata is None and not is_public(row)
-        }
-        links = set(self._links(_CHILD, plain))
-        holding = self._tx.catalogue.entries(links).keys() | shared.among(links) - self._sharing.late
-        holding -= self.among(holding)
-        return plain - {link.child for link in links if link in holding}
-
-    def _stated_links(self, dids: Collection[Did]) -> set[Fact]:
-        """Returns the stated replicas of `dids`, and their stated links to the DIDs that hold
-        them."""
-        keys = (key for about in self._tx.catalogue.about(dids).values() for key in about.slots)
-        return {key for key in keys if not isinstance(key, Attribute)}.union(self._tx.catalogue.packed.entries_of(dids))
-
-    def _links(self, end: tuple[str, str], dids: Collection[Did]) -> Iterator[Union[Attachment, Constituent]]:
-        """Yields the attachments and constituents in Rucio that have one of `dids` at this end."""
-        names, columns = list(map(names_of, dids)), ", ".join((*_PARENT, *_CHILD))
-        for kind, table in ((Attachment, CONTENTS), (Constituent, ARCHIVES)):
-            rows = look_up(self._tx.session, columns, f"{table.name} c", end, names, many=True)
-            for scope, name, child_scope, child_name in rows:
-                yield kind(Did(external(scope), name), Did(external(child_scope), child_name))

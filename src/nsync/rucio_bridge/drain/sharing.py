@@ -55,7 +55,7 @@ class Sharing:
     def returning(self) -> set[Did]:
         """Returns the DIDs that share their content as PUBLIC ones do, and are stated as open data
         only after it (`withdrawal_parts`). A suspension or a reopening ends that."""
-        dids = withdrawal_parts.returning(self.session.connection())
+        dids = withdrawal_parts.waiting_for(self.session.connection(), withdrawal_parts.PUBLIC_AGAIN)
         if not dids:
             return set()
         rows, shown = self.rows.read_states(dids - self.withdrawn(dids)), self.catalogue.entries(dids)
@@ -86,7 +86,7 @@ class Sharing:
         for part in closure.parts():
             facts.update(part)
             if any(did.scope not in self.scopes for did in part):
-                self.opened_unseen |= opened
+                self.opened_unseen |= opened - self.withdrawn(opened)
                 if self._plan.returns_content:
                     self.opened_unseen.update(part)
         return FactSet(fact for part in facts.parts() for fact in self._shared_of(set(part), closure))

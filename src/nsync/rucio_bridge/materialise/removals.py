@@ -22,6 +22,7 @@ from rucio.db.sqla.constants import DIDReEvaluation, OpenDataDIDState, ReplicaSt
 
 from nsync.core.namespace.keys import Attachment, Did, Fact, Key, Replica, child_of, did_of, ends_of
 from nsync.crdt import Slot
+from nsync.rucio_bridge.capture import withdrawal_parts
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.keeping.containers import KEPT_SCOPE
 from nsync.rucio_bridge.materialise.checks import is_home
@@ -100,13 +101,15 @@ class Removal:
         made here and have not taken back, whatever others publish. If a grantee has deleted what it
         had made in an own scope, its links go with it, as in Rucio.
 
-        `is_captured`: those of a DID that this instance has just taken out of the namespace stay
+        `is_captured`: those of a DID that this instance is taking out of the namespace stay
         too (R7.10).
         """
         ends = {link: ends_of(link) for link in gone if is_home(self.charter, self.instance, did_of(link))}
         here = self.rows.read(ends).keys()
         # The collections come first, since one answer about them settles all their links.
         left = self.retracted(set(map(did_of, here)) if is_captured else ())
+        if here and is_captured:
+            left |= withdrawal_parts.waiting_for(self.session.connection(), withdrawal_parts.EMPTIED)
         others = [link for link in here if did_of(link) not in left]
         left |= self.retracted(set(map(child_of, others)) if is_captured else ())
         stated = {link for link, last in self._last_statements(others).items() if not last.retract}

@@ -56,20 +56,24 @@ def undo(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int) -
 
     def begin(tx: RucioTransaction) -> None:
         if not withdrawn.remove(tx.connection, did):
-            if did in withdrawal_parts.returning(tx.connection):
+            if did in withdrawal_parts.waiting_for(tx.connection, withdrawal_parts.PUBLIC_AGAIN):
                 return  # an undo was interrupted, and this one goes on with it
             raise ConfigError(f"{did} is not withdrawn here; 'nsync did withdrawn' lists what is")
         _capture(tx, did)
         polling.put_in_outbox(tx.connection, [(CLOSURE, *names_of(did), None, None)])
         # Reopened open data return whole: their state must come before the late attachments (R6.5).
         if withdrawal_parts.is_large(tx.session, [did], publisher.links_max) and not tx.rows.reopened([did]):
-            withdrawal_parts.request_public_again(tx.connection, did)
+            withdrawal_parts.request_last(tx.connection, withdrawal_parts.PUBLIC_AGAIN, did)
             publisher.publish(tx, now_ms, plan=PartPlan(without_content=[did]))
             publisher.request_content(tx, {did})
         else:
             _capture_content(tx, did)
             publisher.publish(tx, now_ms)
 
+    with database.reading() as tx:
+        is_leaving = withdrawal_parts.EMPTIED in withdrawal_parts.remaining(tx.connection)
+    if is_leaving:  # what is being emptied must have left before it can return
+        _run(database, publisher, did, now_ms, lambda _: None)
     return _run(database, publisher, did, now_ms, begin)
 
 
@@ -101,6 +105,7 @@ def _run(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int, b
     while result is None:
         if database.engine.dialect.name == "sqlite":
             time.sleep(SQLITE_PAUSE_S)
+        time.sleep(publisher.rest_s())
         result = retry_conflicts(next_part)
     return result
 

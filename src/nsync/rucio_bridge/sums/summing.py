@@ -7,6 +7,7 @@ import math
 import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import cached_property
+from operator import attrgetter
 from typing import NamedTuple, Optional, Protocol
 
 from sqlalchemy import select
@@ -186,7 +187,7 @@ class Sums:
                         spread = spread._replace(prefix=prefix)
                 groups.setdefault(spread, []).append(child)
         return {
-            spread: Amount(len(files), sum(file.bytes for file in files), files[0].did.name)
+            spread: Amount(len(files), sum(file.bytes for file in files), max(files, key=attrgetter("bytes")).did.name)
             for spread, files in groups.items()
         }
 

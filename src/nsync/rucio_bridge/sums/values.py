@@ -54,7 +54,7 @@ class Amount(NamedTuple):
     files: int
     bytes: int
     example: str
-    """The name of one of them."""
+    """The name of one of them, not empty if that is possible."""
 
 
 class CauseCount(NamedTuple):
