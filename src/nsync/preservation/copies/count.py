@@ -19,7 +19,7 @@ from nsync.rucio_bridge.completeness.due import readable_rses
 from nsync.rucio_bridge.completeness.verdicts import current_sums
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.sums.summing import Sums
-from nsync.rucio_bridge.sums.values import SHOWN, Amount, Spread, by_spread, files_in
+from nsync.rucio_bridge.sums.values import SHOWN, FileSum, Spread, by_spread, files_in
 from nsync.rucio_bridge.tables.rse_rows import own_entry
 from nsync.rucio_bridge.tables.visibility import Audience, Located, Visibility
 from nsync.store.catalogue.catalogue import Catalogue
@@ -27,7 +27,7 @@ from nsync.store.transaction import Transaction
 
 REPLICA = "replica"
 
-Spreads = dict[Spread, Amount]
+Spreads = dict[Spread, FileSum]
 
 
 class Counting:
@@ -106,7 +106,7 @@ class Counting:
             reports=reports(checks, self._me.name),
         )
 
-    def _group(self, spread: Spread, amount: Amount, bad: Collection[Rse]) -> FileGroup:
+    def _group(self, spread: Spread, amount: FileSum, bad: Collection[Rse]) -> FileGroup:
         available = self._at(spread.available_at([SHOWN]))
         right = {place for place in available if place.rse not in bad}
         ungranted = {place for place in right if not self._may_state(place.rse.instance, spread.scope, spread.prefix)}
@@ -128,12 +128,12 @@ class Counting:
         return self._may[asked]
 
 
-def _shown(files: Iterable[tuple[Spread, Amount]]) -> Spreads:
+def _shown(files: Iterable[tuple[Spread, FileSum]]) -> Spreads:
     """Adds up the files that readers get, in whatever other datasets they are."""
     return by_spread((spread._replace(datasets=()), amount) for spread, amount in files if spread.visibility == SHOWN)
 
 
-def _take_out(spreads: Spreads, spread: Spread, file: Amount) -> bool:
+def _take_out(spreads: Spreads, spread: Spread, file: FileSum) -> bool:
     """Takes one file out of the sums, unless they have none. If its replicas have changed since it
     was summed, another one goes in its place: a bad file must not count as a right one."""
     if not spreads:

@@ -19,7 +19,7 @@ from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, anchor_of, key_of
 from nsync.rucio_bridge.completeness.causes import Causes, Troubles
 from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.sums.content import Child
+from nsync.rucio_bridge.sums.content import HeldDid
 from nsync.rucio_bridge.sums.values import Digest
 from nsync.rucio_bridge.tables.metadata import NoJsonEntry, agree
 from nsync.store import schema
@@ -76,7 +76,7 @@ class RowDigester:
             self._is_home[did.scope] = self._tx.charter.is_home(self._tx.me, did.scope)
         return self._is_home[did.scope]
 
-    def digest(self, way: str, holder: Did, holder_type: str, children: Sequence[Child]) -> Digest:
+    def digest(self, way: str, holder: Did, holder_type: str, children: Sequence[HeldDid]) -> Digest:
         """Sums up DIDs that were read with their entries."""
         link: type[Union[Attachment, Constituent]] = Constituent if holder_type == fields.FILE else Attachment
         members = []

@@ -44,7 +44,7 @@ class Span(NamedTuple):
         return (*names_of(self.holder), *self.start, *(self.end or (None, None)))
 
 
-class Child(NamedTuple):
+class HeldDid(NamedTuple):
     """A DID as its rows describe it."""
 
     did: Did
@@ -68,24 +68,24 @@ class ContentReader:
         if self._entries is not None:
             self._source = self._entries.source
 
-    def first_in(self, spans: Sequence[Span], holder_type: str, most: int) -> list[list[Child]]:
+    def first_in(self, spans: Sequence[Span], holder_type: str, most: int) -> list[list[HeldDid]]:
         """Returns the first DIDs of each span, in the order of the database."""
         table = "archive_contents" if holder_type == fields.FILE else "contents"
         columns = self._columns(is_other=f"NOT ({same('h', 'scope', 'name')})")
         bound = [(number, *span.row()) for number, span in enumerate(spans)]
-        found: list[list[Child]] = [[] for _ in spans]
+        found: list[list[HeldDid]] = [[] for _ in spans]
         rows = _first_children(table, columns, self._source, most).rows(self._tx.connection, bound)
         for number, its_rows in groupby(rows, itemgetter(-1)):
             found[number].extend(self._children(list(its_rows)))
         return found
 
-    def named(self, dids: Collection[Did]) -> dict[Did, Child]:
+    def named(self, dids: Collection[Did]) -> dict[Did, HeldDid]:
         """Returns those of `dids` that have a row."""
         columns, names = f"{self._columns(is_other='TRUE')}, 0 AS span", [names_of(did) for did in dids]
         rows = list(look_up(self._tx.session, columns, self._source, ("d.scope", "d.name"), names))
         return {child.did: child for child in self._children(rows)}
 
-    def _children(self, rows: Sequence[Any]) -> Iterator[Child]:
+    def _children(self, rows: Sequence[Any]) -> Iterator[HeldDid]:
         read: Iterable[tuple[Any, Did, Optional[DidEntry]]]
         if self._entries is None:
             read = ((row, Did(external(row[0]), row[1]), None) for row in rows)
@@ -97,7 +97,7 @@ class ContentReader:
             listed = (did.scope, visibility, replicas, archives, datasets)
             if listed not in spreads:
                 spreads[listed] = _spread(*listed)
-            yield Child(did, did_type, size or 0, bool(is_archive) or did_type != fields.FILE, spreads[listed], entry)
+            yield HeldDid(did, did_type, size or 0, bool(is_archive) or did_type != fields.FILE, spreads[listed], entry)
 
     def _columns(self, is_other: str) -> str:
         """Returns the columns about a DID `d`. `is_other` selects among its attachments `h`."""

@@ -17,9 +17,9 @@ from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.sums import table
-from nsync.rucio_bridge.sums.content import Child, ContentReader
+from nsync.rucio_bridge.sums.content import ContentReader, HeldDid
 from nsync.rucio_bridge.sums.table import SummedRange
-from nsync.rucio_bridge.sums.values import Amount, Digest, RangeSums, Spread, joined
+from nsync.rucio_bridge.sums.values import Digest, FileSum, RangeSums, Spread, joined
 from nsync.rucio_bridge.tables.lookup import Names, names_of
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
@@ -44,7 +44,7 @@ class Digester(Protocol):
     def usual_way(self, holder: Did) -> str:
         """Returns the way in which the content of a holder is most likely to be compared."""
 
-    def digest(self, way: str, holder: Did, holder_type: str, children: Sequence[Child]) -> Digest:
+    def digest(self, way: str, holder: Did, holder_type: str, children: Sequence[HeldDid]) -> Digest:
         """Sums up DIDs that were read with their entries."""
 
 
@@ -100,7 +100,7 @@ class Sums:
         self._ranges.update(table.load(self.tx.connection, unknown, self._changed))
         return {did: self._ranges[did] for did in holders}
 
-    def of_files(self, files: Collection[Did]) -> dict[Did, tuple[Spread, Amount]]:
+    def of_files(self, files: Collection[Did]) -> dict[Did, tuple[Spread, FileSum]]:
         """Reads single files now. Their spreads name all their shared datasets."""
         children = ContentReader(self.tx, with_entries=False).named(files) if files else {}
         return {did: item for did, child in children.items() for item in self._spreads([child]).items()}
@@ -167,7 +167,7 @@ class Sums:
         return pieces
 
     def _digests(
-        self, old: SummedRange, holder_type: str, children: Sequence[Child], asked: Optional[str]
+        self, old: SummedRange, holder_type: str, children: Sequence[HeldDid], asked: Optional[str]
     ) -> dict[str, Digest]:
         """Returns each digest that is likely to be asked for, so that the rows are read once."""
         if self._digester is None:
@@ -177,8 +177,8 @@ class Sums:
         ways = {usual, asked or usual, *(old.sums.digests if old.sums else ())}
         return {way: self._digester.digest(way, holder, holder_type, children) for way in ways}
 
-    def _spreads(self, children: Sequence[Child]) -> dict[Spread, Amount]:
-        groups: dict[Spread, list[Child]] = {}
+    def _spreads(self, children: Sequence[HeldDid]) -> dict[Spread, FileSum]:
+        groups: dict[Spread, list[HeldDid]] = {}
         for child in children:
             if child.did_type == fields.FILE:
                 spread = child.spread
@@ -187,7 +187,7 @@ class Sums:
                         spread = spread._replace(prefix=prefix)
                 groups.setdefault(spread, []).append(child)
         return {
-            spread: Amount(len(files), sum(file.bytes for file in files), max(files, key=attrgetter("bytes")).did.name)
+            spread: FileSum(len(files), sum(file.bytes for file in files), max(files, key=attrgetter("bytes")).did.name)
             for spread, files in groups.items()
         }
 

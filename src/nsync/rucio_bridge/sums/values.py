@@ -48,7 +48,7 @@ class Spread(NamedTuple):
         return {at.rse_id for at in self.replicas if at.state == AVAILABLE and at.archive in ("", *archives)}
 
 
-class Amount(NamedTuple):
+class FileSum(NamedTuple):
     """The files that have one spread."""
 
     files: int
@@ -81,7 +81,7 @@ class RangeSums(NamedTuple):
     """How many DIDs these are."""
     bounds: Optional[tuple[Did, Did]]
     """The least and the greatest of them by their bytes, which is the order of readers' pages."""
-    spreads: Mapping[Spread, Amount]
+    spreads: Mapping[Spread, FileSum]
     inner: Mapping[Did, str]
     """The holders among them, with their types."""
     digests: Mapping[str, Digest]
@@ -112,22 +112,22 @@ def joined(first: RangeSums, second: RangeSums) -> RangeSums:
     )
 
 
-def by_spread(amounts: Iterable[tuple[Spread, Amount]]) -> dict[Spread, Amount]:
+def by_spread(amounts: Iterable[tuple[Spread, FileSum]]) -> dict[Spread, FileSum]:
     """Adds up the amounts with the same spread."""
-    found: dict[Spread, Amount] = {}
+    found: dict[Spread, FileSum] = {}
     for spread, amount in amounts:
-        before = found.get(spread, Amount(0, 0, amount.example))
-        found[spread] = Amount(before.files + amount.files, before.bytes + amount.bytes, before.example)
+        before = found.get(spread, FileSum(0, 0, amount.example))
+        found[spread] = FileSum(before.files + amount.files, before.bytes + amount.bytes, before.example)
     return found
 
 
-def files_in(ranges: Iterable[RangeSums]) -> Iterator[tuple[Spread, Amount]]:
+def files_in(ranges: Iterable[RangeSums]) -> Iterator[tuple[Spread, FileSum]]:
     """Yields the files of these ranges."""
     for sums in ranges:
         yield from sums.spreads.items()
 
 
-def distinct_files(datasets: Mapping[Did, Iterable[RangeSums]]) -> Iterator[tuple[Spread, Amount]]:
+def distinct_files(datasets: Mapping[Did, Iterable[RangeSums]]) -> Iterator[tuple[Spread, FileSum]]:
     """Yields the files of several datasets. A file that is in more than one counts in the first."""
     for dataset, ranges in datasets.items():
         for spread, amount in files_in(ranges):
@@ -159,7 +159,7 @@ def decode(text: str) -> RangeSums:
     spreads, digests = {}, {}
     for scope, prefix, visibility, replicas, datasets, amount in listed_spreads:
         spread = Spread(scope, prefix, visibility, tuple(map(StoredAt._make, replicas)), _dids(datasets))
-        spreads[spread] = Amount(*amount)
+        spreads[spread] = FileSum(*amount)
     for way, (files, content, metadata, causes) in listed_digests.items():
         inventory = Inventory(files, bytes.fromhex(content), bytes.fromhex(metadata))
         digests[way] = Digest(inventory, tuple(map(CauseCount._make, causes)))

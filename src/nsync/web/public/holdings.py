@@ -17,7 +17,7 @@ from nsync.preservation.copies import tables as copies
 from nsync.preservation.copies.count import Counting
 from nsync.preservation.copies.tables import PublicDataset
 from nsync.rucio_bridge.completeness import losses
-from nsync.rucio_bridge.sums.values import PRIVATE, SHOWN, SUSPENDED, Amount, Spread, distinct_files
+from nsync.rucio_bridge.sums.values import PRIVATE, SHOWN, SUSPENDED, FileSum, Spread, distinct_files
 from nsync.rucio_bridge.tables.lookup import external
 from nsync.rucio_bridge.tables.visibility import Audience, Located
 from nsync.store import comparisons, schema
@@ -25,7 +25,7 @@ from nsync.store.peers import running_nodes
 from nsync.web.public.storage import open_rses
 from nsync.web.public.view import PublicView
 
-Files = Sequence[tuple[Spread, Amount]]
+Files = Sequence[tuple[Spread, FileSum]]
 
 
 def holdings(view: PublicView, found: Located) -> dict[str, Any]:
