@@ -9,19 +9,22 @@ from pathlib import Path
 from typing import Any, Optional
 
 import pytest
-from rucio.common.types import InternalScope
+from rucio.common.types import InternalAccount, InternalScope
 from rucio.core import did as core_did
 from rucio.core import opendata
+from rucio.core.did import attach_dids
 from rucio.core.did_meta_plugins.json_meta import JSONDidMeta
-from rucio.db.sqla.constants import OpenDataDIDState
+from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
 import nsync
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.drain.new_files import FILES_MIN
+from nsync.rucio_bridge.sums.summing import LINKS_MAX
 from nsync.store import migrations
 from tests.support import nodes
 from tests.support.bridge.curating import authors, columns_of, delete_meta, keys_of, record_of, set_meta, set_open_data
 from tests.support.bridge.small_datasets import add_all_cases
+from tests.support.databases.bulk_rows import load_files
 from tests.support.databases.instances import common_rows
 from tests.support.programs.postgres import Server
 from tests.support.released import RELEASES, ReleaseSite, mixed, wait_for
@@ -76,6 +79,24 @@ def publish_both(sites: Pair, name: str, files: int) -> None:
         site.publish_dataset(site.name, name, files)
     describe_both(sites, name, "first")
     assert {len(at.children(of.name, name)) for at in sites for of in sites} == {files}
+
+
+def publish_overlapping(site: ReleaseSite) -> None:
+    """Publishes a container with two ranges of sums in one dataset, and an archive in two."""
+    scope = site.name
+    load_files(site, scope, LINKS_MAX + 10)
+    site.add_files(scope, ["all.zip"])
+    with site.session() as session:
+        inside = [{"scope": InternalScope(scope), "name": "inside", "bytes": 4, "adler32": "00000002"}]
+        attach_dids(InternalScope(scope), "all.zip", inside, InternalAccount("root"), session=session)
+    site.add_did(scope, "both", DIDType.CONTAINER)
+    for name, files in (("large", LINKS_MAX + 10), ("small", 2)):
+        site.add_did(scope, name)
+        site.attach(scope, name, [(scope, "all.zip"), *((scope, f"bulk.{number}") for number in range(files))])
+        site.attach(scope, "both", [(scope, name)])
+    site.set_open(scope, "both", False)
+    site.add_open_data(scope, "both")
+    site.set_open_data(scope, "both", OpenDataDIDState.PUBLIC)
 
 
 def version(at: ReleaseSite, of: ReleaseSite) -> Optional[str]:
@@ -207,6 +228,9 @@ def test_a_later_release_federates_and_is_upgraded(
         assert commit in nodes.run(where, old.environment(), old.starts_warm).stdout, "the released code runs"
         old_node, _ = old.serve(), new.serve()
         publish_both(sites, "d1", FILES)
+        for site in sites:
+            publish_overlapping(site)
+        wait_for(lambda: all(len(public(site)) == 4 for site in sites), *sites)
         wait_for(lambda: (version(new, old), version(old, new)) == (RELEASES[commit], nsync.__version__), *sites)
         wait_for(lambda: is_complete(new) and is_complete(old), *sites)
 

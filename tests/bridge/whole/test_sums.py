@@ -241,6 +241,9 @@ def test_all_rows_are_read_again_and_nothing_is_complete_before(federation, reas
         cms.edit("UPDATE nsync_kept SET value = :other WHERE name = 'collation of the sums'", other=b"de_DE")
     storage.restart(cms)
     assert verdict(cms, D).cause == "due"
+    with cms.bridge.database.reading() as tx:
+        is_for_readers = {summed.is_valid for summed in Sums(tx).as_stored([D])[D]}
+    assert is_for_readers == {reason == "audit"}
     assert causes(pair, D) == ["", "unreadable"]
 
 

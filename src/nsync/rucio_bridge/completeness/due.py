@@ -130,7 +130,7 @@ def mark_all(tx: RucioTransaction) -> None:
     )
     named = select(schema.did.c.scope, schema.did.c.name).where(text("type IN ('C', 'D')"))
     collections = [Did(*row) for row in tx.session.execute(named)]
-    sums.mark_all(tx.connection, collections)
+    sums.renew_all(tx.connection, collections)
     for some in chunks(collections):
         entries = tx.catalogue.entries(some)
         comparisons.add(tx.connection, [did for did in some if is_compared(entries.get(did))])
@@ -139,6 +139,7 @@ def mark_all(tx: RucioTransaction) -> None:
 def begin_sums(tx: RucioTransaction) -> bool:
     """Marks everything if the sums must be made anew. Returns False: no row of Rucio changes."""
     if sums.must_begin_again(tx.connection):
+        sums.mark_all(tx.connection)
         mark_all(tx)
         sums.note_begun(tx.connection)
     return False

@@ -97,7 +97,7 @@ class Sums:
     def as_stored(self, holders: Collection[Did]) -> dict[Did, list[SummedRange]]:
         """Returns the ranges of holders, valid or not. It reads no row of Rucio."""
         unknown = [did for did in holders if did not in self._ranges]
-        self._ranges.update(table.load(self.tx.connection, unknown, self._changed))
+        self._ranges.update(table.load(self.tx.connection, unknown, self._changed, renews=self._digester is not None))
         return {did: self._ranges[did] for did in holders}
 
     def of_files(self, files: Collection[Did]) -> dict[Did, tuple[Spread, FileSum]]:

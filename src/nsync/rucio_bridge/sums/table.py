@@ -95,7 +95,8 @@ class ChangedRanges:
 
     def mark(self) -> None:
         """Marks the ranges. A holder without a row gets its first one."""
-        _mark(self._tx.connection, self.keys())
+        keys = [(scope, name, *start) for scope, name, *start in self.keys() if name_column(name)]
+        _MARK.run(self._tx.connection, sorted(keys))
 
     def _look_up(self, unless_below: int = 1) -> None:
         if len(self._children) + len(self._links) >= unless_below:
@@ -105,14 +106,16 @@ class ChangedRanges:
             self._children, self._links = set(), []
 
 
-def mark_all(connection: Connection, holders: Collection[Did] = ()) -> None:
-    """Drops all sums, and lets the node sum up `holders` too."""
-    connection.execute(update(schema.sums).values(due=_ROW.due + 1, sums=None))
-    _mark(connection, [(*names_of(did), *FIRST) for did in holders])
+def mark_all(connection: Connection) -> None:
+    """Notes a change that can concern any range."""
+    connection.execute(update(schema.sums).values(due=_ROW.due + 1, is_changed=True))
 
 
-def _mark(connection: Connection, keys: Collection[Names]) -> None:
-    _MARK.run(connection, sorted((scope, name, *start) for scope, name, *start in keys if name_column(name)))
+def renew_all(connection: Connection, holders: Collection[Did]) -> None:
+    """Lets the node read all ranges again, and those of `holders` that have no row. Readers go on
+    using the stored sums meanwhile."""
+    connection.execute(update(schema.sums).values(due=_ROW.due + 1))
+    _ADD.run(connection, [(*names_of(did), *FIRST) for did in holders])
 
 
 def _ranges_of(sql: KeyedSql, link: str, is_outer: bool = False) -> str:
@@ -141,7 +144,7 @@ def _with_children(sql: KeyedSql) -> str:
 
 
 _COLUMNS = ", ".join(f"t.{name}" for name in _KEY)
-_INSERT = f"INSERT INTO nsync_sum ({', '.join(_KEY)}, due, saved_ms, rse_ids, sums)"
+_INSERT = f"INSERT INTO nsync_sum ({', '.join(_KEY)}, due, is_changed, saved_ms, rse_ids, sums)"
 _WITH_CHILDREN = BoundQuery(_HOLDER, _with_children)
 _WITH_LINKS = BoundQuery(
     (*_HOLDER, "child_scope", "child_name"),
@@ -151,12 +154,10 @@ _WITH_LINKS = BoundQuery(
     ),
 )
 _OF_HOLDERS = BoundQuery(_HOLDER, lambda sql: sql.select(_COLUMNS, "nsync_sum t", same("t", *_HOLDER)))
+_NEW = f"{_INSERT} SELECT s.*, 1, TRUE, 0, '', NULL FROM {{rows}} WHERE TRUE ON CONFLICT ({', '.join(_KEY)}) DO"
+_ADD = BoundQuery(_KEY, lambda sql: f"{_NEW.format(rows=sql.rows)} NOTHING")
 _MARK = BoundQuery(
-    _KEY,
-    lambda sql: (
-        f"{_INSERT} SELECT s.*, 1, 0, '', NULL FROM {sql.rows} WHERE TRUE"
-        f" ON CONFLICT ({', '.join(_KEY)}) DO UPDATE SET due = nsync_sum.due + 1"
-    ),
+    _KEY, lambda sql: f"{_NEW.format(rows=sql.rows)} UPDATE SET due = nsync_sum.due + 1, is_changed = TRUE"
 )
 
 
@@ -164,17 +165,18 @@ _MARK = BoundQuery(
 
 
 def load(
-    connection: Connection, holders: Collection[Did], changed: Collection[Names] = ()
+    connection: Connection, holders: Collection[Did], changed: Collection[Names], renews: bool
 ) -> dict[Did, list[SummedRange]]:
     """Returns the ranges of each holder in their order. The rows with the keys `changed` count as
-    marked."""
+    marked. `renews`: the sums that an audit has made due are left out."""
     found: dict[Did, list[SummedRange]] = {did: [] for did in holders}
-    for scope, name, *start, marks, saved_ms, stored in _LOAD.rows(connection, [names_of(did) for did in holders]):
+    rows = _LOAD.rows(connection, [names_of(did) for did in holders])  # the last range first
+    for scope, name, *start, marks, saved_ms, is_changed, stored in rows:
         holder = Did(external(scope), name)
         later = found[holder]
         span = Span(holder, tuple(start), later[-1].span.start if later else None)
-        sums = None if stored is None else values.decode(stored)
-        is_valid = not marks and (scope, name, *start) not in changed
+        sums = None if stored is None or (renews and marks and not is_changed) else values.decode(stored)
+        is_valid = not is_changed and (scope, name, *start) not in changed
         versions = frozenset([RowVersion(span.start, marks, saved_ms)])
         later.append(SummedRange(span, sums, is_valid, versions, is_saved=True))
     return {did: ranges[::-1] or [SummedRange(Span(did))] for did, ranges in found.items()}
@@ -201,7 +203,10 @@ def _rows_of(sql: KeyedSql, columns: str) -> str:
 
 
 _LOAD = BoundQuery(
-    _HOLDER, lambda sql: f"{_rows_of(sql, 't.due, t.saved_ms, t.sums')} ORDER BY t.start_scope DESC, t.start_name DESC"
+    _HOLDER,
+    lambda sql: (
+        f"{_rows_of(sql, 't.due, t.saved_ms, t.is_changed, t.sums')} ORDER BY t.start_scope DESC, t.start_name DESC"
+    ),
 )
 _VERSIONS = BoundQuery(_HOLDER, lambda sql: _rows_of(sql, "t.due, t.saved_ms"))
 
@@ -227,7 +232,7 @@ def save(connection: Connection, holders: Mapping[Did, Sequence[SummedRange]], n
                 # Without a row, no change could have left its mark.
                 due = 0 if summed.versions and summed.versions <= stored[did] else 1
                 rse_ids, encoded = " ".join(sorted(summed.sums.rse_ids)), values.encode(summed.sums)
-                new_rows.append((*names_of(did), *summed.span.start, due, saved_ms, rse_ids, encoded))
+                new_rows.append((*names_of(did), *summed.span.start, due, due > 0, saved_ms, rse_ids, encoded))
     _DELETE.run(connection, old_keys)
     _SAVE.run(connection, new_rows)
     return saved
@@ -245,7 +250,8 @@ def _saves(versions: Iterable[RowVersion]) -> set[tuple[Names, int]]:
 _DELETE = BoundQuery(_KEY, lambda sql: sql.delete("nsync_sum", same("t", *_KEY)))
 _REMOVE = BoundQuery(_HOLDER, lambda sql: sql.delete("nsync_sum", same("t", *_HOLDER)))
 _SAVE = BoundQuery(
-    (*_KEY, "due bigint", "saved_ms bigint", "rse_ids", "sums"), lambda sql: f"{_INSERT} SELECT s.* FROM {sql.rows}"
+    (*_KEY, "due bigint", "is_changed boolean", "saved_ms bigint", "rse_ids", "sums"),
+    lambda sql: f"{_INSERT} SELECT s.* FROM {sql.rows}",
 )
 
 

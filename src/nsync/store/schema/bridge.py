@@ -222,6 +222,7 @@ sums = Table(
     Column("start_scope", Text, primary_key=True),
     Column("start_name", Text, primary_key=True),
     Column("due", BigInteger, nullable=False),
+    Column("is_changed", Boolean, nullable=False),
     Column("saved_ms", BigInteger, nullable=False),
     Column("rse_ids", Text, nullable=False),
     Column("sums", Text),
@@ -229,4 +230,5 @@ sums = Table(
 )
 """What a collection or an archive holds from one name up to that of its next row
 (`rucio_bridge.sums`). Names and their order are those of Rucio's tables. `due` counts the changes
-since `sums` were read, and `rse_ids` repeats the RSEs that they name."""
+and audits since `sums` were read, and `is_changed` says whether any was a change. `rse_ids` repeats
+the RSEs that the sums name."""

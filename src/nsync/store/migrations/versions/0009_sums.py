@@ -21,6 +21,7 @@ def upgrade() -> None:
         sa.Column("start_scope", sa.Text, primary_key=True),
         sa.Column("start_name", sa.Text, primary_key=True),
         sa.Column("due", sa.BigInteger, nullable=False),
+        sa.Column("is_changed", sa.Boolean, nullable=False),
         sa.Column("saved_ms", sa.BigInteger, nullable=False),
         sa.Column("rse_ids", sa.Text, nullable=False),
         sa.Column("sums", sa.Text),
