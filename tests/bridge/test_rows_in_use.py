@@ -28,7 +28,7 @@ from nsync.rucio_bridge.worker import Turn
 from nsync.store.sql.bound_rows import BoundQuery, same
 from nsync.store.sql.transactions import retry_conflicts
 from nsync.testbed.programs.rounds import ROUNDS
-from tests.support.bridge.curating import key, set_meta
+from tests.support.bridge.curating import compare, key, set_meta
 from tests.support.bridge.drift import diff
 from tests.support.bridge.kept_copies import found, kept, mirror
 from tests.support.databases.instances import REFUSALS, ROOT, settle
@@ -145,7 +145,7 @@ def test_a_dataset_of_foreign_files_is_published_while_it_is_read(members):
         cms.attach("cms", "selection", [(file.scope, file.name)])
         with being_read(cms):
             assert cms.work() == 1
-    cms.work()
+        compare(cms)
     assert cms.query("SELECT length FROM collection_replicas WHERE name = 'selection'") == [(2,)]
 
 

@@ -313,7 +313,7 @@ def ask(path: Path, sql: str, *values: Any) -> list[tuple[Any, ...]]:
         return list(connection.execute(sql, values))
 
 
-_NODE_VALUES = ("basis of the counts", "token key", "storage settings", "connected RSEs", "lent RSEs")
+_NODE_VALUES = ("basis of the counts", "token key", "storage settings", "connected RSEs", "lent RSEs", "readable RSEs")
 """The stored values that are random, have generated ids, or are written only by a running node."""
 _NODE_TABLES = (
     "nsync_dataset",
@@ -323,6 +323,8 @@ _NODE_TABLES = (
     "heartbeats",
     "nsync_audit",
     "nsync_comparison",
+    "nsync_sum",
+    "collection_replicas",
 )
 """Tables in which a node notes its own state and what it measures. They can change at any time."""
 

@@ -61,7 +61,8 @@ def unhide(did: Did, dialogue: Dialogue) -> None:
 def withdraw(did: Did, dialogue: Dialogue, undo: bool = False) -> Withdrawn:
     """Takes a DID of this organisation out of the shared namespace, or with `undo` ends that."""
     bridge = _bridge_for(did, dialogue)
-    return (withdrawing.undo if undo else withdrawing.withdraw)(bridge.database, bridge.publisher, did, wall_ms())
+    change = withdrawing.undo if undo else withdrawing.withdraw
+    return change(bridge.database, bridge.publisher, did, wall_ms(), dialogue.note)
 
 
 def release(dids: Sequence[Did], dialogue: Dialogue, last_copies: bool = False) -> Released:

@@ -181,7 +181,7 @@ def test_a_deleted_did_is_written_anew_with_all_that_hung_on_it(cms: Instance) -
     before = cms.rows()
     cms_sql = [f"DELETE FROM contents {AT} 'd2'"]
     cms_sql += [f"DELETE FROM {table} {AT} 'd2'" for table in ("dids_opendata_doi", "dids_opendata")]
-    cms_sql += [f"DELETE FROM {table} {AT} 'd2'" for table in ("collection_replicas", "dids")]
+    cms_sql += [f"DELETE FROM dids {AT} 'd2'"]
     cms.edit(*cms_sql)
     assert diff(cms).drifts == {
         ("atlas:d2", "missing row"),

@@ -341,8 +341,8 @@ TOUCH = "UPDATE collection_replicas SET updated_at = now() WHERE scope = 'atlas'
 
 @pytest.fixture
 def changing(both: PairWithUsers) -> list[bytes]:
-    """Provides a changeset of atlas that closes a dataset and detaches a file from it. Both
-    databases have the dataset already."""
+    """Provides a changeset of atlas that erases a dataset with a file. Both databases have the
+    dataset already, with a dataset replica."""
     atlas = both.author
     receive_and_work_all(both, both.users_write())
     have = {atlas.bridge.me.author: atlas.bridge.peer_log.locator(atlas.bridge.me.author)}
@@ -352,8 +352,15 @@ def changing(both: PairWithUsers) -> list[bytes]:
     atlas.work()
     receive_and_work_all(both, frames_after(atlas, have))
     have = {atlas.bridge.me.author: atlas.bridge.peer_log.locator(atlas.bridge.me.author)}
-    atlas.detach("atlas", name, [("atlas", f"{name}.f")])
-    atlas.set_open("atlas", name, False)
+    for instance in (both.survivor, both.twin):
+        instance.edit(
+            "INSERT INTO collection_replicas"
+            " (scope, name, rse_id, did_type, bytes, length, state, created_at, updated_at)"
+            " SELECT scope, :name, rse_id, 'D', bytes, 1, 'A', created_at, updated_at FROM replicas WHERE name = :file",
+            name=name,
+            file=f"{name}.f",
+        )
+    atlas.delete_did("atlas", name)
     atlas.work()
     return frames_after(atlas, have)
 

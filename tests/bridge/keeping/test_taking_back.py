@@ -332,6 +332,8 @@ def test_the_home_keeps_all_its_rows_while_a_dataset_is_emptied(either, scope):
     before = [set(atlas.query(query)) for query in queries]
     only_begin(atlas, dataset)
     while waiting(atlas):
+        with atlas.bridge.database.reading() as tx:
+            assert Visibility(tx.session, Audience.READER).below(C) == set(), "not through its container either"
         step(atlas, cms)
         assert [set(atlas.query(query)) for query in queries] == before
     audited(pair)

@@ -283,6 +283,7 @@ def test_a_small_event_reads_only_the_rows_near_it(pair, monkeypatch):
         event()
         with counting(atlas) as at_home, counting(cms) as at_peer:
             assert causes(pair, ALL) == ["unreadable" if name == "a downtime" else ""] * 2
+        assert ("atlas has closed DISK" in verdict(cms, ALL).fix) == (name == "a downtime")
         read = at_home + at_peer
         assert sum(read.values()) < size / 2, (name, read.most_common(2))
 

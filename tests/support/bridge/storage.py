@@ -172,7 +172,6 @@ def _one_slash(pfn: str) -> str:
 def answers(at: Instance, names: dict[str, str], is_origin: bool) -> dict[str, Any]:
     """Returns all that is compared. A Rucio has a dataset replica only where a rule has made one,
     so the origin is asked to count the files."""
-    compare(at)
     found = {
         "best": addresses(at, names),
         "all schemes": addresses(at, names, schemes=list(CLASSES), all_states=True),
@@ -219,6 +218,8 @@ def differences(origin: Instance, peer: Instance) -> dict[str, tuple[Any, Any]]:
     """Returns the questions about `atlas:d` that the peer answers otherwise than the origin."""
     lent = "SELECT rse FROM rses s JOIN rse_attr_map a ON a.rse_id = s.id AND a.key = 'OpenData' WHERE NOT s.deleted"
     shared = {name: name for (name,) in origin.query(lent) if name not in unshared(origin)}
+    if hasattr(peer, "bridge"):  # otherwise its node runs
+        compare(peer)
     wanted, got = answers(origin, shared, True), answers(peer, foreign_names(peer), False)
     return {question: (wanted[question], got[question]) for question in wanted if wanted[question] != got[question]}
 

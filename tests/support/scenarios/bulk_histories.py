@@ -17,8 +17,11 @@ from sqlalchemy import bindparam, text
 from nsync.core.namespace.keys import Did
 from nsync.core.namespace.ops import Grant, encode_grant, encode_revoke
 from nsync.errors import ConfigError
+from nsync.node import follow_up
 from nsync.rucio_bridge.capture import audit, triggers
+from nsync.rucio_bridge.completeness.digests import RowDigester
 from nsync.rucio_bridge.operations import withdrawing
+from nsync.rucio_bridge.sums.summing import Sums
 from nsync.store.sql import query_cache
 from tests.support.bridge.curating import keep_private, withheld_at
 from tests.support.bridge.drift import diff, repair_all
@@ -226,6 +229,9 @@ class BulkHistory:
 
 def seen(at: Instance) -> set[tuple[str, str]]:
     """Returns what an operator or a user can see at an instance: each thing with its kind."""
+    with at.bridge.database.reading() as tx:
+        renewed = Sums(tx, RowDigester(tx)).renew_due()
+    follow_up.record(at.bridge, follow_up.FollowUp((), None, renewed), at.now_ms)  # for the dataset replicas
     found: dict[str, Any] = {
         **{source.split()[0]: at.query(f"SELECT {columns} FROM {source}") for source, columns in _SEEN.items()},
         "catalogue": at.catalogue().items(),

@@ -59,7 +59,7 @@ class Doubts:
             return "the node has yet to look for new public datasets"
         homes = {did: tx.charter.home(did.scope) for did in copies.unlisted(tx.connection)}
         absent = [str(did) for did, organisation in homes.items() if home in (None, organisation and organisation.name)]
-        return f"this Rucio lacks {some_of(absent)}; 'nsync did list' says why" if absent else None
+        return f"this Rucio lacks or withholds {some_of(absent)}; 'nsync did list' says why" if absent else None
 
     @cached_property
     def of_all(self) -> Optional[Doubt]:

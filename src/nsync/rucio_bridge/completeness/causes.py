@@ -6,10 +6,11 @@ from collections.abc import Collection, Mapping, Sequence
 from functools import cached_property
 from typing import Optional
 
-from nsync.core.catalogue.entries import Conflict, ReplicaEntry
+from nsync.core.catalogue.entries import Conflict, ReplicaEntry, RseEntry
 from nsync.core.catalogue.readings import shown
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did, Fact, Replica
+from nsync.core.namespace.storage import DOWN
 from nsync.rucio_bridge import changed_fields, parked
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.sums.values import CauseCount
@@ -59,9 +60,15 @@ def fix_of_unreadable(tx: RucioTransaction, did: Did) -> str:
     """Returns the advice for a file that another instance offers; otherwise nothing."""
     stated = tx.catalogue.about([did])[did].slots
     foreign = [key for key in stated if isinstance(key, Replica) and key.rse.instance != tx.me.name]
-    entries = tx.catalogue.entries(foreign).values()
-    is_offered = any(isinstance(entry, ReplicaEntry) and entry.state == fields.AVAILABLE for entry in entries)
-    return FIX_UNREADABLE_HERE if is_offered else ""
+    entries = tx.catalogue.entries([*foreign, *(replica.rse for replica in foreign)])
+    fix = ""
+    for replica in foreign:
+        entry, rse = entries.get(replica), entries.get(replica.rse)
+        if isinstance(entry, ReplicaEntry) and entry.state == fields.AVAILABLE and isinstance(rse, RseEntry):
+            if DOWN not in rse.attributes:
+                return FIX_UNREADABLE_HERE
+            fix = f"{replica.rse.instance} has closed {replica.rse.rse} for reading; this ends with its downtime"
+    return fix
 
 
 # `first_reason` finds these again in the text of a stored verdict.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import time
 from collections.abc import Callable
 from typing import NamedTuple, Optional
@@ -19,10 +20,15 @@ from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.tables.lookup import names_of
 from nsync.store import withdrawn
 from nsync.store.sql.transactions import retry_conflicts
+from nsync.wording import counted
+
+LOG = logging.getLogger(__name__)
 
 SQLITE_PAUSE_S = 0.11
 """The pause between two parts. SQLite has no queue for its lock: who waits tries every 0.1 s."""
 
+Tell = Callable[[str], None]
+"""Gets a line of progress."""
 WithdrawalChange = Callable[[RucioTransaction], None]
 
 
@@ -37,7 +43,7 @@ class Withdrawn(NamedTuple):
     """Tells whether something that it holds is shared."""
 
 
-def withdraw(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int) -> Withdrawn:
+def withdraw(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int, tell: Tell = LOG.info) -> Withdrawn:
     """Publishes that `did` leaves, and keeps it out. Raises ConfigError."""
 
     def begin(tx: RucioTransaction) -> None:
@@ -48,10 +54,10 @@ def withdraw(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: in
         _capture(tx, did)
         publisher.publish(tx, now_ms, plan=PartPlan(publisher.links_max))
 
-    return _run(database, publisher, did, now_ms, begin)
+    return _run(database, publisher, did, now_ms, begin, tell)
 
 
-def undo(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int) -> Withdrawn:
+def undo(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int, tell: Tell = LOG.info) -> Withdrawn:
     """Lets `did` be shared like any other DID again. Raises ConfigError."""
 
     def begin(tx: RucioTransaction) -> None:
@@ -73,8 +79,8 @@ def undo(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int) -
     with database.reading() as tx:
         is_leaving = withdrawal_parts.EMPTIED in withdrawal_parts.remaining(tx.connection)
     if is_leaving:  # what is being emptied must have left before it can return
-        _run(database, publisher, did, now_ms, lambda _: None)
-    return _run(database, publisher, did, now_ms, begin)
+        _run(database, publisher, did, now_ms, lambda _: None, tell)
+    return _run(database, publisher, did, now_ms, begin, tell)
 
 
 def _capture(tx: RucioTransaction, did: Did) -> None:
@@ -87,7 +93,9 @@ def _capture_content(tx: RucioTransaction, did: Did) -> None:
         tx.connection.execute(named, dict(zip(("scope", "name"), names_of(did))))
 
 
-def _run(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int, begin: WithdrawalChange) -> Withdrawn:
+def _run(
+    database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int, begin: WithdrawalChange, tell: Tell
+) -> Withdrawn:
     """Commits `begin`, and then each part that waits. A running node does some of them."""
 
     def first_part() -> Optional[Withdrawn]:
@@ -103,6 +111,9 @@ def _run(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int, b
 
     result = retry_conflicts(first_part)
     while result is None:
+        with database.reading() as tx:
+            parts = sum(withdrawal_parts.remaining(tx.connection).values())
+        tell(f"{counted(parts, 'part')} left to publish; the node goes on if this command is stopped")
         if database.engine.dialect.name == "sqlite":
             time.sleep(SQLITE_PAUSE_S)
         time.sleep(publisher.rest_s())

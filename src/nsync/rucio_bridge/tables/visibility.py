@@ -316,10 +316,13 @@ def is_parked(common_scope: Any, name: Any) -> ColumnElement[bool]:
 
 
 def is_shared_sql(session: Session, scope: str, name: str) -> str:
-    """Returns the same as `is_shared` in SQL, for two columns of Rucio."""
+    """Returns the same as `is_shared` in SQL, for two columns of Rucio. A withdrawn collection is
+    left out although the catalogue still shows it: the rows that link to it stay at its home (ADR
+    38)."""
+    is_withdrawn = has_row("nsync_withdrawn", "x", f"x.scope = {scope} AND x.name = {name}")
     scope, name = as_in_nsync(session, scope, name)
     is_in_catalogue = f"e.scope = {scope} AND e.name = {name} AND e.type IS NOT NULL"
-    return has_row("nsync_did", "e", f"{is_in_catalogue} AND NOT {_is_parked_sql('e')}")
+    return has_row("nsync_did", "e", f"{is_in_catalogue} AND NOT {_is_parked_sql('e')} AND NOT {is_withdrawn}")
 
 
 def _is_parked_sql(alias: str) -> str:

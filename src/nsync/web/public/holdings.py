@@ -38,8 +38,6 @@ def holdings(view: PublicView, found: Located) -> dict[str, Any]:
     is_hidden = {PRIVATE: policy.hides_private, SUSPENDED: policy.hides_suspended, SHOWN: False}
     shown = [(spread, amount) for spread, amount in files if not is_hidden[spread.visibility]]
     hidden = sum(amount.files for spread, amount in files if is_hidden[spread.visibility])
-    if found.did_type == fields.CONTAINER:
-        hidden += _hidden_collections(view, found.did)
     datasets = counts(view, found)
     return {
         "length": sum(amount.files for _, amount in shown),
@@ -93,10 +91,19 @@ def _suspended(view: PublicView, did: Did, files: Files) -> list[dict[str, Any]]
     return [view.named(did) for did in sorted(Did(external(scope), name) for scope, name in rows)]
 
 
-def _incomplete(view: PublicView, found: Located, hidden: int) -> Optional[str]:
+def _incomplete(view: PublicView, found: Located, hidden_files: int) -> Optional[str]:
     """Says which files of a DID cannot be listed here; None if there is no sign of any."""
-    if hidden:
-        return f"{hidden} of the files or datasets in it {'is' if hidden == 1 else 'are'} not public"
+    collections = _hidden_collections(view, found.did) if found.did_type == fields.CONTAINER else 0
+    reasons = []
+    if hidden := hidden_files + collections:
+        reasons.append(f"{hidden} of the files or datasets in it {'is' if hidden == 1 else 'are'} not public")
+    # The files of a hidden dataset would count as missing too.
+    if not collections and (missing := _missing(view, found)):
+        reasons.append(missing)
+    return "; ".join(reasons) or None
+
+
+def _missing(view: PublicView, found: Located) -> Optional[str]:
     if found.did_type == fields.FILE:
         return None
     if lost := _lost_here(view, found.did):
