@@ -6,12 +6,14 @@ from __future__ import annotations
 from nsync.core.catalogue import inventory, large_fields
 from nsync.monitoring import headline
 from nsync.rucio_bridge.changed_fields import ChangedFields
-from nsync.rucio_bridge.completeness import members
+from nsync.rucio_bridge.completeness.inspection import _Inspection
 from nsync.rucio_bridge.drain import withholding
 from nsync.rucio_bridge.drain.statements import StatementMaker
+from nsync.rucio_bridge.sums.table import ChangedRanges
 from nsync.rucio_bridge.tables import metadata
 from tests.planted.faults import Fault, function, method, whole_entry, wrapped
 
+SUMS = "bridge.whole.test_sums::test_files_in_sheets_and_runs_mark_their_ranges"
 KNOWN = "bridge.whole.test_any_values::test_a_known_history"
 
 
@@ -53,7 +55,13 @@ WHOLE_FAULTS = [
         method(StatementMaker, "_left_out", lambda *_: {}),
         f"{KNOWN}[a file outside]",
     ),
-    Fault("every file counts as readable", function(members._readable, lambda *_: "1"), f"{KNOWN}[a bad replica]"),
+    Fault(
+        "every file counts as readable",
+        method(_Inspection, "_add_unreadable", lambda *_: None),
+        f"{KNOWN}[a bad replica]",
+    ),
+    Fault("a run marks no sums", method(ChangedRanges, "add_files", lambda *_: None), SUMS),
+    Fault("a sheet marks no sums", method(ChangedRanges, "add_sheet", lambda *_: None), SUMS),
     Fault("all rows count as equal", function(inventory._digest, lambda _: 0), f"{KNOWN}[an edit]"),
     Fault("a peer's word is not asked for", function(headline._at_peers, lambda _: []), f"{KNOWN}[an edit]"),
 ]

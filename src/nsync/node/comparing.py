@@ -39,6 +39,10 @@ LOG = logging.getLogger(__name__)
 
 QUIET_S = 0.3
 """How long the node waits after a change before it compares. More changes often follow."""
+REST_TIMES, SHORT_REST_S_MAX = 6, 2.0
+"""How many times as long as a short round it rests, and how long that may be. So the replicas that
+a mirror adds one by one share the reading of their range. A long round is followed by as long a
+rest."""
 LOOK_S = 5.0
 """How often it looks without a reason: another process may have marked a collection."""
 HOLDS_S_MAX = 300.0
@@ -105,7 +109,8 @@ class Comparing:
         if self._goes_on or self._changed.is_set() or not await self._still_holds():
             self._holds_until_s = began_s + HOLDS_S_MAX
             self._goes_on = await self._round()
-        rest_s = time.monotonic() - began_s
+        took_s = time.monotonic() - began_s
+        rest_s = max(took_s, min(REST_TIMES * took_s, SHORT_REST_S_MAX))
         return Pause(rest_s) if self._goes_on else Pause(rest_s, LOOK_S, QUIET_S)
 
     def _note_failure(self, _: Exception) -> None:

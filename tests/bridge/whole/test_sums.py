@@ -224,6 +224,21 @@ def test_the_sums_equal_a_plain_count_after_any_history(members, seed):
                 check(at)
 
 
+def test_files_in_sheets_and_runs_mark_their_ranges(federation):
+    atlas, cms = pair = federation[:2]
+    fill(atlas, random.Random(0))
+    settle_and_compare(pair)
+    names = [f"new.{number}" for number in range(40)]
+    atlas.add_files("atlas", names)
+    atlas.attach("atlas", "a", [("atlas", name) for name in names])
+    settle_and_compare(pair)
+    check(cms)
+    storage.copy(atlas, names)
+    settle_and_compare(pair)
+    check(atlas)
+    check(cms)
+
+
 # ---- what renews all sums
 
 

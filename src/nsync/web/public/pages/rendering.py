@@ -37,8 +37,12 @@ def page_link(did: Mapping[str, Any], **args: str) -> str:
     return f"page?{urlencode({'scope': did['scope'], 'name': did['name'], **args}, safe='/')}"
 
 
+def _number(count: int) -> str:
+    return f"{count:,}".replace(",", "\u202f")
+
+
 def _counted(count: int, noun: str) -> str:
-    return f"{count:,} {noun}{'' if count == 1 else 's'}".replace(",", "\u202f")
+    return f"{_number(count)} {noun}{'' if count == 1 else 's'}"
 
 
 _TEMPLATES = jinja2.Environment(
@@ -49,7 +53,7 @@ _TEMPLATES = jinja2.Environment(
     lstrip_blocks=True,
     auto_reload=False,
 )
-_TEMPLATES.filters.update(size=wording.size, counted=_counted, doi_url=doi.url, pieces=formulas.split)
+_TEMPLATES.filters.update(size=wording.size, number=_number, counted=_counted, doi_url=doi.url, pieces=formulas.split)
 _TEMPLATES.globals.update(search_link=search_link, page_link=page_link, style=Markup(_STYLE))  # noqa: S704 - our file
 
 
