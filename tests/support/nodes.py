@@ -313,7 +313,15 @@ def ask(path: Path, sql: str, *values: Any) -> list[tuple[Any, ...]]:
         return list(connection.execute(sql, values))
 
 
-_NODE_VALUES = ("basis of the counts", "token key", "storage settings", "connected RSEs", "lent RSEs", "readable RSEs")
+_NODE_VALUES = (
+    "basis of the counts",
+    "token key",
+    "storage settings",
+    "connected RSEs",
+    "lent RSEs",
+    "readable RSEs",
+    "collation of the sums",
+)
 """The stored values that are random, have generated ids, or are written only by a running node."""
 _NODE_TABLES = (
     "nsync_dataset",
