@@ -49,6 +49,15 @@ def test_dataset_replicas_follow_the_files(
     assert "d" not in cms.names("atlas") and cms.parked() == {}
 
 
+def test_bytes_beyond_rucios_column_are_told(federation, caplog):
+    atlas, cms, _ = federation
+    atlas.publish_dataset("atlas", "d", files=2)
+    settle([atlas, cms])
+    cms.edit(*(f"UPDATE {table} SET bytes = {1 << 62} WHERE name <> 'd'" for table in ("dids", "replicas")))
+    assert counted(cms) == [("ATLAS_DISK", "AVAILABLE", 2, 2)]
+    assert f"atlas:d has {1 << 63} bytes" in caplog.text
+
+
 def test_an_own_dataset_of_foreign_files_has_a_dataset_replica(federation: list[Instance]) -> None:
     atlas, cms, _ = federation
     cms.publish_dataset("cms", "theirs")

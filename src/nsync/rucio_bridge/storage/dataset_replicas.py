@@ -8,6 +8,7 @@ daemon writes them too.
 
 from __future__ import annotations
 
+import logging
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 
@@ -23,6 +24,8 @@ from nsync.rucio_bridge.tables.rse_names import ORIGIN
 from nsync.store.sql import direct
 from nsync.store.sql.bound_rows import BoundQuery, as_letter, has_row, same
 from nsync.store.sql.watch import BY_KEY
+
+LOG = logging.getLogger(__name__)
 
 
 def remove_gone(tx: RucioTransaction) -> None:
@@ -44,7 +47,7 @@ def write(tx: RucioTransaction, datasets: Mapping[Did, Sequence[RangeSums]]) -> 
         return
     wanted: dict[Names, tuple[int, int, int, int, str]] = {}
     for did, ranges in datasets.items():
-        wanted.update({(*names_of(did), rse_id): values for rse_id, values in _counted(ranges, foreign).items()})
+        wanted.update({(*names_of(did), rse_id): values for rse_id, values in _counted(did, ranges, foreign).items()})
     outdated, emptied, deleted = [], [], []
     for scope, name, rse_id, is_locked, *stored in _STORED.rows(connection, [names_of(did) for did in datasets]):
         at = (scope, name, rse_id)
@@ -61,7 +64,7 @@ def write(tx: RucioTransaction, datasets: Mapping[Did, Sequence[RangeSums]]) -> 
     _EMPTY.run(connection, emptied)
 
 
-def _counted(ranges: Sequence[RangeSums], rse_ids: set[str]) -> dict[str, tuple[int, int, int, int, str]]:
+def _counted(did: Did, ranges: Sequence[RangeSums], rse_ids: set[str]) -> dict[str, tuple[int, int, int, int, str]]:
     """Returns the values of a row for each of these RSEs that has a file of the dataset."""
     length = size = 0
     files_at, bytes_at = Counter[str](), Counter[str]()
@@ -73,6 +76,8 @@ def _counted(ranges: Sequence[RangeSums], rse_ids: set[str]) -> dict[str, tuple[
             bytes_at[rse_id] += amount.bytes
     # A sum that Rucio's column cannot hold must not stop the sums of all other datasets.
     most = fields.NUMBER_MAX
+    if size > most and files_at:
+        LOG.warning("%s has %d bytes; its dataset replicas show %d, the most that Rucio can store", did, size, most)
     return {
         rse_id: (length, min(size, most), files, min(bytes_at[rse_id], most), "A" if files == length else "U")
         for rse_id, files in files_at.items()
