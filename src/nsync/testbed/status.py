@@ -5,6 +5,7 @@ from __future__ import annotations
 import http.client
 import socket
 import ssl
+import struct
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Optional
@@ -44,11 +45,10 @@ class InstanceStatus:
 
 def answers(url: str) -> bool:
     """Tells whether the service at `url` answers `GET /ping`. Certificates are not checked, because
-    nothing secret is sent. Of XRootD it asks only for a connection."""
+    nothing secret is sent. Of XRootD it asks only for the handshake."""
     place = urlsplit(url)
     if place.scheme == "root":
-        with socket.socket() as connection_only:
-            return connection_only.connect_ex((place.hostname, place.port)) == 0
+        return _shakes_hands(place.hostname, place.port or 0)
     connection = http.client.HTTPConnection(place.netloc, timeout=PING_TIMEOUT_S)
     if place.scheme == "https":
         anybody = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -61,6 +61,16 @@ def answers(url: str) -> bool:
         return False
     finally:
         connection.close()
+
+
+def _shakes_hands(host: Optional[str], port: int) -> bool:
+    """Tells whether XRootD answers the first bytes of its protocol. Its port is open before."""
+    try:
+        with socket.create_connection((host, port), PING_TIMEOUT_S) as connection:
+            connection.sendall(struct.pack("!5i", 0, 0, 0, 4, 2012))
+            return bool(connection.recv(16))
+    except OSError:
+        return False
 
 
 def instance_statuses(layout: Layout) -> list[InstanceStatus]:
