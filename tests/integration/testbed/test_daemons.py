@@ -16,6 +16,7 @@ from nsync.testbed import control, layout, status
 from nsync.testbed import instance as files
 from nsync.testbed.layout import Layout, RucioInstance
 from nsync.testbed.process import last_lines
+from nsync.testbed.programs.rounds import ROUNDS
 from nsync.testbed.site import lent_rse
 from tests.support.testbed_commands import directory, family, nsync, query, up  # noqa: F401 (a fixture)
 from tests.support.testbeds import rucio, running
@@ -84,6 +85,11 @@ class Copied:
             )
 
         wait_until(holds, said, REACTION_S_MAX)
+
+
+def test_each_daemon_has_a_heartbeat_also_without_work(bed: Layout) -> None:
+    beats = " ".join(name for (name,) in query(bed.instances[0], "SELECT readable FROM heartbeats"))
+    assert [daemon for daemon in ROUNDS if daemon not in beats] == []
 
 
 def test_a_rule_on_foreign_data_copies_the_bytes_and_they_outlive_a_loss_at_home(bed: Layout, tmp_path: Path) -> None:

@@ -12,6 +12,7 @@ import logging
 import os
 import re
 import signal
+import socket
 import sys
 import threading
 import time
@@ -19,6 +20,7 @@ import warnings
 from itertools import permutations
 from pathlib import Path
 
+from rucio.core import heartbeat
 from rucio.core.distance import add_distance, get_distances
 from rucio.core.rse import add_rse_attribute, list_rse_attributes, list_rses
 from rucio.db.sqla.constants import DatabaseOperationType, RequestState
@@ -36,6 +38,9 @@ PAUSE_S = 2.0
 
 ROUND_S_MAX = 300
 """After this time a round counts as hanging, and `nsync testbed status` says `silent`."""
+
+BEAT_S = 120
+"""The time between two heartbeats of a daemon. Rucio counts one for ten minutes."""
 
 REPEAT_S = 60
 """A line is not logged if the same one came within this time."""
@@ -57,17 +62,30 @@ class Family(threading.Thread):
         super().__init__(name=name)
         self._stopping = stopping
         self._ended_s = -float("inf")
+        self._next_beat_s: dict[str, float] = {}
 
     def run(self) -> None:
         while not self._stopping.is_set():
             for name, one_round in ROUNDS.items():
                 try:
-                    if _family(name) == self.name and self._may_have_work():
-                        one_round()
+                    if _family(name) == self.name:
+                        self._beat(name)
+                        if self._may_have_work():
+                            one_round()
                 except Exception:
                     log.exception("a round of %s failed", name)
             self._ended_s = time.monotonic()
             self._stopping.wait(PAUSE_S)
+
+    def _beat(self, daemon: str) -> None:
+        """Leaves a heartbeat, by which `nsync mirror list` sees that a daemon runs.
+
+        Its name differs from the daemon's own. A round of the conveyor would else take it for
+        another worker, and leave a share of the work to it.
+        """
+        if time.monotonic() >= self._next_beat_s.get(daemon, 0):
+            heartbeat.live(f"{daemon} of the testbed", socket.gethostname(), os.getpid(), self)
+            self._next_beat_s[daemon] = time.monotonic() + BEAT_S
 
     def _may_have_work(self) -> bool:
         if self.name not in _WORK:
