@@ -6,11 +6,13 @@ from __future__ import annotations
 import hashlib
 import http.client
 import json
+import shutil
 import socket
 import threading
 import zlib
 from collections.abc import Iterator, Sequence
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
@@ -20,6 +22,8 @@ import pytest
 from nsync.testbed import layout
 from nsync.testbed.layout import LOOPBACK
 from nsync.testbed.programs import copying, fts
+from tests.support.plugins import left_out
+from tests.support.programs import storage_servers
 from tests.support.waiting import wait_until
 
 BYTES = b"two muons"
@@ -70,14 +74,40 @@ def stand_in(tmp_path: Path) -> Iterator[StandIn]:
 
 
 @pytest.mark.parametrize("checksum", [ADLER32, f"MD5:{hashlib.md5(BYTES, usedforsecurity=False).hexdigest()}"])
-def test_a_damaged_source_replaces_nothing_and_the_next_one_is_taken(stand_in: StandIn, checksum: str) -> None:
+def test_a_damaged_source_costs_the_destination_and_the_next_one_is_taken(stand_in: StandIn, checksum: str) -> None:
     damaged = stand_in.source.with_name("damaged")
     damaged.write_bytes(BYTES.upper())
-    assert "SOURCE CHECKSUM MISMATCH" in stand_in.copy([damaged], checksum=checksum)["reason"]
+    stand_in.copy()
+    assert "SOURCE No such file" in stand_in.copy([damaged.with_name("missing")], overwrite=True)["reason"]
+    assert stand_in.target.exists()
+    assert "DESTINATION CHECKSUM MISMATCH" in stand_in.copy([damaged], checksum=checksum, overwrite=True)["reason"]
     assert not stand_in.target.exists()
     report = stand_in.copy([damaged, damaged.with_name("missing"), stand_in.source], checksum=checksum)
     assert (report["file_state"], report["source_surl"]) == ("FINISHED", url(stand_in.source))
     assert stand_in.target.read_bytes() == BYTES
+
+
+@pytest.mark.parametrize("tool", ["gfal2", "xrdcp"])
+def test_between_xrootd_servers_rot_behind_a_stored_checksum_costs_the_destination(
+    tool: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if tool == "gfal2":
+        left_out.program("gfal-copy", "gfal2-util-scripts gfal2-plugin-xrootd")
+    with storage_servers.xrootd() as source, storage_servers.xrootd() as target:
+        if tool == "xrdcp":
+            monkeypatch.setattr(shutil, "which", lambda name: None)
+        atlas, cms = layout.plan(tmp_path, 2, storage="xrootd").instances
+        instances = [replace(atlas, storage_port=source.port), replace(cms, storage_port=target.port)]
+        transfer = (instances, source.url("a/f"), target.url("b/f"), ADLER32, copying.CopyOptions(overwrite=True))
+        source.put("a/f", BYTES)
+        copying.copy(*transfer)
+        assert (target.directory / "b/f").read_bytes() == BYTES
+
+        source.rot("a/f")
+        said = "(?is)gfal-copy.*checksum" if tool == "gfal2" else "DESTINATION CHECKSUM MISMATCH"
+        with pytest.raises(copying.CopyFailed, match=said):
+            copying.copy(*transfer)
+        assert not (target.directory / "b/f").exists()
 
 
 def test_a_file_is_overwritten_only_if_the_job_says_so(stand_in: StandIn) -> None:

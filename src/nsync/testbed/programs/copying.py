@@ -1,6 +1,10 @@
 """Copies one file between the storages of a testbed, and compares its checksum. This is the work of
 the stand-in for FTS.
 
+It keeps the order of FTS (src/url-copy/UrlCopyProcess.cpp). FTS trusts the checksum that the source
+has stored, deletes the destination, copies, and only then compares. So a source that has rotted
+costs the file that was there. Between XRootD servers gfal2 copies, as in FTS, if it is installed.
+
 It reaches only the storages of the testbed, which are all on the loopback address. Every other
 address is refused before anything is opened: another host, another port, another directory.
 """
@@ -9,15 +13,16 @@ from __future__ import annotations
 
 import hashlib
 import http.client
+import os
 import shutil
 import ssl
 import subprocess
 import zlib
-from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import BinaryIO, Optional, Protocol
+from typing import BinaryIO, NamedTuple, Optional, Protocol
 from urllib.parse import quote, urlsplit
 
 from nsync.errors import NsyncError
@@ -33,6 +38,25 @@ XRDCP_S_MAX = 600
 """How long XRootD's client may take for one file."""
 
 
+_GFAL2_CONFIG = """\
+[BDII]
+ENABLED=false
+[CORE]
+FORMAT_ADLER32_CHECKSUM=true
+[XROOTD PLUGIN]
+NORMALIZE_PATH=true
+"""
+"""Replaces the installed configuration, which names an information system at CERN."""
+
+
+class CopyOptions(NamedTuple):
+    """Holds the parameters of a job."""
+
+    overwrite: bool = False
+    verify_checksum: str = "both"
+    """Which ends are asked for their checksum: source, target, both or none."""
+
+
 class CopyFailed(NsyncError):
     """The file was not copied. The text is the reason that Rucio shows."""
 
@@ -43,28 +67,60 @@ class StoredFile(Protocol):
     def exists(self) -> bool: ...
     def fetch(self, into: Path) -> None: ...
     def store(self, source: Path) -> None: ...
+    def delete(self) -> None: ...
 
 
 def copy(
-    instances: Sequence[RucioInstance], source: str, destination: str, checksum: Optional[str], overwrite: bool
+    instances: Sequence[RucioInstance], source: str, destination: str, checksum: Optional[str], options: CopyOptions
 ) -> None:
     """Copies the file at the URL `source` to `destination`. Raises CopyFailed.
 
-    `checksum` is as `ADLER32:0a1b2c3d`. It is compared before the file is written, so a damaged
-    source replaces nothing. Then the file is read back and compared again.
+    `checksum` is as `ADLER32:0a1b2c3d`.
     """
     origin, target = place(instances, source), place(instances, destination)
+    with _blaming("SOURCE"):
+        if not origin.exists():
+            raise OSError("No such file or directory")
+    with _blaming("DESTINATION"):
+        if target.exists():
+            if not options.overwrite:
+                raise OSError("Destination file exists and overwrite is not enabled")  # Rucio looks for these words
+            target.delete()
+    try:
+        if isinstance(origin, _ByXrootd) and isinstance(target, _ByXrootd) and shutil.which("gfal-copy"):
+            _copy_with_gfal2(source, destination, checksum, options.verify_checksum)
+        else:
+            _copy_through_here(origin, target, checksum if options.verify_checksum in ("target", "both") else None)
+    except CopyFailed:
+        with suppress(CopyFailed), _blaming("DESTINATION"):  # nothing may have arrived
+            target.delete()
+        raise
+
+
+def _copy_through_here(origin: StoredFile, target: StoredFile, checksum: Optional[str]) -> None:
     with TemporaryDirectory(prefix="nsync-fts-") as directory:
         file = Path(directory, "file")
         with _blaming("SOURCE"):
             origin.fetch(file)
-            _compare(file, checksum)
         with _blaming("DESTINATION"):
-            if not overwrite and target.exists():
-                raise OSError("Destination file exists and overwrite is not enabled")  # Rucio looks for these words
             target.store(file)
             target.fetch(file)
             _compare(file, checksum)
+
+
+def _copy_with_gfal2(source: str, destination: str, checksum: Optional[str], checked_ends: str) -> None:
+    """Lets the destination pull the file from the source: a third-party copy."""
+    command = ["gfal-copy", "--parent"]
+    if checksum and checked_ends != "none":
+        command += [f"--checksum={checksum}", f"--checksum-mode={checked_ends}"]
+    with TemporaryDirectory(prefix="nsync-gfal2-") as directory, _blaming("TRANSFER"):
+        Path(directory, "testbed.conf").write_text(_GFAL2_CONFIG, encoding="utf-8")
+        variables = {
+            "GFAL_CONFIG_DIR": directory,
+            "GFAL_PYTHONBIN": os.environ.get("GFAL_PYTHONBIN", "/usr/bin/python3"),  # a venv lacks its bindings
+            "RES_OPTIONS": "attempts:0",  # or it would ask the DNS, although all addresses are numbers
+        }
+        _run(*command, source, destination, variables=variables)
 
 
 def place(instances: Sequence[RucioInstance], url: str) -> StoredFile:
@@ -114,6 +170,9 @@ class _OnDisk:
     def exists(self) -> bool:
         return self._path.exists()
 
+    def delete(self) -> None:
+        self._path.unlink()
+
     def fetch(self, into: Path) -> None:
         shutil.copyfile(self._path, into)
 
@@ -132,6 +191,10 @@ class _ByHttps:
     def exists(self) -> bool:
         with self._ask("HEAD", (200, 404)) as answer:
             return answer.status == http.client.OK
+
+    def delete(self) -> None:
+        with self._ask("DELETE", (204,)):
+            pass
 
     def fetch(self, into: Path) -> None:
         with self._ask("GET", (200,)) as answer, into.open("wb") as file:
@@ -165,7 +228,16 @@ class _ByXrootd:
         self._url = f"root://{server}/{self._path}"
 
     def exists(self) -> bool:
-        return not _failure("xrdfs", self._server, "stat", self._path)
+        try:
+            _run("xrdfs", self._server, "stat", self._path)
+        except OSError as error:
+            if "[3011]" in str(error):  # kXR_NotFound
+                return False
+            raise
+        return True
+
+    def delete(self) -> None:
+        _run("xrdfs", self._server, "rm", self._path)
 
     def fetch(self, into: Path) -> None:
         self._xrdcp(self._url, str(into))
@@ -174,11 +246,13 @@ class _ByXrootd:
         self._xrdcp(str(source), self._url)
 
     def _xrdcp(self, source: str, target: str) -> None:
-        if failure := _failure("xrdcp", "--force", "--path", "--nopbar", source, target):
-            raise OSError(failure)
+        _run("xrdcp", "--force", "--path", "--nopbar", source, target)
 
 
-def _failure(*command: str) -> str:
-    """Runs a program. Returns why it failed, or "" if it did not."""
-    done = subprocess.run(command, capture_output=True, text=True, timeout=XRDCP_S_MAX, check=False)
-    return (done.stderr.strip() or f"{command[0]} ended with code {done.returncode}") if done.returncode else ""
+def _run(*command: str, variables: Optional[Mapping[str, str]] = None) -> None:
+    """Runs a program, with further variables in its environment. Raises OSError with its words."""
+    environment = {**os.environ, **(variables or {})}
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=XRDCP_S_MAX, check=False)
+    if done.returncode:
+        said = done.stderr.replace("\0", "").strip()  # XRootD's client prints a NUL, which PostgreSQL refuses
+        raise OSError(said or f"{command[0]} ended with code {done.returncode}")

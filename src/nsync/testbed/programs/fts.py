@@ -7,9 +7,8 @@
 | `DELETE /jobs/ID` | cancels the files of a job that have not begun |
 | `POST /jobs/ID` | takes a new priority, and ignores it |
 
-It is no FTS. It has no credentials, no retries and no tapes, and the bytes pass through it. It
-keeps its jobs in memory. After a restart it answers that they are unknown, and Rucio submits them
-again.
+It is no FTS. It has no credentials, no retries and no tapes. It keeps its jobs in memory. After a
+restart it answers that they are unknown, and Rucio submits them again.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ from typing import Any, Optional
 from urllib.parse import urlsplit
 
 from nsync.testbed.layout import LOOPBACK, RucioInstance
-from nsync.testbed.programs.copying import CopyFailed, copy
+from nsync.testbed.programs.copying import CopyFailed, CopyOptions, copy
 
 COPIES_AT_ONCE = 2
 
@@ -77,7 +76,7 @@ class _File:
 @dataclass(frozen=True)
 class _Job:
     files: list[_File]
-    overwrite: bool
+    options: CopyOptions
     metadata: Any
 
     @property
@@ -100,9 +99,10 @@ class Jobs:
     def submit(self, asked: Any) -> str:
         """Takes a job, and returns its id. Raises ValueError if it is malformed."""
         try:
-            options = asked.get("params", {})
+            params = asked.get("params", {})
+            options = CopyOptions(bool(params.get("overwrite")), str(params.get("verify_checksum", "both")))
             files = [_File.of(file) for file in asked["files"]]
-            job = _Job(files, bool(options.get("overwrite")), options.get("job_metadata", {}))
+            job = _Job(files, options, params.get("job_metadata", {}))
         except (AttributeError, LookupError, TypeError) as error:
             raise ValueError(f"a job needs files, each with sources and one destination ({error!r})") from error
         if not files:
@@ -140,17 +140,17 @@ class Jobs:
                 if file.state != "SUBMITTED":
                     continue
                 file.state, file.started = "ACTIVE", _now()
-            source, reason = self._copy(file, job.overwrite)
+            source, reason = self._copy(file, job.options)
             with self._lock:
                 file.state = "FAILED" if reason else "FINISHED"
                 file.source, file.reason, file.finished = source, reason, _now()
 
-    def _copy(self, file: _File, overwrite: bool) -> tuple[str, str]:
+    def _copy(self, file: _File, options: CopyOptions) -> tuple[str, str]:
         """Returns the source that was tried last, and why it failed; "" if the file was copied."""
         reason = ""
         for source in file.sources:
             try:
-                copy(self._instances, source, file.destination, file.checksum, overwrite)
+                copy(self._instances, source, file.destination, file.checksum, options)
             except CopyFailed as error:
                 reason = str(error)
                 log.warning("not copied from %s to %s: %s", source, file.destination, reason)
