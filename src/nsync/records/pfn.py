@@ -18,6 +18,16 @@ def scheme_of(pfn: str) -> str:
     return found[1].lower() if found else ""
 
 
+def is_signed(pfn: str) -> bool:
+    """Tells whether Rucio has signed an address. It is then a secret, and good only for GET."""
+    return _SIGNED.match(pfn) is not None
+
+
+def without_signature(pfn: str) -> str:
+    """Returns an address as it may be shown and stored."""
+    return pfn.partition("?")[0] if is_signed(pfn) else pfn
+
+
 def address(pfn: str) -> str:
     """Returns the URL of a PFN as curl, ROOT and coffea take it.
 
@@ -25,7 +35,7 @@ def address(pfn: str) -> str:
     unless Rucio has signed the URL.
     """
     found = _PFN.fullmatch(pfn)
-    if not found or found[1].lower() not in WEB_SCHEMES or _SIGNED.match(pfn):
+    if not found or found[1].lower() not in WEB_SCHEMES or is_signed(pfn):
         return pfn
     path = quote(found[3], safe="/:@!$&'()*,=", errors="replace")
     return f"{WEB_SCHEMES[found[1].lower()]}://{found[2]}{path}"

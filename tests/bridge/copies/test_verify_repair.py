@@ -166,7 +166,7 @@ def test_both_holders_are_told_if_both_copies_are_bad(pair):
 
     cms.shelf.asked.clear()
     assert [(one.did.name, one.also_bad) for one in cms.verify().bad] == [(files[1], (("atlas", "SE"),))]
-    assert cms.shelf.asked[0] == ("GET", "SE", files[1])
+    assert cms.shelf.asked[1] == ("GET", "SE", files[1])
     exchange(atlas, cms)
     assert [list(one.status()) for one in pair] == [["bad-file"], ["bad-file"]]
     assert [one.rucio_rows() for one in pair] == before

@@ -170,8 +170,9 @@ def test_a_continuous_run_checks_what_is_due_and_outlasts_its_storage(pair, monk
         assert next(rounds).files == 1
         atlas.instance.now_ms += DAY_MS
         atlas.shelf.status = 503
-        assert next(rounds).unchecked and read_files(atlas)
-        assert next(rounds).unchecked and not read_files(atlas)
+        assert next(rounds).unchecked and atlas.shelf.asked
+        atlas.shelf.asked.clear()
+        assert next(rounds).unchecked and not atlas.shelf.asked
         atlas.shelf.status = None
         atlas.damage(files[3])
         atlas.instance.now_ms += run.HALTED_MS

@@ -84,7 +84,7 @@ def probe(
 ) -> Probed:
     sums = {name: value if name == by else None for name, value in SUMS.items()}
     with Prober(by_reading, StorageAccess(x509), again_s=0) as prober:
-        return prober.probe("SE", [pfn], len(DATA), **sums, is_own=True, prefixes=["/rse/", "/other/"], **more)
+        return prober.probe("SE", [pfn], len(DATA), **sums, is_own=True, **more)
 
 
 def outcomes(base: str, **more: Any) -> dict[str, str]:
@@ -96,12 +96,12 @@ EXPECTED = {**{name: RIGHT if data == DATA else DAMAGED for name, data in FILES.
 
 def test_xrootd_gives_its_checksums(base: str) -> None:
     for by in SUMS:
-        assert probe(f"{base}/rse/right", by=by, may_read=False) == Probed(RIGHT, "checksum")
+        assert probe(f"{base}/rse/right", by=by) == Probed(RIGHT, "checksum")
 
 
 def test_xrootd_shows_each_bad_file(base: str) -> None:
     assert outcomes(base) == EXPECTED
-    assert probe(f"{base}/other/gone").outcome == DOWN
+    assert probe(f"{base}/other/gone").outcome == MISSING, "a directory says nothing"
 
 
 def test_reading_finds_rot_behind_the_checksum_that_xrootd_stores(served: Served) -> None:
@@ -122,7 +122,7 @@ def test_nginx_is_read_with_a_certificate(served: Served, monkeypatch: pytest.Mo
     base, x509 = f"davs://{served.nginx}", X509Files(str(served.tls.host), str(served.tls.key))
     monkeypatch.setenv(net.STORAGE_CA, str(served.tls.authority))
     assert outcomes(base, x509=x509) == outcomes(base, x509=x509, by="md5", by_reading=True) == EXPECTED
-    assert [probe(f"{base}/{path}/f", x509=x509).outcome for path in ("page", "other")] == [DOWN, DOWN]
+    assert [probe(f"{base}/{path}/f", x509=x509).outcome for path in ("page", "other")] == [DOWN, MISSING]
     assert set(outcomes(base).values()) == {DOWN}, "nginx answers 400 without a certificate"
     monkeypatch.setenv(net.STORAGE_CA, DEFAULT_CA_BUNDLE_PATH)
     assert set(outcomes(base, x509=x509).values()) == {REFUSED}

@@ -44,10 +44,11 @@ class _Handler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         shelf, folder, name = self.server, self.path.split("/")[1], unquote(self.path.rpartition("/")[2])
         if name:
-            shelf.asked.append((self.command, folder, name))
+            shelf.asked.append(("OPEN" if "Range" in self.headers else self.command, folder, name))
             shelf.on_request(name)
         body = shelf.files.get((folder, name)) if name else b""
-        self.send_response(shelf.status or (404 if body is None else 200))
+        self.send_response(shelf.status or shelf.statuses.get(name) or (404 if body is None else 200))
+        self.send_header("Retry-After", "0")
         if name and body is not None and shelf.has_checksums:
             self.send_header("Digest", f"adler32={zlib.adler32(content(name)):08x}")  # as it was written
         self.send_header("Content-Type", "application/octet-stream")
@@ -71,6 +72,8 @@ class Shelf(ThreadingHTTPServer):
         self.asked: list[tuple[str, str, str]] = []
         self.status: Optional[int] = None
         """Holds the answer to everything."""
+        self.statuses: dict[str, int] = {}
+        """Holds the answers for single files."""
         self.has_checksums = False
         self.on_request: Callable[[str], object] = str
 

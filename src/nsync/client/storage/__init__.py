@@ -11,8 +11,8 @@ from __future__ import annotations
 
 import ipaddress
 import socket
-from collections.abc import Generator, Mapping
-from contextlib import closing
+from collections.abc import Generator, Iterator, Mapping
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
 from functools import cache
 from typing import Any, Callable, Optional
 from urllib.parse import urlsplit
@@ -57,6 +57,7 @@ class StorageClient:
     and the token that it returns for the name of the RSE. `member` is the URL of the server that
     names the replicas: unless it is on this machine, no storage on this machine is read. `x509` is
     shown in place of the user's proxy. With `is_strict`, a storage must prove who it is.
+    With `backs_off`, a storage is left alone for a while after several failures in a row.
     """
 
     def __init__(
@@ -66,12 +67,13 @@ class StorageClient:
         *,
         x509: Optional[X509Files] = None,
         is_strict: bool = False,
+        backs_off: bool = True,
     ) -> None:
         self._token_for, self._member = token_for, urlsplit(member or "//localhost").hostname or ""
         self._is_local = cache(_is_local)
         self._x509 = x509
         self._https = https.Connections(x509 or (user_proxy() if token_for else None), self._check_host, is_strict)
-        self._outages = Outages()
+        self._outages = Outages() if backs_off else None
 
     def __enter__(self) -> StorageClient:
         return self
@@ -92,29 +94,38 @@ class StorageClient:
         With the `size` of the file, any other answer is refused, such as an error page.
         """
         rse, pfn = replica["rse"], replica["pfn"]
-        try:
-            if why := why_unreadable(pfn):
-                raise ReplicaFailed(why)
+        with _at_rse(rse, pfn):
             if end is None or start < end:
                 yield from self._watched(origin(address(pfn)), self._read(rse, pfn, start, end, size))
-        except ReplicaFailed as error:
-            raise type(error)(f"{rse}: {error}") from error
 
     def stat(self, replica: Mapping[str, Any], algorithm: Optional[str] = None, size: int = 0) -> FileFacts:
-        """Returns what a storage says of a replica, and reads none of its bytes. Raises as `read`.
+        """Returns what a storage says of a replica, and recalls nothing from tape. Raises as
+        `read`.
 
         The checksum `algorithm` is asked for. The wait for it grows with `size`.
         """
         rse, pfn = replica["rse"], replica["pfn"]
-        try:
-            if why := why_unreadable(pfn):
-                raise ReplicaFailed(why)
-            with self._outages.waiting_for(origin(address(pfn))):
-                if scheme_of(pfn) in https.SCHEMES:
-                    return self._https.stat(address(pfn), self._token(rse), algorithm, size)
-                return xrootd.stat(pfn, self._login(rse, pfn), algorithm, size)
-        except ReplicaFailed as error:
-            raise type(error)(f"{rse}: {error}") from error
+        with _at_rse(rse, pfn), self._waiting_for(origin(address(pfn))):
+            if scheme_of(pfn) in https.SCHEMES:
+                return self._https.stat(address(pfn), self._token(rse), algorithm, size)
+            return xrootd.stat(pfn, self._login(rse, pfn), algorithm, size)
+
+    def read_one_byte(self, replica: Mapping[str, Any], size: int) -> None:
+        """Makes a storage open a replica of `size` bytes on its disk. Raises as `read`.
+
+        It asks for the last byte, which a file that was cut does not have.
+        """
+        rse, pfn = replica["rse"], replica["pfn"]
+        with _at_rse(rse, pfn), self._waiting_for(origin(address(pfn))):
+            if scheme_of(pfn) in https.SCHEMES:
+                byte = self._https.one_byte(address(pfn), self._token(rse), size)
+            else:
+                byte = xrootd.one_byte(pfn, self._login(rse, pfn), size)
+            if not byte:
+                raise ReplicaFailed("it does not send the last byte of the file")
+
+    def _waiting_for(self, host: str) -> AbstractContextManager[None]:
+        return self._outages.waiting_for(host) if self._outages else nullcontext()
 
     def _read(
         self, rse: str, pfn: str, start: int, end: Optional[int], size: Optional[int]
@@ -137,7 +148,7 @@ class StorageClient:
     def _watched(self, host: str, chunks: Generator[bytes, None, None]) -> Generator[bytes, None, None]:
         """Passes bytes on. Only the wait for the first tells whether a storage is down."""
         with closing(chunks):
-            with self._outages.waiting_for(host):
+            with self._waiting_for(host):
                 first = next(chunks, b"")
             if first:
                 yield first
@@ -146,6 +157,17 @@ class StorageClient:
     def _check_host(self, host: str) -> None:
         if host != self._member and not _names_this_machine(self._member) and self._is_local(host):
             raise ReplicaFailed(f"{host} is a local address, which {self._member} may not name")
+
+
+@contextmanager
+def _at_rse(rse: str, pfn: str) -> Iterator[None]:
+    """Refuses an address that this machine cannot read, and names the RSE in each failure."""
+    try:
+        if why := why_unreadable(pfn):
+            raise ReplicaFailed(why)
+        yield
+    except ReplicaFailed as error:
+        raise type(error)(f"{rse}: {error}") from error
 
 
 def _names_this_machine(host: str) -> bool:

@@ -26,6 +26,10 @@ class FileFacts(NamedTuple):
     """Tells whether the bytes would come compressed."""
     has_version: bool = False
     """Tells whether it has ETag or Last-Modified, as files do and error pages do not."""
+    is_offline: bool = False
+    """Tells whether the file is on no disk, so that opening it would recall it from tape."""
+    is_lost: bool = False
+    """Tells whether the storage knows that none of its working disks and tapes has the file."""
 
 
 class X509Files(NamedTuple):

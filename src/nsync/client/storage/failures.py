@@ -8,10 +8,19 @@ from urllib.parse import urlsplit
 from nsync.errors import NsyncError
 
 _PORTS = {"http": 80, "https": 443}
+TEXT_CHARS_MAX = 2000
+"""Limits the text of a failure. It has room for the longest path."""
 
 
 class ReplicaFailed(NsyncError):
-    """Reports a replica that cannot be read. Try the next one."""
+    """Reports a replica that cannot be read. Try the next one.
+
+    A storage may have written a part of the text, so it is made one line of printable characters.
+    """
+
+    def __init__(self, text: str = "") -> None:
+        printable = "".join(char if char.isprintable() else " " for char in text[:TEXT_CHARS_MAX])
+        super().__init__(" ".join(printable.split()))
 
 
 class StorageDown(ReplicaFailed):

@@ -19,7 +19,8 @@ import warnings
 from collections.abc import Generator
 from contextlib import closing, suppress
 from functools import cache
-from typing import Any, Callable, Optional
+from pathlib import Path
+from typing import Any, Callable, Optional, TypeVar
 from urllib.parse import unquote, urlsplit
 
 import urllib3  # type: ignore[import-untyped]
@@ -30,7 +31,7 @@ from nsync import net
 from nsync.client.storage.facts import FileFacts, X509Files, checksum_wait_s, digests_in
 from nsync.client.storage.failures import AccessRefused, FileAbsent, ReplicaFailed, StorageDown, origin
 from nsync.net import HttpPolicy
-from nsync.records.pfn import WEB_SCHEMES
+from nsync.records.pfn import WEB_SCHEMES, is_signed
 
 SCHEMES = frozenset(WEB_SCHEMES)
 CHUNK_BYTES = 1 << 18
@@ -52,6 +53,12 @@ _STATUS = {
     404: (FileAbsent, "it does not have the file"),
 }
 _BUSY = (429, 502, 503, 504)
+_ASK_LOCALITY = (
+    b'<?xml version="1.0"?><propfind xmlns="DAV:"><prop>'
+    b'<FileLocality xmlns="http://srm.lbl.gov/StorageResourceManager"/></prop></propfind>'
+)
+_LOCALITY = re.compile(rb"FileLocality[^<>]{0,200}>\s*([A-Z_]+)\s*<")
+_T = TypeVar("_T")
 _log = logging.getLogger("nsync.storage")
 
 
@@ -75,6 +82,8 @@ class Connections:
         self._proxy_for = cache(lambda host: net.proxy_for(policy, host))
         self._managers: dict[tuple[Optional[str], bool], Any] = {}
         self._unverified: set[str] = set()
+        self._x509, self._x509_version = x509, _version_of(x509)
+        self._tells_locality: dict[str, bool] = {}
 
     def close(self) -> None:
         """Closes all idle connections."""
@@ -102,13 +111,13 @@ class Connections:
 
     def stat(self, url: str, token: Optional[str], algorithm: Optional[str], size: int) -> FileFacts:
         """Returns what a storage says of a file, with a checksum if it gives one (RFC 3230)."""
-        for _ in range(TRIES_MAX - 1):
-            with suppress(_Interrupted):
-                return self._stat_once(url, token, algorithm, size)
-        try:
-            return self._stat_once(url, token, algorithm, size)
-        except _Interrupted as error:
-            raise StorageDown(str(error)) from error
+        if is_signed(url):
+            return _retried(lambda: self._stat_by_get(url))
+        return _retried(lambda: self._stat_once(url, token, algorithm, size))
+
+    def one_byte(self, url: str, token: Optional[str], size: int) -> bytes:
+        """Returns the last byte of a file, or the first if the server knows no ranges."""
+        return _retried(lambda: self._one_byte_once(url, token, size))
 
     def first_byte_status(self, url: str, wait_s: float) -> int:
         """Asks once for the first byte of a file, without a token. Returns the HTTP status."""
@@ -124,15 +133,60 @@ class Connections:
             return self._stat_once(url, token, None, size)
         if answer.status != 200:
             raise _refusal(answer, origin(url))
-        headers = answer.headers
-        length = headers.get("Content-Length", "")
-        return FileFacts(
-            int(length) if re.fullmatch(r"[0-9]{1,20}", length) else None,
-            digests_in(headers.get("Digest", "")),
-            headers.get("Content-Type", "").partition(";")[0].strip().lower(),
-            is_encoded=headers.get("Content-Encoding", "identity").lower() != "identity",
-            has_version="ETag" in headers or "Last-Modified" in headers,
-        )
+        if answer.headers.get("Server", "").startswith("dCache"):
+            self._tells_locality[origin(url)] = True
+        locality = self._locality(url, token)
+        facts = _facts_in(answer.headers, answer.headers.get("Content-Length", ""))
+        return facts._replace(is_offline=locality == "NEARLINE", is_lost=locality in ("LOST", "UNAVAILABLE"))
+
+    def _stat_by_get(self, url: str) -> FileFacts:
+        """Asks for one byte, since an address that is signed for GET is refused for HEAD."""
+        answer = self._follow("GET", url, None, {"Range": "bytes=0-0"}, SILENCE_S)
+        _release(answer)
+        if answer.status == 416:  # it has no first byte
+            return FileFacts(0, {})
+        if answer.status == 206:
+            return _facts_in(answer.headers, answer.headers.get("Content-Range", "").rpartition("/")[2])
+        if answer.status == 200:
+            return _facts_in(answer.headers, answer.headers.get("Content-Length", ""))
+        raise _refusal(answer, origin(url))
+
+    def _locality(self, url: str, token: Optional[str]) -> Optional[str]:
+        """Returns dCache's word for where a file is. A storage that has none is asked only once."""
+        host = origin(url)
+        if self._tells_locality.get(host) is False:
+            return None
+        try:
+            locality = self._ask_locality(url, token)
+        except ReplicaFailed:
+            if self._tells_locality.get(host):
+                raise
+            locality = None
+        self._tells_locality.setdefault(host, locality is not None)
+        return locality
+
+    def _ask_locality(self, url: str, token: Optional[str]) -> Optional[str]:
+        headers = {"Depth": "0", "Content-Type": "application/xml"}
+        answer = self._follow("PROPFIND", url, token, headers, SILENCE_S, _ASK_LOCALITY)
+        try:
+            if answer.status == 500 or answer.status in _BUSY:
+                raise _Interrupted(f"{origin(url)} does not say whether the file is on disk (HTTP {answer.status})")
+            found = _LOCALITY.search(answer.read(SMALL_BODY_BYTES))
+            return found[1].decode() if found else None
+        except (exceptions.HTTPError, OSError) as error:
+            raise _failure(origin(url), error) from error
+        finally:
+            _release(answer)
+
+    def _one_byte_once(self, url: str, token: Optional[str], size: int) -> bytes:
+        answer = self._follow("GET", url, token, {"Range": f"bytes={size - 1}-{size - 1}"}, SILENCE_S)
+        try:
+            _, told_size = _position(answer, size - 1, origin(url))
+            return b"" if _is_other(answer, told_size, size) else bytes(answer.read(1))
+        except (exceptions.HTTPError, OSError) as error:
+            raise _failure(origin(url), error) from error
+        finally:
+            _release(answer)
 
     def _read_once(
         self, url: str, token: Optional[str], start: int, end: Optional[int], file_size: Optional[int]
@@ -157,14 +211,22 @@ class Connections:
         finally:
             _release(answer)
 
-    def _follow(self, method: str, url: str, token: Optional[str], more: dict[str, str], wait_s: float) -> Any:
+    def _follow(
+        self,
+        method: str,
+        url: str,
+        token: Optional[str],
+        more: dict[str, str],
+        wait_s: float,
+        body: Optional[bytes] = None,
+    ) -> Any:
         """Returns the answer after all redirects. Only the first host gets the token."""
         headers = {"User-Agent": net.USER_AGENT, "Accept-Encoding": "identity", **more}
         if token:
             headers["Authorization"] = f"Bearer {token}"
         first, chain = origin(url), net.RedirectChain(self._policy, url)
         while True:
-            answer = self._ask(method, chain.url, dict(headers), wait_s)
+            answer = self._ask(method, chain.url, dict(headers), wait_s, body)
             if not (location := answer.get_redirect_location()):
                 return answer
             _release(answer)
@@ -175,14 +237,16 @@ class Connections:
             if origin(chain.url) != first:
                 headers.pop("Authorization", None)  # for good, also if a later redirect leads back
 
-    def _ask(self, method: str, url: str, headers: dict[str, str], wait_s: float) -> Any:
+    def _ask(self, method: str, url: str, headers: dict[str, str], wait_s: float, body: Optional[bytes]) -> Any:
         host = origin(url)
         self._check_host(urlsplit(host).hostname or "")
+        self._notice_new_certificate()
         verifies = host not in self._unverified
         try:
             return self._manager(self._proxy_for(host), verifies).urlopen(
                 method,
                 url,
+                body=body,
                 headers=headers,
                 timeout=urllib3.Timeout(connect=min(CONNECT_S, wait_s), read=wait_s),
                 redirect=False,
@@ -194,7 +258,16 @@ class Connections:
             if not (verifies and isinstance(cause, (ssl.SSLCertVerificationError, CertificateError))):
                 raise _failure(host, error) from error
             self._distrust(host, getattr(cause, "verify_message", str(cause)))
-            return self._ask(method, url, headers, wait_s)
+            return self._ask(method, url, headers, wait_s, body)
+
+    def _notice_new_certificate(self) -> None:
+        """Connects anew when the X.509 proxy was renewed. A long run outlives the first."""
+        version = _version_of(self._x509)
+        if version is not None and version != self._x509_version:
+            with self._lock:
+                self._tls.cache_clear()
+            self.close()
+            self._x509_version = version
 
     def _distrust(self, host: str, why: str) -> None:
         text = f"the certificate of {host} cannot be verified ({why})"
@@ -215,6 +288,35 @@ class Connections:
             if (proxy, verifies) not in self._managers:
                 self._managers[proxy, verifies] = _new_manager(proxy, self._tls(verifies))
             return self._managers[proxy, verifies]
+
+
+def _retried(request: Callable[[], _T]) -> _T:
+    for _ in range(TRIES_MAX - 1):
+        with suppress(_Interrupted):
+            return request()
+    try:
+        return request()
+    except _Interrupted as error:
+        raise StorageDown(str(error)) from error
+
+
+def _facts_in(headers: Any, length: str) -> FileFacts:
+    return FileFacts(
+        int(length) if re.fullmatch(r"[0-9]{1,20}", length) else None,
+        digests_in(headers.get("Digest", "")),
+        headers.get("Content-Type", "").partition(";")[0].strip().lower(),
+        is_encoded=headers.get("Content-Encoding", "identity").lower() != "identity",
+        has_version="ETag" in headers or "Last-Modified" in headers,
+    )
+
+
+def _version_of(x509: Optional[X509Files]) -> Optional[list[tuple[int, int, int]]]:
+    """Returns what changes when a certificate is renewed; None while its files are absent."""
+    try:
+        files = [Path(path).stat() for path in x509 or ()]
+    except OSError:
+        return None
+    return [(file.st_ino, file.st_mtime_ns, file.st_size) for file in files]
 
 
 def _is_loopback(host: str) -> bool:

@@ -30,6 +30,8 @@ _EXPIRED = 206
 _NO_LOGIN = (203, 204)
 _SERVER_SAYS = {3010: AccessRefused, 3011: FileAbsent, 3030: AccessRefused}
 """Gives the failure for a code of the server (XProtocol.hh)."""
+_OFFLINE = 8
+"""The flag of a file that is on no disk (kXR_offline)."""
 ANSWER_S = 120
 """Limits the wait for the size of a file. A redirector first asks all its servers."""
 
@@ -74,17 +76,34 @@ def read(pfn: str, login: XrootdLogin, start: int, end: Optional[int]) -> Genera
 
 def stat(pfn: str, login: XrootdLogin, algorithm: Optional[str], size: int) -> FileFacts:
     """Returns the size of a file, and its checksum if the server has one. Raises ReplicaFailed."""
-    login.url(pfn)
-    server, path = f"{origin(pfn)}/", "/" + "".join(pfn.split("/", 3)[3:]).lstrip("/")
+    server, path = _server_and_path(pfn, login)
     ask = _ask_bindings if find_spec("XRootD") else _ask_command
-    found = re.search(r"^Size: +(\d+)$", ask(server, login, path, None, ANSWER_S), re.MULTILINE)
+    listing = ask(server, login, path, None, ANSWER_S)
+    found = re.search(r"^Size: +(\d+)$", listing, re.MULTILINE)
+    told_size = int(found[1]) if found else None
+    flags = re.search(r"^Flags: +(\d+)", listing, re.MULTILINE)
+    if flags and int(flags[1]) & _OFFLINE:  # to compute a checksum, the server would recall the file
+        return FileFacts(told_size, {}, is_offline=True)
     try:
         said = ask(server, login, path, algorithm, ANSWER_S + checksum_wait_s(size)) if algorithm else ""
     except StorageDown:
         raise
     except ReplicaFailed:  # it has no checksums, or not of this kind
         said = ""
-    return FileFacts(int(found[1]) if found else None, digests_in("=".join(said.split()[:2])))
+    return FileFacts(told_size, digests_in("=".join(said.split()[:2])))
+
+
+def one_byte(pfn: str, login: XrootdLogin, size: int) -> bytes:
+    """Returns the last byte of a file. Raises ReplicaFailed."""
+    if find_spec("XRootD"):
+        return b"".join(read(pfn, login, size - 1, size))
+    server, path = _server_and_path(pfn, login)
+    return _xrdfs(server, login, ["tail", "-c", "1", path], ANSWER_S)
+
+
+def _server_and_path(pfn: str, login: XrootdLogin) -> tuple[str, str]:
+    login.url(pfn)  # refuses a path with options
+    return f"{origin(pfn)}/", "/" + "".join(pfn.split("/", 3)[3:]).lstrip("/")
 
 
 # ---- with the bindings
@@ -111,7 +130,8 @@ def _ask_bindings(server: str, login: XrootdLogin, path: str, algorithm: Optiona
     client, wait_s = _bindings(login), min(wait_s, 0xFFFF)
     files = client.FileSystem(login.url(server))
     if algorithm is None:
-        return f"Size: {_checked(server, *files.stat(path, timeout=wait_s)).size}"
+        found = _checked(server, *files.stat(path, timeout=wait_s))
+        return f"Size: {found.size}\nFlags: {found.flags}"
     answer = files.query(client.flags.QueryCode.CHECKSUM, f"{path}?cks.type={algorithm}", timeout=wait_s)
     return str(_checked(server, *answer).rstrip(b"\0").decode(errors="replace"))
 
@@ -144,6 +164,10 @@ def _failure(url: str, code: int, errors: bytes) -> ReplicaFailed:
 
 def _ask_command(server: str, login: XrootdLogin, path: str, algorithm: Optional[str], wait_s: int) -> str:
     question = ["query", "checksum", f"{path}?cks.type={algorithm}"] if algorithm else ["stat", path]
+    return _xrdfs(server, login, question, wait_s).decode(errors="replace")
+
+
+def _xrdfs(server: str, login: XrootdLogin, question: list[str], wait_s: int) -> bytes:
     command, environment = ["xrdfs", login.url(server), *question], login.environment()
     try:
         done = subprocess.run(command, env=environment, input=b"", capture_output=True, timeout=wait_s)  # noqa: S603
@@ -153,7 +177,7 @@ def _ask_command(server: str, login: XrootdLogin, path: str, algorithm: Optional
         raise ReplicaFailed("the command xrdfs is missing; install XRootD's client") from None
     if done.returncode:
         raise _failure(server, done.returncode, done.stderr)
-    return done.stdout.decode(errors="replace")
+    return done.stdout
 
 
 def _with_command(url: str, login: XrootdLogin, start: int, end: Optional[int]) -> Generator[bytes, None, None]:

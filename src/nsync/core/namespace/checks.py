@@ -17,7 +17,7 @@ PREFIX = "check."
 longer than a field's."""
 DIGEST_BYTES = 16
 
-MISSING, DAMAGED = "missing", "damaged"
+MISSING, DAMAGED, UNREADABLE = "missing", "damaged", "unreadable"
 BY_CHECKSUM, BY_READING = "checksum", "read"
 
 BAD_MAX = 200
@@ -29,7 +29,7 @@ TIME_MS_MAX = 253_370_764_800_000
 
 
 class BadFile(NamedTuple):
-    """Names a file that was found missing or damaged."""
+    """Names a file that was found missing, damaged or unreadable."""
 
     scope: str
     name: str
@@ -56,6 +56,11 @@ class SignedCheck(NamedTuple):
     """How many of the bad files Rucio still has as AVAILABLE."""
     bad: tuple[BadFile, ...] = ()
     """Names the first bad files, the undeclared ones before the others."""
+    is_opened: bool = False
+    """Tells whether each right file has sent at least one byte. nsync 0.3.0 does not say so:
+    BY_CHECKSUM it asked only the name space of the storage, which outlives a lost disk."""
+    unreadable: int = 0
+    """How many of the bad files are UNREADABLE."""
 
 
 def digest_of(did: Did) -> str:
@@ -78,14 +83,15 @@ def result_value(result: SignedCheck) -> tuple[Any, ...]:
     """Returns the value to assert. It names as many bad files as fit."""
     counts = (result.files, result.bytes, result.bad_files, result.undeclared)
     head = (result.scope, result.name, result.checked_ms, result.method, *counts)
+    tail = (result.is_opened, result.unreadable)
     named = []
-    room = VALUE_BYTES_MAX - len(codec.pack(head))
+    room = VALUE_BYTES_MAX - len(codec.pack((*head, *tail)))
     for file in sorted(result.bad, key=lambda file: (file.declared, not file.also_bad))[:BAD_MAX]:
         wire = (file.scope, file.name, file.finding, file.declared, tuple(map(tuple, file.also_bad)))
         if (room := room - len(codec.pack(wire))) < 0:
             break
         named.append(wire)
-    return (*head, tuple(named))
+    return (*head, tuple(named), *tail)
 
 
 def result_in(value: Any) -> Optional[SignedCheck]:
@@ -94,6 +100,8 @@ def result_in(value: Any) -> Optional[SignedCheck]:
     if not _has_parts(value, str, str, int, str, int, int, int, int, tuple) or not all(map(_is_bad_file, value[8])):
         return None
     found = SignedCheck(*value[:8])._replace(bad=tuple(BadFile(*file[:5]) for file in value[8]))
+    if _has_parts(value[9:], bool, int) and 0 <= value[10] <= found.bad_files:
+        found = found._replace(is_opened=value[9], unreadable=value[10])
     is_valid = (
         all(map(_is_name, (found.scope, found.name, found.method)))
         and 0 <= found.checked_ms <= TIME_MS_MAX

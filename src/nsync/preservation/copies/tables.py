@@ -329,7 +329,7 @@ def _rse_holding(values: Iterable[Any]) -> RseHolding:
     holding = RseHolding._make(values)
     if holding.check is None:
         return holding
-    check = SignedCheck._make(holding.check)
+    check = SignedCheck(*holding.check)
     return holding._replace(check=check._replace(bad=tuple(map(_bad_file, check.bad))))
 
 

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple, Optional
 
 from sqlalchemy import ColumnElement, Connection, Row, delete, insert, select, text, tuple_
 
+from nsync.core.namespace import checks
 from nsync.core.namespace.keys import Did
 from nsync.preservation.verify import progress
 from nsync.rucio_bridge.database import RucioTransaction
@@ -43,6 +44,15 @@ class BadCopy(NamedTuple):
     """The instance and RSE of the replicas of others that were found bad too."""
 
 
+class BadInDataset(NamedTuple):
+    """Counts the bad files of a dataset at an RSE."""
+
+    files: int = 0
+    undeclared: int = 0
+    unreadable: int = 0
+    first: Sequence[BadCopy] = ()
+
+
 def of(connection: Connection, rse_id: str, files: Collection[Did]) -> dict[Did, BadCopy]:
     """Returns those of these files that are bad at an RSE."""
     queries = (select(_TABLE).where(_among(connection, rse_id, some)) for some in chunks(files))
@@ -61,22 +71,24 @@ def standing(connection: Connection, wanted: Sequence[str], most: int) -> list[B
     return sorted(map(_bad_copy, connection.execute(query)))
 
 
-def in_dataset(tx: RucioTransaction, rse_id: str, did: Did, most: int) -> tuple[int, int, list[BadCopy]]:
-    """Returns how many files of a public dataset are bad at an RSE, how many of them are not
-    declared, and the first ones. Those that others must know of come first."""
+def in_dataset(tx: RucioTransaction, rse_id: str, did: Did, most: int) -> BadInDataset:
+    """Returns the bad files of a public dataset at an RSE. Those that others must know of come
+    first."""
     if tx.connection.execute(select(_TABLE.c.name).where(_TABLE.c.rse_id == rse_id).limit(1)).first() is None:
-        return 0, 0, []
+        return BadInDataset()
     source = """
         (SELECT child_scope, child_name FROM contents WHERE scope = :scope AND name = :name
          UNION ALL SELECT CAST(:scope AS VARCHAR), CAST(:name AS VARCHAR)) k
         CROSS JOIN nsync_bad_copy b WHERE b.rse_id = :rse AND b.scope = k.child_scope AND b.name = k.child_name
         """
     values = dict(zip(("scope", "name"), names_of(did)), rse=rse_id, declared=DECLARED, most=most)
-    counts = f"SELECT count(*), count(nullif(b.standing, :declared)) FROM {source}"
+    is_unreadable = f"CASE WHEN b.finding = '{checks.UNREADABLE}' THEN 1 END"
+    counts = f"SELECT count(*), count(nullif(b.standing, :declared)), count({is_unreadable}) FROM {source}"
     first = f"SELECT b.* FROM {source} ORDER BY b.standing = :declared, b.also_bad = '[]', b.scope, b.name LIMIT :most"
     with using_indexes(tx.connection):
-        bad, undeclared = tx.connection.execute(text(counts), values).one()
-        return bad, undeclared, list(map(_bad_copy, tx.connection.execute(text(first), values))) if bad else []
+        bad, undeclared, unreadable = tx.connection.execute(text(counts), values).one()
+        named = list(map(_bad_copy, tx.connection.execute(text(first), values))) if bad else []
+    return BadInDataset(bad, undeclared, unreadable, named)
 
 
 def datasets_of(tx: RucioTransaction, files: Collection[Did]) -> dict[Did, set[Did]]:

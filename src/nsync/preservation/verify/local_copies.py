@@ -62,7 +62,6 @@ class FileCopy(NamedTuple):
     agrees: bool
     """Tells whether the row has no other size or checksum than its file."""
     pfns: tuple[str, ...] = ()
-    prefixes: tuple[str, ...] = ()
 
     @property
     def is_being_repaired(self) -> bool:
@@ -83,7 +82,7 @@ class FileCopy(NamedTuple):
         """Tells whether this replica is in use, and was not changed until `other` was read."""
         if not self.is_available or other is None:
             return False
-        return self == other._replace(pfns=self.pfns, prefixes=self.prefixes)
+        return self == other._replace(pfns=self.pfns)
 
 
 class Share(NamedTuple):
@@ -165,8 +164,7 @@ class _Addresses:
     """
 
     def __init__(self, session: Session, rse_id: str) -> None:
-        self._settings = settings = get_rse_protocols(rse_id, session=session)
-        self._prefixes = tuple(protocol["prefix"] or "" for protocol in settings["protocols"])
+        self._settings = get_rse_protocols(rse_id, session=session)
         self._protocols = self._readers("wan") or self._readers("lan")
 
     def _readers(self, domain: str) -> list[Any]:
@@ -190,4 +188,4 @@ class _Addresses:
                 (pfn,) = protocol.lfns2pfns(dict(name)).values()
                 service = protocol.attributes["scheme"] == "https" and self._settings["sign_url"]
                 pfns.append(get_signed_url(copy.rse_id, service, "read", pfn, SIGNED_S) if service else pfn)
-        return copy._replace(pfns=tuple(pfns), prefixes=self._prefixes)
+        return copy._replace(pfns=tuple(pfns))

@@ -1,10 +1,11 @@
-"""Says whether one replica is right, by the storage's checksum or by reading its bytes.
+"""Says whether one replica is right, by the storage's checksum and one byte, or by all its bytes.
 
     with Prober(access=operator_access()) as prober:
         prober.probe("DISK", ["davs://example.org/data/f"], 5, "062c0215", None, is_own=True)
 
 A replica that is called MISSING or DAMAGED may be declared bad. So this module says that only when
-the storage has repeated it, and no fault of the storage or the network explains it.
+the storage has repeated it, and no fault of the storage or the network explains it. Whether a
+failure is that of the file or of its storage, `probe_pool` finds out with other files.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ from nsync.client.storage import (
 )
 from nsync.client.storage.checksums import ExpectedFile, RunningChecksum
 from nsync.preservation.verify.credentials import StorageAccess
-from nsync.records.pfn import WEB_SCHEMES, scheme_of
+from nsync.records.pfn import WEB_SCHEMES, is_signed, scheme_of, without_signature
 
 # ---- Defines what can be found out about one replica.
 
@@ -40,12 +41,15 @@ from nsync.records.pfn import WEB_SCHEMES, scheme_of
 RIGHT = "right"
 MISSING = "missing"
 DAMAGED = "damaged"
+UNREADABLE = "unreadable"
+"""Says that the storage works, and does not send this file."""
 DOWN = "down"
 """Says that the storage gives no answer that can be believed."""
 REFUSED = "refused"
 """Says that the storage does not let us in, or cannot prove who it is."""
 UNCHECKABLE = "uncheckable"
-"""Says that trying again will not help: there is no protocol or checksum, or no leave to read."""
+"""Says that trying again will not help: there is no protocol or checksum, or the file is on
+tape."""
 
 BY_CHECKSUM, BY_READING = "checksum", "read"
 
@@ -56,10 +60,12 @@ class Probed:
 
     outcome: str
     method: str
-    """Whether the outcome rests on the storage's word, or on the bytes."""
+    """Whether the outcome rests on the storage's checksum, or on all bytes."""
     text: str = ""
     """Why, for people. It is empty if there is nothing to tell."""
     bytes_read: int = 0
+    is_silent: bool = False
+    """Tells whether the storage has not even answered whether it has the file."""
 
 
 # ---- Asks for a file through one protocol: over the network, or in a mounted file system.
@@ -71,13 +77,16 @@ FSTAB = Path("/etc/fstab")
 
 
 class StorageDoor(Protocol):
-    """Stands for one protocol of an RSE. Both methods raise ReplicaFailed."""
+    """Stands for one protocol of an RSE. All methods raise ReplicaFailed."""
 
     def stat(self, pfn: str, algorithm: Optional[str] = None, size: int = 0) -> FileFacts:
-        """Returns what the storage says of a file or a directory."""
+        """Returns what the storage says of a file."""
 
     def read(self, pfn: str) -> Generator[bytes, None, None]:
         """Yields all bytes of a file."""
+
+    def read_one_byte(self, pfn: str, size: int) -> None:
+        """Opens a file on its disk."""
 
 
 class NetworkDoor(NamedTuple):
@@ -87,12 +96,16 @@ class NetworkDoor(NamedTuple):
     rse: str
 
     def stat(self, pfn: str, algorithm: Optional[str] = None, size: int = 0) -> FileFacts:
-        """Returns what the storage says of a file or a directory."""
+        """Returns what the storage says of a file."""
         return self.client.stat({"rse": self.rse, "pfn": pfn}, algorithm, size)
 
     def read(self, pfn: str) -> Generator[bytes, None, None]:
         """Yields all bytes of a file."""
         return self.client.read({"rse": self.rse, "pfn": pfn})
+
+    def read_one_byte(self, pfn: str, size: int) -> None:
+        """Opens a file on its disk."""
+        self.client.read_one_byte({"rse": self.rse, "pfn": pfn}, size)
 
 
 class FileDoor(NamedTuple):
@@ -102,13 +115,13 @@ class FileDoor(NamedTuple):
 
     def stat(self, pfn: str, algorithm: Optional[str] = None, size: int = 0) -> FileFacts:
         """Returns the size of a file. A file system has no checksums."""
-        with self._pool(pfn) as path:
+        with self._path(pfn) as path:
             found = path.stat()
         return FileFacts(found.st_size if stat.S_ISREG(found.st_mode) else None, {})
 
     def read(self, pfn: str) -> Generator[bytes, None, None]:
         """Yields all bytes of a file: those on the disk, and not those in the kernel's cache."""
-        with self._pool(pfn) as path:
+        with self._path(pfn) as path:
             if not stat.S_ISREG(path.stat().st_mode):  # a pipe would never end
                 raise StorageDown(f"{self.rse}: {path} is not a regular file")
             with path.open("rb", buffering=0) as file:
@@ -117,8 +130,13 @@ class FileDoor(NamedTuple):
                 while chunk := file.read(READ_BYTES):
                     yield chunk
 
+    def read_one_byte(self, pfn: str, size: int) -> None:
+        """Opens a file on its disk."""
+        with closing(self.read(pfn)) as chunks:
+            next(chunks, None)
+
     @contextmanager
-    def _pool(self, pfn: str) -> Iterator[Path]:
+    def _path(self, pfn: str) -> Iterator[Path]:
         path = Path("/", "".join(pfn.split("/", 3)[3:]).lstrip("/"))
         try:
             try:
@@ -141,10 +159,7 @@ def why_unmounted(path: Path, fstab: Path) -> Optional[str]:
     for folder in (real := there.resolve(), *real.parents):
         if str(folder) in listed and not os.path.ismount(folder):
             return f"{folder} is in {fstab}, and is not mounted"
-    if there == path.parent or os.path.ismount(real):
-        return None
-    with os.scandir(there) as entries:
-        return None if any(entries) else f"{there} is empty, as if its file system were not mounted"
+    return None
 
 
 def _mount_points(fstab: Path) -> set[str]:
@@ -160,11 +175,13 @@ def _mount_points(fstab: Path) -> set[str]:
 #
 # | the storage                                            | outcome     |
 # |--------------------------------------------------------|-------------|
-# | gives the right checksum and no wrong size             | RIGHT       |
+# | gives the right checksum, no wrong size, and one byte  | RIGHT       |
 # | sends the right bytes                                  | RIGHT       |
 # | says that a file of 0 bytes has 0 bytes                | RIGHT       |
 # | says twice that it has no such file                    | MISSING     |
-# |     and has no directory of the RSE either             | DOWN        |
+# | lists the file, and twice answers a read with an error | UNREADABLE  |
+# | says that no working disk has the file                 | UNREADABLE  |
+# | says that the file is only on tape                     | UNCHECKABLE |
 # | sends wrong bytes, and repeats them or their checksum  | DAMAGED     |
 # |     and also has a file that nobody has written        | DOWN        |
 # |     and not as many as it says                         | DOWN        |
@@ -180,8 +197,10 @@ HEAD_BYTES = 1024
 NO_SUCH_FILE = ".nsync-no-such-file"
 """Ends a name that no storage should have."""
 
-_ORDER = (RIGHT, DAMAGED, UNCHECKABLE, MISSING, DOWN, REFUSED)
+_ORDER = (RIGHT, DAMAGED, UNCHECKABLE, UNREADABLE, MISSING, DOWN, REFUSED)
 """Orders the outcomes of several protocols. The first counts: what one has is not missing."""
+_OFFLINE = "the storage has the file on no disk, and nothing is recalled from tape"
+_LOST = "the storage lists the file, and says that no working disk has it"
 _HTML = re.compile(rb"<(!doctype html|html|head|body|title)[\s>]", re.IGNORECASE)
 _TEXT = re.compile(r"text/.*|.*[/+](json|xml)")
 
@@ -202,12 +221,11 @@ class Examination:
         self,
         rse: str,
         wanted: ExpectedFile,
-        prefixes: Sequence[str],
         may_read: bool,
         on_bytes: Optional[Callable[[int], None]],
         again_s: float,
     ) -> None:
-        self._rse, self._wanted, self._prefixes = rse, wanted, prefixes
+        self._rse, self._wanted = rse, wanted
         self._may_read, self._on_bytes, self._again_s = may_read, on_bytes, again_s
         self._method, self._bytes_read = BY_CHECKSUM, 0
 
@@ -219,14 +237,26 @@ class Examination:
         left: list[tuple[StorageDoor, str, Optional[FileFacts]]] = []
         for door, pfn in doors:
             try:
-                facts = self._facts(door, pfn) if asks else None
+                facts = self._facts(door, pfn) if asks else door.stat(pfn)
             except StorageDown as error:
-                found.append(self._failed(error))
+                found.append(replace(self._failed(error), is_silent=True))
                 continue
             except ReplicaFailed:  # it may still send the file
                 facts = None
-            if facts and self._vouches(facts):
-                return Probed(RIGHT, BY_CHECKSUM)
+            if facts and facts.is_offline and self._may_read:  # no other protocol may recall it either
+                return self._found(UNCHECKABLE, _OFFLINE)
+            if facts and facts.is_lost:
+                return self._found(UNREADABLE, _LOST)
+            try:
+                if asks and facts and self._vouches(facts):
+                    if self._may_read:  # dCache and EOS give the checksum from their name space
+                        door.read_one_byte(pfn, self._wanted.size)
+                    return Probed(RIGHT, BY_CHECKSUM)
+            except StorageDown as error:
+                found.append(self._failed(error))
+                continue
+            except ReplicaFailed:  # reading all of it tells more
+                pass
             left.append((door, pfn, facts))
         for door, pfn, facts in left:
             try:
@@ -235,19 +265,43 @@ class Examination:
                 found.append(self._failed(error))
             if found[-1].outcome == RIGHT:
                 break
-        return replace(min(found, key=lambda probed: _ORDER.index(probed.outcome)), bytes_read=self._bytes_read)
+        return replace(_decisive(found), bytes_read=self._bytes_read)
+
+    def only_open(self, doors: Sequence[tuple[StorageDoor, str]]) -> Probed:
+        """Returns RIGHT if the file has its size, and a byte of it comes."""
+        found = []
+        for door, pfn in doors:
+            facts = None
+            try:
+                facts = door.stat(pfn)
+                if facts.is_offline or facts.is_lost or self._doubt(facts):
+                    return self._found(UNCHECKABLE, "the right file is on no disk")
+                door.read_one_byte(pfn, self._wanted.size)
+                return self._found(RIGHT, "")
+            except ReplicaFailed as error:
+                is_silent = facts is None and isinstance(error, StorageDown)
+                found.append(replace(self._failed(error), is_silent=is_silent))
+        return _decisive(found)
 
     def _examine(self, door: StorageDoor, pfn: str, facts: Optional[FileFacts]) -> Probed:
+        """Judges a file, and does so once more if the storage answers with an error."""
         try:
             return self._judge(door, pfn, facts)
-        except FileAbsent:
+        except (StorageDown, AccessRefused):
+            raise
+        except ReplicaFailed:
             time.sleep(self._again_s)
         try:
             return self._judge(door, pfn, door.stat(pfn))
-        except FileAbsent as error:
+        except (StorageDown, AccessRefused):
+            raise
+        except ReplicaFailed as error:
             if self._has(door, pfn):
-                raise StorageDown(f"{self._rse}: it lists the file, and does not send it") from error
-            self._check_directory(door, pfn)
+                self._check_honest(door, pfn)
+                why = str(error).removeprefix(f"{self._rse}: ")
+                return self._found(UNREADABLE, f"the storage lists the file, and does not send it: {why}")
+            if not isinstance(error, FileAbsent):
+                raise
             return Probed(MISSING, self._method, str(error))
 
     def _judge(self, door: StorageDoor, pfn: str, facts: Optional[FileFacts]) -> Probed:
@@ -261,6 +315,7 @@ class Examination:
                 why = self._doubt(facts) or "there is no checksum to compare"
                 return self._found(UNCHECKABLE, f"{why}, and the file is not read from tape unless you ask")
             if facts.size == wanted.size:
+                door.read_one_byte(pfn, wanted.size)
                 return self._found(UNCHECKABLE, "its size is right, and Rucio has no checksum of it")
         reading = self._read(door, pfn)
         if reading.size != wanted.size or reading.wrong:
@@ -280,7 +335,7 @@ class Examination:
             return self._found(UNCHECKABLE, "the file comes compressed; switch that off at the storage")
         is_repeated = any(facts.checksums.get(name) == value for name, value in reading.wrong.items())
         if not is_repeated and reading.size != size and _is_page(reading, facts):
-            return self._found(UNCHECKABLE, f"a web page comes in place of the file; look at {pfn}")
+            return self._found(UNCHECKABLE, f"a web page comes in place of the file; look at {without_signature(pfn)}")
         if facts.size is None and reading.size != size:
             return self._found(UNCHECKABLE, "the storage sends another number of bytes, and tells no size")
         if facts.size is not None and min(facts.size, size + 1) != reading.size:
@@ -322,20 +377,13 @@ class Examination:
 
     def _check_honest(self, door: StorageDoor, pfn: str) -> None:
         """Raises StorageDown for a storage that has every name, as a page for logging in does."""
+        if is_signed(pfn):  # the signature is good for no other name
+            return
         try:
             door.stat(f"{pfn[: -len(NO_SUCH_FILE)] if _is_long(pfn) else pfn}{NO_SUCH_FILE}")
         except (FileAbsent, AccessRefused):
             return
         raise StorageDown(f"{self._rse}: it gives an answer for any name, such as a page to log in; look at {pfn}")
-
-    def _check_directory(self, door: StorageDoor, pfn: str) -> None:
-        """Raises StorageDown unless the directory of the RSE is there. Rucio asks for it too."""
-        if directory := _directory(pfn, self._prefixes):
-            with suppress(AccessRefused):  # it may not be listed
-                if not self._has(door, directory):
-                    raise StorageDown(
-                        f"{self._rse}: its directory {directory} is absent too; mount it, or make it if all is lost"
-                    )
 
     def _read(self, door: StorageDoor, pfn: str) -> _Reading:
         checksum, most, head = RunningChecksum(self._wanted), self._wanted.size + 1, b""
@@ -359,6 +407,11 @@ class Examination:
         return Probed(REFUSED if isinstance(error, AccessRefused) else DOWN, self._method, str(error))
 
 
+def _decisive(found: Sequence[Probed]) -> Probed:
+    """Returns the outcome that counts of those of several protocols."""
+    return min(found, key=lambda probed: (probed.is_silent, _ORDER.index(probed.outcome)))
+
+
 def _is_long(pfn: str) -> bool:
     """Tells whether a longer name could be too long for a file system."""
     return len(pfn.rpartition("/")[2].encode(errors="replace")) + len(NO_SUCH_FILE) > 255
@@ -366,13 +419,6 @@ def _is_long(pfn: str) -> bool:
 
 def _is_page(reading: _Reading, facts: FileFacts) -> bool:
     return bool(_HTML.search(reading.head) or (_TEXT.fullmatch(facts.media_type) and not facts.has_version))
-
-
-def _directory(pfn: str, prefixes: Sequence[str]) -> Optional[str]:
-    """Returns the address of the longest prefix in which a file lies; None if it lies in none."""
-    folders = (f"{prefix.strip('/')}/".lstrip("/") for prefix in prefixes)
-    patterns = (rf"[^/]*//[^/]*/+{re.escape(folder)}" for folder in folders)
-    return max((found[0] for pattern in patterns if (found := re.match(pattern, pfn))), key=len, default=None)
 
 
 # ---- Chooses the door for each address.
@@ -390,9 +436,9 @@ class Prober:
     ) -> None:
         access = access or StorageAccess()
         self._by_reading, self._again_s = by_reading, again_s
-        self._with_token = StorageClient(access.token_for, x509=access.x509, is_strict=True)
-        self._own = StorageClient(x509=access.x509, is_strict=True)
-        self._foreign = StorageClient(member=access.own_url, x509=access.x509, is_strict=True)
+        self._with_token = StorageClient(access.token_for, x509=access.x509, is_strict=True, backs_off=False)
+        self._own = StorageClient(x509=access.x509, is_strict=True, backs_off=False)
+        self._foreign = StorageClient(member=access.own_url, x509=access.x509, is_strict=True, backs_off=False)
 
     def __enter__(self) -> Prober:
         return self
@@ -416,22 +462,26 @@ class Prober:
         *,
         is_own: bool,
         may_read: bool = True,
-        prefixes: Sequence[str] = (),
     ) -> Probed:
         """Checks one replica. `pfns` are its addresses, the best first.
 
         Only an RSE that `is_own` gets a token, and only its `file://` is opened. Without `may_read`
-        no byte is asked for, so nothing is fetched from tape. `prefixes` are those of the RSE's
-        protocols: no file is missing while their directory is. `on_bytes` gets the number of new
+        no byte is asked for, so nothing is fetched from tape. `on_bytes` gets the number of new
         bytes as they come, and may sleep or raise.
         """
-        whys = {pfn: _why_closed(pfn, is_own) for pfn in pfns}
-        doors = [(self._door(rse, pfn, is_own), pfn) for pfn, why in whys.items() if why is None]
-        if not doors:
-            why = "; ".join(dict.fromkeys(filter(None, whys.values()))) or "it has no protocol for reading"
-            return Probed(UNCHECKABLE, BY_CHECKSUM, f"{rse}: {why}")
+        if not (doors := self._doors(rse, pfns, is_own)):
+            return _without_door(rse, pfns, is_own)
         wanted = ExpectedFile.of(size, adler32, md5) if size else ExpectedFile(0, {})  # then the size says all
-        return Examination(rse, wanted, prefixes, may_read, on_bytes, self._again_s).run(doors, self._by_reading)
+        return Examination(rse, wanted, may_read, on_bytes, self._again_s).run(doors, self._by_reading)
+
+    def only_open(self, rse: str, pfns: Sequence[str], size: int, *, is_own: bool) -> Probed:
+        """Asks whether a storage serves a replica that is not empty. It compares no checksum."""
+        if not (doors := self._doors(rse, pfns, is_own)):
+            return _without_door(rse, pfns, is_own)
+        return Examination(rse, ExpectedFile(size, {}), True, None, self._again_s).only_open(doors)
+
+    def _doors(self, rse: str, pfns: Sequence[str], is_own: bool) -> list[tuple[StorageDoor, str]]:
+        return [(self._door(rse, pfn, is_own), pfn) for pfn in dict.fromkeys(pfns) if _why_closed(pfn, is_own) is None]
 
     def _door(self, rse: str, pfn: str, is_own: bool) -> StorageDoor:
         scheme = scheme_of(pfn)
@@ -440,6 +490,11 @@ class Prober:
         if not is_own:
             return NetworkDoor(self._foreign, rse)
         return NetworkDoor(self._with_token if WEB_SCHEMES.get(scheme) == "https" else self._own, rse)
+
+
+def _without_door(rse: str, pfns: Sequence[str], is_own: bool) -> Probed:
+    whys = dict.fromkeys(str(_why_closed(pfn, is_own)) for pfn in pfns)
+    return Probed(UNCHECKABLE, BY_CHECKSUM, f"{rse}: {'; '.join(whys) or 'it has no protocol for reading'}")
 
 
 def _why_closed(pfn: str, is_own: bool) -> Optional[str]:

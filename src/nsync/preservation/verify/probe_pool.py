@@ -4,22 +4,22 @@ from __future__ import annotations
 
 import threading
 import time
-from collections import Counter
 from concurrent.futures import Future, ThreadPoolExecutor, wait
+from dataclasses import replace
 from typing import Any, Callable, NamedTuple, Optional
 
 from nsync.core.namespace import checks
-from nsync.preservation.verify import probe, request
+from nsync.preservation.verify import probe, references, request
 from nsync.preservation.verify.local_copies import FileCopy
 from nsync.preservation.verify.probe import Probed, Prober
+from nsync.preservation.verify.references import ReferenceFiles
 from nsync.rucio_bridge.tables.rse_rows import LocalRse
 
-FINDINGS = {probe.MISSING: checks.MISSING, probe.DAMAGED: checks.DAMAGED}
+FINDINGS = {probe.MISSING: checks.MISSING, probe.DAMAGED: checks.DAMAGED, probe.UNREADABLE: checks.UNREADABLE}
 CAUSES = {probe.DOWN: request.DOWN, probe.REFUSED: request.REFUSED, probe.UNCHECKABLE: request.UNCHECKABLE}
+FAILURES = (probe.DOWN, probe.REFUSED)
+"""The outcomes that may be the fault of a file, or of its storage."""
 
-IN_A_ROW_MAX = {probe.DOWN: 8, probe.REFUSED: 1000}
-"""After how many such answers in a row an RSE is asked no more. Each DOWN may take a time-out.
-A refusal is quick, and may concern only one directory."""
 BURST_S = 0.25
 """How much of a pause the rate makes up for."""
 TICK_S = 1.0
@@ -44,11 +44,12 @@ class ProbePool:
         self, probers: tuple[Prober, Prober], me: str, wanted: request.VerifyRequest, tick: Callable[[], None]
     ) -> None:
         """Takes the prober that the operator has chosen, and one that reads all bytes."""
-        self._probers, self._me, self._rate, self._tick = probers, me, wanted.bytes_per_s, tick
+        self._chosen, self._reading = probers
+        self._me, self._rate, self._tick = me, wanted.bytes_per_s, tick
         self._pool = ThreadPoolExecutor(wanted.threads, "verify")
         self._lock, self._ended = threading.Lock(), threading.Event()
         self._free_at = 0.0
-        self._failures: dict[str, Counter[str]] = {}
+        self._references: dict[str, ReferenceFiles] = {}
         self.halts: dict[str, Halt] = {}
         """The RSEs that are asked no more, by their ids."""
 
@@ -61,7 +62,14 @@ class ProbePool:
         self, rse: LocalRse, copy: FileCopy, must_read: bool, advance: Callable[[int], Any] = int
     ) -> Future[Optional[Probed]]:
         """Begins to check a replica. The answer is None if its RSE is asked no more."""
-        return self._pool.submit(self._probe, rse, copy, must_read, advance)
+        self.references(rse).note_queued(copy)
+        return self._pool.submit(self._check, rse, copy, must_read, advance)
+
+    def references(self, rse: LocalRse) -> ReferenceFiles:
+        """Returns the files by which the storage of an RSE is judged."""
+        if rse.id not in self._references:
+            self._references[rse.id] = ReferenceFiles(lambda copy: self._only_open(rse, copy))
+        return self._references[rse.id]
 
     def answer(self, asked: Future[Optional[Probed]]) -> Optional[Probed]:
         """Waits for an answer."""
@@ -69,7 +77,7 @@ class ProbePool:
             self._tick()
         return asked.result()
 
-    def _probe(self, rse: LocalRse, copy: FileCopy, must_read: bool, advance: Callable[[int], Any]) -> Optional[Probed]:
+    def _check(self, rse: LocalRse, copy: FileCopy, must_read: bool, advance: Callable[[int], Any]) -> Optional[Probed]:
         if rse.id in self.halts:
             return None
         read = 0
@@ -80,25 +88,33 @@ class ProbePool:
             read += count
             self._pace(count)
 
-        facts, is_own = (copy.bytes, copy.adler32, copy.md5), rse.fact.instance == self._me
-        prober = self._probers[must_read]
-        found = prober.probe(rse.name, copy.pfns, *facts, on_bytes, is_own=is_own, prefixes=copy.prefixes)
+        def probe_once() -> Probed:
+            prober, is_own = self._reading if must_read else self._chosen, rse.fact.instance == self._me
+            return prober.probe(rse.name, copy.pfns, copy.bytes, copy.adler32, copy.md5, on_bytes, is_own=is_own)
+
+        found = probe_once()
+        if found.outcome in FAILURES and self._serves_others(rse, copy, found):
+            found = probe_once()  # the storage may have come back just now
+            if found.outcome in FAILURES and self._serves_others(rse, copy, found):
+                found = replace(found, outcome=probe.UNREADABLE, text=f"{found.text}, while other files are read")
         unread = max(0, copy.bytes - read)
         advance(unread)
-        self._count(rse, found)
-        if found.outcome == probe.RIGHT:  # a storage may read the file to give its checksum
-            self._pace(unread)
+        if found.outcome == probe.RIGHT:
+            self.references(rse).note_right(copy)
+            self._pace(unread)  # a storage may read the file to give its checksum
         return found
 
-    def _count(self, rse: LocalRse, found: Probed) -> None:
-        with self._lock:
-            if found.outcome not in IN_A_ROW_MAX:
-                self._failures.pop(rse.id, None)
-                return
-            failures = self._failures.setdefault(rse.id, Counter())
-            failures[found.outcome] += 1
-            if failures[found.outcome] >= IN_A_ROW_MAX[found.outcome]:
-                self.halts.setdefault(rse.id, Halt(CAUSES[found.outcome], found.text))
+    def _serves_others(self, rse: LocalRse, copy: FileCopy, failure: Probed) -> bool:
+        """Tells whether the storage sends another file now. If it is out, it is asked no more."""
+        state = self.references(rse).judge_storage(copy.did)
+        if state == references.OUT:
+            self.halts.setdefault(rse.id, Halt(CAUSES[failure.outcome], failure.text))
+        return state == references.WORKS
+
+    def _only_open(self, rse: LocalRse, copy: FileCopy) -> Probed:
+        if self._ended.is_set():
+            raise _Ended
+        return self._chosen.only_open(rse.name, copy.pfns, copy.bytes, is_own=rse.fact.instance == self._me)
 
     def _pace(self, count: int) -> None:
         """Waits until `count` more bytes fit into the rate."""

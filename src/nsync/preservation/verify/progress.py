@@ -48,6 +48,8 @@ class CheckProgress(NamedTuple):
     bad: int = 0
     by_checksum: bool = False
     left_out: tuple[LeftOut, ...] = ()
+    is_opened: bool = False
+    """Tells whether each right file was opened. In a check that nsync 0.3.0 began, it was not."""
 
     def without(self, cause: str, why: str) -> CheckProgress:
         """Counts one more file that was not checked."""
@@ -173,7 +175,7 @@ def _verified(row: Row[Any]) -> Verified:
 def _progress(stored: Optional[str]) -> Optional[CheckProgress]:
     if stored is None:
         return None
-    check = CheckProgress._make(json.loads(stored))
+    check = CheckProgress(*json.loads(stored))
     return check._replace(
         after=check.after and Did(*check.after[1:]), left_out=tuple(map(LeftOut._make, check.left_out))
     )

@@ -40,6 +40,10 @@ finisher does so again and again."""
 BUSY_PAUSE_S = 0.1
 AGAIN = "'nsync verify' tries again"
 
+_REPORTED = (probe.MISSING, probe.DAMAGED)
+"""What another holder is told of its replica. One that is unreadable from here may be read
+there."""
+
 _Steps = Generator[Future[Optional[Probed]], Optional[Probed], None]
 
 
@@ -126,7 +130,7 @@ class Repairer:
         good = yield from self._right_one(others, answers)
         bad = BadCopy(at.id, own.did, FINDINGS[found.outcome], found.text, self._now_ms(), UNREPAIRED)
         bad = bad._replace(why=self._why_none(others, answers))
-        spoilt = [other for other in others if (answer := answers.get(other.rse.id)) and answer.outcome in FINDINGS]
+        spoilt = [other for other in others if (answer := answers.get(other.rse.id)) and answer.outcome in _REPORTED]
         failpoint("verify-found-right")
         stored = self._store(own, bad, good, spoilt)
         if stored is not None and (stored.standing, stored.why) != (before.standing, before.why):

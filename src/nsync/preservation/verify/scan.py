@@ -156,7 +156,7 @@ class Scan:
         halt: Optional[Halt],
     ) -> None:
         key = (job.did, job.rse.id)
-        check = self.checks.get(key) or job.resumed or CheckProgress(self._began[key])
+        check = self.checks.get(key) or job.resumed or CheckProgress(self._began[key], is_opened=True)
         for copy in page.copies:
             found = outcomes.get(copy.did)
             if copy.did in judged or copy.did in page.known:

@@ -78,7 +78,7 @@ def _result(tx: RucioTransaction, verified: Verified) -> Optional[SignedCheck]:
     """Returns what there is to say. A check that left out files is told only if files are bad."""
     if verified.tried_ms == progress.FORGOTTEN:
         return None
-    count, undeclared, bad = bad_copies.in_dataset(tx, verified.rse_id, verified.did, checks.BAD_MAX)
+    count, undeclared, unreadable, bad = bad_copies.in_dataset(tx, verified.rse_id, verified.did, checks.BAD_MAX)
     check = (
         verified.latest
         if count and verified.latest and (verified.latest.is_done or verified.whole is None)
@@ -102,6 +102,8 @@ def _result(tx: RucioTransaction, verified: Verified) -> Optional[SignedCheck]:
         count,
         undeclared,
         named,
+        check.is_opened or method == checks.BY_READING,
+        unreadable,
     )
 
 

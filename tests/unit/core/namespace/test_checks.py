@@ -18,11 +18,18 @@ VALUE = checks.result_value(RESULT)
 
 def test_the_key_and_the_value_keep_their_bytes():
     assert KEY.field == "check.30984cb9055bc869b329f5fc55680e2c"
-    assert codec.pack(VALUE).hex() == (
+    assert codec.pack(VALUE[:9]).hex() == (
         "99a561746c6173a164cf0000018bcfe56800a472656164031e01019195a561746c"
         "6173a166a76d697373696e67c29192a561746c6173a44449534b"
     )
     assert checks.result_in(codec.load(codec.pack(VALUE))) == RESULT
+
+
+def test_opened_and_unreadable_files_are_told_after_the_parts_that_released_nodes_read():
+    result = RESULT._replace(is_opened=True, unreadable=1)
+    value = checks.result_value(result)
+    assert value == (*VALUE[:9], True, 1) and checks.result_in(value) == result
+    assert checks.result_in(value[:9]) == RESULT
 
 
 def test_only_a_field_of_an_rse_is_a_result():

@@ -29,6 +29,7 @@ from nsync.preservation.verify.probe import (
     REFUSED,
     RIGHT,
     UNCHECKABLE,
+    UNREADABLE,
     Probed,
     Prober,
     why_unmounted,
@@ -61,7 +62,7 @@ class Handler(BaseHTTPRequestHandler):
 
     def do_GET(self) -> None:
         self.server.asked.append((self.command, self.path, self.headers.get("Authorization")))
-        reply = self.server.script(self.command, self.path) or (Reply(b"") if self.path == "/rse/" else ABSENT)
+        reply = self.server.script(self.command, self.path) or ABSENT
         headers = {"Content-Length": str(len(reply.body)), **reply.headers}
         self.send_response(reply.status)
         for key, value in headers.items():
@@ -101,7 +102,7 @@ def dav(tmp_path_factory: pytest.TempPathFactory) -> Iterator[WebDav]:
 
 
 def probe(*pfns: str, by_reading: bool = False, access: Optional[StorageAccess] = None, **changes: Any) -> Probed:
-    asked = {"size": len(DATA), "adler32": ADLER32, "md5": None, "is_own": True, "prefixes": ["/rse"], **changes}
+    asked = {"size": len(DATA), "adler32": ADLER32, "md5": None, "is_own": True, **changes}
     with Prober(by_reading, access, again_s=0) as prober:
         return prober.probe("DISK", pfns, **asked)
 
@@ -143,7 +144,7 @@ def in_base64(value: str) -> str:
 )
 def test_each_spelling_of_a_checksum_spares_the_reading(header: str, server: Any) -> None:
     assert play(server, digest(header), adler32=ADLER32.lstrip("0").upper(), md5=MD5) == Probed(RIGHT, "checksum")
-    assert gets(server) == 0
+    assert gets(server) == 1, "it is only opened"
 
 
 @pytest.mark.parametrize("header", ["", "adler32=", "adler32=é?", "crc32c=00000000", "adler32=deadbeef", f"md5={MD5}"])
@@ -178,8 +179,8 @@ STORAGES: dict[str, tuple[Script, str]] = {
     "has stored a page": (digest(f"adler32={zlib.adler32(PAGE):x},md5={hashlib.md5(PAGE).hexdigest()}", PAGE), DAMAGED),
     "does not have it": (has(ABSENT), MISSING),
     "does not have it, and lists no directory": (lambda _, path: Reply(status=403) if path != PATH else None, MISSING),
-    "has nothing at all": (lambda method, path: ABSENT, DOWN),
-    "lists it, and does not send it": (has(Reply(), ABSENT), DOWN),
+    "lists it, and does not send it": (has(Reply(), ABSENT), UNREADABLE),
+    "lists it, and fails to read it": (has(Reply(), Reply(PAGE, status=500)), UNREADABLE),
     "knows no HEAD": (has(Reply(status=405), Reply()), RIGHT),
     "fails": (has(Reply(PAGE, status=500)), DOWN),
     "is busy": (has(Reply(PAGE, {"Retry-After": "0"}, 503)), DOWN),
@@ -188,7 +189,7 @@ STORAGES: dict[str, tuple[Script, str]] = {
     "wants a login": (has(Reply(PAGE, status=401)), REFUSED),
     "refuses": (has(Reply(PAGE, status=403)), REFUSED),
     "redirects to a login page": (login(200), DOWN),
-    "redirects to a lost page": (login(404), DOWN),
+    "redirects to a lost page": (login(404), MISSING),
     "answers all with text of the file's size": (lambda method, path: Reply(b"x" * len(DATA)), DOWN),
     "answers 200 with a page": (has(Reply(PAGE)), UNCHECKABLE),
     "answers 200 with JSON": (has(Reply(b'{"error": 1}', {"Content-Type": "application/json"})), UNCHECKABLE),
@@ -296,7 +297,7 @@ def test_only_own_storage_with_tls_gets_a_token(dav: WebDav, server: Any) -> Non
         dav.requests.clear()
         for by_reading in (False, True):
             assert probe(pfn, access=access, is_own=is_own, by_reading=by_reading).outcome == RIGHT
-        assert [(method, token) for method, _, token in dav.requests] == [("HEAD", sent), ("GET", sent)]
+        assert {token for _, _, token in dav.requests} == {sent}
     play(server, has(Reply()), access=access)
     assert {token for _, _, token in server.asked} == {None}
 
@@ -344,16 +345,15 @@ def test_a_mounted_file_is_read(tmp_path: Path) -> None:
     (folder / (long := "n" * 250)).write_bytes(ROTTEN)
     os.mkfifo(folder / "pipe")
     expected = {"right #?%": RIGHT, "rotten": DAMAGED, long: DAMAGED, "gone": MISSING, "a/b": MISSING, "pipe": DOWN}
-    found = {name: probe(f"file://localhost:0{folder}/{name}", prefixes=[f"{tmp_path}/rse/"]) for name in expected}
+    found = {name: probe(f"file://localhost:0{folder}/{name}") for name in expected}
     assert {name: one.outcome for name, one in found.items()} == expected
 
 
 def test_a_missing_mount_is_no_missing_file(tmp_path: Path) -> None:
     (tmp_path / "empty").mkdir()
     (tmp_path / "link").symlink_to(tmp_path / "nowhere")
-    for name, words in {"empty": "is empty", "link": "leads nowhere", "absent": "is absent too"}.items():
-        found = probe(f"file://{tmp_path}/{name}/scope/f", prefixes=[f"{tmp_path}/{name}"])
-        assert found.outcome == DOWN and words in found.text
+    found = probe(f"file://{tmp_path}/link/scope/f")
+    assert found.outcome == DOWN and "leads nowhere" in found.text
     (fstab := tmp_path / "fstab").write_text(f"# none\n/dev/a / ext4 defaults 0 1\nse:/x {tmp_path}/empty nfs ro 0 0\n")
     assert "is not mounted" in why_unmounted(tmp_path / "empty/f", fstab)
     assert why_unmounted(tmp_path / "f", fstab) is None
