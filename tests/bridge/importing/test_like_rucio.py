@@ -12,15 +12,20 @@ from rucio.common.types import InternalScope
 from rucio.core import did as core_did
 from rucio.core import replica
 from rucio.core import rse as core_rse
+from rucio.core.rse import list_rse_attributes
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 from sqlalchemy import text
 
 from nsync.core.namespace import fields
 from nsync.errors import ConfigError
+from nsync.importing.records import places
 from nsync.importing.writer import writing
 from nsync.importing.writer.items import ImportedFile, ImportedRse, OpenDataValues
+from nsync.records import addresses
+from nsync.rucio_bridge.tables.rse_rows import SHARED_ATTRIBUTES
 from tests.support.bridge.curating import key, set_open_data
 from tests.support.bridge.importing import HTTPS, ImportSite
+from tests.support.bridge.storage import changing, set_attribute
 from tests.support.databases.instances import ROOT
 
 pytestmark = pytest.mark.postgres
@@ -147,3 +152,19 @@ def test_rucios_options_for_open_data_and_subscriptions_hold(site: ImportSite, m
     assert site.column(site.home, "dids", "is_new")["d"]
     options["rule_rse_expression"] = "NOWHERE"
     assert site.write(site.dataset("e")) == ["created rule"]
+
+
+def test_the_attributes_of_an_rse_follow_the_source_unless_they_were_set_by_hand(site: ImportSite) -> None:
+    def imported(**stated: str) -> dict[str, object]:
+        site.importer().storage([web._replace(attributes=(*web.attributes, *stated.items()))])
+        with changing(site.home, "WEB") as its:
+            found = list_rse_attributes(**its)
+        return {key: found[key] for key in SHARED_ATTRIBUTES if key in found}
+
+    web = places.rse_at([addresses.parse("https://web.example.org/data/")], "WEB")
+    assert imported(istape="True") == {"OpenData": True, "verify_checksum": False, "istape": True}
+    for key, value in {"verify_checksum": True, "use_ipv4": True, "OpenData": None}.items():
+        set_attribute(site.home, key, value, "WEB")
+    by_hand = {"verify_checksum": True, "use_ipv4": True}
+    for algorithm in ("md5", "adler32"):
+        assert imported(supported_checksums=algorithm) == {**by_hand, "supported_checksums": algorithm}

@@ -11,13 +11,17 @@ from nsync.importing.writer.items import ImportedReplica, ImportedRse
 from nsync.records.addresses import SCHEMES, FileAddress, as_folder, protocols_at
 from nsync.records.pfn import WEB_SCHEMES
 
+_ATTRIBUTES = (("verify_checksum", "False"),)
+"""A record does not say whether its server gives checksums, and FTS fails a transfer if it asks one
+that does not. With this it asks only the destination, which is the check that finds wrong bytes."""
+
 
 def rse_at(folders: Sequence[FileAddress], name: Optional[str] = None) -> ImportedRse:
     """Describes an RSE with these addresses of one folder, the best first. Raises ValueError."""
     for address in folders:
         if address.scheme not in SCHEMES or not address.host:
             raise ValueError(f"no RSE is made for {address.server}; add a non-deterministic one with 'rucio rse add'")
-    return ImportedRse(name or _name(folders[0]), protocols_at(folders))
+    return ImportedRse(name or _name(folders[0]), protocols_at(folders), _ATTRIBUTES)
 
 
 class Places:
