@@ -7,10 +7,14 @@ from rucio.common.types import InternalScope
 from rucio.core import distance, replica, rse
 from rucio.db.sqla.constants import BadFilesStatus
 
+from nsync.monitoring.checks.storage import rses_with_tokens
 from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.rucio_bridge.storage.settings import StorageSettings
+from tests.support.bridge import storage
+from tests.support.bridge.mirroring import run_nodes
 from tests.support.bridge.storage import restart
 from tests.support.databases.instances import ROOT, Instance, settle
+from tests.support.scenarios import daemons
 
 FTS, OTHER_FTS = "https://fts.invalid:8446", "https://other.invalid:8446"
 
@@ -51,6 +55,33 @@ def test_foreign_rses_follow_the_options_and_what_was_set_by_hand_stays(either: 
 
     restart(cms, StorageSettings())
     assert connections(cms) == by_hand
+
+
+def test_the_copy_of_another_member_is_no_source_for_an_rse_with_tokens(either: list[Instance]) -> None:
+    def doctor() -> str:
+        with storage.subject_of(atlas) as subject:
+            (fault,) = rses_with_tokens(subject)
+        return fault.text
+
+    atlas, cms, _ = either
+    restart(atlas, StorageSettings(FTS))
+    atlas.bridge.grants.option = ("all",)
+    storage.add_rse(atlas, storage.protocol("file"))
+    daemons.allow_transfers(atlas)
+    atlas.publish_dataset("atlas", "d", files=1)
+    run_nodes(either)
+    cms.add_files("atlas", ["d.f0"])
+    settle(either)
+    assert atlas.query("SELECT count(*) FROM replicas") == [(2,)] and ("CMS_DISK", "SE") in connections(atlas)[1]
+
+    storage.set_attribute(atlas, "oidc_support", True)
+    settle(either)
+    assert [source for source, target in connections(atlas)[1] if target == "SE"] == ["DISK"]
+    assert "need X.509 at the destination" in doctor()
+
+    daemons.allow_transfers(atlas)  # by hand
+    restart(atlas, StorageSettings(OTHER_FTS))
+    assert "foreign RSEs have a distance to SE" in doctor()
 
 
 def lose_a_replica(instances: list[Instance]) -> None:

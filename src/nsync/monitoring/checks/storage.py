@@ -14,7 +14,7 @@ from sqlalchemy.orm import Session
 
 from nsync.core.namespace import fields, storage
 from nsync.core.namespace.keys import Did
-from nsync.errors import ConfigError
+from nsync.errors import ConfigError, some_of
 from nsync.instance import config
 from nsync.instance.checks import Fault, Subject
 from nsync.monitoring.checks import anonymous_read
@@ -22,7 +22,7 @@ from nsync.rucio_bridge.capture import shared_rses
 from nsync.rucio_bridge.completeness.verdicts import current_sums
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.host import release
-from nsync.rucio_bridge.storage import offers
+from nsync.rucio_bridge.storage import offers, transfers
 from nsync.rucio_bridge.sums.summing import shared_types
 from nsync.rucio_bridge.sums.table import due_holders, holders_at
 from nsync.rucio_bridge.sums.values import PRIVATE, files_in
@@ -88,6 +88,29 @@ def _why_no_source(
     if offered.isdisjoint(taken.union(*(alike.get(scheme, ()) for scheme in taken))):
         return f"no local RSE takes third-party copies by {' or '.join(sorted(offered))}; add such a protocol to one"
     return None
+
+
+def rses_with_tokens(subject: Subject) -> Iterator[Fault]:
+    """Finds the local RSEs with `oidc_support`, and says what foreign sources mean for them."""
+    rows = _rows(subject)
+    foreign_ids = {rse.id for rse in _foreign(rows)[0]}
+    if not foreign_ids:
+        return
+    local = [rse for rse in rows.all_rses() if rse.fact.instance == rows.instance and not rse.deleted]
+    with_tokens = [rse for rse in local if transfers.uses_tokens(rse)]
+    reached = {target for source, target in rows.session.execute(_DISTANCES) if source in foreign_ids}
+    if names := sorted(rse.name for rse in with_tokens if rse.id in reached):
+        yield Fault(
+            f"foreign RSEs have a distance to {some_of(names)}, with oidc_support: {transfers.WITHOUT_TOKENS}; delete"
+            " these distances, unless your storage accepts the certificate of your FTS",
+            things=len(names),
+        )
+    if names := sorted(rse.name for rse in with_tokens if rse.id not in reached):
+        yield Fault(
+            f"no mirror or repair copies directly from other members to {some_of(names)}, with oidc_support: such"
+            " copies need X.509 at the destination too; if your storage accepts that, set the distances by hand",
+            things=len(names),
+        )
 
 
 def unlisted_rses(subject: Subject) -> Iterator[Fault]:

@@ -1,6 +1,10 @@
 """Gives foreign RSEs what Rucio's conveyor needs of a source: the attribute `fts`, and a distance
 to each local RSE (R7.4).
 
+A local RSE with `oidc_support` gets no distance. Rucio adds each disk replica at a distance to the
+sources of a job, and uses tokens only if all sources take them (rucio/transfertool/fts3.py). So
+another member's copy would switch tokens off for transfers between two RSEs of this site.
+
 What an operator has set, changed or deleted by hand stays so:
 
 - nsync gives its rows the `updated_at` UNTOUCHED, and Rucio replaces that with each change. Only
@@ -23,10 +27,14 @@ from sqlalchemy.orm import Session
 from nsync.rucio_bridge.storage import settings
 from nsync.rucio_bridge.tables.lookup import utc_now
 from nsync.rucio_bridge.tables.rse_names import ORIGIN
+from nsync.rucio_bridge.tables.rse_rows import LocalRse
 from nsync.store.sql import named_values
 from nsync.store.sql.queries import chunks
 
 UNTOUCHED = datetime(1970, 1, 1)
+
+WITHOUT_TOKENS = "Rucio uses X.509 in place of tokens for each file that such a source has, also among your own RSEs"
+"""What a distance from a foreign RSE means for a local RSE with `oidc_support`."""
 
 _NAME = "connected RSEs"
 _RSES = models.RSE.__table__
@@ -57,6 +65,7 @@ def connect(session: Session) -> None:
         return
     _follow(session, _ATTRIBUTES, "value", before.fts, now.fts, _ATTRIBUTES.c.key == RseAttr.FTS)
     _follow(session, _DISTANCES, "distance", before.distance, now.distance, true())
+    _remove_distances(session, set(before.local) - set(now.local))
     new_foreign = set(now.foreign) - set(before.foreign)
     _add_fts(session, new_foreign, now.fts)
     _add_distances(session, new_foreign, now.local, now.distance)
@@ -64,11 +73,20 @@ def connect(session: Session) -> None:
     named_values.write(connection, _NAME, json.dumps(now).encode())
 
 
+def uses_tokens(rse: LocalRse) -> bool:
+    """Tells whether Rucio authorises the transfers of an RSE with tokens, where it can."""
+    return rse.attributes.get(RseAttr.OIDC_SUPPORT) is True
+
+
 def _rses(session: Session) -> tuple[list[str], list[str]]:
-    """Returns the ids of the foreign RSEs, and those of the local ones."""
-    is_foreign = exists().where(_ATTRIBUTES.c.rse_id == _RSES.c.id, _ATTRIBUTES.c.key == ORIGIN)
-    rows = session.execute(select(_RSES.c.id, is_foreign).where(_RSES.c.deleted == false())).all()
-    return sorted(id_ for id_, foreign in rows if foreign), sorted(id_ for id_, foreign in rows if not foreign)
+    """Returns the ids of the foreign RSEs, and those of the local ones without tokens."""
+    attribute = select(_ATTRIBUTES.c.value).where(_ATTRIBUTES.c.rse_id == _RSES.c.id)
+    is_foreign = attribute.where(_ATTRIBUTES.c.key == ORIGIN).exists().label("is_foreign")
+    tokens = attribute.where(_ATTRIBUTES.c.key == RseAttr.OIDC_SUPPORT).label("tokens")
+    rows = session.execute(select(_RSES.c.id, is_foreign, tokens).where(_RSES.c.deleted == false())).all()
+    foreign = sorted(row.id for row in rows if row.is_foreign)
+    local = sorted(row.id for row in rows if not row.is_foreign and row.tokens is not True)
+    return foreign, local
 
 
 def _follow(session: Session, table: Table, column: str, was: Any, value: Any, where: ColumnElement[bool]) -> None:
@@ -93,6 +111,12 @@ def _add_distances(session: Session, foreign: Collection[str], local: Collection
     for sources in chunks(sorted(foreign)):
         for targets in chunks(sorted(local)):
             _insert(session, _DISTANCES, values, source.in_(sources), target.in_(targets), source != target, ~has_one)
+
+
+def _remove_distances(session: Session, local: Collection[str]) -> None:
+    is_own = _DISTANCES.c.updated_at == UNTOUCHED
+    for targets in chunks(sorted(local)):
+        session.execute(delete(_DISTANCES).where(_DISTANCES.c.dest_rse_id.in_(targets), is_own))
 
 
 def _insert(session: Session, table: Table, values: dict[str, Any], *where: ColumnElement[bool]) -> None:
