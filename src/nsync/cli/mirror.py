@@ -56,6 +56,7 @@ def mirror() -> None:
         "nsync mirror add --organisation atlas --filter energy=8TeV --rse DISK",
         "nsync mirror add --rare --budget 10TB --rse 'tier=1&type=DATADISK'",
         "nsync mirror add --name atlas --budget 20TB",
+        "nsync mirror add --name atlas --rse NEW_DISK",
     ),
 )
 @click.argument("data", type=param_types.NAME, nargs=-1, metavar="[DID|DOI]...")
@@ -79,7 +80,8 @@ def add(yes: bool, json_: bool, **typed: Any) -> None:
 
     It shows the files and bytes, and asks. Then it makes one rule for each dataset, and the node
     makes those for later data. The same command again changes the budget, and makes the rules that
-    are missing.
+    are missing. --name with another --rse moves the mirror; the old copies stay until you remove
+    them.
 
     Exit codes: 0 done, 1 failed, 4 the mirror is stored, but something holds it up.
     """

@@ -11,7 +11,7 @@ from rucio.daemons.conveyor import submitter
 from rucio.db.sqla.constants import AccountType, RequestState
 
 from nsync.errors import ConfigError
-from nsync.preservation.mirrors import rules
+from nsync.preservation.mirrors import rules, tables
 from tests.support.bridge import storage
 from tests.support.bridge.curating import settle_and_compare, status
 from tests.support.bridge.mirrors import Heard, add, copy_all, problems, remove, report, ruled, run_node
@@ -41,6 +41,7 @@ def test_each_step_that_a_transfer_lacks_is_named_until_the_file_is_here(either:
     settle_and_compare(either)
     add(cms, "atlas:a")
     assert problems(cms) == {}
+    cms.edit("DELETE FROM distances", "DELETE FROM rse_attr_map WHERE key = 'fts'")
     cms.edit(f"UPDATE requests SET updated_at = {LONG_AGO}")
     assert only_problem(cms) == (
         "no-daemon",
@@ -107,7 +108,7 @@ def test_a_large_dataset_is_left_to_the_injector(federation: list[Instance], mon
     atlas, cms, _ = federation
     atlas.publish_dataset("atlas", "a", files=2)
     settle_and_compare(federation)
-    monkeypatch.setattr(rules, "AT_ONCE_FILES_MAX", 1)
+    monkeypatch.setattr(tables, "AT_ONCE_FILES_MAX", 1)
     set_quota(cms, 15)
     add(cms, "atlas:a", account="keeper")
     cms.edit(f"UPDATE rules SET created_at = {LONG_AGO}")
@@ -138,7 +139,7 @@ def test_an_rse_that_is_not_shared_is_named_and_one_that_is_gone_keeps_no_mirror
     atlas, cms, _ = federation
     atlas.publish_dataset("atlas", "a", files=1)
     settle_and_compare(federation)
-    storage.add_rse(cms, storage.protocol("https"), is_shared=False)
+    storage.add_rse(cms, storage.protocol("file"), is_shared=False)
     add(cms, "atlas:a", rse_expression="SE")
     assert only_problem(cms)[0] == "unshared-rse" and "rucio rse attribute set SE" in only_problem(cms)[1]
     storage.update(cms, "SE", name="RENAMED")
@@ -160,7 +161,7 @@ def mirroring(prepared_sqlite: Prepared, tmp_path_factory: pytest.TempPathFactor
         ({}, "there is no mirror 'm' to change; this instance has taken"),
         ({"name": None}, "say what to mirror"),
         ({"name": None, "scope": "atlas", "rse_expression": None}, "say where to keep the copies"),
-        ({"name": "taken", "scope": "atlas"}, "mirror taken is for atlas:a at DISK, which cannot be changed"),
+        ({"name": "taken", "scope": "atlas"}, "mirror taken is for atlas:a, which cannot be changed"),
         ({"scope": "atlas", "organisation": "belle2"}, "belongs to atlas, not to belle2"),
         ({"scope": "atlas", "rse_expression": "ATLAS_DISK"}, "selects only RSEs of other instances"),
         ({"scope": "atlas", "rse_expression": "DISK &"}, "is no RSE expression"),

@@ -37,7 +37,12 @@ def host(at: Instance) -> MirrorHost:
 
 
 def add(at: Instance, *data: str, heard: Dialogue | None = None, **typed: Any) -> AddedMirror:
-    """Adds the mirror `m` at DISK, unless `typed` says otherwise."""
+    """Adds the mirror `m` at DISK, unless `typed` says otherwise. It sets up transfers first."""
+    daemons.allow_transfers(at)
+    return add_only(at, *data, heard=heard, **typed)
+
+
+def add_only(at: Instance, *data: str, heard: Dialogue | None = None, **typed: Any) -> AddedMirror:
     request = MirrorRequest(data, **{"name": "m", "rse_expression": "DISK", **typed})
     with daemons.as_rucio(at):
         return manage.add(host(at), request, heard or Heard())

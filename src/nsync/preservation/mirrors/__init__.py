@@ -15,6 +15,9 @@ instance says does.
     tables.py       the mirrors and their datasets
     targets.py      the RSEs and the quota of a mirror
     plan.py         which datasets are chosen, and what fits into the budget
+    refusals.py     why a dataset must not get its rule
+    routes.py       whether a transfer can reach an RSE
+    moves.py        a mirror that goes to other RSEs, and rules that somebody has moved
     rules.py        makes and ends the rules
     last_copies.py  what the federation would lose with a mirror
     progress.py     how far a mirror is, and what is wrong with it

@@ -5,13 +5,12 @@ from __future__ import annotations
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple, Optional
 
-from rucio.common.constants import RseAttr
 from rucio.db.sqla import models
 from rucio.db.sqla.constants import LockState, ReplicaState, RequestState, RuleState
 from sqlalchemy import Row, Table, select
 
-from nsync.errors import some_of
 from nsync.preservation.mirrors import targets
+from nsync.preservation.mirrors.routes import TransferRoutes
 from nsync.preservation.mirrors.tables import LOCKS
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables.rows import REPLICAS, RSES
@@ -34,7 +33,7 @@ _NEXT = {
 }
 """Names the daemons that take a request on from each state. The finisher takes all others."""
 _REQUESTS, _HISTORY = models.Request.__table__, models.RequestHistory.__table__
-_BEATS, _DISTANCES, _UPDATED = models.Heartbeat.__table__, models.Distance.__table__, models.UpdatedDID.__table__
+_BEATS, _UPDATED = models.Heartbeat.__table__, models.UpdatedDID.__table__
 
 
 class RuleCause(NamedTuple):
@@ -97,7 +96,7 @@ def _idle(tx: RucioTransaction, daemons: tuple[str, ...], since: datetime, now: 
 
 
 def _no_way(tx: RucioTransaction, lock: Row[Any]) -> Optional[RuleCause]:
-    """Checks what the conveyor needs: a source, a distance, and the attribute fts at both ends."""
+    """Checks what the conveyor needs: a source, and a way from there."""
     there = select(RSES.c.id).join(REPLICAS, REPLICAS.c.rse_id == RSES.c.id)
     there = there.where(REPLICAS.c.scope == lock.scope, REPLICAS.c.name == lock.name, RSES.c.id != lock.rse_id)
     there = there.where(REPLICAS.c.state == ReplicaState.AVAILABLE, RSES.c.availability_read, ~RSES.c.deleted)
@@ -107,18 +106,8 @@ def _no_way(tx: RucioTransaction, lock: Row[Any]) -> Optional[RuleCause]:
     if not sources:
         text = f"no RSE that is open for reading has {_file(lock)}"
         return RuleCause("no-source", text, "ask its home to share an RSE that has the file")
-    if not target.attributes.get(RseAttr.FTS):
-        fix = f"run 'rucio rse attribute set {target.name} --key fts --value URL'"
-        return RuleCause("no-fts", f"{target.name} has no attribute fts", fix)
-    names = some_of([source.name for source in sources])
-    if not (sources := [source for source in sources if source.attributes.get(RseAttr.FTS)]):
-        fix = "set '[nsync] fts' in rucio.cfg, and restart the node"
-        return RuleCause("no-fts", f"the sources ({names}) have no attribute fts", fix)
-    near = select(_DISTANCES.c.src_rse_id).where(_DISTANCES.c.dest_rse_id == target.id, _DISTANCES.c.distance >= 0)
-    if {source.id for source in sources}.isdisjoint(tx.session.execute(near).scalars()):
-        fix = f"run 'rucio rse distance set {sources[0].name} {target.name} --distance 10'"
-        return RuleCause("no-distance", f"no source ({names}) has a distance to {target.name}", fix)
-    return None
+    problem = TransferRoutes(tx).problem(sources, target)
+    return None if problem is None else RuleCause(problem.code, problem.text, problem.fix)
 
 
 def _failure(tx: RucioTransaction, rule: Row[Any], lock: Row[Any]) -> RuleCause:

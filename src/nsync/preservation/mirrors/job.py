@@ -11,17 +11,17 @@ import logging
 import math
 import random
 import time
-from collections import deque
 from typing import Any, Callable, Optional, TypeVar
 
 from nsync.core.namespace.keys import Did
 from nsync.instance.jobs import ErrorPolicy, Job, JobThreads, Pause
 from nsync.preservation.copies import tables as copies
-from nsync.preservation.mirrors import plan, rules, tables
+from nsync.preservation.mirrors import moves, plan, rules, tables
 from nsync.preservation.mirrors.plan import MirrorPlan
 from nsync.preservation.mirrors.tables import Mirror
 from nsync.rucio_bridge.database import RucioDatabase
 from nsync.store.sql import single_statements
+from nsync.store.sql.queries import chunks
 from nsync.store.sql.transactions import retried
 
 LOG = logging.getLogger(__name__)
@@ -31,7 +31,8 @@ LOOK_S = 5.0
 QUIET_S = 1.0
 """How long it waits at least between two rounds. More changes often follow."""
 RETRY_S = 60.0
-"""How often it asks again for refused rules. Nothing tells it of a new quota."""
+"""How often it asks again for refused rules, and looks for moved ones. Nothing tells it of
+either."""
 PLAN_S = 900.0
 """How often it plans without a changeset. Only so it finds the room of a deleted rule."""
 REST_FACTOR = 9
@@ -107,12 +108,18 @@ class Mirroring:
         if not await self._read(self._is_known):
             del self._seen[mirror.name]  # so the next round tries again
             return
+        if await self._read(self._has_moved_rules, mirror):  # first, or the plan takes them for deleted
+            await self._write(moves.follow, self._database, mirror.name)
+            self._is_behind = True  # the next round plans, with the mirror as it is stored now
+            return
         if may_differ and (planned := await self._read(self._plan, mirror)) is not None:
             await self._write(self._store, planned)
         dids = await self._read(self._wanted, mirror, is_retry)
         made = 0
-        while dids:
-            made += await self._write(rules.make_some, self._database, mirror, dids)
+        for some in chunks(dids):
+            pending = await self._read(rules.examined, self._database, mirror, some)
+            while pending:
+                made += await self._write(rules.make_some, self._database, mirror, pending)
         if made:
             LOG.info("mirror %s: made %d rules", mirror.name, made)
             self._is_behind = True  # refused rules may be wanted again
@@ -125,11 +132,15 @@ class Mirroring:
         with self._database.quick_read() as tx:
             return self._database.is_known(tx)
 
+    def _has_moved_rules(self, mirror: Mirror) -> bool:
+        with self._database.reading() as tx:
+            return bool(moves.moved_rules(tx, mirror))
+
     def _plan(self, mirror: Mirror) -> Optional[MirrorPlan]:
         with self._database.reading() as tx:
             if copies.has_due(tx.connection):
                 self._is_behind = True
-            planned = plan.plan(tx, mirror, plan.chosen_datasets(tx, mirror.choice))
+            planned = plan.plan(tx, mirror)
         return planned if planned.after != planned.before else None
 
     @retried
@@ -137,7 +148,7 @@ class Mirroring:
         with self._database.writing_rucio() as tx:
             plan.store(tx, planned)
 
-    def _wanted(self, mirror: Mirror, is_retry: bool) -> deque[Did]:
+    def _wanted(self, mirror: Mirror, is_retry: bool) -> list[Did]:
         with self._database.quick_read() as tx:
             return rules.wanted(tx.connection, mirror, random.Random() if is_retry else None)  # noqa: S311 - a sample
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 import math
 import re
 import time
+from collections import Counter
 from collections.abc import Mapping
 from typing import NamedTuple, Optional
 
@@ -22,7 +23,7 @@ from nsync.failpoints import failpoint
 from nsync.instance import config, names
 from nsync.instance.dialogue import Dialogue
 from nsync.preservation.copies import selection
-from nsync.preservation.mirrors import last_copies, plan, progress, rules, tables, targets, visibility
+from nsync.preservation.mirrors import last_copies, moves, plan, progress, refusals, rules, tables, targets, visibility
 from nsync.preservation.mirrors.last_copies import MirrorLoss
 from nsync.preservation.mirrors.plan import MirrorPlan
 from nsync.preservation.mirrors.progress import MirrorAmounts
@@ -33,8 +34,10 @@ from nsync.rucio_bridge.host.engine import get_engine
 from nsync.rucio_bridge.host.naming_rules import is_valid
 from nsync.rucio_bridge.host.release import worded
 from nsync.rucio_bridge.host.sidecar import is_sidecar
+from nsync.rucio_bridge.storage import transfers
 from nsync.rucio_bridge.tables.lookup import utc_now
 from nsync.store.peers import running_nodes
+from nsync.store.sql.queries import chunks
 from nsync.store.sql.transactions import retried
 from nsync.wording import choices, counted, size
 
@@ -143,6 +146,7 @@ def add(host: MirrorHost, request: MirrorRequest, dialogue: Dialogue) -> AddedMi
         )
     database, shared_expression = host
     _await_listing(database)
+    _catch_up(database)
     with database.reading() as tx:
         planned = _plan(tx, request)
         is_new = not planned.mirror.revision
@@ -172,6 +176,16 @@ def _await_listing(database: RucioDatabase) -> None:
 
 
 @retried
+def _catch_up(database: RucioDatabase) -> None:
+    """Does what the node may not have done yet: connects a new RSE, and follows moved rules."""
+    with database.writing_known_rucio("no mirror is added") as tx:
+        transfers.connect(tx.session)
+        known = tables.mirrors(tx.connection)
+    for name in known:
+        moves.follow(database, name)
+
+
+@retried
 def _store(database: RucioDatabase, planned: MirrorPlan) -> bool:
     with database.writing_known_rucio("no mirror is added") as tx:
         return plan.store(tx, planned)
@@ -183,10 +197,12 @@ def _make_rules(database: RucioDatabase, mirror: Mirror, dialogue: Dialogue) -> 
         dids = rules.wanted(tx.connection, mirror)
     if len(dids) > SILENT_RULES_MAX:
         dialogue.note(f"making {len(dids)} rules. If you stop this command, the node makes the rest")
-    while dids:
-        began = time.monotonic()
-        rules.make_some(database, mirror, dids)
-        time.sleep(time.monotonic() - began if dids else 0)
+    for some in chunks(dids):
+        pending = rules.examined(database, mirror, some)
+        while pending:
+            began = time.monotonic()
+            rules.make_some(database, mirror, pending)
+            time.sleep(time.monotonic() - began if pending else 0)
 
 
 # ---- adding: what was typed
@@ -198,7 +214,7 @@ def _plan(tx: RucioTransaction, request: MirrorRequest) -> MirrorPlan:
     if mirror.activity is not None and not is_valid("activity", mirror.activity):
         known = get_schema_value("ACTIVITY").get("enum", ())
         raise ConfigError(f"this Rucio has no activity {mirror.activity!r}; it has {choices(mirror.activity, known)}")
-    planned = plan.plan(tx, mirror, plan.chosen_datasets(tx, mirror.choice), anew=True)
+    planned = plan.plan(tx, mirror, anew=True)
     if not mirror.revision and planned.after and not planned.added:
         raise ConfigError(
             f"no dataset fits into {size(mirror.budget or 0)}: the smallest has"
@@ -223,7 +239,11 @@ def _mirror(tx: RucioTransaction, request: MirrorRequest) -> Mirror:
         mirror = Mirror(request.name or _free_name(choice, known), choice, request.rse_expression)
     if mirror.is_ending:
         raise ConfigError(f"mirror {mirror.name} is being removed; run 'nsync mirror remove {mirror.name}' first")
-    given = {key: getattr(request, key) for key in ("account", "activity", "is_rare_first")}
+    if mirror.is_left_behind:
+        raise ConfigError(
+            f"mirror {mirror.name} only keeps the rules from before a move; change the one that has moved"
+        )
+    given = {key: getattr(request, key) for key in ("rse_expression", "account", "activity", "is_rare_first")}
     mirror = mirror._replace(**{key: value for key, value in given.items() if value is not None})
     if request.budget is not None:
         mirror = mirror._replace(budget=None if math.isinf(request.budget) else int(request.budget))
@@ -234,19 +254,15 @@ def _existing(known: Mapping[str, Mirror], request: MirrorRequest, choice: Optio
     """Returns the mirror that has the name, or without a name the same data at the same RSEs."""
     if request.name is None:
         for mirror in known.values():
-            if mirror.choice == choice and mirror.rse_expression == request.rse_expression:
+            is_same = mirror.choice == choice and mirror.rse_expression == request.rse_expression
+            if is_same and not mirror.is_left_behind:
                 return mirror
         return None
     found = known.get(request.name)
     if found is None:
         return None
-    has_other_data = choice not in (None, MirrorChoice(), found.choice)
-    has_other_rses = request.rse_expression not in (None, found.rse_expression)
-    if has_other_data or has_other_rses:
-        raise ConfigError(
-            f"mirror {found.name} is for {found.choice} at {found.rse_expression}, which cannot be changed; choose"
-            " another --name"
-        )
+    if choice not in (None, MirrorChoice(), found.choice):
+        raise ConfigError(f"mirror {found.name} is for {found.choice}, which cannot be changed; choose another --name")
     return found
 
 
@@ -282,6 +298,17 @@ def _free_name(choice: MirrorChoice, known: Mapping[str, Mirror]) -> str:
 # ---- adding: what it would do
 
 
+def _refused(tx: RucioTransaction, planned: MirrorPlan) -> Counter[MirrorProblem]:
+    """Counts the new datasets that would get no rule, by cause. Raises ConfigError for new RSEs
+    that overlap a source, or that would get nothing."""
+    refused = Counter(refusals.of_datasets(tx, planned.mirror, planned.added).values())
+    gets_nothing = sum(refused.values()) == len(planned.added)
+    for problem in refused:
+        if planned.has_new_rses and (gets_nothing or problem.code == refusals.OVERLAP):
+            raise ConfigError(refusals.in_words(problem))
+    return refused
+
+
 def _show(tx: RucioTransaction, planned: MirrorPlan, shared_expression: str, dialogue: Dialogue) -> None:
     """Tells the operator what he is about to agree to. Raises ConfigError if it cannot work."""
     mirror, added = planned.mirror, planned.added
@@ -290,15 +317,20 @@ def _show(tx: RucioTransaction, planned: MirrorPlan, shared_expression: str, dia
     amount = progress.amount_of(added)
     is_unlisted = plan.is_unlisted(tx)
     command = targets.more_quota(mirror.account, rses[0].name)
-    if not quota and not mirror.revision:
+    if not quota and planned.has_new_rses:
         raise ConfigError(
             f"the account {mirror.account} has no quota left at {mirror.rse_expression}; name another one with"
             f" --account, or run '{command}'"
         )
     if mirror.choice.dids and not planned.after and not is_unlisted:
         raise ConfigError(f"no public dataset belongs to {mirror.choice}; leave out what narrows it")
+    refused = _refused(tx, planned)
     dialogue.note(f"mirror {mirror.name}: {mirror.choice}")
     dialogue.note(f"  to copy:  {amount}, to {', '.join(rse.name for rse in rses)}, by rules of {mirror.account}")
+    if (old := planned.left_behind) is not None:
+        dialogue.note(
+            f"  it moves: its rules at {old.rse_expression} stay, as mirror {old.name}, until you remove that"
+        )
     if mirror.budget is not None:
         left = progress.amount_of([row for row in planned.after.values() if row.state == LEFT_OUT])
         dialogue.note(f"  budget:   {size(mirror.budget)}{f', which leaves out {left}' if left.datasets else ''}")
@@ -308,6 +340,10 @@ def _show(tx: RucioTransaction, planned: MirrorPlan, shared_expression: str, dia
         dialogue.warn("the node has not looked into all new containers yet, so there may be more; see 'nsync status'")
     elif not planned.after:
         dialogue.warn("no public data match now, so only later ones are copied; check it with 'nsync query'")
+    for problem, count in refused.items():
+        dialogue.warn(f"no rule for {counted(count, 'dataset')}: {refusals.in_words(problem)}")
+    if with_tokens := [rse.name for rse in rses if transfers.uses_tokens(rse)]:
+        dialogue.warn(f"copies from other members need X.509 at {', '.join(with_tokens)} too, despite oidc_support")
     if amount.bytes > quota:
         dialogue.warn(f"the account {mirror.account} has only {size(int(quota))} of quota left there; run '{command}'")
     for problem in visibility.problems(tx, mirror, (row.did for row in added), shared_expression, wall_ms()):

@@ -14,7 +14,7 @@ from __future__ import annotations
 import math
 from collections.abc import Collection, Iterable, Iterator
 from itertools import groupby
-from typing import NamedTuple
+from typing import NamedTuple, Optional
 
 from rucio.common.exception import DIDFilterSyntaxError, UnsupportedOperation
 from rucio.db.sqla.constants import RuleState
@@ -26,7 +26,7 @@ from nsync.errors import ConfigError
 from nsync.preservation.copies import count as counting
 from nsync.preservation.copies import tables as copies
 from nsync.preservation.copies.tables import PublicDataset
-from nsync.preservation.mirrors import tables
+from nsync.preservation.mirrors import moves, tables
 from nsync.preservation.mirrors.tables import (
     DELETED,
     LEFT_OUT,
@@ -57,11 +57,19 @@ class MirrorPlan(NamedTuple):
     mirror: Mirror
     before: _Datasets
     after: _Datasets
+    left_behind: Optional[Mirror] = None
+    """If the mirror moves to other RSEs: the mirror that gets its present rules."""
+
+    @property
+    def has_new_rses(self) -> bool:
+        """Tells whether the mirror is new, or moves."""
+        return not self.mirror.revision or self.left_behind is not None
 
     @property
     def added(self) -> list[MirroredDataset]:
-        """Returns the datasets that are taken now, and were not before."""
-        return [row for did, row in self.after.items() if row.is_taken and not _is_taken(self.before, did)]
+        """Returns the datasets that are taken now, and were not before at these RSEs."""
+        before = {} if self.left_behind else self.before
+        return [row for did, row in self.after.items() if row.is_taken and not _is_taken(before, did)]
 
 
 def _is_taken(rows: _Datasets, did: Did) -> bool:
@@ -130,14 +138,20 @@ def _matching(tx: RucioTransaction, text: str) -> list[Did]:
 # ---- planning
 
 
-def plan(tx: RucioTransaction, mirror: Mirror, chosen: Iterable[PublicDataset], anew: bool = False) -> MirrorPlan:
+def plan(tx: RucioTransaction, mirror: Mirror, anew: bool = False) -> MirrorPlan:
     """Plans a mirror for the datasets that it chooses now. `anew`: the operator asks again, so
     rules that were deleted or refused are wanted once more."""
     before = {row.did: row for row in tables.datasets(tx.connection, mirror.name)}
+    known = tables.mirrors(tx.connection)
+    rows, left_behind = before, None
+    if mirror.name in known and known[mirror.name].rse_expression != mirror.rse_expression:
+        left_behind = moves.left_behind(known[mirror.name], known)
+        rows = {did: _wanted_again(row) for did, row in before.items()}
+    chosen = () if mirror.is_left_behind else chosen_datasets(tx, mirror.choice)
     public = {dataset.did: dataset._replace(holdings=(), reports=()) for dataset in chosen}  # less memory
     with using_indexes(tx.connection):
         # What is taken stays, so it is the first to count against the budget.
-        after = {row.did: row for row in _followed(tx, mirror, before, public) if row.is_taken or not anew}
+        after = {row.did: row for row in _followed(tx, mirror, rows, public) if row.is_taken or not anew}
         is_freed = any(row.is_taken and not _is_taken(after, did) for did, row in before.items())
         taken = _taken(tx, after, is_freed)
         room = math.inf if mirror.budget is None else mirror.budget - sum(after[did].cost for did in taken)
@@ -156,7 +170,11 @@ def plan(tx: RucioTransaction, mirror: Mirror, chosen: Iterable[PublicDataset], 
                 after[dataset.did] = row._replace(state=LEFT_OUT)
     if anew:
         after = {did: row._replace(why="") for did, row in after.items()}
-    return MirrorPlan(mirror, before, after)
+    return MirrorPlan(mirror, before, after, left_behind)
+
+
+def _wanted_again(row: MirroredDataset) -> MirroredDataset:
+    return row._replace(state=WANTED, rule_id=None, is_made_locked=False) if row.state == RULED else row
 
 
 def _followed(
@@ -267,9 +285,11 @@ _HOLDERS = text(
 def store(tx: RucioTransaction, planned: MirrorPlan) -> bool:
     """Stores a plan with its mirror. Returns False, and stores nothing, if another plan has been
     stored since this one was read."""
-    mirror, before, after = planned
+    mirror, before, after, left_behind = planned
     if not tables.save(tx.connection, mirror):
         return False
+    if left_behind is not None:
+        moves.hand_over(tx.connection, mirror.name, left_behind)
     old = [row for did, row in before.items() if after.get(did) != row]
     new = [row for did, row in after.items() if before.get(did) != row]
     tables.replace(tx.connection, mirror.name, old, new)

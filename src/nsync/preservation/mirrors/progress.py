@@ -12,7 +12,7 @@ from sqlalchemy import ColumnElement, Select, exists, func, select
 from sqlalchemy import text as sql
 
 from nsync.errors import some_of
-from nsync.preservation.mirrors import causes, rules, tables, targets
+from nsync.preservation.mirrors import causes, moves, rules, tables, targets
 from nsync.preservation.mirrors.causes import RuleCause
 from nsync.preservation.mirrors.tables import (
     DELETED,
@@ -97,6 +97,8 @@ def problems(tx: RucioTransaction, mirror: Mirror, now: datetime) -> list[Mirror
     """Returns what holds a mirror up, and what it does not copy. `now` is in UTC."""
     if mirror.is_ending:
         return [MirrorProblem("ending", "its removal has not ended", f"run 'nsync mirror remove {mirror.name}'")]
+    if mirror.is_left_behind:
+        return [*_held_up(tx, mirror, now), _of_move(tx, mirror)]
     return [*_held_up(tx, mirror, now), *_refused(tx, mirror), *_of_budget(tx, mirror), *_notes(tx, mirror)]
 
 
@@ -154,14 +156,38 @@ def _of_budget(tx: RucioTransaction, mirror: Mirror) -> Iterator[MirrorProblem]:
         yield MirrorProblem("left-out", text, fix, is_note=True)
 
 
+def _of_move(tx: RucioTransaction, old: Mirror) -> MirrorProblem:
+    """Says whether the rules from before a move are still needed."""
+    removal = f"'nsync mirror remove {old.name}'"
+    new = moves.moved_to(tx.connection, old)
+    if new is None:
+        return MirrorProblem("left-behind", "it takes no more data", f"{removal} ends its rules", is_note=True)
+    there = schema.mirrored.alias().c
+    is_same = (there.mirror == new.name) & (there.scope == MIRRORED.scope) & (there.name == MIRRORED.name)
+    has_arrived = exists().where(is_same, RULES.c.id == there.rule_id, _IS_DONE).correlate(schema.mirrored)
+    if named := _named(tx, old, _IS_RULED & ~has_arrived):
+        text = f"mirror {new.name} moves to {new.rse_expression}, and does not have all files of {named} there"
+        fix = f"see 'nsync mirror list {new.name}'. Kept files and data that are not public do not move"
+    else:
+        text = f"mirror {new.name} has all these datasets at {new.rse_expression} now"
+        fix = f"check them with 'nsync verify'; then {removal} ends the old rules"
+    return MirrorProblem("left-behind", text, fix, is_note=True)
+
+
 def _notes(tx: RucioTransaction, mirror: Mirror) -> Iterator[MirrorProblem]:
     again = f"'nsync mirror add --name {mirror.name}'"
-    if named := _named(tx, mirror, _IS_DELETED & IS_PUBLIC):
+    has_child = exists().where(RULES.c.id == MIRRORED.rule_id, RULES.c.child_rule_id.is_not(None))
+    replaced = [row.rule_id for row in moves.moved_rules(tx, mirror)]
+    is_moving = has_child.correlate(schema.mirrored) | MIRRORED.rule_id.in_(replaced)
+    if named := _named(tx, mirror, is_moving):
+        fix = "the node takes the new rule as the mirror's when that has all files"
+        yield MirrorProblem("moved", f"somebody has moved the rule for {named}", fix, is_note=True)
+    if named := _named(tx, mirror, _IS_DELETED & IS_PUBLIC & ~is_moving):
         text = f"somebody has deleted the rule for {named}, and the node does not make it again"
         yield MirrorProblem("deleted", text, f"{again} does", is_note=True)
     has_end = RULES.c.expires_at.is_not(None) & ~RULES.c.locked
     ends = exists().where(RULES.c.id == MIRRORED.rule_id, has_end).correlate(schema.mirrored)
-    if named := _named(tx, mirror, ends):
+    if named := _named(tx, mirror, ends & ~is_moving):
         fix = f"when it has ended, {again} makes a new one"
         yield MirrorProblem("expires", f"the rule for {named} has got a lifetime", fix, is_note=True)
     if named := _named(tx, mirror, _IS_RULED & ~IS_PUBLIC):

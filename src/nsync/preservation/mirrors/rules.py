@@ -6,6 +6,7 @@ import logging
 import random
 import time
 from collections import deque
+from collections.abc import Sequence
 from typing import NamedTuple, Optional
 
 from rucio.common import exception
@@ -17,7 +18,7 @@ from sqlalchemy.exc import OperationalError
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
-from nsync.preservation.mirrors import tables, targets
+from nsync.preservation.mirrors import refusals, tables, targets
 from nsync.preservation.mirrors.tables import MIRRORED, RULED, RULES, WANTED, Mirror, MirroredDataset
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.tables.scope_names import swapped
@@ -27,16 +28,11 @@ from nsync.store.sql.transactions import retried
 
 LOG = logging.getLogger(__name__)
 
-AT_ONCE_FILES_MAX = 20
-"""Up to how many files a rule gets its locks at once. Rucio's judge-injector makes those of a
-larger one, so that nsync does not hold its write lock meanwhile: a file takes 3 ms."""
 RETRIED_MAX = 20
 """How many refused rules are tried again at one time. If one is made, all others follow."""
 PAGE_ROWS = 200
 """How many rules are ended in one transaction at most."""
 
-ACTIVITY = "User Subscriptions"
-"""Rucio's default activity. Release 38 does not put it in the place of None."""
 NO_QUOTA = "there is not enough quota or space"
 _ROW_IS_LOCKED = "55P03"
 """The state with which PostgreSQL refuses a row that a daemon has locked."""
@@ -53,41 +49,62 @@ class EndedRules(NamedTuple):
 # ---- making
 
 
-def wanted(connection: Connection, mirror: Mirror, retry: Optional[random.Random] = None) -> deque[Did]:
+class PendingRule(NamedTuple):
+    """Names a dataset that waits for its rule."""
+
+    did: Did
+    refusal: str
+    """Why it gets none; empty if Rucio is to be asked."""
+
+
+def wanted(connection: Connection, mirror: Mirror, retry: Optional[random.Random] = None) -> list[Did]:
     """Returns the public datasets that wait for a rule, in the order of the mirror. With `retry`,
-    some that Rucio has refused follow."""
+    some that were refused follow."""
     public = schema.dataset.c
     is_same = (public.scope == MIRRORED.scope) & (public.name == MIRRORED.name)
     query = select(MIRRORED.scope, MIRRORED.name, MIRRORED.why != "").join(schema.dataset, is_same)
     query = query.where(MIRRORED.mirror == mirror.name, MIRRORED.state == WANTED)
     rarity = (public.copies == 0, public.copies) if mirror.is_rare_first else ()
     rows = connection.execute(query.order_by(*rarity, MIRRORED.scope, MIRRORED.name)).all()
-    dids = deque(Did(scope, name) for scope, name, is_refused in rows if not is_refused)
+    dids = [Did(scope, name) for scope, name, is_refused in rows if not is_refused]
     if retry is not None:
         refused = [Did(scope, name) for scope, name, is_refused in rows if is_refused]
         dids.extend(retry.sample(refused, min(len(refused), RETRIED_MAX)))
     return dids
 
 
-def make_some(database: RucioDatabase, mirror: Mirror, dids: deque[Did]) -> int:
-    """Makes the rules for the first of `dids` in one transaction, and takes these out. Returns how
+def examined(database: RucioDatabase, mirror: Mirror, dids: Sequence[Did]) -> deque[PendingRule]:
+    """Finds which of these datasets must not get their rule. It only reads."""
+    with database.reading() as tx:
+        rows = [row for did in dids for row in tables.datasets(tx.connection, mirror.name, tables.is_row(did))]
+        try:
+            refused = refusals.of_datasets(tx, mirror, rows)
+        except ConfigError as error:
+            return deque(PendingRule(did, str(error)) for did in dids)
+    reasons = {did: refusals.in_words(problem) for did, problem in refused.items()}
+    return deque(PendingRule(row.did, reasons.get(row.did, "")) for row in rows)
+
+
+def make_some(database: RucioDatabase, mirror: Mirror, pending: deque[PendingRule]) -> int:
+    """Makes or refuses the first of `pending` in one transaction, and takes these out. Returns how
     many rules it has made."""
-    done, made = _make_some(database, mirror, dids)
+    done, made = _make_some(database, mirror, pending)
     for _ in range(done):  # only after the commit, since the transaction may be repeated
-        dids.popleft()
+        pending.popleft()
     return made
 
 
 @retried
-def _make_some(database: RucioDatabase, mirror: Mirror, dids: deque[Did]) -> tuple[int, int]:
+def _make_some(database: RucioDatabase, mirror: Mirror, pending: deque[PendingRule]) -> tuple[int, int]:
     done = made = 0
     with database.writing_known_rucio("no rule is made", snapshot=False) as tx:
-        if not tables.is_at_work(tx.connection, mirror.name):
-            return len(dids), 0
+        if not tables.is_at_work(tx.connection, mirror):
+            return len(pending), 0
         end = time.monotonic() + HOLD_MS_MAX / 1000
-        refusal = _refusal_of_rses(tx, mirror)
-        while done < len(dids) and (not done or time.monotonic() < end):
-            for row in tables.datasets(tx.connection, mirror.name, tables.is_row(dids[done]), MIRRORED.state == WANTED):
+        refusal_of_all = _refusal_of_rses(tx, mirror)
+        while done < len(pending) and (not done or time.monotonic() < end):
+            did, refusal = pending[done].did, refusal_of_all or pending[done].refusal
+            for row in tables.datasets(tx.connection, mirror.name, tables.is_row(did), MIRRORED.state == WANTED):
                 new = row._replace(why=refusal) if refusal else _with_rule(tx, mirror, row)
                 tables.replace(tx.connection, mirror.name, [row], [new])
                 if new.state == RULED:
@@ -116,16 +133,8 @@ def _with_rule(tx: RucioTransaction, mirror: Mirror, row: MirroredDataset) -> Mi
             (made,) = rule.add_rule(
                 dids=[{"scope": scope, "name": row.did.name}],
                 account=InternalAccount(mirror.account),
-                copies=1,
                 rse_expression=_unused_expression(tx, mirror, scope, row.did.name),
-                grouping="DATASET",
-                weight=None,
-                lifetime=None,
-                locked=False,
-                subscription_id=None,
-                activity=mirror.activity or ACTIVITY,
-                comment=f"nsync mirror {mirror.name}",
-                asynchronous=row.files > AT_ONCE_FILES_MAX,
+                **tables.rule_options(mirror, row),
                 session=tx.session,
                 logger=_debug,
             )

@@ -16,6 +16,14 @@ from nsync.store import schema
 
 WANTED, RULED, LEFT_OUT, DELETED = "wanted", "ruled", "left-out", "deleted"
 
+OLD = "@old"
+"""Marks the name of a mirror that a move has left behind. No other name can have it."""
+AT_ONCE_FILES_MAX = 20
+"""Up to how many files a rule gets its locks at once. Rucio's judge-injector makes those of a
+larger one, so that nsync does not hold its write lock meanwhile: a file takes 3 ms."""
+ACTIVITY = "User Subscriptions"
+"""Rucio's default activity. Release 38 does not put it in the place of None."""
+
 RULES = models.ReplicationRule.__table__
 LOCKS = models.ReplicaLock.__table__
 MIRRORED = schema.mirrored.c
@@ -59,6 +67,16 @@ class Mirror(NamedTuple):
     revision: int = 0
     """Counts the plans that were stored; 0 if the mirror is not stored yet."""
 
+    @property
+    def is_left_behind(self) -> bool:
+        """Tells whether it only keeps the rules from before a move."""
+        return OLD in self.name
+
+    @property
+    def comment(self) -> str:
+        """Returns the comment of its rules."""
+        return f"nsync mirror {self.name.partition(OLD)[0]}"
+
 
 class MirroredDataset(NamedTuple):
     """Says what a mirror does with one dataset."""
@@ -74,7 +92,7 @@ class MirroredDataset(NamedTuple):
     is_made_locked: bool = False
     """Tells whether Rucio locked the rule when it was made, as it does for tape."""
     why: str = ""
-    """Why Rucio has refused a rule that is WANTED; empty until it was asked."""
+    """Why a rule that is WANTED was refused; empty until it was tried."""
 
     @property
     def is_taken(self) -> bool:
@@ -97,6 +115,21 @@ class MirrorProblem(NamedTuple):
     """Tells whether the operator may want it so."""
 
 
+def rule_options(mirror: Mirror, row: MirroredDataset) -> dict[str, Any]:
+    """Returns the options of a dataset's rule. It names all, since a site's policy may read any."""
+    return {
+        "copies": 1,
+        "grouping": "DATASET",
+        "activity": mirror.activity or ACTIVITY,
+        "comment": mirror.comment,
+        "asynchronous": row.files > AT_ONCE_FILES_MAX,
+        "priority": 3,
+        **dict.fromkeys(("locked", "ask_approval", "purge_replicas", "ignore_availability", "split_container"), False),
+        **dict.fromkeys(("lifetime", "weight", "subscription_id", "source_replica_expression"), None),
+        **dict.fromkeys(("notify", "delay_injection", "meta"), None),
+    }
+
+
 # ---- mirrors
 
 
@@ -105,9 +138,10 @@ def mirrors(connection: Connection) -> dict[str, Mirror]:
     return {row.name: _mirror(row) for row in connection.execute(select(schema.mirror).order_by(_MIRROR.name))}
 
 
-def is_at_work(connection: Connection, name: str) -> bool:
-    """Tells whether a mirror exists, and is not being removed."""
-    return connection.execute(select(_MIRROR.is_ending).where(_MIRROR.name == name)).scalar() is False
+def is_at_work(connection: Connection, mirror: Mirror) -> bool:
+    """Tells whether a mirror exists, has not moved, and is not being removed."""
+    is_same = (_MIRROR.name == mirror.name) & (_MIRROR.rse_expression == mirror.rse_expression)
+    return connection.execute(select(_MIRROR.is_ending).where(is_same)).scalar() is False
 
 
 def save(connection: Connection, mirror: Mirror) -> bool:

@@ -14,21 +14,23 @@ import posixpath
 import re
 import socket
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from ipaddress import IPv6Address, ip_address
+from itertools import permutations
 from typing import NamedTuple, Optional
 from urllib.parse import quote, unquote, urlsplit
 
 from rucio.db.sqla import models
 from sqlalchemy import delete, false, select
+from sqlalchemy.orm import Session
 
 from nsync.core.namespace.keys import Rse
 from nsync.core.namespace.storage import StorageProtocol
 from nsync.rucio_bridge.storage import settings
 from nsync.rucio_bridge.tables.rows import RSES, Rows
 from nsync.rucio_bridge.tables.rse_names import ORIGIN
-from nsync.rucio_bridge.tables.rse_rows import PROTOCOLS, protocol_of
+from nsync.rucio_bridge.tables.rse_rows import PROTOCOLS, protocol_of, protocol_rows
 
 BATCH = "foreign RSEs at this site's storage"
 """How the table of parked facts names the RSEs that a later change here has parked."""
@@ -156,3 +158,33 @@ def _overlap(one: _StorageArea, other: _StorageArea) -> bool:
 
 def _contains(allowed: _StorageArea, area: _StorageArea) -> bool:
     return allowed.host == area.host and allowed.port in (0, area.port) and area.path.startswith(allowed.path)
+
+
+# ---- RSEs and replicas that are the same storage
+
+
+def overlapping_rses(session: Session, rse_ids: Collection[str]) -> dict[str, tuple[str, ...]]:
+    """Returns for each of these RSEs the others that may reach the same files."""
+    by_host: dict[str, set[tuple[_StorageArea, str]]] = defaultdict(set)
+    for rse_id, rows in protocol_rows(session, rse_ids if len(rse_ids) > 1 else ()).items():
+        for area in (area for row in rows for area in _areas(protocol_of(row))):
+            by_host[area.host].add((area, rse_id))
+    found: dict[str, set[str]] = {rse_id: set() for rse_id in rse_ids}
+    for areas in by_host.values():
+        for (area, rse_id), (other_area, other_id) in permutations(areas, 2):
+            if rse_id != other_id and _overlap(area, other_area):
+                found[rse_id].add(other_id)
+    return {rse_id: tuple(sorted(others)) for rse_id, others in found.items()}
+
+
+def normal_addresses(pfns: Iterable[str]) -> set[object]:
+    """Returns values that are equal for addresses of one file, whatever their protocols are."""
+    found: set[object] = set()
+    for pfn in pfns:
+        scheme, _, rest = pfn.partition("://")
+        authority, _, path = rest.partition("/")
+        host = _MOUNTED if scheme == "file" else _host(authority.rpartition("@")[2])
+        port = authority.rpartition(":")[2] if host == _LOOPBACK else ""
+        path = re.split(r"\?SFN=", path, maxsplit=1, flags=re.IGNORECASE)[-1]
+        found.add((host, port, _normal(unquote(path.partition("?")[0]))))
+    return found
