@@ -163,8 +163,8 @@ def test_the_attributes_of_an_rse_follow_the_source_unless_they_were_set_by_hand
 
     web = places.rse_at([addresses.parse("https://web.example.org/data/")], "WEB")
     assert imported(istape="True") == {"OpenData": True, "verify_checksum": False, "istape": True}
-    for key, value in {"verify_checksum": True, "use_ipv4": True, "OpenData": None}.items():
-        set_attribute(site.home, key, value, "WEB")
+    for name, value in {"verify_checksum": True, "use_ipv4": True, "OpenData": None}.items():
+        set_attribute(site.home, name, value, "WEB")
     by_hand = {"verify_checksum": True, "use_ipv4": True}
     for algorithm in ("md5", "adler32"):
         assert imported(supported_checksums=algorithm) == {**by_hand, "supported_checksums": algorithm}
