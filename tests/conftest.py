@@ -51,10 +51,21 @@ def _write_config() -> None:
     os.environ.update({"RUCIO_HOME": str(template.home), "RUCIO_CONFIG": str(template.server_config)})
 
 
+def _take_own_ports() -> None:
+    """Gives each worker of xdist its own ports. A port looks free until its server has started, and
+    while that is stopped."""
+    from nsync.testbed import layout
+
+    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+    workers = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
+    layout._PORTS = layout._PORTS[worker::workers]
+
+
 try:
     import rucio.common  # noqa: F401 - nsync itself installs a file below `rucio`
 
     HAS_RUCIO = True
+    _take_own_ports()
     _write_config()
 except ImportError:
     HAS_RUCIO = False

@@ -14,6 +14,7 @@ from nsync.testbed.instance import client_environment, server_environment
 from nsync.testbed.layout import RucioInstance
 from tests.compatibility.observed import Notes, Operator, found
 from tests.support import testbeds
+from tests.support.idle_nodes import wait_until_idle
 from tests.support.waiting import wait_until
 
 RECORD = {
@@ -81,12 +82,14 @@ def _read_and_verify(atlas: RucioInstance, notes: Notes) -> None:
         return list(notes.run(reader, "query", "--from", atlas.server_url)["dids"])
 
     wait_until(records, lambda: "a record")
+    wait_until_idle(atlas)
     did = "{scope}:{name}".format(**records()[0])
     for command in ("cite", "files"):
         notes.run(reader, command, did, "--from", atlas.server_url)
     notes.run(operator, "verify", when="all files are right")
     min(one for one in atlas.storage.rglob("*") if one.is_file()).write_bytes(b"damaged")
     notes.run(operator, "verify", "--max-bad", "100%", when="a file is damaged")
+    wait_until_idle(atlas)
     wait_until(lambda: Notes().run(operator, "copies")["summary"]["settled"], lambda: "a settled count")
     notes.run(operator, "copies")
     notes.run(operator, "copies", did)

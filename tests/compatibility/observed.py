@@ -24,6 +24,7 @@ from nsync.testbed.instance import client_environment, server_environment
 from nsync.testbed.layout import free_ports
 from nsync.testbed.site import lent_rse
 from tests.support import testbeds
+from tests.support.idle_nodes import wait_until_idle
 from tests.support.new_members import NewMember
 from tests.support.nodes import LOOPBACK
 from tests.support.waiting import wait_until
@@ -240,6 +241,7 @@ def _clash(ska: Operator, dune: Operator) -> None:
 
 
 def _look(ska: Operator, dune: Operator) -> None:
+    wait_until_idle(ska)
     wait_until(lambda: dune.json("serve", "--run-once") and dune.json("status")["compared_at"]["ska"], ska.said)
     for command in ("doctor", "peer list", "did list", "grant list"):
         dune.json(command)

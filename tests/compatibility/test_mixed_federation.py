@@ -26,11 +26,13 @@ from tests.support.bridge.curating import authors, columns_of, delete_meta, keys
 from tests.support.bridge.small_datasets import add_all_cases
 from tests.support.databases.bulk_rows import load_files
 from tests.support.databases.instances import common_rows
+from tests.support.idle_nodes import wait_until_idle
 from tests.support.programs.postgres import Server
 from tests.support.released import RELEASES, ReleaseSite, mixed, wait_for
 from tests.support.scenarios import bulk_histories as bulk
 from tests.support.scenarios.steps import add_tape
 from tests.support.scenarios.user_actions import TAPE
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.postgres
 
@@ -112,6 +114,15 @@ def public(site: ReleaseSite) -> list[dict[str, Any]]:
     return site.json("did", "list", "--state", "public")["dids"]
 
 
+def wait_until_well(site: ReleaseSite) -> None:
+    """Waits until the only problem is belle2, which never answers."""
+
+    def problems() -> list[dict[str, Any]]:
+        return [problem for problem in site.json("status")["problems"] if problem["code"] != "peer-silent"]
+
+    wait_until(lambda: not problems(), problems)
+
+
 def is_complete(site: ReleaseSite) -> bool:
     return {did["here"] for did in public(site)} == {"complete"}
 
@@ -133,7 +144,7 @@ def check_what_the_older_one_cannot_show(old: ReleaseSite, new: ReleaseSite) -> 
     status = new.json("status")
     (note,) = (one["text"] for one in status["notes"] if one["code"] == "old-member")
     assert note.startswith("atlas runs nsync 0.2.0") and "cms:big" in note
-    assert {one["code"] for one in status["problems"]} <= {"peer-silent"}, "belle2 never answers"
+    wait_until_well(new)
     return large
 
 
@@ -181,6 +192,7 @@ def test_both_releases_federate_before_and_after_an_upgrade(sites: Pair) -> None
     describe_both(sites, "d1", "zweite Fassung: größer")
     wait_for(lambda: version(new, old) == "", *sites)
     assert new.json("peer", "show", "atlas")["version"] == "0.2.0"
+    wait_for(lambda: old.query("SELECT failures FROM nsync_peer WHERE name = 'cms'") == [(0,)], *sites)
     seen_by_old = old.json("peer", "show", "cms")
     assert seen_by_old["failures"] == 0 and "version" not in seen_by_old, "it is the released code that runs"
     for site in sites:
@@ -212,6 +224,7 @@ def test_both_releases_federate_before_and_after_an_upgrade(sites: Pair) -> None
     publish_both(sites, "d3", 3)
     describe_both(sites, "d2", "after the upgrade")
     wait_for(lambda: version(new, old) == version(old, new) == nsync.__version__, *sites)
+    wait_until_idle(*sites)
     assert before < log_of(old)
     for site in sites:
         assert site.json("conflict", "list") == {"parked": [], "conflicts": []}
@@ -243,11 +256,12 @@ def test_a_later_release_federates_and_is_upgraded(
         wait_for(lambda: "meanwhile" in old.names("cms") & new.names("atlas"), *sites)
         describe_both(sites, "d1", "after the upgrade")
         wait_for(lambda: is_complete(new) and is_complete(old), *sites)
+        wait_until_idle(*sites)
         assert before < log_of(old)
         for site in sites:
             assert site.json("conflict", "list") == {"parked": [], "conflicts": []}
             assert site.json("diff")["differences"] == []
-            assert {problem["code"] for problem in site.json("status")["problems"]} <= {"peer-silent"}
+            wait_until_well(site)
 
 
 @pytest.mark.long

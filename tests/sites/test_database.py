@@ -103,10 +103,13 @@ def test_an_audit_waits_only_for_this_database_and_status_names_the_session(new_
             site.as_owner("BEGIN; SELECT pg_current_xact_id(); PREPARE TRANSACTION 'nightly'")
             here.callback(site.as_owner, "ROLLBACK PREPARED 'nightly'")
             site.found()
-            wait_for(lambda: "waits for a transaction" in str(site.json("status")["audits"]), site)
-            assert site.json("status")["audits"][0].endswith(
-                f"database: session {session} of role postgres (report); the prepared transaction 'nightly'"
-            )
+            named = f"database: session {session} of role postgres (report); the prepared transaction 'nightly'"
+
+            def names_both() -> bool:  # for a moment, it can name autovacuum too
+                first, *_ = site.json("status")["audits"]
+                return "waits for a transaction" in first and first.endswith(named)
+
+            wait_for(names_both, site)
         site.publish_dataset(site.scope, "d1")
         wait_for(lambda: site.shares("d1"), site)
         lend_another_rse(site, "d1.f0")
@@ -235,16 +238,21 @@ def test_an_outage_of_the_database_takes_a_few_lines_of_the_log(new_site):
     dune.join(ska)
     wait_for(lambda: "1 of 1 peer" in ska.json("status")["summary"], ska, dune)
     before = {site: len(site.planned.log("node").read_text()) for site in (ska, dune)}
+
+    def logged(site) -> str:
+        return site.planned.log("node").read_text()[before[site] :]
+
     for site in (ska, dune):
         site.server.execute(f"ALTER DATABASE {site.database} ALLOW_CONNECTIONS false")
     ska.server.crash()
-    time.sleep(7)
+    time.sleep(7)  # the length of the outage, in which each job fails several times
+    wait_for(lambda: all("does not answer" in logged(site) for site in before), ska, dune)
     for site in (ska, dune):
         site.server.execute(f"ALTER DATABASE {site.database} ALLOW_CONNECTIONS true")
         site.engine.dispose()
     ska.publish_dataset(ska.scope, "d1")
     wait_for(lambda: "d1" in dune.names(ska.scope), ska, dune)
-    for site, length in before.items():
-        said = site.planned.log("node").read_text()[length:]
+    wait_for(lambda: all("answers again" in logged(site) for site in before), ska, dune)
+    for said in map(logged, before):
         warned = [line for line in said.splitlines() if "\tINFO\t" not in line]
-        assert "does not answer" in said and "answers again" in said and len(warned) <= 8, said
+        assert len(warned) <= 8, said

@@ -15,6 +15,7 @@ from nsync.testbed.site import disk_protocol
 from tests.sites.servers import PROCESSES
 from tests.sites.site import NSYNC, OWNER, configure, url, wait_for
 from tests.support.databases.instances import ROOT
+from tests.support.idle_nodes import wait_until_idle
 from tests.support.testbeds import succeed
 
 
@@ -68,6 +69,7 @@ def test_a_reader_gets_public_data_through_apache_and_its_cache(sites, tmp_path)
     ska.add_did(ska.scope, "draft")
     ska.add_open_data(ska.scope, "draft")
     wait_for(lambda: name in dune.names(ska.scope), *sites)
+    wait_until_idle(*sites)
     path = f"/nsync/public/record?{urlencode({'scope': ska.scope, 'name': name})}"
     first, again = dune.get(path), dune.get(path)
     assert (first.json()["length"], first.json()["home"]) == (2, "ska")

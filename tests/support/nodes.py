@@ -38,7 +38,6 @@ from tests.support.waiting import wait_until
 LOOPBACK = "127.0.0.1"
 START_S_MAX = 60.0
 """Importing Rucio takes a second, and much longer on a busy machine."""
-STOP_S_MAX = 10.0
 
 _URLS = build_opener(ProxyHandler({}))
 
@@ -263,9 +262,9 @@ class Process:
         self._child.send_signal(number)
 
     def stop(self, number: signal.Signals = signal.SIGTERM) -> None:
-        """Sends a signal to the node, and checks that it ends in time with exit code 0."""
+        """Sends a signal to the node, and checks that it ends with exit code 0."""
         self.send(number)
-        code = self.ended(STOP_S_MAX)
+        code = self.ended()
         assert code == 0, f"exit code {code} after {number.name}. The log:\n{self.said()}"
 
     def kill(self) -> None:

@@ -32,10 +32,14 @@ def wait_until(
 ) -> Any:
     """Calls `condition` until its result is true, and returns this result."""
     began_s = time.monotonic()
-    while not (result := condition()):
+    while True:
+        asked_s = time.monotonic()
+        if result := condition():
+            return result
         _check_limit(began_s, seconds_max, what)
-        time.sleep(pause_s)
-    return result
+        # A costly condition must leave the processor to those for whom it waits.
+        took_s = time.monotonic() - asked_s
+        time.sleep(max(pause_s, min(2 * took_s, COMMAND_PAUSE_S)))
 
 
 async def until(

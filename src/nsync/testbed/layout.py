@@ -11,9 +11,11 @@ from __future__ import annotations
 import json
 import random
 import socket
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
+from functools import cache
+from itertools import cycle, islice
 from pathlib import Path
 from typing import Any, Optional
 
@@ -277,10 +279,17 @@ _PORTS = range(10_000, 30_000)
 the testbed listens on it."""
 
 
+@cache
+def _in_turn(ports: range) -> Iterator[int]:
+    """Goes round the ports in a random order. So this process does not choose a port again on which
+    a server is yet to listen."""
+    return cycle(random.SystemRandom().sample(ports, len(ports)))
+
+
 def free_ports(count: int) -> list[int]:
     """Returns different ports on which nobody listens."""
     found: list[int] = []
-    for port in random.SystemRandom().sample(_PORTS, len(_PORTS)):
+    for port in islice(_in_turn(_PORTS), len(_PORTS)):
         if len(found) == count:
             break
         with socket.socket() as probe, suppress(OSError):

@@ -126,9 +126,9 @@ def test_the_metrics_count_what_status_lists(atlas: Site) -> None:
         with URLS.open(f"http://{address}/metrics", timeout=10) as response:
             return dict(re.findall(r'nsync_(?:problems|notes)\{code="(.*)"\} (.*)', response.read().decode()))
 
-    wait_until(gauges, node.said)
+    codes = {code for code, check in CHECKS.items() if check.cost <= Cost.QUICK}
+    wait_until(lambda: gauges().keys() == codes, gauges)
     found = gauges()
-    assert found.keys() == {code for code, check in CHECKS.items() if check.cost <= Cost.QUICK}
     assert (found["not-captured"], found["node-down"], found["parked"]) == ("1.0", "0.0", "0.0")
     assert health(atlas, "ready")[0] == 200, "it can still serve its peers"
     node.stop()

@@ -12,6 +12,7 @@ import pytest
 
 from tests.compatibility.observed import json_lines
 from tests.support import json_page
+from tests.support.idle_nodes import wait_until_idle
 from tests.support.nodes import Federation, Site, nsync
 from tests.support.waiting import wait_until
 
@@ -47,6 +48,7 @@ def test_the_node_finishes_a_killed_command_and_takes_later_data(atlas: Site) ->
     atlas.publish_dataset("atlas", "c", files=1)
     rules = "SELECT name FROM rules ORDER BY name"
     wait_until(lambda: atlas.query(rules) == [("a",), ("c",)], lambda: str(atlas.query(rules)))
+    wait_until_idle(atlas)
     listed = nsync(atlas, "mirror", "list")
     assert listed.returncode == 0 and "2 of 2 datasets, 3 of 3 files, 30 B of 30 B" in listed.stdout
     assert "leaves out atlas:b" in listed.stdout and "leaves out atlas:b" in nsync(atlas, "status").stdout

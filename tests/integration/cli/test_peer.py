@@ -17,6 +17,7 @@ from nsync import __version__
 from nsync.core.log.heads import PeerWord
 from nsync.peer_record import PeerRecord
 from nsync.store.peers.peer_table import PeerTable
+from tests.support.idle_nodes import wait_until_idle
 from tests.support.network.fake_peer import Behaviour, played
 from tests.support.node_probes import health, said
 from tests.support.nodes import Federation, Site, applied, ask, nsync
@@ -36,7 +37,7 @@ def peers(site: Site) -> dict[str, Any]:
 
 def says(site: Site, text: str) -> None:
     """Waits until the sentence of `nsync status` begins with `text`."""
-    wait_until(lambda: said(site, "status")["summary"].startswith(text), lambda: nsync(site, "status").stdout, 20)
+    wait_until(lambda: said(site, "status")["summary"].startswith(text), lambda: nsync(site, "status").stdout)
 
 
 def test_the_table_of_peers_beside_a_running_node(bed: Federation) -> None:
@@ -48,7 +49,7 @@ def test_the_table_of_peers_beside_a_running_node(bed: Federation) -> None:
     before = nsync(atlas, "peer", "list")
     assert before.returncode == 5 and before.stdout.count("never") == 2, before.stdout
     first, second = atlas.serve(), cms.serve()
-    wait_until(lambda: applied(cms.path, atlas.author), lambda: "cms has applied what atlas published")
+    wait_until_idle(atlas, cms)
     wait_until(
         lambda: peers(cms)["atlas"]["heads"] and peers(cms)["belle2"]["failures"],
         lambda: "cms has noted the state of its peers",
@@ -82,7 +83,7 @@ def test_the_table_of_peers_beside_a_running_node(bed: Federation) -> None:
     with played(bed.site("belle2"), Behaviour(works=True)):
         nsync(cms, "peer", "reset", "belle2")
         says(cms, "running · 2 of 2 peers answer · 1 public dataset, complete everywhere · nothing to do")
-        assert nsync(cms, "status").returncode == 0
+        wait_until(lambda: nsync(cms, "status").returncode == 0, lambda: nsync(cms, "status").stdout)
         first.stop()
         assert peers(atlas)["cms"]["failures"] == 0, "a node also notes what it knows when it stops"
         says(atlas, "the node does not run (last seen ")
@@ -131,7 +132,7 @@ def test_nothing_is_signed_while_the_clock_is_ahead_of_the_peers(bed: Federation
         assert status == 503 and list(answer["reasons"]) == ["clock"], answer
         assert health(atlas, "live") == (200, {"alive": True})
         assert applied(atlas.path, atlas.author) == 0
-        wait_until(lambda: peers(atlas)["cms"]["offset_ms"], lambda: "atlas has noted the state of its peers")
+        wait_until(lambda: all(peer["offset_ms"] for peer in peers(atlas).values()), "atlas has noted both clocks")
         assert abs(peers(atlas)["cms"]["offset_ms"] + 45_000) < 5000
         rebuilt = nsync(atlas, "bridge", "rebuild")
         assert (
@@ -173,7 +174,7 @@ def test_what_peers_wrote_is_shown_as_it_is(bed: Federation) -> None:
 def test_readiness_tells_reasons_and_no_secrets(bed: Federation) -> None:
     atlas = bed.site("atlas")
     node = atlas.serve()
-    assert health(atlas, "ready")[0] == 200
+    wait_until(lambda: health(atlas, "ready")[0] == 200, node.said)
     ask_now(atlas.path, "ALTER TABLE dids RENAME COLUMN closed_at TO closed_on")
     wait_until(lambda: health(atlas, "ready")[0] == 503, node.said)
     assert list(health(atlas, "ready")[1]["reasons"]) == ["schema"]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import closing
 
+from tests.support.idle_nodes import wait_until_idle
 from tests.support.nodes import Federation, nsync
 from tests.support.waiting import wait_until
 
@@ -15,6 +16,7 @@ def test_it_says_what_waits_here_and_why_a_peer_seems_to_lack_its_own_changes(te
             site.add_scope(site.name)
         cms.add_did("cms", "first")
         node = cms.serve()
+        wait_until_idle(cms)
         wait_until(lambda: nsync(atlas, "serve", "--run-once") and "first" in atlas.names("cms"), node.said)
         node.stop()
         before = nsync(atlas, "status").stdout

@@ -20,6 +20,7 @@ from nsync.testbed import layout
 from nsync.testbed.instance import client_environment, reader_environment, server_environment
 from nsync.testbed.layout import Layout
 from nsync.testbed.programs.proxy import read_cut
+from tests.support import idle_nodes
 from tests.support.documentation import DOCUMENTS, ROOT, Step, steps
 from tests.support.programs.shells import Shell
 from tests.support.testbed_commands import query
@@ -41,8 +42,6 @@ ANSWERS = (0, 3, 4, 5)
 UNFINISHED = {
     "transfers": "SELECT 1 FROM requests",
     "replicas to copy or repair": "SELECT 1 FROM replicas WHERE state IN ('B', 'C')",
-    "audits": "SELECT 1 FROM nsync_audit",
-    "changes to publish": "SELECT 1 FROM nsync_outbox",
 }
 
 
@@ -71,10 +70,11 @@ class People:
         """Returns what the nodes and Rucio's daemons still have to do."""
         instances = self._bed.instances
         work = [f"{at.name}: {what}" for at in instances for what, sql in UNFINISHED.items() if query(at, sql)]
-        # The logs are read last, so that they have what has just left an outbox.
-        logs = [query(at, "SELECT author, applied FROM nsync_branch ORDER BY author") for at in instances]
-        if not read_cut(self._bed.partition) and any(log != logs[0] for log in logs):
-            work.append(f"the applied logs differ: {logs}")
+        # The nodes are asked last, so that they have what a transfer has just changed.
+        if not read_cut(self._bed.partition):
+            return work + idle_nodes.unfinished_work(*instances)
+        for instance in instances:
+            work += idle_nodes.unfinished_work(instance)
         return work
 
 

@@ -97,6 +97,7 @@ def test_the_option_keeps_grants_and_the_commands_say_so(bed: Federation) -> Non
 def test_a_grant_ends_in_time(bed: Federation) -> None:
     atlas = bed.site("atlas", [JOINT])
     atlas.add_scope(JOINT)
+    said(atlas, "list")  # the first command of a process takes seconds
     soon = datetime.fromtimestamp(time.time() + 8, timezone.utc).strftime("%Y-%m-%dT%H:%M:%S")
     said(atlas, "add", "cms", JOINT, "read", "publish", "--until", soon)
     (listed,) = json.loads(said(atlas, "list", "--json"))

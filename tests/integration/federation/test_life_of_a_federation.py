@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 
 from nsync.testbed.layout import free_ports
+from tests.support.idle_nodes import wait_until_idle
 from tests.support.new_members import NewMember
 from tests.support.nodes import Process
 from tests.support.programs.postgres import Server
@@ -98,7 +99,8 @@ def test_from_the_first_member_to_the_last(members: dict[str, NewMember]) -> Non
     publishes(ska, "last")
     everything = {"s1", "last", *(f"r{number}" for number in range(1, published + 1))}
     wait_until(lambda: dune.shows("ska.open") == cta.shows("ska.open") == everything, dune.said)
-    assert published > 0 and "revoked, valid up to" in dune.says("charter", "show")
+    assert published > 0
+    wait_until(lambda: "revoked, valid up to" in dune.says("charter", "show"), dune.said)
     assert rotating.printed().count("is in effect") <= 3, "what others publish needs no new manifest"
 
     # a second instance of ska needs no approval, and takes only its own data along
@@ -114,12 +116,14 @@ def test_from_the_first_member_to_the_last(members: dict[str, NewMember]) -> Non
     two.stop()
 
     # a backup is restored, and a copy of the machine runs
+    wait_until_idle(cta, ska)
     cta.stop()
     cta.close()
     shutil.copyfile(cta.path, cta.home / "backup.db")
     cta.start()
     publishes(cta, "c2")
     wait_until(lambda: ska.shows("cta.open") == {"c1", "c2"}, ska.said)
+    wait_until_idle(cta, ska)
     cta.stop()
     cta.close()
     for rest in cta.home.glob("rucio.db-*"):
@@ -133,6 +137,7 @@ def test_from_the_first_member_to_the_last(members: dict[str, NewMember]) -> Non
     thief.start()
     publishes(thief, "junk")
     wait_until(lambda: "junk" in ska.shows("cta.open") and "junk" in cta.shows("cta.open"), thief.said)
+    wait_until(lambda: {"c3", "junk"} <= dune.shows("cta.open"), dune.said)
     assert "1 log has branched" in dune.says("status", code=4)
 
     # the copy was a thief
@@ -150,7 +155,8 @@ def test_from_the_first_member_to_the_last(members: dict[str, NewMember]) -> Non
     cta.says("leave", "--forget", "--yes")
     wait_until(lambda: ska.shows("cta.open") == dune.shows("cta.open") == set(), ska.said)
     assert cta.shows("cta.open") >= {"c1", "c2", "c3", "c4"}, "its own Rucio stays as it is"
-    assert "cta wants to leave" in ska.says("approve")
+    wait_until(lambda: "cta wants to leave" in ska.says("approve"), ska.said)
+    wait_until_idle(ska)
     assert "is in effect" in ska.says("approve", "cta", "--yes"), "two of three have signed"
     assert "that is final" in cta.says("join", ska.invitation(), *cta.described, code=1)
     said = cta.says("status", code=4)

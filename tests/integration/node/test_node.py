@@ -15,10 +15,8 @@ from pathlib import Path
 from typing import Callable
 
 import pytest
-from rucio.db.sqla.constants import OpenDataDIDState
 
 from nsync.core.namespace.ops import ACKNOWLEDGE
-from nsync.rucio_bridge.drain import new_files
 from nsync.signing import SigningKey
 from nsync.store import migrations
 from nsync.store.logs.append import WAITING_SEGMENTS_MAX
@@ -26,13 +24,10 @@ from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Transaction
 from nsync.testbed.layout import free_ports
 from tests.support.fixed_keys import KEYS
+from tests.support.idle_nodes import wait_until_idle
 from tests.support.node_probes import RUCIO_NSYNC, rename_column
 from tests.support.nodes import LOOPBACK, Federation, Peer, Site, applied, ask, damage, reports, stored
 from tests.support.waiting import wait_until
-
-FILES = 1500
-"""How many files a large dataset has. The node needs about a second to write it, and can be stopped
-meanwhile."""
 
 
 @pytest.fixture
@@ -76,7 +71,7 @@ def test_run_once_exchanges_with_every_peer_and_says_who_is_down(bed: Federation
     atlas_node, belle2_node = atlas.start(), belle2.start()
     atlas_node.wait_for_ping()
     belle2_node.wait_for_ping()
-    wait_until(lambda: applied(atlas.path, atlas.author), lambda: "atlas has published")
+    wait_until_idle(atlas, belle2)
 
     once = cms.start("--run-once", "--json", program=RUCIO_NSYNC)
     assert once.ended() == 0, once.said()
@@ -115,46 +110,42 @@ def test_run_once_takes_a_backlog_of_any_length(bed: Federation) -> None:
 # ---- stopping
 
 
+SIGNALLED = "the signal was sent amid a changeset"
+NODE_THAT_GETS_A_SIGNAL = """
+import logging, os, time
+from sqlalchemy import Engine, event
+from nsync.cli.main import main
+
+@event.listens_for(Engine, "before_cursor_execute")
+def signal_amid_the_rows(connection, cursor, statement, *_):
+    if "INTO contents " in statement:
+        os.kill(os.getpid(), {number})
+        logging.getLogger("nsync").info("{signalled}")
+        time.sleep(1)  # a node that did not wait for its transaction would end now
+
+main()
+"""
+BEFORE_TIME_OUT_S = 10.0
+"""It is shorter than the time for which a node waits for the answer of a peer."""
+
+
 @pytest.mark.parametrize("number", [signal.SIGTERM, pytest.param(signal.SIGINT, marks=pytest.mark.long)])
-def test_a_signal_amid_work_stops_it_in_order(
-    number: signal.Signals, bed: Federation, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_signal_amid_work_stops_it_in_order(number: signal.Signals, bed: Federation) -> None:
     """The node ends its transaction, does not wait for a peer that is silent, and leaves the
     database unlocked."""
     atlas, cms = bed.site("atlas", ["atlas"]), bed.site("cms")
     atlas.add_scope("atlas")
-    monkeypatch.setattr(new_files, "FILES_MIN", FILES + 1)  # a sheet is written too fast to be met
-    publish_large(atlas)
-    frames = frames_of(atlas)
-    with closing(socket.socket()) as silent:
-        silent.bind((LOOPBACK, bed.ports["belle2"]))
-        silent.listen()
-        while not applied(cms.path, atlas.author):  # on a slow machine, the signal can come during earlier work
-            node = cms.serve()
-            assert Peer(bed, "atlas", "cms").push(frames).refusals == ()
-            wait_until(lambda: is_at_work(cms.path), lambda: "the node is writing")
-            node.stop(number)
-            assert not is_locked(cms.path)
-    assert damage(cms.path) == []
-    files = (
-        ask(cms.path, "SELECT count(*) FROM dids WHERE did_type = 'F'"),
-        ask(cms.path, "SELECT count(*) FROM replicas"),
-    )
-    assert files == ([(FILES,)], [(FILES,)])
+    atlas.publish_dataset("atlas", "d1")
+    assert cms.bridge.peer_log.receive(frames_of(atlas), "atlas").refusals == ()
+    program = NODE_THAT_GETS_A_SIGNAL.format(number=number.value, signalled=SIGNALLED)
+    with socket.create_server((LOOPBACK, bed.ports["belle2"])):
+        node = cms.start(program=(sys.executable, "-c", program, "serve"))
+        wait_until(lambda: SIGNALLED in node.said(), node.said)
+        assert node.ended(BEFORE_TIME_OUT_S) == 0, node.said()
+    assert not is_locked(cms.path) and damage(cms.path) == []
+    assert ask(cms.path, "SELECT count(*) FROM replicas") == [(3,)]
     assert cms.rows() == atlas.rows()
     assert "stopped" in node.said() and "Traceback" not in node.said(), node.said()
-
-
-def publish_large(atlas: Site) -> None:
-    """Publishes one dataset with FILES files. Rucio on SQLite accepts only some of them at once."""
-    atlas.add_did("atlas", "large")
-    for start in range(0, FILES, 250):
-        names = [f"large.f{i}" for i in range(start, start + 250)]
-        atlas.add_files("atlas", names)
-        atlas.attach("atlas", "large", [("atlas", name) for name in names])
-    atlas.set_open("atlas", "large", False)
-    atlas.add_open_data("atlas", "large")
-    atlas.set_open_data("atlas", "large", state=OpenDataDIDState.PUBLIC)
 
 
 def is_locked(path: Path) -> bool:
@@ -166,11 +157,6 @@ def is_locked(path: Path) -> bool:
             return True
         connection.execute("ROLLBACK")
         return False
-
-
-def is_at_work(path: Path) -> bool:
-    """Tells whether somebody writes to the database for longer than a heartbeat takes."""
-    return all(is_locked(path) and (time.sleep(0.05) or True) for _ in range(4))
 
 
 # ---- errors at the start, each in one line
@@ -307,7 +293,7 @@ def test_metrics_tell_what_the_node_did(bed: Federation) -> None:
         return {line.rsplit(" ", 1)[0]: float(line.rsplit(" ", 1)[1]) for line in lines if line.startswith("nsync_")}
 
     wait_until(lambda: metrics()["nsync_published_ops_total"] >= 4, lambda: str(metrics()))
-    assert metrics()['nsync_applied_changesets_total{author="atlas"}'] >= 1
+    wait_until(lambda: metrics().get('nsync_applied_changesets_total{author="atlas"}', 0) >= 1, metrics)
     assert metrics()["nsync_write_lock_seconds_sum"] > 0
     wait_until(lambda: metrics().get('nsync_peer_failures{peer="cms"}', 0) >= 1, lambda: str(metrics()))
     node.stop()

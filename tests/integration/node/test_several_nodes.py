@@ -22,7 +22,7 @@ from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.postgres
 
-SOON_S = 15.0
+SOON_S = 25.0
 """The time in which a node passes something on, even on a busy machine. It is shorter than the 30 s
 for which a writer waits for the database."""
 

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.idle_nodes import wait_until_idle
 from tests.support.nodes import Federation, Site, ask
 from tests.support.waiting import wait_until
 
@@ -38,8 +39,8 @@ def test_a_change_is_published_and_pushed_long_before_the_poll(bed: Federation) 
     atlas.add_scope("atlas")
     wait_until(lambda: ask(cms.path, SEGMENTS, atlas.author) != [(0,)], lambda: "the first change is at cms", SOON_S)
     for name in ("d1", "d2", "d3"):
+        wait_until_idle(atlas, cms)
         (before,) = ask(cms.path, SEGMENTS, atlas.author)
-        time.sleep(1)  # the node has finished what it was woken for
         atlas.add_did("atlas", name)
         began = time.monotonic()
         wait_until(lambda: ask(cms.path, SEGMENTS, atlas.author) > [before], lambda: f"{name} at cms", SOON_S)  # noqa: B023

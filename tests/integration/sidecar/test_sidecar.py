@@ -14,10 +14,10 @@ from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
 import pytest
 from rucio.alembicrevision import ALEMBIC_REVISION
 
-from nsync import exit_codes
 from nsync.transport.http import tls
 from tests.support import nodes
 from tests.support.databases.instances import cycle
+from tests.support.idle_nodes import wait_until_idle
 from tests.support.new_members import NewMember
 from tests.support.nodes import LOOPBACK, Process
 from tests.support.sidecars import Sidecar, pasted
@@ -122,6 +122,7 @@ def test_nobody_can_log_in_and_the_password_stays_in_one_private_file(atlas):
 
 def test_a_peer_and_readers_get_what_is_imported_and_nothing_needs_attention(atlas, cms, node):
     wait_until(lambda: "record-1" in cms.shows("atlas.open"), atlas.said)
+    wait_until_idle(atlas, cms)
     public = f"{atlas.readers}/nsync/public"
     status, body, headers = get(f"{public}/records?text=%CE%BC%E2%81%BA%CE%BC%E2%81%BB")
     assert status == 200 and "record-1" in body, body
@@ -137,16 +138,16 @@ def test_a_peer_and_readers_get_what_is_imported_and_nothing_needs_attention(atl
 
     wait_until(lambda: "atlas.open" in cms.says("grant", "list"), atlas.said)
     assert cms.query("SELECT 1 FROM rse_protocols WHERE scheme = 'root' AND third_party_copy_read IS NOT NULL")
-    found = {one["check"]: one["problem"] for one in json.loads(atlas.says("doctor", "--json")) if one["problem"]}
-    assert set(found) <= {"unauthenticated read", "rucio"}, found  # no storage runs
     shown = []
 
-    def has_caught_up():
+    def is_well():
         shown.append(nodes.run(["nsync", "status"], atlas.environment()))
-        return shown[-1].returncode != exit_codes.UNFINISHED
+        return shown[-1].returncode == 0
 
-    wait_until(has_caught_up, lambda: shown[-1].stdout)
-    assert shown[-1].returncode == 0 and "'rucio " not in shown[-1].stdout, shown[-1].stdout
+    wait_until(is_well, lambda: shown[-1].stdout)
+    assert "'rucio " not in shown[-1].stdout, shown[-1].stdout
+    found = {one["check"]: one["problem"] for one in json.loads(atlas.says("doctor", "--json")) if one["problem"]}
+    assert set(found) <= {"unauthenticated read", "rucio"}, found  # no storage runs
     assert node.printed() == "" and "Traceback" not in node.said()
 
 

@@ -20,18 +20,16 @@ import pytest
 from nsync.testbed import control, layout
 from nsync.testbed.layout import Layout, RucioInstance
 from nsync.testbed.process import ProcessId
-from nsync.testbed.programs.proxy import POLL_S, Network, write_cut
+from nsync.testbed.programs.proxy import Network, write_cut
 from nsync.testbed.site import rse_names
 from tests.support.testbed_commands import directory, family, nsync, up
 from tests.support.testbeds import rucio
+from tests.support.waiting import WAIT_S_MAX, until
 
 __all__ = ["directory"]  # a fixture
 
 
 pytestmark = pytest.mark.servers
-
-SEEN_S = 3 * POLL_S
-"""After this time the network has followed a change of the partition file."""
 
 
 @pytest.fixture(scope="module")
@@ -229,8 +227,7 @@ def exchange(tmp_path: Path, story: Callable[[Exchange], Awaitable[None]]) -> No
         watch = asyncio.create_task(both.network.watch())
         try:
             await story(both)
-            await asyncio.sleep(SEEN_S)
-            assert both.network.open_connections == 0
+            await until(lambda: both.network.open_connections == 0, "all connections are closed")
         finally:
             watch.cancel()
             await both.network.close()
@@ -250,11 +247,11 @@ def test_the_network_carries_bytes_both_ways_and_half_closes(tmp_path: Path) -> 
 def test_a_cut_instance_reaches_nobody_and_nobody_reaches_it_until_healed(tmp_path: Path) -> None:
     async def story(both: Exchange) -> None:
         write_cut(both.partition, ["cms"])
-        await asyncio.sleep(SEEN_S)
+        await until(lambda: both.network._cut, "the network has seen the cut")
         assert not await both.echoes(both.atlas, both.cms)
         assert not await both.echoes(both.cms, both.atlas)
         write_cut(both.partition, [])
-        await asyncio.sleep(SEEN_S)
+        await until(lambda: not both.network._cut, "the network has seen the end of the cut")
         assert await both.echoes(both.atlas, both.cms)
         assert await both.echoes(both.cms, both.atlas)
 
@@ -268,7 +265,7 @@ def test_a_cut_resets_open_connections(tmp_path: Path) -> None:
         assert await reader.readexactly(5) == b"hello"
         write_cut(both.partition, ["atlas"])
         with pytest.raises(ConnectionResetError):
-            await asyncio.wait_for(reader.read(), timeout=SEEN_S)
+            await asyncio.wait_for(reader.read(), timeout=WAIT_S_MAX)
         writer.close()
 
     exchange(tmp_path, story)

@@ -137,11 +137,14 @@ async def test_many_wake_ups_make_few_exchanges() -> None:
             write(a)
         await until(converged(a, b), "b has all")
         assert len(b.log.received) <= 3
-        await asyncio.sleep(2 * RELAY_S_MAX)  # b tells its peers
-        asked = a.log.asked + b.log.asked
-        assert asked < 30
-        await asyncio.sleep(0.1)
-        assert a.log.asked + b.log.asked == asked, "after that, nobody asks any more"
+
+        async def is_quiet() -> bool:
+            before = a.log.asked + b.log.asked
+            await asyncio.sleep(2 * RELAY_S_MAX)  # b tells its peers
+            return a.log.asked + b.log.asked == before
+
+        await until(is_quiet, "nobody asks any more")
+        assert a.log.asked + b.log.asked < 30
 
 
 @on_a_loop

@@ -21,6 +21,7 @@ from nsync.testbed import control, layout, stock
 from nsync.testbed.instance import client_environment, server_environment
 from nsync.testbed.layout import Layout
 from nsync.testbed.site import lent_rse
+from tests.support.idle_nodes import wait_until_idle
 from tests.support.programs import rucio_releases
 from tests.support.testbeds import NSYNC, run, running
 from tests.support.waiting import wait_until
@@ -182,6 +183,7 @@ def add_protocols(atlas: Member, cms: Member) -> None:
     cms.program(ADD_PROTOCOLS, [cms.rse, {"root": (None, 2), "davs": (1, 0)}])
     remote = "SELECT count(*) FROM rse_protocols WHERE scheme = 'root'"
     wait((atlas, cms), lambda one: one.sql(remote), [(2,)])
+    wait_until_idle(atlas.instance, cms.instance)
 
 
 def _read_without_an_account(at: Member) -> None:

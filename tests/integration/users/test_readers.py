@@ -17,6 +17,7 @@ from nsync.producer.profiles import release
 from nsync.testbed import layout, stock
 from nsync.testbed.instance import client_environment, reader_environment
 from nsync.testbed.layout import Layout
+from tests.support.idle_nodes import wait_until_idle
 from tests.support.programs import venvs
 from tests.support.programs.postgres import Server
 from tests.support.testbed_commands import query
@@ -49,6 +50,7 @@ def bed(tmp_path_factory: pytest.TempPathFactory, postgres_server: Server) -> It
         order = ("--count", "1", "--files", str(FILES), "--events", str(EVENTS), "--workers", "1")
         succeed(client_environment(cms, "prod"), *NSYNC, "produce", f"--site=cms={cms.account_config('prod')}", *order)
         wait_until(lambda: query(atlas, "SELECT 1 FROM dids_opendata"), atlas.log("node").read_text)
+        wait_until_idle(*made.instances)
         yield made
 
 

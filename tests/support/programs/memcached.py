@@ -8,11 +8,11 @@ reads `[cache] url` when it is imported. So only separate processes can use it
 from __future__ import annotations
 
 import os
-import socket
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from nsync.testbed.layout import free_ports
 from tests.support.plugins import left_out
 from tests.support.waiting import wait_for_port
 
@@ -27,8 +27,7 @@ process of the tests dies."""
 def serve() -> Iterator[str]:
     """Starts a memcached, and yields its address."""
     program = left_out.program("memcached", "memcached")
-    with socket.create_server((LOOPBACK, 0)) as free:
-        port = free.getsockname()[1]
+    (port,) = free_ports(1)
     command = [
         program,
         "-l",
