@@ -6,6 +6,7 @@ build_database.
 """
 
 from __future__ import annotations
+from nsync.cli.main import OBJECTS_BEFORE_GC
 
 import configparser
 import gc
@@ -29,6 +30,8 @@ pytest_plugins = ["tests.support.plugins.repetitions", "tests.support.plugins.ti
 
 # An `assert` in these helpers shows its values when it fails, as one in a test does.
 pytest.register_assert_rewrite(*(f"tests.support.{name}" for name in ("bridge", "network", "stores", "web")))
+
+gc.set_threshold(OBJECTS_BEFORE_GC)  # as in a node
 
 _HOME = Path(tempfile.mkdtemp(prefix="nsync-tests-"))
 _SQLITE_CONFIG = _HOME / "sqlite.cfg"

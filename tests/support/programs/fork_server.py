@@ -8,6 +8,7 @@ started as usual.
 """
 
 from __future__ import annotations
+from nsync.cli.main import OBJECTS_BEFORE_GC
 
 import atexit
 import configparser
@@ -57,7 +58,7 @@ PRELOADED = {
     "database": (
         *(f"nsync.cli.{name}" for name in ("serve", "status", "bridge", "conflict", "diff", "peer", "provenance")),
         *("nsync.cli.membership", "nsync.cli.grant", "nsync.node.node", "nsync.transport.http.listener"),
-        *("nsync.rucio_bridge.bridge", "rich.table"),
+        *("nsync.rucio_bridge.bridge", "rich.table", "psycopg", "flask", "nsync.monitoring.status"),
     ),
     "metadata": (
         *("gunicorn.workers.gthread", "nsync.web.server"),
@@ -266,11 +267,14 @@ def _begin(command: Sequence[str]) -> Callable[[], object]:
 
 
 if __name__ == "__main__":
+    gc.set_threshold(OBJECTS_BEFORE_GC)
     given = configparser.ConfigParser(interpolation=None)
     given.read(os.environ["RUCIO_CONFIG"])
     for kind in PRELOADED:
         if kind in given or (kind == "client" and "database" not in given):
             for module in PRELOADED[kind]:
                 importlib.import_module(module)
+    if "database" in given:
+        importlib.import_module("sqlalchemy.orm").configure_mappers()  # else the first query of each process does
     gc.freeze()
     _run(serve(sys.argv[1]))
