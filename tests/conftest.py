@@ -6,7 +6,6 @@ build_database.
 """
 
 from __future__ import annotations
-from nsync.cli.main import OBJECTS_BEFORE_GC
 
 import configparser
 import gc
@@ -23,6 +22,7 @@ from typing import Callable
 import pytest
 from sqlalchemy import Engine
 
+from nsync.cli.main import OBJECTS_BEFORE_GC
 from nsync.store.sql.stand_alone import create_tables, open_store
 from tests.support.programs import memcached, postgres
 

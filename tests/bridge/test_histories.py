@@ -24,7 +24,7 @@ from tests.support.scenarios.everything_once import EVERYTHING_ONCE, F2
 from tests.support.scenarios.histories import FIRST_STEPS, METADATA, act, everybody_hears, run_history, run_seed
 from tests.support.scenarios.user_actions import ACTIONS
 
-SEEDS = {"sqlite": range(times(4, 150)), "mixed": range(1000, 1000 + times(2, 25))}
+SEEDS = {"sqlite": range(times(4, 150)), "mixed": range(1000, 1000 + times(1, 25))}
 
 
 def test_everything_done_once_keeps_the_promises(prepared_sqlite: Prepared) -> None:

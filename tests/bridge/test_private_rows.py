@@ -87,7 +87,7 @@ def reads(at):
     return found
 
 
-@pytest.mark.parametrize("has_statistics", [False, True])
+@pytest.mark.parametrize("has_statistics", [False, pytest.param(True, marks=pytest.mark.long)])
 def test_ten_times_the_private_rows_are_not_read(prepared_postgresql, tmp_path, has_statistics):
     with prepared_postgresql.copied(tmp_path) as (atlas, cms, _):
         for table in OF_RUCIO:
@@ -149,7 +149,9 @@ def test_a_trigger_reads_no_catalogue_whatever_its_session_did_before(prepared_p
             assert [found[statement] for statement in found] == [0] * (len(WRITES) + 1), prepare
 
 
-@pytest.mark.parametrize("rows_at_once", [1, 3, 100])
+@pytest.mark.parametrize(
+    "rows_at_once", [pytest.param(1, marks=pytest.mark.long), 3, pytest.param(100, marks=pytest.mark.long)]
+)
 def test_an_audit_finds_each_change_in_a_scope_that_is_not_shared(either, rows_at_once):
     atlas, cms, _ = either
     for name in ("B", "a", "c"):

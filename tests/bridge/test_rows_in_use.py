@@ -463,6 +463,7 @@ def change_at_random(atlas, rng, number):
             atlas.edit(f"UPDATE replicas SET state = '{rng.choice('AT')}' WHERE name = '{file.name}' AND {disk}")
 
 
+@pytest.mark.parametrize("members", ["triggers", pytest.param("poll", marks=pytest.mark.long)], indirect=True)
 @pytest.mark.parametrize("seed", range(times(1, 10)))
 def test_any_history_arrives_while_users_and_daemons_go_on(members, seed):
     """atlas hears nothing before the end, and its clock is behind. So each last value of a user at

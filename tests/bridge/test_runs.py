@@ -17,7 +17,7 @@ from nsync.store.update import deriver, run_check, updater
 from tests.support.bridge.curating import causes, keep_private, settle_and_compare, signed, withheld_at
 from tests.support.bridge.drift import diff
 from tests.support.databases.instances import Instance, common_rows, settle
-from tests.support.databases.prepared import Prepared
+from tests.support.databases.prepared import EACH_KIND, Prepared
 from tests.support.plugins.repetitions import times
 from tests.support.scenarios import bulk_histories as bulk
 from tests.support.scenarios.bulk_histories import NAMES, BulkHistory, ops_in_runs, packed, seen
@@ -41,7 +41,7 @@ def entries(at: Instance) -> int:
     return len(at.query("SELECT key FROM nsync_entry WHERE kind <> 5"))
 
 
-@pytest.mark.parametrize("sites", KINDS, indirect=True)
+@pytest.mark.parametrize("sites", EACH_KIND, indirect=True)
 def test_files_stay_packed_through_their_whole_life(sites: list[Instance]) -> None:
     atlas, cms, belle2 = sites
     before = entries(belle2)
@@ -208,8 +208,8 @@ def test_the_home_does_not_derive_the_replicas_of_a_mirror_again(
 @pytest.mark.parametrize(
     ("kind", "seed"),
     [
-        *(("sqlite", seed) for seed in range(times(2, 120))),
-        *(pytest.param("postgresql", seed, marks=pytest.mark.postgres) for seed in range(1000, 1000 + times(1, 30))),
+        *(("sqlite", seed) for seed in range(times(1, 120))),
+        *(pytest.param("postgresql", seed, marks=pytest.mark.postgres) for seed in range(1000, 1000 + times(0, 30))),
     ],
 )
 def test_any_history_ends_the_same_with_runs_and_without(

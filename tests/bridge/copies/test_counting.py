@@ -278,7 +278,7 @@ def test_data_from_before_the_tables_are_counted_with_their_checks(federation):
     assert agreed(federation) == before
 
 
-@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 30))])
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 30))])
 def test_the_stored_counts_equal_what_rucio_lists_after_any_history(federation, seed):
     (atlas, cms), rng = mirrored(federation), random.Random(seed)
     datasets = ["a", "b", "c"]

@@ -141,7 +141,7 @@ def test_a_shared_scope_keeps_its_files_and_its_end_retracts_nothing(either):
     assert cms.names("atlas") == {*ALL, "alone"}
 
 
-@pytest.mark.parametrize("scope", [SCOPE, "atlas"])
+@pytest.mark.parametrize("scope", [pytest.param(SCOPE, marks=pytest.mark.long), "atlas"])
 def test_a_withdrawn_file_stays_out_until_that_is_undone(either, scope):
     pair = atlas, cms = either[:2]
     dataset, file = Did(scope, "d"), Did(scope, "d.f0")
@@ -158,7 +158,7 @@ def test_a_withdrawn_file_stays_out_until_that_is_undone(either, scope):
     assert causes(pair, dataset) == ["", ""] and cms.names(scope) == ALL and withheld_at(atlas) == []
 
 
-@pytest.mark.parametrize("scope", [SCOPE, "atlas"])
+@pytest.mark.parametrize("scope", [SCOPE, pytest.param("atlas", marks=pytest.mark.long)])
 def test_a_withdrawn_dataset_takes_along_what_only_it_had_shared(either, scope):
     pair = atlas, cms = either[:2]
     dataset = Did(scope, "d")

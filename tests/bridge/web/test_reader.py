@@ -72,7 +72,7 @@ def standing(rses):
     return readable, None if readable else (*problems, "no-replica")[0]
 
 
-@pytest.mark.parametrize("reader", ["anonymous", "guest", "user"], indirect=True)
+@pytest.mark.parametrize("reader", ["anonymous", "guest", pytest.param("user", marks=pytest.mark.long)], indirect=True)
 def test_each_file_comes_with_its_replicas_or_its_true_problem(reader, request):
     hidden, problems = set() if request.node.callspec.id == "user" else {"SECRET"}, set()
     for did in (one for one in WORLD.records if not WORLD.is_cut(one)):

@@ -196,7 +196,11 @@ def check(at):
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 12))])
-@pytest.mark.parametrize("members", ["sqlite", "poll", pytest.param("icu", marks=pytest.mark.postgres)], indirect=True)
+@pytest.mark.parametrize(
+    "members",
+    ["sqlite", pytest.param("poll", marks=pytest.mark.long), pytest.param("icu", marks=pytest.mark.postgres)],
+    indirect=True,
+)
 def test_the_sums_equal_a_plain_count_after_any_history(members, seed):
     pair, rng, rounds = members, random.Random(seed), []
     fill(pair[0], rng)

@@ -30,7 +30,7 @@ def play(world: World, seed: int, choices: int) -> None:
     assert done["damage"] + done["delete"], "this seed loses no file"
 
 
-@pytest.mark.parametrize("seed", [9, 20])
+@pytest.mark.parametrize("seed", [pytest.param(9, marks=pytest.mark.long), 20])
 def test_copies_is_true_after_a_short_history(world: World, seed: int) -> None:
     play(world, seed, 5)
 

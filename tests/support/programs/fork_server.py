@@ -8,7 +8,6 @@ started as usual.
 """
 
 from __future__ import annotations
-from nsync.cli.main import OBJECTS_BEFORE_GC
 
 import atexit
 import configparser
@@ -32,6 +31,7 @@ from functools import cache, partial
 from pathlib import Path
 from typing import IO, Any, Callable, Optional
 
+from nsync.cli.main import OBJECTS_BEFORE_GC
 from nsync.testbed.process import ProcessId
 
 MESSAGE_BYTES_MAX = 1 << 17
