@@ -115,6 +115,12 @@ class S3Server:
     def delete(self, path: str) -> None:
         self.client.delete_object(**_object(path))
 
+    def rot(self, path: str) -> None:
+        """Replaces a file by one with another last byte."""
+        data = bytearray(self.client.get_object(**_object(path))["Body"].read())
+        data[-1] ^= 0xFF
+        self.put(path, bytes(data))
+
 
 def _object(path: str) -> dict[str, str]:
     bucket, _, key = path.partition("/")
