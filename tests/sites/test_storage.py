@@ -8,6 +8,7 @@ from __future__ import annotations
 import random
 import zlib
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -18,7 +19,12 @@ import pytest
 from nsync import net
 from nsync.client import FilesMissing, download_files
 from nsync.client.filesystem import NsyncFileSystem
+from nsync.core.namespace.keys import Did, Rse
+from nsync.preservation.verify.local_copies import FileCopy
 from nsync.preservation.verify.probe import DAMAGED, MISSING, RIGHT, UNREADABLE, Prober
+from nsync.preservation.verify.probe_pool import ProbePool
+from nsync.preservation.verify.request import VerifyRequest
+from nsync.rucio_bridge.tables.rse_rows import LocalRse
 from tests.support.programs import storage_servers
 from tests.support.programs.storage_mocks import mock_storage
 from tests.support.programs.storage_servers import PAGE_CHECKSUMS, PUBLIC_FOLDER, SIGNED_FOLDER, S3Server
@@ -26,6 +32,7 @@ from tests.support.web.made_up_members import MadeUpFederation, members  # noqa:
 
 DATA = random.Random(0).randbytes(300_000)
 SOUND = {"right": DATA, "empty": b"", "odd ü+name": DATA}
+BAD = {"gone": MISSING, "cut": DAMAGED, "rotten": DAMAGED}
 
 
 class StoredFiles(NamedTuple):
@@ -46,9 +53,6 @@ def filled(server: Any, folder: str, url: Callable[[str], str]) -> dict[str, str
     server.delete(f"{folder}/gone")
     server.rot(f"{folder}/rotten")
     return {name: url(f"{folder}/{name}") for name in files}
-
-
-BAD = {"gone": MISSING, "cut": DAMAGED, "rotten": DAMAGED}
 
 
 def on_xrootd(_: pytest.FixtureRequest, scheme: str, *directives: str) -> Iterator[StoredFiles]:
@@ -75,6 +79,8 @@ def on_mock(_: pytest.FixtureRequest, kind: str) -> Iterator[StoredFiles]:
             server.put(f"/rse/{name}", DATA)
             spoil(f"/rse/{name}")
             urls[name], bad[name] = server.url(f"/rse/{name}"), UNREADABLE
+        if kind == "eos":  # it sends the rest when the broken read goes on, so the wrong bytes are seen
+            bad["rotten-and-noticed"] = DAMAGED
         yield StoredFiles(urls, bad, stores_checksums=kind != "s3")
 
 
@@ -106,12 +112,22 @@ def stored(request: pytest.FixtureRequest) -> Iterator[StoredFiles]:
 # ---- verify
 
 
+def replica(name: str, url: str) -> FileCopy:
+    data = SOUND.get(name, DATA)
+    row = {"is_available": True, "state": "A", "locks": 1, "version": "", "path": name, "agrees": True}
+    return FileCopy(
+        Did("s", name), "1", **row, bytes=len(data), adler32=f"{zlib.adler32(data):08x}", md5=None, pfns=(url,)
+    )
+
+
 def outcomes(stored: StoredFiles, by_reading: bool) -> dict[str, str]:
-    found = {}
-    with Prober(by_reading, again_s=0) as prober:
+    rse, found = LocalRse("1", "SE", Rse("atlas", "SE"), False, False, {}), {}
+    with (
+        Prober(by_reading, again_s=0) as prober,
+        closing(ProbePool((prober, prober), "atlas", VerifyRequest(), tick=lambda: None)) as pool,
+    ):
         for name, url in stored.urls.items():
-            data = SOUND.get(name, DATA)
-            probed = prober.probe("SE", [url], len(data), f"{zlib.adler32(data):08x}", None, is_own=True)
+            probed = pool.answer(pool.ask(rse, replica(name, url), by_reading))
             assert probed.text.isprintable() and "Signature" not in probed.text
             found[name] = probed.outcome
     return found

@@ -41,7 +41,6 @@ PAGE_CHECKSUMS = "ofs.osslib ++ libXrdOssCsi.so"
 S3_ACCOUNT = {"access_key": "test", "secret_key": "test", "signature_version": "s3v4", "region": "us-east-1"}
 """The entry of an RSE in Rucio's rse-accounts.cfg."""
 SIGNED_FOLDER, PUBLIC_FOLDER = "bucket/signed", "bucket/public"
-"""They share a bucket, since SeaweedFS makes no second volume in its first 15 seconds."""
 
 _PARTS = ("master", "volume", "filer", "s3")
 _UNTIL_EOF = '"$@" & read line; kill -9 $!; wait'
@@ -186,6 +185,7 @@ def _s3_client(port: int, authority: Path) -> Any:
 def _takes_files(server: S3Server) -> bool:
     try:
         server.put(f"{SIGNED_FOLDER}/first", b"The first file of an admin makes the bucket.")
+        server.put(f"{SIGNED_FOLDER}/second", b"The second one waits until the master has run for 15 seconds.")
     except (BotoCoreError, ClientError):
         return False
     return True

@@ -53,6 +53,8 @@ _STATUS = {
     404: (FileAbsent, "it does not have the file"),
 }
 _BUSY = (429, 502, 503, 504)
+_NOT_ENCODED = ("identity", "aws-chunked", "")
+"""SeaweedFS repeats the `aws-chunked` of an upload, and sends the plain bytes."""
 _ASK_LOCALITY = (
     b'<?xml version="1.0"?><propfind xmlns="DAV:"><prop>'
     b'<FileLocality xmlns="http://srm.lbl.gov/StorageResourceManager"/></prop></propfind>'
@@ -193,6 +195,11 @@ class Connections:
     ) -> Generator[bytes, None, None]:
         part = {"Range": f"bytes={start}-{'' if end is None else end - 1}"} if start or end is not None else {}
         answer = self._follow("GET", url, token, part, SILENCE_S)
+        if (true_end := _end_of_uncut_range(answer)) is not None:
+            _release(answer)
+            if start >= true_end:
+                return
+            answer = self._follow("GET", url, token, {"Range": f"bytes={start}-{true_end - 1}"}, SILENCE_S)
         try:
             if answer.status == 416:  # the file ends before `start`
                 return
@@ -305,7 +312,7 @@ def _facts_in(headers: Any, length: str) -> FileFacts:
         int(length) if re.fullmatch(r"[0-9]{1,20}", length) else None,
         digests_in(headers.get("Digest", "")),
         headers.get("Content-Type", "").partition(";")[0].strip().lower(),
-        is_encoded=headers.get("Content-Encoding", "identity").lower() != "identity",
+        is_encoded=headers.get("Content-Encoding", "identity").lower() not in _NOT_ENCODED,
         has_version="ETag" in headers or "Last-Modified" in headers,
     )
 
@@ -352,6 +359,18 @@ def _tls(policy: HttpPolicy, verifies: bool, x509: Optional[X509Files]) -> ssl.S
         except OSError as error:
             _log.warning(f"storage does not get your X.509 proxy, since {x509.certificate} cannot be used: {error}")
     return tls
+
+
+def _end_of_uncut_range(answer: Any) -> Optional[int]:
+    """Returns the size of the file, if a server has not cut a range at its end; otherwise None.
+
+    XRootD 5.5 sends no byte of a range that is open, or that reaches beyond the file.
+    """
+    found = re.fullmatch(r"bytes \d{1,20}-(-1|\d{1,20})/(\d{1,20})", answer.headers.get("Content-Range", ""))
+    if answer.status != 206 or not found:
+        return None
+    last, size = int(found[1]), int(found[2])
+    return None if 0 <= last < size else size
 
 
 def _position(answer: Any, start: int, host: str) -> tuple[int, Optional[int]]:
