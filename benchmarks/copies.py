@@ -101,12 +101,12 @@ def _fill(atlas: Any, files: int) -> None:
         execute(atlas, *_ROWS, scope=SCOPE, rse=lent_rse(atlas), first=first, end=min(files, first + STEP_FILES))
     execute(atlas, "ANALYZE")
     written = time.perf_counter() - began
-    _wait_for_count(atlas, files)
+    wait_for_count(atlas, files)
     execute(atlas, "ANALYZE")
     say(f"{files:,} files were written after {written:.0f} s, and counted after {time.perf_counter() - began:.0f} s")
 
 
-def _wait_for_count(atlas: Any, files: int) -> None:
+def wait_for_count(atlas: Any, files: int) -> None:
     until = time.monotonic() + COUNTED_S_MAX
     while (counted := execute(atlas, _COUNTED)) != files:
         assert time.monotonic() < until, f"only {counted} of {files} files are counted"
@@ -117,7 +117,7 @@ def _growth(small: Any, large: Any, many: int) -> Iterator[Row]:
     commands = {"copies_growth": ("copies",), "copies_json_growth": ("copies", "--json"), "status_growth": ("status",)}
     peaks: dict[str, list[tuple[float, float]]] = {}
     for name, command in commands.items():
-        turns = [(_nsync(small, *command), _nsync(large, *command)) for _ in range(ROUNDS)]
+        turns = [(run_nsync(small, *command), run_nsync(large, *command)) for _ in range(ROUNDS)]
         if "--json" in command:
             assert sum(one["files"] for one in json.loads(turns[0][1].said)["datasets"]) == many
         few_s, many_s = (statistics.median(one.seconds for one in runs) for runs in zip(*turns))
@@ -139,7 +139,7 @@ def _verify(atlas: Any, reader: Mapping[str, str], many: int) -> Iterator[Row]:
     for name, most, size in (("large", LARGE_MAX, LARGE_BYTES), ("small", SMALL_MAX, SMALL_BYTES)):
         count = max(THREADS, most * many // FILES_MAX)
         did, stored = publish(atlas, reader, name, count, size, links=True)
-        _wait_for_count(atlas, many // 10 + count + sum(files for files, _ in peaks))
+        wait_for_count(atlas, many // 10 + count + sum(files for files, _ in peaks))
         urls = "\n".join(f"https://127.0.0.1:{atlas.storage_port}/{path.relative_to(atlas.storage)}" for path in stored)
         download = [sys.executable, "-m", __name__, "download", str(zlib.adler32(stored[0].read_bytes()))]
         ours, rival = [], []
@@ -147,7 +147,7 @@ def _verify(atlas: Any, reader: Mapping[str, str], many: int) -> Iterator[Row]:
             began = time.perf_counter()
             subprocess.run(download, input=urls, text=True, cwd=ROOT, check=True)
             rival.append(time.perf_counter() - began)
-            ours.append(_nsync(atlas, "verify", did, "--read", "--json"))
+            ours.append(run_nsync(atlas, "verify", did, "--read", "--json"))
             found = json.loads(ours[-1].said)
             assert (found["right"], found["bytes"]) == (count, count * size), found
         peaks.append((count, max(one.mib for one in ours)))
@@ -159,7 +159,7 @@ def _verify(atlas: Any, reader: Mapping[str, str], many: int) -> Iterator[Row]:
     yield Row("verify_rss_mib", max(large_mib, small_mib), what)
 
 
-def _nsync(atlas: Any, *arguments: str) -> Ran:
+def run_nsync(atlas: Any, *arguments: str) -> Ran:
     from nsync.exit_codes import ATTENTION
     from nsync.testbed.instance import server_environment
 

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple, Optional
 
-from benchmarks import copies, crdt, diff, importing, library, live
+from benchmarks import copies, crdt, diff, importing, library, live, verify
 from benchmarks.life import family as life
 from benchmarks.life import first_share, stock_client, triggers
 from benchmarks.memory import ROOT
@@ -46,6 +46,7 @@ FAMILIES: Mapping[str, Family] = {
     "uploads": Family(uploads.NAMES, uploads.measure, uploads.GOALS),
     "folders": Family(uploads.NAMES_FOLDER, uploads.measure_folder, uploads.GOALS),
     "copies": Family(copies.NAMES, copies.measure, copies.GOALS),
+    "verify": Family(verify.NAMES, verify.measure, verify.GOALS),
     "import": Family(importing.NAMES, importing.measure, importing.GOALS),
     "guests": Family(guests.NAMES, guests.measure, guests.GOALS),
     "busy_host": Family(busy_host.NAMES, busy_host.measure, busy_host.GOALS),

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.copies import Ran
-from benchmarks.copies import _nsync as as_operator
+from benchmarks.copies import run_nsync as as_operator
 from benchmarks.memory import in_own_process
 from benchmarks.results import Goal, Row, say
 from benchmarks.testbeds import execute, ratio

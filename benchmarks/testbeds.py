@@ -19,6 +19,7 @@ from benchmarks.results import Row, number, say
 
 SCOPE, BLOCK_BYTES, PUBLISHED_S_MAX = "atlas.bench", 1_000_000, 900
 
+_PREFIX = "DAOD_PHYSLITE.37019878.{}.pool.root."
 _FILES = "FROM generate_series(1, :count) AS n"
 _ROWS = (
     f"""INSERT INTO dids (scope, name, account, did_type, bytes, adler32, availability, created_at, updated_at)
@@ -56,10 +57,9 @@ def publish(
 ) -> tuple[str, list[Path]]:
     """Makes a public dataset of equal files. Returns its DID and its files in the storage. With
     `links` they take the room of one."""
-    from nsync.testbed import stock
     from nsync.testbed.site import lent_rse
 
-    did, prefix, rse = f"{SCOPE}:{dataset}", f"DAOD_PHYSLITE.37019878.{dataset}.pool.root.", lent_rse(atlas)
+    prefix, rse = _PREFIX.format(dataset), lent_rse(atlas)
     stored, adler32, block = [], 1, os.urandom(min(size, BLOCK_BYTES))
     for at in range(count):
         digest = hashlib.md5(f"{SCOPE}:{prefix}{at + 1}".encode()).hexdigest()
@@ -73,9 +73,18 @@ def publish(
             for start in range(0, size, len(block)):
                 file.write(block[: size - start])
                 adler32 = zlib.adler32(block[: size - start], adler32)
+    return register(atlas, reader, dataset, count, size, f"{adler32:08x}"), stored
+
+
+def register(atlas: Any, reader: Mapping[str, str], dataset: str, count: int, size: int, adler32: str) -> str:
+    """Makes the rows of a public dataset of equal files, and returns its DID."""
+    from nsync.testbed import stock
+    from nsync.testbed.site import lent_rse
+
+    did, prefix, rse = f"{SCOPE}:{dataset}", _PREFIX.format(dataset), lent_rse(atlas)
     stock.rucio(atlas, "did", "add", "--type", "dataset", did)
     values = {"scope": SCOPE, "dataset": dataset, "prefix": prefix, "rse": rse, "count": count, "bytes": size}
-    execute(atlas, *_ROWS, **values, adler32=f"{adler32:08x}")
+    execute(atlas, *_ROWS, **values, adler32=adler32)
     stock.rucio(atlas, "did", "update", "--close", did)
     stock.rucio(atlas, "opendata", "did", "add", did)
     stock.rucio(atlas, "opendata", "did", "update", "--state", "public", did)
@@ -84,7 +93,7 @@ def publish(
     while subprocess.run([sys.executable, "-c", code], env=reader, capture_output=True).returncode:
         assert time.monotonic() < until, f"{did} has not become public"
         time.sleep(2)
-    return did, stored
+    return did
 
 
 def execute(atlas: Any, *statements: str, **values: Any) -> Any:

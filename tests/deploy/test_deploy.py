@@ -170,7 +170,8 @@ def test_an_alert_has_each_check_of_readiness() -> None:
 
 
 def test_the_chart_can_run_verify_beside_the_node() -> None:
-    made = rendered({"verify": {"enabled": True}})
+    made = rendered({"verify": {"enabled": True, "replicas": 3}})
+    assert made["ska-verify"]["spec"]["replicas"] == 3
     assert made["Deployment"] == rendered({})["Deployment"] and "ska-verify" not in rendered({})
     pod = made["ska-verify"]["spec"]["template"]
     assert not made["Service"]["spec"]["selector"].items() <= pod["metadata"]["labels"].items()

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from nsync.preservation.verify import declare_bad
+from nsync.preservation.verify import declare_bad, repair_limits
 from nsync.preservation.verify.local_copies import FileCopy
+from nsync.preservation.verify.probe_pool import ProbePool
 from nsync.preservation.verify.scan import BadWindow
 from tests.planted.faults import Fault, function, method
 
+STORAGE = "bridge.copies.test_verify_storage::"
 REPAIR = "bridge.copies.test_verify_repair::"
 
 
@@ -34,5 +36,15 @@ VERIFY_FAULTS = [
         "all files of a disk that is not mounted are declared bad",
         method(BadWindow, "is_too_bad", lambda *_: False),
         f"{REPAIR}test_too_many_bad_files_stop_it_before_any_is_declared",
+    ),
+    Fault(
+        "the files of a server that is down for an hour are declared bad",
+        function(repair_limits.why_too_early, lambda *_: None),
+        f"{STORAGE}test_a_continuous_run_waits_for_a_server_and_keeps_to_its_limit",
+    ),
+    Fault(
+        "a file is declared bad although its storage serves no other",
+        method(ProbePool, "fails_for_others", lambda *_: False),
+        f"{STORAGE}test_no_file_is_declared_while_one_that_was_right_is_missing_too",
     ),
 ]

@@ -57,6 +57,7 @@ resources:
 # the credentials for your storage by secretMounts and additionalEnvs: docs/operator/verifying.md.
 verify:
   enabled: false
+  replicas: 1  # they share the work; the rate is that of each
   args: --read --rate 50MB
 
 # One more pod for each source runs 'nsync import rucio' with --follow and these arguments, which a shell reads.

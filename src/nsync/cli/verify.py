@@ -45,6 +45,7 @@ def _period(text: str) -> float:
 
 
 _RATE = param_types.Form("size", lambda text: param_types.bytes_in(text.strip().removesuffix("/s")))
+_SIZE = param_types.Form("size", param_types.bytes_in)
 _SHARE, _PERIOD = param_types.Form("share", _share), param_types.Form("period", _period)
 
 
@@ -71,13 +72,19 @@ _SHARE, _PERIOD = param_types.Form("share", _share), param_types.Form("period", 
     type=_SHARE,
     default="10%",
     show_default=True,
-    help="Stop and ask if a greater share of the files at an RSE is bad.",
+    help="Ask before any repair if a greater share of the files at an RSE is bad.",
 )
 @click.option("--continuous", is_flag=True, help="Go on until Ctrl-C or SIGTERM.")
 @click.option("--every", type=_PERIOD, help="With --continuous: check each dataset this often. Default: 7d.")
+@click.option(
+    "--repair-after",
+    type=_PERIOD,
+    help="Repair an unreadable file, and with --continuous a missing one, if it still is so much later. Default: 6h.",
+)
+@click.option("--repair-limit", type=_SIZE, help="With --continuous: repair at most so many bytes a day. Default: 1TB.")
 @click.option("--restart", is_flag=True, help="Do not go on where an interrupted run has stopped.")
 @click.option("--print-unit", is_flag=True, help="Print a unit by which systemd runs this with --continuous.")
-@yes_option("Repair also if more than --max-bad are bad, as after the loss of an RSE.")
+@yes_option("Repair also if more than --max-bad are bad, and let a single run wait for no file.")
 @json_option("Print JSON. With --continuous: one line for each round.")
 def verify(
     data: tuple[str, ...],
@@ -88,6 +95,8 @@ def verify(
     max_bad: float,
     continuous: bool,
     every: Optional[float],
+    repair_after: Optional[float],
+    repair_limit: Optional[int],
     restart: bool,
     print_unit: bool,
     yes: bool,
@@ -95,24 +104,32 @@ def verify(
 ) -> None:
     """Check this instance's copies of public data: all, or the datasets that are named.
 
-    A missing or damaged file is declared bad, and Rucio fetches it again. That is done only if a
-    rule here locks it, and another copy has just been read and found right. Otherwise nothing
-    changes in Rucio, and the reason is reported. Storage that is down or refuses is never taken for
-    damage. Tape is not checked.
+    It also checks suspended data, and all that mirrors and keeping rules hold.
+
+    A missing, damaged or unreadable file is declared bad, and Rucio fetches it again. That is done
+    only if a rule here locks it, and another copy has just been read and found right. Otherwise
+    nothing changes in Rucio, and the reason is reported. Storage that is down or refuses is never
+    taken for damage. Tape is not checked.
 
     The results at shared RSEs are signed, and 'nsync copies' shows them everywhere. An interrupted
-    run goes on when it is started again.
+    run goes on when it is started again. Runs with the same data, --rse and --read share the work.
 
     Exit codes: 0 all is checked and right, 1 failed, 3 files were not checked, 4 files are bad, 5 a
     storage is down.
     """
     if (every is not None or print_unit) and not continuous:
         raise click.UsageError("--every and --print-unit need --continuous")
+    if repair_limit is not None and not continuous:
+        raise click.UsageError("--repair-limit needs --continuous")
     if print_unit and (yes or restart or json_):
         raise click.UsageError("--print-unit does not go with --yes, --restart or --json")
     if continuous:
         rate, every = rate or CONTINUOUS_BYTES_PER_S, every or EVERY_S
     wanted = VerifyRequest(data, rses, read, rate, threads, max_bad, yes, every, restart)
+    if repair_after is not None:
+        wanted = wanted._replace(repair_after_s=repair_after)
+    if repair_limit is not None:
+        wanted = wanted._replace(repair_bytes=repair_limit)
     if print_unit:
         click.echo(library.verifying.unit_text(wanted), nl=False)
         return
@@ -230,11 +247,14 @@ def _json(report: VerifyReport) -> dict[str, Any]:
 
 
 def _print(report: VerifyReport) -> None:
-    named = () if report.stopped else sorted(report.bad, key=lambda replica: replica.declared)[:PRINTED_MAX]
-    lines = list(map(str, named))
+    named = sorted(report.bad, key=lambda replica: replica.declared)[:PRINTED_MAX]
+    lines = []
+    for replica in named:
+        is_told_below = report.stopped is not None and replica.why in report.stopped
+        lines.append(str(replica._replace(why="not declared") if is_told_below else replica))
     if named and (more := report.bad_files - len(named)):
         lines.append(f"and {more} more bad files (--json lists more)")
-    lines += [str(unchecked) for unchecked in report.unchecked if unchecked.cause != request.STOPPED]
+    lines += [str(unchecked) for unchecked in report.unchecked]
     lines += [f"stopped: {report.stopped}"] if report.stopped else []
     click.echo("\n".join(map(_plain, [*lines, _summary(report)])))
 
@@ -243,7 +263,7 @@ def _summary(report: VerifyReport) -> str:
     unchecked = sum(unchecked.files for unchecked in report.unchecked)
     if not (report.files or report.bad_files or unchecked):
         return "no copy of public data here is to be checked"
-    how = "by the storage's checksums (--read reads the bytes)" if report.by_checksum else "by reading"
+    how = "by the storage's checksums and one byte of each (--read reads all)" if report.by_checksum else "by reading"
     counts = {
         "right": report.right,
         "bad": max(report.bad_files, report.files - report.right),

@@ -67,7 +67,8 @@ def test_a_mirror_whose_grant_is_revoked_is_no_reason_to_declare(pair):
         revocations = [encode_revoke(one.revoke) for one in tx.branches.grants_of(tx.charter.organisation("atlas"))]
     bridge.publish_ops(revocations, atlas.instance.now_ms)
     before = atlas.rucio_rows()
-    assert "its grant is revoked" in atlas.verify().bad[0].why and atlas.rucio_rows() == before
+    (bad,) = atlas.verify().bad
+    assert "its grant is revoked" in bad.why and "by hand" not in bad.why and atlas.rucio_rows() == before
 
 
 def test_a_mirror_with_a_bad_file_is_not_called_done(pair):

@@ -11,7 +11,7 @@ from rucio.db.sqla.constants import OpenDataDIDState
 from nsync import failpoints
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
-from nsync.preservation.verify import local_copies, plan, run, scan, signed_results
+from nsync.preservation.verify import local_copies, pages, plan, run, scan, signed_results
 from tests.support.bridge import storage
 from tests.support.bridge.held_files import content, exchange, holders, mirrored
 from tests.support.databases.instances import settle
@@ -28,7 +28,7 @@ def pair(federation):
 
 @pytest.fixture
 def small_pages(monkeypatch):
-    monkeypatch.setattr(scan, "PAGE_FILES", 3)
+    monkeypatch.setattr(pages, "PAGE_FILES", 3)
     monkeypatch.setattr(scan, "AHEAD_PER_THREAD", 1)
 
 
@@ -38,8 +38,8 @@ def read_files(holder):
     return found
 
 
-def killed_after(holder, pages):
-    left = [None] * pages
+def killed_after(holder, count):
+    left = [None] * count
 
     def watch(point):
         if point == "verify-page" and (left.pop() or not left):
@@ -88,7 +88,7 @@ def test_a_result_is_signed_when_it_changes_or_after_a_month_and_retracted_when_
         assert atlas.verify().right == 2 and (atlas.signed("d") is not None) == bool(is_shared)
     atlas.instance.set_open_data("atlas", "d", state=OpenDataDIDState.SUSPENDED)
     exchange(atlas, cms)
-    assert (atlas.verify().files, atlas.signed("d"), atlas.query("SELECT * FROM nsync_verified")) == (0, None, [])
+    assert (atlas.verify().files, atlas.signed("d")) == (2, None)
 
 
 @pytest.mark.parametrize(("status", "cause"), [(503, "down"), (403, "refused")])
@@ -128,7 +128,7 @@ def test_a_disk_that_goes_after_many_right_files_stops_it_too(pair, small_pages,
     atlas.lose(files[1], *files[17:])
     report = atlas.verify(bad_share=0.4)
     assert report.stopped and [one.did.name for one in report.bad if one.declared] == [files[1]]
-    assert report.files + sum(one.files for one in report.unchecked) == 30 > report.files
+    assert (report.files, report.bad_files, report.unchecked) == (30, 14, ()), "it still reaches every file"
     assert atlas.verify(has_consent=True).bad_files == 14 and atlas.fetch() == [files[1], *files[17:]]
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import threading
 import zlib
 from pathlib import Path
 
@@ -11,6 +12,7 @@ from rucio.rse.translation import RSEDeterministicTranslation
 
 from tests.compatibility.observed import json_lines
 from tests.support import json_page
+from tests.support.bridge.held_files import Shelf
 from tests.support.nodes import Federation, Site, nsync
 from tests.support.waiting import wait_until
 
@@ -45,9 +47,11 @@ def test_the_exit_code_tells_right_bad_and_unchecked_apart(template_database: Pa
         assert (done.returncode, done.stdout) == (0, "checked 3 files (27 B) by reading: 3 right\n")
 
         disk.rename(tmp_path / "away")
+        disk.symlink_to(tmp_path / "not mounted")
         done = nsync(site, "verify", "--json")
         assert done.returncode == 5 and json.loads(done.stdout)["unchecked"][0]["files"] == 3
         assert json_page.undocumented(json_lines("nsync verify", json.loads(done.stdout))) == []
+        disk.unlink()
         (tmp_path / "away").rename(disk)
 
         paths[1].write_bytes(BYTES.upper())
@@ -63,3 +67,32 @@ def test_the_exit_code_tells_right_bad_and_unchecked_apart(template_database: Pa
         assert site.query("SELECT key FROM nsync_verify_run UNION SELECT name FROM nsync_bad_copy") == []
     finally:
         bed.close()
+
+
+def test_a_worker_takes_over_from_one_that_is_killed(template_database: Path, tmp_path: Path) -> None:
+    bed, shelf, may_answer = Federation(template_database, tmp_path), Shelf(), threading.Event()
+    threading.Thread(target=shelf.serve_forever, args=(0.01,), daemon=True).start()
+    try:
+        site = bed.site("atlas")
+        shelf.files = {("SE", path.name): BYTES for path in publish(site, tmp_path / "disk")}
+        shelf.on_request = lambda _: may_answer.wait()
+        at_shelf = "scheme = 'http', hostname = '127.0.0.1', port = :port, prefix = '/SE/'"
+        site.edit(
+            f"UPDATE rse_protocols SET {at_shelf}, impl = 'rucio.rse.protocols.webdav.Default'", port=shelf.server_port
+        )
+
+        first = site.start("--continuous", "--every", "1s", program=("nsync", "verify"))
+        wait_until(lambda: shelf.asked, first.said)
+        second = site.start("--continuous", "--every", "1s", program=("nsync", "verify"))
+        wait_until(second.printed, second.said)  # its first round has left the page to the other
+        assert site.query("SELECT count(*) FROM heartbeats WHERE readable = 'nsync-verify'") == [(2,)]
+        first.kill()
+        may_answer.set()
+        wait_until(lambda: "checked 3 files (27 B) by reading: 3 right" in second.printed(), second.said)
+        second.stop()
+        assert site.query("SELECT * FROM heartbeats WHERE readable = 'nsync-verify'") == []
+    finally:
+        may_answer.set()
+        bed.close()
+        shelf.shutdown()
+        shelf.server_close()

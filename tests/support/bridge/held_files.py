@@ -8,7 +8,7 @@ from __future__ import annotations
 import threading
 import zlib
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any, Optional
@@ -135,8 +135,9 @@ class Holder:
         run = verifying.Verification(
             self.instance.bridge, VerifyRequest(names, **wanted), watcher or VerifyWatcher(), None, now_ms
         )
-        with daemons.as_rucio(self.instance), patch.object(verifying, "Prober", partial(Prober, again_s=0)):
-            yield run.rounds()
+        without_pause = patch.object(verifying, "Prober", partial(Prober, again_s=0))
+        with daemons.as_rucio(self.instance), without_pause, closing(run.rounds()) as rounds:
+            yield rounds
 
     def verify(self, *names: str, **wanted: Any) -> VerifyReport:
         with self.rounds(*names, **wanted) as rounds:

@@ -6,7 +6,7 @@
 {{- end }}
 {{- $pods := list (dict "end" "") }}
 {{- if .Values.verify.enabled }}
-{{- $pods = append $pods (dict "end" "-verify" "daemon" "nsync-verify" "args" .Values.verify.args) }}
+{{- $pods = append $pods (dict "end" "-verify" "daemon" "nsync-verify" "args" .Values.verify.args "replicas" .Values.verify.replicas) }}
 {{- end }}
 {{- range $name, $args := .Values.imports }}
 {{- $pods = append $pods (dict "end" (print "-import-" $name) "daemon" "nsync-import" "args" (print "--name " $name " " $args)) }}
@@ -23,7 +23,7 @@ metadata:
   name: {{ .Release.Name }}{{ $pod.end }}
   labels: {{- $labels | nindent 4 }}
 spec:
-  replicas: {{ ternary .Values.replicaCount 1 $isNode }}
+  replicas: {{ ternary .Values.replicaCount (default 1 $pod.replicas) $isNode }}
   {{- if not $isNode }}
   strategy: {type: Recreate}
   {{- end }}

@@ -1,8 +1,8 @@
-"""Stores the local replicas that were found missing or damaged, until they are right again.
+"""Stores the local replicas that were found bad, until they are right again.
 
 FOUND ──┬── too many ──► HELD ──consent──┐
         ├────────────────────────────────┴─► DECLARED: Rucio fetches the file
-        └──► UNREPAIRED: a condition of `declare_bad` is not met, and no row of Rucio has changed
+        └──► UNREPAIRED: `repair_limits` or `declare_bad` is against it; no row of Rucio has changed
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from sqlalchemy import ColumnElement, Connection, Row, delete, insert, select, t
 
 from nsync.core.namespace import checks
 from nsync.core.namespace.keys import Did
-from nsync.preservation.verify import progress
+from nsync.preservation.verify import local_copies, progress
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables.lookup import external, names_of
 from nsync.store import schema
@@ -29,7 +29,7 @@ _KEY = (_TABLE.c.rse_id, _TABLE.c.scope, _TABLE.c.name)
 
 
 class BadCopy(NamedTuple):
-    """Describes a local replica that was found missing or damaged."""
+    """Describes a local replica that was found missing, damaged or unreadable."""
 
     rse_id: str
     did: Did
@@ -37,6 +37,8 @@ class BadCopy(NamedTuple):
     text: str
     """What the storage has answered."""
     checked_ms: int
+    since_ms: int
+    """Since when each check has found it bad."""
     standing: str = FOUND
     why: str = "the check has not come to its repair; run 'nsync verify'"
     """From where it is repaired, or why it is not and what to do."""
@@ -76,10 +78,11 @@ def in_dataset(tx: RucioTransaction, rse_id: str, did: Did, most: int) -> BadInD
     first."""
     if tx.connection.execute(select(_TABLE.c.name).where(_TABLE.c.rse_id == rse_id).limit(1)).first() is None:
         return BadInDataset()
-    source = """
+    source = f"""
         (SELECT child_scope, child_name FROM contents WHERE scope = :scope AND name = :name
          UNION ALL SELECT CAST(:scope AS VARCHAR), CAST(:name AS VARCHAR)) k
         CROSS JOIN nsync_bad_copy b WHERE b.rse_id = :rse AND b.scope = k.child_scope AND b.name = k.child_name
+        AND {local_copies.is_shared_sql("b")}
         """
     values = dict(zip(("scope", "name"), names_of(did)), rse=rse_id, declared=DECLARED, most=most)
     is_unreadable = f"CASE WHEN b.finding = '{checks.UNREADABLE}' THEN 1 END"
@@ -92,7 +95,7 @@ def in_dataset(tx: RucioTransaction, rse_id: str, did: Did, most: int) -> BadInD
 
 
 def datasets_of(tx: RucioTransaction, files: Collection[Did]) -> dict[Did, set[Did]]:
-    """Returns for each file the datasets that hold it and that `verify` knows as public."""
+    """Returns for each file the datasets that hold it and that `verify` checks."""
     held = tx.rows.held_by(files)
     public = progress.known(tx.connection, {*files, *held})
     found = {did: {did} & public for did in files}
@@ -126,4 +129,6 @@ def _row(copy: BadCopy) -> dict[str, Any]:
 def _bad_copy(row: Row[Any]) -> BadCopy:
     also_bad = tuple((instance, rse) for instance, rse in json.loads(row.also_bad))
     did = Did(external(row.scope), row.name)
-    return BadCopy(row.rse_id, did, row.finding, row.text, row.checked_ms, row.standing, row.why, also_bad)
+    return BadCopy(
+        row.rse_id, did, row.finding, row.text, row.checked_ms, row.since_ms, row.standing, row.why, also_bad
+    )

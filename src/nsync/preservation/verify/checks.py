@@ -82,8 +82,9 @@ def unchecked_storage(subject: Subject) -> Iterator[Fault]:
 def stopped_runs(subject: Subject) -> Iterator[Fault]:
     """Finds the RSEs at which too many files were bad, and the runs that were not ended."""
     held = [bad for bad, row in _read(subject, HELD)[0] if not row.is_being_repaired]
-    for why, count in Counter(bad.why for bad in held).items():
-        yield Fault(f"the check has stopped with {count} bad files: {why}")
+    whys = {bad.rse_id: bad.why for bad in held}
+    for rse_id, count in Counter(bad.rse_id for bad in held).items():
+        yield Fault(f"the repair has stopped with {count} bad files: {whys[rse_id]}")
     for run in progress.open_runs(subject.connection):
         if (silent_ms := subject.now_ms - run.seen_ms) > SILENT_MS:
             yield Fault(f"'{run.command}' has stopped {age(silent_ms // 1000)} ago, before its end", run.command)

@@ -19,6 +19,7 @@ from typing import Any, Optional
 
 from rucio.common.constants import RseAttr
 from rucio.common.types import InternalAccount, InternalScope
+from rucio.common.utils import construct_non_deterministic_pfn
 from rucio.core.replica import declare_bad_file_replicas, update_replicas_states
 from rucio.core.rule import update_rules_for_bad_replica
 from rucio.core.transfer import list_transfer_admin_accounts
@@ -58,7 +59,14 @@ def hold(tx: RucioTransaction, did: Did, rse_ids: Collection[str]) -> None:
 def why_not_at(tx: RucioTransaction, bad: FileCopy, at: LocalRse) -> Optional[str]:
     """Says why Rucio would not bring a new copy to this RSE, and what to do; None if it would."""
     if is_sidecar():
-        return "a sidecar declares nothing and copies nothing; have the owner of the storage put that copy in its place"
+        return "a sidecar declares nothing and copies nothing"
+    # These two come first: the advice below would then be refused, or lead nowhere.
+    if not _is_fetched_in_place(tx, bad, at):
+        return (
+            f"{at.name} is not deterministic, and Rucio would write the file to another address than the published one"
+        )
+    if not tx.session.execute(select(models.RSE.availability_write).where(models.RSE.id == at.id)).scalar():
+        return f"{at.name} is closed for writing"
     accounts, name = _lockers(tx, bad), Did(swapped(bad.did.scope), bad.did.name)
     if not accounts:
         return (
@@ -67,8 +75,6 @@ def why_not_at(tx: RucioTransaction, bad: FileCopy, at: LocalRse) -> Optional[st
         )
     if not bad.agrees:
         return "its row in Rucio has another size or checksum than the file; correct the table replicas"
-    if not tx.session.execute(select(models.RSE.availability_write).where(models.RSE.id == at.id)).scalar():
-        return f"{at.name} is closed for writing; open it"
     if at.attributes.get(RseAttr.RESTRICTED_WRITE) and not _are_admins(tx, accounts):
         return f"{at.name} has restricted_write, and a rule of an account without the attribute admin locks the file"
     if not any(map(at.attributes.get, _TOOLS)):
@@ -76,15 +82,22 @@ def why_not_at(tx: RucioTransaction, bad: FileCopy, at: LocalRse) -> Optional[st
     return None
 
 
+def why_distrusted(tx: RucioTransaction, bad: FileCopy, source: LocalRse) -> Optional[str]:
+    """Says why nobody should copy from `source`, not even by hand; None if it is trusted."""
+    if source.fact.instance == tx.me.name:
+        return None
+    owner = tx.charter.by_name(source.fact.instance)
+    if owner and tx.catalogue.rulings.may(owner, bad.did.scope, bad.did.name, "replica").effective:
+        return None
+    grant = f"nsync grant add {source.fact.instance} {bad.did.scope} replica"
+    return f"its grant is revoked, and a checksum finds no forgery; if the home trusts it, it runs '{grant}'"
+
+
 def why_not_from(tx: RucioTransaction, bad: FileCopy, at: LocalRse, source: LocalRse) -> Optional[str]:
     """Says why Rucio's conveyor would not copy from `source`, and what to do; None if it would."""
+    if why := why_distrusted(tx, bad, source):
+        return why
     is_local = source.fact.instance == tx.me.name
-    owner = tx.charter.by_name(source.fact.instance)
-    if not is_local and not (
-        owner and tx.catalogue.rulings.may(owner, bad.did.scope, bad.did.name, "replica").effective
-    ):
-        grant = f"nsync grant add {source.fact.instance} {bad.did.scope} replica"
-        return f"its grant is revoked, and a checksum finds no forgery; if the home trusts it, it runs '{grant}'"
     if source.attributes.get(RseAttr.RESTRICTED_READ) and not _are_admins(tx, _lockers(tx, bad)):
         return "it has restricted_read, and a rule of an account without the attribute admin locks the file"
     if not any(source.attributes.get(key) and at.attributes.get(key) for key in _TOOLS):
@@ -119,11 +132,28 @@ def take_back(tx: RucioTransaction, copy: FileCopy) -> None:
     update_replicas_states([{**named, "state": ReplicaState.AVAILABLE}], session=tx.session)
 
 
-def stuck_rules(tx: RucioTransaction, copy: FileCopy) -> list[str]:
-    """Returns the ids of the rules that wait for a replica."""
+def locking_rules(tx: RucioTransaction, copy: FileCopy) -> list[str]:
+    """Returns the ids of the rules that lock a replica."""
     lock = models.ReplicaLock
     named = (lock.scope == _scope(copy.did), lock.name == copy.did.name, lock.rse_id == copy.rse_id)
     return sorted(tx.session.execute(select(lock.rule_id).where(*named)).scalars())
+
+
+def _is_fetched_in_place(tx: RucioTransaction, bad: FileCopy, at: LocalRse) -> bool:
+    """Tells whether the conveyor would write to the present path of a replica. At an RSE that is
+    not deterministic, it makes a path from the name of a rule's DID (rucio/core/transfer.py)."""
+    if at.deterministic:
+        return True
+    rule = models.ReplicationRule
+    collections = tx.session.execute(select(rule.name).where(rule.id.in_(locking_rules(tx, bad)))).scalars().all()
+    scope, convention = swapped(bad.did.scope), at.attributes.get(RseAttr.NAMING_CONVENTION)
+    try:
+        paths = {
+            construct_non_deterministic_pfn(name, scope, bad.did.name, convention).lstrip("/") for name in collections
+        }
+    except Exception:  # of a policy package
+        return False
+    return paths == {(bad.path or "").lstrip("/")}
 
 
 def _lockers(tx: RucioTransaction, copy: FileCopy) -> set[Any]:

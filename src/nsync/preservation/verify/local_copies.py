@@ -1,4 +1,4 @@
-"""Reads the replicas of public files with their addresses, one page at a time."""
+"""Reads the replicas of files with their addresses, one page at a time."""
 
 from __future__ import annotations
 
@@ -102,7 +102,7 @@ def never_asked(rse: LocalRse) -> Optional[str]:
 
 
 def shares(tx: RucioTransaction, did: Did, did_type: str) -> dict[str, Share]:
-    """Sums up what each RSE has of a public dataset, by its id."""
+    """Sums up what each RSE has of a dataset, by its id."""
     source, where = _files_of(did_type)
     query = f"SELECT {RSE_ID}, count(*), sum(c.bytes) FROM {source} WHERE {where} GROUP BY c.rse_id"
     with using_indexes(tx.connection):
@@ -110,28 +110,61 @@ def shares(tx: RucioTransaction, did: Did, did_type: str) -> dict[str, Share]:
     return {rse_id: Share(files, int(size or 0)) for rse_id, files, size in rows}
 
 
-def page(tx: RucioTransaction, did: Did, did_type: str, rse_id: str, after: Optional[Did], most: int) -> list[Did]:
-    """Returns the next files of a public dataset that lie at an RSE."""
+def page(
+    tx: RucioTransaction,
+    did: Did,
+    did_type: str,
+    rse_id: str,
+    after: Optional[Did],
+    most: int,
+    last: Optional[Did] = None,
+) -> list[Did]:
+    """Returns the next files of a dataset that lie at an RSE, up to and with `last`."""
     source, where = _files_of(did_type)
-    order = "c.scope, c.name" if did_type == fields.FILE else "k.child_scope, k.child_name"
-    later = "" if after is None else f"AND ({order}) > (:after_scope, :after_name)"
-    query = f"SELECT {order} FROM {source} WHERE {where} AND {RSE_ID} = :rse {later} ORDER BY {order} LIMIT {most}"
-    names = (*names_of(did), *(names_of(after) if after else ()))
-    values = dict(zip(("scope", "name", "after_scope", "after_name"), names), rse=rse_id)
+    order = ", ".join(_order_of(did_type))
+    values = dict(zip(("scope", "name"), names_of(did)), rse=rse_id)
+    if after is not None:
+        where += f" AND ({order}) > (:after_scope, :after_name)"
+        values["after_scope"], values["after_name"] = names_of(after)
+    if last is not None:
+        where += f" AND ({order}) <= (:last_scope, :last_name)"
+        values["last_scope"], values["last_name"] = names_of(last)
+    query = f"SELECT {order} FROM {source} WHERE {where} AND {RSE_ID} = :rse ORDER BY {order} LIMIT {most}"
     with using_indexes(tx.connection):
         return [Did(external(scope), name) for scope, name in tx.connection.execute(text(query), values)]
 
 
+def last_file(tx: RucioTransaction, did: Did, did_type: str, rse_id: str) -> Optional[Did]:
+    """Returns the last file of a dataset that lies at an RSE."""
+    source, where = _files_of(did_type)
+    order = ", ".join(f"{column} DESC" for column in _order_of(did_type))
+    query = f"SELECT c.scope, c.name FROM {source} WHERE {where} AND {RSE_ID} = :rse ORDER BY {order} LIMIT 1"
+    with using_indexes(tx.connection):
+        row = tx.connection.execute(text(query), dict(zip(("scope", "name"), names_of(did)), rse=rse_id)).first()
+    return None if row is None else Did(external(row.scope), row.name)
+
+
+def is_shared_sql(alias: str) -> str:
+    """Returns the condition that the DID in a row of Rucio is in the catalogue."""
+    is_same = f"e.scope = {swapped_sql(f'{alias}.scope')} AND e.name = {alias}.name"
+    return f"((SELECT 1 FROM nsync_did e WHERE {is_same} AND e.type IS NOT NULL) IS NOT NULL)"
+
+
+def _order_of(did_type: str) -> tuple[str, str]:
+    return ("c.scope", "c.name") if did_type == fields.FILE else ("k.child_scope", "k.child_name")
+
+
 def _files_of(did_type: str) -> tuple[str, str]:
     """Returns the tables and the condition for the replicas of a dataset. A private file that
-    somebody here has attached to a foreign dataset is none of its files."""
+    somebody here has attached to a foreign dataset is none of its files. Of a dataset that is not
+    shared itself, all count that a rule locks."""
     if did_type == fields.FILE:
         return "replicas c", f"c.scope = :scope AND c.name = :name AND {_COUNTS}"
-    is_shared = f"e.scope = {swapped_sql('c.scope')} AND e.name = c.name AND e.type IS NOT NULL"
+    is_covered = f"({is_shared_sql('c')} OR (c.lock_cnt > 0 AND NOT {is_shared_sql('k')}))"
     return (
         "contents k CROSS JOIN replicas c",
         "k.scope = :scope AND k.name = :name AND c.scope = k.child_scope AND c.name = k.child_name"
-        f" AND {_COUNTS} AND (SELECT 1 FROM nsync_did e WHERE {is_shared}) = 1",
+        f" AND {_COUNTS} AND {is_covered}",
     )
 
 
@@ -148,6 +181,12 @@ def of_files(session: Session, files: Collection[Did]) -> dict[tuple[str, Did], 
         about = (row.state == "A", row.state, row.lock_cnt or 0, row.version, row.path)
         found[row.rse, did] = FileCopy(did, row.rse, *about, row.bytes or 0, row.adler32, row.md5, agrees)
     return found
+
+
+def in_use_at(session: Session, rse_id: str, files: Collection[Did]) -> list[FileCopy]:
+    """Returns the AVAILABLE replicas of these files at an RSE, with their addresses."""
+    rows = of_files(session, files).values()
+    return with_addresses(session, [copy for copy in rows if copy.rse_id == rse_id and copy.is_available])
 
 
 def with_addresses(session: Session, copies: Sequence[FileCopy]) -> list[FileCopy]:

@@ -15,7 +15,7 @@ from nsync.errors import ConfigError
 from nsync.preservation.copies import selection
 from nsync.preservation.copies import tables as copies
 from nsync.preservation.copies.selection import NamedData
-from nsync.preservation.verify import local_copies, progress
+from nsync.preservation.verify import local_copies, not_public, progress
 from nsync.preservation.verify.local_copies import Share
 from nsync.preservation.verify.progress import CheckProgress, Verified
 from nsync.preservation.verify.request import VerifyRequest
@@ -40,12 +40,14 @@ class VerifyScope(NamedTuple):
     """The ids of the shared RSEs."""
     named: dict[Did, str]
     """Holds datasets with their types: those that were asked for, or else those of the containers
-    that the node has not listed yet."""
+    that the node has not listed yet, and `not_public`."""
     is_all: bool
-    """Tells whether the run is about all public data."""
+    """Tells whether the run is about all data."""
+    not_public: Collection[Did]
+    """All datasets that are checked although they are not public, also by other runs."""
 
     def covers(self, datasets: Collection[Did]) -> bool:
-        """Tells whether the run is about one of these public datasets."""
+        """Tells whether the run is about one of these datasets."""
         return self.is_all or not self.named.keys().isdisjoint(datasets)
 
 
@@ -66,10 +68,27 @@ def scope_of(tx: RucioTransaction, wanted: VerifyRequest) -> VerifyScope:
     for name in wanted.rses:
         if name not in local:
             raise ConfigError(f"{name!r} is no RSE of this instance; it has {choices(name, sorted(local))}")
-    named = selection.resolve(tx, wanted.names) if wanted.names else _unlisted(tx)
-    datasets = {dataset.did: dataset.did_type for dataset in selection.datasets(tx, named)}
+    held = not_public.datasets(tx)
+    public, datasets = _typed(tx, wanted.names, held) if wanted.names else (_unlisted(tx), dict(held))
+    datasets.update({dataset.did: dataset.did_type for dataset in selection.datasets(tx, public)})
     rses = {local[name].id: local[name] for name in wanted.rses or local}
-    return VerifyScope(rses, tx.rows.shared_rse_ids(), datasets, not wanted.names)
+    return VerifyScope(rses, tx.rows.shared_rse_ids(), datasets, not wanted.names, held)
+
+
+def _typed(
+    tx: RucioTransaction, names: Collection[str], held: dict[Did, str]
+) -> tuple[list[NamedData], dict[Did, str]]:
+    """Returns the public data that these names stand for, and the datasets of `held`."""
+    public, others = [], {}
+    for name in names:
+        found = not_public.named(tx, name, held)
+        others.update(found)
+        try:
+            public += selection.resolve(tx, [name])
+        except ConfigError:
+            if not found:
+                raise
+    return public, others
 
 
 def _unlisted(tx: RucioTransaction) -> list[NamedData]:
@@ -159,7 +178,9 @@ def _correct(
     misnamed = [
         verified
         for verified in rows
-        if (verified.whole or verified.signed_as) and verified.signed_as != names.get(verified.rse_id)
+        if verified.did not in scope.not_public
+        and (verified.whole or verified.signed_as)
+        and verified.signed_as != names.get(verified.rse_id)
     ]
     if gone or misnamed:
         with database.writing() as tx:

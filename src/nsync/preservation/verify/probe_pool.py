@@ -6,7 +6,7 @@ import threading
 import time
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from dataclasses import replace
-from typing import Any, Callable, NamedTuple, Optional
+from typing import Any, Callable, NamedTuple, Optional, TypeVar
 
 from nsync.core.namespace import checks
 from nsync.preservation.verify import probe, references, request
@@ -24,6 +24,8 @@ BURST_S = 0.25
 """How much of a pause the rate makes up for."""
 TICK_S = 1.0
 """How often the thread that waits for an answer looks up."""
+
+_T = TypeVar("_T")
 
 
 class Halt(NamedTuple):
@@ -71,7 +73,12 @@ class ProbePool:
             self._references[rse.id] = ReferenceFiles(lambda copy: self._only_open(rse, copy))
         return self._references[rse.id]
 
-    def answer(self, asked: Future[Optional[Probed]]) -> Optional[Probed]:
+    def fails_for_others(self, rse: LocalRse, copy: FileCopy) -> bool:
+        """Tells whether the reference files of a storage fail, as this replica has."""
+        state = self.answer(self._pool.submit(self.references(rse).judge_storage, copy.did))
+        return state in (references.OUT, references.FAILS)
+
+    def answer(self, asked: Future[_T]) -> _T:
         """Waits for an answer."""
         while not asked.done() and not wait([asked], TICK_S).done:
             self._tick()

@@ -79,7 +79,11 @@ class ReferenceFiles:
 
     def _try_files(self, failed: Did) -> str:
         right = [copy for copy in (*self._right_now.copy(), *self.right_before) if copy.did != failed]
-        copies = {copy.did: copy for copy in (*right, *self.far_ahead, *self._queued.copy()) if copy.did != failed}
+        copies = {
+            copy.did: copy
+            for copy in (*right, *self.far_ahead, *self._queued.copy())
+            if copy.did != failed and copy.bytes
+        }
         answers = []
         for copy in copies.values():
             answer = self._open_file(copy)

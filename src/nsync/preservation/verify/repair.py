@@ -16,15 +16,17 @@ from typing import Callable, NamedTuple, Optional
 from rucio.common.exception import RucioException
 from sqlalchemy.exc import DBAPIError, OperationalError
 
+from nsync.core.namespace import checks
 from nsync.core.namespace.keys import Did
 from nsync.errors import some_of
 from nsync.failpoints import failpoint
-from nsync.preservation.verify import bad_copies, declare_bad, local_copies, probe
+from nsync.preservation.verify import bad_copies, declare_bad, local_copies, probe, repair_limits
 from nsync.preservation.verify.bad_copies import DECLARED, UNREPAIRED, BadCopy
 from nsync.preservation.verify.local_copies import NEVER_ASKED, FileCopy
 from nsync.preservation.verify.probe import Probed
 from nsync.preservation.verify.probe_pool import FINDINGS, TICK_S, ProbePool
-from nsync.preservation.verify.request import BadReplicaReport, VerifyWatcher
+from nsync.preservation.verify.request import BadReplicaReport, VerifyRequest, VerifyWatcher
+from nsync.records.pfn import without_signature
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.tables.rse_rows import LocalRse
@@ -69,13 +71,24 @@ class Repairer:
         self,
         database: RucioDatabase,
         pool: ProbePool,
+        wanted: VerifyRequest,
         watcher: VerifyWatcher,
         now_ms: Callable[[], int],
         tick: Callable[[], None],
     ) -> None:
         self._database, self._pool, self._watcher, self._now_ms, self._tick = database, pool, watcher, now_ms, tick
+        self._wanted = wanted
+        self.consents: set[str] = set()
+        """The ids of the RSEs of which the operator has answered that the files are really lost."""
         self._was_refused = False
         """Tells whether the last declaration has waited in vain. Then the next does not wait."""
+
+    def may_all_be_lost(self, rse: LocalRse) -> bool:
+        """Tells whether files are repaired however many are bad at an RSE."""
+        return self._has_consent(rse) or self._wanted.bad_share >= 1
+
+    def _has_consent(self, rse: LocalRse) -> bool:
+        return self._wanted.has_consent or rse.id in self.consents
 
     def repair(self, rse: LocalRse, files: Collection[Did]) -> None:
         """Declares these replicas bad, or stores why not. One that is right now is forgotten. One
@@ -127,14 +140,28 @@ class Repairer:
                     bad_copies.store(tx, at.id, [], ended=[own.did])
             return
         answers: dict[str, Optional[Probed]] = {}
-        good = yield from self._right_one(others, answers)
-        bad = BadCopy(at.id, own.did, FINDINGS[found.outcome], found.text, self._now_ms(), UNREPAIRED)
-        bad = bad._replace(why=self._why_none(others, answers))
+        now_ms = self._now_ms()
+        since_ms = now_ms if before.finding == checks.DAMAGED else before.since_ms  # a damaged file was still there
+        bad = BadCopy(at.id, own.did, FINDINGS[found.outcome], found.text, now_ms, since_ms, UNREPAIRED)
+        if why := self._why_wait(at, own, bad):  # before another holder has to send the whole file
+            good, bad = None, bad._replace(why=f"{why}. If it is really lost, run 'nsync verify --rse {at.name} --yes'")
+        else:
+            good = yield from self._right_one(others, answers)
+            bad = bad._replace(why=self._why_none(own, others, answers))
         spoilt = [other for other in others if (answer := answers.get(other.rse.id)) and answer.outcome in _REPORTED]
         failpoint("verify-found-right")
         stored = self._store(own, bad, good, spoilt)
         if stored is not None and (stored.standing, stored.why) != (before.standing, before.why):
             self._watcher.found(report_of(stored, at.name))
+
+    def _why_wait(self, at: LocalRse, own: FileCopy, bad: BadCopy) -> Optional[str]:
+        """Says why a bad replica is not repaired yet; None if it is time."""
+        if why := repair_limits.why_too_early(bad, self._wanted, self._has_consent(at)):
+            return why
+        if bad.finding != checks.DAMAGED and not self.may_all_be_lost(at) and self._pool.fails_for_others(at, own):
+            return f"the other files that were tried at {at.name} fail too, so the storage may be out of order"
+        with self._database.quick_read() as tx:
+            return repair_limits.why_too_much(tx.connection, self._wanted, own.bytes, bad.checked_ms)
 
     def _follow_up(self, at: LocalRse, own: FileCopy, before: BadCopy, others: list[_Other]) -> _Steps:
         """Reads all copies again after Rucio's transfer has failed. What was found before the
@@ -151,12 +178,14 @@ class Repairer:
                 declare_bad.take_back(tx, own)
                 bad_copies.store(tx, at.id, [], ended=[own.did])
                 return
-            why = self._why_none(others, answers)
+            why = self._why_none(own, others, answers)
             if good is not None:
                 again = " and ".join(
-                    f"'rucio rule update {rule_id} --boost-rule'" for rule_id in declare_bad.stuck_rules(tx, own)
+                    f"'rucio rule update {rule_id} --boost-rule'" for rule_id in declare_bad.locking_rules(tx, own)
                 )
                 why = f"{good.rse.name} has a right copy; {good.obstacle or 'remove the cause'}, and run {again}"
+                if not declare_bad.why_distrusted(tx, own, good.rse):
+                    why += f". {_by_hand(own, good.copy)}"
             after = before._replace(why=f"Rucio could not fetch it: {why}", checked_ms=self._now_ms())
             bad_copies.store(tx, at.id, [after])
         if after.why != before.why:
@@ -172,7 +201,7 @@ class Repairer:
                 return other
         return None
 
-    def _why_none(self, others: list[_Other], answers: Mapping[str, Optional[Probed]]) -> str:
+    def _why_none(self, own: FileCopy, others: list[_Other], answers: Mapping[str, Optional[Probed]]) -> str:
         """Says why no other replica is known to be right."""
         told = []
         for rse in (other.rse for other in others):
@@ -183,7 +212,7 @@ class Repairer:
             elif (failure := answer or self._pool.halts.get(rse.id)) is not None:
                 told.append(failure.text)
         none = f"no other copy was found right ({some_of(told)})" if told else "this Rucio knows no other copy"
-        return f"{none}; put a right file in its place, or make a right copy readable, and run 'nsync verify'"
+        return f"{none}; put a right file at {_address(own)} or make a right copy readable, and run 'nsync verify'"
 
     def _store(self, own: FileCopy, bad: BadCopy, good: Optional[_Other], spoilt: list[_Other]) -> Optional[BadCopy]:
         try:
@@ -224,7 +253,10 @@ class Repairer:
             also_bad = [other.rse.fact for other in foreign if other.copy.is_like(now.get((other.rse.id, own.did)))]
             bad = bad._replace(also_bad=tuple((rse.instance, rse.rse) for rse in also_bad))
             if good is not None:
-                if (why := _why_not(tx, own, good.copy, now.get((good.rse.id, own.did)))) is None:
+                why = _why_not(tx, own, good.copy, now.get((good.rse.id, own.did)))
+                why = why or repair_limits.why_too_much(tx.connection, self._wanted, own.bytes, self._now_ms())
+                if why is None:
+                    repair_limits.note_declared(tx.connection, self._wanted, own.bytes, self._now_ms())
                     declare_bad.declare(tx, own, bad.finding)
                     why = f"declared bad; Rucio fetches it again, and the copy at {good.rse.name} was right"
                     bad = bad._replace(standing=DECLARED)
@@ -239,7 +271,17 @@ def _why_not(tx: RucioTransaction, own: FileCopy, good: FileCopy, good_now: Opti
     at, source = rses[own.rse_id], rses[good.rse_id]
     if not good.is_like(good_now) or local_copies.never_asked(source) or local_copies.never_asked(at):
         return f"the right copy at {source.name}, or one of the RSEs, has changed meanwhile; {AGAIN}"
+    if why := declare_bad.why_distrusted(tx, own, source):
+        return f"{source.name} has a right copy, but {why}. Then run 'nsync verify'"
     why = declare_bad.why_not_at(tx, own, at)
     if why is None and (obstacle := declare_bad.why_not_from(tx, own, at, source)) is not None:
         why = f"Rucio cannot copy from there: {obstacle}"
-    return why and f"{source.name} has a right copy, but {why}. Then run 'nsync verify'"
+    return why and f"{source.name} has a right copy, but {why}. {_by_hand(own, good)}"
+
+
+def _by_hand(own: FileCopy, good: FileCopy) -> str:
+    return f"To repair it by hand, copy {_address(good)} to {_address(own)} and run 'nsync verify'"
+
+
+def _address(copy: FileCopy) -> str:
+    return without_signature(copy.pfns[0]) if copy.pfns else "its place"

@@ -10,7 +10,7 @@ from typing import NamedTuple, Optional
 from nsync.core.namespace.keys import Did
 from nsync.instance.dialogue import Dialogue
 
-DOWN, REFUSED, UNCHECKABLE, CHANGED, STOPPED = "down", "refused", "uncheckable", "changed", "stopped"
+DOWN, REFUSED, UNCHECKABLE, CHANGED = "down", "refused", "uncheckable", "changed"
 """Say why a file was not checked, beside the keys of `local_copies.NEVER_ASKED`."""
 UNITS_S = {"d": 86_400, "h": 3600, "min": 60, "s": 1}
 """Gives the length of each unit of a period."""
@@ -31,10 +31,19 @@ class VerifyRequest(NamedTuple):
     every_s: Optional[float] = None
     """How often each dataset is checked at most; None to check it once."""
     restart: bool = False
+    repair_after_s: float = 6 * 3600
+    """How long a missing or unreadable file may come back by itself (`repair_limits`)."""
+    repair_bytes: int = 10**12
+    """How many bytes continuous runs declare bad in 24 hours."""
+
+    @property
+    def is_continuous(self) -> bool:
+        """Tells whether the run has no end."""
+        return self.every_s is not None
 
     @property
     def key(self) -> str:
-        """Returns what two runs have in common if one can go on for the other."""
+        """Returns what two runs have in common if they share their work."""
         same = [sorted(set(self.names)), sorted(set(self.rses)), self.by_reading, self.every_s is None]
         return blake2b(json.dumps(same).encode(), digest_size=16).hexdigest()
 
@@ -52,8 +61,10 @@ class VerifyRequest(NamedTuple):
             f"--rate={self.bytes_per_s}B": self.bytes_per_s is not None,
             f"--threads={self.threads}": self.threads != usual.threads,
             f"--max-bad={100 * self.bad_share:g}%": self.bad_share != usual.bad_share,
-            "--continuous": self.every_s is not None,
-            f"--every={_period(int(self.every_s or 0))}": self.every_s is not None,
+            f"--repair-after={_period(int(self.repair_after_s))}": self.repair_after_s != usual.repair_after_s,
+            f"--repair-limit={self.repair_bytes}B": self.repair_bytes != usual.repair_bytes,
+            "--continuous": self.is_continuous,
+            f"--every={_period(int(self.every_s or 0))}": self.is_continuous,
         }
         return [*self.names, *(f"--rse={rse}" for rse in self.rses), *(option for option in options if options[option])]
 

@@ -1,7 +1,7 @@
 """Runs `nsync verify`: one round, or rounds without end.
 
 A round checks the suspect files, then the datasets that are due, and signs the results. Everything
-that it needs to go on is in the database.
+that it needs to go on is in the database, so several workers can share a run.
 """
 
 from __future__ import annotations
@@ -19,9 +19,11 @@ from nsync.core.namespace.keys import Did
 from nsync.errors import CharterChanged, ConfigError
 from nsync.instance import config, systemd
 from nsync.instance.open import bridge_of
-from nsync.preservation.verify import local_copies, plan, progress, request, signed_results, suspects
+from nsync.preservation.verify import local_copies, plan, progress, signed_results, suspects
+from nsync.preservation.verify.bad_copies import HELD, BadCopy
 from nsync.preservation.verify.credentials import StorageAccess, operator_access
 from nsync.preservation.verify.local_copies import NEVER_ASKED
+from nsync.preservation.verify.pages import Page, SharedChecks
 from nsync.preservation.verify.plan import VerifyJob, VerifyScope
 from nsync.preservation.verify.probe import Prober
 from nsync.preservation.verify.probe_pool import Halt, ProbePool
@@ -29,7 +31,9 @@ from nsync.preservation.verify.progress import CheckProgress, OpenRun, Verified
 from nsync.preservation.verify.repair import report_of
 from nsync.preservation.verify.request import BadReplicaReport, Unchecked, VerifyReport, VerifyRequest, VerifyWatcher
 from nsync.preservation.verify.scan import Scan
+from nsync.preservation.verify.workers import BEAT_S, VerifyWorker
 from nsync.rucio_bridge.bridge import Bridge
+from nsync.rucio_bridge.database import RucioTransaction
 from nsync.store.peers import peer_table
 from nsync.store.sql.transactions import retried
 from nsync.transport.peer_state import clock_problem_from
@@ -38,16 +42,18 @@ LISTED_MAX = 1000
 """Limits the bad replicas that a report names. It counts all."""
 SIGNED_AT_ONCE = 50
 """Limits the results in one changeset: each may have 50 kB."""
-TICK_MS = 20_000
+TICK_MS = 1000 * BEAT_S
 """How often a run signs what is done, and notes that it is at work."""
 ROUND_MS = 900_000
 """After how long a continuous run looks for reports and new data again."""
 LOOK_S = 60.0
 """How long it waits when nothing is due."""
+OTHERS_S = 0.5
+"""How often a single run looks whether the other workers have finished their last pages."""
 PLANNING_SHARE = 0.05
 """Limits the share of its time in which it looks for work in the database."""
 HALTED_MS = 600_000
-"""After how long it asks an RSE again that was down, or had too many bad files."""
+"""After how long it asks again for an RSE that was down, and for bad files that were too many."""
 UNREPAIRED_MS = 3_600_000
 """After how long it tries a repair again. That reads the file at each holder."""
 
@@ -112,21 +118,34 @@ class Verification:
         """The RSEs that earlier rounds have given up, and when."""
         self._answered: set[suspects.OpenReport] = set()
         self._planning_s = 0.0
+        self._worker = VerifyWorker(wanted.key)
+        self._last_suspect: Optional[BadCopy] = None
+        """After which known bad file the next round goes on, if this one had no time for all."""
+        self._round_ms = self._started_ms
+        self._reported: dict[tuple[Did, str], int] = {}
+        """When others have last found bad files of a dataset at an RSE here."""
 
     def rounds(self) -> Iterator[VerifyReport]:
         """Yields the report of the one round, or of each round of a continuous run."""
         self._begin()
-        if self._wanted.every_s is None:
+        try:
+            if self._wanted.every_s is not None:
+                yield from self._without_end(self._wanted.every_s)
             report = self._round()
             self._end()
-            yield report
-            return
+        finally:
+            self._worker.leave(self._database)
+        yield report
+
+    def _without_end(self, every_s: float) -> Iterator[VerifyReport]:
         try:
             while True:
                 began_ms = self._now_ms()
                 yield self._round()
                 if self._now_ms() - began_ms < ROUND_MS:
-                    self._rest(max(min(LOOK_S, self._wanted.every_s), self._planning_s / PLANNING_SHARE))
+                    self._rest(
+                        max(min(LOOK_S, every_s, self._wanted.repair_after_s), self._planning_s / PLANNING_SHARE)
+                    )
         except (KeyboardInterrupt, GeneratorExit):  # it was meant to end, so `status` shall not miss it
             self._end()
             raise
@@ -138,23 +157,27 @@ class Verification:
             if not self._database.is_known(tx):
                 raise ConfigError(f"nothing is checked: {self._database.unknown_schema}")
             plan.scope_of(tx, self._wanted)
+        with self._database.writing() as tx:  # so that workers which start together agree
             before = next((run for run in progress.open_runs(tx.connection) if run.key == self._wanted.key), None)
-        if before is not None and not self._wanted.restart and self._wanted.every_s is None:
-            self._began_ms = before.began_ms
+            if self._wanted.restart or self._wanted.is_continuous:
+                before = None
+            if before is not None:
+                self._began_ms = before.began_ms
+            self._note_run(tx)
+        if before is not None:
             since = time.strftime("%Y-%m-%d %H:%M:%S", time.gmtime(before.began_ms // 1000))
             self._watcher.note(f"Going on with the run that began at {since} UTC. --restart begins anew.")
-        self._note_run()
 
-    def _note_run(self) -> None:
+    def _note_run(self, tx: RucioTransaction) -> None:
         self._ticked_ms = self._now_ms()
-        with self._database.writing() as tx:
-            progress.note_run(
-                tx.connection, OpenRun(self._wanted.key, self._wanted.command, self._began_ms, self._ticked_ms)
-            )
+        progress.note_run(
+            tx.connection, OpenRun(self._wanted.key, self._wanted.command, self._began_ms, self._ticked_ms)
+        )
+        self._worker.beat(tx.session)
 
     def _end(self) -> None:
         """Forgets this run. One that has checked everything also ends those that were left."""
-        is_all = not (self._wanted.names or self._wanted.rses) and self._wanted.every_s is None
+        is_all = not (self._wanted.names or self._wanted.rses) and not self._wanted.is_continuous
         with self._database.writing() as tx:
             left = [run for run in progress.open_runs(tx.connection) if is_all and run.seen_ms < self._began_ms]
             done = [run.key for run in left if self._wanted.by_reading or "--read" not in run.command.split()]
@@ -162,7 +185,8 @@ class Verification:
 
     def _tick(self) -> None:
         if self._now_ms() - self._ticked_ms >= TICK_MS:
-            self._note_run()
+            with self._database.writing() as tx:
+                self._note_run(tx)
             self._sign(only_done=True)
 
     def _rest(self, seconds: float) -> None:
@@ -175,6 +199,15 @@ class Verification:
         """Returns since when a continuous run does not repeat what it has tried."""
         return self._now_ms() - min(most_ms, int(1000 * (self._wanted.every_s or 0)))
 
+    def _run_ms(self) -> int:
+        """Returns the time, but none before the run began: another worker's clock may be ahead."""
+        return max(self._now_ms(), self._began_ms)
+
+    def _is_mine(self, did: Did) -> bool:
+        """Tells whether this worker looks after a suspect. A single run has no later round in which
+        it could take over, so it looks after all."""
+        return not self._wanted.is_continuous or self._worker.is_assigned(did)
+
     # ---- a round
 
     def _round(self) -> VerifyReport:
@@ -182,7 +215,8 @@ class Verification:
         with database.reading() as tx:
             scope = plan.scope_of(tx, wanted)
         with database.writing() as tx:
-            progress.forget_what_is_not_public(tx.connection)
+            progress.forget_what_is_not_public(tx.connection, but=scope.not_public)
+            self._worker.beat(tx.session)
         with (
             Prober(wanted.by_reading, self._access) as chosen,
             Prober(True, self._access) as reading,
@@ -190,99 +224,134 @@ class Verification:
         ):
             self._halts = {key: halt for key, halt in self._halts.items() if halt[0] > self._after_ms(HALTED_MS)}
             pool.halts.update({key: halt for key, (_, halt) in self._halts.items()})
-            scan, reports = (
-                Scan(database, pool, wanted, self._watcher, self._now_ms, self._tick),
-                suspects.reports(database, scope),
-            )
-            scan.run(suspects.pages_of_reports(database, scope, set(reports) - self._answered))
-            self._answered = set(reports)
-            before_ms = max(self._started_ms, self._after_ms(UNREPAIRED_MS))
-            scan.run(suspects.pages_of_known(database, scope, scan.repairer, pool.halts, before_ms))
-            sums = self._check_datasets(scope, scan, pool, reports)
+            shared = SharedChecks(database, self._worker, self._usable, self._run_ms)
+            scan = Scan(database, pool, shared, wanted, self._watcher, self._now_ms, self._tick)
+            scan.run(self._reported_pages(scope))
+            scan.run(self._known_bad_pages(scope, scan, pool))
+            sums = self._check_datasets(scope, scan, pool, shared)
             scan.end()
         self._halts = {key: (self._now_ms(), halt) for key, halt in pool.halts.items()} | self._halts
         self._sign(only_done=False)
-        stops = [halt.text for halt in pool.halts.values() if halt.cause == request.STOPPED]
-        count, bad = self._bad(scope)
-        unchecked = tuple(sorted(sums.unchecked.values()))
-        numbers = (sums.files, sums.bytes, sums.files - sums.bad, sums.by_checksum)
-        return VerifyReport(*numbers, count, bad, unchecked, "; ".join(stops) or None)
+        return self._report(scope, sums)
 
-    def _check_datasets(
-        self, scope: VerifyScope, scan: Scan, pool: ProbePool, reports: list[suspects.OpenReport]
-    ) -> _Sums:
-        reported: dict[tuple[Did, str], int] = {}
+    def _reported_pages(self, scope: VerifyScope) -> Iterator[Page]:
+        reports = suspects.reports(self._database, scope)
+        self._reported = {}
         for did, rse_id, report in reports:
-            reported[did, rse_id] = max(report.checked_ms, reported.get((did, rse_id), 0))
-        round_ms = self._now_ms()
+            self._reported[did, rse_id] = max(report.checked_ms, self._reported.get((did, rse_id), 0))
+        # Each worker reads them, since any may finish the check that answers the report.
+        yield from suspects.pages_of_reports(self._database, scope, set(reports) - self._answered)
+        self._answered = set(reports)
+
+    def _known_bad_pages(self, scope: VerifyScope, scan: Scan, pool: ProbePool) -> Iterator[Page]:
+        """Yields the known bad files that are due, and tries their repairs again. In a continuous
+        run they get the time of one round, so that the other files are reached too."""
+        repair_every_ms = min(UNREPAIRED_MS, int(1000 * self._wanted.repair_after_s))
+        repaired_ms = max(self._started_ms, self._after_ms(repair_every_ms))
+        held_ms = max(self._started_ms, self._after_ms(HALTED_MS))
+        until_ms = self._now_ms() + ROUND_MS
+        after, self._last_suspect = self._last_suspect, None
+        for listed in suspects.known(self._database, scope, after):
+            rse, mine = scope.rses[listed[0].rse_id], [copy for copy in listed if self._is_mine(copy.did)]
+            if local_copies.never_asked(rse) is None and rse.id not in pool.halts:
+                scan.repair_again(rse, suspects.to_repair_again(mine, repaired_ms))
+                yield from suspects.pages_of_known(self._database, rse, mine, held_ms)
+            self._tick()
+            if self._wanted.is_continuous and self._now_ms() > until_ms:
+                self._last_suspect = listed[-1]
+                return
+
+    def _check_datasets(self, scope: VerifyScope, scan: Scan, pool: ProbePool, shared: SharedChecks) -> _Sums:
+        self._round_ms = self._now_ms()
         while True:
             sums, began = _Sums(), time.monotonic()
             listed = plan.all_jobs(self._database, scope, not self._wanted.rses, self._tick)
-            jobs = plan.first(self._due(listed, sums, pool, reported, round_ms), reported)
+            jobs = plan.first(self._due(listed, sums, pool), self._reported)
             self._planning_s = time.monotonic() - began
-            until_ms = self._now_ms() + max(ROUND_MS, 1000 * self._planning_s / PLANNING_SHARE)
             done = [job.resumed or CheckProgress(0) for job in jobs]
             self._watcher.planned(
                 sum(job.share.files for job in jobs) - sum(check.files for check in done),
                 sum(job.share.bytes for job in jobs) - sum(check.bytes for check in done),
             )
-            is_endless = self._wanted.every_s is not None
-            scan.checks.clear()
-            scan.run(scan.pages_of(jobs, lambda: is_endless and self._now_ms() > until_ms))  # noqa: B023 - used at once
-            if is_endless or len(jobs) < plan.JOBS_MAX:
+            self._do_jobs(jobs, scan, pool, shared)
+            if self._wanted.is_continuous or len(jobs) < plan.JOBS_MAX:
                 break
         for job in jobs:
-            sums.add(job, scan.checks.get((job.did, job.rse.id), job.resumed), pool.halts.get(job.rse.id))
-        if self._wanted.names and not (is_endless or jobs or sums.files or sums.unchecked):
+            sums.add(job, shared.last_seen(job), pool.halts.get(job.rse.id))
+        if self._wanted.names and not (self._wanted.is_continuous or jobs or sums.files or sums.unchecked):
             self._end()
             raise ConfigError(
                 "nothing is checked, as no RSE that was asked for has a copy; 'nsync copies' shows who has"
             )
         return sums
 
-    def _due(
-        self,
-        jobs: Iterator[VerifyJob],
-        sums: _Sums,
-        pool: ProbePool,
-        reported: dict[tuple[Did, str], int],
-        round_ms: int,
-    ) -> Iterator[VerifyJob]:
+    def _do_jobs(self, jobs: list[VerifyJob], scan: Scan, pool: ProbePool, shared: SharedChecks) -> None:
+        """Works on the jobs with the other workers. A single run then waits for their last pages,
+        since it reports on all, and must take over if one dies."""
+        until_ms = self._now_ms() + max(ROUND_MS, 1000 * self._planning_s / PLANNING_SHARE)
+
+        def goes_on(job: VerifyJob) -> bool:
+            self._tick()
+            is_over = self._wanted.is_continuous and self._now_ms() > until_ms
+            return not (is_over or job.rse.id in pool.halts or shared.is_done(job))
+
+        scan.look_ahead(jobs)
+        scan.run(shared.pages_of(jobs, goes_on))
+        while not self._wanted.is_continuous and (jobs := list(filter(goes_on, jobs))):
+            time.sleep(OTHERS_S)
+            with self._database.writing() as tx:
+                self._worker.beat(tx.session)
+            scan.run(shared.pages_of(jobs, goes_on))
+
+    def _due(self, jobs: Iterator[VerifyJob], sums: _Sums, pool: ProbePool) -> Iterator[VerifyJob]:
         """Yields the jobs that are to be done, and adds up the others."""
-        is_once = self._wanted.every_s is None
         for job in jobs:
-            check = self._usable(job.stored, reported.get((job.did, job.rse.id), -1), round_ms)
+            check = self._usable(job.stored)
             if (never := local_copies.never_asked(job.rse)) is not None:
                 sums.add(job, None, Halt(never, NEVER_ASKED[never]))
             elif check is not None and check.is_done:
-                if is_once:
+                if not self._wanted.is_continuous:
                     sums.add(job, check)
             elif job.rse.id in pool.halts:
                 sums.add(job, check, pool.halts[job.rse.id])
             else:
-                yield job._replace(resumed=check)
+                without_checks = job.stored._replace(latest=None, whole=None, by_run={})  # saves memory
+                yield job._replace(stored=without_checks, resumed=check)
 
-    def _usable(self, stored: Verified, reported_ms: int, round_ms: int) -> Optional[CheckProgress]:
-        """Returns the stored check if it counts for this run, done or not; None to begin anew."""
-        check, every_s = stored.latest, self._wanted.every_s
-        if check is None or (self._wanted.by_reading and check.by_checksum):
-            return None
-        if check.began_ms >= round_ms:
-            return check
-        if every_s is None:
-            is_old = check.began_ms < self._began_ms or (check.is_done and bool(check.left_out))
-        else:
-            has_failed = bool(check.left_out) and not check.files and stored.tried_ms <= self._after_ms(HALTED_MS)
-            is_old = check.is_done and (has_failed or check.began_ms <= self._now_ms() - 1000 * every_s)
-            is_old |= self._wanted.restart and check.began_ms < self._started_ms
-        return None if is_old or (check.is_done and check.began_ms <= reported_ms) else check
+    def _usable(self, stored: Verified) -> Optional[CheckProgress]:
+        """Returns a stored check that counts for this run, done or not; None to begin anew."""
+        for check in (stored.by_run.get(self._worker.run_key), stored.latest):
+            if check is not None and self._counts(check, stored):
+                return check
+        return None
 
-    def _bad(self, scope: VerifyScope) -> tuple[int, tuple[BadReplicaReport, ...]]:
-        count, listed = 0, list[BadReplicaReport]()
+    def _counts(self, check: CheckProgress, stored: Verified) -> bool:
+        if self._wanted.by_reading and check.by_checksum:
+            return False
+        if check.began_ms >= self._round_ms:
+            return True
+        if check.is_done and check.began_ms <= self._reported.get((stored.did, stored.rse_id), -1):
+            return False
+        if self._wanted.every_s is None:
+            return check.began_ms >= self._began_ms and not (check.is_done and check.left_out)
+        if self._wanted.restart and check.began_ms < self._started_ms:
+            return False
+        if not check.is_done:
+            return True
+        if check.left_out and not check.files and stored.tried_ms <= self._after_ms(HALTED_MS):
+            return False
+        return check.began_ms > self._now_ms() - 1000 * self._wanted.every_s
+
+    def _report(self, scope: VerifyScope, sums: _Sums) -> VerifyReport:
+        count, listed, stops = 0, list[BadReplicaReport](), dict[str, str]()
         for some in suspects.known(self._database, scope):
             count += len(some)
             listed += (report_of(copy, scope.rses[copy.rse_id].name) for copy in some[: LISTED_MAX - len(listed)])
-        return count, tuple(listed)
+            stops.update({copy.rse_id: copy.why for copy in some if copy.standing == HELD})
+            self._tick()
+        numbers = (sums.files, sums.bytes, sums.files - sums.bad, sums.by_checksum)
+        unchecked = tuple(sorted(sums.unchecked.values()))
+        return VerifyReport(*numbers, count, tuple(listed), unchecked, "; ".join(stops.values()) or None)
 
     # ---- signing
 

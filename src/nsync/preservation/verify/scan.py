@@ -6,45 +6,32 @@ busy also with datasets of one file. Pages are stored in their order.
 
 from __future__ import annotations
 
+import math
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from concurrent.futures import Future
 from typing import Callable, NamedTuple, Optional
 
 from nsync.core.namespace import checks
 from nsync.core.namespace.keys import Did
 from nsync.failpoints import failpoint
-from nsync.preservation.verify import bad_copies, local_copies, probe, progress, request
+from nsync.preservation.verify import bad_copies, local_copies, probe, progress, references, request
 from nsync.preservation.verify.bad_copies import BadCopy
 from nsync.preservation.verify.local_copies import FileCopy
+from nsync.preservation.verify.pages import Page, SharedChecks
 from nsync.preservation.verify.plan import VerifyJob
 from nsync.preservation.verify.probe import Probed
-from nsync.preservation.verify.probe_pool import CAUSES, FINDINGS, Halt, ProbePool
+from nsync.preservation.verify.probe_pool import CAUSES, FAILURES, FINDINGS, ProbePool
 from nsync.preservation.verify.progress import CheckProgress
 from nsync.preservation.verify.repair import Repairer
 from nsync.preservation.verify.request import VerifyRequest, VerifyWatcher
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.tables.rse_rows import LocalRse
 
-PAGE_FILES = 200
-PAGE_BYTES = 4 << 30
-"""After how many bytes a page ends. A killed run checks its last pages again."""
 AHEAD_PER_THREAD = 8
 """How many files wait for each thread behind the first page."""
 
 _CHANGED = "its replica was changed during the check; run 'nsync verify' again"
-
-
-class Page(NamedTuple):
-    """Holds replicas at one RSE that are stored together."""
-
-    rse: LocalRse
-    copies: Sequence[FileCopy]
-    known: frozenset[Did] = frozenset()
-    """Those that are known to be bad. They are not asked for again."""
-    job: Optional[VerifyJob] = None
-    """None for single files that are suspect. These are read, whatever the operator has chosen."""
-    is_last: bool = True
 
 
 _Answers = dict[Did, Optional[Probed]]
@@ -57,36 +44,47 @@ class Scan:
         self,
         database: RucioDatabase,
         pool: ProbePool,
+        shared: SharedChecks,
         wanted: VerifyRequest,
         watcher: VerifyWatcher,
         now_ms: Callable[[], int],
         tick: Callable[[], None],
     ) -> None:
         self._database, self._pool, self._wanted, self._watcher = database, pool, wanted, watcher
-        self._now_ms, self._tick = now_ms, tick
-        self.repairer = Repairer(database, pool, watcher, now_ms, tick)
+        self._shared, self._now_ms, self._tick = shared, now_ms, tick
+        self._repairer = Repairer(database, pool, wanted, watcher, now_ms, tick)
         self._windows: dict[str, tuple[LocalRse, BadWindow]] = {}
-        self._consents: set[str] = set()
-        self._cut: set[str] = set()
-        """The RSEs of which no further page is stored."""
-        self.checks: dict[tuple[Did, str], CheckProgress] = {}
-        """The stored progress of the jobs that were begun."""
-        self._began: dict[tuple[Did, str], int] = {}
+        self._stops: dict[str, str] = {}
+        """Why nothing more is declared at an RSE, by its id. Its files are still checked."""
+        self._with_references: set[str] = set()
 
-    # ---- reading and asking
+    # ---- reference files
 
-    def pages_of(self, jobs: Iterable[VerifyJob], is_over: Callable[[], bool]) -> Iterator[Page]:
-        """Yields the pages of these jobs until `is_over`."""
+    def look_ahead(self, jobs: Iterable[VerifyJob]) -> None:
+        """Takes some files from all over these jobs as reference files."""
+        by_rse: dict[str, list[VerifyJob]] = {}
         for job in jobs:
-            after, is_last = job.resumed and job.resumed.after, False
-            self._began[job.did, job.rse.id] = self._now_ms()
-            while not is_last and job.rse.id not in self._pool.halts:
-                if is_over():
-                    return
-                with self._database.reading() as tx:
-                    page = _next_page(tx, job, after)
-                yield page
-                after, is_last = page.copies[-1].did if page.copies else after, page.is_last
+            by_rse.setdefault(job.rse.id, []).append(job)
+        for rse_id, its_jobs in by_rse.items():
+            step = math.ceil(len(its_jobs) / references.FILES_MAX)
+            with self._database.reading() as tx:
+                files = [local_copies.last_file(tx, job.did, job.did_type, rse_id) for job in its_jobs[::-step]]
+                copies = local_copies.in_use_at(tx.session, rse_id, [did for did in files if did is not None])
+            self._pool.references(its_jobs[0].rse).far_ahead = copies
+
+    def _load_references(self, rse: LocalRse) -> None:
+        if rse.id not in self._with_references:
+            self._with_references.add(rse.id)
+            with self._database.reading() as tx:
+                files = progress.right_files(tx.connection, rse.id, references.FILES_MAX)
+                self._pool.references(rse).right_before = local_copies.in_use_at(tx.session, rse.id, files)
+
+    # ---- asking
+
+    def repair_again(self, rse: LocalRse, files: Sequence[Did]) -> None:
+        """Gives another try to bad files that the guard has let pass before."""
+        self._load_references(rse)
+        self._repairer.repair(rse, files)
 
     def run(self, pages: Iterable[Page]) -> None:
         """Checks and stores pages."""
@@ -100,23 +98,18 @@ class Scan:
             self._finish(*pending.popleft())
 
     def _ask(self, page: Page) -> dict[Did, Future[Optional[Probed]]]:
-        advance: Callable[[int], object] = int if page.job is None else self._watcher.advanced
+        self._load_references(page.rse)
+        advance: Callable[[int], object] = int if page.claim is None else self._watcher.advanced
         advance(sum(copy.bytes for copy in page.copies if copy.did in page.known))
-        wanted = (copy for copy in page.copies if copy.is_available and copy.did not in page.known)
-        return {copy.did: self._pool.ask(page.rse, copy, page.job is None, advance) for copy in wanted}
+        wanted = [copy for copy in page.copies if copy.is_available and copy.did not in page.known]
+        return {copy.did: self._pool.ask(page.rse, copy, page.must_read, advance) for copy in wanted}
 
     # ---- storing
 
     def _finish(self, page: Page, asked: dict[Did, Future[Optional[Probed]]]) -> None:
         answers = {did: self._pool.answer(future) for did, future in reversed(asked.items())}
-        if page.rse.id in self._cut:
-            return
-        halt = self._pool.halts.get(page.rse.id)
-        if halt is not None and (answered := _until_the_last_answer(page, answers)) != page.copies:
-            page = page._replace(copies=answered, is_last=False)
-            self._cut.add(page.rse.id)
         with self._database.writing_rucio() as tx:
-            judged = self._store(tx, page, answers, halt if page.rse.id in self._cut else None)
+            judged = self._store(tx, page, answers)
         failpoint("verify-page")
         window = self._windows.get(page.rse.id, (page.rse, BadWindow()))[1]
         for did, is_right in judged.items():
@@ -125,10 +118,11 @@ class Scan:
         self._decide(page.rse, window, is_last=False)
         self._tick()
 
-    def _store(self, tx: RucioTransaction, page: Page, answers: _Answers, halt: Optional[Halt]) -> dict[Did, bool]:
+    def _store(self, tx: RucioTransaction, page: Page, answers: _Answers) -> dict[Did, bool]:
         """Stores a page. Returns of each file that was judged whether it is right."""
         outcomes = {copy.did: answer for copy in page.copies if (answer := answers.get(copy.did)) is not None}
         now = local_copies.of_files(tx.session, [did for did, probed in outcomes.items() if probed.outcome in FINDINGS])
+        before = bad_copies.of(tx.connection, page.rse.id, {did for _, did in now})
         judged, bad, gone = {}, [], set()
         for copy in (copy for copy in page.copies if copy.did in outcomes):
             found, row = outcomes[copy.did], now.get((page.rse.id, copy.did))
@@ -136,46 +130,19 @@ class Scan:
                 judged[copy.did] = True
             elif found.outcome in FINDINGS and copy.is_like(row):
                 judged[copy.did] = False
-                bad.append(BadCopy(page.rse.id, copy.did, FINDINGS[found.outcome], found.text, self._now_ms()))
+                bad.append(_bad_copy(copy, found, before.get(copy.did), self._now_ms()))
             elif found.outcome in FINDINGS and not (row and row.is_available):
                 gone.add(copy.did)
-        ended = [did for did, is_right in judged.items() if is_right] if page.job is None else []
-        if page.job is not None:
-            self._advance(tx, page, page.job, outcomes, judged, gone, halt)
+        halt, ended = self._pool.halts.get(page.rse.id), []
+        if page.claim is None:
+            ended = [did for did, is_right in judged.items() if is_right]
+        elif halt is not None and any(answer is None or answer.outcome in FAILURES for answer in answers.values()):
+            self._shared.give_up(tx, page.claim, halt.text)
+        else:
+            counted = page._replace(copies=[copy for copy in page.copies if copy.did not in gone])
+            self._shared.finish(tx, page.claim, lambda check: _with_page(check, counted, outcomes, judged))
         bad_copies.store(tx, page.rse.id, bad, ended)
         return judged
-
-    def _advance(
-        self,
-        tx: RucioTransaction,
-        page: Page,
-        job: VerifyJob,
-        outcomes: dict[Did, Probed],
-        judged: dict[Did, bool],
-        gone: set[Did],
-        halt: Optional[Halt],
-    ) -> None:
-        key = (job.did, job.rse.id)
-        check = self.checks.get(key) or job.resumed or CheckProgress(self._began[key], is_opened=True)
-        for copy in page.copies:
-            found = outcomes.get(copy.did)
-            if copy.did in judged or copy.did in page.known:
-                check = check._replace(files=check.files + 1, bytes=check.bytes + copy.bytes)
-                if not judged.get(copy.did):
-                    check = check._replace(bad=check.bad + 1)
-                elif found is not None and found.method == checks.BY_CHECKSUM:
-                    check = check._replace(by_checksum=True)
-            elif found is not None and copy.did not in gone:
-                if found.outcome in FINDINGS:
-                    check = check.without(request.CHANGED, _CHANGED)
-                else:
-                    check = check.without(CAUSES[found.outcome], found.text)
-            elif found is None and copy.is_available:
-                check = check.without(*self._pool.halts[job.rse.id])
-        check = check._replace(after=page.copies[-1].did if page.copies else check.after, is_done=page.is_last)
-        trouble = halt.text if halt else next((left_out.text for left_out in check.left_out), None)
-        progress.save(tx.connection, job.did, job.rse.id, check, trouble, self._now_ms())
-        self.checks[key] = check
 
     # ---- the guard
 
@@ -185,30 +152,34 @@ class Scan:
             self._decide(rse, window, is_last=True)
 
     def _decide(self, rse: LocalRse, window: BadWindow, is_last: bool) -> None:
-        share = self._wanted.bad_share
-        has_consent = self._wanted.has_consent or share >= 1 or rse.id in self._consents
-        if not has_consent and window.is_too_bad(share, is_last):
-            text = f"{len(window.bad)} of the last {window.checked} files at {rse.name} are missing or damaged"
-            question = f"{text}. Is its disk mounted? If they are really lost: repair all bad files at {rse.name}?"
-            if not (has_consent := bool(self._watcher.offer(question))):
-                self._stop(rse, window, f"{text}, such as {window.bad[0]}, which is more than {100 * share:g} %")
-                return
-            self._consents.add(rse.id)
-        if has_consent or is_last or window.is_full:
+        is_decided = rse.id in self._stops or self._repairer.may_all_be_lost(rse)
+        if not is_decided and window.is_too_bad(self._wanted.bad_share, is_last):
+            self._ask_for_consent(rse, window)
+        if rse.id in self._stops:
             del self._windows[rse.id]
-            self.repairer.repair(rse, window.bad)
+            self._hold(rse, window.bad, self._stops[rse.id])
+        elif self._repairer.may_all_be_lost(rse) or is_last or window.is_full:
+            del self._windows[rse.id]
+            self._repairer.repair(rse, window.bad)
 
-    def _stop(self, rse: LocalRse, window: BadWindow, text: str) -> None:
+    def _ask_for_consent(self, rse: LocalRse, window: BadWindow) -> None:
+        text = f"{len(window.bad)} of the last {window.checked} files at {rse.name} are missing, damaged or unreadable"
+        question = f"{text}. Is its disk mounted? If they are really lost: repair all bad files at {rse.name}?"
+        if self._watcher.offer(question):
+            self._repairer.consents.add(rse.id)
+            return
         options = "--read --yes" if self._wanted.by_reading else "--yes"
-        why = (
-            f"{text}, so they are not declared bad. If the storage is in order and they are really lost, run"
+        self._stops[rse.id] = (
+            f"{text}, such as {window.bad[0]}, which is more than {100 * self._wanted.bad_share:g} %, so they are not"
+            " declared bad. If the storage is in order and they are really lost, run"
             f" 'nsync verify --rse {rse.name} {options}'"
         )
-        self._pool.halts[rse.id] = Halt(request.STOPPED, why)
-        self._cut.add(rse.id)
-        del self._windows[rse.id]
+
+    def _hold(self, rse: LocalRse, files: Sequence[Did], why: str) -> None:
+        if not files:
+            return
         with self._database.writing_rucio() as tx:
-            waiting = (copy for copy in bad_copies.of(tx.connection, rse.id, window.bad).values())
+            waiting = bad_copies.of(tx.connection, rse.id, files).values()
             held = [
                 copy._replace(standing=bad_copies.HELD, why=why)
                 for copy in waiting
@@ -217,28 +188,32 @@ class Scan:
             bad_copies.store(tx, rse.id, held)
 
 
-def _next_page(tx: RucioTransaction, job: VerifyJob, after: Optional[Did]) -> Page:
-    files = local_copies.page(tx, job.did, job.did_type, job.rse.id, after, PAGE_FILES + 1)
-    rows, copies, size = local_copies.of_files(tx.session, files[:PAGE_FILES]), list[FileCopy](), 0
-    found = [rows[job.rse.id, did] for did in files[:PAGE_FILES] if (job.rse.id, did) in rows]
-    while len(copies) < len(found) and size < PAGE_BYTES:
-        copies.append(found[len(copies)])
-        size += copies[-1].bytes
-    known = frozenset(bad_copies.of(tx.connection, job.rse.id, [copy.did for copy in copies]))
-    is_last = len(copies) == len(found) and (len(files) <= PAGE_FILES or not found)
-    return Page(job.rse, local_copies.with_addresses(tx.session, copies), known, job, is_last)
+def _bad_copy(copy: FileCopy, found: Probed, before: Optional[BadCopy], now_ms: int) -> BadCopy:
+    """Returns what to store of a replica that was found bad, perhaps not for the first time."""
+    bad = BadCopy(copy.rse_id, copy.did, FINDINGS[found.outcome], found.text, now_ms, now_ms)
+    if before is None or before.standing == bad_copies.DECLARED:  # Rucio has fetched it since
+        return bad
+    if bad.finding == checks.MISSING:  # if it comes back, it has the fault that it had before
+        bad = bad._replace(finding=before.finding, text=before.text)
+    return bad._replace(since_ms=before.since_ms)
 
 
-def _until_the_last_answer(page: Page, answers: _Answers) -> Sequence[FileCopy]:
-    """Returns the replicas of a page without those at its end that the storage did not answer for.
-    The next run begins with them."""
-    copies = list(page.copies)
-    while copies and copies[-1].did in answers:
-        found = answers[copies[-1].did]
-        if found is not None and found.outcome not in (probe.DOWN, probe.REFUSED):
-            break
-        copies.pop()
-    return copies
+def _with_page(check: CheckProgress, page: Page, outcomes: dict[Did, Probed], judged: dict[Did, bool]) -> CheckProgress:
+    """Adds the files of a page to the counts of a check."""
+    for copy in page.copies:
+        found = outcomes.get(copy.did)
+        if copy.did in judged or copy.did in page.known:
+            check = check._replace(files=check.files + 1, bytes=check.bytes + copy.bytes)
+            if found is None or not judged[copy.did]:
+                check = check._replace(bad=check.bad + 1)
+            elif copy.bytes:
+                by_checksum = check.by_checksum or found.method == checks.BY_CHECKSUM
+                check = check._replace(by_checksum=by_checksum, right_file=copy.did)
+        elif found is not None and found.outcome in FINDINGS:
+            check = check.without(request.CHANGED, _CHANGED)
+        elif found is not None:
+            check = check.without(CAUSES[found.outcome], f"{found.text} (such as {copy.did})")
+    return check
 
 
 # ---- Decides when the bad files of an RSE may be declared, and when they are too many.

@@ -1,5 +1,5 @@
 """Signs the results of checks at shared RSEs, and reads what others report of replicas here
-(R7.12). Nothing is signed about a private RSE."""
+(R7.12). Nothing is signed about a private RSE, or about data that are not public."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from nsync.core.namespace.ops import Assert, Retract, Statement, encode_op
 from nsync.preservation.copies import tables as copies
 from nsync.preservation.copies.count import signed_checks
 from nsync.preservation.copies.tables import DamageReport, PublicDataset
-from nsync.preservation.verify import bad_copies, progress
+from nsync.preservation.verify import bad_copies, not_public, progress
 from nsync.preservation.verify.progress import Verified
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.publisher import Publisher
@@ -56,10 +56,11 @@ def sign(tx: RucioTransaction, publisher: Publisher, rows: Sequence[Verified], n
     datasets = copies.of(tx.connection, {verified.did for verified in rows}).values()
     for did, rse_id, report in open_reports(tx.connection, tx.rows, datasets):
         reported[did, rse_id] = max(report.checked_ms, reported.get((did, rse_id), 0))
+    hidden = not_public.among(tx, {verified.did for verified in rows})
     statements: list[Statement] = []
     for verified in rows:
         rse = facts.get(verified.rse_id)
-        result = None if rse is None else _result(tx, verified)
+        result = None if rse is None or verified.did in hidden else _result(tx, verified)
         signed_as = None if rse is None or result is None else rse.rse
         if verified.signed_as not in (None, signed_as):
             statements.append(Retract(checks.result_key(Rse(tx.me.name, str(verified.signed_as)), verified.did)))

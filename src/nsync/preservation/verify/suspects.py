@@ -7,14 +7,14 @@ from collections.abc import Collection, Iterator, Sequence
 from itertools import groupby
 from typing import Optional
 
+from nsync.core.namespace import checks
 from nsync.core.namespace.keys import Did
 from nsync.preservation.copies import tables as copies
 from nsync.preservation.copies.tables import DamageReport
 from nsync.preservation.verify import bad_copies, local_copies, progress, signed_results
-from nsync.preservation.verify.bad_copies import DECLARED, UNREPAIRED, BadCopy
+from nsync.preservation.verify.bad_copies import DECLARED, FOUND, HELD, UNREPAIRED, BadCopy
+from nsync.preservation.verify.pages import PAGE_FILES, Page
 from nsync.preservation.verify.plan import VerifyScope
-from nsync.preservation.verify.repair import Repairer
-from nsync.preservation.verify.scan import PAGE_FILES, Page
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.tables.rse_rows import LocalRse
 from nsync.store.sql.queries import chunks
@@ -25,10 +25,9 @@ REPORTED_MAX = 200
 OpenReport = tuple[Did, str, DamageReport]
 
 
-def known(database: RucioDatabase, scope: VerifyScope) -> Iterator[list[BadCopy]]:
+def known(database: RucioDatabase, scope: VerifyScope, after: Optional[BadCopy] = None) -> Iterator[list[BadCopy]]:
     """Yields the bad replicas that a run is about, some of one RSE at a time. On the way it brings
     all up to date with what Rucio and the operator have done."""
-    after: Optional[BadCopy] = None
     while True:
         with database.reading() as tx:
             listed = bad_copies.page(tx.connection, after, PAGE_FILES)
@@ -57,7 +56,7 @@ def _update(database: RucioDatabase, listed: Sequence[BadCopy]) -> list[BadCopy]
 
 
 def _now(tx: RucioTransaction, listed: Sequence[BadCopy]) -> list[BadCopy]:
-    """Returns those that are still replicas of public files. One that somebody has declared bad by
+    """Returns those that are still replicas of checked data. One that somebody has declared bad by
     hand is declared."""
     files = {copy.did for copy in listed}
     rows, datasets, found = local_copies.of_files(tx.session, files), bad_copies.datasets_of(tx, files), []
@@ -68,19 +67,23 @@ def _now(tx: RucioTransaction, listed: Sequence[BadCopy]) -> list[BadCopy]:
     return found
 
 
-def pages_of_known(
-    database: RucioDatabase, scope: VerifyScope, repairer: Repairer, halted: Collection[str], before_ms: int
-) -> Iterator[Page]:
-    """Yields the bad replicas that the guard must see again: it has not let them pass, or Rucio has
-    repaired them. Those that could not be repaired before `before_ms` get another try."""
-    for some in known(database, scope):
-        rse = scope.rses[some[0].rse_id]
-        if local_copies.never_asked(rse) is None and rse.id not in halted:
-            repairer.repair(
-                rse,
-                [copy.did for copy in some if copy.standing in (UNREPAIRED, DECLARED) and copy.checked_ms < before_ms],
-            )
-            yield from _pages(database, rse, [copy.did for copy in some if copy.standing != UNREPAIRED])
+def pages_of_known(database: RucioDatabase, rse: LocalRse, bad: Sequence[BadCopy], before_ms: int) -> Iterator[Page]:
+    """Yields the bad replicas that the guard must see again: Rucio has repaired them, or it has not
+    let them pass before `before_ms`. After an outage many come back, so these are not all read."""
+    absent, doubtful = [], []
+    for copy in bad:
+        is_due = copy.standing in (FOUND, HELD) and copy.checked_ms < before_ms
+        if is_due and copy.finding == checks.MISSING:
+            absent.append(copy.did)
+        elif is_due or copy.standing == DECLARED:
+            doubtful.append(copy.did)
+    yield from _pages(database, rse, doubtful, must_read=True)
+    yield from _pages(database, rse, absent, must_read=False)
+
+
+def to_repair_again(bad: Sequence[BadCopy], before_ms: int) -> list[Did]:
+    """Returns the files whose repair was last tried before `before_ms`."""
+    return [copy.did for copy in bad if copy.standing in (UNREPAIRED, DECLARED) and copy.checked_ms < before_ms]
 
 
 def reports(database: RucioDatabase, scope: VerifyScope) -> list[OpenReport]:
@@ -99,15 +102,12 @@ def pages_of_reports(database: RucioDatabase, scope: VerifyScope, found: Collect
             with database.writing_rucio() as tx:
                 progress.mark_changed(tx.connection, rse_id, [did])
                 files = [file for file, datasets in bad_copies.datasets_of(tx, named).items() if did in datasets]
-            yield from _pages(database, rse, sorted(files))
+            yield from _pages(database, rse, sorted(files), must_read=True)
 
 
-def _pages(database: RucioDatabase, rse: LocalRse, files: Sequence[Did]) -> Iterator[Page]:
+def _pages(database: RucioDatabase, rse: LocalRse, files: Sequence[Did], must_read: bool) -> Iterator[Page]:
     for some in chunks(files, PAGE_FILES):
         with database.reading() as tx:
-            rows = local_copies.of_files(tx.session, some).values()
-            in_use = local_copies.with_addresses(
-                tx.session, [copy for copy in rows if copy.rse_id == rse.id and copy.is_available]
-            )
+            in_use = local_copies.in_use_at(tx.session, rse.id, some)
         if in_use:
-            yield Page(rse, in_use)
+            yield Page(rse, in_use, must_read=must_read)

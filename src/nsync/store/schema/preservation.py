@@ -19,14 +19,15 @@ verified = Table(
     Column("trouble", Text),
     Column("signed_as", String(255)),
     Column("is_changed", Boolean, nullable=False),
+    Column("by_run", Text),
     Index("nsync_verified_trouble", "rse_id", **partial_index("trouble IS NOT NULL")),
     Index("nsync_verified_changed", "rse_id", **partial_index("is_changed")),
 )
-"""How far each public dataset is checked at each local RSE, by the common name of its scope.
+"""How far each dataset is checked at each local RSE, by the common name of its scope.
 
 `latest` is the check that was begun last, and `whole` the last one that left out no file. `trouble`
 says why files were left out. `signed_as` is the name of the RSE in the signed result, which is to
-be made again while `is_changed`."""
+be made again while `is_changed`. `by_run` has the check that the workers of each run share."""
 
 bad_copy = Table(
     "nsync_bad_copy",
@@ -40,9 +41,10 @@ bad_copy = Table(
     Column("why", Text, nullable=False),
     Column("also_bad", Text, nullable=False),
     Column("checked_ms", BigInteger, nullable=False),
+    Column("since_ms", BigInteger, nullable=False, server_default="0"),
     Index("nsync_bad_copy_standing", "standing", "rse_id"),
 )
-"""The local replicas that were found missing or damaged, by Rucio's names, until they are
+"""The local replicas that were found bad, by Rucio's names, until they are
 right again."""
 
 verify_run = Table(

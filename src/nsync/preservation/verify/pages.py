@@ -1,0 +1,157 @@
+"""Hands out the files of a check to the workers of a run, one page at a time (ADR 40).
+
+A stored check lists the ranges of files that are not counted yet. At first that is one range.
+
+    claim     cuts a page from the first range that no living worker has, and notes the worker
+    finish    removes the range of the page, and adds its counts, if the range is still listed
+    give up   leaves the range to any worker
+
+Each is one transaction under nsync's write lock. So each file counts once, whoever comes or dies,
+and the check is done when no range is left.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Callable, NamedTuple, Optional
+
+from nsync.core.namespace.keys import Did
+from nsync.preservation.verify import bad_copies, local_copies, progress
+from nsync.preservation.verify.local_copies import FileCopy
+from nsync.preservation.verify.plan import VerifyJob
+from nsync.preservation.verify.progress import CheckProgress, OpenRange, Verified
+from nsync.preservation.verify.workers import VerifyWorker
+from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
+from nsync.rucio_bridge.tables.rse_rows import LocalRse
+
+PAGE_FILES = 200
+PAGE_BYTES = 4 << 30
+"""After how many bytes a page ends. The last pages of a killed worker are checked again."""
+
+
+class PageClaim(NamedTuple):
+    """Says which part of which check a page is."""
+
+    job: VerifyJob
+    began_ms: int
+    files: OpenRange
+
+
+class Page(NamedTuple):
+    """Holds replicas at one RSE that are stored together."""
+
+    rse: LocalRse
+    copies: Sequence[FileCopy]
+    known: frozenset[Did] = frozenset()
+    """Those that are known to be bad. They are not asked for again."""
+    claim: Optional[PageClaim] = None
+    """None for single files that are suspect."""
+    must_read: bool = False
+    """Tells whether all bytes are read, whatever the operator has chosen."""
+
+
+class SharedChecks:
+    """Claims and finishes pages for one worker in one round.
+
+    `usable` returns the stored check that counts for this run, or None to begin anew.
+    """
+
+    def __init__(
+        self,
+        database: RucioDatabase,
+        worker: VerifyWorker,
+        usable: Callable[[Verified], Optional[CheckProgress]],
+        now_ms: Callable[[], int],
+    ) -> None:
+        self._database, self._worker, self._usable, self._now_ms = database, worker, usable, now_ms
+        self._seen: dict[tuple[Did, str], CheckProgress] = {}
+
+    def last_seen(self, job: VerifyJob) -> Optional[CheckProgress]:
+        """Returns how far all workers had come with a job when this one last looked."""
+        return self._seen.get((job.did, job.rse.id), job.resumed)
+
+    def is_done(self, job: VerifyJob) -> bool:
+        """Tells whether a job was done when this worker last looked."""
+        check = self.last_seen(job)
+        return check is not None and check.is_done
+
+    def pages_of(self, jobs: Iterable[VerifyJob], goes_on: Callable[[VerifyJob], bool]) -> Iterator[Page]:
+        """Claims and yields the pages that no other worker has, as long as a job `goes_on`."""
+        for job in jobs:
+            while goes_on(job) and (page := self._claim_next(job)) is not None:
+                yield page
+
+    def finish(self, tx: RucioTransaction, claim: PageClaim, count: Callable[[CheckProgress], CheckProgress]) -> None:
+        """Adds a page to its check by `count`, unless another worker has done so."""
+        if (check := self._waiting_for(tx, claim)) is not None:
+            check = count(check).with_ranges(claim.files, [])
+            self._save(tx, claim.job, check, next((left_out.text for left_out in check.left_out), None))
+
+    def give_up(self, tx: RucioTransaction, claim: PageClaim, why: str) -> None:
+        """Leaves a page for later, or for a worker that can reach the storage."""
+        check = self._waiting_for(tx, claim)
+        if check is not None and claim.files in check.ranges:
+            self._save(tx, claim.job, check.with_ranges(claim.files, [claim.files._replace(worker=None)]), why)
+
+    def _claim_next(self, job: VerifyJob) -> Optional[Page]:
+        """Reads a page without the write lock, and claims it unless another worker was faster."""
+        while True:
+            with self._database.reading() as tx:
+                check = self._seen[job.did, job.rse.id] = self._current(job, _stored(tx, job))
+                if (free := self._free_range(tx, check)) is None:
+                    return None
+                copies, last = _first_files(tx, job, free)
+            claimed = OpenRange(free.after, last, self._worker.name)
+            rest = [] if last == free.last else [OpenRange(last, free.last)]
+            with self._database.writing() as tx:
+                stored = _stored(tx, job)
+                check = self._current(job, stored)
+                if free in check.ranges:
+                    self._save(tx, job, check.with_ranges(free, [claimed, *rest]), stored.trouble)
+                    break
+        with self._database.reading() as tx:  # after the claim, since signing addresses takes time
+            known = frozenset(bad_copies.of(tx.connection, job.rse.id, [copy.did for copy in copies]))
+            copies = local_copies.with_addresses(tx.session, copies)
+        return Page(job.rse, copies, known, PageClaim(job, check.began_ms, claimed))
+
+    def _current(self, job: VerifyJob, stored: Verified) -> CheckProgress:
+        """Returns the check to work on. One that this worker has joined never becomes too old."""
+        shared, joined = stored.by_run.get(self._worker.run_key), self.last_seen(job)
+        if shared is not None and joined is not None and shared.began_ms == joined.began_ms:
+            return shared
+        return self._usable(stored) or CheckProgress(self._now_ms(), is_opened=True)
+
+    def _free_range(self, tx: RucioTransaction, check: CheckProgress) -> Optional[OpenRange]:
+        living = {self._worker.name}
+        if any(files.worker not in (None, self._worker.name) for files in check.ranges):
+            living = self._worker.living(tx.session)
+        return next((files for files in check.ranges if files.worker not in living), None)
+
+    def _waiting_for(self, tx: RucioTransaction, claim: PageClaim) -> Optional[CheckProgress]:
+        """Returns the check of a claim, if that has not counted its files yet."""
+        check = _stored(tx, claim.job).by_run.get(self._worker.run_key)
+        if check is None or check.began_ms != claim.began_ms:
+            return None
+        return check if any(map(claim.files.has_same_files, check.ranges)) else None
+
+    def _save(self, tx: RucioTransaction, job: VerifyJob, check: CheckProgress, trouble: Optional[str]) -> None:
+        progress.save(tx.connection, _stored(tx, job), self._worker.run_key, check, trouble, self._now_ms())
+        self._seen[job.did, job.rse.id] = check
+
+
+def _stored(tx: RucioTransaction, job: VerifyJob) -> Verified:
+    return progress.at_rse(tx.connection, job.did, job.rse.id)
+
+
+def _first_files(tx: RucioTransaction, job: VerifyJob, free: OpenRange) -> tuple[list[FileCopy], Optional[Did]]:
+    """Returns the replicas of the first page in a range, and where that page ends."""
+    files = local_copies.page(tx, job.did, job.did_type, job.rse.id, free.after, PAGE_FILES + 1, free.last)
+    rows = local_copies.of_files(tx.session, files[:PAGE_FILES])
+    copies, size = list[FileCopy](), 0
+    for number, did in enumerate(files):
+        if number == PAGE_FILES or size >= PAGE_BYTES:
+            return copies, files[number - 1]
+        if (copy := rows.get((job.rse.id, did))) is not None:
+            copies.append(copy)
+            size += copy.bytes
+    return copies, free.last
